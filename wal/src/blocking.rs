@@ -211,7 +211,7 @@ impl Queue for Round<'_> {
     }
 
     /// Never asked for: a write is done only when the flush at the end of the turn is.
-    fn flush(&mut self, _user_data: u64, _file: &File, _place: Option<u32>) -> bool {
+    fn flush(&mut self, _user_data: u64, _file: &File) -> bool {
         false
     }
 }

@@ -1,5 +1,6 @@
 //! How fast the disk makes things durable, and which method suits it.
 
+use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -34,8 +35,11 @@ const ROUNDS: usize = 2;
 /// What is written in them at most: the segment that is made for it.
 const SLICE_BYTES: u64 = 8 << 20;
 
-/// Payload of a batch of one block.
-const PAYLOAD: usize = 3 << 10;
+/// Payload of an entry: a small command.
+const PAYLOAD: usize = 256;
+
+/// Who writes at once when many do.
+const WRITERS: usize = 64;
 
 /// The file that remembers the method, in the folder it was measured in.
 const FILE: &str = "SYNC";
@@ -43,10 +47,9 @@ const FILE: &str = "SYNC";
 /// How fast the log is with a method.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SyncSpeed {
-    /// The median time until a lone block is durable.
+    /// The median time until a lone entry is durable.
     pub lone: Duration,
-    /// Blocks made durable in a second, in batches of one block, as many in flight as suit the
-    /// method.
+    /// Entries made durable in a second when 64 writers each wait for theirs.
     pub per_second: u64,
 }
 
@@ -116,7 +119,7 @@ fn remember(dir: &Path, path: &Path, choice: &SyncChoice) -> io::Result<()> {
     writeln!(file, "{}", choice.method)?;
     for (name, speed) in [("dsync", dsync), ("flush", flush)] {
         let (micros, rate) = (speed.lone.as_micros(), speed.per_second);
-        writeln!(file, "measured {name}: a lone block {micros} us, {rate} blocks a second")?;
+        writeln!(file, "measured {name}: {micros} us alone, {rate} a second together")?;
     }
     file.sync_all()?;
     fs::rename(draft, path)?;
@@ -144,7 +147,7 @@ fn speed(dir: &Path, sync: SyncMethod) -> Result<SyncSpeed, ProbeError> {
 
 fn run(dir: &Path, sync: SyncMethod) -> Result<SyncSpeed, DriverError> {
     let usual = WalConfig::new(dir).synced_by(sync);
-    let config = WalConfig { segment_bytes: SLICE_BYTES, batch_bytes_max: BLOCK_BYTES, ..usual };
+    let config = WalConfig { segment_bytes: SLICE_BYTES, ..usual };
     let access = Access::direct(sync);
     let mut real = workshop(dir.to_owned(), SLICE_BYTES, access);
     // One segment and no more: making the next one would be measured too.
@@ -160,18 +163,16 @@ fn run(dir: &Path, sync: SyncMethod) -> Result<SyncSpeed, DriverError> {
     };
     let (wal, _) = Wal::open_with(config, access, Box::new(one))?;
     let mut log = Driver::over(wal)?;
-    let mut load = Load { next: 1, bytes_left: SLICE_BYTES as usize / 2 };
+    let mut load = Load { next: 1 };
     let lone = load.lone(&mut log)?;
-    load.bytes_left = SLICE_BYTES as usize / 2 - 8 * BLOCK_BYTES;
-    let per_second = load.stream(&mut log, sync.depth() * 2)?;
+    let per_second = load.stream(&mut log)?;
     log.close()?;
     Ok(SyncSpeed { lone, per_second })
 }
 
-/// Batches of one block.
+/// Small entries, one after the other.
 struct Load {
     next: u64,
-    bytes_left: usize,
 }
 
 impl Load {
@@ -179,15 +180,16 @@ impl Load {
         let id = LogId::new(Term(1), Index(self.next));
         let entry = Entry { id, kind: EntryKind::Normal, data: vec![0x5A; PAYLOAD].into() };
         self.next += 1;
-        self.bytes_left = self.bytes_left.saturating_sub(BLOCK_BYTES);
         let refused = |error| DriverError::Ring(io::Error::other(error));
         log.wal_mut().append(GroupId(1), None, &[entry]).map_err(refused)
     }
 
-    /// One after the other.
+    /// Of one writer.
     fn lone(&mut self, log: &mut Driver) -> Result<Duration, DriverError> {
         let (started, mut times) = (Instant::now(), Vec::new());
-        while times.is_empty() || started.elapsed() < SLICE && self.bytes_left > 0 {
+        while times.is_empty()
+            || started.elapsed() < SLICE && log.wal().stats().bytes < SLICE_BYTES / 2
+        {
             let begun = Instant::now();
             let mark = self.append(log)?;
             log.run_until(mark)?;
@@ -197,19 +199,23 @@ impl Load {
         Ok(times[times.len() / 2])
     }
 
-    /// As many at once as the log takes.
-    fn stream(&mut self, log: &mut Driver, outstanding: usize) -> Result<u64, DriverError> {
-        let (started, first) = (Instant::now(), log.wal().durable());
-        let mut last = self.append(log)?;
-        while started.elapsed() < SLICE && self.bytes_left > 0 {
-            while last.0 - log.wal().durable().0 < outstanding as u64 && self.bytes_left > 0 {
-                last = self.append(log)?;
+    /// Of many writers, each of whom goes on when its entry is durable: what they append meanwhile
+    /// shares a batch, as it does in a server.
+    fn stream(&mut self, log: &mut Driver) -> Result<u64, DriverError> {
+        let (started, first) = (Instant::now(), self.next);
+        let mut waiting = VecDeque::new();
+        while started.elapsed() < SLICE && log.wal().stats().bytes < SLICE_BYTES * 3 / 4 {
+            while waiting.len() < WRITERS {
+                waiting.push_back(self.append(log)?);
             }
             log.turn(SLICE)?;
+            let durable = log.wal().durable();
+            while waiting.front().is_some_and(|mark| *mark <= durable) {
+                waiting.pop_front();
+            }
         }
-        log.run_until(last)?;
-        let blocks = (log.wal().durable().0 - first.0) as f64;
-        Ok((blocks / started.elapsed().as_secs_f64()) as u64)
+        log.run_until(waiting.pop_back().unwrap_or_default())?;
+        Ok(((self.next - first) as f64 / started.elapsed().as_secs_f64()) as u64)
     }
 }
 

@@ -327,8 +327,7 @@ impl Wal {
         }
         let Some(op) = log.next_sync() else { return false };
         let file = self.files.iter().find(|(segment, _)| *segment == op.segment);
-        let place = self.place_of(op.segment);
-        let pushed = file.is_some_and(|(_, file)| queue.flush(self.user_data(op.id), file, place));
+        let pushed = file.is_some_and(|(_, file)| queue.flush(self.user_data(op.id), file));
         if !pushed {
             log.writer_mut().poison(WalError::Ring);
             log.complete(Completion { id: op.id, result: -libc::ENOBUFS });

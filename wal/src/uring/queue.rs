@@ -32,7 +32,7 @@ pub(crate) trait Queue {
 
     /// Takes a flush of a file: what was written before is durable when it completes. As
     /// [`Queue::push`].
-    fn flush(&mut self, user_data: u64, file: &File, place: Option<u32>) -> bool;
+    fn flush(&mut self, user_data: u64, file: &File) -> bool;
 }
 
 impl Queue for SubmissionQueue<'_> {
@@ -59,13 +59,11 @@ impl Queue for SubmissionQueue<'_> {
         unsafe { SubmissionQueue::push(self, &entry) }.is_ok()
     }
 
-    fn flush(&mut self, user_data: u64, file: &File, place: Option<u32>) -> bool {
-        let flags = types::FsyncFlags::DATASYNC;
-        let entry = match place.map(types::Fixed) {
-            None => opcode::Fsync::new(types::Fd(file.as_raw_fd())).flags(flags).build(),
-            Some(file) => opcode::Fsync::new(file).flags(flags).build(),
-        };
-        let entry = entry.user_data(user_data);
+    fn flush(&mut self, user_data: u64, file: &File) -> bool {
+        // Not by its place in the ring's table: a thread of the kernel does this, and would look
+        // there only when the thread of this ring is not in the kernel itself.
+        let fsync = opcode::Fsync::new(types::Fd(file.as_raw_fd()));
+        let entry = fsync.flags(types::FsyncFlags::DATASYNC).build().user_data(user_data);
         // SAFETY: the operation touches no memory of ours. The file stays open until it completes:
         // the segment in use is dropped only when nothing of it is in flight.
         unsafe { SubmissionQueue::push(self, &entry) }.is_ok()
