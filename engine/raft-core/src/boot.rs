@@ -92,6 +92,7 @@ impl<S: Storage> RaftCore<S> {
             summoned: NEVER,
             quiet_until,
             quiet: Quiet::default(),
+            leader_commit: Index(0),
             predecessor: LogId::default(),
             log,
             persist: Persist::new(hard),
@@ -107,7 +108,9 @@ impl<S: Storage> RaftCore<S> {
             installing,
             stopped: false,
             polled: false,
-            noted: (Role::Follower, hard.term, NodeId(0)),
+            noted_role: Role::Follower,
+            noted_term: hard.term,
+            noted_leader: NodeId(0),
             #[cfg(debug_assertions)]
             watch: crate::invariants::Watch::default(),
             config,

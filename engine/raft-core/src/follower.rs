@@ -39,6 +39,8 @@ impl<S: Storage> RaftCore<S> {
         if !self.follow(from) || self.is_installing() {
             return;
         }
+        // Who was just elected knows less than the leader before.
+        self.leader_commit = self.leader_commit.max(m.commit);
         let commit = self.log.commit;
         let prev = m.prev;
         let here = self.log.term_at(prev.index);

@@ -55,6 +55,9 @@ pub struct RaftCore<S: Storage> {
     /// Until when a leader's lease may rest on this replica, if leases are on.
     pub(crate) quiet_until: Tick,
     pub(crate) quiet: Quiet,
+    /// The most that any leader that sent entries here knew as committed, which may be more than
+    /// this log has.
+    pub(crate) leader_commit: Index,
     /// How the log of the replica that was here before ended, which had promised to keep it; zero
     /// if there was none, and the last of all if nobody knows.
     pub(crate) predecessor: LogId,
@@ -74,8 +77,11 @@ pub struct RaftCore<S: Storage> {
     pub(crate) stopped: bool,
     /// Something was handed out: from then on the core knows what is applied.
     pub(crate) polled: bool,
-    /// The last change that was reported: the role, the term and the leader, zero for none.
-    pub(crate) noted: (Role, Term, NodeId),
+    /// The last change that was reported, the leader zero for none. Not one value, which would take
+    /// more memory.
+    pub(crate) noted_role: Role,
+    pub(crate) noted_term: Term,
+    pub(crate) noted_leader: NodeId,
     #[cfg(debug_assertions)]
     pub(crate) watch: crate::invariants::Watch,
 }
@@ -264,7 +270,8 @@ impl<S: Storage> RaftCore<S> {
     #[cold]
     fn note_change(&mut self) {
         let (role, term, leader) = (self.role, self.term, self.leader);
-        self.noted = (role, term, leader.unwrap_or_default());
+        (self.noted_role, self.noted_term) = (role, term);
+        self.noted_leader = leader.unwrap_or_default();
         self.events.push(Event::Changed { role, term, leader });
     }
 
@@ -272,9 +279,8 @@ impl<S: Storage> RaftCore<S> {
     #[inline]
     pub(crate) fn settle(&mut self) {
         // Looked at after every input, and nearly always the same: no branch but one.
-        let (role, term, leader) = self.noted;
-        let now = self.leader.unwrap_or_default();
-        let same = (role == self.role) & (term == self.term) & (leader == now);
+        let leader = self.noted_leader == self.leader.unwrap_or_default();
+        let same = (self.noted_role == self.role) & (self.noted_term == self.term) & leader;
         if !same {
             self.note_change();
         }

@@ -161,8 +161,17 @@ impl<S: Storage> RaftCore<S> {
     /// is not committed, may never come to be.
     #[must_use]
     pub fn may_be_member_since(&self, epoch: Index) -> bool {
-        let mut standing = self.conf.since(self.log.commit);
-        standing.any(|(index, conf)| index >= epoch && conf.contains(self.config.id))
+        let mut standing = self.conf.since(self.log.commit).peekable();
+        let newest = standing.peek().map_or(Index(0), |(index, _)| *index);
+        self.is_counted_on_since(newest.max(epoch))
+            || standing.any(|(index, conf)| index >= epoch && conf.contains(self.config.id))
+    }
+
+    /// Whether a leader that knew this entry as committed has sent entries here: it sends none to
+    /// who is no member. What adds this replica comes later, and may be on its way.
+    #[must_use]
+    pub fn is_counted_on_since(&self, committed: Index) -> bool {
+        self.leader_commit >= committed.max(Index(1))
     }
 
     /// What every leader owes once a configuration is committed, whoever proposed it: a joint one

@@ -287,6 +287,25 @@ fn a_server_that_knows_it_is_removed_is_silent() {
     assert_eq!((f.take(), f.term(), f.core.next_deadline()), (vec![], 1, None));
 }
 
+/// 4.2.1: a server that catches up knows an old configuration, and a leader that counts on it.
+#[test]
+fn a_server_that_is_behind_is_a_member_to_who_sends_it_entries() {
+    let mut f = told(&members(&[2, 3], &[]));
+    f.step(2, heartbeat(1, 2, 0));
+    assert!(!f.core.may_be_member_since(Index(1)));
+    // What comes after its last entry the leader has yet to find out.
+    f.step(2, append_entries(1, id(1, 9), 8, vec![]));
+    assert!(f.core.may_be_member_since(Index(8)) && !f.core.may_be_member_since(Index(9)));
+    // The entry that adds it is not there yet: it comes after what was committed then.
+    let rest = (3..=8).map(|index| entry(1, index)).collect();
+    f.step(2, append_entries(1, id(1, 2), 8, rest));
+    assert_eq!(f.core.commit(), Index(8));
+    assert!(f.core.may_be_member_since(Index(8)) && !f.core.may_be_member_since(Index(9)));
+    // The next leader does not know yet what is committed.
+    f.step(3, append_entries(2, id(1, 8), 2, vec![]));
+    assert!(f.core.may_be_member_since(Index(8)));
+}
+
 /// 4.2.2: the last voter cannot go.
 #[test]
 fn the_last_voter_stays() {
