@@ -46,11 +46,20 @@ impl<S: Storage> Shard<S> {
     /// Applies all committed entries of a poll: they come in runs, one per group.
     fn apply(&mut self, ready: &mut MultiReady, io: &mut impl Outlet) {
         let mut committed = ready.committed_entries.drain(..).peekable();
-        while let Some(group) = committed.peek().map(|(group, _)| *group) {
-            let mut last = LogId::default();
+        while let Some((group, entry)) = committed.peek() {
+            let group = *group;
+            if !self.understands(group, entry) {
+                self.stop_outgrown(group, entry.id, io);
+                while committed.next_if(|(g, _)| *g == group).is_some() {}
+                continue;
+            }
+            // The first was just looked at.
+            let (mut last, mut is_known) = (LogId::default(), true);
             self.apply_scratch.clear();
             let mut bytes = 0;
-            while let Some((_, entry)) = committed.next_if(|(g, _)| *g == group) {
+            while let Some((_, entry)) = committed.next_if(|(g, entry)| {
+                *g == group && (std::mem::take(&mut is_known) || self.understands(group, entry))
+            }) {
                 last = entry.id;
                 bytes += (entry.data.len() + ENTRY_OVERHEAD) as u64;
                 match entry.kind {
@@ -61,6 +70,7 @@ impl<S: Storage> Shard<S> {
                         // What was proposed before it is answered before it.
                         self.apply_run(group, io);
                         self.apply_scratch.clear();
+                        self.tell_of(group, None);
                         if let Some(to) = self.claim(group, last, io) {
                             let index = Bytes::from(last.index.to_string());
                             self.answer(to, Ok(index), io);

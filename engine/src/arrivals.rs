@@ -136,6 +136,7 @@ impl Host {
         // It may have taken the place of one that nobody saw end.
         self.lane_lost(peer);
         self.shard.raft.peer_up(peer, self.lanes.speaks_beats(peer));
+        self.view.note_command_version(peer, self.lanes.command_version(peer));
         if self.index == 0 {
             self.view.note_connected(peer, true);
             self.view.newsroom().tell(Event::PeerUp { node: peer });

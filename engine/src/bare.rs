@@ -285,8 +285,9 @@ impl<W: Surroundings> Outlet for Bridge<'_, W> {
         self.0.drop_snapshot(group);
     }
 
-    fn note(&mut self, to: NodeId, note: &Note) {
+    fn note(&mut self, to: NodeId, note: &Note) -> bool {
         self.0.note(to, note);
+        true
     }
 
     fn reply(&mut self, to: ReplyTo, outcome: Outcome) {

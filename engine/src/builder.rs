@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use net::{ClientTls, Tls};
+use net::{ClientTls, ClientTlsFiles, Tls, TlsFiles};
 use raft_core::{BootError, ConfState, GroupId, Index};
 
 pub(crate) use self::derived::{beat_config, core_config, limits};
@@ -17,7 +17,7 @@ use self::derived::{own_hello, wal_config};
 use self::listeners::Listeners;
 use crate::catchup::CatchUp;
 use crate::client::Client;
-use crate::config::{ClientTlsFiles, EngineConfig, TlsFiles};
+use crate::config::EngineConfig;
 use crate::connections::Connections;
 use crate::error::StartError;
 use crate::handle::{ShardHandle, ShardTask};

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use net::{ClientTls, Tls};
+use net::{ClientTlsFiles, TlsFiles};
 use raft_core::{GroupId, NodeId};
 use wal::OnDamage;
 
@@ -69,6 +69,9 @@ pub struct EngineConfig {
     pub leaderless_wait: Duration,
     /// The largest command, in bytes; at most 4 MiB, and never more than a quarter of a segment.
     pub entry_bytes_max: usize,
+    /// The newest version of commands that this program's state machines understand: see
+    /// [`StateMachine::command_version`](crate::StateMachine::command_version).
+    pub command_version: u8,
     /// What may be under way.
     pub limits: Limits,
     /// Lanes are secured with these; without it they are plain. The same choice on every node.
@@ -80,48 +83,6 @@ pub struct EngineConfig {
     pub client_tls: Option<ClientTlsFiles>,
     /// What a client is told that is one too many, in the words of its protocol.
     pub client_farewell: &'static [u8],
-}
-
-/// The files for mutual TLS between nodes, in PEM, and the names in their certificates.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsFiles {
-    /// This node's certificate, with those that lead to an authority behind it.
-    pub cert: PathBuf,
-    /// Its key.
-    pub key: PathBuf,
-    /// The authorities whose certificates are believed: the cluster's own, and no other.
-    pub ca: PathBuf,
-    /// Node 3 shows a certificate for the name `node-3.<domain>`.
-    pub domain: String,
-}
-
-/// The files for TLS with clients, in PEM.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClientTlsFiles {
-    /// The certificate that clients are shown, with those that lead to an authority behind it.
-    pub cert: PathBuf,
-    /// Its key.
-    pub key: PathBuf,
-    /// Clients must show a certificate of these authorities; without it they need none.
-    pub ca: Option<PathBuf>,
-}
-
-fn read(path: &PathBuf) -> Result<Vec<u8>, StartError> {
-    std::fs::read(path).map_err(|error| StartError::TlsFile { path: path.clone(), error })
-}
-
-impl TlsFiles {
-    pub(crate) fn load(&self) -> Result<Tls, StartError> {
-        let (cert, key, ca) = (read(&self.cert)?, read(&self.key)?, read(&self.ca)?);
-        Ok(Tls::new(&cert, &key, &ca, &self.domain)?)
-    }
-}
-
-impl ClientTlsFiles {
-    pub(crate) fn load(&self) -> Result<ClientTls, StartError> {
-        let ca = self.ca.as_ref().map(read).transpose()?;
-        Ok(ClientTls::new(&read(&self.cert)?, &read(&self.key)?, ca.as_deref())?)
-    }
 }
 
 impl EngineConfig {
@@ -157,6 +118,7 @@ impl EngineConfig {
             read_leases: false,
             leaderless_wait: Duration::from_millis(700),
             entry_bytes_max: 4 << 20,
+            command_version: 0,
             limits: Limits::default(),
             tls: None,
             client_port_per_shard: false,

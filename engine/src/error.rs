@@ -32,6 +32,19 @@ pub enum StartError {
         /// Who asked.
         expected: String,
     },
+    /// The node would look for logs that are not there, or pass over some.
+    #[error(
+        "the data folder {path} has a log for each of {found} cores, but the settings say \
+         {expected}; a folder keeps its number: set it to {found}"
+    )]
+    Shards {
+        /// The folder.
+        path: PathBuf,
+        /// How many it was begun with.
+        found: usize,
+        /// How many the settings say.
+        expected: usize,
+    },
     /// Keys would be looked for where they are not.
     #[error(
         "the data folder {path} has its keys in {found} groups, but the settings say {expected}; \
@@ -48,14 +61,6 @@ pub enum StartError {
     /// A port cannot be had.
     #[error(transparent)]
     Bind(#[from] net::BindError),
-    /// A file for TLS cannot be read.
-    #[error("the file {path} that TLS needs cannot be read: {error}")]
-    TlsFile {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        error: io::Error,
-    },
     /// The files for TLS cannot be used.
     #[error("TLS cannot be used: {0}")]
     Tls(#[from] net::TlsError),

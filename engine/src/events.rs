@@ -17,6 +17,7 @@ impl<S: Storage> Shard<S> {
                 }
                 Event::Established { term } => {
                     tracing::debug!(%group, %term, "leader is established");
+                    self.tell_of(group, None);
                 }
                 Event::Fault(fault) => {
                     tracing::error!(%group, ?fault, "the replica stops: it cannot be trusted");
@@ -123,9 +124,6 @@ impl<S: Storage> Shard<S> {
         }
         if led && !leading {
             self.handed_over(group, None, io);
-        }
-        if leading && !led {
-            self.tell_of(group, None);
         }
     }
 }

@@ -30,10 +30,10 @@ pub(crate) struct Identity {
 
 /// What the file says, one `name value` per line.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Record {
-    cluster: u128,
+pub(crate) struct Record {
+    pub(crate) cluster: u128,
     node: u64,
-    shards: usize,
+    pub(crate) shards: usize,
     store: u128,
     incarnation: u64,
 }
@@ -66,8 +66,20 @@ impl Record {
     }
 
     fn whose(&self) -> String {
-        format!("node {} with {} shards of cluster {:032x}", self.node, self.shards, self.cluster)
+        format!("node {} of cluster {:032x}", self.node, self.cluster)
     }
+}
+
+/// How many shards a data folder was begun with, if it was: each has a log there, so the number
+/// stays.
+#[must_use]
+pub fn shards_of(data: &Path) -> Option<usize> {
+    of(data).map(|record| record.shards)
+}
+
+/// Whose a folder is, if it is anybody's.
+pub(crate) fn of(data: &Path) -> Option<Record> {
+    Record::parse(&fs::read_to_string(data.join(FILE)).ok()?)
 }
 
 /// Over how many groups a data folder spreads keys: see [`EngineConfig::key_groups`]. Zero if it
@@ -114,15 +126,18 @@ pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
     match fs::read_to_string(&path) {
         Ok(text) => {
             let found = Record::parse(&text);
-            let same = |f: &Record| {
-                (f.cluster, f.node, f.shards) == (record.cluster, record.node, record.shards)
-            };
+            let same = |f: &Record| (f.cluster, f.node) == (record.cluster, record.node);
             let Some(before) = found.as_ref().filter(|f| same(f)) else {
                 let found =
                     found.map_or_else(|| format!("nobody ({FILE} is damaged)"), |f| f.whose());
                 let path = config.data.clone();
                 return Err(StartError::Foreign { path, found, expected: record.whose() });
             };
+            if before.shards != record.shards {
+                let (found, expected) = (before.shards, record.shards);
+                let path = config.data.clone();
+                return Err(StartError::Shards { path, found, expected });
+            }
             record.store = before.store;
             record.incarnation = clock.max(before.incarnation + 1);
         }
@@ -212,7 +227,11 @@ mod tests {
         assert!(matches!(open(&other), Err(StartError::Foreign { .. })));
         let other = EngineConfig { shards: 2, ..config.clone() };
         let error = open(&other).unwrap_err().to_string();
-        assert!(error.contains("2 shards"), "{error}");
+        assert!(error.contains("a log for each of 1") && error.contains("say 2"), "{error}");
+        assert_eq!(
+            (shards_of(folder.path()), shards_of(&folder.path().join("new"))),
+            (Some(1), None)
+        );
         fs::write(folder.path().join(FILE), "scribble").unwrap();
         assert!(open(&config).unwrap_err().to_string().contains("damaged"));
     }

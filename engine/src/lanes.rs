@@ -186,9 +186,19 @@ impl Lanes {
         self.lanes.iter().any(|l| l.peer == node && l.features & FEATURE_BEATS != 0)
     }
 
+    /// Which version of commands the node at the other end of a lane understands.
+    pub(crate) fn command_version(&self, node: NodeId) -> u8 {
+        self.lanes.iter().find(|l| l.peer == node).map_or(0, |l| l.command_version)
+    }
+
     /// What a node said for all groups, behind its messages.
     pub(crate) fn next_node_message(&mut self, from: NodeId) -> Option<NodeMessage> {
         self.lanes.iter_mut().find(|l| l.peer == from)?.inbox.take_node_message()
+    }
+
+    /// Whether pieces of snapshots, answers and notes for a node have to wait.
+    pub(crate) fn is_full(&mut self, to: NodeId) -> bool {
+        self.lane_up(to).is_some_and(|lane| lane.bulk.len() > BULK_BYTES_MAX)
     }
 
     /// Puts a piece of a snapshot, or the answer to one, on its lane. False if it cannot go there.

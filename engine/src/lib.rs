@@ -43,6 +43,7 @@ mod persist;
 mod proposals;
 mod protocol;
 mod reads;
+mod remains;
 mod replay;
 mod request;
 mod ring;
@@ -55,28 +56,30 @@ mod storage;
 mod strangers;
 mod timings;
 mod unanswered;
+mod versions;
 mod view;
 
 pub use builder::{Engine, EngineBuilder};
 pub use client::{Client, Pending};
-pub use config::{ClientTlsFiles, EngineConfig, TlsFiles};
+pub use config::EngineConfig;
 pub use error::StartError;
 pub use handle::ShardHandle;
 pub use histogram::{Durations, Histogram};
-pub use identity::key_groups_of;
+pub use identity::{key_groups_of, shards_of};
 pub use limits::Limits;
 pub use log::LogSync;
-pub use membership::admin::{AdminOp, AdminRefusal, DRAINING};
+pub use membership::admin::{AdminOp, AdminRefusal, DRAINING, SNAPSHOT_PART_BYTES};
 pub use membership::nodes::NodeRecord;
 pub use membership::report::{GroupReport, PeerReport};
 pub use metrics::{Counter, LaneMetrics, LaneTable, MetricInfo, ShardMetrics, Stages};
-pub use net::{BindError, NodeTls, Secure, TlsError, bind_listener};
+pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
 pub use news::{Event, Events};
 pub use protocol::{ConnectionInfo, Door, Protocol, ProtocolFactory, Ticket};
 pub use raft_core::{
-    ConfChange, ConfChangeError, ConfState, ConfStep, GroupId, Index, LogId, NodeId, Term,
-    TransferError, Transition,
+    ConfChange, ConfChangeError, ConfState, ConfStep, EntryKind, GroupId, Index, LogId, NodeId,
+    Term, TransferError, Transition,
 };
+pub use remains::{Remains, RemainsError, Replayed, ReplicaRemains};
 pub use request::{Op, Outcome, RequestError};
 pub use scrape::Metrics;
 pub use state_machine::{ApplyBatch, Replies, RestoreError, StateMachine};

@@ -140,9 +140,13 @@ impl Outlet for HostOutlet<'_> {
         self.snapshots.borrow_mut().remove(&group);
     }
 
-    fn note(&mut self, to: NodeId, note: &Note) {
+    fn note(&mut self, to: NodeId, note: &Note) -> bool {
+        if self.lanes.is_full(to) {
+            return false;
+        }
         // A lane that is down tells what matters when it comes up.
         self.lanes.push_bulk(to, &net::Bulk::Note(note.encode()));
+        true
     }
 
     fn reply(&mut self, to: ReplyTo, outcome: Outcome) {

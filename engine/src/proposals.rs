@@ -76,6 +76,13 @@ impl<S: Storage> Shard<S> {
         until: Option<Tick>,
         io: &mut impl Outlet,
     ) {
+        let lagging = match &op {
+            Op::Write(command) => self.who_lags(group, command),
+            _ => None,
+        };
+        if let Some(node) = lagging {
+            return self.answer(to, Err(RequestError::TooNew { node }), io);
+        }
         match op {
             Op::Read(query) => {
                 let Some(replica) = self.replica(group) else { return };

@@ -27,11 +27,15 @@ const EXPECTED: usize = 32;
 const SCRATCH_MAX: usize = 1 << 20;
 
 impl<S: Storage> Shard<S> {
+    pub(crate) fn new_read(&mut self) -> ReadId {
+        self.next_read += 1;
+        ReadId(self.next_read)
+    }
+
     /// Asks for one confirmation per group with reads that came in this turn.
     pub(crate) fn ask_for_reads(&mut self, io: &mut impl Outlet) {
         for group in std::mem::take(&mut self.reads_open) {
-            let id = ReadId(self.next_read);
-            self.next_read += 1;
+            let id = self.new_read();
             let Some(replica) = self.replica(group) else { continue };
             let reads = std::mem::take(&mut replica.reads_open);
             if reads.is_empty() {
@@ -92,6 +96,7 @@ impl<S: Storage> Shard<S> {
     /// Answers the reads that became safe, and starts those over that lost their leader.
     pub(crate) fn settle_reads(&mut self, ready: &mut MultiReady, io: &mut impl Outlet) {
         for (group, id, outcome) in ready.reads.drain(..) {
+            self.settle_asked(group, id, outcome);
             let Some(replica) = self.replica(group) else { continue };
             // A batch that is not there was answered when a later entry was committed, or started
             // over when leadership was lost.

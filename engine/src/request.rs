@@ -66,6 +66,13 @@ pub enum RequestError {
     /// The command is larger than an entry may be. Certainly not applied.
     #[error("the command is larger than an entry may be")]
     TooLarge,
+    /// A node with a replica of the group is of an earlier version, which does not understand the
+    /// command. Certainly not applied.
+    #[error("node {node} does not understand this command yet; upgrade it first")]
+    TooNew {
+        /// The node.
+        node: NodeId,
+    },
     /// The replica or the node has stopped. Certainly not applied.
     #[error("the replica has stopped; see the log of the node")]
     Stopped,

@@ -59,6 +59,8 @@ pub(crate) struct ShardLimits {
     pub(crate) unit_bytes_max: usize,
     /// A log longer than this since the last snapshot is due for the next, in bytes.
     pub(crate) snapshot_log_bytes: u64,
+    /// The newest version of commands that is understood here.
+    pub(crate) command_version: u8,
 }
 
 /// The groups of one core.
@@ -248,7 +250,9 @@ impl<S: Storage> Shard<S> {
         if self.replica(group).is_none() {
             return self.step_unknown(group, from, &message);
         }
-        self.tell_removed(group, from, &message);
+        if matches!(message, Message::PreVote(_) | Message::RequestVote(_)) {
+            self.ask_for_members(group, from);
+        }
         if let Some(replica) = self.replica(group).filter(|r| r.stopped) {
             // It takes no part any more, but it can say where to go.
             if matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_)) {

@@ -17,6 +17,18 @@ pub trait StateMachine: 'static {
     /// until it is exhausted.
     fn apply(&mut self, batch: &mut ApplyBatch<'_>);
 
+    /// Since which version of its commands this state machine understands this one; `u8::MAX` if it
+    /// is of a later version than the program. Replicas come to the same state only if all of them
+    /// understand the same, also while nodes are upgraded one after the other. So what a command
+    /// does never changes: a new way is a new command, of a new version, which the program names in
+    /// [`EngineConfig::command_version`](crate::EngineConfig::command_version). A leader refuses it
+    /// while it knows of a member that does not understand it, and a replica that meets one in its
+    /// log stops there until its node is upgraded. Called for every command, so it should be quick.
+    fn command_version(&self, command: &[u8]) -> u8 {
+        let _ = command;
+        0
+    }
+
     /// Answers a query from the current state by appending to `reply`. Called when the answer is
     /// linearizable: leadership was confirmed after the query came in.
     fn read(&mut self, query: &[u8], reply: &mut Vec<u8>);

@@ -5,6 +5,7 @@
 //! Leaders are hints: one atomic word per group, stored by the shard that owns the replica. A stale
 //! hint costs a redirect, never a wrong answer.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -51,6 +52,8 @@ pub const GROUP_NUMBER_MAX: u64 = (CHUNK * CHUNKS) as u64;
 struct Nodes {
     specs: Arc<Vec<NodeSpec>>,
     connected: Vec<NodeId>,
+    /// Which version of commands each other node understood when it was met last.
+    command_versions: BTreeMap<NodeId, u8>,
 }
 
 /// What a node knows of itself and of the cluster.
@@ -87,7 +90,11 @@ impl NodeView {
             node,
             cluster_id,
             peer_addr: nodes.iter().find(|spec| spec.id == node).map(|spec| spec.peer_addr),
-            nodes: RwLock::new(Nodes { specs: Arc::new(nodes), connected: vec![node] }),
+            nodes: RwLock::new(Nodes {
+                specs: Arc::new(nodes),
+                connected: vec![node],
+                command_versions: BTreeMap::new(),
+            }),
             groups: RwLock::new(Arc::new(groups)),
             leaders: (0..CHUNKS).map(|_| OnceLock::new()).collect(),
             shards: (0..shards).map(|_| Arc::new(ShardMetrics::default())).collect(),
@@ -218,6 +225,18 @@ impl NodeView {
         if up && known && id != self.node {
             nodes.connected.push(id);
         }
+    }
+
+    /// Notes which version of commands a node understands.
+    pub fn note_command_version(&self, id: NodeId, version: u8) {
+        write(&self.nodes).command_versions.insert(id, version);
+    }
+
+    /// Which version of commands another node understood when it was met last; none if it was not
+    /// met since this one started.
+    #[must_use]
+    pub fn command_version(&self, id: NodeId) -> Option<u8> {
+        read(&self.nodes).command_versions.get(&id).copied()
     }
 
     /// The counters of each shard.

@@ -190,9 +190,10 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
     assert_eq!(ask(&others, |c| c.write(group, &b"b"[..]).wait()), [2]);
     // It answers no more; once it is dropped it says who does.
     let epoch = report(&others[leader(&others, group)], group).unwrap().epoch;
-    eventually("it leads no more", || (!report(&clients[place], group)?.leads).then_some(()));
+    eventually("it has heard that it is no member", || {
+        report(&clients[place], group).is_none().then_some(())
+    });
     let drop = AdminOp::Drop { epoch, gone: false };
-    step(&clients[place], group, drop.clone()).unwrap();
     assert_eq!(step(&clients[place], group, drop), Ok("ok".into()));
     let unknown = clients[place].read(group, &b""[..]).wait();
     assert_eq!(unknown, Err(RequestError::UnknownGroup(group)));
@@ -220,6 +221,16 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
         report.conf.learners.contains(&me).then_some(())
     });
     assert!(there < 3);
+    // Removed while it is away it holds nothing as soon as it is back.
+    again.shutdown();
+    let remove = AdminOp::Change { change: ConfChange::new([ConfStep::Remove(me)]), epoch: None };
+    step(&others[leader(&others, group)], group, remove).unwrap();
+    let again = start(me.0, known, folder.path(), place == 3);
+    let client = again.client();
+    eventually("it holds nothing", || {
+        let status = step(&client, group, AdminOp::Status);
+        (status == Err(RequestError::UnknownGroup(group))).then_some(())
+    });
 }
 
 /// Whoever sent something to a node on its old lane must hear that it is lost.

@@ -71,6 +71,7 @@ fn greet(addr: SocketAddr, incarnation: u64) -> TcpStream {
         shard: 0,
         shards: 1,
         features: net::FEATURE_SNAPSHOTS,
+        command_version: 0,
         key_groups: 0,
     };
     let mut bytes = Vec::new();

@@ -3,17 +3,19 @@
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 
+#[path = "../../net/tests/support/authority.rs"]
+mod authority;
 mod support;
 
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use authority::Authority;
 use engine::{
     ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, RequestError,
     RestoreError, StateMachine, TlsFiles,
 };
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use support::{nodes, wait_for};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -52,26 +54,10 @@ impl StateMachine for Counter {
     }
 }
 
-/// Who signs certificates.
-struct Authority {
-    pem: String,
-    issuer: Issuer<'static, KeyPair>,
-}
-
 impl Authority {
-    fn new() -> Self {
-        let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let pem = params.self_signed(&key).unwrap().pem();
-        Self { pem, issuer: Issuer::new(params, key) }
-    }
-
     /// The files of a node whose certificate speaks for this name, and that believes `ca`.
     fn files(&self, name: &str, ca: &Self, folder: &Path) -> TlsFiles {
-        let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new(vec![name.to_owned()]).unwrap();
-        let cert = params.signed_by(&key, &self.issuer).unwrap();
+        let [cert, key] = self.sign(&[name]);
         let folder = folder.join(format!("certificates-{name}"));
         fs::create_dir_all(&folder).unwrap();
         let write = |name: &str, text: &str| {
@@ -80,8 +66,8 @@ impl Authority {
             path
         };
         TlsFiles {
-            cert: write("cert.pem", &cert.pem()),
-            key: write("key.pem", &key.serialize_pem()),
+            cert: write("cert.pem", &cert),
+            key: write("key.pem", &key),
             ca: write("ca.pem", &ca.pem),
             domain: "example".to_owned(),
         }
@@ -157,6 +143,20 @@ fn a_cluster_with_certificates_works_also_for_snapshots() {
     assert!(leaders);
     let refused: u64 = engines.iter().map(|e| metric(e, "peers_refused")).sum();
     assert_eq!(refused + metric(&third, "peers_refused"), 0);
+}
+
+#[test]
+fn nodes_meet_by_renewed_certificates() {
+    let (folder, old, new, nodes) = (temp(), Authority::new(), Authority::new(), nodes(2));
+    let files = |ca: &Authority, node| ca.files(&format!("node-{node}.example"), ca, folder.path());
+    let run = |ca, node| start(node, &nodes, folder.path(), Some(files(ca, node)));
+    let (first, second) = (run(&old, 1), run(&old, 2));
+    write_all(&[first.client(), second.client()], 1);
+    // The old authority is believed no more. Who starts now knows only the new one.
+    files(&new, 1);
+    second.shutdown();
+    let second = run(&new, 2);
+    write_all(&[first.client(), second.client()], 1);
 }
 
 /// Nodes 1 and 2 are sound; what node 3 may be must not come in, whoever dials.

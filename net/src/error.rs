@@ -156,7 +156,10 @@ pub enum Refusal {
         node: NodeId,
     },
     /// The other node runs another number of shards. State unchanged.
-    #[error("the other side runs {theirs} shards and this node {ours}; both must run as many")]
+    #[error(
+        "the other side runs {theirs} shards and this node {ours}; both must run as many. A node \
+         that holds nothing yet begins anew with an empty folder"
+    )]
     ShardCount {
         /// The shards of the other side.
         theirs: u32,

@@ -44,7 +44,7 @@ pub use session::{
     HANDSHAKE_TIMEOUT, HELLO_BYTES, Hello, PROTOCOL_VERSION, Peers, Session, SessionEvent,
     encode_hello, in_time, read_hello, validate,
 };
-pub use tls::{ClientTls, NodeTls, Secure, Tls, TlsError};
+pub use tls::{ClientTls, ClientTlsFiles, NodeTls, Secure, Tls, TlsError, TlsFiles};
 pub use uring::{
     DIALED_KEEPALIVE, DIALED_SILENCE_MAX, SocketEvent, SocketId, SocketLimits, Sockets,
     bind_listener,

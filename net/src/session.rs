@@ -26,6 +26,10 @@ pub const HELLO_BYTES: usize = 64;
 /// How long the exchange of hellos may take.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Bits that are features, and their mask.
+const FEATURE_BITS: u32 = 24;
+const FEATURES: u32 = (1 << FEATURE_BITS) - 1;
+
 /// What each side of a lane says first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
@@ -42,8 +46,12 @@ pub struct Hello {
     /// How many shards the node runs.
     pub shards: u32,
     /// Optional features, one bit each, as [`FEATURE_NOTES`](crate::FEATURE_NOTES). Unknown bits
-    /// are ignored, and a feature is used when both sides name it.
+    /// are ignored, and a feature is used when both sides name it. The highest eight bits are not
+    /// of them.
     pub features: u32,
+    /// The newest version of commands that the node's state machines understand. It lies in the
+    /// highest byte of the features, where nodes that know of no versions have a zero.
+    pub command_version: u8,
     /// Over how many groups the cluster spreads keys; zero if that does not matter, or is not said.
     pub key_groups: u32,
 }
@@ -85,7 +93,8 @@ pub fn encode_hello(hello: &Hello, out: &mut Vec<u8>) {
         incarnation: hello.incarnation.to_le(),
         shard: hello.shard.to_le(),
         shards: hello.shards.to_le(),
-        features: hello.features.to_le(),
+        features: (hello.features & FEATURES | u32::from(hello.command_version) << FEATURE_BITS)
+            .to_le(),
         key_groups: hello.key_groups.to_le(),
     };
     raw.crc = raw.checksum().to_le();
@@ -130,7 +139,8 @@ fn take_hello(input: &mut BytesMut) -> Result<Option<Hello>, Refusal> {
         incarnation: u64::from_le(raw.incarnation),
         shard: u32::from_le(raw.shard),
         shards: u32::from_le(raw.shards),
-        features: u32::from_le(raw.features),
+        features: u32::from_le(raw.features) & FEATURES,
+        command_version: (u32::from_le(raw.features) >> FEATURE_BITS) as u8,
         key_groups: u32::from_le(raw.key_groups),
     }))
 }

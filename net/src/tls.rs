@@ -5,12 +5,18 @@
 //! 3 of a cluster whose domain is `example`. The dialer insists on the name of the node it dials,
 //! the acceptor on that of the node which the hello then names.
 
+mod files;
+
+pub use files::{ClientTlsFiles, TlsFiles};
+
 use std::fmt;
 use std::io::{self, BufRead, Write};
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use files::Current;
 use raft_core::NodeId;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
@@ -19,12 +25,20 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     ClientConfig, ClientConnection, Connection, DigitallySignedStruct, RootCertStore, ServerConfig,
-    ServerConnection, SignatureScheme,
+    ServerConnection, SignatureScheme, SupportedProtocolVersion,
 };
 
 /// Why there is no TLS: each one sentence. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
+    /// A file cannot be read.
+    #[error("the file {path} cannot be read: {error}")]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// What the system said.
+        error: io::Error,
+    },
     /// A PEM text holds nothing of what it should.
     #[error("no {0} is found in the PEM text that should hold one")]
     Missing(&'static str),
@@ -42,11 +56,16 @@ pub enum TlsError {
     Refused(rustls::Error),
 }
 
+/// What nodes speak with each other, and with clients of their own.
+static NEWEST: [&SupportedProtocolVersion; 1] = [&rustls::version::TLS13];
+
+/// The dialing side and the accepting side.
+type Ends = (Arc<ClientConfig>, Arc<ServerConfig>);
+
 /// What a node needs to speak TLS with its peers. Cheap to clone.
 #[derive(Clone)]
 pub struct Tls {
-    client: Arc<ClientConfig>,
-    server: Arc<ServerConfig>,
+    ends: Current<Ends>,
     domain: Arc<str>,
 }
 
@@ -62,32 +81,8 @@ impl Tls {
         authorities: &[u8],
         domain: &str,
     ) -> Result<Self, TlsError> {
-        let unusable = |error: &dyn fmt::Display| TlsError::Unusable(error.to_string());
-        name_of(NodeId(u64::MAX), domain).ok_or_else(|| TlsError::Domain(domain.to_owned()))?;
-        let certs = certificates(certs)?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Missing("key"))?;
-        let roots = Arc::new(roots(authorities)?);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let versions = &[&rustls::version::TLS13];
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
-            .build()
-            .map_err(|error| unusable(&error))?;
-        let mut server = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(versions)
-            .map_err(|error| unusable(&error))?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(certs.clone(), key.clone_key())
-            .map_err(|error| unusable(&error))?;
-        // A lane is made once and stays: nothing is resumed.
-        server.send_tls13_tickets = 0;
-        let mut client = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(versions)
-            .map_err(|error| unusable(&error))?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(certs, key)
-            .map_err(|error| unusable(&error))?;
-        client.resumption = rustls::client::Resumption::disabled();
-        Ok(Self { client: Arc::new(client), server: Arc::new(server), domain: domain.into() })
+        let ends = Current::new(ends(certs, key, authorities, domain)?);
+        Ok(Self { ends, domain: domain.into() })
     }
 
     /// The dialing side of a connection to this node.
@@ -97,7 +92,7 @@ impl Tls {
     pub fn dial(&self, node: NodeId) -> Result<Secure, TlsError> {
         let domain = || TlsError::Domain(self.domain.to_string());
         let name = name_of(node, &self.domain).ok_or_else(domain)?;
-        let connection = ClientConnection::new(self.client.clone(), name);
+        let connection = ClientConnection::new(self.ends.get().0.clone(), name);
         Ok(self.secure(connection.map_err(TlsError::Refused)?.into()))
     }
 
@@ -106,13 +101,31 @@ impl Tls {
     /// # Errors
     /// [`TlsError::Refused`] if the system has no randomness.
     pub fn accept(&self) -> Result<Secure, TlsError> {
-        let connection = ServerConnection::new(self.server.clone());
+        let connection = ServerConnection::new(self.ends.get().1.clone());
         Ok(self.secure(connection.map_err(TlsError::Refused)?.into()))
     }
 
     fn secure(&self, connection: Connection) -> Secure {
         Secure::new(connection, self.domain.clone())
     }
+}
+
+fn ends(certs: &[u8], key: &[u8], authorities: &[u8], domain: &str) -> Result<Ends, TlsError> {
+    let unusable = |error: &dyn fmt::Display| TlsError::Unusable(error.to_string());
+    name_of(NodeId(u64::MAX), domain).ok_or_else(|| TlsError::Domain(domain.to_owned()))?;
+    let mut server = server_config(certs, key, Some(authorities), &NEWEST)?;
+    // A lane is made once and stays: nothing is resumed.
+    server.send_tls13_tickets = 0;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Missing("key"))?;
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut client = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&NEWEST)
+        .map_err(|error| unusable(&error))?
+        .with_root_certificates(Arc::new(roots(authorities)?))
+        .with_client_auth_cert(certificates(certs)?, key)
+        .map_err(|error| unusable(&error))?;
+    client.resumption = rustls::client::Resumption::disabled();
+    Ok((Arc::new(client), Arc::new(server)))
 }
 
 impl fmt::Debug for Tls {
@@ -125,41 +138,42 @@ impl fmt::Debug for Tls {
 ///
 /// It shows them a certificate. They need to show one only where authorities are given.
 #[derive(Clone)]
-pub struct ClientTls(Arc<ServerConfig>);
+pub struct ClientTls(Current<ServerConfig>);
 
 impl ClientTls {
-    /// From PEM texts: the node's certificates, the first of them its own, its key, and the
-    /// authorities whose clients are let in, if not all are.
-    ///
-    /// # Errors
-    /// [`TlsError::Missing`] or [`TlsError::Unusable`].
-    pub fn new(certs: &[u8], key: &[u8], authorities: Option<&[u8]>) -> Result<Self, TlsError> {
-        let unusable = |error: &dyn fmt::Display| TlsError::Unusable(error.to_string());
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Missing("key"))?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|error| unusable(&error))?;
-        let builder = match authorities {
-            None => builder.with_no_client_auth(),
-            Some(authorities) => {
-                let roots = Arc::new(roots(authorities)?);
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
-                builder.with_client_cert_verifier(verifier.build().map_err(|e| unusable(&e))?)
-            }
-        };
-        let server = builder.with_single_cert(certificates(certs)?, key);
-        Ok(Self(Arc::new(server.map_err(|error| unusable(&error))?)))
-    }
-
     /// The accepting side of a client's connection.
     ///
     /// # Errors
     /// [`TlsError::Refused`] if the system has no randomness.
     pub fn accept(&self) -> Result<Secure, TlsError> {
-        let connection = ServerConnection::new(self.0.clone()).map_err(TlsError::Refused)?;
+        let connection = ServerConnection::new(self.0.get()).map_err(TlsError::Refused)?;
         Ok(Secure::new(connection.into(), Arc::from("")))
     }
+}
+
+/// What a node goes by that speaks these versions with its clients.
+fn server_config(
+    certs: &[u8],
+    key: &[u8],
+    authorities: Option<&[u8]>,
+    versions: &[&'static SupportedProtocolVersion],
+) -> Result<ServerConfig, TlsError> {
+    let unusable = |error: &dyn fmt::Display| TlsError::Unusable(error.to_string());
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Missing("key"))?;
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ServerConfig::builder_with_provider(provider.clone())
+        .with_protocol_versions(versions)
+        .map_err(|error| unusable(&error))?;
+    let builder = match authorities {
+        None => builder.with_no_client_auth(),
+        Some(authorities) => {
+            let roots = Arc::new(roots(authorities)?);
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
+            builder.with_client_cert_verifier(verifier.build().map_err(|e| unusable(&e))?)
+        }
+    };
+    let server = builder.with_single_cert(certificates(certs)?, key);
+    server.map_err(|error| unusable(&error))
 }
 
 impl fmt::Debug for ClientTls {
@@ -199,7 +213,7 @@ impl NodeTls {
             .build()
             .map_err(|error| unusable(&error))?;
         let builder = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&rustls::version::TLS13])
+            .with_protocol_versions(&NEWEST)
             .map_err(|error| unusable(&error))?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(AnyName { names, signed }));

@@ -30,6 +30,7 @@ fn hello(node: u64, shard: u32) -> Hello {
         shard,
         shards: SHARDS,
         features: 0,
+        command_version: 0,
         key_groups: 0,
     }
 }

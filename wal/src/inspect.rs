@@ -17,7 +17,7 @@ mod verify;
 mod walk;
 
 pub use error::InspectError;
-pub use export::{Export, ExportedEntry};
+pub use export::Export;
 pub use files::Files;
 pub use quarantine::{Lost, Quarantine};
 pub use stat::{BatchCounts, GroupStat, KindStat, SegmentStat, Stat, stat};

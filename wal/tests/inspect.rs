@@ -12,7 +12,7 @@ use common::{
     BLOCK, Driver, STORE, check, config, entry, fill, flip, folder, hard, open, patch, segments,
     used,
 };
-use raft_core::{GroupId, Index};
+use raft_core::{EntryKind, GroupId, Index};
 use wal::inspect::{
     Export, Files, Follow, InspectError, Item, Quarantine, Verdict, kind_name, stat, tail, verify,
     walk,
@@ -215,23 +215,27 @@ fn a_group_is_exported_as_a_node_would_find_it() {
     log.run_until(mark.unwrap()).unwrap();
     log.close().unwrap();
     let mut files = Files::open(dir.path()).unwrap();
-    let mut export = Export::open(&mut files, GroupId(7)).unwrap();
-    assert_eq!((export.first(), export.last()), (Index(1), Index(145)));
-    assert_eq!(export.hard_state(), hard(2, 5, 144));
+    let mut export = Export::open(&mut files).unwrap();
+    assert_eq!(export.groups().collect::<Vec<_>>(), [GroupId(7)]);
+    let log = export.log(GroupId(7)).unwrap();
+    assert_eq!((log.first(), log.last()), (Index(1), Index(145)));
+    assert_eq!(log.hard_state(), hard(2, 5, 144));
     for index in 1..=145 {
-        let found = export.entry(Index(index)).unwrap().unwrap();
+        let found = export.entry(GroupId(7), Index(index)).unwrap().unwrap();
         let (term, len) = (if index < 140 { 1 } else { 2 }, if index < 145 { 2000 } else { 0 });
         let expected = entry(7, term, index, len);
         assert_eq!((found.id, &found.data), (expected.id, &expected.data));
-        assert_eq!(found.kind, if len == 0 { "no-op" } else { "normal" });
+        assert_eq!(found.kind, if len == 0 { EntryKind::NoOp } else { EntryKind::Normal });
     }
-    assert_eq!(export.entry(Index(146)).unwrap(), None);
-    let refused = Export::open(&mut files, GroupId(8)).err().unwrap();
+    assert_eq!(export.entry(GroupId(7), Index(146)).unwrap(), None);
+    let refused = export.log(GroupId(8)).err().unwrap();
     assert!(matches!(refused, InspectError::NoGroup { group: GroupId(8) }), "{refused}");
     drop(files);
     flip(&used(dir.path())[1], 5 * BLOCK + 64 + 40 + 1000);
     let mut files = Files::open(dir.path()).unwrap();
-    let refused = Export::open(&mut files, GroupId(7)).err().unwrap();
+    let mut export = Export::open(&mut files).unwrap();
+    let mut entries = export.entries(GroupId(7), Index(0));
+    let refused = entries.find_map(Result::err).unwrap();
     assert!(matches!(refused, InspectError::Open(OpenError::Corrupt(_))), "{refused}");
 }
 

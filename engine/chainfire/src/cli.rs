@@ -1,16 +1,22 @@
 //! The command line.
 
-use std::io::IsTerminal;
+use std::fs::File;
+use std::io::{BufWriter, IsTerminal, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use clap::{Args, Parser, Subcommand};
+use raft_core::GroupId;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 use crate::backup;
 use crate::config::{Config, NodeEntry};
+use crate::machine::Machine;
+use crate::node::Salvaged;
 use crate::server::Server;
 use crate::store::forget_members;
 
@@ -48,6 +54,21 @@ enum Verb {
         #[arg(long)]
         from: PathBuf,
     },
+    /// Save what stopped nodes hold, when too few are left to run, in a file for `restore`
+    #[command(after_help = "\
+The node counts that came furthest: what was acknowledged last may be missing if most nodes are not
+among them, and a change may be there that was not acknowledged. Nothing in the folders is changed.
+
+Examples:
+  chainfire salvage rest /var/lib/chainfire
+  chainfire restore --config new.toml --from rest      on each node of a new cluster")]
+    Salvage {
+        /// The file to write
+        file: PathBuf,
+        /// The data folders of all nodes that are left, none of them running
+        #[arg(required = true)]
+        folders: Vec<PathBuf>,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -55,7 +76,7 @@ struct NodeOptions {
     /// The configuration file
     #[arg(long)]
     config: PathBuf,
-    /// Which of the nodes this is, if the file says otherwise
+    /// Which of the nodes this is, if the file does not say or says otherwise
     #[arg(long)]
     node: Option<u64>,
     /// The data folder, if the file says otherwise
@@ -95,11 +116,13 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 #[must_use]
 pub fn run() -> ExitCode {
     let cli = Cli::parse();
+    open_files();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let ended = runtime.map_err(Failure::from).and_then(|runtime| match cli.command {
         Verb::Dev(options) => runtime.block_on(dev(&options)),
         Verb::Start(node) => runtime.block_on(async { start(&node.read()?).await }),
         Verb::Restore { node, from } => restore(node, &from),
+        Verb::Salvage { file, folders } => salvage(&file, &folders),
     });
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -110,11 +133,20 @@ pub fn run() -> ExitCode {
     }
 }
 
+/// Asks for as many open files as the system allows: what it gives to programs that do not is few
+/// for a server, since each client takes one.
+fn open_files() {
+    let limit = getrlimit(Resource::Nofile);
+    // It goes with fewer too.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+}
+
 async fn start(config: &Config) -> Result<(), Failure> {
     log_to_stderr(&config.log);
     let server = Server::start(config).await?;
     println!("node {} of cluster {} is up", config.node, config.cluster);
-    println!("connect: etcdctl --endpoints {} endpoint status", server.client_address());
+    let tls = if config.client_tls.is_some() { "https://" } else { "" };
+    println!("connect: etcdctl --endpoints {tls}{} endpoint status", server.client_address());
     run_until_told(vec![server]).await
 }
 
@@ -134,6 +166,39 @@ fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {
     );
     println!("restore the same file on the other nodes, then start them all");
     Ok(())
+}
+
+fn salvage(file: &Path, folders: &[PathBuf]) -> Result<(), Failure> {
+    let beside = |ending: &str| {
+        let mut name = file.as_os_str().to_owned();
+        name.push(ending);
+        PathBuf::from(name)
+    };
+    let (snapshot, partial) = (beside(".snapshot"), beside(".partial"));
+    let saved = save_remains(folders, &snapshot, &partial);
+    // What was there under the name of the file stays until the new one is whole.
+    let named = saved.and_then(|saved| Ok((std::fs::rename(&partial, file)?, saved)));
+    for path in [snapshot, partial] {
+        // The second is gone if all went well.
+        let _ = std::fs::remove_file(path);
+    }
+    let ((), Salvaged { last, error, .. }) = named?;
+    println!("{} has everything up to entry {}", file.display(), last.index);
+    error.map_or(Ok(()), |error| Err(format!("but no more, as {error}").into()))
+}
+
+fn save_remains(folders: &[PathBuf], snapshot: &Path, to: &Path) -> Result<Salvaged, Failure> {
+    let machine = || Machine::new(Arc::default());
+    let out = BufWriter::new(File::create(snapshot)?);
+    let saved = crate::node::salvage(folders, GroupId(1), machine, out)?;
+    let (mut file, mut written) = (File::create(to)?, Ok(()));
+    backup::save(snapshot, saved.cluster as u64, |part, _| {
+        written = file.write_all(&part);
+        written.is_ok()
+    })?;
+    written?;
+    file.sync_all()?;
+    Ok(saved)
 }
 
 async fn dev(options: &DevOptions) -> Result<(), Failure> {

@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use net::{Tls, TlsError};
+use net::{ClientTls, ClientTlsFiles, Tls, TlsError, TlsFiles};
 use raft_core::NodeId;
 use serde::Deserialize;
+use tokio_rustls::rustls::DEFAULT_VERSIONS;
 
 use crate::node::{NodeConfig, StartError};
 
@@ -30,7 +31,10 @@ pub enum ConfigError {
     },
     /// The files for TLS cannot be used. Nothing was started.
     #[error("TLS between nodes cannot be used: {0}")]
-    Tls(#[from] TlsError),
+    Tls(TlsError),
+    /// The files for TLS with clients cannot be used. Nothing was started.
+    #[error("TLS with clients cannot be used: {0}")]
+    ClientTls(TlsError),
 }
 
 /// One node as the file lists it.
@@ -59,11 +63,24 @@ pub struct TlsEntry {
     pub domain: Option<String>,
 }
 
+/// The files for TLS with clients.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
+#[serde(deny_unknown_fields)]
+pub struct ClientTlsEntry {
+    /// The certificate that clients are shown, in PEM.
+    pub cert: PathBuf,
+    /// Its key.
+    pub key: PathBuf,
+    /// If given, clients must show a certificate that this authority signed.
+    pub ca: Option<PathBuf>,
+}
+
 /// The settings of a node.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// This node's number.
+    /// This node's number; zero until somebody says it.
+    #[serde(default)]
     pub node: u64,
     /// The name of the cluster: nodes of another name are refused.
     pub cluster: String,
@@ -85,9 +102,13 @@ pub struct Config {
     pub log: String,
     /// TLS between nodes, for all or none.
     pub tls: Option<TlsEntry>,
-    /// What the files for TLS hold, once they are read.
+    /// TLS with clients.
+    pub client_tls: Option<ClientTlsEntry>,
+    /// What these files hold.
     #[serde(skip)]
     loaded_tls: Option<Tls>,
+    #[serde(skip)]
+    loaded_client_tls: Option<ClientTls>,
 }
 
 const fn quota_bytes() -> usize {
@@ -100,6 +121,24 @@ const fn snapshot_log_bytes() -> u64 {
 
 fn log() -> String {
     "info".to_owned()
+}
+
+impl TlsEntry {
+    fn load(&self, cluster: &str) -> Result<Tls, ConfigError> {
+        let Self { cert, key, ca, domain } = self.clone();
+        let domain = domain.unwrap_or_else(|| cluster.to_owned());
+        TlsFiles { cert, key, ca, domain }.load().map_err(ConfigError::Tls)
+    }
+}
+
+impl ClientTlsEntry {
+    fn load(&self) -> Result<ClientTls, ConfigError> {
+        let Self { cert, key, ca } = self.clone();
+        // Many probes, and programs that post JSON, offer nothing but HTTP/1.
+        let loaded =
+            ClientTlsFiles { cert, key, ca }.load_for(DEFAULT_VERSIONS, &["h2", "http/1.1"]);
+        loaded.map_err(ConfigError::ClientTls)
+    }
 }
 
 impl Config {
@@ -116,7 +155,9 @@ impl Config {
             snapshot_log_bytes: snapshot_log_bytes(),
             log: log(),
             tls: None,
+            client_tls: None,
             loaded_tls: None,
+            loaded_client_tls: None,
         }
     }
 
@@ -125,19 +166,22 @@ impl Config {
     /// # Errors
     /// [`ConfigError`], one sentence.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text = |path: &Path| {
-            std::fs::read_to_string(path)
-                .map_err(|error| ConfigError::Read { path: path.to_owned(), error })
-        };
         let wrong = |error| ConfigError::Toml { path: path.to_owned(), error: Box::new(error) };
-        let mut config: Self = toml::from_str(&text(path)?).map_err(wrong)?;
-        if let Some(TlsEntry { cert, key, ca, domain }) = &config.tls {
-            let (cert, key, ca) = (text(cert)?, text(key)?, text(ca)?);
-            let domain = domain.as_ref().unwrap_or(&config.cluster);
-            let tls = Tls::new(cert.as_bytes(), key.as_bytes(), ca.as_bytes(), domain)?;
-            config.loaded_tls = Some(tls);
+        let text = std::fs::read_to_string(path)
+            .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
+        let mut config: Self = toml::from_str(&text).map_err(wrong)?;
+        if let Some(entry) = &config.client_tls {
+            config.loaded_client_tls = Some(entry.load()?);
+        }
+        if let Some(entry) = &config.tls {
+            config.loaded_tls = Some(entry.load(&config.cluster)?);
         }
         Ok(config)
+    }
+
+    /// What the door needs to speak TLS with clients, if it does.
+    pub(crate) fn client_tls(&self) -> Option<ClientTls> {
+        self.loaded_client_tls.clone()
     }
 
     /// This node among the nodes.

@@ -9,10 +9,12 @@
 //! it. The store is in `store/`, etcd's services in `door/`.
 
 pub mod api;
+mod authority;
 mod backup;
 pub mod cli;
 mod clocks;
 mod config;
+mod connections;
 mod door;
 mod machine;
 mod node;
@@ -20,11 +22,12 @@ mod server;
 pub mod store;
 mod watches;
 
-pub use config::{Config, ConfigError, NodeEntry, TlsEntry};
+pub use config::{ClientTlsEntry, Config, ConfigError, NodeEntry, TlsEntry};
 pub use net::{Tls, TlsError};
 pub use node::{
     ChangeError, ChangeRefusal, FoundError, NodeConfig, NodeStatus, RaftNode, ReadError,
-    RestoreError, SnapshotFile, StartError, StateMachine, TransferError, WriteError, found,
+    RestoreError, SalvageError, Salvaged, SnapshotFile, StartError, StateMachine, TransferError,
+    WriteError, found, salvage,
 };
 pub use raft_core::{Bytes, ConfState, GroupId, Index, LogId, NodeId, Role, Term};
 pub use server::Server;

@@ -63,8 +63,8 @@ impl Machine {
             self.clocks = Clocks::default();
             leases.iter().for_each(|(id, lease)| self.clocks.start(*id, Some(lease), now));
         }
-        let ended = self.clocks.ended(now).filter_map(|id| Some((id, leases.get(&id)?)));
-        ended.map(|(id, lease)| Expiry { id, renewals: lease.renewals }).collect()
+        let ended = self.clocks.ended(now).filter_map(|id| Some(leases.get(&id)?.expiry(id)));
+        ended.collect()
     }
 
     /// How many seconds a lease has left, if it exists.
@@ -85,8 +85,12 @@ pub(crate) fn address_of(url: &str) -> Option<SocketAddr> {
 impl StateMachine for Machine {
     type Reply = Result<Reply, StoreError>;
 
-    fn apply(&mut self, _: LogId, command: &Bytes) -> Self::Reply {
-        self.store.apply(command)
+    fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Reply {
+        let reply = self.store.apply(at.index, command);
+        // Who went on without it would differ from the others from then on.
+        let known = !matches!(reply, Err(StoreError::Unknown));
+        assert!(known, "entry {at} is a command of a later version: upgrade this node");
+        reply
     }
 
     fn settled(&mut self) {
@@ -148,7 +152,7 @@ mod tests {
         apply(&mut machine, What::Renew(7));
         assert_eq!(machine.overdue(start + 6 * second, term), []);
         assert_eq!(machine.overdue(start + 10 * second, term), []);
-        let overdue = [Expiry { id: 7, renewals: 1 }];
+        let overdue = [Expiry { id: 7, renewals: 1, heard: 0 }];
         assert_eq!(machine.overdue(start + 11 * second, term), overdue);
         // Another leader begins anew.
         assert_eq!(machine.overdue(start + 12 * second, Term(2)), []);

@@ -3,16 +3,16 @@
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, Role};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
-use tonic::transport::server::TcpIncoming;
 
 use crate::api::Member;
 use crate::config::Config;
+use crate::connections;
 use crate::door::{Door, Shared, Standing};
 use crate::machine::Machine;
 use crate::node::{NodeStatus, RaftNode, StartError};
@@ -23,10 +23,10 @@ use crate::store::command::What;
 const HOUSE_LOOK: Duration = Duration::from_millis(500);
 /// How often a node tries to say who it is.
 const INTRODUCE_AGAIN: Duration = Duration::from_millis(500);
-/// How often a client that is silent is asked whether it is there.
-const CLIENT_LOOK: Duration = Duration::from_secs(60);
 /// How long calls may go on when a node ends.
 const PATIENCE: Duration = Duration::from_secs(2);
+
+const NOBODY: &str = "this node is not among the nodes: say which it is, as `node` or --node";
 
 /// A running node. Dropping it leaves it running until its runtime ends.
 #[derive(Debug)]
@@ -45,18 +45,17 @@ impl Server {
     /// # Errors
     /// [`StartError`], one sentence. Nothing runs then.
     pub async fn start(config: &Config) -> Result<Self, StartError> {
-        let entry = config.own().ok_or(StartError::Config("the node is not among the nodes"))?;
+        let entry = config.own().ok_or(StartError::Config(NOBODY))?;
         let client = entry.client;
         let bound = |error| StartError::Bind { address: client, error };
         // First: a port that is taken is known before anything runs.
-        let incoming = TcpIncoming::bind(client).map_err(bound)?.with_nodelay(Some(true));
-        // For connections of HTTP/1, which has no question of its own.
-        let incoming = incoming.with_keepalive(Some(CLIENT_LOOK));
+        let listener = connections::listen(client).map_err(bound)?;
         let bytes = Arc::new(AtomicUsize::new(0));
         let shared_bytes = Arc::clone(&bytes);
         let machine = move || Machine::new(Arc::clone(&shared_bytes));
         let node = RaftNode::start(config.node()?, machine).await?;
         let (standing, seen) = watch::channel(Standing::Alone);
+        let leader_changes = Arc::new(AtomicU64::new(0));
         let shared = Shared {
             node: node.clone(),
             status: node.watch(),
@@ -65,30 +64,22 @@ impl Server {
             member_id: config.node,
             quota_bytes: config.quota_bytes,
             bytes,
+            leader_changes: Arc::clone(&leader_changes),
+            failures: AtomicU64::new(0),
         };
         let (stop, stopped) = oneshot::channel();
-        // A client that vanished would leave its watches behind for ever.
-        let builder =
-            tonic::transport::Server::builder().http2_keepalive_interval(Some(CLIENT_LOOK));
-        // HTTP/1 is for probes and monitors.
-        let serving = { builder.accept_http1(true) }.serve_with_incoming_shutdown(
-            Door(Arc::new(shared)),
-            incoming,
-            async move { drop(stopped.await) },
-        );
-        let door = tokio::spawn(async move {
-            if let Err(error) = serving.await {
-                tracing::error!(%error, "clients are not served any more");
-            }
-        });
+        let (door, stopped) = (Door(Arc::new(shared)), async move { drop(stopped.await) });
+        let tls = config.client_tls();
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let door = tokio::spawn(connections::serve(listener, tls, door, stopped));
         let me = Member {
             id: config.node,
             name: config.name(),
             peer_urls: vec![format!("http://{}", entry.peer)],
-            client_urls: vec![format!("http://{client}")],
+            client_urls: vec![format!("{scheme}://{client}")],
             is_learner: false,
         };
-        let house = keep_house(node.clone(), standing.clone());
+        let house = keep_house(node.clone(), standing.clone(), leader_changes);
         let chores = [tokio::spawn(introduce(node.clone(), me)), tokio::spawn(house)];
         Ok(Self { node, client, standing, stop, door, chores })
     }
@@ -162,10 +153,18 @@ async fn introduce(node: RaftNode<Machine>, me: Member) {
 
 /// Ends leases whose time is up, drops what was compacted, and tells how the node is. Every member
 /// keeps time, the leader decides.
-async fn keep_house(node: RaftNode<Machine>, standing: watch::Sender<Standing>) {
+async fn keep_house(
+    node: RaftNode<Machine>,
+    standing: watch::Sender<Standing>,
+    leader_changes: Arc<AtomicU64>,
+) {
+    let mut led = None;
     loop {
         tokio::time::sleep(HOUSE_LOOK).await;
-        let NodeStatus { role, term, leader, stopped, .. } = node.status();
+        let NodeStatus { role, term, leader, stopped, command_version, .. } = node.status();
+        if leader.is_some() && std::mem::replace(&mut led, leader) != leader {
+            leader_changes.fetch_add(1, Ordering::Relaxed);
+        }
         let now = match leader {
             _ if stopped => Standing::Ended,
             Some(_) => Standing::Led,
@@ -183,7 +182,11 @@ async fn keep_house(node: RaftNode<Machine>, standing: watch::Sender<Standing>) 
         while node.local(move |machine| machine.drop_some(droppable)).await == Ok(true) {}
         if role == Role::Leader {
             let mut ends = JoinSet::new();
-            for expiry in overdue {
+            for mut expiry in overdue {
+                if command_version < 1 {
+                    // Some members would pass over it, and might decide otherwise.
+                    expiry.heard = 0;
+                }
                 let node = node.clone();
                 // What fails is overdue at the next look as well.
                 ends.spawn(async move { drop(node.propose(command(What::Expire(expiry))).await) });

@@ -216,6 +216,7 @@ impl Watches {
 #[cfg(test)]
 mod tests {
     use prost::Message;
+    use raft_core::Index;
 
     use super::*;
     use crate::api::{CompactionRequest, PutRequest};
@@ -223,7 +224,7 @@ mod tests {
     use crate::store::command::What;
 
     fn apply(store: &mut Store, what: What) {
-        store.apply(&Command { what: Some(what) }.encode_to_vec().into()).unwrap();
+        store.apply(Index(0), &Command { what: Some(what) }.encode_to_vec().into()).unwrap();
     }
 
     fn put(store: &mut Store, key: &str) {

@@ -4,7 +4,7 @@
 
 mod support;
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use chainfire::api::request_op::Request;
@@ -12,7 +12,8 @@ use chainfire::api::watch_request::RequestUnion;
 use chainfire::api::*;
 use chainfire::{Config, NodeEntry, Server};
 use support::client::{Answers, Client, Failure};
-use support::{addresses, until};
+use support::{addresses, post, posting, until};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 struct Node {
     client: Client,
@@ -87,6 +88,28 @@ async fn a_watch_that_cannot_be_is_refused_and_one_of_the_past_keeps_its_number(
     answers.wish(&watch("a", "", 5, 0));
     let again = told(&mut answers).await;
     assert!(again.created && !again.canceled);
+}
+
+/// A client takes progress for the place to go on from, on a member that is behind as well.
+#[tokio::test]
+async fn no_watch_is_told_of_progress_to_before_its_start() {
+    let node = started().await;
+    let last = node.client.put("a", "0").await.unwrap();
+    let progress = || {
+        let progress = RequestUnion::Progress(WatchProgressRequest {});
+        WatchRequest { request_union: Some(progress) }
+    };
+    let start = watch("a", "", 0, last + 2);
+    let mut answers = node.client.stream("Watch/Watch", &start).await.unwrap();
+    assert!(told(&mut answers).await.created);
+    answers.wish(&progress());
+    answers.wish(&watch("b", "", 0, 0));
+    assert!(told(&mut answers).await.created, "nothing was said before");
+    // What came before the start the client knows.
+    assert_eq!(node.client.put("a", "1").await, Ok(last + 1));
+    answers.wish(&progress());
+    let told = told(&mut answers).await;
+    assert_eq!((told.watch_id, told.header.unwrap().revision), (-1, last + 1));
 }
 
 #[tokio::test]
@@ -172,6 +195,102 @@ async fn probes_and_monitors_learn_how_the_node_is() {
     let health = page("/health").await;
     assert!(health.starts_with("HTTP/1.1 200") && health.ends_with(r#"{"health":"true"}"#));
     assert!(page("/version").await.contains("etcdserver"));
-    assert!(page("/metrics").await.contains("\netcd_server_has_leader 1\n"));
+    let changed = "\netcd_server_leader_changes_seen_total 1\n";
+    until("a leader was seen", async || page("/metrics").await.contains(changed)).await;
+    let metrics = page("/metrics").await;
+    assert!(metrics.contains("\netcd_server_has_leader 1\n"));
+    // `etcdctl check datascale` wants it.
+    let memory = metrics.lines().find_map(|l| l.strip_prefix("process_resident_memory_bytes "));
+    assert!(memory.unwrap().parse::<u64>().unwrap() > 1 << 20);
     assert!(page("/other").await.starts_with("HTTP/1.1 404"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_in_json_goes_on_line_by_line() {
+    let node = started().await;
+    let watch = r#"{"create_request":{"key":"YQ=="}}"#;
+    let mut lines = BufReader::new(posting(node.address, "/v3/watch", watch)).lines();
+    let mut next = |text: &str| lines.find(|line| line.as_ref().unwrap().contains(text)).unwrap();
+    next(r#""created":true"#).unwrap();
+    for value in ["MQ==", "Mg=="] {
+        let put = format!(r#"{{"key":"YQ==","value":"{value}"}}"#);
+        assert_eq!(post(node.address, "/v3/kv/put", &put).0, 200);
+        assert!(next(value).unwrap().starts_with(r#"{"result":{"header":{"#));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_in_json_that_fails_at_once_says_so_by_its_code() {
+    let (all, folder) = (addresses(4), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
+    let entry = |id, at| NodeEntry { id, client: all[at], peer: all[at + 1] };
+    // The other one never starts: nobody leads.
+    let config = Config::new(1, "alone", folder.path(), vec![entry(1, 0), entry(2, 2)]);
+    let _server = Server::start(&config).await.unwrap();
+    let (code, text) = post(all[0], "/v3/lease/keepalive", r#"{"ID":7}"#);
+    assert!(code == 503 && text.contains(r#""http_code":503"#), "{code} {text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_come_and_go_and_a_backup_is_taken_in_json() {
+    let node = started().await;
+    let json = |path: &str, body: &str| {
+        let (code, text) = post(node.address, path, body);
+        assert_eq!(code, 200, "{path} {body} {text}");
+        serde_json::from_str::<serde_json::Value>(text.lines().next().unwrap()).unwrap()
+    };
+    let add = r#"{"peerURLs":["http://127.0.0.1:1"],"isLearner":true}"#;
+    let added = json("/v3/cluster/member/add", add);
+    let id = added["member"]["ID"].as_str().unwrap();
+    assert_eq!(added["members"].as_array().unwrap().len(), 2);
+    let remove = format!(r#"{{"ID":"{id}"}}"#);
+    let left = json("/v3/cluster/member/remove", &remove);
+    assert_eq!(left["members"].as_array().unwrap().len(), 1);
+    assert!(json("/v3/maintenance/snapshot", "{}")["result"]["blob"].is_string());
+    assert!(json("/v3/maintenance/hashkv", "{}")["hash"].is_u64());
+    // Later versions of etcd take Base64 for names of files as well, and without its end.
+    json("/v3/kv/put", r#"{"key":"YQ","value":"-_8"}"#);
+    assert_eq!(json("/v3/kv/range", r#"{"key":"YQ=="}"#)["kvs"][0]["value"], "+/8=");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_speaks_no_grpc_gets_no_answer_in_it() {
+    let node = started().await;
+    let stream = tokio::net::TcpStream::connect(node.address).await.unwrap();
+    let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    let request = tonic::codegen::http::Request::post(format!("http://{}/v3/other", node.address));
+    let (answer, _) = client.send_request(request.body(()).unwrap(), true).unwrap();
+    assert_eq!(answer.await.unwrap().status(), 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_speak_tls_without_http_2() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    std::fs::write(path("cert"), own.cert.pem()).unwrap();
+    std::fs::write(path("key"), own.signing_key.serialize_pem()).unwrap();
+    let (all, data) = (addresses(2), path("data"));
+    let (client, peer, cert, key) = (all[0], all[1], path("cert"), path("key"));
+    let text = format!(
+        "node = 1\ncluster = 'tls'\ndata = {data:?}\n\
+        nodes = [{{ id = 1, peer = '{peer}', client = '{client}' }}]\n\
+        client_tls = {{ cert = {cert:?}, key = {key:?} }}"
+    );
+    std::fs::write(path("toml"), text).unwrap();
+    let _server = Server::start(&Config::read(&path("toml")).unwrap()).await.unwrap();
+    let mut roots = RootCertStore::empty();
+    roots.add(own.cert.der().clone()).unwrap();
+    let mut tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+    let read = move || {
+        let tls = ClientConnection::new(tls.into(), client.ip().into()).unwrap();
+        let mut stream = StreamOwned::new(tls, TcpStream::connect(client).unwrap());
+        write!(stream, "GET /version HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").unwrap();
+        let mut text = String::new();
+        stream.read_to_string(&mut text).unwrap();
+        text
+    };
+    let text = tokio::task::spawn_blocking(read).await.unwrap();
+    assert!(text.starts_with("HTTP/1.1 200"), "{text}");
 }

@@ -9,18 +9,26 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use support::PATIENCE;
+use support::authority::Authority;
 use support::process::Processes;
 
 struct Ctl {
     endpoints: String,
+    /// Arguments of every command.
+    always: Vec<String>,
 }
 
 impl Ctl {
+    fn of(endpoints: String) -> Self {
+        Self { endpoints, always: Vec::new() }
+    }
+
     /// Runs a command; what it printed, and whether it succeeded.
     fn run(&self, arguments: &str, input: &str) -> (String, bool) {
         let mut child = Command::new("etcdctl")
             .env("ETCDCTL_API", "3")
             .args(["--endpoints", &self.endpoints, "--command-timeout", "20s"])
+            .args(&self.always)
             .args(arguments.split_whitespace())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -58,7 +66,7 @@ async fn started() -> (Processes, Ctl) {
     let nodes = Processes::start();
     nodes.leader().await;
     let all: Vec<_> = nodes.clients.iter().map(ToString::to_string).collect();
-    (nodes, Ctl { endpoints: all.join(",") })
+    (nodes, Ctl::of(all.join(",")))
 }
 
 #[tokio::test]
@@ -139,6 +147,12 @@ async fn watches_members_and_maintenance() {
     assert!(hashes.len() == 3 && hashes.iter().all(|one| *one == hashes[0]), "{hashes:?}");
     assert_eq!(ctl.ok("alarm list"), "");
     ctl.ok("defrag");
+    // It then takes `http://` for a part of the server's name.
+    let urls: Vec<_> = nodes.clients.iter().map(|client| format!("http://{client}")).collect();
+    let urls = Ctl::of(urls.join(","));
+    for command in ["endpoint status", "endpoint hashkv", "endpoint health", "get w", "defrag"] {
+        urls.ok(command);
+    }
 
     // Each says by itself who it is, soon after it has started.
     let late = Instant::now() + PATIENCE;
@@ -151,17 +165,18 @@ async fn watches_members_and_maintenance() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
     assert!(members.contains("node-1") && members.contains("http://127.0.0.1"), "{members}");
+    assert_eq!(ctl.ok("endpoint status --cluster").lines().count(), 3);
     let led = nodes.leader().await;
     let heir = (led + 1) % 3 + 1;
-    let leader = Ctl { endpoints: nodes.clients[led].to_string() };
+    let leader = Ctl::of(nodes.clients[led].to_string());
     assert!(leader.ok(&format!("move-leader {heir}")).contains("Leadership transferred"));
     assert_eq!(nodes.leader().await, heir - 1);
 
     let file = nodes.folder().join("backup");
-    Ctl { endpoints: endpoint }.ok(&format!("snapshot save {}", file.display()));
+    Ctl::of(endpoint).ok(&format!("snapshot save {}", file.display()));
     let again = Processes::restored(&file);
     again.leader().await;
-    let found = Ctl { endpoints: again.clients[1].to_string() }.ok("get --rev 3 w");
+    let found = Ctl::of(again.clients[1].to_string()).ok("get --rev 3 w");
     assert_eq!(found, "w\n2\n", "with its past");
     drop(again);
 
@@ -176,4 +191,33 @@ async fn watches_members_and_maintenance() {
     assert!(ctl.fails(&format!("member remove {id}")).contains("member not found"));
     assert!(ctl.fails("member add x --peer-urls=nonsense").contains("URL"));
     assert_eq!(ctl.ok("member list").lines().count(), 3);
+}
+
+#[tokio::test]
+async fn clients_speak_tls_and_show_who_they_are() {
+    if is_missing() {
+        return;
+    }
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+    let authority = Authority::new();
+    std::fs::write(path("ca.pem"), &authority.pem).unwrap();
+    for name in ["127.0.0.1", "client"] {
+        let [cert, key] = authority.sign(&[name]);
+        std::fs::write(path(&format!("{name}.pem")), cert).unwrap();
+        std::fs::write(path(&format!("{name}.key")), key).unwrap();
+    }
+    let files = [path("127.0.0.1.pem"), path("127.0.0.1.key"), path("ca.pem")];
+    let [cert, key, ca] = &files;
+    let nodes = Processes::start_with(&format!(
+        "[client_tls]\ncert = {cert:?}\nkey = {key:?}\nca = {ca:?}\n"
+    ));
+    let all: Vec<_> = nodes.clients.iter().map(|client| format!("https://{client}")).collect();
+    let mut ctl = Ctl { endpoints: all.join(","), always: vec!["--cacert".into(), ca.clone()] };
+    ctl.fails("--command-timeout 2s put a 1");
+    let own = ["--cert".into(), path("client.pem"), "--key".into(), path("client.key")];
+    ctl.always.extend(own);
+    assert_eq!(ctl.ok("put a 2"), "OK\n");
+    assert_eq!(ctl.ok("get a"), "a\n2\n");
+    assert!(ctl.ok("member list").contains("https://127.0.0.1:"));
 }

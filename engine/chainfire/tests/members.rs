@@ -11,9 +11,10 @@ use chainfire::api::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberRemoveRequest, MemberRemoveResponse,
 };
-use chainfire::{Config, NodeEntry, Server};
+use chainfire::{Config, NodeEntry, NodeId, Server};
 use support::client::Client;
-use support::{addresses, until};
+use support::{PATIENCE, addresses, until};
+use tokio::time::timeout;
 
 /// Nodes from this number on, where nobody listens yet.
 fn entries(from: u64, count: usize) -> Vec<NodeEntry> {
@@ -80,6 +81,7 @@ async fn one_comes_by_a_call_and_others_go_through_themselves() {
         let remove = MemberRemoveRequest { id };
         let left: MemberRemoveResponse = asked.call("Cluster/MemberRemove", &remove).await.unwrap();
         assert!(left.members.len() == servers.len() && left.members.iter().all(|m| m.id != id));
+        timeout(PATIENCE, gone.ended()).await.expect("it notices that it was removed, and ends");
         gone.shutdown().await;
         client(&servers[0]).await.put("after", &id.to_string()).await.unwrap();
     }
@@ -112,6 +114,48 @@ async fn all_may_move_at_once() {
         };
         until("each has said where it is", named).await;
         for server in servers {
+            server.shutdown().await;
+        }
+    }
+}
+
+/// Two of three are enough after a restart too, whichever they are and whatever happened last.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_that_is_down_is_replaced_and_the_new_one_counts() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = entries(1, 3);
+    let mut servers = started(&nodes, folder.path()).await;
+    client(&servers[0]).await.put("before", "1").await.unwrap();
+    servers.pop().unwrap().shutdown().await;
+    let asked = client(&servers[0]).await;
+    let remove = MemberRemoveRequest { id: 3 };
+    asked.call::<MemberRemoveResponse>("Cluster/MemberRemove", &remove).await.unwrap();
+
+    let mut newcomer = entries(0, 1).remove(0);
+    let peer_urls = vec![format!("http://{}", newcomer.peer)];
+    let add = MemberAddRequest { peer_urls, is_learner: false };
+    let added: MemberAddResponse = asked.call("Cluster/MemberAdd", &add).await.unwrap();
+    newcomer.id = added.member.unwrap().id;
+    let mut joining =
+        config(newcomer.id, &[&nodes[..2], &[newcomer.clone()]].concat(), folder.path());
+    joining.join = true;
+    servers.push(Server::start(&joining).await.unwrap());
+    let votes = |server: &Server| server.status().members.voters.contains(&NodeId(newcomer.id));
+    until("the newcomer votes", async || servers.iter().all(votes)).await;
+    // Clients that went on to ask the one that was removed would wait for nothing.
+    let removed = Server::start(&config(3, &nodes, folder.path())).await.unwrap();
+    timeout(PATIENCE, removed.ended()).await.expect("it is told that it was removed, and ends");
+    removed.shutdown().await;
+    for server in servers {
+        server.shutdown().await;
+    }
+
+    for first in [0, 1] {
+        let old = config(nodes[first].id, &nodes, folder.path());
+        let two = [Server::start(&old).await.unwrap(), Server::start(&joining).await.unwrap()];
+        leader(&two).await;
+        client(&two[1]).await.put("after", "1").await.unwrap();
+        for server in two {
             server.shutdown().await;
         }
     }

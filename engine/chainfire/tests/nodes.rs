@@ -4,7 +4,9 @@
 
 mod support;
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,12 +14,24 @@ use chainfire::{
     Bytes, ChangeError, ChangeRefusal, LogId, NodeConfig, NodeId, RaftNode, ReadError, StartError,
     StateMachine, Tls, TransferError, WriteError,
 };
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use support::authority::Authority;
 use support::{List, config, items, leader, members, start, until};
 use tokio::sync::Semaphore;
 
 fn folder() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
+/// Three members.
+async fn three(
+    members: &BTreeMap<NodeId, SocketAddr>,
+    folder: &tempfile::TempDir,
+) -> Vec<RaftNode<List>> {
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        nodes.push(start(config(id, members, folder.path())).await);
+    }
+    nodes
 }
 
 async fn append(node: &RaftNode<List>, from: u64, to: u64, bytes: usize) {
@@ -31,10 +45,7 @@ async fn append(node: &RaftNode<List>, from: u64, to: u64, bytes: usize) {
 #[tokio::test]
 async fn every_member_takes_commands_and_reads_and_all_come_back_with_everything() {
     let (folder, members) = (folder(), members(3));
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(config(id, &members, folder.path())).await);
-    }
+    let nodes = three(&members, &folder).await;
     for round in 0..30 {
         let writer = &nodes[round % 3];
         let place = writer.propose(format!("{round}")).await.unwrap();
@@ -47,10 +58,7 @@ async fn every_member_takes_commands_and_reads_and_all_come_back_with_everything
         node.shutdown().await;
         assert_eq!(node.propose("late").await, Err(WriteError::Stopped));
     }
-    let mut again = Vec::new();
-    for id in 1..=3 {
-        again.push(start(config(id, &members, folder.path())).await);
-    }
+    let again = three(&members, &folder).await;
     for node in &again {
         assert_eq!(node.read(|list| list.items.clone()).await.unwrap(), all);
     }
@@ -59,10 +67,7 @@ async fn every_member_takes_commands_and_reads_and_all_come_back_with_everything
 #[tokio::test]
 async fn many_callers_share_the_writes_of_the_log_and_keep_their_order() {
     let (folder, members) = (folder(), members(3));
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(config(id, &members, folder.path())).await);
-    }
+    let nodes = three(&members, &folder).await;
     let callers = (0..48).map(|caller| {
         let node = nodes[caller % 3].clone();
         tokio::spawn(async move {
@@ -87,10 +92,7 @@ async fn many_callers_share_the_writes_of_the_log_and_keep_their_order() {
 #[tokio::test]
 async fn more_than_a_leader_takes_at_once_gets_through_a_follower() {
     let (folder, members) = (folder(), members(3));
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(config(id, &members, folder.path())).await);
-    }
+    let nodes = three(&members, &folder).await;
     nodes[0].propose("x").await.unwrap();
     let follower = &nodes[(leader(&nodes).await + 1) % 3];
     let callers = (0..150).map(|_| {
@@ -127,10 +129,7 @@ async fn a_learner_catches_up_by_a_snapshot_and_takes_the_place_of_a_member() {
     let (folder, all) = (folder(), members(4));
     let mut first = all.clone();
     first.remove(&NodeId(4));
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(config(id, &first, folder.path())).await);
-    }
+    let nodes = three(&first, &folder).await;
     append(&nodes[0], 0, 400, 5_000).await;
     let led = leader(&nodes).await;
     // The log is kept back to the snapshot before the newest one.
@@ -232,10 +231,7 @@ async fn a_snapshot_holds_what_was_answered_before_it_was_wanted() {
 #[tokio::test]
 async fn who_starts_from_a_snapshot_tells_of_what_is_in_it_though_nothing_follows() {
     let (folder, members) = (folder(), members(3));
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(config(id, &members, folder.path())).await);
-    }
+    let nodes = three(&members, &folder).await;
     append(&nodes[0], 0, 5, 10).await;
     let place = (leader(&nodes).await + 1) % 3;
     nodes[place].read(|_| ()).await.unwrap();
@@ -245,25 +241,39 @@ async fn who_starts_from_a_snapshot_tells_of_what_is_in_it_though_nothing_follow
     assert_eq!(again.local(|list| (list.items.len(), list.told)).await.unwrap(), (5, 5));
 }
 
-/// What a node shows to the others, and whom it believes.
-fn tls(name: &str, issuer: &Issuer<'_, KeyPair>, authority: &str) -> Option<Tls> {
-    let key = KeyPair::generate().unwrap();
-    let params = CertificateParams::new(vec![name.to_owned()]).unwrap();
-    let (cert, key) = (params.signed_by(&key, issuer).unwrap().pem(), key.serialize_pem());
-    Some(Tls::new(cert.as_bytes(), key.as_bytes(), authority.as_bytes(), "test").unwrap())
+/// The snapshot of another member was durable, and the log not yet begun anew, when power failed.
+#[tokio::test]
+async fn who_was_killed_between_a_snapshot_and_its_log_goes_on_from_the_snapshot() {
+    let (folder, members) = (folder(), members(3));
+    let mut nodes = three(&members, &folder).await;
+    append(&nodes[0], 0, 20, 10).await;
+    nodes[2].read(|_| ()).await.unwrap();
+    nodes.pop().unwrap().shutdown().await;
+    append(&nodes[0], 20, 40, 10).await;
+    let taken = nodes[0].snapshot().await.unwrap();
+    let theirs = folder.path().join("node-3/snapshots").join(taken.path.file_name().unwrap());
+    fs::copy(&taken.path, theirs).unwrap();
+    append(&nodes[0], 40, 50, 10).await;
+    for _ in 0..2 {
+        let third = start(config(3, &members, folder.path())).await;
+        assert_eq!(third.read(|list| list.items.len()).await.unwrap(), 50);
+        assert_eq!(items(&third).await, items(&nodes[0]).await);
+        third.shutdown().await;
+    }
 }
 
 #[tokio::test]
 async fn members_with_certificates_speak_with_each_other_alone() {
     let (folder, members) = (folder(), members(3));
-    let key = KeyPair::generate().unwrap();
-    let mut params = CertificateParams::new(Vec::new()).unwrap();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = params.self_signed(&key).unwrap().pem();
-    let issuer = Issuer::new(params, key);
+    let ca = Authority::new();
+    // What a node shows to the others, and whom it believes.
+    let tls = |name: &str| {
+        let [cert, key] = ca.sign(&[name]);
+        Some(Tls::new(cert.as_bytes(), key.as_bytes(), ca.pem.as_bytes(), "test").unwrap())
+    };
     let mut nodes = Vec::new();
     for id in 1..=2 {
-        let tls = tls(&format!("node-{id}.test"), &issuer, &authority);
+        let tls = tls(&format!("node-{id}.test"));
         nodes.push(start(NodeConfig { tls, ..config(id, &members, folder.path()) }).await);
     }
     // Long enough for several records.
@@ -271,14 +281,14 @@ async fn members_with_certificates_speak_with_each_other_alone() {
     assert_eq!(nodes[0].propose(long.clone()).await.unwrap(), 1);
     assert_eq!(nodes[1].propose(long).await.unwrap(), 2);
     // One that shows another's certificate hears nothing, nor does one that shows none.
-    for tls in [tls("node-2.test", &issuer, &authority), None] {
+    for tls in [tls("node-2.test"), None] {
         let stranger = start(NodeConfig { tls, ..config(3, &members, folder.path()) }).await;
         nodes[0].propose("secret").await.unwrap();
         tokio::time::sleep(std::time::Duration::from_millis(300)).await;
         assert_eq!((stranger.status().leader, items(&stranger).await.len()), (None, 0));
         stranger.shutdown().await;
     }
-    let tls = tls("node-3.test", &issuer, &authority);
+    let tls = tls("node-3.test");
     let third = start(NodeConfig { tls, ..config(3, &members, folder.path()) }).await;
     assert_eq!(third.read(|list| list.items.len()).await.unwrap(), 4);
 }
@@ -286,10 +296,7 @@ async fn members_with_certificates_speak_with_each_other_alone() {
 #[tokio::test]
 async fn leadership_is_handed_over_when_asked_and_when_the_leader_ends() {
     let (folder, members) = (folder(), members(3));
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(config(id, &members, folder.path())).await);
-    }
+    let nodes = three(&members, &folder).await;
     nodes[0].propose("x").await.unwrap();
     let first = leader(&nodes).await;
     let second = (first + 1) % 3;
@@ -366,10 +373,7 @@ async fn who_has_lost_its_disk_elects_nobody_that_lacks_what_it_had() {
 #[tokio::test]
 async fn who_has_lost_its_disk_gets_everything_again() {
     let (folder, members) = (folder(), members(3));
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(config(id, &members, folder.path())).await);
-    }
+    let mut nodes = three(&members, &folder).await;
     until("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
     let led = leader(&nodes).await;
     let lost = (led + 1) % 3;

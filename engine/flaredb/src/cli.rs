@@ -12,6 +12,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
 use crate::admin::{self, AdminOptions};
+use crate::backup::{self, BackupOptions, RestoreOptions, SalvageOptions};
 use crate::config::{Config, ConfigError, Partial, nodes, number_or_word};
 use crate::console::{self, StatusOptions, TopOptions};
 use crate::dev::{self, DevOptions};
@@ -71,6 +72,38 @@ enum Verb {
 The password is taken from FLAREDB_PASSWORD.
 A command that was stopped is finished by the same command.")]
     Admin(AdminOptions),
+    /// Write all keys of a cluster to a file that Redis can load as well
+    #[command(after_help = "\
+Each group is in it as it was at one moment, with every write that was acknowledged before the
+backup began. The cluster goes on meanwhile.
+
+Examples:
+  flaredb backup nightly.rdb
+  flaredb backup --at 10.0.0.1:7000 nightly.rdb
+  flaredb backup - | zstd > nightly.rdb.zst
+The password is taken from FLAREDB_PASSWORD.")]
+    Backup(BackupOptions),
+    /// Write the keys of such a file, or of one that Redis has saved, to a cluster
+    #[command(after_help = "\
+The cluster may have other nodes and another number of groups than the one that was saved.
+
+Examples:
+  flaredb restore nightly.rdb
+  flaredb restore --replace nightly.rdb                over the keys that are there
+  zstd -dc nightly.rdb.zst | flaredb restore -
+  redis-cli -h old --rdb dump.rdb && flaredb restore dump.rdb")]
+    Restore(RestoreOptions),
+    /// Write the keys that stopped nodes hold to such a file, when too few are left to run
+    #[command(after_help = "\
+For the day on which most nodes are lost for good. Nothing in the folders is changed. Of each group
+the replica counts that came furthest: what was acknowledged last may be missing if most replicas
+are on other nodes, and a write may be there that was not acknowledged.
+
+Examples:
+  flaredb salvage rest.rdb /var/lib/flaredb
+  flaredb salvage rest.rdb /mnt/node-1 /mnt/node-3     the folders of two nodes
+  flaredb restore --at 10.0.0.9:7000 rest.rdb          into a new cluster")]
+    Salvage(SalvageOptions),
     /// Look into the files of a node that is stopped
     Inspect(InspectOptions),
     /// Tell how a cluster is; the exit code is 1 if a node or a leader is missing
@@ -245,6 +278,9 @@ pub fn run() -> ExitCode {
             }
         }
         Verb::Admin(options) => ended(admin::run(&options)),
+        Verb::Backup(options) => ended(backup::backup(&options)),
+        Verb::Restore(options) => ended(backup::restore(&options)),
+        Verb::Salvage(options) => ended(backup::salvage(&options)),
         Verb::Inspect(options) => match inspect::run(&options) {
             Ok(code) => code,
             Err(error) => fail(2, &error),

@@ -18,10 +18,11 @@ pub use self::error::ConfigError;
 pub use self::limits::LimitsEntry;
 pub use self::tls::{ClientTlsEntry, TlsEntry};
 use self::values::{
-    bad, check_tuning, cores, explained, log_sync, number, on_damage, port_per_core, secret,
+    bad, check_tuning, cores, explained, is_auto, log_sync, number, on_damage, port_per_core,
+    secret,
 };
 pub use self::values::{nodes, number_or_word};
-use crate::kv::hash;
+use crate::kv::{COMMAND_VERSION, hash};
 use crate::server::Settings;
 use crate::slots::{SLOTS, placement};
 
@@ -303,8 +304,11 @@ impl Config {
         let mut nodes = merge.take("nodes", |p| p.nodes.as_ref()).ok_or(missing("nodes"))?;
         nodes.sort_by_key(|node| node.id);
         let data = merge.take("data", |p| p.data.as_ref()).ok_or(missing("data"))?;
-        let auto = NumberOrWord::Word("auto".into());
-        let cores = cores(&merge.take("cores", |p| p.cores.as_ref()).unwrap_or(auto))?;
+        let given = merge.take("cores", |p| p.cores.as_ref());
+        // A machine that was given more processors, or fewer, still has the same logs.
+        let begun = engine::shards_of(&data).filter(|_| given.as_ref().is_none_or(is_auto));
+        merge.origins.extend(begun.map(|_| ("cores", Origin::Folder)));
+        let cores = begun.map_or_else(|| cores(given.as_ref()), Ok)?;
         let mut groups = merge.take("groups", |p| p.groups.as_ref());
         if groups.is_none() {
             // More nodes must not make it another number: keys would be looked for elsewhere.
@@ -442,6 +446,7 @@ impl Config {
         config.snapshot_log_bytes = self.snapshot_log_bytes;
         let entry_bytes_max = self.value_bytes_max.saturating_add(ENTRY_ROOM_BYTES);
         config.entry_bytes_max = config.entry_bytes_max.max(entry_bytes_max);
+        config.command_version = COMMAND_VERSION;
         config.limits = self.limits.limits();
         config.tls = self.tls.as_ref().map(|tls| tls.files(&self.cluster));
         config.client_farewell = b"-ERR max number of clients reached\r\n";

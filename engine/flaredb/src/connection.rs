@@ -194,8 +194,12 @@ impl Connection {
             Some(once) => once.wrap(action, now),
             None => Ok(action),
         });
+        self.asked.retold = match executed {
+            Ok(Action::Retold(_, retold)) => Some(retold),
+            _ => None,
+        };
         match executed {
-            Ok(Action::Keyed(mut op)) => {
+            Ok(Action::Keyed(mut op) | Action::Retold(mut op, _)) => {
                 let values = spec.values(args.len());
                 if let Op::Read(query) = &op {
                     if here {
@@ -418,7 +422,12 @@ impl Protocol for Connection {
             }
             return self.flush(door);
         }
-        let (length, asked) = (outcome.as_ref().map_or(0, Bytes::len), pending.asked);
+        let asked = pending.asked;
+        let outcome = match asked.retold {
+            Some(retold) => outcome.map(|answer| retold.tell(answer)),
+            None => outcome,
+        };
+        let length = outcome.as_ref().map_or(0, Bytes::len);
         self.budget.done(pending.keys, length);
         if number == 0 && length <= LONG_BYTES_MIN && !is_behind(door) {
             // The fast path: nothing waits before it.

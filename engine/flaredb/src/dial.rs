@@ -147,12 +147,21 @@ impl Dialed {
         let mut output = Vec::new();
         put_command(&mut output, words);
         self.send(&output)?;
-        let mut chunk = vec![0; 64 << 10];
+        self.hear()
+    }
+
+    /// Waits for the next reply to what was sent.
+    ///
+    /// # Errors
+    /// The connection cannot go on.
+    pub fn hear(&mut self) -> io::Result<Reply> {
+        let mut chunk = Vec::new();
         loop {
             if let Some((reply, length)) = Reply::parse(&self.input).map_err(io::Error::other)? {
                 self.input.advance(length);
                 return Ok(reply);
             }
+            chunk.resize(64 << 10, 0);
             let length = self.stream.read(&mut chunk).map_err(silent)?;
             if length == 0 || self.input.len() > ANSWER_BYTES_MAX {
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -172,7 +181,11 @@ impl Dialed {
         }
     }
 
-    fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+    /// Sends commands as they are written on the wire.
+    ///
+    /// # Errors
+    /// The connection cannot go on.
+    pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(secure) = &mut self.secure else { return self.stream.write_all(bytes) };
         let mut sealed = Vec::new();
         secure.seal(bytes, &mut sealed)?;

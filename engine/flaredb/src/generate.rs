@@ -27,6 +27,8 @@ enum What {
     },
     /// A dashboard for Grafana, over what Prometheus reads from `/metrics`
     Grafana,
+    /// Alerts for Prometheus: what an operator has to know at once, and what to do
+    Alerts,
     /// Completions for a shell
     Completions {
         /// The shell
@@ -48,6 +50,7 @@ pub fn text(options: &GenerateOptions, program: &mut Command) -> String {
             )
         }
         What::Grafana => format!("{:#}\n", grafana::dashboard()),
+        What::Alerts => include_str!("generate/alerts.yml").to_owned(),
         What::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, program, "flaredb", &mut script);

@@ -18,6 +18,7 @@
 //! Start reading at [`connection`], then [`kv`].
 
 pub mod admin;
+pub mod backup;
 pub mod cli;
 mod command;
 pub mod config;
@@ -37,6 +38,7 @@ pub mod load;
 mod loading;
 pub mod node;
 mod process;
+pub mod rdb;
 pub mod resp;
 pub mod selftest;
 pub mod server;

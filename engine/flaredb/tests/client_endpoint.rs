@@ -4,23 +4,18 @@
 
 mod one_node;
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
 use flaredb::config::{Config, Partial};
 use flaredb::node::Node;
 use flaredb::resp::reply::Reply;
 use flaredb::slots::slot_of;
-use one_node::{ask, connect, free_port, wait_until_ready};
+use one_node::ports::port_with;
+use one_node::{ask, connect, wait_until_ready};
 
 /// The first of two free ports in a row.
 fn two_ports() -> SocketAddr {
-    loop {
-        let first = free_port();
-        let next = first.port().checked_add(1).map(|port| (first.ip(), port));
-        if next.is_some_and(|next| TcpListener::bind(next).is_ok()) {
-            return first;
-        }
-    }
+    SocketAddr::from((Ipv4Addr::LOCALHOST, port_with(&[1])))
 }
 
 fn config(folder: &std::path::Path, clients: &[SocketAddr]) -> Result<Config, String> {

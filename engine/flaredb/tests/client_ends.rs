@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use flaredb::config::{LimitsEntry, Partial};
 use flaredb::resp::reply::Reply;
-use one_node::{ask, connect, free_port, start, wait_for_end};
+use one_node::{address, ask, connect, start, wait_for_end};
 
 #[test]
 fn whoever_is_killed_or_idle_is_cut_off_and_nobody_else() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let addr = free_port();
+    let addr = address();
     let node = start(folder.path(), addr, Partial::default());
     // On both cores.
     let mut clients = [0; 4].map(|_| connect(addr));
@@ -44,7 +44,7 @@ fn whoever_is_killed_or_idle_is_cut_off_and_nobody_else() {
 #[test]
 fn who_does_not_log_in_is_cut_off() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let addr = free_port();
+    let addr = address();
     let more = Partial { password: Some("secret".into()), ..Partial::default() };
     let node = start(folder.path(), addr, more);
     let (mut known, mut stranger) = (connect(addr), connect(addr));
@@ -57,7 +57,7 @@ fn who_does_not_log_in_is_cut_off() {
 #[test]
 fn who_is_one_too_many_is_told_so() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let addr = free_port();
+    let addr = address();
     let limits = LimitsEntry { connections_max: Some(2), ..LimitsEntry::default() };
     let node = start(folder.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
     let mut clients = [0; 2].map(|_| connect(addr));
@@ -87,7 +87,7 @@ fn who_is_one_too_many_is_told_so() {
 #[test]
 fn who_says_a_command_byte_by_byte_is_answered_all_the_same() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let addr = free_port();
+    let addr = address();
     let node = start(folder.path(), addr, Partial::default());
     let mut client = connect(addr);
     for byte in b"*2\r\n$4\r\nECHO\r\n$5\r\nhello\r\n" {

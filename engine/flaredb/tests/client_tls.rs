@@ -3,37 +3,33 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+#[path = "../../../net/tests/support/authority.rs"]
+mod authority;
 mod one_node;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
+use authority::Authority;
 use flaredb::config::{ClientTlsEntry, Partial};
 use flaredb::node::Node;
-use one_node::{connect, free_port};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use one_node::{address, connect};
 
 /// An authority and a certificate that it signed, as files: `ca.pem`, `own.pem`, `own.key`.
 fn write_certificates(folder: &Path) {
-    let ca_key = KeyPair::generate().unwrap();
-    let mut ca = CertificateParams::new(Vec::new()).unwrap();
-    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca_pem = ca.self_signed(&ca_key).unwrap().pem();
-    let key = KeyPair::generate().unwrap();
-    let mut own = CertificateParams::new(vec!["localhost".into(), "127.0.0.1".into()]).unwrap();
-    // Whoever has its authority's name is taken for one that signed itself.
-    own.distinguished_name.push(DnType::CommonName, "a node");
-    let own = own.signed_by(&key, &Issuer::new(ca, ca_key)).unwrap();
-    std::fs::write(folder.join("ca.pem"), ca_pem).unwrap();
-    std::fs::write(folder.join("own.pem"), own.pem()).unwrap();
-    std::fs::write(folder.join("own.key"), key.serialize_pem()).unwrap();
+    let authority = Authority::new();
+    let [cert, key] = authority.sign(&["localhost", "127.0.0.1"]);
+    std::fs::write(folder.join("ca.pem"), &authority.pem).unwrap();
+    std::fs::write(folder.join("own.pem"), cert).unwrap();
+    std::fs::write(folder.join("own.key"), key).unwrap();
 }
 
 /// A node whose clients speak TLS, and where they reach it.
 fn start(folder: &Path, ca: Option<PathBuf>) -> (Node, SocketAddr) {
-    let addr = free_port();
+    let addr = address();
     let tls = ClientTlsEntry { cert: folder.join("own.pem"), key: folder.join("own.key"), ca };
     let more = Partial { client_tls: Some(tls), ..Partial::default() };
     (one_node::start(&folder.join(addr.port().to_string()), addr, more), addr)
@@ -87,6 +83,31 @@ fn clients_speak_tls_where_it_is_wanted() {
         assert_eq!(redis_cli(folder.path(), addr, true, &["PING"]).unwrap(), "PONG");
     }
     closed.shutdown();
+}
+
+#[test]
+fn renewed_certificates_are_shown_without_a_restart() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    write_certificates(folder.path());
+    let (node, addr) = start(folder.path(), None);
+    let ping = || redis_cli(folder.path(), addr, false, &["PING"]);
+    let Some(first) = ping() else {
+        println!("skipped: there is no redis-cli that speaks TLS");
+        return node.shutdown();
+    };
+    assert_eq!(first, "PONG");
+    // Of another authority: who believes only that one is served when the node shows the new one.
+    write_certificates(folder.path());
+    let renewed = Instant::now();
+    while ping().unwrap() != "PONG" {
+        assert!(renewed.elapsed() < Duration::from_secs(60), "the old certificate is shown");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    // What is no certificate changes nothing.
+    std::fs::write(folder.path().join("own.pem"), "nonsense").unwrap();
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(ping().unwrap(), "PONG");
+    node.shutdown();
 }
 
 /// Python's clients say that they close, and wait until the server has said so too.

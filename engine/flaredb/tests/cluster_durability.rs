@@ -9,8 +9,9 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use support::cluster::{Cluster, free_dev_port, fresh_folder, is_ready};
+use support::cluster::{Cluster, fresh_folder, is_ready};
 use support::node::{PROGRAM, Process, cpu_seconds, info_number, wait_for};
+use support::ports::dev_port;
 use support::resp::{Connection, Reply, command, slot};
 use support::tools;
 
@@ -109,7 +110,7 @@ fn many_commands_share_one_durable_write() {
 fn an_idle_cluster_costs_next_to_nothing() {
     const LOOK: Duration = Duration::from_secs(10);
     let folder = fresh_folder();
-    let port = free_dev_port();
+    let port = dev_port();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut dev = Command::new(PROGRAM);
     dev.args(["dev", "--nodes", "3", "--port", &port.to_string()]);

@@ -355,6 +355,14 @@ fn clients_are_listed_until_they_leave() {
     let list = first.text(&mut host, "CLIENT LIST");
     assert!(list.contains("name=one") && list.contains("lib-name=lib"), "{list}");
     assert_eq!(list.matches("id=").count(), 2);
+    // Clients fail if a number is missing that they want to read.
+    let told = first.text(&mut host, "CLIENT INFO");
+    for number in ["db", "sub", "multi", "qbuf", "qbuf-free", "argv-mem", "obl", "oll", "tot-mem"] {
+        let value = told.split_once(&format!(" {number}=")).map(|(_, rest)| rest.split_once(' '));
+        assert!(value.flatten().is_some_and(|(n, _)| n.parse::<i64>().is_ok()), "{number}: {told}");
+    }
+    let bad = first.text(&mut host, "CLIENT SETINFO LIB-VER \u{1}");
+    assert_eq!(bad, "-ERR LIB-VER cannot contain spaces, newlines or special characters.");
     drop(second);
     assert_eq!(first.text(&mut host, "CLIENT LIST").matches("id=").count(), 1);
 }
@@ -388,6 +396,8 @@ fn info_shows_group_commit_and_the_command_table_is_complete() {
     let get = format!("['get' :2 [readonly fast] :1 :1 :1 [@read @string @fast] [] {keys} []]");
     assert_eq!(client.text(&mut host, "COMMAND INFO get nosuch"), format!("[{get} nil]"));
     assert_eq!(client.text(&mut host, "COMMAND GETKEYS mset a 1 b 2"), "['a' 'b']");
+    let used = client.text(&mut host, "COMMAND GETKEYSANDFLAGS delex a IFEQ 1");
+    assert_eq!(used, "[['a' [RW delete]]]");
 }
 
 #[test]

@@ -361,6 +361,26 @@ fn a_small_hash_is_scanned_at_once() {
 }
 
 #[test]
+fn a_page_of_fields_may_come_without_values() {
+    let mut host = Host::new(1);
+    let mut client = host.connect();
+    client.text(&mut host, "HSET h f 1");
+    assert_eq!(client.text(&mut host, "HSCAN h 0 NOVALUES"), "['0' ['f']]");
+    assert_eq!(client.text(&mut host, "HSCAN h 0 novalues MATCH g*"), "['0' []]");
+    assert_eq!(client.text(&mut host, "HSCAN h 0"), "['0' ['f' '1']]");
+    assert_eq!(client.text(&mut host, "HSCAN nosuch 0 NOVALUES"), "['0' []]");
+    client.text(&mut host, "SET s v");
+    assert!(client.text(&mut host, "HSCAN s 0 NOVALUES").starts_with("-WRONGTYPE"));
+    // Past the deadline of the key the group is asked a second time.
+    client.text(&mut host, "PEXPIRE h 5");
+    host.unix_ms += 10;
+    assert_eq!(client.text(&mut host, "HSCAN h 0 NOVALUES"), "['0' []]");
+    client.text(&mut host, "MULTI");
+    let refused = client.text(&mut host, "HSCAN h 0 NOVALUES");
+    assert_eq!(refused, "-ERR Command not allowed inside a transaction");
+}
+
+#[test]
 fn encodings_are_those_that_redis_would_have() {
     let mut host = Host::new(1);
     let mut client = host.connect();
@@ -400,7 +420,11 @@ fn a_lock_is_given_up_by_who_holds_it() {
         ("DELEX lock IFNE mine", ":1"),
         ("SET lock other", "OK"),
         ("DELEX lock", ":1"),
-        ("DELEX lock IFEQ", "-ERR syntax error"),
+        ("DELEX lock IFEQ", "-ERR wrong number of arguments for 'delex' command"),
+        ("DELEX lock LIKE mine", "-ERR Invalid condition. Use IFEQ or IFNE"),
+        ("SET lock mine", "OK"),
+        ("DELIFEQ lock yours", ":0"),
+        ("DELIFEQ lock mine", ":1"),
         ("HSET h f v", ":1"),
         ("DELEX h IFEQ v", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
     ] {

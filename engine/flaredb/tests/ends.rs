@@ -2,21 +2,18 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+#[path = "../../tests/support/ports.rs"]
+#[allow(dead_code, reason = "each test program uses its part")]
+mod ports;
+
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_flaredb");
+use ports::dev_port;
 
-/// A port such that it and the next two are free, and those 10,000 above, which lie below those
-/// that systems give to outgoing connections.
-fn ports(test: u16) -> u16 {
-    let start = 10_000 + test * 6_000 + (std::process::id() % 1000) as u16 * 5;
-    let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let all = |base: &u16| (0..3).all(|i| free(base + i) && free(base + i + 10_000));
-    (start..start + 1000).step_by(5).find(all).unwrap()
-}
+const PROGRAM: &str = env!("CARGO_BIN_EXE_flaredb");
 
 /// Reads the child's output up to a line that contains this.
 fn read_until(child: &mut Child, wanted: &str) -> BufReader<std::process::ChildStdout> {
@@ -41,7 +38,7 @@ fn end_of(child: Child) -> Output {
 #[test]
 fn a_failed_log_ends_the_node_in_one_sentence() {
     let folder = tempfile::tempdir().unwrap();
-    let port = ports(0);
+    let port = dev_port();
     let nodes = format!("1=127.0.0.1:{}/127.0.0.1:{port}", port + 10_000);
     // A write beyond the limit on file sizes is to fail, not to kill.
     let script = format!(
@@ -79,7 +76,7 @@ fn a_failed_log_ends_the_node_in_one_sentence() {
 
 #[test]
 fn a_load_ends_with_a_table_and_an_interrupt_ends_it_at_once() {
-    let port = ports(1);
+    let port = dev_port();
     let dev = |load: &[&str]| {
         let mut command = Command::new(PROGRAM);
         command.args(["dev", "--port", &port.to_string()]).args(load);

@@ -2,6 +2,10 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test may panic")]
 
+#[path = "../../tests/support/ports.rs"]
+#[allow(dead_code, reason = "each test program uses its part")]
+mod ports;
+
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
@@ -9,16 +13,13 @@ use std::time::{Duration, Instant};
 
 use flaredb::config::{Config, NodeEntry, NumberOrWord, Partial};
 use flaredb::node::Node;
-
-fn free_port() -> SocketAddr {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap()
-}
+use ports::address;
 
 fn config(folder: &std::path::Path, http: SocketAddr) -> Config {
     let flags = Partial {
         node: Some(1),
         cluster: Some("http".into()),
-        nodes: Some(vec![NodeEntry { id: 1, peer: free_port(), client: free_port() }]),
+        nodes: Some(vec![NodeEntry { id: 1, peer: address(), client: address() }]),
         data: Some(folder.to_owned()),
         cores: Some(NumberOrWord::Number(1)),
         pin: Some(false),
@@ -99,6 +100,20 @@ fn check_dashboard(metrics: &str) {
     assert!(count > 50);
 }
 
+/// Every metric that an alert is about is there.
+fn check_alerts(metrics: &str) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
+    let alerts = command.args(["generate", "alerts"]).output().unwrap().stdout;
+    let alerts = String::from_utf8(alerts).unwrap();
+    let words = alerts.split(|c: char| !c.is_alphanumeric() && c != '_');
+    let names: Vec<&str> = words.filter(|word| word.starts_with("flaredb_")).collect();
+    // A node that is alone has no lanes.
+    for name in names.iter().filter(|name| !name.starts_with("flaredb_lane_")) {
+        assert!(metrics.contains(&format!("# TYPE {name} ")), "there is no {name}");
+    }
+    assert!(names.len() > 6 && metrics.contains("flaredb_slots_served 16384"));
+}
+
 #[test]
 fn a_node_shows_how_it_is() {
     let folder = tempfile::tempdir_in("/var/tmp").unwrap();
@@ -120,6 +135,7 @@ fn a_node_shows_how_it_is() {
     );
     assert!(metrics.contains("flaredb_groups_led{core=\"0\"} 2"));
     check_dashboard(&metrics);
+    check_alerts(&metrics);
 
     // Programs may know the node by a name; its state could be read by pages of whoever has one.
     assert_eq!(get_as("node.example.org", addr, "/metrics").0, 200);

@@ -11,8 +11,9 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
-use support::cluster::{free_dev_port, fresh_folder};
+use support::cluster::fresh_folder;
 use support::node::{PROGRAM, wait_for};
+use support::ports::dev_port;
 
 /// One node at a time: all of them look for free ports from the same one on.
 fn alone() -> MutexGuard<'static, ()> {
@@ -37,7 +38,7 @@ fn json(verb: &str, dir: &Path) -> (i32, Value) {
 fn dev(data: &Path, load: &str) -> Command {
     let mut command = Command::new(PROGRAM);
     command.args(["dev", "--nodes", "1", "--cores", "1", "--groups", "2", "--load", load]);
-    command.arg("--port").arg(free_dev_port().to_string()).arg("--data").arg(data);
+    command.arg("--port").arg(dev_port().to_string()).arg("--data").arg(data);
     command.stdout(Stdio::null());
     command
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use flaredb::config::Partial;
 use flaredb::resp::reply::put_command;
-use one_node::{connect, free_port, start, wait_until_ready};
+use one_node::{address, connect, start, wait_until_ready};
 
 /// Around the lengths from which on values are shared, and leave in pieces.
 const LENGTHS: [usize; 7] = [5, 16_300, 16_384, 65_536, 65_537, 262_144, 1 << 20];
@@ -62,7 +62,7 @@ fn bulk(value: &[u8]) -> Vec<u8> {
 
 /// A node that has a value of each length.
 fn node(folder: &tempfile::TempDir) -> (flaredb::node::Node, SocketAddr) {
-    let client = free_port();
+    let client = address();
     let node = start(folder.path(), client, Partial::default());
     let mut talk = Talk::default();
     for length in LENGTHS {

@@ -4,98 +4,28 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod common;
+#[path = "support/redis_server.rs"]
+mod redis_server;
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use common::{Host, show};
-use flaredb::resp::reply::{Reply, put_command};
+use flaredb::resp::reply::Reply;
+use redis_server::Redis;
 
-/// A Redis that is alone in its cluster, and a connection to it.
-struct Redis {
-    process: Child,
-    stream: TcpStream,
-    input: Vec<u8>,
-    _folder: tempfile::TempDir,
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+/// Starts a Redis that is alone in its cluster; none if it is not installed.
+fn start() -> Option<Redis> {
+    let folder = tempfile::tempdir().unwrap();
+    let mut redis =
+        Redis::start(folder, &["--cluster-enabled", "yes", "--proto-max-bulk-len", "1048576"])?;
+    redis.ask(&[b"CLUSTER", b"ADDSLOTSRANGE", b"0", b"16383"]);
+    let started = Instant::now();
+    while !redis.ask(&[b"CLUSTER", b"INFO"]).windows(8).any(|w| w == b"state:ok") {
+        assert!(started.elapsed() < Duration::from_secs(20), "the cluster is never ok");
+        std::thread::sleep(Duration::from_millis(50));
     }
-}
-
-impl Redis {
-    /// Starts one; none if it is not installed.
-    fn start() -> Option<Self> {
-        // A port that was free may be taken a moment later: then the process ends, and another is
-        // tried.
-        for _ in 0..10 {
-            match Self::spawn() {
-                Err(_) => {
-                    println!("skipped: redis-server is not installed");
-                    return None;
-                }
-                Ok(Some(redis)) => return Some(redis),
-                Ok(None) => {}
-            }
-        }
-        panic!("redis-server does not stay up");
-    }
-
-    fn spawn() -> std::io::Result<Option<Self>> {
-        let folder = tempfile::tempdir()?;
-        let free = || TcpListener::bind("127.0.0.1:0")?.local_addr().map(|addr| addr.port());
-        let (port, bus) = (free()?, free()?);
-        let mut process = Command::new("redis-server")
-            .args(["--port", &port.to_string(), "--cluster-port", &bus.to_string()])
-            .args(["--save", "", "--cluster-enabled", "yes", "--bind", "127.0.0.1"])
-            .args(["--proto-max-bulk-len", "1048576"])
-            .arg("--dir")
-            .arg(folder.path())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()?;
-        let started = Instant::now();
-        let stream = loop {
-            if let Ok(stream) = TcpStream::connect(("127.0.0.1", port)) {
-                break stream;
-            }
-            if process.try_wait()?.is_some() || started.elapsed() > Duration::from_secs(20) {
-                let _ = process.kill();
-                let _ = process.wait();
-                return Ok(None);
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        };
-        stream.set_nodelay(true).unwrap();
-        let mut redis = Self { process, stream, input: Vec::new(), _folder: folder };
-        redis.ask(&[b"CLUSTER", b"ADDSLOTSRANGE", b"0", b"16383"]);
-        while !redis.ask(&[b"CLUSTER", b"INFO"]).windows(8).any(|w| w == b"state:ok") {
-            assert!(started.elapsed() < Duration::from_secs(20), "the cluster is never ok");
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        Ok(Some(redis))
-    }
-
-    fn ask(&mut self, args: &[&[u8]]) -> Vec<u8> {
-        let mut command = Vec::new();
-        put_command(&mut command, args);
-        self.stream.write_all(&command).unwrap();
-        loop {
-            if let Some((_, length)) = Reply::parse(&self.input).unwrap() {
-                return self.input.drain(..length).collect();
-            }
-            let mut buffer = [0; 65_536];
-            let length = self.stream.read(&mut buffer).unwrap();
-            assert_ne!(length, 0, "Redis closed the connection");
-            self.input.extend_from_slice(&buffer[..length]);
-        }
-    }
+    Some(redis)
 }
 
 fn unix_ms() -> u64 {
@@ -149,8 +79,12 @@ const TIMES: [&str; 8] =
 /// or a field.
 const COMMANDS: &str = include_str!("parity/commands.txt");
 
-fn command(numbers: &mut Numbers) -> Vec<String> {
-    let templates: Vec<&str> = COMMANDS.lines().collect();
+/// Those that Redis 7 does not have: sent if the one that is installed is newer.
+const NEWER_COMMANDS: &str = include_str!("parity/newer_commands.txt");
+
+fn command(numbers: &mut Numbers, newer: bool) -> Vec<String> {
+    let also = if newer { NEWER_COMMANDS } else { "" };
+    let templates: Vec<&str> = COMMANDS.lines().chain(also.lines()).collect();
     let template = numbers.pick(&templates);
     // Clearing everything now and then is enough.
     let template =
@@ -169,7 +103,11 @@ fn command(numbers: &mut Numbers) -> Vec<String> {
 }
 
 /// Commands whose replies may differ from those of Redis in words.
-const LOOSE: [&str; 12] = [
+const LOOSE: [&str; 16] = [
+    "HTTL",
+    "HPTTL",
+    "HEXPIRETIME",
+    "HPEXPIRETIME",
     "HRANDFIELD",
     "TTL",
     "PTTL",
@@ -190,10 +128,12 @@ fn same(name: &str, queued: &[String], ours: &Reply, theirs: &Reply) -> bool {
     if ours == theirs {
         return true;
     }
-    let timed = ["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"].contains(&name);
+    // The same of keys and of fields.
+    let life = name.strip_prefix('H').unwrap_or(name);
+    let timed = ["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"].contains(&life);
     match (ours, theirs) {
         (Reply::Integer(a), Reply::Integer(b)) => {
-            let slack = if name.starts_with('P') { 3000 } else { 3 };
+            let slack = if life.starts_with('P') { 3000 } else { 3 };
             timed && *a > 0 && *b > 0 && (a - b).abs() <= slack
         }
         (Reply::Map(a), Reply::Map(b)) if name == "HGETALL" => {
@@ -229,7 +169,9 @@ fn same(name: &str, queued: &[String], ours: &Reply, theirs: &Reply) -> bool {
                     |all: &[Reply]| all.iter().map(std::mem::discriminant).collect::<Vec<_>>();
                 kind(a) == kind(b)
             }
+            _ if timed => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(name, &[], a, b)),
             "HSCAN" => a[0] == b[0] && same("HGETALL", &[], &a[1], &b[1]),
+            "NOVALUES" => a[0] == b[0] && same("HKEYS", &[], &a[1], &b[1]),
             "HGETALL" => sorted(a, 2) == sorted(b, 2),
             // With or without values, which are pairs or follow their fields.
             "HKEYS" | "HVALS" | "HRANDFIELD" => sorted(a, 1) == sorted(b, 1),
@@ -250,11 +192,24 @@ fn sorted(replies: &[Reply], at_a_time: usize) -> Vec<String> {
 /// What FlareDB does not take as a step of a transaction.
 fn is_no_step(words: &[String]) -> bool {
     ["DBSIZE", "KEYS", "SCAN", "FLUSHALL", "CLUSTER"].contains(&words[0].as_str())
+        || words.iter().any(|word| word == "NOVALUES")
+}
+
+/// Whether versions of Redis differ in what they say to this, or in what a name may be.
+fn is_told_otherwise(words: &[String]) -> bool {
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    matches!(
+        words[..],
+        ["NOSUCH"]
+            | ["COMMAND", "GETKEYS", _]
+            | ["COPY", _, _, "DB", _]
+            | ["CLIENT", "SETNAME", "\0\r\n"]
+    )
 }
 
 /// Redis looks the key of GETEX up before it reads the options' numbers; FlareDB refuses first.
 fn compare(resp3: bool, seed: u64, commands: usize) {
-    let Some(mut redis) = Redis::start() else {
+    let Some(mut redis) = start() else {
         return;
     };
     let mut host = Host::new(6);
@@ -264,12 +219,19 @@ fn compare(resp3: bool, seed: u64, commands: usize) {
         redis.ask(&[b"HELLO", b"3"]);
         client.raw(&mut host, &[b"HELLO", b"3"]);
     }
+    // How long a command took is the machine's doing: neither side remembers slow ones.
+    let no_slow_ones: [&[u8]; 4] = [b"CONFIG", b"SET", b"slowlog-log-slower-than", b"-1"];
+    redis.ask(&no_slow_ones);
+    client.raw(&mut host, &no_slow_ones);
     let mut history = Vec::new();
     let mut queued: Vec<String> = Vec::new();
     let (mut open, mut watching) = (false, false);
     for _ in 0..commands {
-        let words = command(&mut numbers);
-        if resp3 && words[0] == "RESET" || open && is_no_step(&words) {
+        let words = command(&mut numbers, redis.is_newer);
+        // Redis 8 never answers an EXEC when an AUTH in it fails.
+        let silent = open && words[0] == "AUTH";
+        let passed_over = redis.is_newer && (silent || is_told_otherwise(&words));
+        if passed_over || resp3 && words[0] == "RESET" || open && is_no_step(&words) {
             continue;
         }
         // What is watched has to be of the transaction's slot.
@@ -295,13 +257,14 @@ fn compare(resp3: bool, seed: u64, commands: usize) {
             }
         }
         let ours = client.raw(&mut host, &args);
-        let theirs = redis.ask(&args);
         history.push(format!("{words:?}"));
+        let theirs = redis.ask(&args);
         let parsed = |raw: &[u8]| Reply::parse(raw).unwrap().unwrap().0;
+        let shown_by = words.iter().find(|word| *word == "NOVALUES").unwrap_or(&words[0]);
         assert!(
             ours == theirs
                 || LOOSE.contains(&words[0].as_str())
-                    && same(&words[0], &queued, &parsed(&ours), &parsed(&theirs)),
+                    && same(shown_by, &queued, &parsed(&ours), &parsed(&theirs)),
             "{words:?}\n  ours   {}\n  theirs {}\nafter {:#?}",
             ours.escape_ascii(),
             theirs.escape_ascii(),
@@ -336,11 +299,70 @@ fn replies_are_those_of_redis_in_resp3() {
     compare(true, seed(0x1234_5678_9abc), 10_000);
 }
 
+/// What DUMP gives on one side, RESTORE takes on the other.
+#[test]
+fn values_are_carried_from_either_side_to_the_other() {
+    let Some(mut redis) = start() else {
+        return;
+    };
+    let mut host = Host::new(6);
+    host.unix_ms = unix_ms();
+    let mut client = host.connect();
+    let mut both = |args: &[&[u8]]| [client.raw(&mut host, args), redis.ask(args)];
+    let long = "long".repeat(30_000);
+    both(&[b"SET", b"{t}a", long.as_bytes()]);
+    both(&[b"SET", b"{t}b", b"-17"]);
+    both(&[b"HSET", b"{t}c", b"", b"\r\n"]);
+    let value = |reply: &[u8]| match Reply::parse(reply) {
+        Ok(Some((Reply::Bulk(payload), _))) => payload,
+        other => panic!("{other:?}"),
+    };
+    for (key, read) in [("{t}a", "GET"), ("{t}b", "GET"), ("{t}c", "HGETALL")] {
+        let key = key.as_bytes();
+        let payloads = both(&[b"DUMP", key]).map(|reply| value(&reply));
+        let before = both(&[read.as_bytes(), key]);
+        for payload in payloads {
+            let busy = b"-BUSYKEY Target key name already exists.\r\n";
+            assert_eq!(both(&[b"RESTORE", key, b"0", &payload]), [busy, busy]);
+            both(&[b"SET", key, b"something else"]);
+            let ok = b"+OK\r\n";
+            let replaced = both(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]);
+            assert_eq!(replaced, [ok, ok]);
+            both(&[b"DEL", key]);
+            let at = b"4102444800123";
+            assert_eq!(both(&[b"RESTORE", key, at, &payload, b"ABSTTL"]), [ok, ok]);
+            assert_eq!(both(&[read.as_bytes(), key]), before);
+            let dies = both(&[b"PEXPIRETIME", key]);
+            assert_eq!(dies[0], dies[1]);
+        }
+    }
+    assert_eq!(both(&[b"DUMP", b"{t}z"]), [b"$-1\r\n", b"$-1\r\n"]);
+
+    // A few bytes can expand to more than a value may have.
+    redis.ask(&[b"CONFIG", b"SET", b"proto-max-bulk-len", b"4194304"]);
+    redis.ask(&[b"SET", b"{t}a", &vec![b'x'; 3 << 20]]);
+    let long = value(&redis.ask(&[b"DUMP", b"{t}a"]));
+    assert!(long.len() < 1 << 20);
+    let refused = client.raw(&mut host, &[b"RESTORE", b"{t}a", b"0", &long, b"REPLACE"]);
+    assert!(refused.starts_with(b"-ERR string exceeds"), "{}", refused.escape_ascii());
+}
+
+/// Redis 7 tells clients to divide MSETNX among nodes, and of these too little.
+const TIPS_SINCE_8: [&str; 7] = [
+    "msetnx",
+    "randomkey",
+    "scan",
+    "waitaof",
+    "client|setname",
+    "config|resetstat",
+    "latency|reset",
+];
+
 /// What a client is told of each command that both have: how it uses its keys, and how it goes to
 /// several nodes.
 #[test]
 fn commands_are_described_as_redis_describes_them() {
-    let Some(mut redis) = Redis::start() else {
+    let Some(mut redis) = start() else {
         return;
     };
     let mut host = Host::new(6);
@@ -352,6 +374,9 @@ fn commands_are_described_as_redis_describes_them() {
     hints_of(&Reply::parse(&client.raw(&mut host, &[b"COMMAND"])).unwrap().unwrap().0, &mut ours);
     hints_of(&Reply::parse(&redis.ask(&[b"COMMAND"])).unwrap().unwrap().0, &mut theirs);
     theirs.retain(|name, _| ours.contains_key(name));
+    if !redis.is_newer {
+        theirs.retain(|name, _| !TIPS_SINCE_8.contains(&name.trim_matches('\'')));
+    }
     assert!(theirs.len() > 100, "{} compared", theirs.len());
     let others: Vec<_> = theirs
         .iter()

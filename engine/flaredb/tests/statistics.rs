@@ -174,6 +174,8 @@ fn a_client_may_end_itself() {
     let mut host = Host::new(1);
     let (mut client, _other) = (host.connect(), host.connect());
     assert_eq!(client.text(&mut host, "CLIENT KILL ID 1"), ":0", "it spares itself");
+    assert_eq!(client.text(&mut host, "CLIENT KILL MAXAGE 60 SKIPME no"), ":0", "it is new");
+    assert!(client.text(&mut host, "CLIENT KILL MAXAGE 0").starts_with("-ERR maxage should be"));
     assert_eq!(client.text(&mut host, "CLIENT KILL ID 1 SKIPME no"), ":1");
     assert!(client.closed);
 }

@@ -182,6 +182,7 @@ impl Node {
             shard: self.shard as u32,
             shards: plan.shards as u32,
             features: net::FEATURE_SNAPSHOTS | net::FEATURE_BEATS | net::FEATURE_NOTES,
+            command_version: 0,
             key_groups: 0,
         }
     }

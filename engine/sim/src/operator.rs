@@ -18,6 +18,8 @@ use crate::queue::Event;
 
 /// Tickets of the operator have this bit, those of clients do not.
 const TICKET: u64 = 1 << 63;
+/// How far a mistyped life is from the real one: further than any group comes.
+const LIVES_OFF: u64 = 1 << 20;
 /// The sizes of groups that are asked for.
 const SIZES: [usize; 8] = [1, 2, 3, 3, 3, 3, 4, 5];
 
@@ -76,10 +78,22 @@ impl Cluster {
             voters.insert(NodeId(1 + self.rng.below(all.len() as u64)));
         }
         self.wishes += 1;
+        self.mistype(number);
         match self.lives.living.get(&number).copied().filter(|_| !self.rng.one_in(6)) {
             Some(group) => self.want(group, voters),
             None => self.turn_over(number, voters),
         }
+    }
+
+    /// Somebody gives a step with the number of a life that never was.
+    fn mistype(&mut self, number: u64) {
+        let Some(group) = self.lives.living.get(&number).copied() else { return };
+        let node = NodeId(1 + self.rng.below(self.plan.nodes as u64));
+        let wrong = GroupId(group.0 + LIVES_OFF * (GroupId::NUMBER_MAX + 1));
+        let drop = AdminOp::Drop { epoch: Index(u64::MAX), gone: false };
+        let order = if self.rng.one_in(2) { AdminOp::Join } else { drop };
+        self.trace.note(self.now, &[17, wrong.0], || format!("MISTYPED {order:?} of {wrong}"));
+        self.order_at(node, wrong, order, Asked::Step);
     }
 
     pub(crate) fn all_nodes(&self) -> BTreeSet<NodeId> {

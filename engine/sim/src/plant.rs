@@ -119,6 +119,8 @@ impl Plant {
             | Self::StartEmpty
             | Self::RemovedVotes
             | Self::EmptyDiskVotes
+            | Self::UnknownMeansAgain
+            | Self::SplitUnit
             | Self::CountVoteTwice => 100,
             _ => 20,
         }

@@ -4,7 +4,7 @@
 use sim::{Options, Plant, run, run_elsewhere};
 
 /// The seeds that are tried, the quickest first.
-const SEEDS: [u64; 6] = [1, 4, 13, 10, 5, 3];
+const SEEDS: [u64; 7] = [1, 4, 10, 13, 5, 3, 44];
 
 fn assert_found(plant: Plant, law: &str) {
     let failure = |seed| run(seed, Options { plant: Some(plant), ..Options::default() }).failure;

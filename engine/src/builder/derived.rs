@@ -38,6 +38,7 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         answer_bytes_max: config.limits.answer_bytes,
         unit_bytes_max: crate::persist::unit_bytes_max(config.segment_bytes),
         snapshot_log_bytes: config.snapshot_log_bytes,
+        command_version: config.command_version,
     }
 }
 
@@ -72,6 +73,7 @@ pub(crate) fn own_hello(index: usize, config: &EngineConfig, identity: Identity)
         shard: u32::try_from(index).unwrap_or(u32::MAX),
         shards: u32::try_from(config.shards).unwrap_or(u32::MAX),
         features: net::FEATURE_SNAPSHOTS | net::FEATURE_BEATS | net::FEATURE_NOTES,
+        command_version: config.command_version,
         key_groups: config.key_groups,
     }
 }

@@ -45,6 +45,8 @@ pub(super) struct Lane {
     pub(super) metrics: Arc<LaneMetrics>,
     /// What the peer takes beside messages: its features.
     pub(super) features: u32,
+    /// The newest version of commands that it understands.
+    pub(super) command_version: u8,
     /// Something in the outbox wants an answer.
     pub(super) asking: bool,
     /// When the first question left after which nothing was received.
@@ -77,6 +79,7 @@ impl Lane {
             unanswered: Unanswered::default(),
             metrics: metrics.lanes.of(node.id),
             features: 0,
+            command_version: 0,
             asking: false,
             unheard_since: None,
         }
@@ -124,7 +127,7 @@ impl Lane {
         self.inbox = Inbox::new();
         self.bulk.clear();
         (self.beat, self.beat_reply) = (None, None);
-        self.features = hello.features;
+        (self.features, self.command_version) = (hello.features, hello.command_version);
         (self.asking, self.unheard_since) = (false, None);
     }
 

@@ -4,9 +4,13 @@
 use raft_core::{ConfChange, ConfChangeError, Index, NodeId, TransferError};
 
 use super::nodes::NodeRecord;
+use crate::snapshots::PIECE_BYTES;
 
 /// The line of [`AdminOp::Groups`] by which a shard says that it wants to lead nothing.
 pub const DRAINING: &str = "draining";
+
+/// How much of a snapshot's file [`AdminOp::SnapshotPart`] gives at once, in bytes.
+pub const SNAPSHOT_PART_BYTES: usize = PIECE_BYTES;
 
 /// One step. It goes to the shard of the group it names; the answer is text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +54,17 @@ pub enum AdminOp {
     Nodes,
     /// Leads nothing from now on, or may lead again. Lasts until the node ends.
     Drain(bool),
+    /// Takes a snapshot of the replica here unless the newest one covers this entry, which must be
+    /// applied here. Answered with the last index of the newest: ask again until it is far enough.
+    Snapshot(Index),
+    /// Reads the file of a snapshot, whose last index this is, from a byte on. Answered with
+    /// [`SNAPSHOT_PART_BYTES`], or with what is left. [`wal::snapshot::FileReader`] reads it.
+    SnapshotPart {
+        /// Its last index.
+        index: Index,
+        /// Where in the file.
+        offset: u64,
+    },
 }
 
 /// Why a step was not taken. State unchanged.
@@ -76,6 +91,12 @@ pub enum AdminRefusal {
     /// The group was destroyed. State unchanged.
     #[error("the group was destroyed and does not come back; make one in its next life")]
     Destroyed,
+    /// The group is not known in this life, or not to be over in an earlier one. State unchanged.
+    #[error(
+        "the group is not known in this life, or one of an earlier life is not known to be \
+         destroyed; see that the number is right, and ask again in a moment"
+    )]
+    Life,
     /// The number is none that a group may have. State unchanged.
     #[error("groups are numbered from 1 to {}", crate::GROUP_NUMBER_MAX)]
     Number,
@@ -91,6 +112,9 @@ pub enum AdminRefusal {
     /// The replica does not start. State unchanged.
     #[error("the replica cannot be made here; see the log of the node")]
     NotMade,
+    /// There is no such snapshot, or not any more. State unchanged.
+    #[error("the snapshot is not here, or not any more; ask for another")]
+    NoSnapshot,
     /// A record of this node would say that it is removed, or is older than what is known.
     /// State unchanged.
     #[error("what is known of the node is newer; look at the nodes and ask again")]

@@ -116,6 +116,8 @@ impl<S: Storage> Shard<S> {
     /// A lane is up: its node learns what this shard leads.
     pub(crate) fn greet(&mut self, node: NodeId) {
         self.balance.lost(node);
+        // What the node asked before may concern a replica of before.
+        self.membership.asked.retain(|(_, from), _| *from != node);
         let (led, draining) = (self.led, self.is_unfit());
         self.membership.tell(node, Note::Load { led, draining });
         let untold = self.replicas().filter(|r| r.leading && !self.voters(r.id).contains(&node));

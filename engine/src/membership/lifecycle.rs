@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use multi_raft::Tombstone;
-use raft_core::{ConfState, Config, GroupId, HardState, Index, NodeId, Storage, Term};
+use raft_core::{
+    ConfState, Config, GroupId, HardState, Index, NodeId, ReadId, Role, Storage, Term,
+};
 
 use super::admin::AdminRefusal;
 use super::catalogue::{CATALOGUE, Catalogue, Mark, Record};
@@ -33,6 +35,14 @@ pub(crate) enum Ack {
     GiveUp(Index),
 }
 
+/// Who says that it leads a group.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Told {
+    pub(super) group: GroupId,
+    pub(super) term: Term,
+    pub(super) leader: NodeId,
+}
+
 /// What a shard knows of its membership beside the replicas.
 pub(crate) struct Membership<S> {
     /// Without it no replica comes to be at run time.
@@ -48,8 +58,11 @@ pub(crate) struct Membership<S> {
     pub(crate) nodes: NodeTable,
     /// Whether the nodes changed since the host asked.
     pub(crate) nodes_changed: bool,
-    /// The leaders that told of groups without a vote here, and their terms.
-    pub(super) told: BTreeMap<GroupId, (Term, NodeId)>,
+    /// The newest leaders that told of groups without a vote here, by number.
+    pub(super) told: BTreeMap<u64, Told>,
+    /// The nodes that asked whether they are members of a group led here, and the read by which
+    /// that is confirmed.
+    pub(super) asked: BTreeMap<(GroupId, NodeId), ReadId>,
     /// The replicas that do not run.
     pub(crate) left_out: BTreeMap<GroupId, LeftOut>,
     /// What replicas have promised beyond what their logs say.
@@ -69,6 +82,7 @@ impl<S> Membership<S> {
             nodes: NodeTable::default(),
             nodes_changed: false,
             told: BTreeMap::new(),
+            asked: BTreeMap::new(),
             left_out: BTreeMap::new(),
             marks: BTreeMap::new(),
             draining: false,
@@ -186,8 +200,9 @@ impl<S: Storage> Shard<S> {
     ) {
         let node = self.node;
         let followed = self.replica(group).and_then(|r| r.leader).filter(|l| *l != node);
-        let told = self.membership.told.get(&group).map(|(_, leader)| *leader);
-        let leader = followed.or(told);
+        let told = self.membership.told.get(&group.number()).copied();
+        let told = told.filter(|told| told.group == group);
+        let leader = followed.or(told.map(|told| told.leader));
         let was_here = self.replica(group).is_some();
         let tombstone = if was_here {
             self.abort_snapshot(group, io);
@@ -216,9 +231,13 @@ impl<S: Storage> Shard<S> {
         }
         io.drop_snapshot(group);
         if gone {
-            self.membership.told.remove(&group);
+            if told.is_some() {
+                self.membership.told.remove(&group.number());
+            }
             self.view.note_gone(group);
-            self.view.note_leader(group, None);
+            if !self.is_outlived(group) {
+                self.view.note_leader(group, None);
+            }
         } else {
             // Others may be asked for it still.
             self.view.note_leader(group, leader);
@@ -241,18 +260,16 @@ impl<S: Storage> Shard<S> {
         let replicas = self.voters(group).to_vec();
         if !replicas.is_empty() {
             self.view.note_group(GroupSpec { id: group, replicas });
-            self.tell_of(group, None);
         }
     }
 
-    /// Tells the nodes that have no vote in a group who leads it: they send their clients here.
-    /// Only this node, if one is named.
+    /// Tells the nodes that have no vote in a group who leads it: they send their clients here, and
+    /// ask whether they are members if they have a replica. Only this node, if one is named.
     pub(crate) fn tell_of(&mut self, group: GroupId, only: Option<NodeId>) {
-        if !self.replica(group).is_some_and(|r| r.leading) {
-            return;
-        }
-        let voters = self.voters(group).to_vec();
-        let term = self.raft.replica(group).map_or(Term(0), |core| core.term());
+        let core = self.raft.replica(group);
+        // `Replica::leading` is of the last turn: by now the term may be another's.
+        let Some(core) = core.filter(|core| core.role() == Role::Leader) else { return };
+        let (term, voters) = (core.term(), core.conf().voters.clone());
         for node in self.view.nodes().iter().map(|node| node.id) {
             if node != self.node && !voters.contains(&node) && only.is_none_or(|o| o == node) {
                 let voters = voters.clone();

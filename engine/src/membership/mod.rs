@@ -2,13 +2,15 @@
 //!
 //! [`catalogue`] remembers which replicas a shard has and had, and [`recovery`] reads it at the
 //! start; [`lifecycle`] makes and ends them, and [`left_out`] are those that cannot run;
-//! [`steps`] carries out what an operator asks for; [`nodes`] is the table of nodes, which nodes
-//! merge by [`notes`] whenever they meet; [`balance`] spreads leaders.
+//! [`steps`] carries out what an operator asks for, and [`hearsay`] is what other nodes say;
+//! [`nodes`] is the table of nodes, which nodes merge by [`notes`] whenever they meet; [`balance`]
+//! spreads leaders.
 
 pub(crate) mod admin;
 pub(crate) mod balance;
 mod bytes;
 pub(crate) mod catalogue;
+mod hearsay;
 mod hosting;
 pub(crate) mod left_out;
 mod lifecycle;

@@ -48,6 +48,12 @@ pub enum Note {
         /// The entry.
         through: Index,
     },
+    /// The receiver leads a group of which the sender has a replica, and no vote: it wants to be
+    /// told if it is no member any more.
+    Holds {
+        /// The group.
+        group: GroupId,
+    },
 }
 
 impl Note {
@@ -83,6 +89,10 @@ impl Note {
                 out.put_u64_le(group.0);
                 out.put_u64_le(through.0);
             }
+            Self::Holds { group } => {
+                out.put_u8(6);
+                out.put_u64_le(group.0);
+            }
         }
         out.into()
     }
@@ -108,6 +118,7 @@ impl Note {
             }
             4 => Self::Load { led: word, draining: take_bool(&mut rest)? },
             5 => Self::Lacks { group: GroupId(word), through: Index(rest.try_get_u64_le().ok()?) },
+            6 => Self::Holds { group: GroupId(word) },
             _ => return None,
         };
         rest.is_empty().then_some(note)
@@ -131,6 +142,7 @@ mod tests {
             Note::Led { group, term: Term(3), voters },
             Note::Load { led: 12, draining: false },
             Note::Lacks { group, through: Index(8) },
+            Note::Holds { group },
         ];
         for note in notes {
             let bytes = note.encode();

@@ -1,15 +1,14 @@
-//! Carrying out what an operator asks of a shard, and what other nodes tell it.
+//! Carrying out what an operator asks of a shard.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use raft_core::{ConfState, GroupId, HardState, Index, Message, NodeId, Role, Storage, Term};
+use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage, Term};
 
 use super::admin::{AdminOp, AdminRefusal, DRAINING};
 use super::catalogue::Record;
 use super::lifecycle::Ack;
 use super::nodes::NodeRecord;
-use super::notes::Note;
 use super::report::GroupReport;
 use crate::mesh::ReplyTo;
 use crate::request::{Outcome, RequestError};
@@ -30,6 +29,7 @@ impl<S: Storage> Shard<S> {
     /// Takes a step that an operator asks for.
     pub(crate) fn admin(&mut self, group: GroupId, op: AdminOp, to: ReplyTo, io: &mut impl Outlet) {
         let here = self.resolve(group);
+        let joins = op == AdminOp::Join;
         match op {
             AdminOp::Status => {
                 let report = self.report(here).ok_or(RequestError::UnknownGroup(group));
@@ -72,6 +72,11 @@ impl<S: Storage> Shard<S> {
                 self.answer(to, text(there.max(next)), io);
             }
             AdminOp::Transfer(node) => self.hand_over(here, node, to, io),
+            AdminOp::Create(_) | AdminOp::Join | AdminOp::Drop { .. }
+                if self.is_early(group, joins) =>
+            {
+                self.refuse_step(to, AdminRefusal::Life, io);
+            }
             AdminOp::Create(voters) => self.found_group(group, voters, to, io),
             AdminOp::Join => self.join(group, to, io),
             AdminOp::Drop { epoch, gone } => self.drop_group(group, epoch, gone, to, io),
@@ -89,6 +94,14 @@ impl<S: Storage> Shard<S> {
             AdminOp::Drain(draining) => {
                 self.membership.draining = draining;
                 self.answer(to, text("ok"), io);
+            }
+            AdminOp::Snapshot(through) => {
+                let newest = self.snapshot_through(here, through);
+                let newest = newest.ok_or(RequestError::UnknownGroup(group));
+                self.answer(to, newest.and_then(text), io);
+            }
+            AdminOp::SnapshotPart { index, offset } => {
+                self.read_snapshot(here, index, offset, to, io);
             }
         }
     }
@@ -197,10 +210,6 @@ impl<S: Storage> Shard<S> {
             }
             return self.refuse_step(to, AdminRefusal::Destroyed, io);
         }
-        if let Some(old) = there {
-            // There is a later life: the old one has ended.
-            self.bury(old, true, Vec::new(), io);
-        }
         let tombstone = self.raft.tombstone(group).filter(|t| t.group >= group);
         if tombstone.is_some_and(|t| t.group > group || t.gone) {
             return self.refuse_step(to, AdminRefusal::Destroyed, io);
@@ -243,9 +252,12 @@ impl<S: Storage> Shard<S> {
         if !self.may_hold(group) {
             return self.refuse_step(to, AdminRefusal::Number, io);
         }
-        let tombstone = self.raft.tombstone(group).filter(|t| t.group >= group);
+        let tombstone = self.raft.tombstone(group);
         let there = self.replica(group).is_some();
-        if !there && tombstone.is_some_and(|t| t.group > group || t.gone || !gone) {
+        let is_over = tombstone.is_some_and(|t| t.group > group || t.group == group && t.gone);
+        // That a life is over ends all earlier ones as well: it may be a mistyped number.
+        let is_known = tombstone.is_some() || group.life() == 0 || self.living(group).is_some();
+        if !there && (!gone || is_over || !is_known) {
             return self.answer_again(to, text("ok"), io);
         }
         if there && !gone && self.is_member_after(group, epoch) {
@@ -256,7 +268,7 @@ impl<S: Storage> Shard<S> {
 
     /// Whether this node is a member of a group as far as is known here, and that is newer than
     /// the configuration of this entry.
-    fn is_member_after(&self, group: GroupId, epoch: Index) -> bool {
+    pub(super) fn is_member_after(&self, group: GroupId, epoch: Index) -> bool {
         match (self.raft.replica(group), self.membership.left_out.get(&group)) {
             (Some(core), _) => core.may_be_member_since(epoch),
             (None, left_out) => left_out.is_some_and(|l| l.is_member_after(epoch)),
@@ -275,7 +287,7 @@ impl<S: Storage> Shard<S> {
         self.learn_node(record, vec![Ack::Reply(to, text("ok"))], io);
     }
 
-    fn learn_node(&mut self, record: NodeRecord, acks: Vec<Ack>, io: &mut impl Outlet) {
+    pub(super) fn learn_node(&mut self, record: NodeRecord, acks: Vec<Ack>, io: &mut impl Outlet) {
         let spec = &record.spec;
         let (node, addr, removed) = (spec.id, spec.peer_addr, record.removed);
         tracing::info!(%node, %addr, removed, "a node of the cluster is known");
@@ -286,86 +298,6 @@ impl<S: Storage> Shard<S> {
 
     fn refuse_step(&mut self, to: ReplyTo, why: AdminRefusal, io: &mut impl Outlet) {
         self.answer(to, Err(RequestError::Refused(why)), io);
-    }
-
-    /// Another node has something to say.
-    pub(crate) fn noted(&mut self, from: NodeId, note: Note, io: &mut impl Outlet) {
-        match note {
-            Note::Nodes(records) => {
-                for record in records {
-                    let mut table = self.membership.nodes.clone();
-                    if table.merge(record.clone()) {
-                        self.learn_node(record, Vec::new(), io);
-                    }
-                }
-            }
-            Note::Gone { group, epoch, gone } => {
-                let here = self.replica(group).is_some_and(|r| !r.leading);
-                if here && (gone || !self.is_member_after(group, epoch)) {
-                    tracing::info!(%group, %from, "this node is no member any more");
-                    self.bury(group, gone, Vec::new(), io);
-                }
-            }
-            Note::Lacks { group, through } => self.send_past(from, group, through, io),
-            Note::Led { group, term, voters } => self.told_of(from, group, term, voters),
-            Note::Load { led, draining } => self.balance.heard(from, led, draining),
-        }
-    }
-
-    fn told_of(&mut self, leader: NodeId, group: GroupId, term: Term, voters: Vec<NodeId>) {
-        let node = self.node;
-        let votes_here = self.voters(group).contains(&node);
-        let known = self.membership.told.get(&group).map_or(Term(0), |(term, _)| *term);
-        let gone = self
-            .raft
-            .tombstone(group)
-            .is_some_and(|t| t.group > group || t.group == group && t.gone);
-        if votes_here || term < known || gone {
-            return;
-        }
-        self.membership.told.insert(group, (term, leader));
-        self.view.note_group(GroupSpec { id: group, replicas: voters });
-        self.view.note_leader(group, Some(leader));
-    }
-
-    /// A message for a group that has no replica here: its sender may be what is left of it.
-    ///
-    /// A leader may count on a replica here, and gets none all the same. This node may have had one
-    /// and lost it with its disk: an empty one would vote a second time in a term, and for a leader
-    /// that lacks what the lost one acknowledged. Only who changes the members knows that there was
-    /// none, and says so with [`AdminOp::Join`]. Until then callers are sent to that leader.
-    pub(crate) fn step_unknown(&mut self, group: GroupId, from: NodeId, message: &Message) {
-        let tombstone = self.raft.tombstone(group);
-        if tombstone.is_some_and(|t| t.group > group || t.group == group && t.gone) {
-            self.membership.tell(from, Note::Gone { group, epoch: Index(0), gone: true });
-        } else if matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_)) {
-            self.view.note_leader(group, Some(from));
-        }
-    }
-
-    /// Tells a replica that asks for votes and was removed that it was: a committed configuration
-    /// does not name it. It may be right all the same, having been added later than is known here:
-    /// then it knows a newer configuration, and goes on.
-    pub(crate) fn tell_removed(&mut self, group: GroupId, from: NodeId, message: &Message) {
-        if !matches!(message, Message::PreVote(_) | Message::RequestVote(_)) {
-            return;
-        }
-        let Some(core) = self.raft.replica(group) else { return };
-        let epoch = core.conf_index();
-        let conf = core.conf();
-        let stands = epoch <= core.commit() && !conf.voters.is_empty();
-        if stands && !conf.contains(from) {
-            // What it has up to here and is not in this log was never committed.
-            let epoch = core.commit().next();
-            self.membership.tell(from, Note::Gone { group, epoch, gone: false });
-        }
-    }
-
-    /// Hands what is to be told to the lanes.
-    pub(crate) fn flush_notes(&mut self, io: &mut impl Outlet) {
-        for (node, note) in self.membership.notes.drain(..) {
-            io.note(node, &note);
-        }
     }
 }
 

@@ -67,6 +67,7 @@ pub(crate) trait Outlet {
     /// No snapshot of this group is to be told of any more.
     fn drop_snapshot(&mut self, group: GroupId);
 
-    /// Tells the same shard of another node something. May be lost.
-    fn note(&mut self, to: NodeId, note: &Note);
+    /// Tells the same shard of another node something. May be lost; false if there is no room now,
+    /// and it is to be tried again.
+    fn note(&mut self, to: NodeId, note: &Note) -> bool;
 }

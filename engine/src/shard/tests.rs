@@ -5,8 +5,10 @@ mod limits;
 mod lost;
 mod members;
 mod reads;
+mod removed;
 mod replay;
 mod snapshots;
+mod versions;
 
 use super::*;
 use crate::membership::catalogue::Catalogue;

@@ -75,6 +75,11 @@ impl Folder {
         Ok(folder)
     }
 
+    /// The folder as it is, to be read only.
+    pub(crate) fn at(path: PathBuf) -> Self {
+        Self { path }
+    }
+
     /// A new file for a snapshot that is not whole yet.
     pub(crate) fn create(
         &self,

@@ -2,10 +2,12 @@
 //!
 //! Who does what: [`taking`] decides when one is due and draws it from the state machine a piece
 //! per turn; [`staging`] builds a state machine from one that arrived and swaps it in;
-//! [`transfers`] sends them to followers whose log starts too late. All file work is done by the
+//! [`transfers`] sends them to followers whose log starts too late, [`export`] gives them to an
+//! operator. All file work is done by the
 //! [`worker`], a thread per shard: jobs go there, news come back as parcels of the mesh, and the
 //! shard never waits for a disk.
 
+mod export;
 pub(crate) mod folder;
 mod moving;
 mod pace;
@@ -25,6 +27,7 @@ use net::Piece;
 use raft_core::{GroupId, Index, LogId, NodeId, SnapshotMeta, Term};
 use wal::snapshot as file;
 
+use crate::mesh::ReplyTo;
 use crate::state_machine::{RestoreError, StateMachine};
 use folder::Folder;
 use staging::Staging;
@@ -72,7 +75,7 @@ pub enum SnapshotJob {
     },
     /// Read a part of a snapshot's file to be sent.
     Read {
-        /// For this node.
+        /// For this node; node 0 is an operator.
         to: NodeId,
         /// The group.
         group: GroupId,
@@ -147,7 +150,7 @@ pub enum SnapshotNews {
     },
     /// A part of a file to be sent.
     ToSend {
-        /// To this node.
+        /// To this node; node 0 is an operator.
         to: NodeId,
         /// The group.
         group: GroupId,
@@ -201,7 +204,7 @@ pub(crate) fn restore(
     machines: &MachineFactory,
 ) -> Option<(Box<dyn StateMachine>, SnapshotMeta)> {
     for index in known {
-        let error = match restore_one(folder, group, *index, machines) {
+        let error = match restore_one(folder, group, *index, || machines(group)) {
             Ok(restored) => return Some(restored),
             Err(error) => error,
         };
@@ -217,14 +220,15 @@ pub(crate) fn restore(
     None
 }
 
-fn restore_one(
+/// What one snapshot holds.
+pub(crate) fn restore_one<M: StateMachine + ?Sized>(
     folder: &Folder,
     group: GroupId,
     index: Index,
-    machines: &MachineFactory,
-) -> Result<(Box<dyn StateMachine>, SnapshotMeta), RestoreFileError> {
+    machine: impl FnOnce() -> Box<M>,
+) -> Result<(Box<M>, SnapshotMeta), RestoreFileError> {
     let mut reader = folder.read(group, index)?;
-    let (mut machine, mut piece) = (machines(group), Vec::new());
+    let (mut machine, mut piece) = (machine(), Vec::new());
     while reader.next(&mut piece)? {
         machine.restore_piece(&piece)?;
     }
@@ -234,7 +238,7 @@ fn restore_one(
 
 /// Why a snapshot is of no use.
 #[derive(Debug, thiserror::Error)]
-enum RestoreFileError {
+pub(crate) enum RestoreFileError {
     #[error(transparent)]
     File(#[from] file::FileError),
     #[error(transparent)]
@@ -256,6 +260,8 @@ pub(crate) struct Snapshots {
     refused: Vec<Arrived>,
     /// State machines that gave way, freed a part per turn.
     retired: VecDeque<Box<dyn StateMachine>>,
+    /// Who waits for parts of files, in the order in which they are read.
+    readers: VecDeque<ReplyTo>,
 }
 
 impl Snapshots {
@@ -269,6 +275,7 @@ impl Snapshots {
             staging: None,
             refused: Vec::new(),
             retired: VecDeque::new(),
+            readers: VecDeque::new(),
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use net::{Answer, Bulk};
 use raft_core::NodeId;
 
+use super::export::OPERATOR;
 use super::transfers::Deed;
 use super::{Arrived, SnapshotJob, SnapshotNews};
 use crate::host::Host;
@@ -18,7 +19,9 @@ impl Host {
     pub(crate) fn snapshot_news(&mut self, news: SnapshotNews) {
         let now = self.work.now;
         match news {
-            SnapshotNews::ToSend { to, group, index, file_bytes, offset, data } => {
+            SnapshotNews::ToSend { to, group, index, file_bytes, offset, data }
+                if to != OPERATOR =>
+            {
                 self.transfers.read(to, (group, index), file_bytes, offset, data, now);
             }
             SnapshotNews::Kept { from, group, last, next } => {

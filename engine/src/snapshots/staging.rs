@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raft_core::{GroupId, Index, InstallSnapshot, Message, SnapshotMeta, Storage};
 
+use super::export::OPERATOR;
 use super::{Arrived, SnapshotJob, SnapshotNews};
 use crate::news::Event;
 use crate::shard::{Outlet, Shard};
@@ -72,6 +73,7 @@ impl<S: Storage> Shard<S> {
                 self.snapshots.arrived.push_back(arrived);
                 self.stage_next(io);
             }
+            SnapshotNews::ToSend { to: OPERATOR, data, .. } => self.give_part(data, io),
             // The host's own business.
             SnapshotNews::ToSend { .. } | SnapshotNews::Kept { .. } => {}
         }

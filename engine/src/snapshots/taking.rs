@@ -22,6 +22,13 @@ pub(super) struct Taking {
     over: bool,
 }
 
+impl Taking {
+    /// Whether it is of this group and holds what this entry did.
+    pub(super) fn covers(&self, group: GroupId, through: Index) -> bool {
+        self.group == group && self.index >= through
+    }
+}
+
 impl<S: Storage> Shard<S> {
     /// A group has applied its log up to this entry, so many more bytes of it.
     pub(crate) fn note_applied(&mut self, group: GroupId, last: LogId, bytes: u64) {

@@ -24,6 +24,10 @@ use super::{Arrived, PIECE_BYTES, SnapshotJob, SnapshotNews};
 /// would be none.
 const QUEUE_JOBS: usize = 256;
 
+/// A file that was not read for so long is not being sent any more: whoever read it, a node or an
+/// operator, has gone without a word.
+const READ_PAUSE_MAX: Duration = Duration::from_secs(600);
+
 /// The way to the worker of a shard. Dropping it ends the worker.
 pub(crate) struct Worker {
     jobs: Option<Sender<SnapshotJob>>,
@@ -125,6 +129,8 @@ struct Sending {
     index: Index,
     file: File,
     file_bytes: u64,
+    /// When it was read last.
+    read: Instant,
 }
 
 /// The next job. None of them, if there is none and the worker has something else to do; nothing at
@@ -160,7 +166,10 @@ impl Files {
 
     /// A snapshot that is kept no more and is not being sent either.
     fn removable(&self) -> Option<usize> {
-        let sent = |of| self.sending.values().any(|sending| (sending.group, sending.index) == of);
+        let sent = |of| {
+            let mut of = self.sending.values().filter(|s| (s.group, s.index) == of);
+            of.any(|sending| sending.read.elapsed() < READ_PAUSE_MAX)
+        };
         self.retired.iter().position(|retired| !sent(*retired))
     }
 
@@ -318,11 +327,13 @@ impl Files {
         if !open {
             let file = self.folder.raw(group, index)?;
             let file_bytes = file.metadata()?.len();
-            self.sending.insert(to, Sending { group, index, file, file_bytes });
+            let read = Instant::now();
+            self.sending.insert(to, Sending { group, index, file, file_bytes, read });
         }
-        let Some(Sending { file, file_bytes, .. }) = self.sending.get(&to) else {
+        let Some(Sending { file, file_bytes, read, .. }) = self.sending.get_mut(&to) else {
             return Err(io::ErrorKind::NotFound.into());
         };
+        *read = Instant::now();
         let file_bytes = *file_bytes;
         let length = file_bytes.saturating_sub(offset).min(PIECE_BYTES as u64);
         let mut data = vec![0; length as usize];

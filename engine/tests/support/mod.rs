@@ -2,21 +2,12 @@
 
 #![allow(dead_code, reason = "each test program uses its part")]
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicU16, Ordering};
+pub(crate) mod ports;
+
 use std::time::{Duration, Instant};
 
 use engine::{NodeId, NodeSpec};
-
-/// Addresses that are free, below the ports that systems give to outgoing connections. Tests of one
-/// process get different ones.
-pub(crate) fn addresses(count: usize) -> Vec<SocketAddr> {
-    static TAKEN: AtomicU16 = AtomicU16::new(0);
-    let first = 12_000 + (std::process::id() % 700) as u16 * 10;
-    let ports = std::iter::repeat_with(|| first + TAKEN.fetch_add(1, Ordering::Relaxed));
-    let all = ports.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    all.filter(|addr| TcpListener::bind(addr).is_ok()).take(count).collect()
-}
+pub(crate) use ports::addresses;
 
 /// Nodes at such addresses, numbered from 1; they serve no clients.
 pub(crate) fn nodes(count: usize) -> Vec<NodeSpec> {

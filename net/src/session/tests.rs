@@ -11,6 +11,7 @@ fn hello(node: u64) -> Hello {
         shard: 1,
         shards: 4,
         features: 0,
+        command_version: 0,
         key_groups: 0,
     }
 }
@@ -166,6 +167,10 @@ fn the_bytes_of_a_hello_do_not_change() {
         1, 0, 0, 0, 4, 0, 0, 0,  5, 0, 0, 0, 0, 0, 0, 0,
     ];
     assert_eq!(encoded(&hello)[..], golden);
+    let newer = Hello { command_version: 9, ..hello };
+    assert_eq!(encoded(&newer)[56..60], [5, 0, 0, 9]);
+    let read = read_hello(&mut BytesMut::from(&encoded(&newer)[..]));
+    assert_eq!(read, Ok(Some(newer)));
 }
 
 #[test]

@@ -1,28 +1,16 @@
 //! Two ends without a socket between them: who agrees, who refuses, and that bytes come out whole.
 
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+#[path = "../../tests/support/authority.rs"]
+mod authority;
+
+use authority::Authority;
+use rcgen::KeyPair;
 
 use super::*;
 
-struct Authority {
-    pem: String,
-    issuer: Issuer<'static, KeyPair>,
-}
-
-fn authority() -> Authority {
-    let key = KeyPair::generate().unwrap();
-    let mut params = CertificateParams::new(Vec::new()).unwrap();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let pem = params.self_signed(&key).unwrap().pem();
-    Authority { pem, issuer: Issuer::new(params, key) }
-}
-
 /// The TLS of a node whose certificate has this name.
 fn tls(name: &str, signed_by: &Authority, believes: &Authority) -> Tls {
-    let key = KeyPair::generate().unwrap();
-    let params = CertificateParams::new(vec![name.to_owned()]).unwrap();
-    let cert = params.signed_by(&key, &signed_by.issuer).unwrap();
-    let (cert, key) = (cert.pem(), key.serialize_pem());
+    let [cert, key] = signed_by.sign(&[name]);
     Tls::new(cert.as_bytes(), key.as_bytes(), believes.pem.as_bytes(), "example").unwrap()
 }
 
@@ -51,7 +39,7 @@ fn talk(
 
 #[test]
 fn what_goes_in_at_one_end_comes_out_at_the_other() {
-    let ca = authority();
+    let ca = Authority::new();
     let (one, two) = (tls("node-1.example", &ca, &ca), tls("node-2.example", &ca, &ca));
     let (mut dialer, mut acceptor) = (one.dial(NodeId(2)).unwrap(), two.accept().unwrap());
     let long: Vec<u8> = (0..3_000_000u32).map(|n| (n / 7) as u8).collect();
@@ -70,7 +58,7 @@ fn what_goes_in_at_one_end_comes_out_at_the_other() {
 
 #[test]
 fn who_has_another_name_or_authority_is_refused() {
-    let (ca, other) = (authority(), authority());
+    let (ca, other) = (Authority::new(), Authority::new());
     let good = tls("node-1.example", &ca, &ca);
     let cases = [
         ("another node", tls("node-3.example", &ca, &ca)),
@@ -97,7 +85,7 @@ fn who_has_another_name_or_authority_is_refused() {
 
 #[test]
 fn plain_bytes_and_garbage_are_refused() {
-    let ca = authority();
+    let ca = Authority::new();
     let two = tls("node-2.example", &ca, &ca);
     for bytes in [&b"FLRHELLO"[..], &[0; 64], &[0xff; 5000], b"GET / HTTP/1.1\r\n\r\n"] {
         let mut acceptor = two.accept().unwrap();
@@ -109,12 +97,11 @@ fn plain_bytes_and_garbage_are_refused() {
 
 #[test]
 fn a_client_believes_a_node_of_the_dialed_address_or_of_a_name_it_was_given() {
-    let ca = authority();
+    let ca = Authority::new();
     let node = |name: &str| {
-        let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new(vec![name.to_owned()]).unwrap();
-        let cert = params.signed_by(&key, &ca.issuer).unwrap().pem();
-        ClientTls::new(cert.as_bytes(), key.serialize_pem().as_bytes(), None).unwrap()
+        let [cert, key] = ca.sign(&[name]);
+        let config = server_config(cert.as_bytes(), key.as_bytes(), None, &NEWEST).unwrap();
+        ClientTls(Current::new(config))
     };
     let (by_address, by_name) = (node("10.0.0.2"), node("node-2.example"));
     let reaches = |names: &[&str], authority: &Authority, node: &ClientTls| {
@@ -128,18 +115,15 @@ fn a_client_believes_a_node_of_the_dialed_address_or_of_a_name_it_was_given() {
     let error = reaches(&[], &ca, &by_name).unwrap_err().to_string();
     assert!(error.contains("node-2.example"), "it says whose certificate it is: {error}");
     assert!(reaches(&["node-1.example"], &ca, &by_name).is_err());
-    assert!(reaches(&[], &authority(), &by_address).is_err());
+    assert!(reaches(&[], &Authority::new(), &by_address).is_err());
     let error = NodeTls::new(ca.pem.as_bytes(), None, &["no name".to_owned()]).unwrap_err();
     assert!(error.to_string().contains("`no name`"), "{error}");
 }
 
 #[test]
 fn what_cannot_be_used_is_said() {
-    let ca = authority();
-    let key = KeyPair::generate().unwrap();
-    let params = CertificateParams::new(vec!["node-1.example".to_owned()]).unwrap();
-    let cert = params.signed_by(&key, &ca.issuer).unwrap().pem();
-    let own = key.serialize_pem();
+    let ca = Authority::new();
+    let [cert, own] = ca.sign(&["node-1.example"]);
     let foreign = KeyPair::generate().unwrap().serialize_pem();
     let make = |cert: &str, key: &str, ca: &str, domain: &str| {
         Tls::new(cert.as_bytes(), key.as_bytes(), ca.as_bytes(), domain).unwrap_err().to_string()

@@ -171,11 +171,12 @@ fn followed(files: &mut Files, batches: u64) {
 }
 
 fn exported(files: &mut Files, survey: &Survey) {
+    let mut export = Export::open(files).expect("the log opens");
     for (group, (first, last)) in ends(survey) {
-        let mut export = Export::open(files, group).expect("the group is there");
-        assert_eq!((export.first(), export.last()), (first, last));
+        let log = export.log(group).expect("the group is there");
+        assert_eq!((log.first(), log.last()), (first, last));
         for index in first.0..=last.0 {
-            let entry = export.entry(Index(index)).expect("readable").expect("there");
+            let entry = export.entry(group, Index(index)).expect("readable").expect("there");
             assert_eq!(entry.id.index, Index(index));
         }
     }

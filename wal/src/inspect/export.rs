@@ -1,114 +1,121 @@
-//! One group of a log that opens: its state and its entries.
+//! What a log that opens holds of its groups: their state and their entries.
+
+use std::borrow::BorrowMut;
 
 use bytes::Bytes;
-use raft_core::{EntryKind, GroupId, HardState, Index, LogId};
+use raft_core::{Entry, GroupId, Index, LogId};
 
 use super::{Files, InspectError};
 use crate::arena::Blocks;
 use crate::error::{Damage, OpenError};
 use crate::index::GroupLog;
+use crate::isolate::recover_isolating;
 use crate::op::SegmentId;
-use crate::record::{RECORD_HEADER_BYTES, RecordHeader};
-use crate::recover::{Medium, Survey, recover};
+use crate::record::{BLOCK_BYTES, RECORD_HEADER_BYTES, RecordHeader};
+use crate::recover::{Medium, Survey};
 
-/// The log of one group, as a node would find it.
-pub struct Export<'a> {
-    files: &'a mut Files,
+/// So much is read at once: the next entry of the group is often not far.
+const WINDOW_BYTES: u64 = 64 << 10;
+
+/// A log, as a node would find it.
+pub struct Export<F> {
+    files: F,
     survey: Survey,
-    group: GroupId,
-    loaded: Option<(SegmentId, Blocks)>,
+    /// The lengths of its files.
+    lengths: Vec<(SegmentId, u64)>,
+    /// What was read last, and where it began.
+    window: Option<(SegmentId, u64, Blocks)>,
 }
 
-/// An entry as it was appended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ExportedEntry {
-    /// Index and term.
-    pub id: LogId,
-    /// What it is for: `normal`, `no-op` or `conf-change`.
-    pub kind: &'static str,
-    /// The command.
-    pub data: Bytes,
-}
-
-impl<'a> Export<'a> {
-    /// Verifies the log and finds the group in it.
+impl<F: BorrowMut<Files>> Export<F> {
+    /// Verifies the log. Entries that are damaged are passed over, as far as it is known whose they
+    /// are.
     ///
     /// # Errors
-    /// [`InspectError::Open`] when the log does not open, [`InspectError::NoGroup`].
-    pub fn open(files: &'a mut Files, group: GroupId) -> Result<Self, InspectError> {
-        let (store, core) = files.identity()?;
-        let survey = recover(files, store, core)?;
-        if survey.index.group(group).is_none() {
-            return Err(InspectError::NoGroup { group });
-        }
-        Ok(Self { files, survey, group, loaded: None })
+    /// [`InspectError::Open`] when it does not open.
+    pub fn open(mut files: F) -> Result<Self, InspectError> {
+        let medium = files.borrow_mut();
+        let (store, core) = medium.identity()?;
+        let (survey, _) = recover_isolating(medium, store, core)?;
+        let lengths = medium.segments()?;
+        Ok(Self { files, survey, lengths, window: None })
     }
 
-    /// Term, vote and commit.
-    #[must_use]
-    pub fn hard_state(&self) -> HardState {
-        self.log().map(GroupLog::hard_state).unwrap_or_default()
+    /// The groups in it, in no order.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.survey.index.groups().map(|(group, _)| group)
     }
 
-    /// The first index; one past the last when the log is empty.
-    #[must_use]
-    pub fn first(&self) -> Index {
-        self.log().map_or(Index(1), GroupLog::first)
-    }
-
-    /// The last index; one before the first when the log is empty.
-    #[must_use]
-    pub fn last(&self) -> Index {
-        self.log().map_or(Index(0), GroupLog::last)
-    }
-
-    fn log(&self) -> Option<&GroupLog> {
-        self.survey.index.group(self.group)
-    }
-
-    /// The entry at `index`; `None` when the log does not have it.
+    /// What there is of a group.
     ///
     /// # Errors
-    /// [`InspectError::Open`] when the file can no longer be read as it was verified.
-    pub fn entry(&mut self, index: Index) -> Result<Option<ExportedEntry>, InspectError> {
-        let found = self.log().and_then(|log| Some((log.place(index)?, log.term(index)?)));
+    /// [`InspectError::NoGroup`].
+    pub fn log(&self, group: GroupId) -> Result<&GroupLog, InspectError> {
+        self.survey.index.group(group).ok_or(InspectError::NoGroup { group })
+    }
+
+    /// The entries of a group behind an index, or from the first that there is, up to one that
+    /// cannot be read.
+    pub fn entries(
+        &mut self,
+        group: GroupId,
+        behind: Index,
+    ) -> impl Iterator<Item = Result<Entry, InspectError>> {
+        let first = self.log(group).map_or(Index(1), GroupLog::first).max(behind.next());
+        (first.0..).map_while(move |index| self.entry(group, Index(index)).transpose())
+    }
+
+    /// The entry of a group at `index`; `None` when the log does not have it.
+    ///
+    /// # Errors
+    /// [`InspectError::Open`] when it is damaged.
+    pub fn entry(&mut self, group: GroupId, index: Index) -> Result<Option<Entry>, InspectError> {
+        let log = self.survey.index.group(group);
+        let found = log.and_then(|log| Some((log.place(index)?, log.term(index)?)));
         let Some((place, term)) = found else {
             return Ok(None);
         };
         let Some(&segment) = self.survey.segments.get(usize::from(place.slot())) else {
             return Ok(None);
         };
-        let id = LogId::new(term, index);
-        let group = self.group;
-        let entry = parse(self.load(segment)?, place.offset(), group, id);
-        let (offset, identity) = (place.offset(), Some((group, index)));
-        let damage = Damage { segment, offset, batch_seq: 0, identity };
+        let (offset, id) = (place.offset(), LogId::new(term, index));
+        let head = RecordHeader::read(self.read(segment, offset, RECORD_HEADER_BYTES)?);
+        let data = head.map_or(0, |head| head.data_len as usize);
+        let entry = parse(self.read(segment, offset, RECORD_HEADER_BYTES + data)?, group, id);
+        let damage = Damage { segment, offset, batch_seq: 0, identity: Some((group, index)) };
         Ok(Some(entry.ok_or(OpenError::Corrupt(damage))?))
     }
 
-    fn load(&mut self, segment: SegmentId) -> Result<&[u8], OpenError> {
-        if self.loaded.as_ref().is_none_or(|(loaded, _)| *loaded != segment) {
-            let listed = self.files.segments()?;
-            let bytes = listed.iter().find(|(listed, _)| *listed == segment);
-            let blocks = self.files.load(segment, bytes.map_or(0, |&(_, bytes)| bytes))?;
-            self.loaded = Some((segment, blocks));
+    /// So many bytes of a file, or as many as there are.
+    fn read(
+        &mut self,
+        segment: SegmentId,
+        offset: u64,
+        bytes: usize,
+    ) -> Result<&[u8], InspectError> {
+        let length = self.lengths.iter().find(|(id, _)| *id == segment).map_or(0, |(_, n)| *n);
+        let end = (offset + bytes as u64).min(length);
+        let covers = |(id, start, blocks): &(SegmentId, u64, Blocks)| {
+            *id == segment && *start <= offset && end <= start + blocks.bytes().len() as u64
+        };
+        if !self.window.as_ref().is_some_and(covers) {
+            let start = offset - offset % BLOCK_BYTES as u64;
+            let bytes = (end.saturating_sub(start)).max(WINDOW_BYTES).min(length - start);
+            let mut blocks = Blocks::zeroed(bytes as usize);
+            self.files.borrow_mut().read(segment, start, blocks.bytes_mut())?;
+            self.window = Some((segment, start, blocks));
         }
-        Ok(self.loaded.as_ref().map_or(&[], |(_, blocks)| blocks.bytes()))
+        let window = self.window.as_ref();
+        Ok(window.map_or(&[], |(_, start, blocks)| &blocks.bytes()[(offset - start) as usize..]))
     }
 }
 
-fn parse(bytes: &[u8], offset: u64, group: GroupId, id: LogId) -> Option<ExportedEntry> {
-    let bytes = bytes.get(offset as usize..)?;
+fn parse(bytes: &[u8], group: GroupId, id: LogId) -> Option<Entry> {
     let head = RecordHeader::read(bytes).filter(RecordHeader::is_intact)?;
     let ours = head.group == group.0 && head.id() == id;
     let data = bytes.get(RECORD_HEADER_BYTES..)?.get(..head.data_len as usize)?;
     if !ours || !head.holds(data) {
         return None;
     }
-    let kind = match head.entry_kind()? {
-        EntryKind::Normal => "normal",
-        EntryKind::NoOp => "no-op",
-        EntryKind::ConfChange => "conf-change",
-    };
-    Some(ExportedEntry { id, kind, data: Bytes::copy_from_slice(data) })
+    Some(Entry { id, kind: head.entry_kind()?, data: Bytes::copy_from_slice(data) })
 }

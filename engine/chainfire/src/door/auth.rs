@@ -16,5 +16,6 @@ pub(super) async fn authenticate(_: Arc<Shared>, _: AuthRequest) -> Result<AuthR
 
 /// Whether there are users, or which, or that there are to be none any more.
 pub(super) async fn nobody(door: Arc<Shared>, _: AuthRequest) -> Result<AuthResponse, Refused> {
-    Ok(AuthResponse { header: door.header_at(0) })
+    let revision = door.node.local(|machine| machine.store.revision()).await?;
+    Ok(AuthResponse { header: door.header_at(revision) })
 }

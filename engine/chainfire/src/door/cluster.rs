@@ -104,8 +104,9 @@ pub(super) async fn update(
     door: Arc<Shared>,
     request: MemberUpdateRequest,
 ) -> Result<MemberUpdateResponse, Refused> {
+    let member = find(&door, request.id).await?;
     check_urls(&request.peer_urls)?;
-    let member = Member { peer_urls: request.peer_urls, ..find(&door, request.id).await? };
+    let member = Member { peer_urls: request.peer_urls, ..member };
     let Reply::Done(..) = door.command(What::Introduce(member)).await? else {
         return Err(unexpected());
     };

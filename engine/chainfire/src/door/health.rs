@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use rustix::process::{Resource, getrlimit};
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Response, StatusCode, header};
 
@@ -26,7 +27,7 @@ pub(super) async fn check(door: Arc<Shared>, _: HealthRequest) -> Result<HealthR
     Ok(HealthResponse { status: if door.is_led() { 1 } else { 2 } })
 }
 
-/// Answers a request of HTTP/1.
+/// Answers who asks for a page.
 pub(super) fn page(door: &Shared, path: &str) -> Response<Body> {
     let led = door.is_led();
     let (code, text) = match path {
@@ -47,16 +48,33 @@ pub(super) fn page(door: &Shared, path: &str) -> Response<Body> {
     response
 }
 
+/// What the process has of the system: bytes of memory, open files, and how many there may be.
+fn taken() -> Option<[u64; 3]> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let memory = memory.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10;
+    let files = std::fs::read_dir("/proc/self/fd").ok()?.count() as u64;
+    Some([memory, files, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)])
+}
+
 /// Under etcd's names, so that its dashboards show them.
 fn metrics(door: &Shared) -> String {
     let status = door.status.borrow().clone();
+    let [memory, files, files_max] = taken().unwrap_or_default();
+    let bytes = door.bytes.load(Ordering::Relaxed) as u64;
     let all = [
         ("etcd_server_has_leader", u64::from(status.leader.is_some())),
         ("etcd_server_is_leader", u64::from(status.leader == Some(status.node))),
+        ("etcd_server_leader_changes_seen_total", door.leader_changes.load(Ordering::Relaxed)),
+        ("etcd_server_proposals_failed_total", door.failures.load(Ordering::Relaxed)),
         ("etcd_server_proposals_committed_total", status.commit.0),
         ("etcd_server_proposals_applied_total", status.applied.0),
         ("etcd_server_quota_backend_bytes", door.quota_bytes as u64),
-        ("etcd_mvcc_db_total_size_in_bytes", door.bytes.load(Ordering::Relaxed) as u64),
+        ("etcd_mvcc_db_total_size_in_bytes", bytes),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", bytes),
+        ("process_resident_memory_bytes", memory),
+        ("process_open_fds", files),
+        ("process_max_fds", files_max),
     ];
     let mut text = String::new();
     for (name, value) in all {

@@ -11,22 +11,61 @@ use crate::api::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
+use crate::machine::Machine;
 use crate::store::command::What;
-use crate::store::{Reply, StoreError};
+use crate::store::{Reading, Reply, Store, StoreError, check_form};
 
 /// Transactions within each other, the outermost among them. What reads the log takes a hundred
 /// messages within each other, and each transaction is two.
 const DEPTH_MAX: usize = 40;
+/// Keys that are read in one go: well below a millisecond.
+const KEYS_AT_ONCE: usize = 2000;
+
+/// Reads what `begin` says, as it is at one revision, a part at a time: between the parts the node
+/// does what else there is.
+async fn read(
+    door: &Shared,
+    serializable: bool,
+    begin: impl Fn(&Store) -> Result<Reading, StoreError> + Clone + Send + 'static,
+) -> Result<Reading, Refused> {
+    let mut keys_max = KEYS_AT_ONCE;
+    loop {
+        let begin = begin.clone();
+        let first = move |machine: &Machine| {
+            let mut reading = begin(&machine.store)?;
+            let more = machine.store.go_on(&mut reading, keys_max)?;
+            Ok::<_, StoreError>((reading, more))
+        };
+        let (mut reading, mut more) = if serializable {
+            door.node.local(move |machine| first(machine)).await?
+        } else {
+            door.node.read(first).await?
+        }?;
+        loop {
+            if !more {
+                return Ok(reading);
+            }
+            let next = move |machine: &mut Machine| {
+                let more = machine.store.go_on(&mut reading, KEYS_AT_ONCE)?;
+                Ok::<_, StoreError>((reading, more))
+            };
+            match door.node.local(next).await? {
+                Ok(went_on) => (reading, more) = went_on,
+                // The rest was forgotten meanwhile: once more, in one go.
+                Err(_) => break,
+            }
+        }
+        keys_max = usize::MAX;
+    }
+}
 
 pub(super) async fn range(
     door: Arc<Shared>,
     request: RangeRequest,
 ) -> Result<RangeResponse, Refused> {
-    let found = if request.serializable {
-        door.node.local(move |machine| machine.store.range(&request)).await?
-    } else {
-        door.node.read(move |machine| machine.store.range(&request)).await?
-    }?;
+    let serializable = request.serializable;
+    let begin = move |store: &Store| store.begin_range(&request);
+    let found = read(&door, serializable, begin).await?.range();
     Ok(RangeResponse { header: door.header(found.header), ..found })
 }
 
@@ -57,12 +96,17 @@ pub(super) async fn txn(door: Arc<Shared>, request: TxnRequest) -> Result<TxnRes
         // etcd names what is missing so.
         return Err(StoreError::KeyNotFound.into());
     }
+    // Before anything waits: a short text may hold operations that take a hundred times as much.
+    check_form(&request)?;
     if puts(&request) {
         check_room(&door)?;
     }
     if reads_only(&request) {
         // Nothing is written, so nothing need be in the log.
-        let done = door.node.read(move |machine| machine.store.look(&request)).await??;
+        let request = Arc::new(request);
+        let asked = Arc::clone(&request);
+        let read = read(&door, false, move |store| store.begin_txn(&asked)).await?;
+        let done = read.txn(&request);
         return Ok(TxnResponse { header: door.header(done.header), ..done });
     }
     let Reply::Txn(done) = door.command(What::Txn(request)).await? else {

@@ -19,8 +19,10 @@ use crate::api::{
 use crate::backup;
 use crate::store::{Hashed, StoreError};
 
-/// The version of etcd whose protocol this is: clients look at it.
-pub(super) const VERSION: &str = "3.4.0";
+/// The version of etcd whose protocol this is. Clients look at it: the first of 3.4 in which an
+/// answer about progress never overtakes an event, without which Kubernetes reads no list from its
+/// own memory.
+pub(super) const VERSION: &str = "3.4.31";
 /// What is summed up at once, in bytes.
 const HASH_BYTES: usize = 1 << 20;
 

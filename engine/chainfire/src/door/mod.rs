@@ -1,10 +1,11 @@
-//! The gRPC door: etcd's services over the store.
+//! The gRPC door: etcd's services over the store. JSON is taken as well.
 //!
 //! There is no generated code: a call is a path, a type that comes in and one that goes out.
 
 mod auth;
 mod cluster;
 mod health;
+mod json;
 mod kv;
 mod lease;
 mod maintenance;
@@ -15,9 +16,10 @@ use std::convert::Infallible;
 use std::future::{Future, Ready, ready};
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use prost::Message;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::watch;
@@ -63,6 +65,9 @@ pub(crate) struct Shared {
     pub(crate) quota_bytes: usize,
     /// So many there are.
     pub(crate) bytes: Arc<AtomicUsize>,
+    /// How often somebody else began to lead, and how many commands were not done for sure.
+    pub(crate) leader_changes: Arc<AtomicU64>,
+    pub(crate) failures: AtomicU64,
 }
 
 impl Shared {
@@ -91,7 +96,10 @@ impl Shared {
     /// Has the group do something.
     async fn command(&self, what: What) -> Result<Reply, Refused> {
         let command = Command { what: Some(what) }.encode_to_vec();
-        Ok(self.node.propose(command).await??)
+        let reply = self.node.propose(command).await.inspect_err(|_| {
+            self.failures.fetch_add(1, Ordering::Relaxed);
+        });
+        Ok(reply??)
     }
 
     /// The same, of what has no answer but when it was done, and a number.
@@ -188,7 +196,11 @@ impl Door {
     }
 }
 
-impl Service<http::Request<Body>> for Door {
+impl<B> Service<http::Request<B>> for Door
+where
+    B: http_body::Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<tonic::codegen::StdError>,
+{
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = Answer;
@@ -197,9 +209,15 @@ impl Service<http::Request<Body>> for Door {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Answer {
+    fn call(&mut self, request: http::Request<B>) -> Answer {
+        let request = request.map(Body::new);
         let path = request.uri().path().to_owned();
-        if request.version() < http::Version::HTTP_2 {
+        if let Some(call) = json::Call::at(&path) {
+            return Box::pin(json::serve(self.clone(), call, request));
+        }
+        let kind = request.headers().get(http::header::CONTENT_TYPE);
+        let is_grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        if !is_grpc || request.version() < http::Version::HTTP_2 {
             return Box::pin(ready(Ok(health::page(&self.0, &path))));
         }
         let call = path.strip_prefix("/etcdserverpb.").unwrap_or(&path);

@@ -27,11 +27,21 @@ const ANSWER_BYTES: usize = 1 << 20;
 
 /// A watch as its client wants it.
 struct Watch {
+    /// The first revision that it wants.
+    start: i64,
     prev_kv: bool,
     filters: Vec<i32>,
     progress: bool,
     /// The events of one revision may come in several answers.
     fragment: bool,
+}
+
+impl Watch {
+    /// Whether the store has come to where the watch begins: a client that was told of less would
+    /// go back. This member may be behind the one where it was before.
+    const fn has_begun(&self, revision: i64) -> bool {
+        self.start <= revision + 1
+    }
 }
 
 struct Stream {
@@ -142,6 +152,9 @@ impl Stream {
             Some(RequestUnion::Progress(_)) => {
                 // What has happened up to the revision that is told has been sent before.
                 let revision = self.deliver().await?;
+                if !self.watches.values().all(|watch| watch.has_begun(revision)) {
+                    return Ok(());
+                }
                 let answer = WatchResponse { watch_id: WHOLE_STREAM, ..Default::default() };
                 self.answer(revision, answer).await
             }
@@ -191,7 +204,7 @@ impl Stream {
         let revision = self.local(add).await?;
         let (prev_kv, filters) = (create.prev_kv, create.filters);
         let (progress, fragment) = (create.progress_notify, create.fragment);
-        self.watches.insert(watch_id, Watch { prev_kv, filters, progress, fragment });
+        self.watches.insert(watch_id, Watch { start, prev_kv, filters, progress, fragment });
         let answer = WatchResponse { watch_id, created: true, ..Default::default() };
         self.answer(revision, answer).await
     }
@@ -259,7 +272,8 @@ impl Stream {
     /// Tells those who want it how far the store has come.
     async fn progress(&mut self) -> Result<(), Gone> {
         let revision = self.deliver().await?;
-        let wanting = self.watches.iter().filter(|(_, watch)| watch.progress);
+        let wants = |watch: &Watch| watch.progress && watch.has_begun(revision);
+        let wanting = self.watches.iter().filter(|(_, watch)| wants(watch));
         for watch_id in wanting.map(|(id, _)| *id) {
             self.answer(revision, WatchResponse { watch_id, ..Default::default() }).await?;
         }

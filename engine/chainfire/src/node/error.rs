@@ -143,8 +143,8 @@ pub enum StartError {
         /// Who asked.
         expected: String,
     },
-    /// Peers cannot be listened to.
-    #[error("cannot listen to peers on {address}: {error}; is another process using the port?")]
+    /// Peers or clients cannot be listened to.
+    #[error("cannot listen on {address}: {error}; is another process using the port?")]
     Bind {
         /// Where.
         address: std::net::SocketAddr,

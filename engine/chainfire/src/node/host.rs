@@ -5,6 +5,7 @@
 //! gathers what it will write.
 
 mod leaving;
+mod removed;
 mod taking;
 
 use std::net::SocketAddr;
@@ -105,6 +106,10 @@ pub(crate) struct Host<M: StateMachine> {
     wanted_next: Vec<oneshot::Sender<Option<SnapshotFile>>>,
     /// Until when leadership may be handed over, once the node is to end.
     stopping: Option<Tick>,
+    /// Looks in a row at which nobody led this member.
+    alone: u32,
+    /// The group goes on without this node.
+    is_removed: bool,
 }
 
 /// Makes state machines; called on any thread.
@@ -168,7 +173,7 @@ impl<M: StateMachine> Host<M> {
         if newcomer.is_some() {
             tracing::info!("a new folder: this node votes once a leader has told it everything");
         }
-        let (status, watched) = watch::channel(NodeStatus::of(&replica, ConfState::default()));
+        let (status, watched) = watch::channel(NodeStatus::of(&replica, ConfState::default(), 0));
         let mut pace = Pace::default();
         pace.taken(meta.last.index);
         let now = Instant::now();
@@ -191,6 +196,8 @@ impl<M: StateMachine> Host<M> {
             wanted: Vec::new(),
             wanted_next: Vec::new(),
             stopping: None,
+            alone: 0,
+            is_removed: false,
         };
         Ok((host, watched))
     }
@@ -200,6 +207,10 @@ impl<M: StateMachine> Host<M> {
         let ended = loop {
             if let Err(error) = self.turn() {
                 break Err(error);
+            }
+            if self.is_removed {
+                tracing::error!("this node was removed from its group, and ends; add a new one");
+                break Ok(());
             }
             let abandoned = self.requests.is_closed() && self.requests.is_empty();
             if abandoned || self.stopping.is_some() && self.has_handed_over() {
@@ -256,6 +267,7 @@ impl<M: StateMachine> Host<M> {
         if self.look_up_at <= Instant::now() {
             self.look_up_at = Instant::now() + LOOK_UP;
             self.look_up();
+            self.doubt();
         }
         Ok(())
     }
@@ -286,7 +298,7 @@ impl<M: StateMachine> Host<M> {
     fn arrived(&mut self, arrival: Arrival) {
         match arrival {
             Arrival::Message(from, message) => self.message(from, message),
-            Arrival::Talk(from, talk) => self.replica.talk(from, talk, &mut self.desk),
+            Arrival::Talk(from, talk) => self.talk(from, talk),
             Arrival::Bulk(from, bulk) => self.desk.snapshots.bulk(from, bulk),
             Arrival::Broken(peer) => {
                 self.replica.unreachable(peer);
@@ -406,16 +418,25 @@ impl<M: StateMachine> Host<M> {
         }
         self.status.0.send_if_modified(|status| {
             let members = members.unwrap_or_else(|| std::mem::take(&mut status.members));
-            let new = NodeStatus::of(&self.replica, members);
-            let same = (new.role, new.term, new.leader, new.commit, new.applied, new.stopped)
-                == (
-                    status.role,
-                    status.term,
-                    status.leader,
-                    status.commit,
-                    status.applied,
-                    status.stopped,
-                );
+            let version = self.desk.lanes.command_version(&members);
+            let new = NodeStatus::of(&self.replica, members, version);
+            let same = (
+                new.role,
+                new.term,
+                new.leader,
+                new.commit,
+                new.applied,
+                new.stopped,
+                new.command_version,
+            ) == (
+                status.role,
+                status.term,
+                status.leader,
+                status.commit,
+                status.applied,
+                status.stopped,
+                status.command_version,
+            );
             *status = new;
             !same || changed
         });

@@ -55,6 +55,11 @@ impl Identity {
     }
 }
 
+/// Whose a folder is, if it is anybody's.
+pub(crate) fn of(data: &Path) -> io::Result<Option<Identity>> {
+    Ok(Identity::parse(&fs::read_to_string(data.join(FILE))?))
+}
+
 /// Opens the data folder, making it if it is not there, and notes this run in it.
 pub(crate) fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity, StartError> {
     let failed = |error| StartError::Folder { path: data.to_owned(), error };

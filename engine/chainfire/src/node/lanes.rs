@@ -14,14 +14,14 @@ use net::{
     NOTE_BYTES_MAX, Outbox, OutboxLimits, PROTOCOL_VERSION, Peers, Refusal, Session, SessionEvent,
     Tls, encode_hello, read_hello, validate,
 };
-use raft_core::{Entry, GroupId, Message, NodeId};
+use raft_core::{ConfState, Entry, GroupId, Message, NodeId};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc};
-use tokio::task::spawn_local;
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use super::identity::Identity;
-use super::talk::Talk;
+use super::talk::{Talk, VERSION};
 use super::wire::{Wire, refused};
 
 /// What came from other members and was not yet looked at; beyond it nothing more is read.
@@ -29,6 +29,8 @@ const ARRIVALS_MAX: usize = 4096;
 /// Talk to one member that has not left; beyond it more is dropped with the connection.
 const TALK_BYTES_MAX: usize = 64 << 20;
 
+/// Connections of which nobody knows yet whose they are: each takes a file that the log may need.
+const STRANGERS_MAX: usize = 16;
 /// Addresses that are known of one member; older ones are forgotten.
 const ADDRESSES_MAX: usize = 4;
 
@@ -54,6 +56,8 @@ struct Lane {
     /// The number of the newest connection; earlier ones end.
     connection: Cell<u64>,
     up: Cell<bool>,
+    /// The version of talk that the member understands.
+    version: Cell<u8>,
 }
 
 impl Lane {
@@ -107,6 +111,7 @@ impl Lanes {
             shard: 0,
             shards: 1,
             features: FEATURE_SNAPSHOTS | FEATURE_NOTES,
+            command_version: VERSION,
             key_groups: 0,
         };
         let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
@@ -146,6 +151,7 @@ impl Lanes {
             wake: Notify::new(),
             connection: Cell::new(0),
             up: Cell::new(false),
+            version: Cell::new(0),
         });
         shared.lanes.borrow_mut().insert(peer, Rc::clone(&lane));
         if shared.own.node < peer {
@@ -165,9 +171,25 @@ impl Lanes {
         });
     }
 
-    /// False if there is no connection.
+    /// The newest version of commands that all members are known to understand.
+    pub(crate) fn command_version(&self, members: &ConfState) -> u8 {
+        let lanes = self.0.lanes.borrow();
+        let ids = [&members.voters, &members.voters_outgoing, &members.learners];
+        let others = ids.into_iter().flatten().filter(|id| **id != self.0.own.node);
+        let known = others.map(|id| lanes.get(id).map_or(0, |lane| lane.version.get()));
+        known.min().unwrap_or(VERSION)
+    }
+
+    /// False if there is no connection, or the member would not understand.
     pub(crate) fn talk(&self, to: NodeId, talk: &Talk) -> bool {
-        self.with(to, |lane| talk.put(&mut lane.talk.borrow_mut()))
+        let mut understands = false;
+        self.with(to, |lane| {
+            understands = talk.version() <= lane.version.get();
+            if understands {
+                talk.put(&mut lane.talk.borrow_mut());
+            }
+        });
+        understands
     }
 
     pub(crate) fn bulk(&self, to: NodeId, bulk: &Bulk) {
@@ -218,6 +240,7 @@ async fn greet(shared: &Shared, lane: &Lane) -> io::Result<(Wire, BytesMut)> {
         match session.on_bytes(&mut input, &mut output).map_err(unwelcome)? {
             SessionEvent::Established(theirs) => {
                 shared.peers.borrow_mut().observe(&theirs);
+                lane.version.set(theirs.command_version);
                 return Ok((wire, input));
             }
             SessionEvent::Waiting => {
@@ -230,6 +253,7 @@ async fn greet(shared: &Shared, lane: &Lane) -> io::Result<(Wire, BytesMut)> {
 
 /// Answers members that dial.
 async fn accept(shared: Rc<Shared>, listener: TcpListener) {
+    let mut strangers: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -239,14 +263,28 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener) {
                 continue;
             }
         };
+        // Members say at once who they are: whoever has said nothing for longest gives way.
+        strangers.retain(|stranger| !stranger.is_finished());
+        if strangers.len() >= STRANGERS_MAX {
+            if let Some(oldest) = strangers.pop_front() {
+                oldest.abort();
+                // Then its file is free.
+                let _ = oldest.await;
+            }
+        }
         let shared = Rc::clone(&shared);
-        spawn_local(async move {
+        let stranger = spawn_local(async move {
             match timeout(HANDSHAKE_TIMEOUT, answer(&shared, stream)).await {
-                Ok(Ok((lane, wire))) => carry(&shared, &lane, wire, BytesMut::new()).await,
+                Ok(Ok((lane, wire))) => {
+                    spawn_local(async move {
+                        carry(&shared, &lane, wire, BytesMut::new()).await;
+                    });
+                }
                 Ok(Err(error)) => tracing::debug!(%error, "a stranger was refused"),
                 Err(_) => tracing::debug!("a stranger said nothing"),
             }
         });
+        strangers.push_back(stranger);
     }
 }
 
@@ -269,6 +307,7 @@ async fn answer(shared: &Shared, stream: TcpStream) -> io::Result<(Rc<Lane>, Wir
     let lane = shared.lanes.borrow().get(&node).cloned();
     let lane = lane.ok_or_else(|| unwelcome(Refusal::UnknownNode { node }))?;
     shared.peers.borrow_mut().observe(&theirs);
+    lane.version.set(theirs.command_version);
     let mut output = Vec::new();
     encode_hello(&shared.own.answer_to(&theirs), &mut output);
     wire.write(&mut output)?;
@@ -377,81 +416,4 @@ fn detached(entry: &Entry) -> Entry {
 }
 
 #[cfg(test)]
-mod tests {
-    use raft_core::{AppendEntries, EntryKind, Index, LogId, Term};
-    use tokio::task::{LocalSet, yield_now};
-
-    use super::*;
-    use crate::node::talk::Proposal;
-
-    async fn lanes(node: u64) -> (Lanes, mpsc::Receiver<Arrival>) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let identity = Identity { node: NodeId(node), ..Identity::default() };
-        Lanes::open(&identity, GroupId(1), None, listener)
-    }
-
-    #[tokio::test]
-    async fn a_command_keeps_nothing_but_itself() {
-        let steps = async {
-            let (lanes, mut heard) = lanes(1).await;
-            let (data, kind) = (Bytes::from_static(b"set x"), EntryKind::Normal);
-            let entry = |at| Entry { id: LogId::new(Term(1), Index(at)), kind, data: data.clone() };
-            let entries = vec![entry(1), entry(2)].into();
-            let (term, prev, commit) = (Term(1), LogId::default(), Index(0));
-            let append = Message::AppendEntries(AppendEntries { term, prev, commit, entries });
-            let (mut talk, mut wire) = (Vec::new(), Vec::new());
-            for ask in 1..=2 {
-                let proposal = Proposal::Command(data.clone());
-                Talk::Propose { ask, proposal }.put(&mut talk);
-            }
-            Bulk::Note(talk.into()).seal_into(&mut wire);
-            let mut outbox = Outbox::new(OutboxLimits::default());
-            outbox.push(GroupId(1), &append);
-            outbox.seal_into(&mut wire);
-            let mut inbox = Inbox::new();
-            inbox.feed(&wire);
-            hand_on(&lanes.0, NodeId(2), &mut inbox, &mut BytesMut::new()).await.unwrap();
-            let mut commands = Vec::new();
-            while let Ok(arrival) = heard.try_recv() {
-                match arrival {
-                    Arrival::Talk(_, Talk::Propose { proposal, .. }) => {
-                        let Proposal::Command(command) = proposal else { panic!("{proposal:?}") };
-                        commands.push(command);
-                    }
-                    Arrival::Message(_, Message::AppendEntries(append)) => {
-                        commands.extend(append.entries.iter().map(|entry| entry.data.clone()));
-                    }
-                    other => panic!("{other:?}"),
-                }
-            }
-            assert_eq!(commands, vec![data; 4]);
-            assert!(commands.iter().all(Bytes::is_unique));
-        };
-        LocalSet::new().run_until(steps).await;
-    }
-
-    #[tokio::test]
-    async fn who_takes_nothing_is_let_go_with_all_that_was_said() {
-        let steps = async {
-            let ((one, mut heard), (other, _unheard)) = (lanes(1).await, lanes(2).await);
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = listener.local_addr().unwrap();
-            one.meet(NodeId(2), address);
-            other.meet(NodeId(1), address);
-            let (stream, _) = listener.accept().await.unwrap();
-            let (_, mut deaf) = answer(&other.0, stream).await.unwrap();
-            deaf.push().unwrap();
-            assert!(matches!(heard.recv().await, Some(Arrival::Broken(NodeId(2)))));
-            let proposal = Proposal::Command(vec![0; 4 << 20].into());
-            let long = Talk::Propose { ask: 1, proposal };
-            for _ in 0..2 * TALK_BYTES_MAX / (4 << 20) {
-                one.talk(NodeId(2), &long);
-                one.flush();
-                yield_now().await;
-            }
-            assert!(!one.is_up(NodeId(2)));
-            assert!(matches!(heard.recv().await, Some(Arrival::Broken(NodeId(2)))));
-        };
-        LocalSet::new().run_until(steps).await;
-    }
-}
+mod tests;

@@ -11,6 +11,7 @@ mod log;
 mod looks;
 mod newcomer;
 mod replica;
+mod salvage;
 #[cfg(test)]
 mod simulation;
 mod snapshots;
@@ -36,6 +37,7 @@ pub use config::NodeConfig;
 pub use error::{ChangeError, ChangeRefusal, ReadError, StartError, TransferError, WriteError};
 pub use found::{FoundError, found};
 use host::{Host, Request};
+pub use salvage::{SalvageError, Salvaged, salvage};
 pub use snapshots::SnapshotFile;
 pub use state_machine::{RestoreError, StateMachine};
 pub use status::NodeStatus;
@@ -195,7 +197,8 @@ impl<M: StateMachine> RaftNode<M> {
         self.change(ConfStep::AddVoter(node)).await
     }
 
-    /// Removes a member, for good: one that comes back needs another number and an empty folder.
+    /// Removes a member, for good: one that comes back needs another number and an empty folder. It
+    /// ends some seconds later, or after its next start.
     ///
     /// # Errors
     /// [`ChangeError`] says whether the members can have changed.

@@ -267,6 +267,8 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
                     self.looks.applied(self.applied.index, &mut self.machine);
                 }
             }
+            // Between the nodes themselves.
+            Talk::Belongs { .. } | Talk::Removed { .. } => {}
         }
     }
 

@@ -84,6 +84,11 @@ impl Folder {
         Ok(Self { path, group })
     }
 
+    /// The folder as it is, to be read only.
+    pub(crate) fn at(path: PathBuf, group: GroupId) -> Self {
+        Self { path, group }
+    }
+
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -176,6 +181,13 @@ impl Write for Steady {
     }
 }
 
+/// The next piece of the snapshot that was begun last, and whether there is more.
+pub(crate) fn piece_of(machine: &mut impl StateMachine) -> (Vec<u8>, bool) {
+    let mut piece = Vec::new();
+    let more = machine.snapshot_piece(PIECE_BYTES_MAX, &mut piece);
+    (piece, more)
+}
+
 /// A snapshot that is being drawn from the state machine, until that has given all of it.
 pub(crate) struct Taking {
     pieces: Option<mpsc::Sender<Option<Vec<u8>>>>,
@@ -186,8 +198,8 @@ impl Taking {
     pub(crate) fn go_on(&mut self, machine: &mut impl StateMachine) {
         let mut more = true;
         while let Some(room) = self.pieces.as_ref().and_then(|pieces| pieces.try_reserve().ok()) {
-            let mut piece = Vec::new();
-            more = machine.snapshot_piece(PIECE_BYTES_MAX, &mut piece);
+            let piece;
+            (piece, more) = piece_of(machine);
             room.send(Some(piece));
             if !more {
                 break;

@@ -23,6 +23,9 @@ pub struct NodeStatus {
     pub applied: Index,
     /// The members, as of the newest configuration in the log.
     pub members: ConfState,
+    /// The newest version of commands that all members are known to understand: they are upgraded
+    /// one after the other.
+    pub command_version: u8,
     /// The node has ended, or its replica cannot go on.
     pub stopped: bool,
 }
@@ -42,6 +45,7 @@ impl NodeStatus {
     pub(crate) fn of<S: Storage, M: StateMachine>(
         replica: &Replica<S, M>,
         members: ConfState,
+        command_version: u8,
     ) -> Self {
         let core = replica.core();
         Self {
@@ -52,6 +56,7 @@ impl NodeStatus {
             commit: core.commit(),
             applied: replica.applied().index,
             members,
+            command_version,
             stopped: replica.fault().is_some(),
         }
     }

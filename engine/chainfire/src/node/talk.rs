@@ -65,8 +65,18 @@ pub(crate) enum Talk {
         ask: u64,
         index: Index,
     },
+    /// Am I a member still? The last I know of members lies there in the log.
+    Belongs {
+        conf: Index,
+    },
+    /// No: the members are those of this entry, which is committed.
+    Removed {
+        conf: Index,
+    },
 }
 
+/// The newest version of what members say to each other.
+pub(crate) const VERSION: u8 = 1;
 /// Length, kind and number of an item.
 const HEAD_BYTES: usize = 13;
 /// Longer than any item: an entry is at most 4 MiB.
@@ -78,6 +88,14 @@ const ITEM_BYTES_MAX: usize = 8 << 20;
 pub(crate) struct Nonsense;
 
 impl Talk {
+    /// The first version that knows this: who speaks an earlier one closes the connection.
+    pub(crate) const fn version(&self) -> u8 {
+        match self {
+            Self::Belongs { .. } | Self::Removed { .. } => 1,
+            _ => 0,
+        }
+    }
+
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.put_u32_le(0);
@@ -115,6 +133,8 @@ impl Talk {
                 put_head(out, 6, *ask);
                 out.put_u64_le(index.0);
             }
+            Self::Belongs { conf } => put_head(out, 8, conf.0),
+            Self::Removed { conf } => put_head(out, 9, conf.0),
         }
         let length = (out.len() - start) as u32;
         out[start..start + 4].copy_from_slice(&length.to_le_bytes());
@@ -172,6 +192,8 @@ impl Talk {
             5 => Self::Read { ask },
             6 => Self::Readable { ask, index: Index(item.try_get_u64_le().ok()?) },
             7 => Self::Changed { ask },
+            8 => Self::Belongs { conf: Index(ask) },
+            9 => Self::Removed { conf: Index(ask) },
             _ => return None,
         };
         item.is_empty().then_some(talk)
@@ -203,6 +225,8 @@ mod tests {
             Talk::Refused { ask: 9, why: Refusal::Change(ChangeRefusal::Behind) },
             Talk::Read { ask: 10 },
             Talk::Readable { ask: 11, index: Index(12) },
+            Talk::Belongs { conf: Index(13) },
+            Talk::Removed { conf: Index(14) },
         ];
         let mut wire = Vec::new();
         items.iter().for_each(|item| item.put(&mut wire));
@@ -218,7 +242,7 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused_and_takes_no_memory() {
-        for bytes in [&[0u8; 4][..], &[255; 4], &[13, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 0]] {
+        for bytes in [&[0u8; 4][..], &[255; 4], &[13, 0, 0, 0, 99, 0, 0, 0, 0, 0, 0, 0, 0]] {
             assert_eq!(Talk::take(&mut BytesMut::from(bytes)), Err(Nonsense));
         }
         let mut long = Vec::new();

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::Expiry;
 use super::error::StoreError;
 
 /// The longest that anybody may ask for, in seconds.
@@ -17,6 +18,9 @@ pub struct Lease {
     pub ttl: i64,
     /// How many signs there were.
     pub renewals: u64,
+    /// Where in the log its last sign lies: no other lease has the same, of whatever number. Zero
+    /// if nobody knows, as of those that earlier versions granted.
+    pub heard: u64,
     /// The keys that are bound to it.
     pub keys: BTreeSet<Bytes>,
 }
@@ -30,22 +34,36 @@ pub(super) struct Leases {
     pub(super) signs: BTreeSet<i64>,
 }
 
+impl Lease {
+    /// Its end, unless it gives another sign before that is in the log.
+    pub(crate) fn expiry(&self, id: i64) -> Expiry {
+        Expiry { id, renewals: self.renewals, heard: self.heard }
+    }
+
+    /// Whether an expiry is about this lease, and it has given no sign since.
+    pub(super) fn ends_by(&self, expiry: &Expiry) -> bool {
+        let same = self.heard == expiry.heard || self.heard == 0 || expiry.heard == 0;
+        self.renewals == expiry.renewals && same
+    }
+}
+
 impl Leases {
-    pub(super) fn grant(&mut self, id: i64, ttl: i64) -> Result<(), StoreError> {
+    pub(super) fn grant(&mut self, id: i64, ttl: i64, heard: u64) -> Result<(), StoreError> {
         if ttl > TTL_MAX {
             return Err(StoreError::LeaseTtlTooLarge);
         }
         if self.all.contains_key(&id) {
             return Err(StoreError::LeaseExists);
         }
-        self.all.insert(id, Lease { ttl, ..Lease::default() });
+        self.all.insert(id, Lease { ttl, heard, ..Lease::default() });
         self.signs.insert(id);
         Ok(())
     }
 
-    pub(super) fn renew(&mut self, id: i64) -> Result<i64, StoreError> {
+    pub(super) fn renew(&mut self, id: i64, heard: u64) -> Result<i64, StoreError> {
         let lease = self.all.get_mut(&id).ok_or(StoreError::LeaseNotFound)?;
         lease.renewals += 1;
+        lease.heard = heard;
         self.signs.insert(id);
         Ok(lease.ttl)
     }

@@ -5,6 +5,7 @@
 mod error;
 mod keys;
 mod lease;
+mod reading;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -15,19 +16,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message;
+use raft_core::Index;
 
 pub use error::StoreError;
 use keys::Keys;
 pub(crate) use keys::is_within;
 pub use lease::Lease;
 use lease::Leases;
+pub(crate) use reading::Reading;
 use snapshot::Drawing;
 pub(crate) use snapshot::forget_members;
 use txn::Write;
+pub(crate) use txn::check_form;
 
 use crate::api::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Event, Member, PutRequest,
-    PutResponse, ResponseHeader, TxnRequest, TxnResponse,
+    PutResponse, TxnRequest, TxnResponse,
 };
 
 /// The choices of [`Command`].
@@ -70,7 +74,9 @@ pub mod command {
     }
 }
 
-/// What the log holds: one change of the store.
+/// What the log holds: one change of the store. What is in a log already must mean the same to
+/// every later version, and what a version adds must do no harm to members that pass over it: they
+/// are upgraded one after the other. A member that meets a change of an unknown kind ends.
 #[derive(Clone, PartialEq, Message)]
 pub struct Command {
     /// The change; a version that does not know it refuses the command.
@@ -98,6 +104,9 @@ pub struct Expiry {
     /// How often it had been renewed when the time was up.
     #[prost(uint64, tag = "2")]
     pub renewals: u64,
+    /// Where in the log its last sign lay then; earlier versions do not say.
+    #[prost(uint64, tag = "3")]
+    pub heard: u64,
 }
 
 /// What a command led to.
@@ -125,16 +134,16 @@ pub struct Store {
 }
 
 impl Store {
-    /// Does what a command says.
+    /// Does what the command at this place in the log says.
     ///
     /// # Errors
     /// [`StoreError`]: nothing was changed, here as everywhere.
-    pub fn apply(&mut self, command: &Bytes) -> Result<Reply, StoreError> {
+    pub fn apply(&mut self, at: Index, command: &Bytes) -> Result<Reply, StoreError> {
         let command = Command::decode(command.clone()).map_err(|_| StoreError::Unknown)?;
-        self.carry_out(command.what.ok_or(StoreError::Unknown)?)
+        self.carry_out(at, command.what.ok_or(StoreError::Unknown)?)
     }
 
-    fn carry_out(&mut self, what: command::What) -> Result<Reply, StoreError> {
+    fn carry_out(&mut self, at: Index, what: command::What) -> Result<Reply, StoreError> {
         use command::What;
         let mut seconds = 0;
         match what {
@@ -151,12 +160,12 @@ impl Store {
                 return Ok(Reply::Txn(self.write(|write| write.txn(&txn, &mut path))));
             }
             What::Compact(CompactionRequest { revision, .. }) => self.keys.compact(revision)?,
-            What::Grant(LeaseTerms { id, ttl }) => self.leases.grant(id, ttl)?,
-            What::Renew(id) => seconds = self.leases.renew(id)?,
+            What::Grant(LeaseTerms { id, ttl }) => self.leases.grant(id, ttl, at.0)?,
+            What::Renew(id) => seconds = self.leases.renew(id, at.0)?,
             What::Revoke(id) => self.end_lease(id)?,
-            What::Expire(Expiry { id, renewals }) => {
-                if self.leases.all.get(&id).is_some_and(|lease| lease.renewals == renewals) {
-                    self.end_lease(id)?;
+            What::Expire(expiry) => {
+                if self.leases.all.get(&expiry.id).is_some_and(|lease| lease.ends_by(&expiry)) {
+                    self.end_lease(expiry.id)?;
                 }
             }
             What::Introduce(member) => drop(self.members.insert(member.id, member)),
@@ -189,10 +198,6 @@ impl Store {
         });
         self.leases.remove(id);
         Ok(())
-    }
-
-    fn header(&self) -> Option<ResponseHeader> {
-        Some(ResponseHeader { revision: self.keys.revision, ..ResponseHeader::default() })
     }
 
     /// The newest revision.

@@ -49,6 +49,8 @@ struct LeaseRecord {
     ttl: i64,
     #[prost(uint64, tag = "3")]
     renewals: u64,
+    #[prost(uint64, tag = "4")]
+    heard: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -81,6 +83,7 @@ impl Store {
             id: *id,
             ttl: lease.ttl,
             renewals: lease.renewals,
+            heard: lease.heard,
         };
         let revision = self.keys.revision;
         let head = Piece {
@@ -137,8 +140,8 @@ impl Store {
         if piece.revision > 0 {
             (self.keys.revision, self.keys.compacted) = (piece.revision, piece.compacted);
         }
-        for LeaseRecord { id, ttl, renewals } in piece.leases {
-            self.leases.all.insert(id, Lease { ttl, renewals, ..Lease::default() });
+        for LeaseRecord { id, ttl, renewals, heard } in piece.leases {
+            self.leases.all.insert(id, Lease { ttl, renewals, heard, ..Lease::default() });
         }
         self.members.extend(piece.members.into_iter().map(|member| (member.id, member)));
         for KeyRecord { key, changes } in piece.keys {

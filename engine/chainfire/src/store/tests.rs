@@ -89,7 +89,11 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn apply(store: &mut Store, what: What) -> Result<Reply, StoreError> {
-    store.apply(&Command { what: Some(what) }.encode_to_vec().into())
+    apply_at(store, 0, what)
+}
+
+fn apply_at(store: &mut Store, at: u64, what: What) -> Result<Reply, StoreError> {
+    store.apply(Index(at), &Command { what: Some(what) }.encode_to_vec().into())
 }
 
 fn put(key: &Bytes, value: &Bytes, lease: i64) -> PutRequest {
@@ -404,14 +408,63 @@ fn conditions_hold_as_they_do_in_etcd() {
 }
 
 #[test]
-fn a_lease_that_was_renewed_in_time_does_not_expire() {
+fn a_lease_that_was_heard_of_in_time_does_not_expire() {
     let mut store = Store::default();
-    apply(&mut store, What::Grant(LeaseTerms { id: 7, ttl: 5 })).unwrap();
-    apply(&mut store, What::Put(put(&"a".into(), &"1".into(), 7))).unwrap();
-    assert_eq!(apply(&mut store, What::Renew(7)), Ok(Reply::Done(2, 5)));
-    apply(&mut store, What::Expire(Expiry { id: 7, renewals: 0 })).unwrap();
+    let grant = || What::Grant(LeaseTerms { id: 7, ttl: 5 });
+    let expire = |renewals, heard| What::Expire(Expiry { id: 7, renewals, heard });
+    apply_at(&mut store, 1, grant()).unwrap();
+    apply_at(&mut store, 2, What::Put(put(&"a".into(), &"1".into(), 7))).unwrap();
+    assert_eq!(apply_at(&mut store, 3, What::Renew(7)), Ok(Reply::Done(2, 5)));
+    apply_at(&mut store, 4, expire(0, 1)).unwrap();
     assert_eq!(store.leases().len(), 1);
-    apply(&mut store, What::Expire(Expiry { id: 7, renewals: 1 })).unwrap();
-    assert!(store.leases().is_empty() && store.revision() == 3);
-    assert_eq!(apply(&mut store, What::Renew(7)), Err(StoreError::LeaseNotFound));
+    // One that was granted under the same number meanwhile is another.
+    apply_at(&mut store, 5, What::Revoke(7)).unwrap();
+    apply_at(&mut store, 6, grant()).unwrap();
+    apply_at(&mut store, 7, expire(0, 1)).unwrap();
+    apply_at(&mut store, 8, What::Put(put(&"a".into(), &"1".into(), 7))).unwrap();
+    apply_at(&mut store, 9, expire(0, 6)).unwrap();
+    assert!(store.leases().is_empty() && store.revision() == 5);
+    assert_eq!(apply_at(&mut store, 10, What::Renew(7)), Err(StoreError::LeaseNotFound));
+    // As earlier versions say it.
+    apply_at(&mut store, 11, grant()).unwrap();
+    apply_at(&mut store, 12, expire(0, 0)).unwrap();
+    assert!(store.leases().is_empty());
+}
+
+#[test]
+fn what_is_read_in_parts_is_as_it_was_at_the_beginning() {
+    let mut store = Store::default();
+    let key = |n: usize| Bytes::from(format!("{:02}", n % 40));
+    for n in 0..40 {
+        apply(&mut store, What::Put(put(&key(n), &"old".into(), 0))).unwrap();
+    }
+    let all = RangeRequest {
+        key: Bytes::from_static(&[0]),
+        range_end: Bytes::from_static(&[0]),
+        limit: 30,
+        ..RangeRequest::default()
+    };
+    let last = RangeRequest { sort_order: SortOrder::Descend as i32, ..all.clone() };
+    for range in [&all, &last] {
+        let whole = store.range(range).unwrap();
+        let mut reading = store.begin_range(range).unwrap();
+        for n in 0.. {
+            if !store.go_on(&mut reading, 3).unwrap() {
+                break;
+            }
+            let (key, range_end) = (key(n * 7), Bytes::new());
+            let delete = DeleteRangeRequest { key: key.clone(), range_end, prev_kv: false };
+            apply(&mut store, What::Delete(delete)).unwrap();
+            apply(&mut store, What::Put(put(&key, &"new".into(), 0))).unwrap();
+        }
+        assert_eq!(reading.range(), whole);
+    }
+    let mut reading = store.begin_range(&all).unwrap();
+    assert_eq!(store.go_on(&mut reading, 3), Ok(true));
+    apply(&mut store, What::Put(put(&key(1), &"new".into(), 0))).unwrap();
+    let revision = store.revision();
+    apply(&mut store, What::Compact(CompactionRequest { revision, physical: false })).unwrap();
+    assert_eq!(store.go_on(&mut reading, 3), Ok(true), "it is still there");
+    store.sweep(revision, 1000);
+    assert_eq!(store.go_on(&mut reading, 3), Err(StoreError::Compacted));
 }

@@ -12,12 +12,28 @@ use crate::api::request_op::Request;
 use crate::api::response_op::Response;
 use crate::api::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp, SortOrder,
-    SortTarget, TxnRequest, TxnResponse,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp, TxnRequest,
+    TxnResponse,
 };
 
 /// Operations in one list of a transaction.
 const OPS_MAX: usize = 128;
+
+/// Whether a transaction can be done at all, whatever the store holds.
+///
+/// # Errors
+/// [`StoreError`], if it cannot.
+pub(crate) fn check_form(txn: &TxnRequest) -> Result<(), StoreError> {
+    written::check(txn, OPS_MAX)
+}
+
+impl TxnRequest {
+    /// The operations that are done if its conditions hold, or if they do not.
+    pub(super) fn done(&self, succeeded: bool) -> impl Iterator<Item = &Request> {
+        let ops = if succeeded { &self.success } else { &self.failure };
+        ops.iter().filter_map(|op| op.request.as_ref())
+    }
+}
 
 /// A transaction in progress: all its changes have one revision.
 pub(super) struct Write<'a> {
@@ -71,9 +87,7 @@ impl Write<'_> {
         path: &mut impl Iterator<Item = bool>,
     ) -> TxnResponse {
         let succeeded = path.next().unwrap_or(false);
-        let ops = if succeeded { &txn.success } else { &txn.failure };
-        let responses = ops.iter().filter_map(|op| op.request.as_ref());
-        let responses = responses.map(|request| {
+        let responses = txn.done(succeeded).map(|request| {
             let response = match request {
                 Request::Range(range) => Response::Range(RangeResponse {
                     header: self.header(),
@@ -96,32 +110,12 @@ impl Store {
     /// # Errors
     /// [`StoreError::EmptyKey`], [`StoreError::Compacted`], [`StoreError::FutureRevision`].
     pub fn range(&self, range: &RangeRequest) -> Result<RangeResponse, StoreError> {
-        self.check_range(range)?;
-        Ok(self.found(range))
+        let mut reading = self.begin_range(range)?;
+        self.go_on(&mut reading, usize::MAX)?;
+        Ok(reading.range())
     }
 
-    /// A transaction that writes nothing.
-    ///
-    /// # Errors
-    /// As for one that does.
-    pub fn look(&self, txn: &TxnRequest) -> Result<TxnResponse, StoreError> {
-        let path = self.check_txn(txn)?;
-        Ok(self.seen_by(txn, &mut path.into_iter()))
-    }
-
-    fn seen_by(&self, txn: &TxnRequest, path: &mut impl Iterator<Item = bool>) -> TxnResponse {
-        let succeeded = path.next().unwrap_or(false);
-        let ops = if succeeded { &txn.success } else { &txn.failure };
-        let responses = ops.iter().filter_map(|op| match op.request.as_ref()? {
-            Request::Range(range) => Some(Response::Range(self.found(range))),
-            Request::Txn(txn) => Some(Response::Txn(self.seen_by(txn, path))),
-            Request::Put(_) | Request::DeleteRange(_) => None,
-        });
-        let responses = responses.map(|response| ResponseOp { response: Some(response) }).collect();
-        TxnResponse { header: self.header(), succeeded, responses }
-    }
-
-    fn check_range(&self, range: &RangeRequest) -> Result<(), StoreError> {
+    pub(super) fn check_range(&self, range: &RangeRequest) -> Result<(), StoreError> {
         if range.key.is_empty() {
             return Err(StoreError::EmptyKey);
         }
@@ -132,31 +126,6 @@ impl Store {
             return Err(StoreError::Compacted);
         }
         Ok(())
-    }
-
-    fn found(&self, range: &RangeRequest) -> RangeResponse {
-        let revision = if range.revision > 0 { range.revision } else { i64::MAX };
-        let by_key = range.sort_target == SortTarget::Key as i32
-            && range.sort_order != SortOrder::Descend as i32;
-        let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
-        let enough = limit.filter(|_| by_key && !range.count_only).unwrap_or(usize::MAX);
-        let (mut kvs, mut count, mut more) = (Vec::new(), 0, false);
-        self.keys.visit(&range.key, &range.range_end, revision, |key, change| {
-            count += 1;
-            if !range.count_only && is_wanted(range, change.revision, change.created) {
-                if kvs.len() < enough { kvs.extend(seen(key, change)) } else { more = true }
-            }
-            true
-        });
-        if !by_key {
-            sort(&mut kvs, range);
-            more = limit.is_some_and(|limit| kvs.len() > limit);
-            kvs.truncate(limit.unwrap_or(usize::MAX));
-        }
-        if range.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
-        }
-        RangeResponse { header: self.header(), kvs, more, count }
     }
 
     /// Whether a condition holds: for every key that it means, and if there is none, for one that
@@ -187,7 +156,7 @@ impl Store {
     /// Nothing of a transaction is done unless all of it can be. Which lists are done, of it and of
     /// those in it, is decided before anything changes.
     pub(super) fn check_txn(&self, txn: &TxnRequest) -> Result<Vec<bool>, StoreError> {
-        written::check(txn, OPS_MAX)?;
+        check_form(txn)?;
         let mut path = Vec::new();
         self.walk(txn, &mut path)?;
         Ok(path)
@@ -196,35 +165,12 @@ impl Store {
     fn walk(&self, txn: &TxnRequest, path: &mut Vec<bool>) -> Result<(), StoreError> {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         path.push(succeeded);
-        let ops = if succeeded { &txn.success } else { &txn.failure };
-        ops.iter().filter_map(|op| op.request.as_ref()).try_for_each(|request| match request {
+        txn.done(succeeded).try_for_each(|request| match request {
             Request::Range(range) => self.check_range(range),
             Request::Put(put) => self.check_put(put),
             Request::DeleteRange(_) => Ok(()),
             Request::Txn(txn) => self.walk(txn, path),
         })
-    }
-}
-
-fn is_wanted(range: &RangeRequest, modified: i64, created: i64) -> bool {
-    let within = |at: i64, min: i64, max: i64| at >= min && (max == 0 || at <= max);
-    within(modified, range.min_mod_revision, range.max_mod_revision)
-        && within(created, range.min_create_revision, range.max_create_revision)
-}
-
-fn sort(kvs: &mut [KeyValue], range: &RangeRequest) {
-    let target = SortTarget::try_from(range.sort_target).unwrap_or(SortTarget::Key);
-    let order = |a: &KeyValue, b: &KeyValue| match target {
-        SortTarget::Key => a.key.cmp(&b.key),
-        SortTarget::Version => a.version.cmp(&b.version),
-        SortTarget::Create => a.create_revision.cmp(&b.create_revision),
-        SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
-        SortTarget::Value => a.value.cmp(&b.value),
-    };
-    if range.sort_order == SortOrder::Descend as i32 {
-        kvs.sort_by(|a, b| order(b, a));
-    } else {
-        kvs.sort_by(order);
     }
 }
 

@@ -2,28 +2,24 @@
 
 #![allow(dead_code, reason = "each test program uses its part")]
 
+#[path = "../../../../net/tests/support/authority.rs"]
+pub(crate) mod authority;
 pub(crate) mod client;
+#[path = "../../../tests/support/ports.rs"]
+pub(crate) mod ports;
 pub(crate) mod process;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use chainfire::{Bytes, LogId, NodeConfig, NodeId, RaftNode, RestoreError, StateMachine};
+pub(crate) use ports::addresses;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Addresses that are free, below the ports that systems give to outgoing connections.
-pub(crate) fn addresses(count: usize) -> Vec<SocketAddr> {
-    static TAKEN: AtomicU16 = AtomicU16::new(0);
-    let first = 30_000 + (std::process::id() % 250) as u16 * 10;
-    let ports = std::iter::repeat_with(|| first + TAKEN.fetch_add(1, Ordering::Relaxed));
-    let all = ports.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    all.filter(|addr| TcpListener::bind(addr).is_ok()).take(count).collect()
-}
 
 /// Members numbered from 1 at such addresses.
 pub(crate) fn members(count: usize) -> BTreeMap<NodeId, SocketAddr> {
@@ -122,4 +118,21 @@ pub(crate) async fn leader(nodes: &[RaftNode<List>]) -> usize {
         assert!(Instant::now() < late, "nobody leads");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// Posts a text; the code and the text of the answer.
+pub(crate) fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
+    let mut stream = posting(address, path, body);
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    let (head, text) = answer.split_once("\r\n\r\n").unwrap();
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), text.to_owned())
+}
+
+/// The same; the answer is still to come. HTTP/1.0 has no chunks.
+pub(crate) fn posting(address: SocketAddr, path: &str, body: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).unwrap();
+    let length = body.len();
+    write!(stream, "POST {path} HTTP/1.0\r\ncontent-length: {length}\r\n\r\n{body}").unwrap();
+    stream
 }

@@ -1,10 +1,13 @@
 //! ChainFire nodes as processes that can be killed.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::client::Client;
 use super::{PATIENCE, addresses};
@@ -19,7 +22,14 @@ pub(crate) struct Processes {
 
 impl Processes {
     pub(crate) fn start() -> Self {
+        Self::start_with("")
+    }
+
+    /// With more of a configuration than the nodes.
+    pub(crate) fn start_with(more: &str) -> Self {
         let mut all = Self::prepare("test");
+        let mut config = File::options().append(true).open(&all.config).unwrap();
+        config.write_all(more.as_bytes()).unwrap();
         (0..3).for_each(|place| all.boot(place));
         all
     }
@@ -45,7 +55,7 @@ impl Processes {
         let all = addresses(6);
         let (clients, peers) = all.split_at(3);
         let mut text = format!(
-            "node = 1\ncluster = {cluster:?}\ndata = {:?}\nsnapshot_log_bytes = 100000\n",
+            "cluster = {cluster:?}\ndata = {:?}\nsnapshot_log_bytes = 100000\n",
             folder.path()
         );
         for (id, (client, peer)) in (1..).zip(clients.iter().zip(peers)) {
@@ -82,6 +92,13 @@ impl Processes {
             child.kill().unwrap();
             child.wait().unwrap();
         }
+    }
+
+    /// Lets a node stand still, or go on.
+    pub(crate) fn pause(&self, place: usize, still: bool) {
+        let signal = if still { Signal::STOP } else { Signal::CONT };
+        let child = self.children[place].as_ref().unwrap();
+        kill_process(Pid::from_child(child), signal).unwrap();
     }
 
     /// The place of the node that leads.

@@ -183,7 +183,8 @@ mod tests {
         let began = Term(1);
         if let Some(seen) = seen.get_mut(&GroupId(2)) {
             let copy = seen.reports[&NodeId(2)].clone();
-            seen.reports.insert(NodeId(4), GroupReport { term: Term(9), ..copy });
+            let conf = ConfState::default();
+            seen.reports.insert(NodeId(4), GroupReport { term: Term(9), conf, ..copy });
         }
         conductor.note_joined(GroupId(2), NodeId(4), began);
         let round = conductor.round(&seen);

@@ -123,9 +123,35 @@ impl Seen {
         // Only those that are to hold nothing: somebody else may be about to add another.
         let left = |node: &&NodeId| self.reports.contains_key(node) && !conf.contains(**node);
         match goal.without.iter().find(left) {
-            Some(node) => Step::Drop(*node, settled(report)),
+            Some(node) => self.end(leader, report, *node),
             None => Step::Done,
         }
+    }
+
+    /// Ends a replica that is no member. One of a later term than the leader's may have been added
+    /// again by the next leader.
+    fn end(&self, leader: NodeId, report: &GroupReport, node: NodeId) -> Step {
+        let there = self.reports.get(&node).filter(|r| r.stopped || !r.conf.voters.is_empty());
+        let later = there.and_then(|there| self.come_to(there.term, leader, report));
+        later.unwrap_or(Step::Drop(node, settled(report)))
+    }
+
+    /// What brings the leader to this term, if it is not there.
+    fn come_to(&self, term: Term, leader: NodeId, report: &GroupReport) -> Option<Step> {
+        // A lone voter has nobody to hand over to. It steps down when it hears of the later term,
+        // and elects itself again.
+        if report.term >= term || report.conf.voters == [leader] {
+            return None;
+        }
+        if let Some(heir) = self.heir(report, |other| other != leader) {
+            return Some(Step::Transfer(leader, heir));
+        }
+        let mut voters = report.conf.voters.iter();
+        let drained = voters.find(|node| self.draining.contains(node));
+        Some(Step::Wait(drained.map_or_else(
+            || format!("its leader must come to a term after {term}"),
+            |node| format!("node {node} would have to lead, and is drained"),
+        )))
     }
 
     /// What must be done before the missing nodes can be given a vote.
@@ -140,27 +166,15 @@ impl Seen {
             let Some(there) = self.reports.get(&node) else {
                 return Some(Step::Join(node));
             };
-            if there.stopped {
-                // What is left of an earlier one: it would never learn anything.
-                return Some(Step::Drop(node, settled(report)));
+            if there.stopped || !there.conf.voters.is_empty() {
+                // What is left of an earlier one: it would never learn anything, or is about to
+                // hear that it was removed.
+                return Some(self.end(leader, report, node));
             }
             let began = self.joined.get(&node).copied().unwrap_or(there.term);
-            // A lone voter has nobody to hand over to. It steps down when it hears of the later
-            // term, and elects itself again.
-            if report.term < began && report.conf.voters != [leader] {
-                // It had a replica before: only a leader of a later term may speak to the new one.
-                let heir = self.heir(report, |other| other != leader);
-                return Some(match heir {
-                    Some(heir) => Step::Transfer(leader, heir),
-                    None => {
-                        let voters = report.conf.voters.iter();
-                        let drained = voters.copied().find(|node| self.draining.contains(node));
-                        Step::Wait(drained.map_or_else(
-                            || format!("its leader must come to a term after {began}"),
-                            |node| format!("node {node} would have to lead, and is drained"),
-                        ))
-                    }
-                });
+            // It had a replica before: only a leader of a later term may speak to the new one.
+            if let Some(step) = self.come_to(began, leader, report) {
+                return Some(step);
             }
             learners.push(ConfStep::AddLearner(node));
         }

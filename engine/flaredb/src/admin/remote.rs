@@ -58,21 +58,30 @@ impl Remote {
     /// # Errors
     /// [`AskError`].
     pub fn ask(&mut self, words: &[&str]) -> Result<String, AskError> {
+        let words: Vec<&[u8]> = std::iter::once(&b"FLARE.ADMIN"[..])
+            .chain(words.iter().map(|w| w.as_bytes()))
+            .collect();
+        let reply = self.command(&words)?;
+        Ok(lossy(reply.as_bytes().unwrap_or_default()))
+    }
+
+    /// Does a command.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub fn command(&mut self, words: &[&[u8]]) -> Result<Reply, AskError> {
         if self.again.is_some_and(|again| Instant::now() < again) {
             let error = io::Error::other("it did not answer a moment ago");
             return Err(AskError::Unreachable { addr: self.addr, error });
         }
-        let words: Vec<&[u8]> = std::iter::once(&b"FLARE.ADMIN"[..])
-            .chain(words.iter().map(|w| w.as_bytes()))
-            .collect();
-        let reply = self.exchange(&words).map_err(|error| {
+        let reply = self.exchange(words).map_err(|error| {
             self.again = Some(Instant::now() + PAUSE);
             AskError::Unreachable { addr: self.addr, error }
         })?;
         match reply {
             Reply::Error(text) if text.starts_with(b"NOAUTH") => Err(AskError::Password),
             Reply::Error(text) => Err(AskError::Refused(lossy(&text))),
-            reply => Ok(lossy(reply.as_bytes().unwrap_or_default())),
+            reply => Ok(reply),
         }
     }
 
@@ -176,10 +185,20 @@ impl Cluster {
     /// # Errors
     /// [`AskError`].
     pub fn ask(&mut self, node: NodeId, words: &[&str]) -> Result<String, AskError> {
-        match self.remotes.get_mut(&node) {
-            Some(remote) => remote.ask(words),
-            None => Err(AskError::Refused(format!("node {node} is not of the cluster"))),
-        }
+        self.remote(node)?.ask(words)
+    }
+
+    /// Has a node do a command.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub fn command(&mut self, node: NodeId, words: &[&[u8]]) -> Result<Reply, AskError> {
+        self.remote(node)?.command(words)
+    }
+
+    fn remote(&mut self, node: NodeId) -> Result<&mut Remote, AskError> {
+        let unknown = || AskError::Refused(format!("node {node} is not of the cluster"));
+        self.remotes.get_mut(&node).ok_or_else(unknown)
     }
 
     /// Who is at an address.

@@ -7,7 +7,7 @@ use engine::{AdminOp, ConfChange, ConfStep, GroupId, Index, NodeId, NodeRecord, 
 
 use super::{Action, Call, Executed, Refusal, Sub};
 
-pub(super) static ADMIN: [Sub; 14] = [
+pub(super) static ADMIN: [Sub; 16] = [
     Sub { name: "me", arity: 2, run: me },
     Sub { name: "groups", arity: 2, run: groups },
     Sub { name: "nodes", arity: 2, run: nodes },
@@ -22,6 +22,8 @@ pub(super) static ADMIN: [Sub; 14] = [
     Sub { name: "campaign", arity: 3, run: campaign },
     Sub { name: "node", arity: -6, run: node },
     Sub { name: "drain", arity: 3, run: drain },
+    Sub { name: "snapshot", arity: 4, run: snapshot },
+    Sub { name: "part", arity: 5, run: part },
 ];
 
 /// Who answers here, for programs that must not mistake one cluster for another.
@@ -144,4 +146,15 @@ fn drain(call: &mut Call<'_>) -> Executed {
         () => return Err(Refusal::SYNTAX),
     };
     everywhere(call, AdminOp::Drain(draining))
+}
+
+/// SNAPSHOT group entry: has one taken that covers this entry.
+fn snapshot(call: &mut Call<'_>) -> Executed {
+    at(group(call)?, AdminOp::Snapshot(Index(number(call, 3)?)))
+}
+
+/// PART group index offset: a part of the file of the snapshot that ends at this index.
+fn part(call: &mut Call<'_>) -> Executed {
+    let (index, offset) = (Index(number(call, 3)?), number(call, 4)?);
+    at(group(call)?, AdminOp::SnapshotPart { index, offset })
 }

@@ -41,7 +41,8 @@ fn client_getname(call: &mut Call<'_>) -> Executed {
 }
 
 fn client_setinfo(call: &mut Call<'_>) -> Executed {
-    let value = checked_name(call.args.at(3))?;
+    let option = call.args.at(2);
+    let value = checked_name(call.args.at(3)).map_err(|_| Refusal::bad_client_info(option))?;
     let text = String::from_utf8_lossy(value).into_owned();
     if call.is(2, "lib-name") {
         call.session.note(|entry| entry.lib_name = text);
@@ -53,13 +54,18 @@ fn client_setinfo(call: &mut Call<'_>) -> Executed {
     call.status("OK")
 }
 
+/// What Redis says of buffers, subscriptions and open transactions, as nobody counts them here:
+/// there are clients that fail if one of these numbers is missing.
+const UNCOUNTED: &str = "sub=0 psub=0 ssub=0 multi=-1 watch=0 qbuf=0 qbuf-free=0 argv-mem=0 \
+                         multi-mem=0 obl=0 oll=0 omem=0 tot-mem=0";
+
 fn line(id: u64, entry: &ClientEntry, now: u64) -> String {
     let ClientEntry { addr, name, lib_name, lib_ver, resp, since, .. } = entry;
     let age = since.elapsed().as_secs();
     let idle = entry.idle(now);
     format!(
-        "id={id} addr={addr} name={name} age={age} idle={idle} flags=N db=0 user=default \
-         lib-name={lib_name} lib-ver={lib_ver} resp={resp}\n"
+        "id={id} addr={addr} name={name} age={age} idle={idle} flags=N db=0 {UNCOUNTED} \
+         user=default lib-name={lib_name} lib-ver={lib_ver} resp={resp}\n"
     )
 }
 
@@ -110,6 +116,8 @@ fn is_normal(call: &Call<'_>, word: usize) -> Result<bool, Refusal> {
 struct Doomed {
     id: Option<u64>,
     addr: Option<String>,
+    /// For so many seconds they have been connected at least.
+    age: u64,
     /// A filter that nobody passes was given.
     nobody: bool,
     spare_me: bool,
@@ -140,6 +148,9 @@ fn doomed(call: &Call<'_>) -> Result<Doomed, Refusal> {
             if call.args.at(value) != b"default" {
                 return Err(Refusal::no_such_user(call.args.at(value)));
             }
+        } else if call.is(place, "maxage") {
+            let age = call.integer(value).map_err(|_| Refusal::BAD_AGE)?;
+            doomed.age = u64::try_from(age).ok().filter(|age| *age > 0).ok_or(Refusal::NO_AGE)?;
         } else if call.is(place, "skipme") && (call.is(value, "yes") || call.is(value, "no")) {
             doomed.spare_me = call.is(value, "yes");
         } else {
@@ -150,7 +161,7 @@ fn doomed(call: &Call<'_>) -> Result<Doomed, Refusal> {
 }
 
 fn client_kill(call: &mut Call<'_>) -> Executed {
-    let Doomed { id, addr, nobody, spare_me } = doomed(call)?;
+    let Doomed { id, addr, age, nobody, spare_me } = doomed(call)?;
     let me = call.session.id;
     let found: Vec<u64> = {
         let clients = call.server().clients();
@@ -158,6 +169,7 @@ fn client_kill(call: &mut Call<'_>) -> Executed {
             !nobody
                 && id.is_none_or(|id| id == **other)
                 && addr.as_ref().is_none_or(|addr| *addr == entry.addr.to_string())
+                && entry.since.elapsed().as_secs() >= age
                 && !(spare_me && **other == me)
         });
         matching.map(|(id, _)| *id).collect()

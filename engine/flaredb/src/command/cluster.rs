@@ -54,7 +54,7 @@ fn slots(call: &mut Call<'_>) -> Executed {
         writer.bulk(addr.ip().to_string().as_bytes());
         writer.integer(i64::from(addr.port()));
         writer.bulk(owned.endpoint.name(view).as_bytes());
-        writer.array(0);
+        writer.map(0);
     }
     Ok(Action::Replied)
 }

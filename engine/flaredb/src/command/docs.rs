@@ -1,8 +1,9 @@
 //! COMMAND DOCS and HELP: what commands take and do, from how people write it.
 
+use super::find::{find, find_sub};
 use super::spec::{Spec, Topic};
 use super::syntax::{COMMANDS, SUBCOMMANDS};
-use super::table::{SPECS, find, find_sub};
+use super::table::SPECS;
 use super::{Action, Call, Executed};
 use crate::resp::Writer;
 

@@ -1,7 +1,9 @@
 //! Commands on hashes.
 
+use engine::Op;
+
 use super::keys::scan_options;
-use super::{Call, Executed, Refusal};
+use super::{Action, Call, Executed, Refusal, Retold};
 use crate::kv::entry::{HashSet, hash_remove, hash_set};
 use crate::kv::number::parse_u64;
 use crate::kv::query::{Drawn, FieldAsk, HashPart, hash_many};
@@ -106,5 +108,7 @@ pub(super) fn hscan(call: &mut Call<'_>) -> Executed {
     let from = parse_u64(call.args.at(2)).ok_or(Refusal::BAD_CURSOR)?;
     let options = scan_options(call, 3, false)?;
     let (count, pattern) = (options.count, options.pattern);
-    call.read(&Query::HashScan { key: call.args.at(1), from, count, pattern })
+    let query = Query::HashScan { key: call.args.at(1), from, count, pattern }.encode(call.now);
+    let op = Op::Read(query);
+    Ok(if options.names { Action::Retold(op, Retold::Names) } else { Action::Keyed(op) })
 }

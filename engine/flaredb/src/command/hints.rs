@@ -2,7 +2,7 @@
 //! and how it goes to several nodes. The words are those of Redis.
 
 use super::spec::{READ, Spec};
-use crate::resp::Writer;
+use crate::resp::{Args, Writer};
 
 /// How a command uses its keys; one that uses its first key in another way than the next has two.
 fn uses(spec: &Spec) -> &'static [&'static str] {
@@ -11,11 +11,15 @@ fn uses(spec: &Spec) -> &'static [&'static str] {
         | "object" | "memory" => &["RO"],
         "set" | "flare.once" => &["RW access update variable_flags"],
         "setnx" | "msetnx" => &["OW insert"],
-        "setex" | "psetex" | "mset" => &["OW update"],
+        "setex" | "psetex" | "mset" | "restore" => &["OW update"],
         "append" | "hsetnx" => &["RW insert"],
         "hdel" => &["RW delete"],
-        "del" | "unlink" => &["RM delete"],
-        "getdel" | "delex" => &["RW access delete"],
+        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" | "hsetex" => {
+            &["RW update"]
+        }
+        "del" | "unlink" | "delifeq" => &["RM delete"],
+        "getdel" | "hgetdel" => &["RW access delete"],
+        "delex" => &["RW delete variable_flags"],
         "copy" => &["RO access", "OW update"],
         "rename" => &["RW access delete", "OW update"],
         "renamenx" => &["RW access delete", "OW insert"],
@@ -23,6 +27,22 @@ fn uses(spec: &Spec) -> &'static [&'static str] {
         | "pexpireat" => &["RW update"],
         _ if spec.flags & READ != 0 => &["RO access"],
         _ => &["RW access update"],
+    }
+}
+
+/// What a command does to its first key, or the next, with these options.
+pub(super) fn use_of(spec: &Spec, args: &Args<'_>, place: usize) -> &'static str {
+    let has = |word: &str| args.from(3).any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+    match spec.name {
+        "set" if has("get") => "RW access update",
+        "set" if has("ifeq") => "RW update",
+        "set" => "OW update",
+        "delex" if args.len() > 2 => "RW delete",
+        "delex" => "RM delete",
+        _ => {
+            let uses = uses(spec);
+            uses.get(place).or(uses.last()).copied().unwrap_or_default()
+        }
     }
 }
 
@@ -41,24 +61,24 @@ fn tips(name: &str) -> &'static [&'static str] {
     match name {
         "mget" => &[BY_SLOT],
         "mset" => &[BY_SLOT, ALL_SUCCEEDED],
-        "msetnx" => &[BY_SLOT, LEAST],
         "del" | "unlink" | "exists" | "touch" => &[BY_SLOT, SUM],
         "dbsize" => &[ALL_SHARDS, SUM],
         "flushall" | "flushdb" | "ping" => &[ALL_SHARDS, ALL_SUCCEEDED],
-        "wait" => &[ALL_SHARDS, LEAST],
+        "wait" | "waitaof" => &[ALL_SHARDS, LEAST],
         "keys" => &[ALL_SHARDS, SHUFFLED],
-        "randomkey" => &[ALL_SHARDS, VARIES],
-        "scan" => &[VARIES, "request_policy:special"],
+        "randomkey" => &[ALL_SHARDS, SPECIAL, VARIES],
+        "scan" => &[VARIES, "request_policy:special", SPECIAL],
         "info" => &[VARIES, ALL_SHARDS, SPECIAL],
-        "config|set" | "slowlog|reset" | "latency|reset" => &[ALL_NODES, ALL_SUCCEEDED],
+        "config|set" | "config|resetstat" | "slowlog|reset" | "client|setname"
+        | "client|setinfo" => &[ALL_NODES, ALL_SUCCEEDED],
+        "latency|reset" => &[ALL_NODES, SUM],
         "slowlog|get" => &[ALL_NODES, VARIES],
         "slowlog|len" => &[ALL_NODES, SUM, VARIES],
         "latency|latest" | "latency|history" | "latency|histogram" => &[VARIES, ALL_NODES, SPECIAL],
         "command" | "command|docs" | "command|info" | "command|list" | "module|list" | "hkeys"
         | "hvals" | "hgetall" => &[SHUFFLED],
-        "ttl" | "pttl" | "hrandfield" | "hscan" | "client|list" | "client|info" | "time" => {
-            &[VARIES]
-        }
+        "dump" | "ttl" | "pttl" | "httl" | "hpttl" | "hrandfield" | "hscan" | "client|list"
+        | "client|info" | "time" => &[VARIES],
         _ => match name.split_once('|') {
             Some(("cluster", "keyslot" | "countkeysinslot" | "myid")) => &[],
             Some(("cluster" | "object", _)) => &[VARIES],
@@ -83,14 +103,19 @@ pub(super) fn describe(spec: &Spec, name: &str, writer: &mut Writer<'_>) {
         let last = if spec.last_key < 0 { spec.last_key as i64 } else { 0 };
         writer.map(3);
         writer.bulk(b"flags");
-        writer.set(flags.split(' ').count());
-        flags.split(' ').for_each(|flag| writer.status(flag));
+        words(flags, writer);
         writer.bulk(b"begin_search");
         found_by(writer, "index", &[("index", (spec.first_key + place) as i64)]);
         let range = [("lastkey", last), ("keystep", spec.key_step as i64), ("limit", 0)];
         writer.bulk(b"find_keys");
         found_by(writer, "range", &range);
     }
+}
+
+/// Writes these words as a set.
+pub(super) fn words(text: &str, writer: &mut Writer<'_>) {
+    writer.set(text.split(' ').count());
+    text.split(' ').for_each(|word| writer.status(word));
 }
 
 fn found_by(writer: &mut Writer<'_>, kind: &str, numbers: &[(&str, i64)]) {

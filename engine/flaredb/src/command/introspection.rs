@@ -1,17 +1,19 @@
 //! COMMAND: the table of commands, for clients that read it.
 
+use super::find::{find, find_sub};
 use super::spec::{FLAG_NAMES, Spec, arity_allows};
-use super::table::{SPECS, find, find_sub};
+use super::table::SPECS;
 use super::{Action, Call, Executed, Refusal, Sub, dispatch, docs, hints};
 use crate::kv::glob::matches;
-use crate::resp::Writer;
+use crate::resp::{Args, Writer};
 
-pub(super) static COMMAND: [Sub; 5] = [
+pub(super) static COMMAND: [Sub; 6] = [
     Sub { name: "count", arity: 2, run: count },
     Sub { name: "list", arity: -2, run: list },
     Sub { name: "info", arity: -2, run: info },
     Sub { name: "docs", arity: -2, run: docs::docs },
     Sub { name: "getkeys", arity: -4, run: getkeys },
+    Sub { name: "getkeysandflags", arity: -4, run: getkeysandflags },
 ];
 
 pub(super) fn command(call: &mut Call<'_>) -> Executed {
@@ -81,8 +83,8 @@ fn info(call: &mut Call<'_>) -> Executed {
     Ok(Action::Replied)
 }
 
-fn getkeys(call: &mut Call<'_>) -> Executed {
-    let args = call.args.after(2);
+/// A command and its keys.
+fn keys_of<'c>(args: &Args<'c>) -> Result<(&'static Spec, Vec<&'c [u8]>), Refusal> {
     let spec = find(args.at(0)).ok_or(Refusal::BAD_COMMAND)?;
     let mut arity = spec.arity;
     if !spec.subs.is_empty() && args.len() > 1 {
@@ -93,10 +95,27 @@ fn getkeys(call: &mut Call<'_>) -> Executed {
     }
     let range = spec.key_range(args.len()).filter(|_| arity_allows(arity, args.len()));
     let (first, last) = range.ok_or(Refusal::BAD_KEYS)?;
-    let keys: Vec<&[u8]> = (first..=last).step_by(spec.key_step).map(|at| args.at(at)).collect();
+    Ok((spec, (first..=last).step_by(spec.key_step).map(|at| args.at(at)).collect()))
+}
+
+fn getkeys(call: &mut Call<'_>) -> Executed {
+    let (_, keys) = keys_of(&call.args.after(2))?;
     let mut writer = call.writer();
     writer.array(keys.len());
     keys.iter().for_each(|key| writer.bulk(key));
+    Ok(Action::Replied)
+}
+
+fn getkeysandflags(call: &mut Call<'_>) -> Executed {
+    let args = call.args.after(2);
+    let (spec, keys) = keys_of(&args)?;
+    let mut writer = call.writer();
+    writer.array(keys.len());
+    for (place, key) in keys.into_iter().enumerate() {
+        writer.array(2);
+        writer.bulk(key);
+        hints::words(hints::use_of(spec, &args, place), &mut writer);
+    }
     Ok(Action::Replied)
 }
 
@@ -105,7 +124,7 @@ fn describe(spec: &Spec, writer: &mut Writer<'_>) {
     writer.array(10);
     writer.bulk(spec.name.as_bytes());
     describe_words(spec, spec.name, spec.arity, writer);
-    writer.array(spec.subs.len());
+    writer.set(spec.subs.len());
     spec.subs.iter().for_each(|sub| describe_sub(spec, sub, writer));
 }
 
@@ -114,7 +133,7 @@ fn describe_sub(spec: &Spec, sub: &Sub, writer: &mut Writer<'_>) {
     let name = format!("{}|{}", spec.name, sub.name);
     writer.bulk(name.as_bytes());
     describe_words(spec, &name, sub.arity, writer);
-    writer.array(0);
+    writer.set(0);
 }
 
 fn describe_words(spec: &Spec, name: &str, arity: i8, writer: &mut Writer<'_>) {

@@ -60,13 +60,7 @@ fn expire_in(call: &mut Call<'_>, unit: i64, absolute: bool) -> Executed {
 fn expire_if(call: &Call<'_>) -> Result<ExpireIf, Refusal> {
     let mut flags = 0;
     for word in call.args.from(3) {
-        flags |= match word.to_ascii_lowercase().as_slice() {
-            b"nx" => ExpireIf::NX,
-            b"xx" => ExpireIf::XX,
-            b"gt" => ExpireIf::GT,
-            b"lt" => ExpireIf::LT,
-            _ => return Err(Refusal::unsupported_option(word)),
-        };
+        flags |= ExpireIf::of(word).ok_or_else(|| Refusal::unsupported_option(word))?.0;
     }
     let when = ExpireIf(flags);
     if when.has(ExpireIf::NX) && when.has(ExpireIf::XX | ExpireIf::GT | ExpireIf::LT) {
@@ -161,6 +155,8 @@ pub(super) fn flush(call: &mut Call<'_>) -> Executed {
 pub(super) struct ScanOptions<'c> {
     pub(super) count: u64,
     pub(super) pattern: &'c [u8],
+    /// Whether the values of fields are left out.
+    pub(super) names: bool,
     /// Which type is wanted; none if it is not known.
     only: Option<Only>,
 }
@@ -171,8 +167,14 @@ pub(super) fn scan_options<'c>(
     from: usize,
     keys: bool,
 ) -> Result<ScanOptions<'c>, Refusal> {
-    let mut options = ScanOptions { count: 10, pattern: b"*", only: Some(Only::All) };
-    for number in (from..call.args.len()).step_by(2) {
+    let mut options = ScanOptions { count: 10, pattern: b"*", names: false, only: Some(Only::All) };
+    let mut number = from;
+    while number < call.args.len() {
+        if !keys && call.is(number, "novalues") {
+            options.names = true;
+            number += 1;
+            continue;
+        }
         let value = number + 1;
         if value == call.args.len() {
             return Err(Refusal::SYNTAX);
@@ -188,13 +190,14 @@ pub(super) fn scan_options<'c>(
         } else {
             return Err(Refusal::SYNTAX);
         }
+        number += 2;
     }
     Ok(options)
 }
 
 pub(super) fn scan(call: &mut Call<'_>) -> Executed {
     let cursor = parse_u64(call.args.at(1)).ok_or(Refusal::BAD_CURSOR)?;
-    let ScanOptions { count, pattern, only } = scan_options(call, 2, true)?;
+    let ScanOptions { count, pattern, only, .. } = scan_options(call, 2, true)?;
     let (first, from) = split_cursor(cursor);
     let group = next_group(call.view, first);
     if from > 0 && group != Some(first) && only.is_some() {

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use engine::Durations;
 
-use super::table::{SPECS, find};
+use super::find::find;
+use super::table::SPECS;
 use super::{Action, Call, Executed, Refusal, Sub};
 
 /// Slow commands given if no number is.

@@ -6,6 +6,9 @@ mod cluster;
 mod config;
 mod connection;
 mod docs;
+mod dumps;
+mod fields;
+mod find;
 mod hashes;
 mod hints;
 mod introspection;
@@ -26,17 +29,18 @@ use engine::{GroupId, NodeView, Op};
 
 use crate::kv::number::parse_i64;
 use crate::kv::query::Only;
-use crate::kv::{Query, Write};
+use crate::kv::{Query, Write, names_of, restored};
 use crate::resp::{Args, Writer};
 use crate::server::Server;
 use crate::session::Session;
 use crate::slots::slot_of;
 
+pub(crate) use find::find;
 pub(crate) use keys::{cursor, next_group, split_cursor};
 pub(crate) use once::Once;
 pub(crate) use refusal::Refusal;
 pub(crate) use spec::{AT_ONCE, MEMORY, NO_AUTH, READ, Spec, Topic};
-pub(crate) use table::{SPECS, find};
+pub(crate) use table::SPECS;
 
 /// Keys that a group looks at before others on its core have their turn.
 const WALK_PAGE_KEYS: u64 = 2000;
@@ -64,6 +68,8 @@ pub(crate) enum Action {
     Close,
     /// Ask the group of the command's keys.
     Keyed(Op),
+    /// Ask the group of the command's keys, and tell the client something else than it answers.
+    Retold(Op, Retold),
     /// Ask the group of this slot.
     Slot(u16, Op),
     /// Ask the group of the command's keys for their versions, and watch them.
@@ -83,6 +89,24 @@ pub(crate) enum Action {
     Gather(Merge, Op),
     /// Gather keys page by page.
     Walk(Walk),
+}
+
+/// What a client is told in place of a group's answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Retold {
+    /// Of a page of fields only their names: so members of every version understand the question.
+    Names,
+    /// What RESTORE says of the transaction that it is.
+    Restored,
+}
+
+impl Retold {
+    pub(crate) fn tell(self, answer: Bytes) -> Bytes {
+        match self {
+            Self::Names => names_of(answer),
+            Self::Restored => restored(answer),
+        }
+    }
 }
 
 /// Keys that are gathered page by page, so that no core is held up by how many there are.

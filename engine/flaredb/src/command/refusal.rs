@@ -3,6 +3,8 @@
 
 use std::borrow::Cow;
 
+use crate::kv::LONG_STRING;
+
 /// Arguments quoted in the error about an unknown command.
 const QUOTED_BYTES_MAX: usize = 128;
 
@@ -48,9 +50,12 @@ impl Refusal {
             "ERR Client names cannot contain spaces, newlines or special characters.";
         BAD_CLIENT_ID = "ERR Invalid client ID";
         BAD_KILL_ID = "ERR client-id should be greater than 0";
+        BAD_AGE = "ERR maxage is not an integer or out of range";
+        NO_AGE = "ERR maxage should be greater than 0";
         NO_SUCH_CLIENT = "ERR No such client";
         BAD_SLOW_COUNT = "ERR count should be greater than or equal to -1";
-        BAD_WAIT_LOCAL = "ERR value is out of range, must be between 0 and 1";
+        BAD_WAIT_LOCAL = "ERR value is out of range, value must between 0 and 1";
+        BAD_CONDITION = "ERR Invalid condition. Use IFEQ or IFNE";
         SAME_KEY = "ERR source and destination objects are the same";
         COPY_DB = "ERR Copying to another database is not allowed in cluster mode";
         BAD_DB = "ERR DB index is out of range";
@@ -61,6 +66,28 @@ impl Refusal {
         DECREMENT = "ERR decrement would overflow";
         EXPIRE_NX = "ERR NX and XX, GT or LT options at the same time are not compatible";
         EXPIRE_GT = "ERR GT and LT options at the same time are not compatible";
+        CONDITIONS = "ERR Multiple condition flags specified";
+        FNX_FXX = "ERR Only one of FXX or FNX arguments can be specified";
+        TWO_LIVES_GET =
+            "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified";
+        TWO_LIVES_SET =
+            "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
+        NO_EXPIRE_TIME = "ERR missing expire time";
+        NEGATIVE_EXPIRE = "ERR invalid expire time, must be >= 0";
+        NO_FIELDS = "ERR missing FIELDS argument";
+        FEW_FIELDS = "ERR FIELDS requires at least numfields and one field argument";
+        FIELDS_AGAIN = "ERR FIELDS keyword specified multiple times";
+        FIELD_COUNT = "ERR invalid number of fields";
+        NO_FIELD_COUNT = "ERR Parameter `numFields` should be greater than 0";
+        FIELDS_MISPLACED = "ERR Mandatory argument FIELDS is missing or not at the right position";
+        FIELDS_POSITIVE = "ERR Number of fields must be a positive integer";
+        FIELDS_MISCOUNTED = "ERR The `numfields` parameter must match the number of arguments";
+        ARGUMENTS = "ERR wrong number of arguments";
+        BAD_TTL = "ERR Invalid TTL value, must be >= 0";
+        BAD_IDLENESS = "ERR Invalid IDLETIME value, must be >= 0";
+        BAD_FREQUENCY = "ERR Invalid FREQ value, must be >= 0 and <= 255";
+        LONG_VALUE = LONG_STRING;
+        BAD_PAYLOAD = "ERR DUMP payload version or checksum are wrong";
         SELECT = "ERR SELECT is not allowed in cluster mode";
         NESTED = "ERR MULTI calls can not be nested";
         EXEC_ALONE = "ERR EXEC without MULTI";
@@ -106,6 +133,14 @@ impl Refusal {
         Self::made(format!("ERR invalid expire time in '{command}' command"))
     }
 
+    pub(crate) fn other_type(kind: &str) -> Self {
+        Self::made(format!("ERR the payload is of the type {kind}, which is not served here"))
+    }
+
+    pub(crate) fn unknown_argument(given: &[u8]) -> Self {
+        Self::quoting("ERR unknown argument: ", given, "")
+    }
+
     pub(crate) fn unsupported_option(option: &[u8]) -> Self {
         Self::quoting("ERR Unsupported option ", option, "")
     }
@@ -139,6 +174,11 @@ impl Refusal {
 
     pub(crate) fn unrecognised_client_option(option: &[u8]) -> Self {
         Self::quoting("ERR Unrecognized option '", option, "'")
+    }
+
+    pub(crate) fn bad_client_info(option: &[u8]) -> Self {
+        let why = " cannot contain spaces, newlines or special characters.";
+        Self::quoting("ERR ", option, why)
     }
 
     /// The error about a command that is not in the table, with the beginning of its arguments.

@@ -75,39 +75,31 @@ fn options<'c>(call: &Call<'c>, from: usize, is_set: bool) -> Result<Options<'c>
     Ok(options)
 }
 
-/// The ways to say when a key dies.
+/// A way to say when something dies.
 #[derive(Clone, Copy, PartialEq)]
-enum Timing {
-    InSeconds,
-    InMillis,
-    AtSecond,
-    AtMilli,
+pub(super) struct Timing {
+    /// In so many milliseconds each.
+    pub(super) unit: i64,
+    /// Since 1970, else from now on.
+    pub(super) absolute: bool,
 }
 
 impl Timing {
-    fn of(word: &[u8]) -> Option<Self> {
-        let all = [
-            ("ex", Self::InSeconds),
-            ("px", Self::InMillis),
-            ("exat", Self::AtSecond),
-            ("pxat", Self::AtMilli),
-        ];
-        let found = all.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
-        found.map(|(_, timing)| timing)
+    /// The way that an option means.
+    pub(super) fn of(word: &[u8]) -> Option<Self> {
+        let all = [("ex", 1000, false), ("px", 1, false), ("exat", 1000, true), ("pxat", 1, true)];
+        let found = all.into_iter().find(|(name, ..)| word.eq_ignore_ascii_case(name.as_bytes()));
+        found.map(|(_, unit, absolute)| Self { unit, absolute })
     }
 
-    /// The life that an argument gives; it must be positive and must not overflow.
+    /// The life of a key that an argument gives; it must be positive and must not overflow.
     fn life(self, call: &Call<'_>, number: usize) -> Result<Life, Refusal> {
         let bad = || Refusal::bad_expire(call.spec.name);
-        let given = call.integer(number)?;
-        let millis = match self {
-            Self::InSeconds | Self::AtSecond => given.checked_mul(1000).ok_or_else(bad)?,
-            Self::InMillis | Self::AtMilli => given,
-        };
+        let millis = call.integer(number)?.checked_mul(self.unit).ok_or_else(bad)?;
         if millis <= 0 {
             return Err(bad());
         }
-        if matches!(self, Self::AtSecond | Self::AtMilli) {
+        if self.absolute {
             return Ok(Life::At(millis));
         }
         millis.checked_add_unsigned(call.now).ok_or_else(bad)?;
@@ -138,18 +130,18 @@ pub(super) fn setnx(call: &mut Call<'_>) -> Executed {
 }
 
 pub(super) fn setex(call: &mut Call<'_>) -> Executed {
-    set_for(call, Timing::InSeconds)
+    set_for(call, 1000)
 }
 
 pub(super) fn psetex(call: &mut Call<'_>) -> Executed {
-    set_for(call, Timing::InMillis)
+    set_for(call, 1)
 }
 
-fn set_for(call: &mut Call<'_>, timing: Timing) -> Executed {
+fn set_for(call: &mut Call<'_>, unit: i64) -> Executed {
     call.write(&Write::Set {
         key: call.args.at(1),
         value: call.args.at(3),
-        life: timing.life(call, 2)?,
+        life: Timing { unit, absolute: false }.life(call, 2)?,
         presence: Presence::Any,
         answer: SetAnswer::Status,
     })
@@ -176,9 +168,15 @@ pub(super) fn delex(call: &mut Call<'_>) -> Executed {
         2 => return call.written(delete(call.now, args.from(1))),
         4 if call.is(2, "ifeq") => true,
         4 if call.is(2, "ifne") => false,
-        _ => return Err(Refusal::SYNTAX),
+        4 => return Err(Refusal::BAD_CONDITION),
+        _ => return Err(Refusal::arity(call.spec.name)),
     };
     call.write(&Write::DeleteIf { key: args.at(1), value: args.at(3), equal })
+}
+
+/// What Valkey has for the same.
+pub(super) fn delifeq(call: &mut Call<'_>) -> Executed {
+    call.write(&Write::DeleteIf { key: call.args.at(1), value: call.args.at(2), equal: true })
 }
 
 pub(super) fn getex(call: &mut Call<'_>) -> Executed {

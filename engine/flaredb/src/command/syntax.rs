@@ -4,7 +4,7 @@
 //! may be left out, `|` stands between alternatives, and `...` follows what may come again.
 
 /// Of each command.
-pub(super) static COMMANDS: [(&str, &str); 93] = [
+pub(super) static COMMANDS: [(&str, &str); 108] = [
     ("get", "key"),
     (
         "set",
@@ -18,6 +18,7 @@ pub(super) static COMMANDS: [(&str, &str); 93] = [
     ("getdel", "key"),
     ("getex", "key [EX seconds | PX milliseconds | EXAT unix-time | PXAT unix-time | PERSIST]"),
     ("delex", "key [IFEQ comparison | IFNE comparison]"),
+    ("delifeq", "key comparison"),
     ("append", "key value"),
     ("strlen", "key"),
     ("getrange", "key start end"),
@@ -46,7 +47,27 @@ pub(super) static COMMANDS: [(&str, &str); 93] = [
     ("hincrby", "key field increment"),
     ("hincrbyfloat", "key field float"),
     ("hrandfield", "key [count [WITHVALUES]]"),
-    ("hscan", "key cursor [MATCH pattern] [COUNT count]"),
+    ("hscan", "key cursor [MATCH pattern] [COUNT count] [NOVALUES]"),
+    ("hexpire", "key seconds [NX | XX | GT | LT] FIELDS numfields field ..."),
+    ("hpexpire", "key milliseconds [NX | XX | GT | LT] FIELDS numfields field ..."),
+    ("hexpireat", "key unix-time [NX | XX | GT | LT] FIELDS numfields field ..."),
+    ("hpexpireat", "key unix-time [NX | XX | GT | LT] FIELDS numfields field ..."),
+    ("hpersist", "key FIELDS numfields field ..."),
+    ("httl", "key FIELDS numfields field ..."),
+    ("hpttl", "key FIELDS numfields field ..."),
+    ("hexpiretime", "key FIELDS numfields field ..."),
+    ("hpexpiretime", "key FIELDS numfields field ..."),
+    ("hgetdel", "key FIELDS numfields field ..."),
+    (
+        "hgetex",
+        "key [EX seconds | PX milliseconds | EXAT unix-time | PXAT unix-time | PERSIST] \
+         FIELDS numfields field ...",
+    ),
+    (
+        "hsetex",
+        "key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time | PXAT unix-time | \
+         KEEPTTL] FIELDS numfields {field value} ...",
+    ),
     ("multi", ""),
     ("exec", ""),
     ("discard", ""),
@@ -58,6 +79,8 @@ pub(super) static COMMANDS: [(&str, &str); 93] = [
     ("renamenx", "key newkey"),
     ("copy", "key newkey [DB database] [REPLACE]"),
     ("object", ""),
+    ("dump", "key"),
+    ("restore", "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"),
     ("randomkey", ""),
     ("del", "key ..."),
     ("unlink", "key ..."),
@@ -105,14 +128,14 @@ pub(super) static COMMANDS: [(&str, &str); 93] = [
 ];
 
 /// Of each subcommand, and what it does.
-pub(super) static SUBCOMMANDS: [(&str, &str, &str); 56] = [
+pub(super) static SUBCOMMANDS: [(&str, &str, &str); 59] = [
     ("client|getname", "", "Gives the name of the connection."),
     ("client|id", "", "Gives the number of the connection."),
     ("client|info", "", "Describes the connection."),
     (
         "client|kill",
         "[address] [ID number] [TYPE type] [USER username] [ADDR address] [LADDR address] \
-         [SKIPME yesno]",
+         [MAXAGE seconds] [SKIPME yesno]",
         "Ends connections.",
     ),
     ("client|list", "[TYPE type] [ID number ...]", "Describes the connections of this node."),
@@ -133,6 +156,11 @@ pub(super) static SUBCOMMANDS: [(&str, &str, &str); 56] = [
     ("command|count", "", "Counts the commands."),
     ("command|docs", "[command ...]", "Explains commands."),
     ("command|getkeys", "command [argument ...]", "Gives the keys of a command."),
+    (
+        "command|getkeysandflags",
+        "command [argument ...]",
+        "Gives the keys of a command, and what it does to each.",
+    ),
     ("command|info", "[command ...]", "Describes commands."),
     (
         "command|list",
@@ -154,6 +182,8 @@ pub(super) static SUBCOMMANDS: [(&str, &str, &str); 56] = [
     ("flare.admin|me", "", "Says which node this is."),
     ("flare.admin|node", "id version peer client [REMOVED]", "Makes a node known."),
     ("flare.admin|nodes", "", "Describes the nodes."),
+    ("flare.admin|part", "group index offset", "Gives a part of the file of a snapshot."),
+    ("flare.admin|snapshot", "group entry", "Takes a snapshot that covers an entry."),
     ("flare.admin|status", "group", "Describes a group."),
     ("flare.admin|transfer", "group node", "Lets another node lead a group."),
     ("flare.session|close", "session", "Forgets a session."),

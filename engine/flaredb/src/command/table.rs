@@ -7,56 +7,9 @@ use super::spec::{
     Topic, WRITE,
 };
 use super::{
-    Call, Executed, Sub, admin, clients, cluster, config, connection, dispatch, hashes,
-    introspection, keys, latency, objects, once, server, strings, transactions,
+    Call, Executed, Sub, admin, clients, cluster, config, connection, dispatch, dumps, fields,
+    hashes, introspection, keys, latency, objects, once, server, strings, transactions,
 };
-
-/// The command of this name, whatever its case.
-pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
-    let mut at = place(name);
-    loop {
-        let number = INDEX[at];
-        let spec = SPECS.get(usize::from(number).checked_sub(1)?)?;
-        if name.eq_ignore_ascii_case(spec.name.as_bytes()) {
-            return Some(spec);
-        }
-        at = (at + 1) % INDEX.len();
-    }
-}
-
-/// The subcommand that a name like `config|get` means, and its command.
-pub(crate) fn find_sub(name: &[u8]) -> Option<(&'static Spec, &'static Sub)> {
-    let bar = name.iter().position(|byte| *byte == b'|')?;
-    let spec = find(&name[..bar])?;
-    Some((spec, spec.sub_named(&name[bar + 1..])?))
-}
-
-/// For each place of a hash table, the number of the command there, from 1; 0 if there is none.
-static INDEX: [u8; 512] = index();
-
-const fn index() -> [u8; 512] {
-    let mut index = [0; 512];
-    let mut number = 0;
-    while number < SPECS.len() {
-        let mut at = place(SPECS[number].name.as_bytes());
-        while index[at] != 0 {
-            at = (at + 1) % index.len();
-        }
-        index[at] = number as u8 + 1;
-        number += 1;
-    }
-    index
-}
-
-const fn place(name: &[u8]) -> usize {
-    let mut hash = name.len();
-    let mut at = 0;
-    while at < name.len() && at < 16 {
-        hash = hash.wrapping_mul(31).wrapping_add((name[at] | 0x20) as usize);
-        at += 1;
-    }
-    hash % 512
-}
 
 /// Where the keys are: first, last, step.
 type Keys = (usize, isize, usize);
@@ -157,7 +110,7 @@ const fn numbered<const N: usize>(mut specs: [Spec; N]) -> [Spec; N] {
 
 use Topic::{Cluster, Connection, Server, Transactions};
 
-pub(crate) static SPECS: [Spec; 93] = numbered([
+pub(crate) static SPECS: [Spec; 108] = numbered([
     string("get", 2, READ | FAST, ONE, "Gives a value.", strings::get),
     string(
         "set",
@@ -195,6 +148,7 @@ pub(crate) static SPECS: [Spec; 93] = numbered([
         strings::getex,
     ),
     string("delex", -2, WRITE | FAST, ONE, "Removes a key that has this value.", strings::delex),
+    string("delifeq", 3, WRITE | FAST, ONE, "Removes a key of this value.", strings::delifeq),
     string("append", 3, STORE | FAST, ONE, "Appends to a value.", strings::append),
     string("strlen", 2, READ | FAST, ONE, "Gives the length of a value.", strings::strlen),
     string("getrange", 4, READ, ONE, "Gives a part of a value.", strings::getrange),
@@ -238,6 +192,42 @@ pub(crate) static SPECS: [Spec; 93] = numbered([
     hash("hincrbyfloat", 4, STORE | FAST, "Adds to a float in a hash.", hashes::hincrbyfloat),
     hash("hrandfield", -2, READ, "Gives fields of a hash, drawn at random.", hashes::hrandfield),
     hash("hscan", -3, READ, "Gives the fields of a hash, page by page.", hashes::hscan),
+    hash("hexpire", -6, WRITE | FAST, "Lets fields die in some seconds.", fields::hexpire),
+    hash("hpexpire", -6, WRITE | FAST, "Lets fields die in some milliseconds.", fields::hpexpire),
+    hash(
+        "hexpireat",
+        -6,
+        WRITE | FAST,
+        "Lets fields die at a second since 1970.",
+        fields::hexpireat,
+    ),
+    hash(
+        "hpexpireat",
+        -6,
+        WRITE | FAST,
+        "Lets fields die at a millisecond since 1970.",
+        fields::hpexpireat,
+    ),
+    hash("hpersist", -5, WRITE | FAST, "Lets fields live for ever.", fields::hpersist),
+    hash("httl", -5, READ | FAST, "Tells for how many seconds fields will live.", fields::httl),
+    hash(
+        "hpttl",
+        -5,
+        READ | FAST,
+        "Tells for how many milliseconds fields will live.",
+        fields::hpttl,
+    ),
+    hash("hexpiretime", -5, READ | FAST, "Tells in which second fields die.", fields::hexpiretime),
+    hash(
+        "hpexpiretime",
+        -5,
+        READ | FAST,
+        "Tells in which millisecond fields die.",
+        fields::hpexpiretime,
+    ),
+    hash("hgetdel", -5, WRITE | FAST, "Gives fields and removes them.", fields::hgetdel),
+    hash("hgetex", -5, WRITE | FAST, "Gives fields and sets when they die.", fields::hgetex),
+    hash("hsetex", -6, STORE | FAST, "Sets fields for a time.", fields::hsetex),
     spec(Transactions, "multi", 1, MULTI, NONE, "Begins a transaction.", transactions::multi),
     spec(Transactions, "exec", 1, MULTI, NONE, "Takes all its steps at once.", transactions::exec),
     spec(Transactions, "discard", 1, MULTI, NONE, "Gives it up.", transactions::discard),
@@ -294,6 +284,8 @@ pub(crate) static SPECS: [Spec; 93] = numbered([
         "Tells how a value is kept.",
         &objects::OBJECT,
     ),
+    generic("dump", 2, READ, ONE, "Gives what a key holds as Redis keeps it.", dumps::dump),
+    generic("restore", -4, STORE, ONE, "Sets a key to what DUMP gave.", dumps::restore),
     generic("randomkey", 1, READ, NONE, "Gives some key that this node leads.", keys::randomkey),
     generic("del", -2, WRITE, ALL, "Removes keys of one slot.", keys::del),
     generic("unlink", -2, WRITE | FAST, ALL, "Removes keys of one slot.", keys::del),

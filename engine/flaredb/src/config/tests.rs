@@ -38,6 +38,22 @@ fn tuned(name: &str, value: i64) -> Option<BTreeMap<String, i64>> {
 }
 
 #[test]
+fn the_data_folder_remembers_the_number_of_cores() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = "cluster 0\nnode 1\nshards 1000\nstore 0\nincarnation 1\n";
+    std::fs::write(folder.path().join("NODE"), node).unwrap();
+    let of = |cores: Option<&str>| {
+        let (cores, data) = (cores.map(number_or_word), Some(folder.path().to_owned()));
+        let flags = Partial { cores, data, groups: Some(12), ..Partial::default() };
+        Config::merge(&file(), &Partial::default(), &flags).unwrap()
+    };
+    assert_eq!((of(None).cores, of(Some("auto")).cores), (1000, 1000));
+    assert!(of(None).describe().contains("cores            data folder  1000\n"));
+    // What is said is checked when the folder is opened.
+    assert_eq!(of(Some("3")).cores, 3);
+}
+
+#[test]
 fn the_data_folder_remembers_the_number_of_groups() {
     let folder = tempfile::tempdir().unwrap();
     let none = Partial::default();

@@ -73,15 +73,19 @@ pub(super) fn on_damage(given: Option<String>) -> Result<OnDamage, ConfigError> 
     }
 }
 
-pub(super) fn cores(given: &NumberOrWord) -> Result<usize, ConfigError> {
+/// Whether the number of cores is left to the node.
+pub(super) fn is_auto(given: &NumberOrWord) -> bool {
+    matches!(given, NumberOrWord::Word(word) if word == "auto")
+}
+
+/// How many cores a node uses that begins.
+pub(super) fn cores(given: Option<&NumberOrWord>) -> Result<usize, ConfigError> {
     let why = "it must be `auto` or a number from 1 to 1024";
-    match given {
-        NumberOrWord::Word(word) if word == "auto" => {
-            Ok(std::thread::available_parallelism().map_or(1, usize::from).min(1024))
-        }
-        NumberOrWord::Number(n @ 1..=1024) => Ok(*n as usize),
-        NumberOrWord::Number(n) => Err(bad("cores", n, why)),
-        NumberOrWord::Word(word) => Err(bad("cores", word, why)),
+    match given.filter(|given| !is_auto(given)) {
+        None => Ok(std::thread::available_parallelism().map_or(1, usize::from).min(1024)),
+        Some(NumberOrWord::Number(n @ 1..=1024)) => Ok(*n as usize),
+        Some(NumberOrWord::Number(n)) => Err(bad("cores", n, why)),
+        Some(NumberOrWord::Word(word)) => Err(bad("cores", word, why)),
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use engine::Door;
 
 use super::Connection;
-use crate::command::{MEMORY, SPECS, Spec};
+use crate::command::{MEMORY, Retold, SPECS, Spec};
 use crate::resp::Args;
 use crate::server::Server;
 use crate::session::Session;
@@ -24,6 +24,8 @@ pub(super) struct Asked {
     key: [u8; KEY_BYTES],
     /// Its number in the table.
     command: u8,
+    /// What the client is told in place of the answer.
+    pub(super) retold: Option<Retold>,
 }
 
 impl Asked {
@@ -35,6 +37,7 @@ impl Asked {
             key_length: key.len() as u32,
             key: [0; KEY_BYTES],
             command: spec.number,
+            retold: None,
         };
         let kept = key.len().min(KEY_BYTES);
         asked.key[..kept].copy_from_slice(&key[..kept]);

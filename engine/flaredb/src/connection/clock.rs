@@ -10,6 +10,7 @@ use bytes::Bytes;
 use engine::{Door, Op, Outcome, RequestError, Ticket};
 
 use super::{Connection, State, group_of};
+use crate::command::Merge;
 use crate::kv::{Answer, Write, query};
 
 /// A read that waits for the group clock to be advanced.
@@ -46,6 +47,9 @@ impl Connection {
         let Some(answer) = outcome.as_ref().ok().filter(|answer| !Answer::is_final(answer)) else {
             return Some(outcome);
         };
+        if self.is_for_operator(ticket) {
+            return Some(outcome);
+        }
         let Some(Answer::Behind { query, then }) = Answer::decode(answer) else {
             return Some(Self::too_old(group_of(ticket), door.view()));
         };
@@ -54,6 +58,12 @@ impl Connection {
         self.advancing.push(Advance { ticket, query, then });
         door.submit(group_of(ticket), Op::Write(Write::AdvanceClock.encode(stamp)), ticket);
         None
+    }
+
+    /// Whether an outcome is an operator's: that is no [`Answer`], whatever it begins with.
+    fn is_for_operator(&self, ticket: Ticket) -> bool {
+        let pending = self.queue.get(self.place_of(ticket)).map(|pending| &pending.state);
+        matches!(pending, Some(State::Gathering(gather)) if gather.merge() == Merge::Text)
     }
 
     /// Whether something was sent to the group of this request after it that may have changed the

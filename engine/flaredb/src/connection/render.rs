@@ -117,6 +117,10 @@ pub(super) fn error(
         RequestError::Refused(why) => format!("ERR {why}"),
         RequestError::Stopped => STOPPED.to_owned(),
         RequestError::TooLarge => TOO_LARGE.to_owned(),
+        RequestError::TooNew { node } => format!(
+            "ERR node {node} is of an earlier version, which does not know this command; upgrade \
+             it first"
+        ),
         RequestError::Busy { retry_after } => {
             let millis = retry_after.as_millis();
             format!("OVERLOADED retry_after_ms={millis} reason=requests")

@@ -167,7 +167,9 @@ pub(super) fn server_metrics(Source { view, server, .. }: &Source) -> String {
             let _ = writeln!(text, "flaredb_{name}_total{{core=\"{core}\"}} {}", read(door));
         }
     }
+    let served = Health::of(view, server.slots()).reachable;
     for (name, help, value) in [
+        ("slots_served", "Slots whose leader this node can reach.", u64::from(served)),
         ("memory_bytes", "Memory that keys take.", server.memory(view)),
         ("resident_bytes", "Memory of the process that is resident.", resident_bytes()),
     ] {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::io::Write;
 
-use engine::{GroupId, Index};
+use engine::{EntryKind, GroupId, Index};
 use serde_json::json;
 use wal::inspect::{Export, Files};
 
@@ -15,8 +15,9 @@ pub(super) fn export(
     group: GroupId,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let mut export = Export::open(files, group)?;
-    let (hard, first, last) = (export.hard_state(), export.first(), export.last());
+    let mut export = Export::open(files)?;
+    let log = export.log(group)?;
+    let (hard, first, last) = (log.hard_state(), log.first(), log.last());
     let state = json!({
         "group": group.0,
         "term": hard.term.0,
@@ -26,17 +27,25 @@ pub(super) fn export(
         "last_index": last.0,
     });
     writeln!(out, "{state}")?;
-    for index in first.0..=last.0 {
-        let Some(entry) = export.entry(Index(index))? else { break };
+    for entry in export.entries(group, Index(0)) {
+        let entry = entry?;
         let line = json!({
-            "index": index,
+            "index": entry.id.index.0,
             "term": entry.id.term.0,
-            "kind": entry.kind,
+            "kind": kind_of(entry.kind),
             "data": hex(&entry.data),
         });
         writeln!(out, "{line}")?;
     }
     Ok(())
+}
+
+fn kind_of(kind: EntryKind) -> &'static str {
+    match kind {
+        EntryKind::Normal => "normal",
+        EntryKind::NoOp => "no-op",
+        EntryKind::ConfChange => "conf-change",
+    }
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -102,10 +102,12 @@ impl Kv {
         bytes: impl FnOnce(&T) -> &[u8],
     ) -> Sum<T> {
         let place = self.table.place(key);
-        let head = self.head(place, key)?;
-        let changed = change(head.and_then(|head| self.fields.get(head.hash, field)))?;
+        let head = self.head(place, key, std::iter::once(field))?;
+        let present = head.and_then(|head| self.fields.get(head.hash, field));
+        let deadline = present.and_then(Record::deadline);
+        let changed = change(present.map(Record::value))?;
         let mut head = head.unwrap_or_else(|| self.new_hash());
-        head.fields += u64::from(self.fields.set(head.hash, field, bytes(&changed)));
+        head.fields += u64::from(self.fields.set(head.hash, field, bytes(&changed), deadline));
         self.changed(place, key, head);
         Ok(changed)
     }

@@ -1,5 +1,7 @@
 //! Answers of the state machine: typed, so that the door can render them for RESP2 and RESP3 alike.
 
+use bytes::Bytes;
+
 use super::codec::{Reader, put_bytes, put_varint};
 use super::record::{Record, SHARED};
 
@@ -47,7 +49,7 @@ pub enum Answer<'a> {
     Map(Items<'a>),
     /// The same, but in an order of their own, and some may come twice.
     Pairs(Items<'a>),
-    /// The answers of a transaction, each to be decoded; none is nil.
+    /// Answers, each to be decoded; none is nil.
     Answers(Items<'a>),
     /// Nothing was done: what a transaction depended on has changed.
     Changed,
@@ -240,6 +242,13 @@ impl<'a> ArrayWriter<'a> {
         self.len += 1;
     }
 
+    /// An item that is an answer by itself, of those that [`ArrayWriter::answers`] has.
+    pub(super) fn integer(&mut self, n: i64) {
+        let mut answer = Vec::with_capacity(9);
+        integer(&mut answer, n);
+        self.item(Some(&answer));
+    }
+
     /// How long it is by now.
     pub(super) fn bytes(&self) -> usize {
         self.out.len() - self.head
@@ -254,4 +263,16 @@ impl<'a> ArrayWriter<'a> {
         self.out[self.head..self.head + 8].copy_from_slice(&next);
         self.out[self.head + 8..self.head + 16].copy_from_slice(&self.len.to_le_bytes());
     }
+}
+
+/// The same page of fields without their values; any other answer as it is.
+pub(crate) fn names_of(answer: Bytes) -> Bytes {
+    let Some(Answer::Page { next, items }) = Answer::decode(&answer) else {
+        return answer;
+    };
+    let mut names = Vec::with_capacity(answer.len());
+    let mut page = ArrayWriter::page(&mut names);
+    items.iter().step_by(2).for_each(|name| page.item(name));
+    page.finish_page(next);
+    names.into()
 }

@@ -10,7 +10,7 @@ use super::{BURIED_PER_ADVANCE, BURIED_PER_ENTRY, Kv, List, WRONG_TYPE};
 /// Places in the indexes of cleared tables freed with each entry.
 const INDEX_FREED_PER_ENTRY: usize = 256;
 
-const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
+pub(crate) const LONG_STRING: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 pub(super) const UNKNOWN_ENTRY: &str = "ERR the log entry is of a kind this version does not know";
 
 /// So many writes are looked up together before they are applied.
@@ -69,17 +69,19 @@ impl Kv {
         self.tidy(if advance { BURIED_PER_ADVANCE } else { BURIED_PER_ENTRY });
         self.sessions.forget_idle(self.clock.now, stamp);
         let records = |kv: &Self| kv.table.len() + kv.fields.table.len();
-        let before = records(self);
+        let (before, fields) = (records(self), self.fields.table.len());
         self.copied = 0;
         self.write(write, reply);
-        // One entry may bring many: what was cleared goes as fast.
+        // One entry may bring many: what was cleared goes as fast, and so do fields that died.
         let added = records(self).saturating_sub(before);
         (0..added / INDEX_FREED_PER_ENTRY).for_each(|_| self.free_cleared());
+        self.bury_fields(self.fields.table.len().saturating_sub(fields));
     }
 
     /// Removes some of what is dead, and frees some of what is wanted no more.
     pub(super) fn tidy(&mut self, dead: usize) {
         self.bury(dead);
+        self.bury_fields(dead);
         self.free_garbage();
     }
 
@@ -113,6 +115,12 @@ impl Kv {
             Write::Copy { key, to, replace } => self.copy(key, to, replace, reply),
             Write::HashSet { key, pairs, how } => self.hash_set(key, pairs, how, reply),
             Write::HashRemove { key, fields } => self.hash_remove(key, fields, reply),
+            Write::HashExpire { key, fields, life, when, answer } => {
+                self.hash_expire(key, fields, life, when, answer, reply);
+            }
+            Write::HashSetFor { key, pairs, life, present } => {
+                self.hash_set_for(key, pairs, life, present, reply);
+            }
             Write::HashAdd { key, field, delta } => self.hash_add(key, field, delta, reply),
             Write::HashAddFloat { key, field, delta } => {
                 self.hash_add_float(key, field, delta, reply);
@@ -132,7 +140,7 @@ impl Kv {
     pub(super) fn live(&mut self, place: u64, key: &[u8]) -> Option<Found> {
         let record = self.table.find(place, key)?;
         let (deadline, is_hash) = (record.deadline(), record.is_hash());
-        if deadline.is_some_and(|d| d < self.clock.now) {
+        if !self.is_live(record, self.clock.now) {
             self.take(place, key);
             self.expired += 1;
             return None;
@@ -171,7 +179,7 @@ impl Kv {
     }
 
     /// The deadline that a life means now.
-    fn deadline(&self, life: Life, before: Option<u64>) -> Option<u64> {
+    pub(super) fn deadline(&self, life: Life, before: Option<u64>) -> Option<u64> {
         match life {
             Life::Forever => None,
             Life::Keep => before,
@@ -229,7 +237,7 @@ impl Kv {
         let old = self.table.find(place, key).map_or(&b""[..], Record::value);
         let length = old.len() + tail.len();
         if length as u64 > bytes_max {
-            return error(reply, TOO_LONG);
+            return error(reply, LONG_STRING);
         }
         let record = Record::new(key, old, tail, deadline);
         self.replace(place, key, record);
@@ -256,7 +264,7 @@ impl Kv {
         }
         let end = offset.saturating_add(part.len() as u64);
         let (Ok(start), true) = (usize::try_from(offset), end <= bytes_max) else {
-            return error(reply, TOO_LONG);
+            return error(reply, LONG_STRING);
         };
         let mut value = old.to_vec();
         if value.len() < start + part.len() {
@@ -291,12 +299,7 @@ impl Kv {
             return integer(reply, 0);
         };
         let after = self.deadline(life, before);
-        let latest = |deadline: Option<u64>| deadline.unwrap_or(u64::MAX);
-        let forbidden = (when.has(ExpireIf::NX) && before.is_some())
-            || (when.has(ExpireIf::XX) && before.is_none())
-            || (when.has(ExpireIf::GT) && (before.is_none() || latest(after) <= latest(before)))
-            || (when.has(ExpireIf::LT) && before.is_some() && latest(after) >= latest(before));
-        if forbidden {
+        if !when.allows(before, after) {
             return integer(reply, 0);
         }
         self.set_deadline(place, key, after);
@@ -353,11 +356,17 @@ impl Kv {
     fn clear(&mut self, reply: &mut Vec<u8>) {
         self.garbage.extend(self.table.take());
         self.garbage.extend(self.fields.table.take());
-        self.old_indexes.push(std::mem::take(&mut self.deadlines));
-        self.old_indexes.push(self.fields.take_index());
+        self.discard_indexes();
         self.slot_sizes.fill(0);
         self.record_bytes = 0;
         status(reply, "OK");
+    }
+
+    /// Lets go of what finds records, to be freed by and by.
+    pub(super) fn discard_indexes(&mut self) {
+        self.old_indexes.push(std::mem::take(&mut self.deadlines));
+        self.old_indexes.push(self.fields.take_index());
+        self.old_mortals.push(std::mem::take(&mut self.fields.mortals));
     }
 
     /// Frees some of what is wanted no more.
@@ -368,15 +377,16 @@ impl Kv {
 
     /// Frees some of what tables held that were cleared.
     fn free_cleared(&mut self) {
-        if self.garbage.pop().is_none() && self.old_indexes.is_empty() {
-            return;
-        }
+        self.garbage.pop();
         for _ in 0..INDEX_FREED_PER_ENTRY {
-            let Some(index) = self.old_indexes.last_mut() else {
+            if self.old_indexes.is_empty() && self.old_mortals.is_empty() {
                 return;
-            };
-            if index.pop_first().is_none() {
+            }
+            if self.old_indexes.last_mut().is_some_and(|index| index.pop_first().is_none()) {
                 self.old_indexes.pop();
+            }
+            if self.old_mortals.last_mut().is_some_and(|mortals| !mortals.free_one()) {
+                self.old_mortals.pop();
             }
         }
     }

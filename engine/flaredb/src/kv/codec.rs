@@ -1,6 +1,37 @@
 //! The primitives of the state machine's entries, queries and answers: bytes, varints, byte
 //! strings.
 
+use bytes::Bytes;
+
+/// The version of entries and queries, which begin alike.
+pub(super) const VERSION: u8 = 1;
+
+/// Version, operation and stamp.
+const HEADER_BYTES: usize = 10;
+
+/// Begins an entry or a query, with room for so many bytes of operands.
+pub(super) fn start(operation: u8, stamp: u64, operands: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(HEADER_BYTES + operands);
+    out.push(VERSION);
+    out.push(operation);
+    out.extend_from_slice(&stamp.to_le_bytes());
+    out
+}
+
+/// An entry or a query whose operands end with byte strings; `head` is what stands before them.
+pub(super) fn listing<'k>(
+    operation: u8,
+    stamp: u64,
+    head: &[u8],
+    strings: impl Iterator<Item = &'k [u8]> + Clone,
+) -> Bytes {
+    let size = strings.clone().map(bytes_size).sum::<usize>();
+    let mut out = start(operation, stamp, head.len() + size);
+    out.extend_from_slice(head);
+    strings.for_each(|bytes| put_bytes(&mut out, bytes));
+    out.into()
+}
+
 /// Appends a number in seven-bit groups, least significant first.
 pub(super) fn put_varint(out: &mut Vec<u8>, n: u64) {
     let mut rest = n;

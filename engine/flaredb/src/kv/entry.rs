@@ -7,12 +7,10 @@ mod decode;
 mod encode;
 mod operands;
 
-pub use encode::{delete, hash_remove, hash_set, set_many, transaction};
-pub use operands::{ExpireIf, HashSet, Life, Presence, SetAnswer, Step};
+pub use encode::{delete, hash_expire, hash_remove, hash_set, hash_set_for, set_many, transaction};
+pub use operands::{ExpireIf, FieldAnswer, HashSet, Life, Presence, SetAnswer, Step};
 
 use super::codec::List;
-
-const VERSION: u8 = 1;
 
 const ADVANCE: u8 = 0;
 const SET: u8 = 1;
@@ -30,13 +28,15 @@ const RENAME: u8 = 12;
 const HASH_SET: u8 = 13;
 const HASH_REMOVE: u8 = 14;
 const HASH_ADD: u8 = 15;
-const TRANSACTION: u8 = 16;
-const ONCE: u8 = 17;
+pub(super) const TRANSACTION: u8 = 16;
+pub(super) const ONCE: u8 = 17;
 const FORGET: u8 = 18;
 const ADD_FLOAT: u8 = 19;
 const HASH_ADD_FLOAT: u8 = 20;
 const COPY: u8 = 21;
-const DELETE_IF: u8 = 22;
+pub(super) const DELETE_IF: u8 = 22;
+const HASH_EXPIRE: u8 = 23;
+pub(super) const HASH_SET_FOR: u8 = 24;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +156,31 @@ pub enum Write<'a> {
         pairs: List<'a>,
         /// In which way.
         how: HashSet,
+    },
+    /// Sets fields of a hash, and when they die; answers 1 if it did, else 0.
+    HashSetFor {
+        /// The key.
+        key: &'a [u8],
+        /// Names and values by turns.
+        pairs: List<'a>,
+        /// When they die.
+        life: Life,
+        /// Whether all of them must be there, or none of them.
+        present: Option<bool>,
+    },
+    /// Sets when fields of a hash die; one that is not to live any more is removed. Answers for
+    /// each of them.
+    HashExpire {
+        /// The key.
+        key: &'a [u8],
+        /// Their names.
+        fields: List<'a>,
+        /// When they die.
+        life: Life,
+        /// Under what condition.
+        when: ExpireIf,
+        /// What is answered.
+        answer: FieldAnswer,
     },
     /// Removes fields of a hash; answers how many there were.
     HashRemove {

@@ -8,11 +8,14 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use super::mortals::Mortals;
 use super::record::Record;
 use super::table::Table;
 
 /// Bytes of a hash's number before a field's name.
 const NUMBER_BYTES: usize = 8;
+/// What it takes in memory, about, to find a field when it is to die.
+const DEADLINE_BYTES: usize = 70;
 /// Fields of hashes that are gone freed with each entry.
 const FREED_PER_ENTRY: usize = 256;
 /// Those freed for each new field: one entry may bring many, and a hash that is replaced again and
@@ -26,6 +29,8 @@ pub(super) struct Fields {
     pub(super) table: Table,
     /// Hash and place of every field: finds all of one hash, in the order of a scan.
     index: BTreeSet<(u64, u64)>,
+    /// Those of them that are to die.
+    pub(super) mortals: Mortals,
     /// Hashes that are gone and still have fields here.
     gone: BTreeSet<u64>,
     /// The number of the next hash.
@@ -53,6 +58,7 @@ impl Fields {
         Self {
             table: Table::new(seed),
             index: BTreeSet::new(),
+            mortals: Mortals::default(),
             gone: BTreeSet::new(),
             next: 1,
             bytes: 0,
@@ -65,30 +71,55 @@ impl Fields {
         self.next - 1
     }
 
-    /// The value of a field.
-    pub(super) fn get(&self, hash: u64, field: &[u8]) -> Option<&[u8]> {
+    /// A field.
+    pub(super) fn get(&self, hash: u64, field: &[u8]) -> Option<&Record> {
         let name = name(hash, field);
-        self.table.find(self.table.place(&name), &name).map(Record::value)
+        self.table.find(self.table.place(&name), &name)
     }
 
     /// Sets a field; whether it is a new one.
-    pub(super) fn set(&mut self, hash: u64, field: &[u8], value: &[u8]) -> bool {
+    pub(super) fn set(
+        &mut self,
+        hash: u64,
+        field: &[u8],
+        value: &[u8],
+        deadline: Option<u64>,
+    ) -> bool {
         let name = name(hash, field);
         let place = self.table.place(&name);
         let Some(record) = self.table.find_mut(place, &name) else {
-            self.add(hash, place, Record::new(&name, value, b"", None));
+            self.add(hash, place, Record::new(&name, value, b"", deadline));
             self.free(FREED_PER_FIELD);
             return true;
         };
-        let before = record.packed().len();
-        if !record.overwrite(value, None) {
-            *record = Record::new(&name, value, b"", None);
+        let (size, before) = (record.packed().len(), record.deadline());
+        if !record.overwrite(value, deadline) {
+            *record = Record::new(&name, value, b"", deadline);
         }
-        self.bytes = self.bytes - before + record.packed().len();
+        self.bytes = self.bytes - size + record.packed().len();
+        if before != deadline {
+            self.forget_death(hash, place, before);
+            deadline.iter().for_each(|at| self.mortals.add(hash, *at, place));
+        }
         false
     }
 
+    /// A field at this place dies at this time no more, if it was to. Another one at the same place
+    /// still may.
+    fn forget_death(&mut self, hash: u64, place: u64, deadline: Option<u64>) {
+        let Some(at) = deadline else { return };
+        self.mortals.count_down(hash);
+        let same = |record: &Record| record.deadline() == deadline;
+        if !self.at(hash, place).any(same) {
+            self.mortals.remove_of(hash, at, place);
+        }
+        if !self.table.at(place).any(same) {
+            self.mortals.remove(at, place);
+        }
+    }
+
     fn add(&mut self, hash: u64, place: u64, record: Record) {
+        record.deadline().iter().for_each(|at| self.mortals.add(hash, *at, place));
         self.bytes += record.packed().len();
         self.index.insert((hash, place));
         self.table.insert(place, record);
@@ -105,11 +136,21 @@ impl Fields {
             return false;
         };
         self.bytes -= record.packed().len();
+        self.forget_death(hash, place, record.deadline());
         // Another field of the hash may have the same place.
         if !self.table.at(place).any(|other| hash_of(other) == Some(hash)) {
             self.index.remove(&(hash, place));
         }
         true
+    }
+
+    /// Removes the field that died first of all, if one did before this time. Gives its hash.
+    pub(super) fn bury(&mut self, clock: u64) -> Option<u64> {
+        let (deadline, place) = self.mortals.first().filter(|(deadline, _)| *deadline < clock)?;
+        let dead = self.table.at(place).find(|record| record.deadline() == Some(deadline))?;
+        let (hash, name) = (hash_of(dead)?, dead.key().to_vec());
+        self.take(hash, place, &name);
+        Some(hash)
     }
 
     /// The fields of a hash, in the order of a scan.
@@ -125,9 +166,8 @@ impl Fields {
 
     /// Gives a new hash all fields of another one.
     pub(super) fn copy(&mut self, from: u64, to: u64) {
-        let pair = |record: &Record| (field(record).to_vec(), record.value().to_vec());
-        for (name, value) in self.of(from).map(pair).collect::<Vec<_>>() {
-            self.set(to, &name, &value);
+        for record in self.of(from).cloned().collect::<Vec<_>>() {
+            self.set(to, field(&record), record.value(), record.deadline());
         }
     }
 
@@ -157,6 +197,7 @@ impl Fields {
     /// A hash is gone: its fields are freed by and by.
     pub(super) fn abandon(&mut self, hash: u64) {
         self.gone.insert(hash);
+        self.mortals.forget_key(hash);
     }
 
     /// Frees some fields of hashes that are gone.
@@ -195,7 +236,8 @@ impl Fields {
 
     /// What all fields take in memory, in bytes.
     pub(super) fn memory(&self, slot_bytes: usize) -> usize {
-        self.bytes + self.table.overhead_bytes() + self.table.len() * slot_bytes
+        let dying = self.mortals.len() * DEADLINE_BYTES;
+        self.bytes + self.table.overhead_bytes() + self.table.len() * slot_bytes + dying
     }
 
     /// What a snapshot must say beside the records: the number of the next hash, then those that

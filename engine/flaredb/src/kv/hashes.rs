@@ -1,32 +1,73 @@
 //! Writes on hashes. A hash that has lost its last field is no key any more.
 
-use super::answer::{error, integer, status};
+use super::answer::{ArrayWriter, error, integer, status};
 use super::apply::Found;
-use super::entry::HashSet;
+use super::entry::{ExpireIf, FieldAnswer, HashSet, Life};
+use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::record::{Head, Record};
 use super::{Kv, List, WRONG_TYPE};
 
+/// What is answered for a field that is not there.
+const NO_FIELD: i64 = -2;
+/// What is answered for one that lives for ever.
+const NO_DEADLINE: i64 = -1;
+
 impl Kv {
-    /// The head of the live hash at a key, none if there is no key.
-    pub(super) fn head(&mut self, place: u64, key: &[u8]) -> Result<Option<Head>, &'static str> {
+    /// The head of the live hash at a key, none if there is no key. Of these fields those that are
+    /// dead are removed before.
+    pub(super) fn head<'n>(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        names: impl Iterator<Item = &'n [u8]>,
+    ) -> Result<Option<Head>, &'static str> {
         match self.live(place, key) {
-            None => Ok(None),
-            Some(Found { is_hash: false, .. }) => Err(WRONG_TYPE),
-            Some(_) => Ok(self.table.find(place, key).and_then(Record::head)),
+            None => return Ok(None),
+            Some(Found { is_hash: false, .. }) => return Err(WRONG_TYPE),
+            Some(_) => {}
         }
+        let Some(mut head) = self.table.find(place, key).and_then(Record::head) else {
+            return Ok(None);
+        };
+        let before = head.fields;
+        if head.mortal {
+            let now = self.clock.now;
+            for name in names {
+                let dead = self.fields.get(head.hash, name).is_some_and(|r| !r.lives_at(now));
+                head.fields -= u64::from(dead && self.fields.remove(head.hash, name));
+            }
+        }
+        if head.fields < before {
+            self.put_head(place, key, head);
+        }
+        Ok(Some(head).filter(|head| head.fields > 0))
     }
 
-    /// Notes a change of a hash, which is new if nothing is at its key.
+    /// Notes a change of a hash.
     pub(super) fn changed(&mut self, place: u64, key: &[u8], head: Head) {
-        let head = Head { version: head.version + 1, ..head };
+        self.put_head(place, key, Head { version: head.version + 1, ..head });
+    }
+
+    /// Puts the head of a hash at its key. The hash is new if nothing is there, and gone without a
+    /// field. That dead fields were removed is no change: they were gone before.
+    pub(super) fn put_head(&mut self, place: u64, key: &[u8], head: Head) {
+        if head.fields == 0 {
+            self.take(place, key);
+            return;
+        }
         match self.table.find_mut(place, key) {
-            Some(record) => record.set_head(head),
+            Some(record) => {
+                record.set_head(head);
+                if head.mortal {
+                    self.fields.mortals.note_key(head.hash, place);
+                }
+            }
             None => self.add(place, Record::hash(key, head, None)),
         }
     }
 
     pub(super) fn new_hash(&mut self) -> Head {
-        Head { hash: self.fields.number(), fields: 0, version: 0 }
+        Head { hash: self.fields.number(), fields: 0, version: 0, mortal: false }
     }
 
     pub(super) fn hash_set(
@@ -37,7 +78,7 @@ impl Kv {
         reply: &mut Vec<u8>,
     ) {
         let place = self.table.place(key);
-        let mut head = match self.head(place, key) {
+        let mut head = match self.head(place, key, pairs.iter().step_by(2)) {
             Ok(head) => head.unwrap_or_else(|| self.new_hash()),
             Err(text) => return error(reply, text),
         };
@@ -47,7 +88,7 @@ impl Kv {
         }
         let (before, mut each) = (head.fields, pairs.iter());
         while let (Some(field), Some(value)) = (each.next(), each.next()) {
-            head.fields += u64::from(self.fields.set(head.hash, field, value));
+            head.fields += u64::from(self.fields.set(head.hash, field, value, None));
         }
         self.changed(place, key, head);
         match how {
@@ -56,18 +97,123 @@ impl Kv {
         }
     }
 
+    pub(super) fn hash_set_for(
+        &mut self,
+        key: &[u8],
+        pairs: List<'_>,
+        life: Life,
+        present: Option<bool>,
+        reply: &mut Vec<u8>,
+    ) {
+        let place = self.table.place(key);
+        let found = match self.head(place, key, pairs.iter().step_by(2)) {
+            Ok(head) => head,
+            Err(text) => return error(reply, text),
+        };
+        let is_there = |name| found.is_some_and(|head| self.fields.get(head.hash, name).is_some());
+        if present.is_some_and(|present| pairs.iter().step_by(2).any(|n| is_there(n) != present)) {
+            return integer(reply, 0);
+        }
+        let mut head = found.unwrap_or_else(|| self.new_hash());
+        let mut each = pairs.iter();
+        while let (Some(field), Some(value)) = (each.next(), each.next()) {
+            let before = self.fields.get(head.hash, field).and_then(Record::deadline);
+            self.set_field(&mut head, field, value, self.deadline(life, before));
+        }
+        self.changed(place, key, head);
+        integer(reply, 1);
+    }
+
+    /// Sets a field of a hash; one that is not to live any more is removed.
+    fn set_field(&mut self, head: &mut Head, field: &[u8], value: &[u8], deadline: Option<u64>) {
+        if deadline.is_some_and(|at| at <= self.clock.now) {
+            head.fields -= u64::from(self.fields.remove(head.hash, field));
+        } else {
+            head.fields += u64::from(self.fields.set(head.hash, field, value, deadline));
+            head.mortal |= deadline.is_some();
+        }
+    }
+
+    pub(super) fn hash_expire(
+        &mut self,
+        key: &[u8],
+        fields: List<'_>,
+        life: Life,
+        when: ExpireIf,
+        answer: FieldAnswer,
+        reply: &mut Vec<u8>,
+    ) {
+        let place = self.table.place(key);
+        let mut head = match self.head(place, key, fields.iter()) {
+            Ok(head) => head,
+            Err(text) => return error(reply, text),
+        };
+        if answer == FieldAnswer::Value && self.values_bytes(head, fields) > ANSWER_BYTES_MAX {
+            return error(reply, TOO_LONG);
+        }
+        let mut changed = false;
+        let mut answers = match answer {
+            FieldAnswer::Fate => ArrayWriter::answers(reply),
+            FieldAnswer::Value => ArrayWriter::array(reply),
+        };
+        for name in fields.iter() {
+            let record = head.and_then(|head| self.fields.get(head.hash, name));
+            if answer == FieldAnswer::Value {
+                answers.item(record.map(Record::value));
+            }
+            let fate = match (record.cloned(), &mut head) {
+                (Some(record), Some(head)) => self.expire_field(head, name, &record, life, when),
+                _ => NO_FIELD,
+            };
+            if answer == FieldAnswer::Fate {
+                answers.integer(fate);
+            }
+            changed |= fate > 0;
+        }
+        answers.finish_array();
+        if let Some(head) = head.filter(|_| changed) {
+            self.changed(place, key, head);
+        }
+    }
+
+    /// What the values of these fields have together, in bytes. The same name may come often.
+    fn values_bytes(&self, head: Option<Head>, names: List<'_>) -> usize {
+        let value = |name| self.fields.get(head?.hash, name).map(|record| record.value().len());
+        names.iter().filter_map(value).sum()
+    }
+
+    /// Sets when a field dies; gives what became of it.
+    fn expire_field(
+        &mut self,
+        head: &mut Head,
+        name: &[u8],
+        record: &Record,
+        life: Life,
+        when: ExpireIf,
+    ) -> i64 {
+        let before = record.deadline();
+        let after = self.deadline(life, before);
+        if life == Life::Forever && before.is_none() {
+            return NO_DEADLINE;
+        }
+        if !when.allows(before, after) {
+            return 0;
+        }
+        let fields = head.fields;
+        self.set_field(head, name, record.value(), after);
+        if head.fields < fields { 2 } else { 1 }
+    }
+
     pub(super) fn hash_remove(&mut self, key: &[u8], fields: List<'_>, reply: &mut Vec<u8>) {
         let place = self.table.place(key);
-        let mut head = match self.head(place, key) {
+        let mut head = match self.head(place, key, fields.iter()) {
             Ok(Some(head)) => head,
             Ok(None) => return integer(reply, 0),
             Err(text) => return error(reply, text),
         };
         let gone = fields.iter().filter(|field| self.fields.remove(head.hash, field)).count();
         head.fields -= gone as u64;
-        if head.fields == 0 {
-            self.take(place, key);
-        } else if gone > 0 {
+        if gone > 0 {
             self.changed(place, key, head);
         }
         integer(reply, gone as i64);

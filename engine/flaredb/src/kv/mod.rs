@@ -16,6 +16,7 @@ mod add;
 mod answer;
 mod apply;
 mod codec;
+mod contents;
 mod cursor;
 pub mod entry;
 mod facts;
@@ -24,6 +25,7 @@ mod float;
 pub mod glob;
 mod hash;
 mod hashes;
+mod mortals;
 pub mod number;
 pub mod query;
 mod random;
@@ -39,6 +41,7 @@ mod tests;
 mod time;
 mod transaction;
 mod transfer;
+mod versions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,8 +50,11 @@ use bytes::Bytes;
 use engine::Counter;
 use engine::{ApplyBatch, RestoreError, StateMachine};
 
+pub(crate) use answer::names_of;
 pub use answer::{Answer, Items};
+pub(crate) use apply::LONG_STRING;
 pub use codec::List;
+pub use contents::Held;
 pub use entry::Write;
 pub(crate) use hash::PLACE_BITS;
 pub(crate) use hash::hash;
@@ -56,11 +62,14 @@ pub use query::Query;
 pub(crate) use read::{ANSWER_BYTES_MAX, too_long};
 pub use sessions::session_number;
 pub(crate) use time::later;
+pub(crate) use transaction::{ABSENT, restored};
+pub use versions::COMMAND_VERSION;
 
 use crate::slots::{SlotRange, slot_of};
 use apply::LOOK_AHEAD;
 use fields::Fields;
-use record::Record;
+use mortals::Mortals;
+use record::{Head, Record};
 use segment::Segment;
 use sessions::{Sessions, sum_of};
 use snapshot::{Drawing, Restoring};
@@ -115,6 +124,7 @@ pub struct Kv {
     /// What CLEAR took out of the table, freed a segment per entry so that no entry takes long.
     garbage: Vec<Segment>,
     old_indexes: Vec<BTreeSet<(u64, u64)>>,
+    old_mortals: Vec<Mortals>,
     drawing: Option<Drawing>,
     restoring: Restoring,
     gauges: Arc<KvGauges>,
@@ -138,6 +148,7 @@ impl Kv {
             expired: 0,
             garbage: Vec::new(),
             old_indexes: Vec::new(),
+            old_mortals: Vec::new(),
             drawing: None,
             restoring: Restoring::default(),
             gauges,
@@ -173,6 +184,9 @@ impl Kv {
     fn add(&mut self, place: u64, record: Record) {
         if let Some(deadline) = record.deadline() {
             self.deadlines.insert((deadline, place));
+        }
+        if let Some(head) = record.head().filter(|head| head.mortal) {
+            self.fields.mortals.note_key(head.hash, place);
         }
         self.record_bytes += record.packed().len();
         self.count_in_slot(record.key(), true);
@@ -243,6 +257,19 @@ impl Kv {
         }
     }
 
+    /// The same for fields of hashes.
+    fn bury_fields(&mut self, limit: usize) {
+        for _ in 0..limit {
+            let Some(hash) = self.fields.bury(self.clock.now) else { return };
+            let Some(place) = self.fields.mortals.key_of(hash) else { continue };
+            let owns = |record: &&Record| record.head().is_some_and(|head| head.hash == hash);
+            let owner = self.table.at(place).find(owns).map(|r| (r.key().to_vec(), r.head()));
+            if let Some((key, Some(head))) = owner {
+                self.put_head(place, &key, Head { fields: head.fields - 1, ..head });
+            }
+        }
+    }
+
     fn publish(&self) {
         let table = self.table.overhead_bytes() + self.table.len() * SLOT_BYTES;
         self.gauges.keys.set(self.table.len() as u64);
@@ -268,6 +295,10 @@ impl StateMachine for Kv {
             self.apply_entry(data, reply);
         }
         self.publish();
+    }
+
+    fn command_version(&self, command: &[u8]) -> u8 {
+        versions::of_entry(command)
     }
 
     fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) {

@@ -1,10 +1,12 @@
 //! Queries: what a read command is once the door has understood it. The same layout as an entry's.
 
+mod operands;
+
+pub use operands::{Drawn, FieldAsk, HashPart, KeyFact, KeyKind, LifeUnit, Only};
+
 use bytes::Bytes;
 
-use super::codec::{List, Reader, bytes_size, put_bytes, put_varint};
-
-const VERSION: u8 = 1;
+use super::codec::{List, Reader, VERSION, bytes_size, listing, put_bytes, put_varint, start};
 
 const GET: u8 = 0;
 const MANY: u8 = 1;
@@ -25,122 +27,9 @@ const VERSIONS: u8 = 16;
 const RANDOM: u8 = 17;
 const FACT: u8 = 18;
 const HASH_RANDOM: u8 = 20;
-const RECENT: u8 = 21;
-
-/// How a remaining life is answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LifeUnit {
-    /// In milliseconds, else in seconds, rounded.
-    pub millis: bool,
-    /// As a point in time, else as time left.
-    pub absolute: bool,
-}
-
-/// The types of values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyKind {
-    /// A byte string.
-    String,
-    /// Fields with values.
-    Hash,
-}
-
-impl KeyKind {
-    /// All of them.
-    pub const ALL: [Self; 2] = [Self::String, Self::Hash];
-
-    /// The name that clients know.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::String => "string",
-            Self::Hash => "hash",
-        }
-    }
-}
-
-/// Which keys a scan looks at.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Only {
-    /// All.
-    All,
-    /// Those of this type.
-    Kind(KeyKind),
-    /// Those of this slot.
-    Slot(u16),
-}
-
-impl Only {
-    /// The first number that means a slot.
-    const SLOTS: u64 = 1 << 8;
-
-    fn number(self) -> u64 {
-        match self {
-            Self::All => 0,
-            Self::Kind(kind) => kind as u64 + 1,
-            Self::Slot(slot) => Self::SLOTS + u64::from(slot),
-        }
-    }
-
-    fn of_number(number: u64) -> Option<Self> {
-        Some(match number {
-            0 => Self::All,
-            1..Self::SLOTS => Self::Kind(*KeyKind::ALL.get(number as usize - 1)?),
-            _ => Self::Slot(u16::try_from(number - Self::SLOTS).ok()?),
-        })
-    }
-}
-
-/// What is asked about a field of a hash.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FieldAsk {
-    /// Its value or nil.
-    Value,
-    /// 1 if it is there, else 0.
-    Presence,
-    /// The length of its value, 0 if it is not there.
-    Length,
-}
-
-/// What is asked of all fields of a hash.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HashPart {
-    /// Names and values.
-    Both,
-    /// Names.
-    Names,
-    /// Values.
-    Values,
-}
-
-/// Which fields of a hash are drawn.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Drawn {
-    /// One, without its value.
-    One,
-    /// So many different ones.
-    Different(u64),
-    /// So many, of which some may be the same.
-    Any(u64),
-}
-
-/// What is asked about how a key is kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyFact {
-    /// The encoding that Redis would have for it.
-    Encoding,
-    /// How many keys share the value: always this one alone.
-    References,
-    /// How long it was not used, which nobody notes.
-    Idleness,
-    /// How often it is used, which nobody notes.
-    Frequency,
-    /// What it takes in memory, in bytes.
-    Memory {
-        /// Of how many fields of a hash the size is taken for that of all; 0 means of many.
-        samples: u64,
-    },
-}
+pub(super) const RECENT: u8 = 21;
+const HASH_LIVES: u8 = 22;
+pub(super) const DUMP: u8 = 23;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,6 +91,15 @@ pub enum Query<'a> {
         /// The fields.
         fields: List<'a>,
     },
+    /// When fields of a hash die, each as of [`Query::Life`].
+    HashLives {
+        /// The key.
+        key: &'a [u8],
+        /// In which unit.
+        unit: LifeUnit,
+        /// The fields.
+        fields: List<'a>,
+    },
     /// All fields of a hash.
     HashAll {
         /// The key.
@@ -237,6 +135,8 @@ pub enum Query<'a> {
     Recent(&'a [u8]),
     /// For each key eight bytes that are others once its value or its deadline has changed.
     Versions(List<'a>),
+    /// What a key holds as DUMP gives it, or nil.
+    Dump(&'a [u8]),
     /// A key at or behind this place, or the first one; nil if there are none.
     Random(u64),
     /// How a key is kept, or nil.
@@ -248,33 +148,19 @@ pub enum Query<'a> {
     },
 }
 
-fn start(operation: u8, stamp: u64, operands: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(10 + operands);
-    out.push(VERSION);
-    out.push(operation);
-    out.extend_from_slice(&stamp.to_le_bytes());
-    out
-}
-
-fn over_keys<'k>(operation: u8, stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
-    let mut out = start(operation, stamp, keys.clone().map(bytes_size).sum());
-    keys.for_each(|key| put_bytes(&mut out, key));
-    out.into()
-}
-
 /// A query for the values of these keys.
 pub fn many<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
-    over_keys(MANY, stamp, keys)
+    listing(MANY, stamp, &[], keys)
 }
 
 /// A query for how many of these keys are there.
 pub fn count<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
-    over_keys(COUNT, stamp, keys)
+    listing(COUNT, stamp, &[], keys)
 }
 
 /// A query for the versions of these keys.
 pub fn versions<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
-    over_keys(VERSIONS, stamp, keys)
+    listing(VERSIONS, stamp, &[], keys)
 }
 
 /// A query for values of these fields of a hash.
@@ -283,7 +169,17 @@ pub fn hash_many<'k>(
     key: &'k [u8],
     fields: impl Iterator<Item = &'k [u8]> + Clone,
 ) -> Bytes {
-    over_keys(HASH_MANY, stamp, std::iter::once(key).chain(fields))
+    listing(HASH_MANY, stamp, &[], std::iter::once(key).chain(fields))
+}
+
+/// A query for when these fields of a hash die.
+pub fn hash_lives<'k>(
+    stamp: u64,
+    key: &'k [u8],
+    unit: LifeUnit,
+    fields: impl Iterator<Item = &'k [u8]> + Clone,
+) -> Bytes {
+    listing(HASH_LIVES, stamp, &[unit.flags()], std::iter::once(key).chain(fields))
 }
 
 impl<'a> Query<'a> {
@@ -299,12 +195,13 @@ impl<'a> Query<'a> {
             Self::Get(key) => of_key(GET, key),
             Self::Length(key) => of_key(LENGTH, key),
             Self::Kind(key) => of_key(KIND, key),
+            Self::Dump(key) => of_key(DUMP, key),
             Self::Recent(query) => of_key(RECENT, query),
             Self::Many(keys) => return many(stamp, keys.iter().collect::<Vec<_>>().into_iter()),
             Self::Count(keys) => return count(stamp, keys.iter().collect::<Vec<_>>().into_iter()),
             Self::Life { key, unit } => {
                 let mut out = start(LIFE, stamp, 1 + key.len());
-                out.push(u8::from(unit.millis) | u8::from(unit.absolute) << 1);
+                out.push(unit.flags());
                 out.extend_from_slice(key);
                 out
             }
@@ -339,6 +236,10 @@ impl<'a> Query<'a> {
             }
             Self::HashMany { key, fields } => {
                 return hash_many(stamp, key, fields.iter().collect::<Vec<_>>().into_iter());
+            }
+            Self::HashLives { key, unit, fields } => {
+                let fields = fields.iter().collect::<Vec<_>>();
+                return hash_lives(stamp, key, unit, fields.into_iter());
             }
             Self::HashAll { key, part } => {
                 let mut out = start(HASH_ALL, stamp, 1 + key.len());
@@ -406,13 +307,17 @@ impl<'a> Query<'a> {
             GET => Self::Get(reader.rest()),
             LENGTH => Self::Length(reader.rest()),
             KIND => Self::Kind(reader.rest()),
+            DUMP => Self::Dump(reader.rest()),
             RECENT => Self::Recent(reader.rest()),
             MANY => Self::Many(reader.list()?),
             COUNT => Self::Count(reader.list()?),
             LIFE => {
-                let flags = reader.u8()?;
-                let unit = LifeUnit { millis: flags & 1 != 0, absolute: flags & 2 != 0 };
-                (flags < 4).then_some(Self::Life { key: reader.rest(), unit })?
+                let unit = LifeUnit::of_flags(reader.u8()?)?;
+                Self::Life { key: reader.rest(), unit }
+            }
+            HASH_LIVES => {
+                let unit = LifeUnit::of_flags(reader.u8()?)?;
+                Self::HashLives { unit, key: reader.bytes()?, fields: reader.list()? }
             }
             RANGE => {
                 let (start, end) = (reader.i64()?, reader.i64()?);

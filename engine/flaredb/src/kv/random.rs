@@ -14,6 +14,9 @@ const FIELDS_MIXED_MAX: u64 = 10_000;
 /// Fields of a large hash that are looked at together.
 const NEIGHBOURS: usize = 64;
 
+/// So many dead fields are passed over at most: a great many may not be buried yet.
+const DEAD_MAX: usize = 100_000;
+
 /// What is drawn from.
 pub(super) struct Draw<'a> {
     fields: &'a Fields,
@@ -24,17 +27,21 @@ pub(super) struct Draw<'a> {
     /// others each time would hold up everybody else.
     near: Vec<&'a Record>,
     seed: u64,
+    /// What was dead by then is not drawn.
+    clock: u64,
+    /// How many more of those are passed over.
+    patience: usize,
     drawn: u64,
 }
 
 impl<'a> Draw<'a> {
-    pub(super) fn new(fields: &'a Fields, head: Head, seed: u64) -> Self {
+    pub(super) fn new(fields: &'a Fields, head: Head, seed: u64, clock: u64) -> Self {
         let all = if head.fields > FIELDS_MIXED_MAX {
             Vec::new()
         } else {
-            fields.of(head.hash).collect()
+            fields.of(head.hash).filter(|record| record.lives_at(clock)).collect()
         };
-        Self { fields, head, all, near: Vec::new(), seed, drawn: 0 }
+        Self { fields, head, all, near: Vec::new(), seed, clock, patience: DEAD_MAX, drawn: 0 }
     }
 
     fn number(&mut self) -> u64 {
@@ -44,16 +51,24 @@ impl<'a> Draw<'a> {
 
     /// So many fields from a random place on, and on from the first when the last was passed.
     fn behind(&mut self, count: usize) -> Vec<&'a Record> {
-        let (from, mut found) = (self.number() >> (64 - PLACE_BITS), Vec::new());
+        let from = self.number() >> (64 - PLACE_BITS);
+        let (mut found, mut enough) = (Vec::<&Record>::new(), count == 0);
         for start in [from, 0] {
-            let missing = count - found.len();
-            if missing > 0 {
-                self.fields.page(self.head.hash, start, missing, |record| {
-                    found.push(record);
-                    ControlFlow::Continue(())
-                });
+            if enough {
+                break;
             }
-            found.truncate(count);
+            self.fields.page(self.head.hash, start, usize::MAX, |record| {
+                // Once around all of them.
+                enough |= found.first().is_some_and(|first| std::ptr::eq(*first, record));
+                if !enough && record.lives_at(self.clock) {
+                    found.push(record);
+                    enough = found.len() == count;
+                } else if !enough {
+                    self.patience = self.patience.saturating_sub(1);
+                    enough = self.patience == 0;
+                }
+                if enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
         }
         found
     }

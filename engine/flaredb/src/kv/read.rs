@@ -1,16 +1,15 @@
 //! Queries answered from the state, at a stamp.
 
+mod hashes;
+
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use super::answer::{ArrayWriter, behind, bulk, bulk_or_nil, error, integer, nil, old, status};
-use super::fields::field;
-use super::query::{Drawn, FieldAsk, HashPart, KeyKind, LifeUnit, Only, Query};
-use super::random::Draw;
+use super::query::{KeyKind, LifeUnit, Only, Query};
 use super::record::{Head, Record};
 use super::search::Search;
-use super::transaction::version_of;
 use super::{Kv, PLACE_BITS, WRONG_TYPE};
 use crate::slots::slot_of;
 
@@ -19,9 +18,6 @@ const UNKNOWN_QUERY: &str = "ERR the query is of a kind this version does not kn
 /// An array may have so many bytes: what does not fit would hold up everybody else on the core.
 pub(crate) const ANSWER_BYTES_MAX: usize = 32 << 20;
 
-/// A page of a hash ends when it has so many bytes, whatever is asked for.
-const PAGE_BYTES: usize = 1 << 20;
-
 /// A page of a scan looks at so many keys, whatever is asked for: COUNT is a hint.
 pub(super) const SCAN_COUNT_MAX: usize = 10_000;
 
@@ -29,8 +25,8 @@ pub(super) const SCAN_COUNT_MAX: usize = 10_000;
 /// for the next.
 pub(super) const FIELDS_AT_ONCE: u64 = 512;
 
-/// So many fields are drawn with repetition at most: short ones would fill an answer for seconds.
-const DRAWN_MAX: u64 = 100_000;
+/// What Redis adds to a key's life in milliseconds before it tells seconds.
+const KEY_ROUNDING: u64 = 500;
 
 /// Keys that are looked at together for a live one: a great many may be dead and not buried yet.
 const SEARCHED_AT_ONCE: usize = 1000;
@@ -166,7 +162,7 @@ impl Kv {
             }
             Query::Life { key, unit } => {
                 let record = self.live_at(times, key)?;
-                integer(reply, self.life_left(record, unit, times.stamp.max(times.clock)));
+                integer(reply, self.life_left(record, unit, times, KEY_ROUNDING));
             }
             Query::Kind(key) => {
                 let record = self.live_at(times, key)?;
@@ -200,7 +196,7 @@ impl Kv {
             Query::Versions(keys) => {
                 let mut array = ArrayWriter::array(reply);
                 for key in keys.iter() {
-                    array.item(Some(&version_of(self.live_at(times, key)?)));
+                    array.item(Some(&self.version_of(self.live_at(times, key)?, times.clock)));
                 }
                 array.finish_array();
             }
@@ -210,109 +206,22 @@ impl Kv {
             }
             // Only by itself.
             Query::Recent(_) => error(reply, UNKNOWN_QUERY),
+            Query::Dump(key) => {
+                let record = self.live_at(times, key)?;
+                let dump = |record| self.dump(record, times.clock).ok_or(Stop::TooLong);
+                bulk_or_nil(reply, record.map(dump).transpose()?.as_deref());
+            }
             Query::Fact { key, fact } => match self.live_at(times, key)? {
                 Some(record) => self.tell(record, fact, reply),
                 None => nil(reply),
             },
             Query::HashField { .. }
             | Query::HashMany { .. }
+            | Query::HashLives { .. }
             | Query::HashAll { .. }
             | Query::HashSize(_)
             | Query::HashRandom { .. }
             | Query::HashScan { .. } => self.answer_hash(times, query, reply)?,
-        }
-        Ok(())
-    }
-
-    fn answer_hash(&self, times: Times, query: Query<'_>, reply: &mut Vec<u8>) -> Result<(), Stop> {
-        match query {
-            Query::HashField { key, field, ask } => {
-                let head = self.head_at(times, key)?;
-                let value = head.and_then(|head| self.fields.get(head.hash, field));
-                match ask {
-                    FieldAsk::Value => bulk_or_nil(reply, value),
-                    FieldAsk::Presence => integer(reply, i64::from(value.is_some())),
-                    FieldAsk::Length => integer(reply, value.map_or(0, <[u8]>::len) as i64),
-                }
-            }
-            Query::HashMany { key, fields } => {
-                let head = self.head_at(times, key)?;
-                let mut array = ArrayWriter::array(reply);
-                for field in fields.iter() {
-                    array.item(head.and_then(|head| self.fields.get(head.hash, field)));
-                    check_length(&array)?;
-                }
-                array.finish_array();
-            }
-            Query::HashAll { key, part } => {
-                let head = self.head_at(times, key)?;
-                let both = part == HashPart::Both;
-                let mut array =
-                    if both { ArrayWriter::map(reply) } else { ArrayWriter::array(reply) };
-                for record in head.into_iter().flat_map(|head| self.fields.of(head.hash)) {
-                    if part != HashPart::Values {
-                        array.item(Some(field(record)));
-                    }
-                    if part != HashPart::Names {
-                        array.item(Some(record.value()));
-                    }
-                    check_length(&array)?;
-                }
-                array.finish_array();
-            }
-            Query::HashSize(key) => {
-                let head = self.head_at(times, key)?;
-                integer(reply, head.map_or(0, |head| head.fields as i64));
-            }
-            Query::HashRandom { key, drawn, values, seed } => {
-                let head = self.head_at(times, key)?;
-                let mut draw = head.map(|head| Draw::new(&self.fields, head, seed));
-                if drawn == Drawn::One {
-                    let one = draw.as_mut().and_then(Draw::one);
-                    bulk_or_nil(reply, one.map(field));
-                    return Ok(());
-                }
-                let mut array =
-                    if values { ArrayWriter::pairs(reply) } else { ArrayWriter::array(reply) };
-                let mut give = |record: &Record| {
-                    array.item(Some(field(record)));
-                    if values {
-                        array.item(Some(record.value()));
-                    }
-                    check_length(&array)
-                };
-                match (draw, drawn) {
-                    (Some(_), Drawn::Any(count)) if count > DRAWN_MAX => return Err(Stop::TooMany),
-                    (Some(mut draw), Drawn::Any(count)) => {
-                        (0..count).filter_map(|_| draw.one()).try_for_each(&mut give)?;
-                    }
-                    (Some(mut draw), Drawn::Different(count)) => {
-                        let count = usize::try_from(count).unwrap_or(usize::MAX);
-                        draw.different(count).into_iter().try_for_each(&mut give)?;
-                    }
-                    _ => {}
-                }
-                array.finish_array();
-            }
-            Query::HashScan { key, from, count, pattern } => {
-                let head = self.head_at(times, key)?;
-                let few = head.is_some_and(|head| head.fields <= FIELDS_AT_ONCE);
-                let count = if few { count.max(FIELDS_AT_ONCE) } else { count };
-                let count = usize::try_from(count).unwrap_or(usize::MAX).min(SCAN_COUNT_MAX);
-                let (mut page, mut search) = (ArrayWriter::page(reply), Search::new(pattern));
-                let next = head.and_then(|head| {
-                    self.fields.page(head.hash, from, count, |record| {
-                        if search.finds(field(record)) {
-                            page.item(Some(field(record)));
-                            page.item(Some(record.value()));
-                        }
-                        search.go_on(page.bytes() <= PAGE_BYTES)
-                    })
-                });
-                search.end().ok_or(Stop::TooHard)?;
-                page.finish_page(next);
-            }
-            _ => {}
         }
         Ok(())
     }
@@ -325,12 +234,11 @@ impl Kv {
         }
     }
 
-    /// The head of the hash at a key.
-    fn head_at(&self, times: Times, key: &[u8]) -> Result<Option<Head>, Stop> {
-        match self.live_at(times, key)? {
-            Some(record) if !record.is_hash() => Err(Stop::WrongType),
-            found => Ok(found.and_then(Record::head)),
-        }
+    /// Whether a key is alive: a hash is not when all its fields are dead.
+    pub(super) fn is_live(&self, record: &Record, clock: u64) -> bool {
+        let mortals = &self.fields.mortals;
+        let dies = |head: Head| head.mortal && mortals.all_died(head.hash, head.fields, clock);
+        record.lives_at(clock) && !record.head().is_some_and(dies)
     }
 
     /// The first live key at or behind a place, else the first of all.
@@ -340,7 +248,7 @@ impl Kv {
             let mut next = Some(start);
             while let (None, Some(place)) = (found, next) {
                 next = self.table.page(place, SEARCHED_AT_ONCE, |record| {
-                    if found.is_none() && is_live(record, clock) {
+                    if found.is_none() && self.is_live(record, clock) {
                         found = Some(record);
                     }
                     found.map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()))
@@ -350,14 +258,22 @@ impl Kv {
         found
     }
 
-    fn life_left(&self, record: Option<&Record>, unit: LifeUnit, now: u64) -> i64 {
+    /// Seconds are milliseconds with `rounding` added, without the rest.
+    fn life_left(
+        &self,
+        record: Option<&Record>,
+        unit: LifeUnit,
+        times: Times,
+        rounding: u64,
+    ) -> i64 {
         let Some(record) = record else { return -2 };
         let Some(deadline) = record.deadline() else {
             return -1;
         };
+        let now = times.stamp.max(times.clock);
         let millis =
             if unit.absolute { self.clock.date_of(deadline) } else { deadline.saturating_sub(now) };
-        let shown = if unit.millis { millis } else { millis.saturating_add(500) / 1000 };
+        let shown = if unit.millis { millis } else { millis.saturating_add(rounding) / 1000 };
         i64::try_from(shown).unwrap_or(i64::MAX)
     }
 
@@ -365,17 +281,23 @@ impl Kv {
     fn live_at(&self, times: Times, key: &[u8]) -> Result<Option<&Record>, Stop> {
         let found = self.table.find(self.table.place(key), key);
         let deadline = found.and_then(Record::deadline).unwrap_or(u64::MAX);
-        if (times.clock..times.stamp).contains(&deadline) {
+        let mortal = found.and_then(Record::head).filter(|head| head.mortal);
+        let loses = |h: Head| self.fields.mortals.dies(h.hash, times.clock, times.stamp);
+        if (times.clock..times.stamp).contains(&deadline) || mortal.is_some_and(loses) {
             return Err(Stop::Behind);
         }
-        let live = found.filter(|_| deadline >= times.clock);
+        let live = found.filter(|record| self.is_live(record, times.clock));
         let counter = if live.is_some() { &self.gauges.hits } else { &self.gauges.misses };
         counter.add(1);
         Ok(live)
     }
 
-    /// Whether no key dies between the group clock and the stamp.
+    /// Whether no key dies between the group clock and the stamp, and no field, with which its key
+    /// may be gone.
     fn check_clock(&self, times: Times) -> Result<(), Stop> {
+        if self.fields.mortals.any_dies(times.clock, times.stamp) {
+            return Err(Stop::Behind);
+        }
         match self.deadlines.range((times.clock, 0)..).next() {
             Some((deadline, _)) if *deadline < times.stamp => Err(Stop::Behind),
             _ => Ok(()),
@@ -407,7 +329,7 @@ impl Kv {
             self.table.page(from, count, |record| {
                 let matching = search.finds(record.key());
                 let fits = check_length(&page).is_ok();
-                if fits && matching && wanted(record) && is_live(record, clock) {
+                if fits && matching && wanted(record) && self.is_live(record, clock) {
                     page.item(Some(record.key()));
                 }
                 search.go_on(fits)
@@ -424,10 +346,6 @@ impl Kv {
 
 fn kind_of(record: &Record) -> KeyKind {
     if record.is_hash() { KeyKind::Hash } else { KeyKind::String }
-}
-
-fn is_live(record: &Record, clock: u64) -> bool {
-    record.deadline().is_none_or(|deadline| deadline >= clock)
 }
 
 fn check_length(array: &ArrayWriter<'_>) -> Result<(), Stop> {

@@ -52,14 +52,19 @@ pub(crate) struct Head {
     pub(crate) fields: u64,
     /// How often it has changed.
     pub(crate) version: u64,
+    /// Whether a field of it ever was to die.
+    pub(crate) mortal: bool,
 }
 
 impl Head {
     const BYTES: usize = 24;
+    /// Above the number of fields.
+    const MORTAL: u64 = 1 << 63;
 
     fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
-        for (place, word) in [self.hash, self.fields, self.version].into_iter().enumerate() {
+        let fields = self.fields | if self.mortal { Self::MORTAL } else { 0 };
+        for (place, word) in [self.hash, fields, self.version].into_iter().enumerate() {
             bytes[place * 8..place * 8 + 8].copy_from_slice(&word.to_le_bytes());
         }
         bytes
@@ -69,7 +74,9 @@ impl Head {
         let mut words = bytes
             .chunks_exact(8)
             .filter_map(|word| Some(u64::from_le_bytes(word.try_into().ok()?)));
-        Some(Self { hash: words.next()?, fields: words.next()?, version: words.next()? })
+        let (hash, fields, version) = (words.next()?, words.next()?, words.next()?);
+        let mortal = fields & Self::MORTAL != 0;
+        Some(Self { hash, fields: fields & !Self::MORTAL, version, mortal })
     }
 }
 
@@ -201,6 +208,11 @@ impl Record {
         <[u8; 8]>::try_from(&packed[start..start + 8]).ok().map(u64::from_le_bytes)
     }
 
+    /// Whether it is alive at this time.
+    pub(crate) fn lives_at(&self, clock: u64) -> bool {
+        self.deadline().is_none_or(|deadline| deadline >= clock)
+    }
+
     /// Puts a string and a deadline in place of the present ones if the record's size stays the
     /// same and nobody else may hold it; says whether it did.
     pub(crate) fn overwrite(&mut self, value: &[u8], deadline: Option<u64>) -> bool {
@@ -280,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_hash_is_no_string_and_keeps_its_head_where_it_goes() {
-        let head = Head { hash: 7, fields: 2, version: 9 };
+        let head = Head { hash: 7, fields: 2, version: 9, mortal: true };
         let mut record = Record::hash(b"key", head, None);
         assert!(!record.overwrite(&[0; Head::BYTES], None));
         let moved = record.moved(b"another", Some(5));
@@ -305,7 +317,7 @@ mod tests {
         assert!(!record.overwrite(&vec![b'w'; value.len()], Some(5)), "somebody holds it");
         assert_eq!(Record::from_packed(record.packed()), Some(record));
         assert_eq!(Record::new(b"key", b"short", b"", None).shared(), None);
-        let head = Head { hash: 1, fields: 2, version: 3 };
+        let head = Head { hash: 1, fields: 2, version: 3, mortal: false };
         let mut hash = Record::hash(&vec![b'k'; SHARED_BYTES_MIN], head, None);
         hash.set_head(Head { fields: 9, ..head });
         assert_eq!((hash.shared(), hash.head().map(|head| head.fields)), (None, Some(9)));

@@ -140,10 +140,9 @@ impl Kv {
         self.drawing = None;
         self.garbage.extend(self.table.take_all());
         self.garbage.extend(self.fields.table.take_all());
-        self.old_indexes.push(std::mem::take(&mut self.deadlines));
-        self.old_indexes.push(self.fields.take_index());
+        self.discard_indexes();
         self.free_garbage();
-        !self.garbage.is_empty() || !self.old_indexes.is_empty()
+        !(self.garbage.is_empty() && self.old_indexes.is_empty() && self.old_mortals.is_empty())
     }
 
     pub(super) fn take_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {

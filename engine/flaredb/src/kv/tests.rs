@@ -15,6 +15,7 @@ use super::*;
 mod bounds;
 mod clocks;
 mod hashes;
+mod mortals;
 mod sessions;
 mod snapshots;
 
@@ -331,6 +332,8 @@ impl Model {
             Write::Rename { .. }
             | Write::HashSet { .. }
             | Write::HashRemove { .. }
+            | Write::HashExpire { .. }
+            | Write::HashSetFor { .. }
             | Write::HashAdd { .. }
             | Write::HashAddFloat { .. }
             | Write::Transaction { .. }

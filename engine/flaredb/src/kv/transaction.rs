@@ -1,11 +1,13 @@
 //! Transactions: many steps in one entry, so that nobody sees a part of them.
 
-use super::answer::{Answer, ArrayWriter, changed, error, written};
+use bytes::Bytes;
+
+use super::answer::{Answer, ArrayWriter, changed, error, status, written};
 use super::apply::UNKNOWN_ENTRY;
 use super::entry::Step;
 use super::hash::hash;
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
-use super::record::Record;
+use super::record::{Head, Record};
 use super::sessions;
 use super::{BURIED_PER_ENTRY, Kv, List, Write};
 
@@ -20,6 +22,7 @@ const READ_BYTES_MAX: usize = sessions::ANSWER_BYTES_MAX;
 const TOO_MUCH: &str = "ERR the reply would be longer than 4 MiB with those before it in the \
                         transaction; ask for less at once";
 const TOO_LARGE: &str = "ERR the step was not taken: the transaction needs more than 64 MiB";
+const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
 const TAKEN: &str = "ERR the step was taken, but all replies together would be too long";
 
 impl Kv {
@@ -30,7 +33,7 @@ impl Kv {
         while let (Some(key), Some(version)) = (each.next(), each.next()) {
             let place = self.table.place(key);
             self.live(place, key);
-            if version != version_of(self.table.find(place, key)) {
+            if version != self.version_of(self.table.find(place, key), self.clock.now) {
                 return changed(reply);
             }
         }
@@ -63,6 +66,22 @@ impl Kv {
         self.record_bytes + self.fields.bytes()
     }
 
+    /// Eight bytes that are others once the key's value or deadline has changed. A value that was
+    /// changed and then changed back counts as the same: whoever watched it acts on what is there.
+    /// A hash is another one when a field dies, but not when that field is buried.
+    pub(super) fn version_of(&self, record: Option<&Record>, clock: u64) -> [u8; 8] {
+        let seen = |record: &Record| match record.head().filter(|head| head.mortal) {
+            None => hash(1, record.packed()),
+            Some(head) => {
+                let mut record = record.clone();
+                record.set_head(Head { fields: 0, ..head });
+                let next = self.fields.mortals.next_death(head.hash, clock);
+                hash(next.unwrap_or(1), record.packed())
+            }
+        };
+        record.map_or(ABSENT, |record| (seen(record) | 1).to_le_bytes())
+    }
+
     fn step(&mut self, step: &[u8], answer: &mut Vec<u8>) {
         match Step::decode(step) {
             Some(Step::Known(bytes)) => written(answer, bytes),
@@ -87,8 +106,22 @@ fn is_write(step: &[u8]) -> bool {
     matches!(Step::decode(step), Some(Step::Write(_)))
 }
 
-/// Eight bytes that are others once the key's value or deadline has changed. A value that was
-/// changed and then changed back counts as the same: whoever watched it acts on what is there.
-pub(super) fn version_of(record: Option<&Record>) -> [u8; 8] {
-    record.map_or(0, |record| hash(1, record.packed()) | 1).to_le_bytes()
+/// The version of a key that is not there.
+pub(crate) const ABSENT: [u8; 8] = [0; 8];
+
+/// What RESTORE says of the transaction that it is.
+pub(crate) fn restored(answer: Bytes) -> Bytes {
+    let mut reply = Vec::new();
+    match Answer::decode(&answer) {
+        Some(Answer::Changed) => error(&mut reply, BUSY_KEY),
+        Some(Answer::Answers(steps)) => {
+            let mut steps = steps.iter().flatten();
+            match steps.find(|step| matches!(Answer::decode(step), Some(Answer::Error(_)))) {
+                Some(refused) => reply.extend_from_slice(refused),
+                None => status(&mut reply, "OK"),
+            }
+        }
+        _ => return answer,
+    }
+    reply.into()
 }

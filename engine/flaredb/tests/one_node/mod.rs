@@ -2,26 +2,25 @@
 
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "shared by tests")]
 
+#[path = "../../../tests/support/ports.rs"]
+pub(crate) mod ports;
+
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use flaredb::config::{Config, ConfigError, NodeEntry, NumberOrWord, Partial};
 use flaredb::node::Node;
 use flaredb::resp::reply::{Reply, put_command};
+pub(crate) use ports::address;
 
 const PATIENCE: Duration = Duration::from_secs(30);
-
-/// A port that was free a moment ago.
-pub fn free_port() -> SocketAddr {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap()
-}
 
 /// The settings of node 1 among those whose clients connect here, with these over the usual ones.
 pub fn config(folder: &Path, clients: &[SocketAddr], more: Partial) -> Result<Config, ConfigError> {
     let entry =
-        |(client, id): (&SocketAddr, u64)| NodeEntry { id, peer: free_port(), client: *client };
+        |(client, id): (&SocketAddr, u64)| NodeEntry { id, peer: address(), client: *client };
     let usual = Partial {
         node: Some(1),
         cluster: Some("alone".into()),

@@ -11,7 +11,7 @@ port=${PORT:-26379}
 units=("$@")
 if [ ${#units[@]} -eq 0 ]; then
     units=(unit/type/string unit/type/incr unit/type/hash unit/keyspace unit/expire unit/scan
-        unit/multi)
+        unit/multi unit/dump)
 fi
 
 version=7.0.15

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -13,6 +12,7 @@ use tempfile::TempDir;
 use super::disks::Disks;
 use super::hosts::{Hosts, PASSWORD};
 use super::node::{PROGRAM, Process, ask, info, wait_for};
+use super::ports::addresses;
 use super::resp::Reply;
 
 /// How long a cluster may take to elect all its leaders on a busy machine.
@@ -24,31 +24,6 @@ const FOUNDERS: usize = 3;
 /// A fresh folder on the disk that holds the build: a real one, where `/tmp` may be memory.
 pub(crate) fn fresh_folder() -> TempDir {
     TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
-}
-
-/// Loopback addresses nobody listens on, outside the range from which the system takes ports.
-pub(crate) fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let base = 20_000 + (std::process::id() % 110) as u16 * 100;
-    let mut found = Vec::new();
-    while found.len() < count {
-        let port = base + NEXT.fetch_add(1, Ordering::Relaxed) % 1000;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        if TcpListener::bind(address).is_ok() {
-            found.push(address);
-        }
-    }
-    found
-}
-
-/// The first of three client ports in a row for `flaredb dev`, whose peer ports lie 10000 above.
-pub(crate) fn free_dev_port() -> u16 {
-    let first = 10_000 + (std::process::id() % 300) as u16 * 30;
-    let free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    let mut candidates = (0..10).map(|n| first + n * 3);
-    let all_free =
-        |port: &u16| (*port..*port + 3).all(|p| free(p) && free(p + 1_000) && free(p + 10_000));
-    candidates.find(all_free).unwrap()
 }
 
 /// The settings of a cluster under test.
@@ -69,7 +44,7 @@ pub(crate) struct Layout {
 impl Layout {
     /// Three nodes with one core and six groups.
     pub(crate) fn new(cluster_id: &str) -> Self {
-        let mut addresses = free_addresses(6);
+        let mut addresses = addresses(6);
         let clients = addresses.split_off(3);
         Self {
             cluster_id: cluster_id.to_owned(),
@@ -199,7 +174,7 @@ impl Cluster {
 
     /// Gives one node more its addresses. Returns its number.
     pub(crate) fn prepare_joiner(&mut self) -> usize {
-        let addresses = free_addresses(2);
+        let addresses = addresses(2);
         self.layout.peers.push(addresses[0]);
         self.layout.clients.push(addresses[1]);
         self.nodes.push(None);
@@ -310,9 +285,16 @@ impl Cluster {
 
 /// Runs `flaredb admin` by way of the node at this address.
 pub(crate) fn admin(at: SocketAddr, words: &str) -> Result<String, String> {
-    let mut command = Command::new(PROGRAM);
-    command.args(["admin", "--at", &at.to_string()]).args(words.split(' '));
-    let output = command.env_remove("FLAREDB_PASSWORD").output().unwrap();
+    let mut all = vec!["admin", "--at"];
+    let at = at.to_string();
+    all.push(&at);
+    all.extend(words.split(' '));
+    flaredb(&all)
+}
+
+/// Runs the program to its end. What it printed, if it went well or if it did not.
+pub(crate) fn flaredb(words: &[&str]) -> Result<String, String> {
+    let output = Command::new(PROGRAM).args(words).env_remove("FLAREDB_PASSWORD").output().unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     if output.status.success() { Ok(out) } else { Err(format!("{out}{err}")) }

@@ -8,5 +8,7 @@ pub(crate) mod cluster;
 pub(crate) mod disks;
 pub(crate) mod hosts;
 pub(crate) mod node;
+#[path = "../../../tests/support/ports.rs"]
+pub(crate) mod ports;
 pub(crate) mod resp;
 pub(crate) mod tools;

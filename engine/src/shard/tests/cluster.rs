@@ -103,6 +103,10 @@ impl StateMachine for Journal {
             reply.push(self.0.borrow().len() as u8);
         }
     }
+    /// The numbers from 200 on came with the first version after this.
+    fn command_version(&self, command: &[u8]) -> u8 {
+        u8::from(command[0] >= 200)
+    }
     fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
         reply.push(self.0.borrow().len() as u8);
     }
@@ -145,6 +149,8 @@ pub(super) struct World {
     pub(super) records: Vec<Entry>,
     pub(super) deleted: Vec<GroupId>,
     pub(super) notes: Vec<(NodeId, Note)>,
+    /// There is no room for notes.
+    pub(super) lanes_are_full: bool,
 }
 
 impl Outlet for World {
@@ -205,8 +211,10 @@ impl Outlet for World {
     fn drop_snapshot(&mut self, _: GroupId) {
         self.kept.clear();
     }
-    fn note(&mut self, to: NodeId, note: &Note) {
-        self.notes.push((to, note.clone()));
+    fn note(&mut self, to: NodeId, note: &Note) -> bool {
+        let has_room = !self.lanes_are_full;
+        self.notes.extend(has_room.then(|| (to, note.clone())));
+        has_room
     }
     fn reply(&mut self, to: ReplyTo, outcome: Outcome) {
         let ReplyTo::Shard { caller: Caller::Connection { ticket, .. }, .. } = to else {
@@ -249,6 +257,7 @@ impl Member {
             answer_bytes_max: 50,
             unit_bytes_max: 1 << 20,
             snapshot_log_bytes: 1 << 20,
+            command_version: 0,
         };
         let synced = std::time::Duration::ZERO;
         let view = NodeView::new(NodeId(id), 1, nodes.collect(), groups, 1, Some(synced));

@@ -9,9 +9,7 @@ use crate::membership::catalogue::{Catalogue, Record};
 use crate::membership::left_out::LeftOut;
 use crate::membership::notes::Note;
 use crate::snapshots::SnapshotJob;
-use raft_core::{
-    ConfChange, ConfChangeError, ConfState, ConfStep, HardState, Heartbeat, Index, Term,
-};
+use raft_core::{ConfChange, ConfChangeError, ConfState, ConfStep, HardState, Index, Term};
 
 #[test]
 fn changed_members_are_no_command() {
@@ -85,19 +83,19 @@ fn entries_that_must_be_fetched_are_asked_for_again() {
     cluster.assert_equal_journals(&[1, 2, 3]);
 }
 
-fn admin(cluster: &mut Cluster, place: usize, ticket: u64, op: AdminOp) {
+pub(super) fn admin(cluster: &mut Cluster, place: usize, ticket: u64, op: AdminOp) {
     cluster.ask(place, ticket, Op::Admin(Box::new(op)));
     cluster.settle();
 }
 
-fn said(cluster: &Cluster, place: usize, ticket: u64) -> String {
+pub(super) fn said(cluster: &Cluster, place: usize, ticket: u64) -> String {
     match cluster.outcome(place, ticket) {
         Some(Ok(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
         other => format!("{other:?}"),
     }
 }
 
-fn remove(node: u64) -> AdminOp {
+pub(super) fn remove(node: u64) -> AdminOp {
     AdminOp::Change { change: ConfChange::new([ConfStep::Remove(NodeId(node))]), epoch: None }
 }
 
@@ -146,41 +144,6 @@ fn a_change_of_the_members_is_answered_when_it_is_committed() {
     let there = cluster.members[leader].shard.view.with_group(GROUP, |g| g.replicas.len());
     assert_eq!(there, Some(2), "who routes by the view knows");
     cluster.assert_equal_journals(&[7]);
-}
-
-#[test]
-fn a_removed_replica_is_told_so_and_ends() {
-    let mut cluster = Cluster::led();
-    cluster.write(0, 1);
-    cluster.settle();
-    cluster.cut_off = Some(2);
-    admin(&mut cluster, 0, 2, remove(3));
-    cluster.pass(300);
-    assert!(cluster.members[2].shard.replica(GROUP).is_some(), "it has not heard");
-    cluster.cut_off = None;
-    cluster.pass(200);
-    let notes = std::mem::take(&mut cluster.members[0].world.notes);
-    let gone = |(to, note): &(NodeId, Note)| {
-        *to == NodeId(3) && matches!(note, Note::Gone { group: GROUP, gone: false, .. })
-    };
-    let (_, note) = notes.into_iter().find(gone).expect("the leader tells it");
-    let Member { shard, world, .. } = &mut cluster.members[2];
-    shard.noted(NodeId(1), note.clone(), world);
-    cluster.settle();
-    let Member { shard, world, .. } = &mut cluster.members[2];
-    assert!(shard.replica(GROUP).is_none());
-    assert_eq!(world.deleted, [GROUP]);
-    assert!(world.jobs.iter().any(|job| matches!(job, SnapshotJob::Forget { group: GROUP })));
-    assert_eq!(Catalogue::read(&world.records).unwrap().tombstones().count(), 1);
-    // What is still on its way to it brings nothing back.
-    let heartbeat = Heartbeat { term: Term(1), commit: Index(0), round: 0 };
-    shard.step(GROUP, NodeId(1), Message::Heartbeat(heartbeat));
-    cluster.settle();
-    assert!(cluster.members[2].shard.replica(GROUP).is_none());
-    // A member is not told so by a leader of old.
-    let Member { shard, world, .. } = &mut cluster.members[1];
-    shard.noted(NodeId(3), Note::Gone { group: GROUP, epoch: Index(1), gone: false }, world);
-    assert!(shard.replica(GROUP).is_some());
 }
 
 #[test]
@@ -266,7 +229,7 @@ fn leadership_goes_where_an_operator_wants_it() {
 }
 
 /// Lets replicas come to be on a node.
-fn found(cluster: &mut Cluster, place: usize) {
+pub(super) fn found(cluster: &mut Cluster, place: usize) {
     let Member { shard, world, journal } = &mut cluster.members[place];
     let (log, node, journal) = (world.log.clone(), shard.node, Rc::clone(journal));
     let founder = move |_, hard, _: ConfState| (Config::new(node), log.founded(hard));
@@ -307,24 +270,6 @@ fn a_replica_that_comes_back_is_not_taken_for_the_one_that_left() {
     cluster.write(leader, 9);
     cluster.pass(30);
     cluster.assert_equal_journals(&[1, 9]);
-}
-
-/// A leader that removed itself and was cut off does not know of an end, only of a wish.
-#[test]
-fn who_removed_itself_in_vain_is_still_a_member() {
-    let mut cluster = Cluster::led();
-    admin(&mut cluster, 0, 1, remove(2));
-    let epoch = Index(said(&cluster, 0, 1).parse().unwrap());
-    cluster.cut_off = Some(0);
-    cluster.ask(0, 2, Op::Admin(Box::new(remove(1))));
-    cluster.pass(300);
-    let Member { shard, world, .. } = &mut cluster.members[0];
-    assert!(!shard.raft.replica(GROUP).unwrap().conf().contains(NodeId(1)));
-    // Somebody who has not heard of that configuration, and somebody who knows better.
-    shard.noted(NodeId(2), Note::Gone { group: GROUP, epoch, gone: false }, world);
-    assert!(shard.replica(GROUP).is_some());
-    shard.noted(NodeId(3), Note::Gone { group: GROUP, epoch: epoch.next(), gone: false }, world);
-    assert!(shard.replica(GROUP).is_none());
 }
 
 /// What a replica that does not run said in an earlier life of its node still counts.

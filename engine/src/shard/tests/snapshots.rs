@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use super::*;
+use crate::membership::admin::AdminOp;
 use crate::snapshots::{Arrived, SnapshotJob, SnapshotNews};
 use cluster::{Journal, MemLog};
 use raft_core::{ConfState, InstallSnapshot, SnapshotMeta};
@@ -226,4 +227,20 @@ fn a_snapshot_that_could_not_be_written_is_tried_again_soon() {
     shard.note_applied(GROUP, taken.last, usual / 8);
     shard.take_snapshots(world);
     assert!(matches!(world.jobs[before], SnapshotJob::Begin { .. }));
+}
+
+#[test]
+fn operators_who_ask_for_too_many_parts_at_once_are_told_to_wait() {
+    let mut cluster = Cluster::led();
+    let part = AdminOp::SnapshotPart { index: Index(1), offset: 0 };
+    (0..1000).for_each(|ticket| cluster.ask(0, ticket, Op::Admin(Box::new(part.clone()))));
+    assert!(cluster.members[0].world.jobs.len() < 50, "each answer takes memory");
+    assert!(matches!(cluster.outcome(0, 999), Some(Err(RequestError::Busy { .. }))));
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    let (to, group, index, data) = (NodeId(0), GROUP, Index(1), Some(Bytes::from("part")));
+    let news = SnapshotNews::ToSend { to, group, index, file_bytes: 4, offset: 0, data };
+    shard.snapshot_news(news, world);
+    assert_eq!(cluster.outcome(0, 0), Some(&Ok(Bytes::from("part"))));
+    cluster.ask(0, 1000, Op::Admin(Box::new(part)));
+    assert_eq!(cluster.outcome(0, 1000), None);
 }

@@ -139,6 +139,26 @@ fn a_node_that_is_given_up_holds_one_file_open_at_most() {
 }
 
 #[test]
+fn a_file_that_nobody_reads_on_does_not_stay_for_ever() {
+    let (_temp, mut files) = files();
+    for index in 7..11 {
+        files.work(SnapshotJob::Begin { group: GROUP, meta: meta(index) });
+        files.work(SnapshotJob::Piece(vec![3; 2 * PIECE_BYTES]));
+        files.work(SnapshotJob::End);
+        let (to, group, index) = (NodeId(0), GROUP, Index(7));
+        files.work(SnapshotJob::Read { to, group, index, offset: 0 });
+    }
+    assert_eq!(files.retired, [(GROUP, Index(7)), (GROUP, Index(8))]);
+    assert_eq!(files.removable(), Some(1));
+    files.remove_part();
+    assert_eq!(files.removable(), None, "it is being read");
+    let read = &mut files.sending.get_mut(&NodeId(0)).unwrap().read;
+    *read = read.checked_sub(READ_PAUSE_MAX).unwrap();
+    files.remove_part();
+    assert!(files.retired.is_empty());
+}
+
+#[test]
 fn a_node_that_begins_again_and_again_leaves_one_file() {
     let (temp, mut files) = files();
     for group in 1..=20 {

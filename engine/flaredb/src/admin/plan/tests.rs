@@ -50,6 +50,9 @@ impl Paper {
             replicates: self.has.contains_key(id),
         };
         let peers = members.filter(|id| leads && **id != node).map(peer).collect();
+        // Who was not sent anything yet knows no members.
+        let is_new = self.has.get(&node) == Some(&0) && !self.conf.contains(node);
+        let conf = if is_new { ConfState::default() } else { self.conf.clone() };
         GroupReport {
             group: GroupId(1),
             leads,
@@ -61,7 +64,7 @@ impl Paper {
             applied: Index(LAST),
             last: Index(LAST),
             epoch: Index(self.epoch),
-            conf: self.conf.clone(),
+            conf,
             peers,
         }
     }
@@ -338,4 +341,19 @@ fn what_does_not_run_is_dropped_and_made_anew() {
     assert_eq!(paper.seen.towards(&goal), Step::Drop(NodeId(4), Index(LAST + 1)));
     paper.look();
     assert_eq!(paper.seen.towards(&goal), Step::Join(NodeId(4)));
+}
+
+/// It is about to hear that it was removed, and would end when it is a member again.
+#[test]
+fn who_comes_back_at_once_begins_anew() {
+    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3]);
+    let remove = Step::Change(NodeId(1), Index(1), vec![ConfStep::Remove(NodeId(3))]);
+    paper.carry_out(&remove);
+    let goal = Goal { with: ids(&[3]), ..Goal::default() };
+    assert_eq!(paper.seen.towards(&goal), Step::Drop(NodeId(3), Index(LAST + 1)));
+    // One of a later term may be a member to the next leader, which is not seen.
+    paper.seen.reports.get_mut(&NodeId(3)).unwrap().term = Term(6);
+    for goal in [goal, Goal { with: ids(&[]), without: ids(&[3]) }] {
+        assert_eq!(paper.seen.towards(&goal), Step::Transfer(NodeId(1), NodeId(2)));
+    }
 }

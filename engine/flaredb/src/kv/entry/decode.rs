@@ -2,10 +2,11 @@
 
 use super::{
     ADD, ADD_FLOAT, ADVANCE, APPEND, CLEAR, COPY, DELETE, DELETE_IF, EXPIRE, ExpireIf, FORGET,
-    GET_EXPIRE, HASH_ADD, HASH_ADD_FLOAT, HASH_REMOVE, HASH_SET, HashSet, Life, ONCE, PERSIST,
-    Presence, RENAME, SET, SET_MANY, SET_RANGE, SetAnswer, TAKE, TRANSACTION, VERSION, Write,
+    FieldAnswer, GET_EXPIRE, HASH_ADD, HASH_ADD_FLOAT, HASH_EXPIRE, HASH_REMOVE, HASH_SET,
+    HASH_SET_FOR, HashSet, Life, ONCE, PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE,
+    SetAnswer, TAKE, TRANSACTION, Write,
 };
-use crate::kv::codec::Reader;
+use crate::kv::codec::{Reader, VERSION};
 
 fn life(reader: &mut Reader<'_>) -> Option<Life> {
     Some(match reader.u8()? {
@@ -91,6 +92,24 @@ impl<'a> Write<'a> {
                 let (key, pairs) = (reader.bytes()?, reader.list()?);
                 let whole = !pairs.is_empty() && pairs.len() % 2 == 0;
                 whole.then_some(Self::HashSet { key, pairs, how })?
+            }
+            HASH_SET_FOR => {
+                let present = match reader.u8()? {
+                    0 => None,
+                    1 => Some(false),
+                    2 => Some(true),
+                    _ => return None,
+                };
+                let life = life(reader)?;
+                let (key, pairs) = (reader.bytes()?, reader.list()?);
+                let whole = !pairs.is_empty() && pairs.len() % 2 == 0;
+                whole.then_some(Self::HashSetFor { key, pairs, life, present })?
+            }
+            HASH_EXPIRE => {
+                let answer = if flag(reader)? { FieldAnswer::Value } else { FieldAnswer::Fate };
+                let (when, life) = (ExpireIf(reader.u8()?), life(reader)?);
+                let (key, fields) = (reader.bytes()?, reader.list()?);
+                Self::HashExpire { key, fields, life, when, answer }
             }
             HASH_REMOVE => Self::HashRemove { key: reader.bytes()?, fields: reader.list()? },
             HASH_ADD => {

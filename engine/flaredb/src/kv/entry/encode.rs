@@ -1,24 +1,16 @@
 //! From writes to entries.
 
+use std::iter::once;
+
 use bytes::Bytes;
 
 use super::{
-    ADD, ADD_FLOAT, ADVANCE, APPEND, CLEAR, COPY, DELETE, DELETE_IF, EXPIRE, FORGET, GET_EXPIRE,
-    HASH_ADD, HASH_ADD_FLOAT, HASH_REMOVE, HASH_SET, HashSet, Life, ONCE, PERSIST, Presence,
-    RENAME, SET, SET_MANY, SET_RANGE, TAKE, TRANSACTION, VERSION, Write,
+    ADD, ADD_FLOAT, ADVANCE, APPEND, CLEAR, COPY, DELETE, DELETE_IF, EXPIRE, ExpireIf, FORGET,
+    FieldAnswer, GET_EXPIRE, HASH_ADD, HASH_ADD_FLOAT, HASH_EXPIRE, HASH_REMOVE, HASH_SET,
+    HASH_SET_FOR, HashSet, Life, ONCE, PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE, TAKE,
+    TRANSACTION, Write,
 };
-use crate::kv::codec::{bytes_size, put_bytes, put_varint};
-
-/// Version, operation and stamp.
-const HEADER_BYTES: usize = 10;
-
-fn start(operation: u8, stamp: u64, operands: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEADER_BYTES + operands);
-    out.push(VERSION);
-    out.push(operation);
-    out.extend_from_slice(&stamp.to_le_bytes());
-    out
-}
+use crate::kv::codec::{bytes_size, listing, put_bytes, put_varint, start};
 
 fn put_life(out: &mut Vec<u8>, life: Life) {
     let (tag, at) = match life {
@@ -35,9 +27,7 @@ fn put_life(out: &mut Vec<u8>, life: Life) {
 
 /// An entry that removes these keys.
 pub fn delete<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
-    let mut out = start(DELETE, stamp, keys.clone().map(bytes_size).sum());
-    keys.for_each(|key| put_bytes(&mut out, key));
-    out.into()
+    listing(DELETE, stamp, &[], keys)
 }
 
 /// An entry that sets these keys and values, which come by turns.
@@ -46,38 +36,54 @@ pub fn set_many<'k>(
     pairs: impl Iterator<Item = &'k [u8]> + Clone,
     only_if_none: bool,
 ) -> Bytes {
-    let mut out = start(SET_MANY, stamp, 1 + pairs.clone().map(bytes_size).sum::<usize>());
-    out.push(u8::from(only_if_none));
-    pairs.for_each(|bytes| put_bytes(&mut out, bytes));
-    out.into()
+    listing(SET_MANY, stamp, &[only_if_none.into()], pairs)
 }
 
 /// An entry that sets these fields, whose names and values come by turns.
 pub fn hash_set<'k>(
     stamp: u64,
-    key: &[u8],
+    key: &'k [u8],
     pairs: impl Iterator<Item = &'k [u8]> + Clone,
     how: HashSet,
 ) -> Bytes {
-    let size = pairs.clone().map(bytes_size).sum::<usize>();
-    let mut out = start(HASH_SET, stamp, 1 + bytes_size(key) + size);
-    out.push(how as u8);
-    put_bytes(&mut out, key);
-    pairs.for_each(|bytes| put_bytes(&mut out, bytes));
-    out.into()
+    listing(HASH_SET, stamp, &[how as u8], once(key).chain(pairs))
+}
+
+/// An entry that sets these fields, whose names and values come by turns, and when they die. All of
+/// them must be `present`, or none.
+pub fn hash_set_for<'k>(
+    stamp: u64,
+    key: &'k [u8],
+    pairs: impl Iterator<Item = &'k [u8]> + Clone,
+    life: Life,
+    present: Option<bool>,
+) -> Bytes {
+    let mut head = vec![present.map_or(0, |present| 1 + u8::from(present))];
+    put_life(&mut head, life);
+    listing(HASH_SET_FOR, stamp, &head, once(key).chain(pairs))
+}
+
+/// An entry that sets when these fields die.
+pub fn hash_expire<'k>(
+    stamp: u64,
+    key: &'k [u8],
+    fields: impl Iterator<Item = &'k [u8]> + Clone,
+    life: Life,
+    when: ExpireIf,
+    answer: FieldAnswer,
+) -> Bytes {
+    let mut head = vec![answer as u8, when.0];
+    put_life(&mut head, life);
+    listing(HASH_EXPIRE, stamp, &head, once(key).chain(fields))
 }
 
 /// An entry that removes these fields.
 pub fn hash_remove<'k>(
     stamp: u64,
-    key: &[u8],
+    key: &'k [u8],
     fields: impl Iterator<Item = &'k [u8]> + Clone,
 ) -> Bytes {
-    let size = fields.clone().map(bytes_size).sum::<usize>();
-    let mut out = start(HASH_REMOVE, stamp, bytes_size(key) + size);
-    put_bytes(&mut out, key);
-    fields.for_each(|field| put_bytes(&mut out, field));
-    out.into()
+    listing(HASH_REMOVE, stamp, &[], once(key).chain(fields))
 }
 
 /// An entry that takes these steps if these keys, which come by turns with their versions, have not
@@ -197,6 +203,14 @@ impl Write<'_> {
             }
             Self::HashSet { key, pairs, how } => {
                 return hash_set(stamp, key, pairs.iter().collect::<Vec<_>>().into_iter(), how);
+            }
+            Self::HashSetFor { key, pairs, life, present } => {
+                let pairs = pairs.iter().collect::<Vec<_>>();
+                return hash_set_for(stamp, key, pairs.into_iter(), life, present);
+            }
+            Self::HashExpire { key, fields, life, when, answer } => {
+                let fields = fields.iter().collect::<Vec<_>>();
+                return hash_expire(stamp, key, fields.into_iter(), life, when, answer);
             }
             Self::HashRemove { key, fields } => {
                 return hash_remove(stamp, key, fields.iter().collect::<Vec<_>>().into_iter());

@@ -48,6 +48,16 @@ pub enum HashSet {
     Absent,
 }
 
+/// What is answered for each field that is given a deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FieldAnswer {
+    /// 1 if it has it now, 2 if that removed it, 0 if the condition forbade it, -2 if there is no
+    /// such field. -1 if it is to live for ever and was to anyway.
+    Fate,
+    /// Its value or nil.
+    Value,
+}
+
 /// Whether an expiry may replace the one there is: a set of flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExpireIf(pub u8);
@@ -61,6 +71,25 @@ impl ExpireIf {
     pub const GT: u8 = 4;
     /// Only if the new expiry is earlier; no expiry counts as the latest.
     pub const LT: u8 = 8;
+
+    /// The condition that a client's word means.
+    #[must_use]
+    pub fn of(word: &[u8]) -> Option<Self> {
+        let all = [("nx", Self::NX), ("xx", Self::XX), ("gt", Self::GT), ("lt", Self::LT)];
+        let found = all.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+        found.map(|(_, flag)| Self(flag))
+    }
+
+    /// Whether a deadline may follow another one.
+    #[must_use]
+    pub fn allows(self, before: Option<u64>, after: Option<u64>) -> bool {
+        let latest = |deadline: Option<u64>| deadline.unwrap_or(u64::MAX);
+        let forbidden = (self.has(Self::NX) && before.is_some())
+            || (self.has(Self::XX) && before.is_none())
+            || (self.has(Self::GT) && (before.is_none() || latest(after) <= latest(before)))
+            || (self.has(Self::LT) && before.is_some() && latest(after) >= latest(before));
+        !forbidden
+    }
 
     /// Whether the flag is set.
     #[must_use]

@@ -1,7 +1,7 @@
 //! What is wanted no more is freed as fast as anything comes, and no answer is endless.
 
 use super::*;
-use crate::kv::entry::{HashSet, Step, hash_set, transaction};
+use crate::kv::entry::{FieldAnswer, HashSet, Step, hash_expire, hash_set, transaction};
 use crate::kv::sessions::IDLE_MS;
 
 /// An entry that sets so many fields, each with this value.
@@ -188,4 +188,19 @@ fn a_random_key_is_found_behind_many_dead_ones() {
     for from in [0, 1 << 40, u64::MAX] {
         assert_eq!(ask(&mut kv, &Query::Random(from), 3000), b"$alive");
     }
+}
+
+#[test]
+fn values_are_given_up_only_if_they_fit_in_an_answer() {
+    let mut kv = kv();
+    let value = vec![b'v'; 1 << 20];
+    one(&mut kv, hash_set(1, b"h", [&b"f"[..], &value].into_iter(), HashSet::Count));
+    let take = |count| {
+        let names = std::iter::repeat_n(&b"f"[..], count);
+        hash_expire(1, b"h", names, Life::At(0), ExpireIf::default(), FieldAnswer::Value)
+    };
+    let reply = one(&mut kv, take(1000));
+    assert!(matches!(Answer::decode(&reply), Some(Answer::Error(_))), "{} bytes", reply.len());
+    assert!(matches!(Answer::decode(&one(&mut kv, take(2))), Some(Answer::Array(_))));
+    assert_eq!(kv.table.len(), 0);
 }

@@ -1,0 +1,182 @@
+//! The calls once more, for programs without gRPC: JSON is posted to `/v3/...`, as etcd's gateway
+//! takes it. Each is made into the call that it stands for, and the answer back.
+
+mod schema;
+mod transcode;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use http_body_util::{BodyExt, BodyStream, Full, Limited, StreamBody};
+use serde::de::DeserializeSeed;
+use serde_json::{Deserializer, json};
+use tokio::time::timeout;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
+use tonic::codegen::http::{self, Method, Response, StatusCode};
+use tonic::codegen::tokio_stream::{self, StreamExt};
+use tonic::{Code, Status};
+
+use super::{Door, REQUEST_BYTES_MAX};
+pub(super) use schema::Call;
+use transcode::{ToWire, from_wire};
+
+/// How long a request may take to come.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Before every message on a stream: whether it is compressed, and its length.
+const HEAD_BYTES: usize = 5;
+
+/// Answers a request for one of the calls.
+pub(super) async fn serve(
+    door: Door,
+    call: &'static Call,
+    request: http::Request<Body>,
+) -> Result<Response<Body>, Infallible> {
+    if request.method() != Method::POST {
+        return Ok(respond(StatusCode::METHOD_NOT_ALLOWED, Body::new("post it\n".to_owned())));
+    }
+    Ok(answered(door, call, request.into_body()).await)
+}
+
+async fn answered(mut door: Door, call: &'static Call, body: Body) -> Response<Body> {
+    let request = match translated(call, body).await {
+        Ok(request) => request,
+        Err(status) => return refused(&status),
+    };
+    let Ok(answer) = door.call(request).await;
+    if let Some(status) = failure(answer.headers()) {
+        return refused(&status);
+    }
+    if call.streams {
+        let mut frames = BodyStream::new(answer.into_body());
+        // A stream that fails at once says so by its code as well.
+        let first = frames.next().await;
+        let trailers = first.as_ref().and_then(|frame| frame.as_ref().ok()?.trailers_ref());
+        let failed = trailers.and_then(failure).map(|status| http_code(status.code()));
+        let frames = StreamBody::new(tokio_stream::iter(first).chain(frames));
+        return respond(failed.unwrap_or(StatusCode::OK), lines(call, Body::new(frames)));
+    }
+    let Ok(answer) = answer.into_body().collect().await else {
+        return refused(&Status::unavailable("the answer broke off"));
+    };
+    if let Some(status) = answer.trailers().and_then(failure) {
+        return refused(&status);
+    }
+    let (answer, mut text) = (answer.to_bytes(), String::new());
+    match from_wire(call.answer, answer.slice(HEAD_BYTES.min(answer.len())..), &mut text) {
+        Some(()) => respond(StatusCode::OK, Body::new(text)),
+        None => refused(&Status::internal("the answer cannot be put into JSON; report this")),
+    }
+}
+
+/// The call that a request stands for.
+async fn translated(call: &Call, body: Body) -> Result<http::Request<Body>, Status> {
+    // The longest command has room in Base64 too.
+    let text = timeout(PATIENCE, Limited::new(body, REQUEST_BYTES_MAX).collect()).await;
+    let text = text.map_err(|_| Status::deadline_exceeded("the request took too long to come"))?;
+    let text = text.map_err(|_| Status::invalid_argument("the request is too long"))?.to_bytes();
+    let mut texts = Deserializer::from_slice(&text);
+    let mut messages = BytesMut::new();
+    while texts.end().is_err() {
+        let start = messages.len() + HEAD_BYTES;
+        messages.put_bytes(0, HEAD_BYTES);
+        let read = ToWire(call.request, &mut messages).deserialize(&mut texts);
+        read.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let length = (messages.len() - start) as u32;
+        messages[start - 4..start].copy_from_slice(&length.to_be_bytes());
+        // Only a stream has more than one message, or none; what follows the one is not looked at.
+        if !call.streams {
+            break;
+        }
+    }
+    if messages.is_empty() && !call.streams {
+        messages.put_bytes(0, HEAD_BYTES);
+    }
+    let mut request = http::Request::new(Body::new(Full::new(messages.freeze())));
+    *request.method_mut() = Method::POST;
+    *request.version_mut() = http::Version::HTTP_2;
+    *request.uri_mut() = http::Uri::from_static(call.rpc);
+    let kind = HeaderValue::from_static("application/grpc");
+    request.headers_mut().insert(CONTENT_TYPE, kind);
+    Ok(request)
+}
+
+/// Why a call failed, if it did.
+fn failure(headers: &HeaderMap) -> Option<Status> {
+    Status::from_header_map(headers).filter(|status| status.code() != Code::Ok)
+}
+
+/// The messages of a stream, each on a line of its own.
+fn lines(call: &'static Call, body: Body) -> Body {
+    let mut waiting = BytesMut::new();
+    Body::new(body.map_frame(move |frame| {
+        let text = match frame.into_data() {
+            Ok(data) => {
+                waiting.extend_from_slice(&data);
+                let line = |message| {
+                    let mut line = r#"{"result":"#.to_owned();
+                    from_wire(call.answer, message, &mut line)?;
+                    line.push_str("}\n");
+                    Some(line)
+                };
+                std::iter::from_fn(|| message(&mut waiting)).filter_map(line).collect()
+            }
+            Err(frame) => {
+                let failure = frame.trailers_ref().and_then(failure);
+                failure.map_or(String::new(), |status| {
+                    let http = http_code(status.code());
+                    let error = json!({
+                        "grpc_code": status.code() as i32,
+                        "http_code": http.as_u16(),
+                        "http_status": http.canonical_reason(),
+                        "message": status.message(),
+                    });
+                    format!("{}\n", json!({ "error": error }))
+                })
+            }
+        };
+        http_body::Frame::data(Bytes::from(text))
+    }))
+}
+
+/// Takes the next message of a stream, if all of it is there.
+fn message(waiting: &mut BytesMut) -> Option<Bytes> {
+    let length = u32::from_be_bytes(waiting.get(1..HEAD_BYTES)?.try_into().ok()?) as usize;
+    if waiting.len() < HEAD_BYTES + length {
+        return None;
+    }
+    Some(waiting.split_to(HEAD_BYTES + length).freeze().slice(HEAD_BYTES..))
+}
+
+fn refused(status: &Status) -> Response<Body> {
+    let (text, code) = (status.message(), status.code() as i32);
+    let text = json!({ "error": text, "message": text, "code": code });
+    respond(http_code(status.code()), Body::new(text.to_string()))
+}
+
+fn respond(code: StatusCode, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = code;
+    let kind = HeaderValue::from_static("application/json");
+    response.headers_mut().insert(CONTENT_TYPE, kind);
+    response
+}
+
+/// What stands for a code of gRPC elsewhere on the web.
+const fn http_code(code: Code) -> StatusCode {
+    match code {
+        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}

@@ -1,0 +1,259 @@
+//! The calls that can be made with JSON, and the names of what their messages hold: those of etcd.
+
+use super::transcode::{Field, Kind};
+use Kind::{Bytes, Flag, Inner, Name, Signed, Small, Text, Unsigned};
+
+/// A call.
+#[derive(Debug)]
+pub(in super::super) struct Call {
+    /// Behind `/v3/`.
+    path: &'static str,
+    pub(super) rpc: &'static str,
+    pub(super) request: &'static [Field],
+    pub(super) answer: &'static [Field],
+    /// Whether there may be more than one answer.
+    pub(super) streams: bool,
+}
+
+impl Call {
+    /// The call at this path.
+    pub(in super::super) fn at(path: &str) -> Option<&'static Self> {
+        let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
+        CALLS.iter().find(|call| call.path == path)
+    }
+}
+
+const fn call(
+    path: &'static str,
+    rpc: &'static str,
+    request: &'static [Field],
+    answer: &'static [Field],
+) -> Call {
+    Call { path, rpc, request, answer, streams: false }
+}
+
+const fn stream(
+    path: &'static str,
+    rpc: &'static str,
+    request: &'static [Field],
+    answer: &'static [Field],
+) -> Call {
+    Call { path, rpc, request, answer, streams: true }
+}
+
+static CALLS: [Call; 31] = [
+    call("kv/range", "/etcdserverpb.KV/Range", &RANGE, &RANGED),
+    call("kv/put", "/etcdserverpb.KV/Put", &PUT, &PUTTED),
+    call("kv/deleterange", "/etcdserverpb.KV/DeleteRange", &DELETE, &DELETED),
+    call("kv/txn", "/etcdserverpb.KV/Txn", &TXN, &TXNED),
+    call("kv/compaction", "/etcdserverpb.KV/Compact", &COMPACT, &DONE),
+    stream("watch", "/etcdserverpb.Watch/Watch", &WATCH, &WATCHED),
+    call("lease/grant", "/etcdserverpb.Lease/LeaseGrant", &LEASE, &LEASE_ANSWER),
+    call("lease/revoke", "/etcdserverpb.Lease/LeaseRevoke", &LEASE_ID, &DONE),
+    call("kv/lease/revoke", "/etcdserverpb.Lease/LeaseRevoke", &LEASE_ID, &DONE),
+    stream("lease/keepalive", "/etcdserverpb.Lease/LeaseKeepAlive", &LEASE_ID, &LEASE_ANSWER),
+    call("lease/timetolive", "/etcdserverpb.Lease/LeaseTimeToLive", &LEASE_LEFT, &LEASE_KEYS),
+    call("kv/lease/timetolive", "/etcdserverpb.Lease/LeaseTimeToLive", &LEASE_LEFT, &LEASE_KEYS),
+    call("lease/leases", "/etcdserverpb.Lease/LeaseLeases", &[], &LEASES),
+    call("kv/lease/leases", "/etcdserverpb.Lease/LeaseLeases", &[], &LEASES),
+    call("cluster/member/add", "/etcdserverpb.Cluster/MemberAdd", &MEMBER_ADD, &MEMBER_ADDED),
+    call("cluster/member/remove", "/etcdserverpb.Cluster/MemberRemove", &MEMBER_ID, &MEMBERS),
+    call("cluster/member/update", "/etcdserverpb.Cluster/MemberUpdate", &MEMBER_UPDATE, &MEMBERS),
+    call("cluster/member/list", "/etcdserverpb.Cluster/MemberList", &LINEARIZABLE, &MEMBERS),
+    call("cluster/member/promote", "/etcdserverpb.Cluster/MemberPromote", &MEMBER_ID, &MEMBERS),
+    call("maintenance/alarm", "/etcdserverpb.Maintenance/Alarm", &ALARM, &ALARMS),
+    call("maintenance/status", "/etcdserverpb.Maintenance/Status", &[], &STATUS),
+    call("maintenance/defragment", "/etcdserverpb.Maintenance/Defragment", &[], &DONE),
+    call("maintenance/hash", "/etcdserverpb.Maintenance/Hash", &[], &HASH),
+    // So later versions call it; in 3.4 it has no path of its own.
+    call("maintenance/hashkv", "/etcdserverpb.Maintenance/HashKV", &HASH_AT, &HASH),
+    stream("maintenance/snapshot", "/etcdserverpb.Maintenance/Snapshot", &[], &SNAPSHOT),
+    call("maintenance/transfer-leadership", "/etcdserverpb.Maintenance/MoveLeader", &HEIR, &DONE),
+    call("auth/authenticate", "/etcdserverpb.Auth/Authenticate", &AUTHENTICATE, &DONE),
+    call("auth/status", "/etcdserverpb.Auth/AuthStatus", &[], &DONE),
+    call("auth/disable", "/etcdserverpb.Auth/AuthDisable", &[], &DONE),
+    call("auth/user/list", "/etcdserverpb.Auth/UserList", &[], &DONE),
+    call("auth/role/list", "/etcdserverpb.Auth/RoleList", &[], &DONE),
+];
+
+const fn one(tag: u32, name: &'static str, kind: Kind) -> Field {
+    Field { name, tag, kind, many: false }
+}
+
+const fn many(tag: u32, name: &'static str, kind: Kind) -> Field {
+    Field { name, tag, kind, many: true }
+}
+
+static HEADER: [Field; 4] = [
+    one(1, "cluster_id", Unsigned),
+    one(2, "member_id", Unsigned),
+    one(3, "revision", Signed),
+    one(4, "raft_term", Unsigned),
+];
+const HEAD: Field = one(1, "header", Inner(&HEADER));
+static DONE: [Field; 1] = [HEAD];
+
+static KEY_VALUE: [Field; 6] = [
+    one(1, "key", Bytes),
+    one(2, "create_revision", Signed),
+    one(3, "mod_revision", Signed),
+    one(4, "version", Signed),
+    one(5, "value", Bytes),
+    one(6, "lease", Signed),
+];
+
+static RANGE: [Field; 13] = [
+    one(1, "key", Bytes),
+    one(2, "range_end", Bytes),
+    one(3, "limit", Signed),
+    one(4, "revision", Signed),
+    one(5, "sort_order", Name(&["NONE", "ASCEND", "DESCEND"])),
+    one(6, "sort_target", Name(&["KEY", "VERSION", "CREATE", "MOD", "VALUE"])),
+    one(7, "serializable", Flag),
+    one(8, "keys_only", Flag),
+    one(9, "count_only", Flag),
+    one(10, "min_mod_revision", Signed),
+    one(11, "max_mod_revision", Signed),
+    one(12, "min_create_revision", Signed),
+    one(13, "max_create_revision", Signed),
+];
+static RANGED: [Field; 4] =
+    [HEAD, many(2, "kvs", Inner(&KEY_VALUE)), one(3, "more", Flag), one(4, "count", Signed)];
+
+static PUT: [Field; 6] = [
+    one(1, "key", Bytes),
+    one(2, "value", Bytes),
+    one(3, "lease", Signed),
+    one(4, "prev_kv", Flag),
+    one(5, "ignore_value", Flag),
+    one(6, "ignore_lease", Flag),
+];
+static PUTTED: [Field; 2] = [HEAD, one(2, "prev_kv", Inner(&KEY_VALUE))];
+
+static DELETE: [Field; 3] =
+    [one(1, "key", Bytes), one(2, "range_end", Bytes), one(3, "prev_kv", Flag)];
+static DELETED: [Field; 3] =
+    [HEAD, one(2, "deleted", Signed), many(3, "prev_kvs", Inner(&KEY_VALUE))];
+
+static COMPARE: [Field; 9] = [
+    one(1, "result", Name(&["EQUAL", "GREATER", "LESS", "NOT_EQUAL"])),
+    one(2, "target", Name(&["VERSION", "CREATE", "MOD", "VALUE", "LEASE"])),
+    one(3, "key", Bytes),
+    one(4, "version", Signed),
+    one(5, "create_revision", Signed),
+    one(6, "mod_revision", Signed),
+    one(7, "value", Bytes),
+    one(8, "lease", Signed),
+    one(64, "range_end", Bytes),
+];
+static OP: [Field; 4] = [
+    one(1, "request_range", Inner(&RANGE)),
+    one(2, "request_put", Inner(&PUT)),
+    one(3, "request_delete_range", Inner(&DELETE)),
+    one(4, "request_txn", Inner(&TXN)),
+];
+static TXN: [Field; 3] = [
+    many(1, "compare", Inner(&COMPARE)),
+    many(2, "success", Inner(&OP)),
+    many(3, "failure", Inner(&OP)),
+];
+static OP_DONE: [Field; 4] = [
+    one(1, "response_range", Inner(&RANGED)),
+    one(2, "response_put", Inner(&PUTTED)),
+    one(3, "response_delete_range", Inner(&DELETED)),
+    one(4, "response_txn", Inner(&TXNED)),
+];
+static TXNED: [Field; 3] = [HEAD, one(2, "succeeded", Flag), many(3, "responses", Inner(&OP_DONE))];
+
+static COMPACT: [Field; 2] = [one(1, "revision", Signed), one(2, "physical", Flag)];
+
+static WATCH_CREATE: [Field; 8] = [
+    one(1, "key", Bytes),
+    one(2, "range_end", Bytes),
+    one(3, "start_revision", Signed),
+    one(4, "progress_notify", Flag),
+    many(5, "filters", Name(&["NOPUT", "NODELETE"])),
+    one(6, "prev_kv", Flag),
+    one(7, "watch_id", Signed),
+    one(8, "fragment", Flag),
+];
+static WATCH: [Field; 3] = [
+    one(1, "create_request", Inner(&WATCH_CREATE)),
+    one(2, "cancel_request", Inner(&[one(1, "watch_id", Signed)])),
+    one(3, "progress_request", Inner(&[])),
+];
+static EVENT: [Field; 3] = [
+    one(1, "type", Name(&["PUT", "DELETE"])),
+    one(2, "kv", Inner(&KEY_VALUE)),
+    one(3, "prev_kv", Inner(&KEY_VALUE)),
+];
+static WATCHED: [Field; 8] = [
+    HEAD,
+    one(2, "watch_id", Signed),
+    one(3, "created", Flag),
+    one(4, "canceled", Flag),
+    one(5, "compact_revision", Signed),
+    one(6, "cancel_reason", Text),
+    one(7, "fragment", Flag),
+    many(11, "events", Inner(&EVENT)),
+];
+
+static LEASE: [Field; 2] = [one(1, "TTL", Signed), one(2, "ID", Signed)];
+static LEASE_ID: [Field; 1] = [one(1, "ID", Signed)];
+static LEASE_ANSWER: [Field; 4] =
+    [HEAD, one(2, "ID", Signed), one(3, "TTL", Signed), one(4, "error", Text)];
+static LEASE_LEFT: [Field; 2] = [one(1, "ID", Signed), one(2, "keys", Flag)];
+static LEASE_KEYS: [Field; 5] = [
+    HEAD,
+    one(2, "ID", Signed),
+    one(3, "TTL", Signed),
+    one(4, "grantedTTL", Signed),
+    many(5, "keys", Bytes),
+];
+static LEASES: [Field; 2] = [HEAD, many(2, "leases", Inner(&LEASE_ID))];
+
+static LINEARIZABLE: [Field; 1] = [one(1, "linearizable", Flag)];
+static MEMBER: [Field; 5] = [
+    one(1, "ID", Unsigned),
+    one(2, "name", Text),
+    many(3, "peerURLs", Text),
+    many(4, "clientURLs", Text),
+    one(5, "isLearner", Flag),
+];
+static MEMBERS: [Field; 2] = [HEAD, many(2, "members", Inner(&MEMBER))];
+static MEMBER_ADD: [Field; 2] = [many(1, "peerURLs", Text), one(2, "isLearner", Flag)];
+static MEMBER_ADDED: [Field; 3] =
+    [HEAD, one(2, "member", Inner(&MEMBER)), many(3, "members", Inner(&MEMBER))];
+static MEMBER_ID: [Field; 1] = [one(1, "ID", Unsigned)];
+static MEMBER_UPDATE: [Field; 2] = [one(1, "ID", Unsigned), many(2, "peerURLs", Text)];
+
+const ALARM_KIND: Kind = Name(&["NONE", "NOSPACE", "CORRUPT"]);
+static ALARM: [Field; 3] = [
+    one(1, "action", Name(&["GET", "ACTIVATE", "DEACTIVATE"])),
+    one(2, "memberID", Unsigned),
+    one(3, "alarm", ALARM_KIND),
+];
+static ALARMS: [Field; 2] =
+    [HEAD, many(2, "alarms", Inner(&[one(1, "memberID", Unsigned), one(2, "alarm", ALARM_KIND)]))];
+static HASH_AT: [Field; 1] = [one(1, "revision", Signed)];
+static HASH: [Field; 4] = [
+    HEAD,
+    one(2, "hash", Small),
+    one(3, "compact_revision", Signed),
+    one(4, "hash_revision", Signed),
+];
+static SNAPSHOT: [Field; 3] = [HEAD, one(2, "remaining_bytes", Unsigned), one(3, "blob", Bytes)];
+static HEIR: [Field; 1] = [one(1, "targetID", Unsigned)];
+static STATUS: [Field; 10] = [
+    HEAD,
+    one(2, "version", Text),
+    one(3, "dbSize", Signed),
+    one(4, "leader", Unsigned),
+    one(5, "raftIndex", Unsigned),
+    one(6, "raftTerm", Unsigned),
+    one(7, "raftAppliedIndex", Unsigned),
+    many(8, "errors", Text),
+    one(9, "dbSizeInUse", Signed),
+    one(10, "isLearner", Flag),
+];
+static AUTHENTICATE: [Field; 2] = [one(1, "name", Text), one(2, "password", Text)];

@@ -1,0 +1,210 @@
+//! Ranges that are read a part at a time, as they were when that began: a member does nothing else
+//! meanwhile, and one request may want everything, many times over.
+
+use bytes::Bytes;
+
+use super::Store;
+use super::error::StoreError;
+use super::keys::seen;
+use crate::api::request_op::Request;
+use crate::api::response_op::Response;
+use crate::api::{
+    KeyValue, RangeRequest, RangeResponse, ResponseHeader, ResponseOp, SortOrder, SortTarget,
+    TxnRequest, TxnResponse,
+};
+
+/// What somebody reads, as far as it has been read.
+#[derive(Debug)]
+pub(crate) struct Reading {
+    /// The revision of the store when it began.
+    revision: i64,
+    ranges: Vec<RangeRequest>,
+    /// One for each range.
+    found: Vec<RangeResponse>,
+    /// Which of them is being read.
+    place: usize,
+    /// The key from which that goes on, if it has begun.
+    next: Option<Bytes>,
+    /// Of a transaction: which of its lists, and of those within it, is done.
+    path: Vec<bool>,
+}
+
+impl Reading {
+    pub(super) fn new(revision: i64, ranges: Vec<RangeRequest>, path: Vec<bool>) -> Self {
+        let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+        let found = vec![RangeResponse { header, ..RangeResponse::default() }; ranges.len()];
+        Self { revision, ranges, found, place: 0, next: None, path }
+    }
+
+    fn answers(ranges: Vec<RangeRequest>, found: Vec<RangeResponse>) -> Vec<RangeResponse> {
+        ranges.iter().zip(found).map(|(range, found)| finished(range, found)).collect()
+    }
+
+    /// What the range is that it was begun for; to be called when nothing is left to read.
+    pub(crate) fn range(self) -> RangeResponse {
+        Self::answers(self.ranges, self.found).pop().unwrap_or_default()
+    }
+
+    /// The same for the transaction that it was begun for.
+    pub(crate) fn txn(self, txn: &TxnRequest) -> TxnResponse {
+        let mut found = Self::answers(self.ranges, self.found).into_iter();
+        answer(self.revision, txn, &mut self.path.into_iter(), &mut found)
+    }
+}
+
+impl Store {
+    /// Begins to read a range.
+    ///
+    /// # Errors
+    /// [`StoreError::EmptyKey`], [`StoreError::Compacted`], [`StoreError::FutureRevision`].
+    pub(crate) fn begin_range(&self, range: &RangeRequest) -> Result<Reading, StoreError> {
+        self.check_range(range)?;
+        Ok(Reading::new(self.revision(), vec![range.clone()], Vec::new()))
+    }
+
+    /// Begins a transaction that writes nothing.
+    ///
+    /// # Errors
+    /// As for one that does.
+    pub(crate) fn begin_txn(&self, txn: &TxnRequest) -> Result<Reading, StoreError> {
+        let path = self.check_txn(txn)?;
+        let mut ranges = Vec::new();
+        gather(txn, &mut path.iter().copied(), &mut ranges);
+        Ok(Reading::new(self.revision(), ranges, path))
+    }
+
+    /// Goes on, through so many keys at most. Whether there is more.
+    ///
+    /// # Errors
+    /// [`StoreError::Compacted`]: what is left to read has been dropped meanwhile.
+    pub(crate) fn go_on(
+        &self,
+        reading: &mut Reading,
+        mut keys_max: usize,
+    ) -> Result<bool, StoreError> {
+        while let Some(range) = reading.ranges.get(reading.place) {
+            let revision = if range.revision > 0 { range.revision } else { reading.revision };
+            if revision < self.swept() {
+                return Err(StoreError::Compacted);
+            }
+            let from = reading.next.take().unwrap_or_else(|| range.key.clone());
+            let found = &mut reading.found[reading.place];
+            reading.next = self.read(range, &from, revision, &mut keys_max, found);
+            if reading.next.is_some() {
+                return Ok(true);
+            }
+            reading.place += 1;
+        }
+        Ok(false)
+    }
+
+    /// All of a range within a transaction that writes: what that has written so far is seen.
+    pub(super) fn found(&self, range: &RangeRequest) -> RangeResponse {
+        let revision = if range.revision > 0 { range.revision } else { i64::MAX };
+        let mut found = RangeResponse::default();
+        self.read(range, &range.key, revision, &mut usize::MAX.clone(), &mut found);
+        finished(range, found)
+    }
+
+    /// Reads from a key on; returns the one from which there is more.
+    fn read(
+        &self,
+        range: &RangeRequest,
+        from: &Bytes,
+        revision: i64,
+        keys_max: &mut usize,
+        found: &mut RangeResponse,
+    ) -> Option<Bytes> {
+        let enough = limit(range).filter(|_| is_by_key(range) && !range.count_only);
+        let (enough, mut next) = (enough.unwrap_or(usize::MAX), None);
+        self.keys.visit(from, &range.range_end, revision, |key, change| {
+            if *keys_max == 0 {
+                next = Some(key.clone());
+                return false;
+            }
+            *keys_max -= 1;
+            found.count += 1;
+            if !range.count_only && is_wanted(range, change.revision, change.created) {
+                if found.kvs.len() < enough {
+                    found.kvs.extend(seen(key, change));
+                } else {
+                    found.more = true;
+                }
+            }
+            true
+        });
+        next
+    }
+}
+
+fn limit(range: &RangeRequest) -> Option<usize> {
+    usize::try_from(range.limit).ok().filter(|limit| *limit > 0)
+}
+
+fn is_by_key(range: &RangeRequest) -> bool {
+    range.sort_target == SortTarget::Key as i32 && range.sort_order != SortOrder::Descend as i32
+}
+
+/// Puts what was found into the form that was asked for.
+fn finished(range: &RangeRequest, mut found: RangeResponse) -> RangeResponse {
+    if !is_by_key(range) {
+        sort(&mut found.kvs, range);
+        let limit = limit(range).unwrap_or(usize::MAX);
+        found.more = found.kvs.len() > limit;
+        found.kvs.truncate(limit);
+    }
+    if range.keys_only {
+        found.kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+    }
+    found
+}
+
+/// The ranges of a transaction, in the order in which they are answered.
+fn gather(txn: &TxnRequest, path: &mut impl Iterator<Item = bool>, out: &mut Vec<RangeRequest>) {
+    for request in txn.done(path.next().unwrap_or(false)) {
+        match request {
+            Request::Range(range) => out.push(range.clone()),
+            Request::Txn(txn) => gather(txn, path, out),
+            Request::Put(_) | Request::DeleteRange(_) => {}
+        }
+    }
+}
+
+fn answer(
+    revision: i64,
+    txn: &TxnRequest,
+    path: &mut impl Iterator<Item = bool>,
+    found: &mut impl Iterator<Item = RangeResponse>,
+) -> TxnResponse {
+    let succeeded = path.next().unwrap_or(false);
+    let responses = txn.done(succeeded).filter_map(|request| match request {
+        Request::Range(_) => found.next().map(Response::Range),
+        Request::Txn(txn) => Some(Response::Txn(answer(revision, txn, path, found))),
+        Request::Put(_) | Request::DeleteRange(_) => None,
+    });
+    let responses = responses.map(|response| ResponseOp { response: Some(response) }).collect();
+    let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+    TxnResponse { header, succeeded, responses }
+}
+
+fn is_wanted(range: &RangeRequest, modified: i64, created: i64) -> bool {
+    let within = |at: i64, min: i64, max: i64| at >= min && (max == 0 || at <= max);
+    within(modified, range.min_mod_revision, range.max_mod_revision)
+        && within(created, range.min_create_revision, range.max_create_revision)
+}
+
+fn sort(kvs: &mut [KeyValue], range: &RangeRequest) {
+    let target = SortTarget::try_from(range.sort_target).unwrap_or(SortTarget::Key);
+    let order = |a: &KeyValue, b: &KeyValue| match target {
+        SortTarget::Key => a.key.cmp(&b.key),
+        SortTarget::Version => a.version.cmp(&b.version),
+        SortTarget::Create => a.create_revision.cmp(&b.create_revision),
+        SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
+        SortTarget::Value => a.value.cmp(&b.value),
+    };
+    if range.sort_order == SortOrder::Descend as i32 {
+        kvs.sort_by(|a, b| order(b, a));
+    } else {
+        kvs.sort_by(order);
+    }
+}

@@ -1,0 +1,42 @@
+//! Most members are lost for good: what the others hold begins a new group.
+
+#![expect(clippy::unwrap_used, reason = "test code")]
+
+mod support;
+
+use std::process::Command;
+
+use support::client::Client;
+use support::process::Processes;
+
+fn salvage(words: &[&std::path::Path]) -> (bool, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_chainfire"));
+    let output = command.arg("salvage").args(words).output().unwrap();
+    let said = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8_lossy(&said).into_owned())
+}
+
+#[tokio::test]
+async fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
+    let mut lost = Processes::start();
+    let client = Client::connect(lost.clients[lost.leader().await]).await.unwrap();
+    // Enough for snapshots, and for a log behind the last of them.
+    let value = "v".repeat(1000);
+    for n in 0..500 {
+        client.put(&format!("key-{n}"), &format!("{n} {value}")).await.unwrap();
+    }
+    let file = lost.folder().join("rest");
+    let folders = [1, 3].map(|id| lost.folder().join(format!("node-{id}")));
+    let (well, said) = salvage(&[&file, &folders[0]]);
+    assert!(!well && said.contains("in use"), "{said}");
+    (0..3).for_each(|place| lost.kill(place));
+    let (well, said) = salvage(&[&file, &folders[0], &folders[1]]);
+    assert!(well, "{said}");
+
+    let found = Processes::restored(&file);
+    let client = Client::connect(found.clients[found.leader().await]).await.unwrap();
+    for n in 0..500 {
+        let held = client.get(&format!("key-{n}")).await.unwrap().unwrap();
+        assert_eq!(held.value, format!("{n} {value}"), "{n}");
+    }
+}

@@ -1,0 +1,80 @@
+//! DUMP and RESTORE: a value on its way from or to a Redis.
+
+use engine::Op;
+
+use super::{Action, Call, Executed, Refusal, Retold};
+use crate::kv::entry::{
+    ExpireIf, FieldAnswer, HashSet, Life, Presence, SetAnswer, Step, delete, hash_expire, hash_set,
+    transaction,
+};
+use crate::kv::{ABSENT, Query, Write};
+use crate::rdb::{Value, parse_payload};
+
+pub(super) fn dump(call: &mut Call<'_>) -> Executed {
+    call.read(&Query::Dump(call.args.at(1)))
+}
+
+/// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]: nobody notes how
+/// often a key is used, so the last two only have to be right.
+pub(super) fn restore(call: &mut Call<'_>) -> Executed {
+    let (mut replace, mut absolute, mut place) = (false, false, 4);
+    while place < call.args.len() {
+        if call.is(place, "replace") {
+            replace = true;
+        } else if call.is(place, "absttl") {
+            absolute = true;
+        } else if call.is(place, "idletime") && place + 1 < call.args.len() {
+            place += 1;
+            if call.integer(place)? < 0 {
+                return Err(Refusal::BAD_IDLENESS);
+            }
+        } else if call.is(place, "freq") && place + 1 < call.args.len() {
+            place += 1;
+            if !(0..=255).contains(&call.integer(place)?) {
+                return Err(Refusal::BAD_FREQUENCY);
+            }
+        } else {
+            return Err(Refusal::SYNTAX);
+        }
+        place += 1;
+    }
+    let life = match call.integer(2)? {
+        0 => Life::Forever,
+        ..0 => return Err(Refusal::BAD_TTL),
+        ms if absolute => Life::At(ms),
+        ms => Life::In(ms),
+    };
+    let (key, now) = (call.args.at(1), call.now);
+    let mut steps = vec![delete(now, [key].into_iter())];
+    let value = parse_payload(call.args.at(3)).ok_or(Refusal::BAD_PAYLOAD)?;
+    if value.longest() > call.server().settings().value_bytes_max {
+        return Err(Refusal::LONG_VALUE);
+    }
+    match value {
+        Value::String(value) => {
+            let (presence, answer) = (Presence::Any, SetAnswer::Status);
+            let value = &value[..];
+            steps
+                .push(Write::Set { key, value, life: Life::Forever, presence, answer }.encode(now));
+        }
+        Value::Hash(fields) => {
+            let pairs = fields.iter().flat_map(|field| [&field.name[..], &field.value]);
+            steps.push(hash_set(now, key, pairs, HashSet::Status));
+            for field in &fields {
+                let Some(at) = field.deadline else { continue };
+                let (at, name) = (Life::At(at as i64), [&field.name[..]].into_iter());
+                let when = ExpireIf::default();
+                steps.push(hash_expire(now, key, name, at, when, FieldAnswer::Fate));
+            }
+        }
+        Value::Other(kind) => return Err(Refusal::other_type(kind)),
+    }
+    if life != Life::Forever {
+        steps.push(Write::Expire { key, life, when: ExpireIf::default() }.encode(now));
+    }
+    let steps: Vec<Vec<u8>> = steps.iter().map(|step| Step::Write(step).encode()).collect();
+    let absent = [key, &ABSENT];
+    let watched = if replace { &absent[..0] } else { &absent };
+    let entry = transaction(now, watched.iter().copied(), steps.iter().map(Vec::as_slice));
+    Ok(Action::Retold(Op::Write(entry), Retold::Restored))
+}

@@ -1,0 +1,52 @@
+//! Finds commands by their names.
+
+use super::Sub;
+use super::spec::Spec;
+use super::table::SPECS;
+
+/// The command of this name, whatever its case.
+pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
+    let mut at = place(name);
+    loop {
+        let number = INDEX[at];
+        let spec = SPECS.get(usize::from(number).checked_sub(1)?)?;
+        if name.eq_ignore_ascii_case(spec.name.as_bytes()) {
+            return Some(spec);
+        }
+        at = (at + 1) % INDEX.len();
+    }
+}
+
+/// The subcommand that a name like `config|get` means, and its command.
+pub(crate) fn find_sub(name: &[u8]) -> Option<(&'static Spec, &'static Sub)> {
+    let bar = name.iter().position(|byte| *byte == b'|')?;
+    let spec = find(&name[..bar])?;
+    Some((spec, spec.sub_named(&name[bar + 1..])?))
+}
+
+/// For each place of a hash table, the number of the command there, from 1; 0 if there is none.
+static INDEX: [u8; 512] = index();
+
+const fn index() -> [u8; 512] {
+    let mut index = [0; 512];
+    let mut number = 0;
+    while number < SPECS.len() {
+        let mut at = place(SPECS[number].name.as_bytes());
+        while index[at] != 0 {
+            at = (at + 1) % index.len();
+        }
+        index[at] = number as u8 + 1;
+        number += 1;
+    }
+    index
+}
+
+const fn place(name: &[u8]) -> usize {
+    let mut hash = name.len();
+    let mut at = 0;
+    while at < name.len() && at < 16 {
+        hash = hash.wrapping_mul(31).wrapping_add((name[at] | 0x20) as usize);
+        at += 1;
+    }
+    hash % 512
+}

@@ -1,0 +1,76 @@
+//! All that a group holds, for who takes it elsewhere.
+
+use std::io::{self, Write};
+
+use super::Kv;
+use super::fields::field;
+use super::read::ANSWER_BYTES_MAX;
+use super::record::Record;
+use crate::rdb::{Writer, payload};
+
+/// What a key holds.
+pub enum Held<'a> {
+    /// A string.
+    String(&'a [u8]),
+    /// A hash: how many fields it has, and their names and values.
+    Hash(u64, Box<dyn Iterator<Item = (&'a [u8], &'a [u8])> + 'a>),
+    /// A hash of which a field ever was to die: names, values, and when they do.
+    Fading(Vec<(&'a [u8], &'a [u8], Option<u64>)>),
+}
+
+impl Held<'_> {
+    /// Writes it as Redis would.
+    ///
+    /// # Errors
+    /// What writing says.
+    pub fn write<W: Write>(
+        self,
+        writer: &mut Writer<W>,
+        key: &[u8],
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
+        match self {
+            Self::String(value) => writer.string(key, value, deadline),
+            Self::Hash(fields, pairs) => writer.hash(key, fields, pairs, deadline),
+            Self::Fading(fields) => writer.fading_hash(key, &fields, deadline),
+        }
+    }
+}
+
+impl Kv {
+    /// Every key that lives, the date on which it dies in milliseconds since 1970, and what it
+    /// holds.
+    pub fn contents(&self) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> {
+        let now = self.clock.now;
+        self.table
+            .iter()
+            .filter(move |record| self.is_live(record, now))
+            .map(move |record| (record.key(), self.date(record), self.held(record, now)))
+    }
+
+    fn date(&self, record: &Record) -> Option<u64> {
+        record.deadline().map(|at| self.clock.date_of(at))
+    }
+
+    /// What a key holds at this time.
+    pub(super) fn held<'a>(&'a self, record: &'a Record, now: u64) -> Held<'a> {
+        let Some(head) = record.head() else {
+            return Held::String(record.value());
+        };
+        let fields = self.fields.of(head.hash);
+        if head.mortal {
+            let live = fields.filter(|f| f.lives_at(now));
+            return Held::Fading(live.map(|f| (field(f), f.value(), self.date(f))).collect());
+        }
+        Held::Hash(head.fields, Box::new(fields.map(|f| (field(f), f.value()))))
+    }
+
+    /// What a key holds in Redis's own form; none if that is too long.
+    pub(super) fn dump(&self, record: &Record, now: u64) -> Option<Vec<u8>> {
+        let fields = record.head().into_iter().flat_map(|head| self.fields.of(head.hash));
+        let fits = |sum, size| Some(sum + size).filter(|sum| *sum <= ANSWER_BYTES_MAX);
+        fields.map(|field| field.packed().len()).try_fold(0, fits)?;
+        // To write to memory does not fail.
+        payload(|writer| self.held(record, now).write(writer, b"", None)).ok()
+    }
+}

@@ -1,0 +1,120 @@
+//! Which fields of hashes are to die, and when.
+//!
+//! A hash of which any field ever was to die is noted for as long as it is there, together with the
+//! place of its key: when a field is buried, the hash has one less.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Fields that are to die.
+#[derive(Debug, Default)]
+pub(super) struct Mortals {
+    /// Deadline and place of each field.
+    order: BTreeSet<(u64, u64)>,
+    /// The same for each hash: its number, then deadline and place.
+    by_hash: BTreeSet<(u64, u64, u64)>,
+    /// How many fields of each hash are to die: more than one may have the same place.
+    counts: BTreeMap<u64, u64>,
+    /// Where the keys of the hashes are.
+    keys: BTreeMap<u64, u64>,
+}
+
+impl Mortals {
+    /// Notes where the key of a hash is.
+    pub(super) fn note_key(&mut self, hash: u64, place: u64) {
+        self.keys.insert(hash, place);
+    }
+
+    pub(super) fn forget_key(&mut self, hash: u64) {
+        self.keys.remove(&hash);
+    }
+
+    /// Where the key of a hash is; none if the hash is gone.
+    pub(super) fn key_of(&self, hash: u64) -> Option<u64> {
+        self.keys.get(&hash).copied()
+    }
+
+    pub(super) fn add(&mut self, hash: u64, deadline: u64, place: u64) {
+        self.order.insert((deadline, place));
+        self.by_hash.insert((hash, deadline, place));
+        *self.counts.entry(hash).or_default() += 1;
+    }
+
+    /// One field less of a hash is to die.
+    pub(super) fn count_down(&mut self, hash: u64) {
+        if let Entry::Occupied(mut count) = self.counts.entry(hash) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+
+    /// No field at this place dies at this time.
+    pub(super) fn remove(&mut self, deadline: u64, place: u64) {
+        self.order.remove(&(deadline, place));
+    }
+
+    /// None of this hash does.
+    pub(super) fn remove_of(&mut self, hash: u64, deadline: u64, place: u64) {
+        self.by_hash.remove(&(hash, deadline, place));
+    }
+
+    /// Deadline and place of the field that dies first.
+    pub(super) fn first(&self) -> Option<(u64, u64)> {
+        self.order.first().copied()
+    }
+
+    /// Whether any field dies at one of these times.
+    pub(super) fn any_dies(&self, from: u64, until: u64) -> bool {
+        self.order.range((from, 0)..(until.max(from), 0)).next().is_some()
+    }
+
+    /// Whether any field of a hash dies at one of these times.
+    pub(super) fn dies(&self, hash: u64, from: u64, until: u64) -> bool {
+        self.by_hash.range((hash, from, 0)..(hash, until.max(from), 0)).next().is_some()
+    }
+
+    /// Whether all fields of a hash, which has so many, died before this time. It costs the same
+    /// however many did.
+    pub(super) fn all_died(&self, hash: u64, fields: u64, clock: u64) -> bool {
+        let mut all = self.by_hash.range((hash, 0, 0)..=(hash, u64::MAX, u64::MAX));
+        self.counts.get(&hash) == Some(&fields)
+            && all.next_back().is_some_and(|(_, last, _)| *last < clock)
+    }
+
+    /// When the next field of a hash dies, from this time on.
+    pub(super) fn next_death(&self, hash: u64, clock: u64) -> Option<u64> {
+        let mut later = self.by_hash.range((hash, clock, 0)..=(hash, u64::MAX, u64::MAX));
+        later.next().map(|(_, deadline, _)| *deadline)
+    }
+
+    /// How many fields of a hash died before this time and are not buried. Only so many are gone
+    /// through, of the dead or of those that are still to die; if there are more of both, it is so
+    /// many.
+    pub(super) fn dead(&self, hash: u64, clock: u64, most: usize) -> u64 {
+        let count = |from, until| self.by_hash.range((hash, from, 0)..until).take(most).count();
+        let dead = count(0, (hash, clock, 0));
+        if dead < most {
+            return dead as u64;
+        }
+        match count(clock, (hash, u64::MAX, u64::MAX)) {
+            left if left < most => {
+                self.counts.get(&hash).map_or(0, |all| all.saturating_sub(left as u64))
+            }
+            _ => most as u64,
+        }
+    }
+
+    /// Frees a little of what is wanted no more. Whether there was anything.
+    pub(super) fn free_one(&mut self) -> bool {
+        let fields = (self.order.pop_first(), self.by_hash.pop_first());
+        let hashes = (self.counts.pop_first(), self.keys.pop_first());
+        (fields, hashes) != ((None, None), (None, None))
+    }
+
+    /// How many places of fields there are.
+    pub(super) fn len(&self) -> usize {
+        self.by_hash.len()
+    }
+}

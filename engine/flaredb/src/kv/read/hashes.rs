@@ -1,0 +1,152 @@
+//! Queries about the fields of hashes.
+
+use super::{FIELDS_AT_ONCE, SCAN_COUNT_MAX, Stop, Times, check_length};
+use crate::kv::Kv;
+use crate::kv::answer::{ArrayWriter, bulk_or_nil, integer};
+use crate::kv::fields::field;
+use crate::kv::query::{Drawn, FieldAsk, HashPart, Query};
+use crate::kv::random::Draw;
+use crate::kv::record::{Head, Record};
+use crate::kv::search::Search;
+
+/// A page of a hash ends when it has so many bytes, whatever is asked for.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// What Redis adds to a field's life in milliseconds before it tells seconds.
+const FIELD_ROUNDING: u64 = 999;
+
+/// So many fields are drawn with repetition at most: short ones would fill an answer for seconds.
+const DRAWN_MAX: u64 = 100_000;
+
+impl Kv {
+    pub(super) fn answer_hash(
+        &self,
+        times: Times,
+        query: Query<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Stop> {
+        match query {
+            Query::HashField { key, field, ask } => {
+                let head = self.head_at(times, key)?;
+                let value = self.field_at(times, head, field).map(Record::value);
+                match ask {
+                    FieldAsk::Value => bulk_or_nil(reply, value),
+                    FieldAsk::Presence => integer(reply, i64::from(value.is_some())),
+                    FieldAsk::Length => integer(reply, value.map_or(0, <[u8]>::len) as i64),
+                }
+            }
+            Query::HashMany { key, fields } => {
+                let head = self.head_at(times, key)?;
+                let mut array = ArrayWriter::array(reply);
+                for field in fields.iter() {
+                    array.item(self.field_at(times, head, field).map(Record::value));
+                    check_length(&array)?;
+                }
+                array.finish_array();
+            }
+            Query::HashLives { key, unit, fields } => {
+                let head = self.head_at(times, key)?;
+                let mut array = ArrayWriter::answers(reply);
+                for field in fields.iter() {
+                    let record = self.field_at(times, head, field);
+                    array.integer(self.life_left(record, unit, times, FIELD_ROUNDING));
+                }
+                array.finish_array();
+            }
+            Query::HashAll { key, part } => {
+                let head = self.head_at(times, key)?;
+                let both = part == HashPart::Both;
+                let mut array =
+                    if both { ArrayWriter::map(reply) } else { ArrayWriter::array(reply) };
+                let all = head.into_iter().flat_map(|head| self.fields.of(head.hash));
+                for record in all.filter(|record| record.lives_at(times.clock)) {
+                    if part != HashPart::Values {
+                        array.item(Some(field(record)));
+                    }
+                    if part != HashPart::Names {
+                        array.item(Some(record.value()));
+                    }
+                    check_length(&array)?;
+                }
+                array.finish_array();
+            }
+            Query::HashSize(key) => {
+                let head = self.head_at(times, key)?;
+                let dead = |head: Head| self.dead_fields(head, times.clock);
+                integer(
+                    reply,
+                    head.map_or(0, |head| head.fields.saturating_sub(dead(head)) as i64),
+                );
+            }
+            Query::HashRandom { key, drawn, values, seed } => {
+                let head = self.head_at(times, key)?;
+                let mut draw = head.map(|head| Draw::new(&self.fields, head, seed, times.clock));
+                if drawn == Drawn::One {
+                    let one = draw.as_mut().and_then(Draw::one);
+                    bulk_or_nil(reply, one.map(field));
+                    return Ok(());
+                }
+                let mut array =
+                    if values { ArrayWriter::pairs(reply) } else { ArrayWriter::array(reply) };
+                let mut give = |record: &Record| {
+                    array.item(Some(field(record)));
+                    if values {
+                        array.item(Some(record.value()));
+                    }
+                    check_length(&array)
+                };
+                match (draw, drawn) {
+                    (Some(_), Drawn::Any(count)) if count > DRAWN_MAX => return Err(Stop::TooMany),
+                    (Some(mut draw), Drawn::Any(count)) => {
+                        (0..count).filter_map(|_| draw.one()).try_for_each(&mut give)?;
+                    }
+                    (Some(mut draw), Drawn::Different(count)) => {
+                        let count = usize::try_from(count).unwrap_or(usize::MAX);
+                        draw.different(count).into_iter().try_for_each(&mut give)?;
+                    }
+                    _ => {}
+                }
+                array.finish_array();
+            }
+            Query::HashScan { key, from, count, pattern } => {
+                let head = self.head_at(times, key)?;
+                let few = head.is_some_and(|head| head.fields <= FIELDS_AT_ONCE);
+                let count = if few { count.max(FIELDS_AT_ONCE) } else { count };
+                let count = usize::try_from(count).unwrap_or(usize::MAX).min(SCAN_COUNT_MAX);
+                let (mut page, mut search) = (ArrayWriter::page(reply), Search::new(pattern));
+                let next = head.and_then(|head| {
+                    self.fields.page(head.hash, from, count, |record| {
+                        if record.lives_at(times.clock) && search.finds(field(record)) {
+                            page.item(Some(field(record)));
+                            page.item(Some(record.value()));
+                        }
+                        search.go_on(page.bytes() <= PAGE_BYTES)
+                    })
+                });
+                search.end().ok_or(Stop::TooHard)?;
+                page.finish_page(next);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The head of the hash at a key.
+    pub(super) fn head_at(&self, times: Times, key: &[u8]) -> Result<Option<Head>, Stop> {
+        match self.live_at(times, key)? {
+            Some(record) if !record.is_hash() => Err(Stop::WrongType),
+            found => Ok(found.and_then(Record::head)),
+        }
+    }
+
+    /// A live field of the hash with this head.
+    fn field_at(&self, times: Times, head: Option<Head>, field: &[u8]) -> Option<&Record> {
+        let record = self.fields.get(head?.hash, field);
+        record.filter(|record| record.lives_at(times.clock))
+    }
+
+    /// How many fields of a hash are dead and not buried yet.
+    pub(super) fn dead_fields(&self, head: Head, clock: u64) -> u64 {
+        if head.mortal { self.fields.mortals.dead(head.hash, clock, SCAN_COUNT_MAX) } else { 0 }
+    }
+}

@@ -1,0 +1,109 @@
+//! Since which version commands are understood. Nodes are upgraded one after the other, and until
+//! the last one is no replica may meet an entry that means nothing to it.
+//!
+//! What an entry does never changes. What is to be done in another way gets an operation of its
+//! own, at the end of its list, and the next version in [`COMMAND_VERSION`].
+
+use std::cmp::Ordering;
+
+use super::codec::{Reader, VERSION};
+use super::entry::{self, Step};
+use super::query;
+
+/// The newest version of commands that this program understands.
+pub const COMMAND_VERSION: u8 = 1;
+
+/// The version of what a later program has written.
+const LATER: u8 = u8::MAX;
+
+/// The last operation of an entry, and of a query, that each version has.
+const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] =
+    [(entry::DELETE_IF, query::RECENT), (entry::HASH_SET_FOR, query::DUMP)];
+
+fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
+    match layout.cmp(&VERSION) {
+        Ordering::Less => 0,
+        Ordering::Equal => {
+            let version = LAST.iter().position(|each| operation <= last(each));
+            version.map_or(LATER, |version| version as u8)
+        }
+        Ordering::Greater => LATER,
+    }
+}
+
+/// Since which version an entry is understood, with all that it holds. Bytes that are none are
+/// refused by every version alike.
+pub(super) fn of_entry(bytes: &[u8]) -> u8 {
+    let [version, operation, rest @ ..] = bytes else { return 0 };
+    let own = since(*version, *operation, |last| last.0);
+    let inner = match *operation {
+        entry::TRANSACTION => of_steps(rest),
+        entry::ONCE => of_once(rest),
+        _ => return own,
+    };
+    own.max(inner.unwrap_or(0))
+}
+
+fn of_steps(bytes: &[u8]) -> Option<u8> {
+    let mut reader = Reader(bytes);
+    let (_stamp, _watched) = (reader.u64()?, reader.bytes()?);
+    let of_step = |step| match Step::decode(step) {
+        Some(Step::Write(entry)) => of_entry(entry),
+        Some(Step::Read(query)) => of_query(query),
+        Some(Step::Known(_)) | None => 0,
+    };
+    reader.list()?.iter().map(of_step).max()
+}
+
+fn of_once(bytes: &[u8]) -> Option<u8> {
+    let mut reader = Reader(bytes);
+    let _stamp = reader.u64()?;
+    let (_session, _write, _first) = (reader.varint()?, reader.varint()?, reader.varint()?);
+    Some(of_entry(reader.rest()))
+}
+
+fn of_query(bytes: &[u8]) -> u8 {
+    let [version, operation, ..] = bytes else { return 0 };
+    since(*version, *operation, |last| last.1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::entry::{Life, hash_set_for, transaction};
+    use super::super::{Query, Write};
+    use super::*;
+
+    #[test]
+    fn an_entry_is_as_new_as_the_newest_that_it_holds() {
+        let pair = [&b"f"[..], b"v"].into_iter();
+        let old = Write::Take(b"k").encode(1);
+        let new = hash_set_for(1, b"k", pair, Life::In(5), None);
+        let once = |entry: &[u8]| Write::Once { session: 1, write: 1, first: 1, entry }.encode(1);
+        let all = |steps: &[Step<'_>]| {
+            let steps: Vec<Vec<u8>> = steps.iter().map(Step::encode).collect();
+            transaction(1, std::iter::empty(), steps.iter().map(|step| &step[..]))
+        };
+        let (get, dump) = (Query::Get(b"k").encode(1), Query::Dump(b"k").encode(1));
+        let (write, read) = (Step::Write(&old), Step::Read(&get));
+        for entry in [&old, &once(&old), &all(&[write, read]), &once(&all(&[write, read]))] {
+            assert_eq!(of_entry(entry), 0, "{entry:?}");
+        }
+        let [by_write, by_read] =
+            [Step::Write(&new), Step::Read(&dump)].map(|step| all(&[write, step, read]));
+        for entry in [&new, &once(&new), &by_write, &by_read, &once(&by_read)] {
+            assert_eq!(of_entry(entry), 1, "{entry:?}");
+        }
+    }
+
+    #[test]
+    fn what_a_later_program_wrote_is_known_as_such() {
+        let mut later = Write::Take(b"k").encode(1).to_vec();
+        later[1] = entry::HASH_SET_FOR + 1;
+        assert_eq!(of_entry(&later), LATER);
+        (later[0], later[1]) = (VERSION + 1, 0);
+        assert_eq!(of_entry(&later), LATER);
+        for nothing in [&b""[..], b"\x01", b"\0\xff", &[VERSION, entry::ONCE]] {
+            assert_eq!(of_entry(nothing), 0, "{nothing:?}");
+        }
+    }
+}

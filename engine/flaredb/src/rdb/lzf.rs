@@ -1,0 +1,43 @@
+//! LZF, which Redis compresses longer strings with. The crate for it is deprecated by its author,
+//! and expanding is little work.
+//!
+//! The data is a row of parts. A first byte below 32 announces that many bytes and one more, as
+//! they are. Any other repeats what came out before: its upper three bits are how much (7: add the
+//! next byte) less 2, its lower five with the next byte how far back, less 1.
+
+/// Expands to exactly this many bytes; none if the data is not such.
+pub(super) fn expand(mut data: &[u8], length: usize) -> Option<Vec<u8>> {
+    // The length is only a promise: room for a usual ratio, more when there is need.
+    let mut out = Vec::with_capacity(length.min(data.len().saturating_mul(4)));
+    while let Some((&first, rest)) = data.split_first() {
+        let first = usize::from(first);
+        if first < 32 {
+            let (plain, rest) = rest.split_at_checked(first + 1)?;
+            out.extend_from_slice(plain);
+            data = rest;
+        } else {
+            let (more, rest) = if first >> 5 == 7 { rest.split_first()? } else { (&0, rest) };
+            let (&low, rest) = rest.split_first()?;
+            let count = (first >> 5) + usize::from(*more) + 2;
+            let back = ((first & 31) << 8) + usize::from(low) + 1;
+            repeat(&mut out, back, count)?;
+            data = rest;
+        }
+        if out.len() > length {
+            return None;
+        }
+    }
+    (out.len() == length).then_some(out)
+}
+
+/// Appends so many bytes of those that begin so far back. They may include bytes that this appends.
+fn repeat(out: &mut Vec<u8>, back: usize, count: usize) -> Option<()> {
+    let from = out.len().checked_sub(back)?;
+    let mut left = count;
+    while left > 0 {
+        let part = left.min(out.len() - from);
+        out.extend_from_within(from..from + part);
+        left -= part;
+    }
+    Some(())
+}

@@ -1,0 +1,59 @@
+//! One value by itself, as DUMP gives it and RESTORE takes it: its type and what it holds as in a
+//! file, the version of the format in two bytes, and the checksum of all that.
+
+use std::io;
+
+use super::reader::Reader;
+use super::writer::Writer;
+use super::{Value, checksum, code};
+
+/// The checksum and the version.
+const END_BYTES: usize = 10;
+/// The version that knows strings and plain hashes as they are written; no server takes one that
+/// is newer than itself.
+const VERSION: u16 = 9;
+/// The first one that knows deadlines of fields.
+const FADING_VERSION: u16 = 12;
+/// The first version of Valkey's own.
+const VALKEY: u16 = 80;
+/// What a payload may hold, in bytes: a short one can expand to a long value, for which everybody
+/// else would wait.
+const EXPANDED_BYTES_MAX: u64 = 8 << 20;
+
+/// The payload of what `write` writes at an empty key without a deadline.
+///
+/// # Errors
+/// What `write` says.
+pub fn payload(write: impl FnOnce(&mut Writer<Vec<u8>>) -> io::Result<()>) -> io::Result<Vec<u8>> {
+    let mut writer = Writer::bare(Vec::new());
+    write(&mut writer)?;
+    let mut payload = writer.into_inner()?;
+    // The length of the key stands behind the type.
+    payload.remove(1);
+    let version = if payload[0] == code::FADING_HASH { FADING_VERSION } else { VERSION };
+    payload.extend_from_slice(&version.to_le_bytes());
+    payload.extend_from_slice(&checksum_of(&payload).to_le_bytes());
+    Ok(payload)
+}
+
+/// The value in a payload; none if it is damaged, or not of a version that is known.
+#[must_use]
+pub fn parse_payload(payload: &[u8]) -> Option<Value> {
+    let (value, end) = payload.split_at_checked(payload.len().checked_sub(END_BYTES)?)?;
+    let version = u16::from_le_bytes(*end.first_chunk()?);
+    let checksum = u64::from_le_bytes(*end.last_chunk()?);
+    let summed = &payload[..payload.len() - 8];
+    if checksum != 0 && checksum != checksum_of(summed) {
+        return None;
+    }
+    let (code, body) = value.split_first()?;
+    let mut reader = Reader::bare(body, u32::from(version), version >= VALKEY, EXPANDED_BYTES_MAX);
+    let value = reader.value(0, *code).ok()?;
+    reader.is_at_end().then_some(value)
+}
+
+fn checksum_of(bytes: &[u8]) -> u64 {
+    let mut sum = checksum::start();
+    sum.update(bytes);
+    sum.finalize()
+}

@@ -1,0 +1,159 @@
+//! From the start of a dump to its end, key by key.
+
+use std::io::Read;
+
+use super::hashes::{self, Templates};
+use super::input::Input;
+use super::{Entry, RdbError, Value, code, others};
+
+/// Reads a dump, one key after the other, in the order of the file. It needs memory for one key.
+///
+/// As an iterator it gives entries until the end, where it checks the checksum, or until an error,
+/// after which it gives nothing more. An [`RdbError`] says what it means for the entries that came
+/// before it. Hashes without a field, which an old fault of Redis left behind, are passed over.
+pub struct Reader<R> {
+    input: Input<R>,
+    version: u32,
+    /// Its own types have numbers that mean something else in files of Redis.
+    is_valkey: bool,
+    db: u64,
+    templates: Templates,
+    functions: u64,
+    over: bool,
+}
+
+impl<R: Read> Reader<R> {
+    /// Reads the start of a dump. It reads in large parts, so `source` needs no buffer.
+    ///
+    /// # Errors
+    /// [`RdbError::Foreign`] for a file of another kind, [`RdbError::CutShort`] for a shorter one.
+    pub fn new(source: R) -> Result<Self, RdbError> {
+        let mut input = Input::new(source);
+        let magic: [u8; 9] = input.array()?;
+        let redis = magic.strip_prefix(b"REDIS").map(|digits| (digits, false));
+        let valkey = || magic.strip_prefix(b"VALKEY").map(|digits| (digits, true));
+        let (digits, is_valkey) = redis.or_else(valkey).ok_or(RdbError::Foreign)?;
+        let version = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
+        let version = version.ok_or(RdbError::Foreign)?;
+        let templates = Templates::new();
+        Ok(Self { input, version, is_valkey, db: 0, templates, functions: 0, over: false })
+    }
+
+    /// How many libraries of functions were read over so far: they are not kept.
+    #[must_use]
+    pub const fn functions(&self) -> u64 {
+        self.functions
+    }
+
+    /// Reads a value that stands by itself. All its strings together have at most `bytes_max`.
+    pub(super) fn bare(source: R, version: u32, is_valkey: bool, bytes_max: u64) -> Self {
+        let (input, templates) = (Input::bounded(source, bytes_max), Templates::new());
+        Self { input, version, is_valkey, db: 0, templates, functions: 0, over: false }
+    }
+
+    pub(super) fn is_at_end(&mut self) -> bool {
+        matches!(self.input.peek(), Ok(None))
+    }
+
+    fn entry(&mut self) -> Result<Option<Entry>, RdbError> {
+        let mut deadline = None;
+        loop {
+            let at = self.input.position();
+            match self.input.byte()? {
+                code::END => return self.end().map(|()| None),
+                code::DATABASE => self.db = self.input.length()?,
+                // What was over before 1970 is over.
+                code::DEADLINE_SECONDS => {
+                    let seconds = i32::from_le_bytes(self.input.array()?);
+                    deadline = Some(u64::from(seconds.max(0).unsigned_abs()) * 1000);
+                }
+                code::DEADLINE_MS => {
+                    let ms = i64::from_le_bytes(self.input.array()?);
+                    deadline = Some(ms.max(0).unsigned_abs());
+                }
+                code if code > code::TYPE_MAX => self.aside(at, code)?,
+                code => {
+                    let surplus = self.input.surplus;
+                    let key = self.input.string()?;
+                    let value = self.value(at, code)?;
+                    self.input.surplus = surplus;
+                    if value != Value::Hash(Vec::new()) {
+                        return Ok(Some(Entry { db: self.db, key, deadline, value }));
+                    }
+                    deadline = None;
+                }
+            }
+        }
+    }
+
+    pub(super) fn value(&mut self, at: u64, code: u8) -> Result<Value, RdbError> {
+        let (input, is_valkey) = (&mut self.input, self.is_valkey);
+        if code == code::STRING {
+            return input.string().map(Value::String);
+        }
+        if let Some(fields) = hashes::read(input, code, is_valkey, &self.templates)? {
+            return Ok(Value::Hash(fields));
+        }
+        let name = others::skip(input, code, is_valkey)?;
+        name.map(Value::Other).ok_or(RdbError::Unknown { at, code, version: self.version })
+    }
+
+    /// A record that is neither a key nor about one that FlareDB could use.
+    fn aside(&mut self, at: u64, code: u8) -> Result<(), RdbError> {
+        let input = &mut self.input;
+        match code {
+            code::IDLE => input.skip_lengths(1)?,
+            code::FREQUENCY => input.skip(1)?,
+            code::ABOUT => input.skip_strings(2)?,
+            code::SIZE => input.skip_lengths(2)?,
+            code::SLOT_INFO => input.skip_lengths(3)?,
+            code::FUNCTIONS => {
+                input.skip_string()?;
+                self.functions += 1;
+            }
+            code::MODULE_DATA => {
+                input.length()?;
+                others::skip_module_parts(input)?;
+            }
+            code::SLOT_IMPORT if self.is_valkey => return Err(RdbError::SlotImport { at }),
+            code::KEY_METADATA => {
+                for _ in 0..input.length()? {
+                    input.skip(4)?;
+                    others::skip_module_parts(input)?;
+                }
+            }
+            code::HASH_TEMPLATE if !self.is_valkey => {
+                hashes::read_template(input, &mut self.templates)?;
+            }
+            _ => return Err(RdbError::Unknown { at, code, version: self.version }),
+        }
+        Ok(())
+    }
+
+    fn end(&mut self) -> Result<(), RdbError> {
+        let computed = self.input.checksum();
+        let written = u64::from_le_bytes(self.input.array()?);
+        // Zero says that there is none: servers may be told to save the time.
+        if written != 0 && written != computed {
+            return Err(RdbError::Checksum { written, computed });
+        }
+        // Something else may follow: redis-cli leaves the mark there that ended its transfer.
+        match self.input.peek()? {
+            Some(b'*' | b'#') => Err(RdbError::Commands { at: self.input.position() }),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl<R: Read> Iterator for Reader<R> {
+    type Item = Result<Entry, RdbError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.over {
+            return None;
+        }
+        let entry = self.entry();
+        self.over = !matches!(entry, Ok(Some(_)));
+        entry.transpose()
+    }
+}

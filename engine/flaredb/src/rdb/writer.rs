@@ -1,0 +1,185 @@
+//! A dump, written key by key.
+
+use std::io::{self, ErrorKind, Write};
+
+use super::checksum::{self, Checksum};
+use super::code;
+use crate::info::REDIS_VERSION;
+
+/// That of Redis 5. Strings and plain hashes never changed, but before this version deadlines were
+/// in the byte order of whoever wrote them.
+const MAGIC: &[u8] = b"REDIS0009";
+
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// Writes a dump that Redis since 5 and Valkey load, one key after the other. It needs memory for
+/// a small buffer only.
+///
+/// The file is whole after [`Writer::finish`]. After an error it is of no use.
+pub struct Writer<W> {
+    out: W,
+    buffer: Vec<u8>,
+    /// Of all that went out.
+    checksum: Checksum,
+}
+
+impl<W: Write> Writer<W> {
+    /// Writes keys without the beginning of a dump.
+    pub(super) fn bare(out: W) -> Self {
+        Self { out, buffer: Vec::new(), checksum: checksum::start() }
+    }
+
+    /// Gives back what was written to, without the end of a dump.
+    pub(super) fn into_inner(mut self) -> io::Result<W> {
+        self.flush()?;
+        Ok(self.out)
+    }
+
+    /// Begins a dump that was made at this time, in seconds since 1970. It writes in large parts,
+    /// so `out` needs no buffer.
+    ///
+    /// # Errors
+    /// What writing to `out` says.
+    pub fn new(out: W, created: u64) -> io::Result<Self> {
+        let mut writer = Self::bare(out);
+        writer.buffer.reserve(BUFFER_BYTES);
+        writer.put(MAGIC)?;
+        let created = created.to_string();
+        let about = [
+            ("redis-ver", REDIS_VERSION),
+            ("ctime", &created),
+            ("flaredb-ver", env!("CARGO_PKG_VERSION")),
+        ];
+        for (name, value) in about {
+            writer.put(&[code::ABOUT])?;
+            writer.put_string(name.as_bytes())?;
+            writer.put_string(value.as_bytes())?;
+        }
+        // Cluster nodes have no other.
+        writer.put(&[code::DATABASE, 0])?;
+        Ok(writer)
+    }
+
+    /// Writes a key that holds a string, with its deadline in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// What writing says.
+    pub fn string(&mut self, key: &[u8], value: &[u8], deadline: Option<u64>) -> io::Result<()> {
+        self.put_key(code::STRING, key, deadline)?;
+        self.put_string(value)
+    }
+
+    /// Writes a key that holds a hash of so many fields, with its deadline in milliseconds since
+    /// 1970. Without a field there is no key: then it writes nothing.
+    ///
+    /// # Errors
+    /// What writing says. Fails too if there are more or fewer pairs than said.
+    pub fn hash<N: AsRef<[u8]>, V: AsRef<[u8]>>(
+        &mut self,
+        key: &[u8],
+        fields: u64,
+        pairs: impl IntoIterator<Item = (N, V)>,
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
+        if fields > 0 {
+            self.put_key(code::HASH, key, deadline)?;
+            self.put_length(fields)?;
+        }
+        let what = "a hash has more or fewer fields than announced";
+        let miscounted = || io::Error::new(ErrorKind::InvalidInput, what);
+        let mut left = fields;
+        for (name, value) in pairs {
+            left = left.checked_sub(1).ok_or_else(miscounted)?;
+            self.put_string(name.as_ref())?;
+            self.put_string(value.as_ref())?;
+        }
+        if left == 0 { Ok(()) } else { Err(miscounted()) }
+    }
+
+    /// Writes a key that holds a hash some of whose fields may have deadlines, each a name, a value
+    /// and when it dies in milliseconds since 1970. If one has, Redis loads it since 7.4.
+    ///
+    /// # Errors
+    /// What writing says.
+    pub fn fading_hash(
+        &mut self,
+        key: &[u8],
+        fields: &[(&[u8], &[u8], Option<u64>)],
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
+        let count = fields.len() as u64;
+        let Some(earliest) = fields.iter().filter_map(|(.., dies)| *dies).min() else {
+            let pairs = fields.iter().map(|(name, value, _)| (name, value));
+            return self.hash(key, count, pairs, deadline);
+        };
+        self.put_key(code::FADING_HASH, key, deadline)?;
+        self.put(&earliest.to_le_bytes())?;
+        self.put_length(count)?;
+        for (name, value, dies) in fields {
+            self.put_length(dies.map_or(0, |dies| dies - earliest + 1))?;
+            self.put_string(name)?;
+            self.put_string(value)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the end with the checksum, and gives back what was written to.
+    ///
+    /// # Errors
+    /// What writing says.
+    pub fn finish(mut self) -> io::Result<W> {
+        self.put(&[code::END])?;
+        self.flush()?;
+        self.out.write_all(&self.checksum.finalize().to_le_bytes())?;
+        Ok(self.out)
+    }
+
+    fn put_key(&mut self, code: u8, key: &[u8], deadline: Option<u64>) -> io::Result<()> {
+        if let Some(deadline) = deadline {
+            self.put(&[code::DEADLINE_MS])?;
+            // Signed on the other side.
+            self.put(&deadline.min(i64::MAX as u64).to_le_bytes())?;
+        }
+        self.put(&[code])?;
+        self.put_string(key)
+    }
+
+    fn put_string(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.put_length(bytes.len() as u64)?;
+        self.put(bytes)
+    }
+
+    /// A length in as few bytes as it takes, larger parts first.
+    fn put_length(&mut self, length: u64) -> io::Result<()> {
+        if length < 1 << 6 {
+            self.put(&[length as u8])
+        } else if length < 1 << 14 {
+            self.put(&(length as u16 | 1 << 14).to_be_bytes())
+        } else if let Ok(length) = u32::try_from(length) {
+            self.put(&[0x80])?;
+            self.put(&length.to_be_bytes())
+        } else {
+            self.put(&[0x81])?;
+            self.put(&length.to_be_bytes())
+        }
+    }
+
+    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.buffer.len() + bytes.len() > BUFFER_BYTES {
+            self.flush()?;
+        }
+        if bytes.len() < BUFFER_BYTES {
+            self.buffer.extend_from_slice(bytes);
+            return Ok(());
+        }
+        self.checksum.update(bytes);
+        self.out.write_all(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.checksum.update(&self.buffer);
+        self.out.write_all(&self.buffer)?;
+        self.buffer.clear();
+        Ok(())
+    }
+}

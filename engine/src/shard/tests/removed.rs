@@ -1,0 +1,356 @@
+//! Replicas that are no members any more, and how they learn of it.
+
+use super::super::*;
+use super::cluster::{Cluster, GROUP, Member, caller};
+use super::members::{admin, found, remove, said};
+use crate::membership::admin::{AdminOp, AdminRefusal};
+use crate::membership::catalogue::Catalogue;
+use crate::membership::notes::Note;
+use crate::snapshots::SnapshotJob;
+use raft_core::{AppendEntriesReply, AppendOutcome, ConfChange, ConfStep, Heartbeat, Index, Term};
+
+#[test]
+fn a_removed_replica_is_told_so_and_ends() {
+    let mut cluster = Cluster::led();
+    cluster.write(0, 1);
+    cluster.settle();
+    cluster.cut_off = Some(2);
+    admin(&mut cluster, 0, 2, remove(3));
+    cluster.pass(300);
+    assert!(cluster.members[2].shard.replica(GROUP).is_some(), "it has not heard");
+    cluster.cut_off = None;
+    cluster.pass(200);
+    let notes = std::mem::take(&mut cluster.members[0].world.notes);
+    let gone = |(to, note): &(NodeId, Note)| {
+        *to == NodeId(3) && matches!(note, Note::Gone { group: GROUP, gone: false, .. })
+    };
+    let (_, note) = notes.into_iter().find(gone).expect("the leader tells it");
+    let others = &cluster.members[1].world.notes;
+    assert!(!others.iter().any(gone), "who does not lead may not know that it is back");
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    shard.noted(NodeId(1), note.clone(), world);
+    cluster.settle();
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    assert!(shard.replica(GROUP).is_none());
+    assert_eq!(world.deleted, [GROUP]);
+    assert!(world.jobs.iter().any(|job| matches!(job, SnapshotJob::Forget { group: GROUP })));
+    assert_eq!(Catalogue::read(&world.records).unwrap().tombstones().count(), 1);
+    // What is still on its way to it brings nothing back.
+    let heartbeat = Heartbeat { term: Term(1), commit: Index(0), round: 0 };
+    shard.step(GROUP, NodeId(1), Message::Heartbeat(heartbeat));
+    cluster.settle();
+    assert!(cluster.members[2].shard.replica(GROUP).is_none());
+    // A member is not told so by a leader of old.
+    let Member { shard, world, .. } = &mut cluster.members[1];
+    shard.noted(NodeId(3), Note::Gone { group: GROUP, epoch: Index(1), gone: false }, world);
+    assert!(shard.replica(GROUP).is_some());
+}
+
+/// Lets the nodes hear what they tell each other, until nobody has anything to say.
+fn spread_notes(cluster: &mut Cluster) {
+    loop {
+        cluster.settle();
+        let told = |(place, member): (usize, &mut Member)| {
+            let notes = std::mem::take(&mut member.world.notes).into_iter();
+            notes.map(move |(to, note)| (place, to, note)).collect::<Vec<_>>()
+        };
+        let notes: Vec<_> = cluster.members.iter_mut().enumerate().flat_map(told).collect();
+        if notes.is_empty() {
+            return;
+        }
+        for (from, to, note) in notes {
+            let there = to.0 as usize - 1;
+            if cluster.cut_off.is_none_or(|cut| cut != from && cut != there) {
+                let Member { shard, world, .. } = &mut cluster.members[there];
+                shard.noted(NodeId(from as u64 + 1), note, world);
+            }
+        }
+    }
+}
+
+/// It never asks for votes, so nobody would tell it.
+#[test]
+fn a_learner_that_was_removed_while_it_was_away_ends_when_it_is_back() {
+    let mut cluster = Cluster::led();
+    let demote = ConfChange::new([ConfStep::AddLearner(NodeId(3))]);
+    admin(&mut cluster, 0, 1, AdminOp::Change { change: demote, epoch: None });
+    cluster.pass(30);
+    spread_notes(&mut cluster);
+    assert!(cluster.members[2].shard.replica(GROUP).is_some(), "a learner is a member");
+    cluster.cut_off = Some(2);
+    admin(&mut cluster, 0, 2, remove(3));
+    spread_notes(&mut cluster);
+    cluster.restart(2);
+    cluster.cut_off = None;
+    cluster.members[0].shard.greet(NodeId(3));
+    spread_notes(&mut cluster);
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    assert!(shard.replica(GROUP).is_none());
+    assert_eq!(world.deleted, [GROUP]);
+}
+
+/// The next leader may have added the replica again.
+#[test]
+fn who_may_have_been_deposed_ends_no_replica() {
+    let mut cluster = Cluster::led();
+    cluster.cut_off = Some(2);
+    admin(&mut cluster, 0, 1, remove(3));
+    // For all that the leader knows now somebody else leads.
+    cluster.cut_off = Some(1);
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    world.notes.clear();
+    shard.greet(NodeId(3));
+    spread_notes(&mut cluster);
+    assert!(cluster.members[2].shard.replica(GROUP).is_some());
+    cluster.cut_off = None;
+    cluster.pass(30);
+    spread_notes(&mut cluster);
+    assert!(cluster.members[2].shard.replica(GROUP).is_none(), "now it is certain");
+}
+
+/// A node that comes back hears of thousands of groups at once.
+#[test]
+fn what_a_lane_cannot_take_is_told_later() {
+    let mut cluster = Cluster::led();
+    admin(&mut cluster, 0, 1, remove(3));
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    world.notes.clear();
+    world.lanes_are_full = true;
+    shard.greet(NodeId(3));
+    shard.turn(world);
+    assert_eq!(world.notes, []);
+    world.lanes_are_full = false;
+    shard.turn(world);
+    let led = |(to, note): &(NodeId, Note)| *to == NodeId(3) && matches!(note, Note::Led { .. });
+    assert!(world.notes.iter().any(led), "{:?}", world.notes);
+}
+
+/// Who leads may hear of a replica before it has added it.
+#[test]
+fn a_replica_that_waits_to_be_added_is_not_ended() {
+    let mut cluster = Cluster::led();
+    found(&mut cluster, 2);
+    admin(&mut cluster, 0, 1, remove(3));
+    spread_notes(&mut cluster);
+    assert!(cluster.members[2].shard.replica(GROUP).is_none(), "it was told at once");
+    admin(&mut cluster, 2, 1, AdminOp::Join);
+    cluster.members[0].shard.greet(NodeId(3));
+    spread_notes(&mut cluster);
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    let gone = Note::Gone { group: GROUP, epoch: Index(9), gone: false };
+    shard.noted(NodeId(1), gone, world);
+    assert!(shard.replica(GROUP).is_some());
+}
+
+/// Who was away knows of the removal, and not that the replica was added again.
+#[test]
+fn a_replica_that_catches_up_is_not_ended_by_who_was_away() {
+    let mut cluster = Cluster::led();
+    cluster.cut_off = Some(2);
+    admin(&mut cluster, 0, 1, remove(3));
+    let removed = Index(said(&cluster, 0, 1).parse().unwrap());
+    let add = ConfChange::new([ConfStep::AddLearner(NodeId(3))]);
+    admin(&mut cluster, 0, 2, AdminOp::Change { change: add, epoch: None });
+    let status = cluster.members[0].shard.raft.status(GROUP).unwrap();
+    // The first word of the leader, who does not know yet how little is here. The entry that adds
+    // this node may not be committed yet.
+    let probe = raft_core::AppendEntries {
+        term: status.hard.term,
+        prev: status.last,
+        commit: removed,
+        entries: Default::default(),
+    };
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    shard.step(GROUP, NodeId(1), Message::AppendEntries(probe));
+    let gone = Note::Gone { group: GROUP, epoch: removed.next(), gone: false };
+    shard.noted(NodeId(2), gone, world);
+    assert!(shard.replica(GROUP).is_some());
+    cluster.cut_off = None;
+    cluster.pass(50);
+    let learner = cluster.members[2].shard.raft.replica(GROUP).unwrap();
+    assert_eq!(learner.conf().learners, [NodeId(3)]);
+}
+
+/// A leader that removed itself and was cut off does not know of an end, only of a wish.
+#[test]
+fn who_removed_itself_in_vain_is_still_a_member() {
+    let mut cluster = Cluster::led();
+    admin(&mut cluster, 0, 1, remove(2));
+    let epoch = Index(said(&cluster, 0, 1).parse().unwrap());
+    cluster.cut_off = Some(0);
+    cluster.ask(0, 2, Op::Admin(Box::new(remove(1))));
+    cluster.pass(300);
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    assert!(!shard.raft.replica(GROUP).unwrap().conf().contains(NodeId(1)));
+    // Somebody who has not heard of that configuration, and somebody who knows better.
+    shard.noted(NodeId(2), Note::Gone { group: GROUP, epoch, gone: false }, world);
+    assert!(shard.replica(GROUP).is_some());
+    shard.noted(NodeId(3), Note::Gone { group: GROUP, epoch: epoch.next(), gone: false }, world);
+    assert!(shard.replica(GROUP).is_none());
+}
+
+fn destroy(cluster: &mut Cluster, place: usize) {
+    admin(cluster, place, 90, AdminOp::Drop { epoch: Index(0), gone: true });
+    assert_eq!(said(cluster, place, 90), "ok");
+}
+
+/// Those who were away when a group was destroyed may be enough to lead it.
+#[test]
+fn a_destroyed_group_ends_where_it_is_led() {
+    let mut cluster = Cluster::led();
+    destroy(&mut cluster, 2);
+    for _ in 0..4 {
+        cluster.pass(100);
+        spread_notes(&mut cluster);
+    }
+    assert!(cluster.members.iter_mut().all(|member| member.shard.replica(GROUP).is_none()));
+}
+
+/// Who votes alone has nothing to say to the others of its group.
+#[test]
+fn a_destroyed_group_ends_where_it_has_its_only_voter() {
+    let mut cluster = Cluster::led();
+    for (ticket, node) in [(1, 2), (2, 3)] {
+        admin(&mut cluster, 0, ticket, remove(node));
+        cluster.pass(30);
+        spread_notes(&mut cluster);
+    }
+    cluster.cut_off = Some(0);
+    destroy(&mut cluster, 1);
+    cluster.cut_off = None;
+    assert!(cluster.members[0].shard.replica(GROUP).unwrap().leading);
+    cluster.members[0].shard.greet(NodeId(2));
+    spread_notes(&mut cluster);
+    assert!(cluster.members[0].shard.replica(GROUP).is_none());
+}
+
+/// A leader may learn in one turn that its change is committed and that its term is over.
+#[test]
+fn who_was_deposed_does_not_say_that_it_leads_the_next_term() {
+    let mut cluster = Cluster::led();
+    cluster.cut_off = Some(0);
+    cluster.ask(0, 1, Op::Admin(Box::new(remove(3))));
+    cluster.settle();
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    world.notes.clear();
+    let matched = shard.raft.status(GROUP).unwrap().last.index;
+    let outcome = AppendOutcome::Accepted { matched };
+    let reply = AppendEntriesReply { term: Term(1), outcome };
+    shard.step(GROUP, NodeId(2), Message::AppendEntriesReply(reply));
+    let heartbeat = Heartbeat { term: Term(2), commit: Index(0), round: 0 };
+    shard.step(GROUP, NodeId(2), Message::Heartbeat(heartbeat));
+    shard.turn(world);
+    assert_eq!(shard.raft.status(GROUP).unwrap().hard.commit, matched);
+    assert_eq!(world.notes, []);
+}
+
+/// What an operator mistypes must not end a healthy group.
+#[test]
+fn a_step_for_a_later_life_ends_no_earlier_one() {
+    let mut cluster = Cluster::led();
+    let later = GROUP.reborn().unwrap();
+    let refused = Err(RequestError::Refused(AdminRefusal::Life));
+    let steps = [
+        AdminOp::Join,
+        AdminOp::Drop { epoch: Index(99), gone: false },
+        AdminOp::Drop { epoch: Index(0), gone: true },
+        AdminOp::Create((1..=3).map(NodeId).collect()),
+    ];
+    // Where it has a replica, and where a node only knows who leads it.
+    for has_replica in [true, false] {
+        for (ticket, step) in (1..).zip(&steps) {
+            let Member { shard, world, .. } = &mut cluster.members[2];
+            shard.admin(later, step.clone(), caller(ticket, true), world);
+            assert_eq!(world.outcomes.remove(&ticket), Some(refused.clone()), "{step:?}");
+            spread_notes(&mut cluster);
+            let Member { shard, world, .. } = &mut cluster.members[2];
+            assert_eq!(shard.replica(GROUP).is_some(), has_replica);
+            let origins = Catalogue::read(&world.records).unwrap();
+            assert!(!origins.is_dead(GROUP) || !has_replica, "it would end at the next start");
+            cluster.members[0].shard.greet(NodeId(3));
+            spread_notes(&mut cluster);
+            assert!(cluster.members[0].shard.replica(GROUP).is_some());
+        }
+        cluster.members[0].world.outcomes.clear();
+        admin(&mut cluster, 0, 100, remove(3));
+        spread_notes(&mut cluster);
+    }
+}
+
+/// A node that has just started knows of no group but those it holds.
+#[test]
+fn what_nobody_has_heard_of_is_not_known_to_be_over() {
+    let mut cluster = Cluster::led();
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    for (ticket, group) in [(1, GroupId(9)), (2, GroupId(8).reborn().unwrap())] {
+        let destroy = AdminOp::Drop { epoch: Index(0), gone: true };
+        shard.admin(group, destroy, caller(ticket, true), world);
+    }
+    cluster.settle();
+    assert_eq!((said(&cluster, 2, 1), said(&cluster, 2, 2)), ("ok".into(), "ok".into()));
+    let catalogue = Catalogue::read(&cluster.members[2].world.records).unwrap();
+    assert_eq!(catalogue.tombstones().map(|t| t.group).collect::<Vec<_>>(), [GroupId(9)]);
+}
+
+/// Those who were away when it was destroyed may still lead it. A new node has no tombstone of it.
+#[test]
+fn who_leads_an_earlier_life_is_not_where_clients_go() {
+    let mut cluster = Cluster::led();
+    destroy(&mut cluster, 2);
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    let [earlier, later] = [GroupId(9), GroupId(9).reborn().unwrap()];
+    let voters = vec![NodeId(1)];
+    shard.noted(NodeId(1), Note::Led { group: later, term: Term(1), voters }, world);
+    let voters = vec![NodeId(2)];
+    shard.noted(NodeId(2), Note::Led { group: earlier, term: Term(7), voters }, world);
+    let heartbeat = Heartbeat { term: Term(7), commit: Index(0), round: 0 };
+    shard.step(earlier, NodeId(2), Message::Heartbeat(heartbeat));
+    assert_eq!(shard.view.leader(later), Some(NodeId(1)));
+    assert_eq!(shard.view.with_group(later, |group| group.id), Some(later));
+}
+
+/// A learner says nothing by itself, so nobody would tell it.
+#[test]
+fn who_hears_of_a_later_life_asks_whether_its_own_is_over() {
+    let mut cluster = Cluster::led();
+    cluster.cut_off = Some(2);
+    destroy(&mut cluster, 0);
+    cluster.cut_off = None;
+    let later = GROUP.reborn().unwrap();
+    // Only the first knows that it is over.
+    for (away, ends) in [(0, false), (1, true)] {
+        cluster.cut_off = Some(away);
+        let Member { shard, world, .. } = &mut cluster.members[2];
+        let led = Note::Led { group: later, term: Term(1), voters: vec![NodeId(2)] };
+        shard.noted(NodeId(2), led, world);
+        spread_notes(&mut cluster);
+        assert_eq!(cluster.members[2].shard.replica(GROUP).is_none(), ends);
+    }
+}
+
+/// The others know that the earlier life was destroyed while this node was away.
+#[test]
+fn a_later_life_comes_when_the_earlier_one_is_known_to_be_over() {
+    let mut cluster = Cluster::led();
+    found(&mut cluster, 2);
+    cluster.cut_off = Some(2);
+    destroy(&mut cluster, 0);
+    destroy(&mut cluster, 1);
+    let later = GROUP.reborn().unwrap();
+    let join = |cluster: &mut Cluster, ticket| {
+        let Member { shard, world, .. } = &mut cluster.members[2];
+        shard.admin(later, AdminOp::Join, caller(ticket, true), world);
+        cluster.settle();
+        cluster.outcome(2, ticket).cloned()
+    };
+    let refused = Err(RequestError::Refused(AdminRefusal::Life));
+    assert_eq!(join(&mut cluster, 1), Some(refused.clone()));
+    cluster.cut_off = None;
+    spread_notes(&mut cluster);
+    assert!(cluster.members[2].shard.replica(GROUP).is_none());
+    assert_eq!(join(&mut cluster, 2), Some(refused), "nobody has told of it");
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    let led = Note::Led { group: later, term: Term(1), voters: vec![NodeId(1)] };
+    shard.noted(NodeId(1), led, world);
+    assert_eq!(join(&mut cluster, 3), Some(Ok(Bytes::from_static(b"0"))));
+}
