@@ -52,10 +52,10 @@ impl<S: Storage> RaftCore<S> {
         self.take_ready(ready)
     }
 
-    #[inline(never)]
+    #[inline(always)]
     fn finish(&mut self, ready: &mut Ready) {
         let receipt = ready.receipt.take();
-        let applied = ready.committed_entries.last().map(|e| e.id.index);
+        let applied = ready.committed_entries.last_index();
         // First, so that nobody else looks at entries that are dropped: their memory goes round.
         ready.clear_all();
         if let Some(receipt) = receipt {
@@ -104,20 +104,29 @@ impl<S: Storage> RaftCore<S> {
         if self.stopped || index <= self.log.applied {
             return;
         }
-        let delivered = self.log.delivered;
+        if index <= self.log.delivered {
+            self.log.applied = index;
+        } else {
+            self.note_applied_unasked(index);
+        }
+    }
+
+    /// The state machine has more than it was handed: right only of a durable one, at the start.
+    #[cold]
+    fn note_applied_unasked(&mut self, index: Index) {
         if index > self.log.durable {
             self.stop(Fault::CommitBeyondLog { commit: index, last: self.log.durable });
-        } else if index > delivered && self.polled {
-            self.stop(Fault::AppliedUnasked { applied: index, delivered });
+        } else if self.polled {
+            self.stop(Fault::AppliedUnasked { applied: index, delivered: self.log.delivered });
         } else {
             self.advance_commit(index);
-            self.log.delivered = delivered.max(index);
+            self.log.delivered = index;
             self.log.applied = index;
         }
     }
 
     /// A leader keeps some of its entries in memory, for followers that lag.
-    #[inline]
+    #[inline(always)]
     fn evict(&mut self) {
         let leads = self.role == Role::Leader;
         self.log.evict(if leads { self.config.log_cache_bytes_max } else { 0 });

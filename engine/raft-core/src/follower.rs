@@ -1,12 +1,10 @@
 //! What a follower does with entries and heartbeats (thesis 3.5).
 
-use core::mem;
-
 use crate::conf_change::ConfState;
 use crate::entry::{Entry, EntryKind};
 use crate::event::Fault;
 use crate::ids::{Index, LogId, NodeId};
-use crate::log::Entries;
+use crate::log::{Entries, INDEX_END};
 use crate::message::{
     AppendEntries, AppendEntriesReply, AppendOutcome, Heartbeat, HeartbeatReply, Message,
 };
@@ -16,7 +14,6 @@ use crate::storage::Storage;
 
 impl<S: Storage> RaftCore<S> {
     /// Notes a sign of life of the leader of the current term. Returns whether to go on.
-    #[inline(always)]
     pub(crate) fn follow(&mut self, from: NodeId) -> bool {
         if self.role == Role::Leader || self.leader.is_some_and(|leader| leader != from) {
             self.stop(Fault::TwoLeaders { term: self.term });
@@ -24,16 +21,47 @@ impl<S: Storage> RaftCore<S> {
         }
         if self.role != Role::Follower || self.leader.is_none() {
             self.become_follower(self.term, Some(from));
-        } else {
-            self.leader_heard = self.timers.now();
         }
-        self.quiet_until = self.timers.after(self.config.election_timeout_ticks);
+        self.hear_leader();
         true
     }
 
-    /// Takes the entries out of the message, if they are of use.
     #[inline(always)]
-    pub(crate) fn on_append_entries(&mut self, from: NodeId, m: &mut AppendEntries) {
+    fn hear_leader(&mut self) {
+        self.leader_heard = self.timers.now();
+        self.quiet_until = self.timers.after(self.config.election_timeout_ticks);
+    }
+
+    /// Whether the leader that is followed goes on where the log ends, with commands of its own
+    /// term. Such a message is sound, and there is nothing to compare or to replace.
+    #[inline(always)]
+    pub(crate) fn goes_on(&self, from: NodeId, m: &AppendEntries) -> bool {
+        let (term, last) = (self.term, self.log.last());
+        let Some(chunk) = m.entries.chunk() else { return false };
+        self.role == Role::Follower
+            && self.leader == Some(from)
+            && !self.is_installing()
+            && (m.term, last.term, chunk.last.term) == (term, term, term)
+            && m.prev == last
+            && chunk.first == LogId::new(term, Index(last.index.0 + 1))
+            && chunk.last.index.0 < INDEX_END
+            && !chunk.broken
+            && !chunk.has_conf
+    }
+
+    /// What is left of [`RaftCore::on_append_entries`] for a message that [`RaftCore::goes_on`].
+    #[inline(always)]
+    pub(crate) fn take_next(&mut self, from: NodeId, m: AppendEntries) {
+        self.log.append_all(m.entries);
+        self.hear_leader();
+        self.leader_commit = self.leader_commit.max(m.commit);
+        let matched = self.log.last_index();
+        self.persist.owe(from, matched);
+        self.advance_commit(m.commit.min(matched));
+    }
+
+    /// Takes the entries, if the log has the one before them (thesis 3.5, Log Matching).
+    pub(crate) fn on_append_entries(&mut self, from: NodeId, m: AppendEntries) {
         // Nothing goes past a snapshot that is on its way to the disk: what the leader sent before
         // it knew of the need is as good as lost.
         if !self.follow(from) || self.is_installing() {
@@ -46,7 +74,7 @@ impl<S: Storage> RaftCore<S> {
         let here = self.log.term_at(prev.index);
         if here != Some(prev.term) {
             if prev.index > commit {
-                return self.reject(from, m);
+                return self.reject(from, &m);
             }
             // At or below commit the logs are equal, unless there are two histories. Below the base
             // nothing is left to compare.
@@ -55,7 +83,7 @@ impl<S: Storage> RaftCore<S> {
             }
         }
         let end = Index(prev.index.0 + m.entries.len() as u64);
-        if !self.take_entries(prev.index, mem::take(&mut m.entries)) {
+        if !self.take_entries(prev.index, m.entries) {
             return;
         }
         // A delayed message that ends below commit is answered with commit: equal up to there.
@@ -65,27 +93,23 @@ impl<S: Storage> RaftCore<S> {
     }
 
     /// Appends what the log lacks. Returns whether to go on.
-    #[inline(always)]
     fn take_entries(&mut self, prev: Index, entries: Entries) -> bool {
         // The first entries of a log may say something of what was here before.
-        if prev == Index(0) || prev != self.log.last_index() || entries.may_have_conf() {
+        if prev == Index(0) || prev != self.log.last_index() || entries.has_conf() {
             return self.merge_entries(prev, entries);
         }
-        if !entries.is_empty() {
-            self.log.append_all(entries);
-        }
+        self.log.append_all(entries);
         true
     }
 
     /// The first entry that differs replaces the rest of the log. What is already there stays: a
     /// delayed message never shortens a log.
-    #[inline(never)]
     fn merge_entries(&mut self, prev: Index, entries: Entries) -> bool {
         let lacking = if prev == self.log.last_index() { Some(0) } else { self.compare(&entries) };
         let Some(from) = lacking else {
             return false;
         };
-        let lacking = if from == 0 { entries } else { entries.part(from, entries.len()) };
+        let lacking = if from == 0 { entries } else { entries[from..].to_vec().into() };
         let Some(LogId { term, index: first }) = lacking.first().map(|e| e.id) else {
             return true;
         };

@@ -194,32 +194,37 @@ impl<S: Storage> RaftCore<S> {
         hangs && (self.log.commit > self.log.durable || !self.is_established())
     }
 
-    #[inline(always)]
     pub(crate) fn on_append_reply(&mut self, position: usize, m: &AppendEntriesReply) {
         if self.role != Role::Leader {
             return;
         }
-        let now = self.timers.now();
         let lead = &mut *self.lead;
         let progress = &mut lead.progress[position];
-        progress.heard = now;
+        progress.heard = self.timers.now();
         match m.outcome {
-            AppendOutcome::Accepted { matched } => {
-                lead.sends_due = true;
-                if progress.accepted(matched, self.log.base().index) {
-                    if lead.transfer.is_some() {
-                        self.hand_over();
-                    }
-                    if matched > self.log.commit {
-                        self.count_commit();
-                    }
-                }
-            }
+            AppendOutcome::Accepted { matched } => self.on_accepted(position, matched),
             AppendOutcome::Rejected { prev, hint, .. } => {
                 let resume = self.log.meets(hint);
                 lead.sends_due |= progress.rejected(prev, resume);
             }
             AppendOutcome::Stale => {}
+        }
+    }
+
+    /// A follower has the log of this leader up to `matched`, durably.
+    #[inline(always)]
+    pub(crate) fn on_accepted(&mut self, position: usize, matched: Index) {
+        let lead = &mut *self.lead;
+        let progress = &mut lead.progress[position];
+        progress.heard = self.timers.now();
+        lead.sends_due = true;
+        if progress.accepted(matched, self.log.base().index) {
+            if lead.transfer.is_some() {
+                self.hand_over();
+            }
+            if matched > self.log.commit {
+                self.count_commit();
+            }
         }
     }
 

@@ -51,11 +51,12 @@ pub(crate) struct Persist {
     durable: PersistSeq,
     /// The batch that holds the newest term and vote.
     hard: PersistSeq,
-    handed: HardState,
+    /// The commit index of the last hard state handed out.
+    commit: Index,
 }
 
 impl Persist {
-    pub(crate) fn new(handed: HardState) -> Self {
+    pub(crate) fn new(stored: HardState) -> Self {
         Self {
             batches: Vec::new(),
             gates: None,
@@ -63,7 +64,7 @@ impl Persist {
             issued: PersistSeq(0),
             durable: PersistSeq(0),
             hard: PersistSeq(0),
-            handed,
+            commit: stored.commit,
         }
     }
 
@@ -180,8 +181,8 @@ impl Persist {
     ) -> (PersistSeq, Option<HardState>) {
         self.issued = self.coming();
         self.batches.push(Batch { seq: self.issued, last, since: now });
-        let changed = hard != self.handed;
-        self.handed = hard;
+        let changed = self.hard == self.issued || hard.commit != self.commit;
+        self.commit = hard.commit;
         (self.issued, changed.then_some(hard))
     }
 

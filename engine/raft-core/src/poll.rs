@@ -72,6 +72,7 @@ impl<S: Storage> RaftCore<S> {
     }
 
     /// Takes everything that is to be done into an output that is empty.
+    #[inline(always)]
     fn fill_ready(&mut self, out: &mut Ready) {
         self.polled = true;
         if !self.stopped {
@@ -103,6 +104,7 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
+    #[inline(always)]
     fn hand_out_committed(&mut self, out: &mut Ready) {
         let (from, to) = (self.log.delivered.next(), self.log.appliable());
         let bytes_max = self.config.committed_bytes_max;
@@ -121,6 +123,7 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
+    #[inline(always)]
     fn hand_out_batch(&mut self, out: &mut Ready) {
         self.log.take_unpersisted(&mut out.entries_to_persist);
         // Never beyond what is durable already: whatever of this batch survives a crash, the stored

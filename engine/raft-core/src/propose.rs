@@ -99,7 +99,7 @@ impl<S: Storage> RaftCore<S> {
         let lead = &mut *self.lead;
         lead.uncommitted_bytes += data.len();
         lead.sends_due = true;
-        self.log.append(Entry { id, kind, data });
+        self.log.append(Entry { id, kind, data }, self.config.message_bytes_max);
         id
     }
 }

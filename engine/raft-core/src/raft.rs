@@ -22,7 +22,6 @@ use crate::ready::ReadId;
 use crate::rng::Rng;
 use crate::snapshot::Installing;
 use crate::state::Role;
-use crate::step::is_append_sound;
 use crate::storage::Storage;
 use crate::timer::{Timer, Timers};
 
@@ -118,33 +117,25 @@ impl<S: Storage> RaftCore<S> {
     ///
     /// # Errors
     /// The message is refused and the state unchanged; see [`StepError`].
-    pub fn handle_message(&mut self, from: NodeId, mut message: Message) -> Result<(), StepError> {
+    #[inline]
+    pub fn handle_message(&mut self, from: NodeId, message: Message) -> Result<(), StepError> {
         if self.stopped {
             return Err(StepError::Stopped);
         }
-        let position = self.members.position(from);
-        if from == self.config.id || from == NodeId(0) || position.is_none() && message.is_reply() {
-            return Err(StepError::UnknownPeer(from));
-        }
-        let position = position.unwrap_or(usize::MAX);
         // The two that make up nearly all of the traffic, in the term that everybody is in.
-        match &mut message {
-            Message::AppendEntries(m) if m.term == self.term => {
-                if !is_append_sound(m) {
-                    return Err(StepError::Malformed);
-                }
-                self.on_append_entries(from, m);
+        match message {
+            Message::AppendEntries(m) if self.goes_on(from, &m) => self.take_next(from, m),
+            Message::AppendEntriesReply(AppendEntriesReply {
+                term,
+                outcome: AppendOutcome::Accepted { matched },
+            }) if term == self.term
+                && self.role == Role::Leader
+                && matched <= self.log.last_index() =>
+            {
+                let position = self.peer_position(from)?;
+                self.on_accepted(position, matched);
             }
-            Message::AppendEntriesReply(m) if m.term == self.term => {
-                if !self.is_append_reply_sound(m) {
-                    return Err(StepError::Malformed);
-                }
-                self.on_append_reply(position, m);
-            }
-            _ => {
-                self.validate(&message)?;
-                self.dispatch(from, position, message);
-            }
+            message => self.step_any(from, message)?,
         }
         self.settle();
         Ok(())
@@ -232,14 +223,9 @@ impl<S: Storage> RaftCore<S> {
     #[inline]
     pub(crate) fn send_acceptance(&mut self, to: NodeId, matched: Index) {
         let (term, outcome) = (self.term, AppendOutcome::Accepted { matched });
-        self.queue(to, || Message::AppendEntriesReply(AppendEntriesReply { term, outcome }));
-    }
-
-    /// Queues a message that is made where it will lie: what is pushed is made elsewhere and
-    /// copied, which takes longer than everything else about a small message.
-    #[inline(always)]
-    pub(crate) fn queue(&mut self, to: NodeId, message: impl FnOnce() -> Message) {
-        self.outbox.extend(iter::once_with(|| (to, message())));
+        queue(&mut self.outbox, to, || {
+            Message::AppendEntriesReply(AppendEntriesReply { term, outcome })
+        });
     }
 
     /// Of what was proposed here and lies beyond `known` nothing more will be learned.
@@ -287,4 +273,15 @@ impl<S: Storage> RaftCore<S> {
         #[cfg(debug_assertions)]
         self.check_laws();
     }
+}
+
+/// Queues a message that is made where it will lie: what is pushed is made elsewhere and copied,
+/// which takes longer than everything else about a small message.
+#[inline(always)]
+pub(crate) fn queue(
+    outbox: &mut Vec<(NodeId, Message)>,
+    to: NodeId,
+    make: impl FnOnce() -> Message,
+) {
+    outbox.extend(iter::once_with(|| (to, make())));
 }

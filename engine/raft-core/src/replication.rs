@@ -1,33 +1,61 @@
 //! Which entries leave for which follower (thesis 3.5, 10.2.2).
 
+use core::mem;
+
 use crate::event::{Event, Fault};
 use crate::ids::{Index, LogId};
 use crate::log::Entries;
 use crate::message::{AppendEntries, Message};
 use crate::progress::ProgressState;
-use crate::raft::RaftCore;
-use crate::state::Role;
+use crate::raft::{RaftCore, queue};
 use crate::storage::{Storage, StorageError};
 
 impl<S: Storage> RaftCore<S> {
     /// Queues what every follower may be sent now. Called once per poll, so that any number of
     /// proposals between two polls leaves as one message per follower.
     pub(crate) fn send_appends(&mut self) {
-        if self.role != Role::Leader || !core::mem::take(&mut self.lead.sends_due) {
+        let lead = &mut *self.lead;
+        if !mem::take(&mut lead.sends_due) {
             return;
         }
-        let notice = core::mem::take(&mut self.lead.notice_due);
-        for position in 0..self.lead.progress.len() {
+        let notice = mem::take(&mut lead.notice_due);
+        for position in self.send_newest()..self.lead.progress.len() {
             if Some(position) != self.position && !self.stopped {
                 self.send_appends_to(position, notice);
             }
         }
     }
 
+    /// Followers that keep up all lack the same: what was proposed since the last poll. Queues that
+    /// for one after the other, and returns the position of the first that needs anything else.
+    #[inline(always)]
+    fn send_newest(&mut self) -> usize {
+        let (term, commit, config) = (self.term, self.log.commit, &*self.config);
+        let newest = self.log.newest().filter(|(_, c)| c.payload <= config.message_bytes_max);
+        let Some((prev, chunk)) = newest else { return 0 };
+        let followers = self.lead.progress.iter_mut().zip(self.members.ids());
+        for (position, (progress, to)) in followers.enumerate() {
+            if to == config.id {
+                continue;
+            }
+            if progress.next != chunk.first.index || !progress.keeps_up(config) {
+                return position;
+            }
+            progress.sent(Some(chunk.last.index), chunk.payload);
+            progress.told_commit = commit;
+            queue(&mut self.outbox, to, || {
+                let entries = Entries::sharing(chunk);
+                Message::AppendEntries(AppendEntries { term, prev, commit, entries })
+            });
+        }
+        usize::MAX
+    }
+
+    #[inline(never)]
     fn send_appends_to(&mut self, position: usize, notice: bool) {
         let progress = &mut self.lead.progress[position];
         let follows = progress.state == ProgressState::Replicate;
-        let mut wanted = core::mem::take(&mut progress.poke)
+        let mut wanted = mem::take(&mut progress.poke)
             || notice && follows && progress.told_commit < self.log.commit;
         // Who was sent a snapshot is only asked whether it is there.
         let asked = match progress.state {
@@ -114,6 +142,8 @@ impl<S: Storage> RaftCore<S> {
         progress.sent(with_entries.then_some(last), entries.payload_bytes());
         progress.told_commit = commit;
         let to = self.members.id(position);
-        self.queue(to, || Message::AppendEntries(AppendEntries { term, prev, commit, entries }));
+        queue(&mut self.outbox, to, || {
+            Message::AppendEntries(AppendEntries { term, prev, commit, entries })
+        });
     }
 }

@@ -16,9 +16,28 @@ use crate::storage::Storage;
 pub(crate) const TERM_END: Term = Term(1 << 62);
 
 impl<S: Storage> RaftCore<S> {
-    /// Refuses what no correct member sends, before anything changes.
+    /// Takes a message of any kind and term.
     #[inline(never)]
-    pub(crate) fn validate(&self, message: &Message) -> Result<(), StepError> {
+    pub(crate) fn step_any(&mut self, from: NodeId, message: Message) -> Result<(), StepError> {
+        let may_be_stranger = !message.is_reply() && from != self.config.id && from != NodeId(0);
+        let position = match self.peer_position(from) {
+            Err(_) if may_be_stranger => usize::MAX,
+            position => position?,
+        };
+        self.validate(&message)?;
+        self.dispatch(from, position, message);
+        Ok(())
+    }
+
+    /// Where another member stands among them.
+    #[inline(always)]
+    pub(crate) fn peer_position(&self, id: NodeId) -> Result<usize, StepError> {
+        let position = self.members.position(id).filter(|_| id != self.config.id);
+        position.ok_or(StepError::UnknownPeer(id))
+    }
+
+    /// Refuses what no correct member sends, before anything changes.
+    fn validate(&self, message: &Message) -> Result<(), StepError> {
         let term = message.term();
         let zero_allowed = matches!(message, Message::PreVoteReply(_));
         let current = self.role == Role::Leader && term == self.term;
@@ -37,8 +56,7 @@ impl<S: Storage> RaftCore<S> {
     }
 
     /// Whether a follower may say so: to its leader it speaks of what is in the leader's log.
-    #[inline]
-    pub(crate) fn is_append_reply_sound(&self, m: &AppendEntriesReply) -> bool {
+    fn is_append_reply_sound(&self, m: &AppendEntriesReply) -> bool {
         let index = match m.outcome {
             AppendOutcome::Accepted { matched } => matched,
             AppendOutcome::Rejected { prev, .. } => prev,
@@ -51,8 +69,7 @@ impl<S: Storage> RaftCore<S> {
     /// Compares terms, then hands the message to its rule. `position` is the sender's among the
     /// members; requests are taken of anybody, since the sender may know more of the members than
     /// this replica does (thesis 4.1).
-    #[inline(never)]
-    pub(crate) fn dispatch(&mut self, from: NodeId, position: usize, message: Message) {
+    fn dispatch(&mut self, from: NodeId, position: usize, message: Message) {
         match message {
             // Pre-votes do not carry the sender's term: they must not disturb anyone (thesis 9.6).
             Message::PreVote(m) => return self.on_pre_vote(from, m),
@@ -75,7 +92,7 @@ impl<S: Storage> RaftCore<S> {
         match message {
             Message::RequestVote(m) => self.on_request_vote(from, m),
             Message::RequestVoteReply(m) => self.on_request_vote_reply(position, m),
-            Message::AppendEntries(mut m) => self.on_append_entries(from, &mut m),
+            Message::AppendEntries(m) => self.on_append_entries(from, m),
             Message::Heartbeat(m) => self.on_heartbeat(from, m),
             Message::InstallSnapshot(m) => self.on_install_snapshot(from, m),
             Message::TimeoutNow(_) => self.on_timeout_now(from),
@@ -120,9 +137,8 @@ fn is_term(term: Term) -> bool {
 }
 
 /// Whether a leader may send this.
-#[inline(always)]
-pub(crate) fn is_append_sound(m: &AppendEntries) -> bool {
-    is_term(m.term) && is_consecutive(m) && (!m.entries.may_have_conf() || are_confs_sound(m))
+fn is_append_sound(m: &AppendEntries) -> bool {
+    is_term(m.term) && is_consecutive(m) && (!m.entries.has_conf() || are_confs_sound(m))
 }
 
 /// Whether only the leader of its term sends such a message.
@@ -144,18 +160,13 @@ fn are_confs_sound(m: &AppendEntries) -> bool {
 
 /// Whether the entries follow `prev` and each other, in terms that can be (thesis 3.5, Log
 /// Matching).
-#[inline(always)]
 fn is_consecutive(m: &AppendEntries) -> bool {
     let prev = m.prev;
-    let bounded = prev.index.0 < INDEX_END - m.entries.len() as u64;
     let based = (prev.index.0 == 0) == (prev.term == Term(0));
-    let follows = match (m.entries.first(), m.entries.last()) {
-        (Some(first), Some(last)) => {
-            let first = first.id;
-            let begins = first.index == prev.index.next() && first.term >= prev.term;
-            begins && first.term > Term(0) && last.id.term <= m.term
-        }
-        _ => true,
-    };
-    bounded && based && prev.term <= m.term && follows && m.entries.are_consecutive()
+    let follows = m.entries.chunk().is_none_or(|chunk| {
+        let (first, last) = (chunk.first, chunk.last);
+        let begins = first.index == prev.index.next() && first.term >= prev.term.max(Term(1));
+        begins && last.term <= m.term && last.index.0 < INDEX_END && !chunk.broken
+    });
+    based && prev.index.0 < INDEX_END && prev.term <= m.term && follows
 }

@@ -1,5 +1,6 @@
 //! The log of a replica: what is in memory, what is durable, what is committed, what is applied.
 
+mod chunk;
 mod entries;
 mod tail;
 mod terms;
@@ -10,6 +11,7 @@ use crate::entry::Entry;
 use crate::error::BootError;
 use crate::ids::{Index, LogId, Term};
 use crate::storage::{Storage, StorageError};
+use chunk::{Chunk, Shared};
 pub use entries::{Entries, EntryParts};
 use tail::Tail;
 use terms::TermRuns;
@@ -102,17 +104,28 @@ impl Log {
         self.terms.last_at_or_below(index, term)
     }
 
+    /// Appends an entry that will leave in a message of at most so many bytes.
     #[inline(always)]
-    pub(crate) fn append(&mut self, entry: Entry) {
+    pub(crate) fn append(&mut self, entry: Entry, message_bytes_max: usize) {
         self.terms.push(entry.id);
-        self.tail.push(entry);
+        self.tail.push(entry, message_bytes_max);
     }
 
     /// Appends entries that came together.
     #[inline(always)]
     pub(crate) fn append_all(&mut self, entries: Entries) {
-        self.terms.push_all(&entries);
-        self.tail.push_all(entries);
+        if let Some(chunk) = entries.into_chunk() {
+            self.terms.push_all(&chunk);
+            self.tail.push_all(chunk);
+        }
+    }
+
+    /// The entries that came last, if they are in memory, and the one before them.
+    #[inline(always)]
+    pub(crate) fn newest(&mut self) -> Option<(LogId, &Shared<Chunk>)> {
+        let chunk = self.tail.newest()?;
+        let prev = Index(chunk.first.index.0 - 1);
+        Some((LogId::new(self.terms.term_at(prev)?, prev), chunk))
     }
 
     /// Drops `from` and everything after it. What was durable of it no longer counts: the bytes are
@@ -159,15 +172,15 @@ impl Log {
         self.tail.payload(from, to)
     }
 
-    /// Entries in memory that are durable and applied are dropped, beyond so many bytes.
-    #[inline]
+    /// Entries in memory that are applied, and so durable, are dropped, beyond so many bytes.
+    #[inline(always)]
     pub(crate) fn evict(&mut self, kept: usize) {
-        self.tail.evict(self.applied.min(self.durable), kept);
+        self.tail.evict(self.applied, kept);
     }
 
     /// Keeps no entry in memory that is durable and applied, and no memory for the next ones.
     pub(crate) fn relax(&mut self) {
-        self.tail.evict(self.applied.min(self.durable), 0);
+        self.evict(0);
         self.tail.relax();
         self.terms.relax();
     }

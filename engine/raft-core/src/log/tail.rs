@@ -1,48 +1,26 @@
 //! The end of the log in memory.
 
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 
-use super::entries::{Chunk, Entries, EntryParts, Shared};
+use super::chunk::{Chunk, OVERHEAD, Shared, payload};
+use super::entries::{Entries, EntryParts};
 use crate::entry::Entry;
 use crate::ids::Index;
-
-/// What an entry costs in memory beside its payload.
-const OVERHEAD: usize = core::mem::size_of::<Entry>();
 
 /// How many entries of memory are kept for the next chunk, in a log that needs none now.
 const SPARE_ENTRIES_MAX: usize = 256;
 
-/// Entries that came together, and what they take.
-#[derive(Clone, Debug)]
-struct Held {
-    entries: Entries,
-    first: Index,
-    payload: usize,
-}
-
-impl Held {
-    /// The index after its last entry.
-    #[inline]
-    const fn end(&self) -> u64 {
-        self.first.0 + self.entries.len() as u64
-    }
-
-    fn bytes(&self) -> usize {
-        self.payload + self.entries.len() * OVERHEAD
-    }
-}
-
 /// The newest entries, consecutive, ending at the end of the log. In chunks that are shared with
-/// messages, batches for the disk and the state machine: nobody copies an entry.
+/// messages, batches for the disk and the state machine. Only who wants a part of one gets a copy.
 #[derive(Clone, Debug)]
 pub(crate) struct Tail {
-    /// The first index held, and the one after the last.
+    /// The first index held.
     first: Index,
-    end: Index,
-    held: VecDeque<Held>,
-    /// The entries after those in `held`: not shared with anybody yet. Without any it is the memory
-    /// of a chunk that nobody needs any more, for the next ones.
+    older: VecDeque<Shared<Chunk>>,
+    /// The chunk after those, apart because most of what is asked for is just this one.
+    newest: Option<Shared<Chunk>>,
+    /// The entries after that: not shared with anybody yet. Without any it is the memory of a chunk
+    /// that nobody needs any more, for the next ones.
     open: Option<Shared<Chunk>>,
     bytes: usize,
 }
@@ -50,7 +28,7 @@ pub(crate) struct Tail {
 impl Tail {
     /// An empty tail of a log whose next entry is `first`.
     pub(crate) fn new(first: Index) -> Self {
-        Self { first, end: first, held: VecDeque::new(), open: None, bytes: 0 }
+        Self { first, older: VecDeque::new(), newest: None, open: None, bytes: 0 }
     }
 
     /// The first index held; the next index of the log when nothing is.
@@ -63,14 +41,18 @@ impl Tail {
         self.bytes
     }
 
+    /// Appends an entry. A chunk ends where a message would, at `bytes_max` of payload, so that it
+    /// can leave as it is.
     #[inline(always)]
-    pub(crate) fn push(&mut self, entry: Entry) {
-        self.bytes += entry.data.len() + OVERHEAD;
+    pub(crate) fn push(&mut self, entry: Entry, bytes_max: usize) {
+        let bytes = entry.data.len();
+        self.bytes += bytes + OVERHEAD;
         match self.open.as_mut().and_then(Shared::get_mut) {
-            Some(open) => open.push(entry),
-            None => self.begin(entry),
+            Some(open) if open.entries.is_empty() || open.payload + bytes <= bytes_max => {
+                open.push(entry);
+            }
+            _ => self.begin(entry),
         }
-        self.end = self.end.next();
     }
 
     /// Opens a chunk in new memory.
@@ -83,86 +65,79 @@ impl Tail {
     }
 
     /// Appends entries that came together.
-    #[inline]
-    pub(crate) fn push_all(&mut self, entries: Entries) {
+    #[inline(always)]
+    pub(crate) fn push_all(&mut self, chunk: Shared<Chunk>) {
         self.seal();
-        let (first, payload) = (self.end, entries.payload_bytes());
-        self.bytes += payload + entries.len() * OVERHEAD;
-        self.end = Index(first.0 + entries.len() as u64);
-        self.held.push_back(Held { entries, first, payload });
+        self.bytes += chunk.bytes();
+        self.hold(chunk);
     }
 
     /// Whatever is open becomes a chunk that can be shared.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn seal(&mut self) {
-        if self.open.as_ref().is_some_and(|open| open.len() > 0) {
-            self.seal_some();
+        if let Some(chunk) = self.open.take_if(|open| !open.entries.is_empty()) {
+            self.hold(chunk);
         }
     }
 
-    #[inline(never)]
-    fn seal_some(&mut self) {
-        if let Some(chunk) = self.open.take() {
-            let payload = chunk.payload();
-            let entries = Entries::of_chunk(chunk);
-            let first = Index(self.end.0 - entries.len() as u64);
-            self.held.push_back(Held { entries, first, payload });
+    #[inline(always)]
+    fn hold(&mut self, chunk: Shared<Chunk>) {
+        if let Some(before) = self.newest.replace(chunk) {
+            self.older.push_back(before);
         }
+    }
+
+    /// The chunk that ends the log, if it is held.
+    #[inline(always)]
+    pub(crate) fn newest(&mut self) -> Option<&Shared<Chunk>> {
+        self.seal();
+        self.newest.as_ref()
     }
 
     pub(crate) fn truncate(&mut self, from: Index) {
         self.seal();
-        while let Some(mut last) = self.held.pop_back() {
+        while let Some(last) = self.newest.take_if(|chunk| chunk.last.index >= from) {
             self.bytes -= last.bytes();
-            if last.first < from {
-                last.entries.cut((from.0 - last.first.0) as usize);
-                last.payload = last.entries.payload_bytes();
-                self.bytes += last.bytes();
-                self.held.push_back(last);
-                break;
+            self.newest = self.older.pop_back();
+            if let Some(rest) = Chunk::of(last.within(self.first, from.prev()).to_vec()) {
+                self.push_all(rest);
             }
-            self.recycle(last.entries);
         }
-        self.end = self.end.min(from);
         self.first = self.first.min(from);
     }
 
     /// Drops chunks up to `until` from the front while more than `bytes_max` are held.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn evict(&mut self, until: Index, bytes_max: usize) {
-        if self.bytes > bytes_max && self.first <= until {
-            self.evict_some(until, bytes_max);
+        while self.first <= until && self.bytes > bytes_max {
+            let Some(chunk) = self.older.pop_front().or_else(|| self.take_last(until)) else {
+                return;
+            };
+            if chunk.last.index > until {
+                return self.older.push_front(chunk);
+            }
+            self.bytes -= chunk.bytes();
+            self.first = Index(chunk.last.index.0 + 1);
+            self.recycle(chunk);
         }
     }
 
-    fn evict_some(&mut self, until: Index, bytes_max: usize) {
-        while self.bytes > bytes_max && self.first <= until {
-            if self.held.is_empty() && self.end <= until.next() {
-                // What is needed last of all may still be open.
-                self.seal();
-            }
-            let Some(held) = self.held.front().filter(|h| h.end() <= until.0 + 1) else {
-                return;
-            };
-            self.bytes -= held.bytes();
-            self.first = Index(held.end());
-            if let Some(held) = self.held.pop_front() {
-                self.recycle(held.entries);
-            }
-        }
+    /// The first chunk when there are no older ones, if it ends by `until`.
+    #[inline(never)]
+    fn take_last(&mut self, until: Index) -> Option<Shared<Chunk>> {
+        let first = if self.newest.is_some() { &mut self.newest } else { &mut self.open };
+        first.take_if(|chunk| chunk.last.index <= until)
     }
 
     /// Keeps the memory of a chunk that nobody else looks at.
-    fn recycle(&mut self, entries: Entries) {
-        let Some(mut chunk) = entries.into_chunk() else {
-            return;
-        };
+    #[inline(always)]
+    fn recycle(&mut self, mut chunk: Shared<Chunk>) {
         // To ask is cheap, to make sure is not.
-        if self.open.is_some() || Shared::strong_count(&chunk) > 1 {
+        if Shared::strong_count(&chunk) > 1 || self.open.is_some() {
             return;
         }
         if let Some(inner) = Shared::get_mut(&mut chunk) {
-            if inner.capacity() <= SPARE_ENTRIES_MAX {
+            if inner.entries.capacity() <= SPARE_ENTRIES_MAX {
                 inner.clear();
                 self.open = Some(chunk);
             }
@@ -171,70 +146,50 @@ impl Tail {
 
     /// Gives memory back that only the next entries need.
     pub(crate) fn relax(&mut self) {
-        self.open.take_if(|open| open.len() == 0);
-        self.held.shrink_to_fit();
-    }
-
-    /// Where in `held` the index is, which is held and not open.
-    fn place(&self, index: Index) -> usize {
-        self.held.partition_point(|h| h.first <= index).saturating_sub(1)
+        self.open.take_if(|open| open.entries.is_empty());
+        self.older.shrink_to_fit();
     }
 
     /// The chunk that holds just these, if it came last or last but one: most of what is asked for.
-    #[inline]
-    fn just(&self, from: Index, to: Index) -> Option<&Held> {
-        let newest = self.held.back()?;
-        if newest.first == from {
-            return (newest.end() == to.0 + 1).then_some(newest);
+    #[inline(always)]
+    fn just(&self, from: Index, to: Index) -> Option<&Shared<Chunk>> {
+        let is_it = |chunk: &&Shared<Chunk>| chunk.first.index == from && chunk.last.index == to;
+        self.newest.as_ref().filter(is_it).or_else(|| self.older.back().filter(is_it))
+    }
+
+    /// The chunks that hold any of `from..=to`, each with those entries.
+    fn pieces(
+        &mut self,
+        from: Index,
+        to: Index,
+    ) -> impl Iterator<Item = (&Shared<Chunk>, &[Entry])> + Clone {
+        if self.open.as_ref().is_some_and(|open| open.first.index <= to) {
+            self.seal();
         }
-        let before = self.held.get(self.held.len().wrapping_sub(2))?;
-        (before.first == from && before.end() == to.0 + 1).then_some(before)
+        let place = self.older.partition_point(|chunk| chunk.last.index < from);
+        let chunks = self.older.range(place..).chain(&self.newest);
+        chunks.map(move |c| (c, c.within(from, to))).take_while(|(_, piece)| !piece.is_empty())
     }
 
     /// The entries `from..=to`, all of them held, as many as come together and fit into `bytes_max`
     /// of payload; at least one. Small chunks are joined, at the price of a copy.
-    #[inline]
     pub(crate) fn read(&mut self, from: Index, to: Index, bytes_max: usize) -> Entries {
-        self.seal();
-        match self.just(from, to) {
-            Some(held) if held.payload <= bytes_max => held.entries.clone(),
-            _ => self.read_some(from, to, bytes_max),
-        }
-    }
-
-    #[inline(never)]
-    fn read_some(&self, from: Index, to: Index, bytes_max: usize) -> Entries {
-        let place = self.place(from);
-        let held = &self.held[place];
-        let end = held.end();
-        let start = (from.0 - held.first.0) as usize;
-        if end > to.0 || held.payload >= bytes_max / 2 {
-            let stop = held.entries.len().min((to.0 + 1 - held.first.0) as usize);
-            if held.payload <= bytes_max {
-                return held.entries.part(start, stop);
+        let pieces = self.pieces(from, to);
+        match pieces.clone().next() {
+            Some((chunk, piece)) if chunk.last.index >= to || chunk.payload >= bytes_max / 2 => {
+                part(chunk, &piece[..fitting(piece, bytes_max).max(1)])
             }
-            return held
-                .entries
-                .part(start, start + fitting(&held.entries[start..stop], bytes_max));
-        }
-        let mut joined = Vec::new();
-        let mut bytes = 0;
-        for entry in self.held.range(place..).flat_map(|h| h.entries.iter()) {
-            if entry.id.index < from {
-                continue;
+            _ => {
+                let entries = pieces.flat_map(|(_, piece)| piece);
+                let count = fitting(entries.clone(), bytes_max).max(1);
+                entries.take(count).cloned().collect()
             }
-            bytes += entry.data.len();
-            if entry.id.index > to || !joined.is_empty() && bytes > bytes_max {
-                break;
-            }
-            joined.push(entry.clone());
         }
-        joined.into()
     }
 
     /// Appends to `out` the entries `from..=to`, all of them held, as many as fit into `bytes_max`
     /// of payload, and at least one. Returns the index of the last.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn share(
         &mut self,
         from: Index,
@@ -242,83 +197,63 @@ impl Tail {
         bytes_max: usize,
         out: &mut EntryParts,
     ) -> Index {
-        self.seal();
         match self.just(from, to) {
-            Some(held) if held.payload <= bytes_max => {
-                out.push(held.entries.clone());
+            Some(chunk) if chunk.payload <= bytes_max => {
+                out.push(Entries::sharing(chunk));
                 to
             }
-            _ => {
-                self.share_some(from, to, bytes_max, out);
-                out.last().map_or(from.prev(), |e| e.id.index)
-            }
+            _ => self.share_pieces(from, to, bytes_max, out),
         }
     }
 
     #[inline(never)]
-    fn share_some(&self, from: Index, to: Index, bytes_max: usize, out: &mut EntryParts) {
-        let place = self.place(from);
-        let mut room = bytes_max;
-        for held in self.held.range(place..) {
-            if held.first > to {
-                return;
+    fn share_pieces(
+        &mut self,
+        from: Index,
+        to: Index,
+        mut room: usize,
+        out: &mut EntryParts,
+    ) -> Index {
+        for (chunk, piece) in self.pieces(from, to) {
+            let fits = if chunk.payload <= room { piece.len() } else { fitting(piece, room) };
+            let taken = part(chunk, &piece[..fits.max(usize::from(out.is_empty()))]);
+            room = room.saturating_sub(taken.payload_bytes());
+            out.push(taken);
+            if fits < piece.len() {
+                break;
             }
-            let start = from.0.saturating_sub(held.first.0) as usize;
-            let stop = held.entries.len().min((to.0 + 1 - held.first.0) as usize);
-            if held.payload <= room {
-                room -= held.payload;
-                out.push(held.entries.part(start, stop));
-                continue;
-            }
-            let fits = fitting(&held.entries[start..stop], room);
-            let first = out.is_empty() || fits > 1 || held.entries[start].data.len() <= room;
-            if first {
-                out.push(held.entries.part(start, start + fits));
-            }
-            if start + fits < stop || !first {
-                return;
-            }
-            room = room.saturating_sub(held.payload);
         }
+        out.last_index().unwrap_or(from.prev())
     }
 
     /// The payload of the entries `from..=to` that are held.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn payload(&mut self, from: Index, to: Index) -> usize {
-        self.seal();
         match self.just(from, to) {
-            Some(held) => held.payload,
+            Some(chunk) => chunk.payload,
             None => self.sum_payload(from, to),
         }
     }
 
     #[inline(never)]
-    fn sum_payload(&self, from: Index, to: Index) -> usize {
-        let place = self.place(from);
-        let mut sum = 0;
-        for held in self.held.range(place.min(self.held.len())..) {
-            if held.first > to {
-                return sum;
-            }
-            let start = from.0.saturating_sub(held.first.0) as usize;
-            let stop = held.entries.len().min((to.0 + 1 - held.first.0) as usize);
-            let whole = start == 0 && stop == held.entries.len();
-            let part =
-                |h: &Held| h.entries[start.min(stop)..stop].iter().map(|e| e.data.len()).sum();
-            sum += if whole { held.payload } else { part(held) };
-        }
-        sum
+    fn sum_payload(&mut self, from: Index, to: Index) -> usize {
+        self.pieces(from, to).map(|(_, piece)| payload(piece)).sum()
     }
 }
 
-/// How many entries fit into `bytes_max` of payload; at least one.
-fn fitting(entries: &[Entry], bytes_max: usize) -> usize {
+/// These entries of a chunk: itself if they are all, else a copy.
+fn part(chunk: &Shared<Chunk>, piece: &[Entry]) -> Entries {
+    if piece.len() == chunk.entries.len() { Entries::sharing(chunk) } else { piece.to_vec().into() }
+}
+
+/// How many entries fit into `bytes_max` of payload.
+fn fitting<'a>(entries: impl IntoIterator<Item = &'a Entry>, bytes_max: usize) -> usize {
     let mut bytes = 0;
-    let fits = entries.iter().take_while(|e| {
+    let fits = entries.into_iter().take_while(|e| {
         bytes += e.data.len();
         bytes <= bytes_max
     });
-    fits.count().max(1)
+    fits.count()
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use crate::entry::Entry;
+use super::chunk::Chunk;
 use crate::error::BootError;
 use crate::ids::{Index, LogId, Term};
 use crate::storage::{Storage, StorageError};
@@ -90,6 +90,7 @@ impl TermRuns {
         }
     }
 
+    #[cold]
     fn older_term_at(&self, index: Index) -> Option<Term> {
         let after = self.runs.partition_point(|r| r.index <= index);
         after.checked_sub(1).map(|i| self.runs[i].term)
@@ -129,19 +130,21 @@ impl TermRuns {
         self.newest = id;
     }
 
-    /// Notes the next entries, of which there is at least one.
+    /// Notes the next entries.
     #[inline(always)]
-    pub(crate) fn push_all(&mut self, entries: &[Entry]) {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
-            return;
-        };
+    pub(crate) fn push_all(&mut self, chunk: &Chunk) {
         // Equal at both ends is equal throughout.
-        self.push(first.id);
-        if first.id.term == last.id.term {
-            self.last = last.id.index;
+        let goes_on = LogId::new(self.newest.term, Index(self.last.0 + 1));
+        if chunk.first == goes_on && chunk.last.term == goes_on.term {
+            self.last = chunk.last.index;
         } else {
-            entries[1..].iter().for_each(|e| self.push(e.id));
+            self.push_each(chunk);
         }
+    }
+
+    #[cold]
+    fn push_each(&mut self, chunk: &Chunk) {
+        chunk.entries.iter().for_each(|e| self.push(e.id));
     }
 
     /// Forgets what is before `base`, which becomes the base.

@@ -92,6 +92,13 @@ impl Progress {
         }
     }
 
+    /// Whether entries leave as they come, and nothing else is to be done for it.
+    #[inline(always)]
+    pub(crate) fn keeps_up(&self, config: &Config) -> bool {
+        let follows = matches!(self.state, ProgressState::Replicate);
+        follows && !self.poke && !self.fetching && !self.inflights.is_full(config)
+    }
+
     /// A message whose last entry is `last` (or which has none) has left, with so much payload.
     #[inline]
     pub(crate) fn sent(&mut self, last: Option<Index>, bytes: usize) {

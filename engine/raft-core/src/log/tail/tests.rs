@@ -1,4 +1,4 @@
-use super::{OVERHEAD, Tail};
+use super::{Chunk, OVERHEAD, Tail};
 use crate::entry::{Entry, EntryKind};
 use crate::ids::{Index, LogId, Term};
 use crate::log::EntryParts;
@@ -13,14 +13,14 @@ fn entry(index: u64) -> Entry {
 /// Entries 1..=9 in chunks of one, two, one, four and one that is open.
 fn tail() -> Tail {
     let mut tail = Tail::new(Index(1));
-    tail.push(entry(1));
+    tail.push(entry(1), usize::MAX);
     tail.seal();
-    tail.push(entry(2));
-    tail.push(entry(3));
+    tail.push(entry(2), usize::MAX);
+    tail.push(entry(3), usize::MAX);
     tail.seal();
-    tail.push_all([entry(4)].into_iter().collect());
-    tail.push_all((5..=8).map(entry).collect());
-    tail.push(entry(9));
+    tail.push_all(Chunk::of([entry(4)].into()).unwrap());
+    tail.push_all(Chunk::of((5..=8).map(entry).collect()).unwrap());
+    tail.push(entry(9), usize::MAX);
     tail
 }
 
@@ -74,7 +74,7 @@ fn truncation_leaves_what_is_before() {
         tail.truncate(Index(from));
         let kept = from - 1;
         assert_eq!(tail.bytes(), kept as usize * (5 + OVERHEAD));
-        tail.push(entry(from));
+        tail.push(entry(from), usize::MAX);
         assert_eq!(share(&mut tail, 1, from, usize::MAX), (1..=from).collect::<Vec<_>>());
     }
     let mut behind = tail();
@@ -98,13 +98,33 @@ fn eviction_goes_by_whole_chunks() {
 #[test]
 fn the_memory_of_a_chunk_is_used_again() {
     let mut tail = Tail::new(Index(1));
-    tail.push(entry(1));
+    tail.push(entry(1), usize::MAX);
     tail.evict(Index(1), 0);
-    let kept = tail.open.as_ref().map(|chunk| (chunk.len(), chunk.capacity() > 0));
+    let kept = tail.open.as_ref().map(|chunk| (chunk.entries.len(), chunk.entries.capacity() > 0));
     assert_eq!(kept, Some((0, true)));
-    tail.push(entry(2));
+    tail.push(entry(2), usize::MAX);
     let shared = tail.read(Index(2), Index(2), 99);
     tail.evict(Index(2), 0);
     assert_eq!(shared.len(), 1, "what is still looked at stays");
     assert!(tail.open.is_none());
+}
+
+#[test]
+fn what_is_proposed_at_once_leaves_in_messages_without_a_copy() {
+    let mut tail = Tail::new(Index(1));
+    (1..=7).for_each(|index| tail.push(entry(index), 17));
+    let mut held = EntryParts::default();
+    tail.share(Index(1), Index(7), usize::MAX, &mut held);
+    assert_eq!(held.parts().iter().map(|part| part.len()).collect::<Vec<_>>(), [3, 3, 1]);
+    for part in held.parts() {
+        assert_eq!(tail.read(part[0].id.index, Index(7), 17).as_ptr(), part.as_ptr());
+    }
+}
+
+#[test]
+fn a_commit_between_two_proposals_does_not_part_them() {
+    let mut tail = tail();
+    assert_eq!(tail.payload(Index(2), Index(6)), 25);
+    tail.push(entry(10), usize::MAX);
+    assert_eq!(indices(&tail.newest().unwrap().entries), [9, 10]);
 }
