@@ -42,7 +42,7 @@ pub struct ReplicaRemains {
     pub trusted: bool,
     /// The group, of whatever life.
     pub group: GroupId,
-    /// The last entry of its log.
+    /// The last entry of its log, or of a snapshot that was about to replace that.
     pub last: LogId,
 }
 
@@ -190,16 +190,19 @@ impl Core {
         let failed = |error| RemainsError::Log { path: path.clone(), error };
         let files = Files::open(path.join("wal")).map_err(failed)?;
         let mut log = Export::open(files).map_err(failed)?;
-        let records = log.entries(CATALOGUE, Index(0)).collect::<Result<Vec<_>, _>>();
+        let records = log.entries(CATALOGUE, LogId::default()).collect::<Result<Vec<_>, _>>();
         let catalogue = Catalogue::read(&records.map_err(failed)?);
         let catalogue = catalogue.ok_or_else(|| RemainsError::Catalogue(path.clone()))?;
+        let snapshots = Folder::at(path.join("snapshots"));
+        let taken = snapshots.list().unwrap_or_default();
         let of = |&Origin { group, .. }: &Origin| {
             let trusted = catalogue.marks.get(&group) != Some(&Mark::Stopped);
             let last = log.log(group).map_or_else(|_| LogId::default(), |log| log.last_id());
+            let end = |index: &Index| Some(snapshots.read(group, *index).ok()?.meta().last);
+            let last = taken.get(&group).into_iter().flatten().filter_map(end).fold(last, Ord::max);
             (group.number(), ReplicaRemains { trusted, group, last })
         };
         let replicas = catalogue.origins().map(of).collect();
-        let snapshots = Folder::at(path.join("snapshots"));
         Ok(Self { path, log, snapshots, replicas })
     }
 
@@ -233,7 +236,7 @@ impl Core {
         state: &mut Replayed<M>,
     ) -> Result<(), RemainsError> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        let mut entries = self.log.entries(group, state.last.index);
+        let mut entries = self.log.entries(group, state.last);
         let ended = loop {
             let entry = match entries.next() {
                 None => break Ok(()),

@@ -8,6 +8,8 @@ use std::path::Path;
 use engine::{
     ApplyBatch, Engine, EngineConfig, GroupId, Remains, RemainsError, RestoreError, StateMachine,
 };
+use raft_core::{ConfState, Index, LogId, NodeId, SnapshotMeta, Term};
+use wal::snapshot::FileWriter;
 
 /// Remembers the last command; all of them begin with these bytes.
 #[derive(Default)]
@@ -27,8 +29,9 @@ impl StateMachine for Last {
     fn digest(&self) -> u64 {
         self.0.len() as u64
     }
-    fn restore_piece(&mut self, _: &[u8]) -> Result<(), RestoreError> {
-        Err(RestoreError("there are none"))
+    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+        self.0 = piece.to_vec();
+        Ok(())
     }
     fn command_version(&self, command: &[u8]) -> u8 {
         u8::from(command.ends_with(b"later"))
@@ -91,4 +94,18 @@ fn what_is_before_damage_can_be_had_and_all_other_groups() {
     found.sort_by_key(|(_, error)| error.is_some());
     assert!(matches!(&found[0], (state, None) if state == b"four"));
     assert!(matches!(&found[1], (state, Some(RemainsError::Log { .. })) if state == b"two"));
+}
+
+#[test]
+fn a_log_that_a_snapshot_was_about_to_replace_is_not_applied() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    write(folder.path(), &[b"one", b"never committed"]);
+    let conf = ConfState::of_voters([NodeId(1)]);
+    let meta = SnapshotMeta { last: LogId::new(Term(9), Index(2)), conf };
+    let path = folder.path().join(format!("core-000/snapshots/{:016x}-{:016x}.snap", 2, 2));
+    let mut file = FileWriter::new(fs::File::create(path).unwrap(), GroupId(2), &meta).unwrap();
+    file.piece(&[MARK, b"of a later leader"].concat()).unwrap();
+    file.finish().unwrap();
+    let mut node = Remains::open(folder.path()).unwrap();
+    assert!(matches!(last(&mut node, 2, 1), (state, None) if state == b"of a later leader"));
 }

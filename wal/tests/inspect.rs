@@ -12,7 +12,7 @@ use common::{
     BLOCK, Driver, STORE, check, config, entry, fill, flip, folder, hard, open, patch, segments,
     used,
 };
-use raft_core::{EntryKind, GroupId, Index};
+use raft_core::{EntryKind, GroupId, Index, LogId};
 use wal::inspect::{
     Export, Files, Follow, InspectError, Item, Quarantine, Verdict, kind_name, stat, tail, verify,
     walk,
@@ -234,7 +234,7 @@ fn a_group_is_exported_as_a_node_would_find_it() {
     flip(&used(dir.path())[1], 5 * BLOCK + 64 + 40 + 1000);
     let mut files = Files::open(dir.path()).unwrap();
     let mut export = Export::open(&mut files).unwrap();
-    let mut entries = export.entries(GroupId(7), Index(0));
+    let mut entries = export.entries(GroupId(7), LogId::default());
     let refused = entries.find_map(Result::err).unwrap();
     assert!(matches!(refused, InspectError::Open(OpenError::Corrupt(_))), "{refused}");
 }

@@ -30,7 +30,16 @@ async fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
     let (well, said) = salvage(&[&file, &folders[0]]);
     assert!(!well && said.contains("in use"), "{said}");
     (0..3).for_each(|place| lost.kill(place));
-    let (well, said) = salvage(&[&file, &folders[0], &folders[1]]);
+    // What one folder cannot give, though its log goes as far, another does.
+    let useless = folders.each_ref().map(|folder| {
+        let copy = folder.with_extension("useless");
+        assert!(Command::new("cp").arg("-r").args([folder, &copy]).status().unwrap().success());
+        std::fs::remove_dir_all(copy.join("snapshots")).unwrap();
+        copy
+    });
+    let (well, said) = salvage(&[&file, &useless[0]]);
+    assert!(!well, "{said}");
+    let (well, said) = salvage(&[&file, &folders[0], &folders[1], &useless[0], &useless[1]]);
     assert!(well, "{said}");
 
     let found = Processes::restored(&file);

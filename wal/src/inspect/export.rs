@@ -54,15 +54,18 @@ impl<F: BorrowMut<Files>> Export<F> {
         self.survey.index.group(group).ok_or(InspectError::NoGroup { group })
     }
 
-    /// The entries of a group behind an index, or from the first that there is, up to one that
-    /// cannot be read.
+    /// The entries of a group that follow one, or from the first that there is, up to one that
+    /// cannot be read. None if the log has another entry in its place: a node can end between
+    /// taking a snapshot from its leader and dropping the log that this replaces.
     pub fn entries(
         &mut self,
         group: GroupId,
-        behind: Index,
+        behind: LogId,
     ) -> impl Iterator<Item = Result<Entry, InspectError>> {
-        let first = self.log(group).map_or(Index(1), GroupLog::first).max(behind.next());
-        (first.0..).map_while(move |index| self.entry(group, Index(index)).transpose())
+        let agrees = |log: &&GroupLog| log.term(behind.index).is_none_or(|t| t == behind.term);
+        let first = self.log(group).ok().filter(agrees).map(GroupLog::first);
+        let indices = first.into_iter().flat_map(move |first| first.max(behind.index.next()).0..);
+        indices.map_while(move |index| self.entry(group, Index(index)).transpose())
     }
 
     /// The entry of a group at `index`; `None` when the log does not have it.

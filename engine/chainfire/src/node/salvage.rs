@@ -72,11 +72,25 @@ pub fn salvage<M: StateMachine>(
     if let Some((_, _, path, _)) = members.iter().find(|member| member.1.cluster != cluster) {
         return Err(SalvageError::Stranger((*path).clone()));
     }
-    let newest = members.into_iter().max_by_key(|(end, ..)| *end);
-    let (_, identity, path, mut log) =
-        newest.ok_or_else(|| SalvageError::Nothing(PathBuf::new()))?;
-    let (mut machine, last, error) = replay(path, group, &make, &mut log)?;
-    let conf = ConfState::of_voters([identity.node]);
+    // How far a folder goes only its replay shows: its log may be damaged, or behind its snapshot.
+    let (mut best, mut wrong) = (None::<(LogId, M, _)>, Vec::new());
+    for (end, identity, path, mut log) in members {
+        match replay(path, group, &make, &mut log) {
+            Ok((machine, last, error)) => {
+                wrong.extend(error.map(|error| (end, error)));
+                if best.as_ref().is_none_or(|(best, ..)| *best < last) {
+                    best = Some((last, machine, identity.node));
+                }
+            }
+            Err(error) => wrong.push((end, error)),
+        }
+    }
+    let wrong = wrong.into_iter().max_by_key(|(end, _)| *end);
+    let Some((last, mut machine, node)) = best else {
+        return Err(wrong.map_or_else(|| SalvageError::Nothing(PathBuf::new()), |(_, error)| error));
+    };
+    let error = wrong.filter(|(end, _)| *end > last).map(|(_, error)| error);
+    let conf = ConfState::of_voters([node]);
     let mut file = FileWriter::new(&mut out, group, &SnapshotMeta { last, conf })?;
     let mut more = machine.begin_snapshot();
     while more {
@@ -102,7 +116,7 @@ fn replay<M: StateMachine>(
         return Err(nothing());
     }
     let (mut last, mut error) = (meta.last, None);
-    for entry in log.entries(group, last.index) {
+    for entry in log.entries(group, last) {
         match entry {
             Ok(entry) => {
                 if entry.kind == EntryKind::Normal {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::io::Write;
 
-use engine::{EntryKind, GroupId, Index};
+use engine::{EntryKind, GroupId, LogId};
 use serde_json::json;
 use wal::inspect::{Export, Files};
 
@@ -27,7 +27,7 @@ pub(super) fn export(
         "last_index": last.0,
     });
     writeln!(out, "{state}")?;
-    for entry in export.entries(group, Index(0)) {
+    for entry in export.entries(group, LogId::default()) {
         let entry = entry?;
         let line = json!({
             "index": entry.id.index.0,
