@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use net::{ClientTls, ClientTlsFiles, Tls, TlsError, TlsFiles};
+use net::{ClientTls, ClientTlsFiles, Tls, TlsFiles};
 use raft_core::NodeId;
 use serde::Deserialize;
 use tokio_rustls::rustls::DEFAULT_VERSIONS;
@@ -29,12 +29,6 @@ pub enum ConfigError {
         /// What is wrong and where.
         error: Box<toml::de::Error>,
     },
-    /// The files for TLS cannot be used. Nothing was started.
-    #[error("TLS between nodes cannot be used: {0}")]
-    Tls(TlsError),
-    /// The files for TLS with clients cannot be used. Nothing was started.
-    #[error("TLS with clients cannot be used: {0}")]
-    ClientTls(TlsError),
 }
 
 /// One node as the file lists it.
@@ -104,11 +98,6 @@ pub struct Config {
     pub tls: Option<TlsEntry>,
     /// TLS with clients.
     pub client_tls: Option<ClientTlsEntry>,
-    /// What these files hold.
-    #[serde(skip)]
-    loaded_tls: Option<Tls>,
-    #[serde(skip)]
-    loaded_client_tls: Option<ClientTls>,
 }
 
 const fn quota_bytes() -> usize {
@@ -124,20 +113,20 @@ fn log() -> String {
 }
 
 impl TlsEntry {
-    fn load(&self, cluster: &str) -> Result<Tls, ConfigError> {
+    fn load(&self, cluster: &str) -> Result<Tls, StartError> {
         let Self { cert, key, ca, domain } = self.clone();
         let domain = domain.unwrap_or_else(|| cluster.to_owned());
-        TlsFiles { cert, key, ca, domain }.load().map_err(ConfigError::Tls)
+        TlsFiles { cert, key, ca, domain }.load().map_err(StartError::Tls)
     }
 }
 
 impl ClientTlsEntry {
-    fn load(&self) -> Result<ClientTls, ConfigError> {
+    fn load(&self) -> Result<ClientTls, StartError> {
         let Self { cert, key, ca } = self.clone();
         // Many probes, and programs that post JSON, offer nothing but HTTP/1.
         let loaded =
             ClientTlsFiles { cert, key, ca }.load_for(DEFAULT_VERSIONS, &["h2", "http/1.1"]);
-        loaded.map_err(ConfigError::ClientTls)
+        loaded.map_err(StartError::ClientTls)
     }
 }
 
@@ -156,12 +145,10 @@ impl Config {
             log: log(),
             tls: None,
             client_tls: None,
-            loaded_tls: None,
-            loaded_client_tls: None,
         }
     }
 
-    /// Reads a file, and those that it names.
+    /// Reads a file. Those that it names are read when the node starts.
     ///
     /// # Errors
     /// [`ConfigError`], one sentence.
@@ -169,19 +156,12 @@ impl Config {
         let wrong = |error| ConfigError::Toml { path: path.to_owned(), error: Box::new(error) };
         let text = std::fs::read_to_string(path)
             .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
-        let mut config: Self = toml::from_str(&text).map_err(wrong)?;
-        if let Some(entry) = &config.client_tls {
-            config.loaded_client_tls = Some(entry.load()?);
-        }
-        if let Some(entry) = &config.tls {
-            config.loaded_tls = Some(entry.load(&config.cluster)?);
-        }
-        Ok(config)
+        toml::from_str(&text).map_err(wrong)
     }
 
     /// What the door needs to speak TLS with clients, if it does.
-    pub(crate) fn client_tls(&self) -> Option<ClientTls> {
-        self.loaded_client_tls.clone()
+    pub(crate) fn client_tls(&self) -> Result<Option<ClientTls>, StartError> {
+        self.client_tls.as_ref().map(ClientTlsEntry::load).transpose()
     }
 
     /// This node among the nodes.
@@ -209,7 +189,7 @@ impl Config {
         Ok(NodeConfig {
             cluster_id: self.cluster_id(),
             join: self.join,
-            tls: self.loaded_tls.clone(),
+            tls: self.tls.as_ref().map(|tls| tls.load(&self.cluster)).transpose()?,
             snapshot_log_bytes: self.snapshot_log_bytes,
             ..NodeConfig::new(NodeId(self.node), members, &self.data)
         })
@@ -228,5 +208,15 @@ mod tests {
         assert_eq!(format!("{read:?}"), format!("{usual:?}"));
         assert_eq!(read.nodes.len(), 3);
         assert!(read.node().is_ok() && read.own().is_some());
+    }
+
+    #[test]
+    fn tls_that_a_program_asks_for_is_not_passed_over() {
+        let mut config = Config::new(1, "test", "data", Vec::new());
+        let gone = || PathBuf::from("no such file");
+        config.tls = Some(TlsEntry { cert: gone(), key: gone(), ca: gone(), domain: None });
+        config.client_tls = Some(ClientTlsEntry { cert: gone(), key: gone(), ca: None });
+        assert!(matches!(config.node(), Err(StartError::Tls(_))));
+        assert!(matches!(config.client_tls(), Err(StartError::ClientTls(_))));
     }
 }

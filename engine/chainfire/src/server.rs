@@ -46,7 +46,7 @@ impl Server {
     /// [`StartError`], one sentence. Nothing runs then.
     pub async fn start(config: &Config) -> Result<Self, StartError> {
         let entry = config.own().ok_or(StartError::Config(NOBODY))?;
-        let client = entry.client;
+        let (client, tls) = (entry.client, config.client_tls()?);
         let bound = |error| StartError::Bind { address: client, error };
         // First: a port that is taken is known before anything runs.
         let listener = connections::listen(client).map_err(bound)?;
@@ -69,7 +69,6 @@ impl Server {
         };
         let (stop, stopped) = oneshot::channel();
         let (door, stopped) = (Door(Arc::new(shared)), async move { drop(stopped.await) });
-        let tls = config.client_tls();
         let scheme = if tls.is_some() { "https" } else { "http" };
         let door = tokio::spawn(connections::serve(listener, tls, door, stopped));
         let me = Member {

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use net::TlsError;
 use raft_core::NodeId;
 
 /// Why a command has no reply, and whether it can have had an effect.
@@ -122,6 +123,12 @@ pub enum StartError {
     /// The settings contradict each other.
     #[error("configuration: {0}")]
     Config(&'static str),
+    /// The files for TLS between nodes cannot be used.
+    #[error("TLS between nodes cannot be used: {0}")]
+    Tls(TlsError),
+    /// The files for TLS with clients cannot be used.
+    #[error("TLS with clients cannot be used: {0}")]
+    ClientTls(TlsError),
     /// The data folder cannot be used.
     #[error("the data folder {path} cannot be used: {error}; choose one this user can write to")]
     Folder {
