@@ -160,6 +160,24 @@ async fn transactions_within_each_other_are_done_or_are_too_deep_for_the_log() {
 }
 
 #[tokio::test]
+async fn a_short_transaction_cannot_ask_for_everything_a_thousand_times() {
+    let node = started().await;
+    for key in ["a", "b", "c"] {
+        node.client.put(key, &"v".repeat(1 << 20)).await.unwrap();
+    }
+    let times = |request, count| {
+        let success = vec![RequestOp { request: Some(request) }; count];
+        TxnRequest { success, ..TxnRequest::default() }
+    };
+    let all = RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
+    let nested = times(Request::Txn(times(Request::Range(all.clone()), 32)), 32);
+    let many = node.client.call::<TxnResponse>("KV/Txn", &nested).await;
+    assert_eq!(many, refused("etcdserver: too many operations in txn request"));
+    let long = node.client.call::<TxnResponse>("KV/Txn", &times(Request::Range(all), 128)).await;
+    assert!(format!("{:?}", long.err()).contains("longer than 256 MiB"));
+}
+
+#[tokio::test]
 async fn who_brings_a_password_learns_that_none_is_needed() {
     let node = started().await;
     let asked = AuthRequest {};

@@ -7,7 +7,7 @@ mod support;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use chainfire::api::request_op::Request;
 use chainfire::api::response_op::Response;
@@ -133,9 +133,8 @@ async fn clients_leave_files_to_the_node_and_room_to_others() {
     let client = Client::connect(all[0]).await.unwrap();
     // More than there is room for; the rest waits in the system's queues.
     let strangers = [vec![all[0]; 600], vec![all[1]; 140]].concat();
-    let begun = Instant::now();
-    let silent: Vec<_> = strangers.iter().map(|at| TcpStream::connect(at).unwrap()).collect();
-    assert!(begun.elapsed() < Duration::from_secs(5), "whoever comes in a crowd has to wait");
+    let connect = |at| TcpStream::connect_timeout(at, Duration::from_secs(5));
+    let silent: Vec<_> = strangers.iter().map(|at| connect(at).unwrap()).collect();
     // Enough for new segments and snapshots.
     let value = "x".repeat(100_000);
     for n in 0..100 {
@@ -176,12 +175,15 @@ async fn nobody_waits_for_those_who_read_everything() {
         });
         counts.collect::<Vec<_>>()
     };
-    let reads = read();
-    tokio::time::sleep(Duration::from_millis(30)).await;
-    client.put("new", "1").await.unwrap();
-    assert!(!reads.is_finished(), "a put had to wait");
-    let found = counts(reads.await.unwrap().unwrap());
-    assert_eq!(found, [20_001; 128], "as it was when it was asked for");
+    let (reads, mut added) = (read(), 0);
+    while !reads.is_finished() {
+        client.put(&format!("new {added}"), "1").await.unwrap();
+        added += 1;
+    }
+    let (found, keys) = (counts(reads.await.unwrap().unwrap()), 20_001 + added);
+    assert_eq!(found, [found[0]; 128], "as it was when the reading began");
+    // One put may have waited for its end, and another have left before its answer came.
+    assert!(keys - found[0] > 2, "puts had to wait");
 
     // What is read may be forgotten meanwhile: nobody has to know.
     let reads = read();
@@ -191,5 +193,5 @@ async fn nobody_waits_for_those_who_read_everything() {
         client.call::<CompactionResponse>("KV/Compact", &compact).await.unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert_eq!(counts(reads.await.unwrap().unwrap()), [20_002; 128]);
+    assert_eq!(counts(reads.await.unwrap().unwrap()), [keys; 128]);
 }

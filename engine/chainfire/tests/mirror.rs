@@ -16,6 +16,7 @@ use chainfire::api::watch_request::RequestUnion;
 use chainfire::api::*;
 use support::client::{Client, Failure};
 use support::process::Processes;
+use support::until;
 use tokio::time::{sleep, timeout};
 
 const TTL: i64 = 3;
@@ -250,12 +251,16 @@ async fn copies_are_right_and_leases_last_whatever_becomes_of_members() {
         one.await.unwrap();
     }
     // Until the last leases have ended: nothing is to happen after the end.
-    sleep(Duration::from_secs(2 * TTL as u64 + 2)).await;
+    sleep(Duration::from_secs(2 * TTL as u64)).await;
     let client = run.connect(0).await;
-    let revision = client.put("k/end", "").await.unwrap();
     let all = RangeRequest { key: "k/".into(), range_end: "k0".into(), ..RangeRequest::default() };
+    until("leases that nobody holds end", async || {
+        let found = client.call::<RangeResponse>("KV/Range", &all).await;
+        found.is_ok_and(|found| found.kvs.iter().all(|kv| kv.lease == 0))
+    })
+    .await;
+    let revision = client.put("k/end", "").await.unwrap();
     let all: RangeResponse = client.call("KV/Range", &all).await.unwrap();
-    assert!(all.kvs.iter().all(|kv| kv.lease == 0), "leases that nobody holds");
     let all: Copy = all.kvs.into_iter().map(|kv| (kv.key.to_vec(), kv)).collect();
     for mirror in mirrors {
         assert_eq!(mirror.await.unwrap(), all);

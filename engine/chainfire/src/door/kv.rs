@@ -18,6 +18,9 @@ use crate::store::{Reading, Reply, Store, StoreError, check_form};
 /// Transactions within each other, the outermost among them. What reads the log takes a hundred
 /// messages within each other, and each transaction is two.
 const DEPTH_MAX: usize = 40;
+/// Conditions and reads of more than one key, in a transaction and all within it: what its three
+/// lists can have. Conditions, and all in one that writes, are gone through in one go.
+const SPANS_MAX: usize = 3 * 128;
 /// Keys that are read in one go: well below a millisecond.
 const KEYS_AT_ONCE: usize = 2000;
 
@@ -28,12 +31,16 @@ async fn read(
     serializable: bool,
     begin: impl Fn(&Store) -> Result<Reading, StoreError> + Clone + Send + 'static,
 ) -> Result<Reading, Refused> {
-    let mut keys_max = KEYS_AT_ONCE;
+    let mut is_again = false;
     loop {
         let begin = begin.clone();
         let first = move |machine: &Machine| {
             let mut reading = begin(&machine.store)?;
-            let more = machine.store.go_on(&mut reading, keys_max)?;
+            // Not the first time: readers that overlap would keep everything for ever.
+            if is_again {
+                machine.store.pin(&mut reading);
+            }
+            let more = machine.store.go_on(&mut reading, KEYS_AT_ONCE)?;
             Ok::<_, StoreError>((reading, more))
         };
         let (mut reading, mut more) = if serializable {
@@ -51,11 +58,12 @@ async fn read(
             };
             match door.node.local(next).await? {
                 Ok(went_on) => (reading, more) = went_on,
-                // The rest was forgotten meanwhile: once more, in one go.
-                Err(_) => break,
+                // The rest was forgotten meanwhile: once more.
+                Err(StoreError::Compacted) => break,
+                Err(error) => return Err(error.into()),
             }
         }
-        keys_max = usize::MAX;
+        is_again = true;
     }
 }
 
@@ -98,6 +106,9 @@ pub(super) async fn txn(door: Arc<Shared>, request: TxnRequest) -> Result<TxnRes
     }
     // Before anything waits: a short text may hold operations that take a hundred times as much.
     check_form(&request)?;
+    if spans(&request) > SPANS_MAX {
+        return Err(StoreError::TooManyOps.into());
+    }
     if puts(&request) {
         check_room(&door)?;
     }
@@ -136,6 +147,15 @@ fn is_deeper(txn: &TxnRequest, depth: usize) -> bool {
         _ => false,
     };
     depth == 0 || txn.success.iter().chain(&txn.failure).any(within)
+}
+
+fn spans(txn: &TxnRequest) -> usize {
+    let of_ops = txn.success.iter().chain(&txn.failure).map(|op| match &op.request {
+        Some(Request::Txn(txn)) => spans(txn),
+        Some(Request::Range(range)) => usize::from(!range.range_end.is_empty()),
+        _ => 0,
+    });
+    txn.compare.iter().filter(|c| !c.range_end.is_empty()).count() + of_ops.sum::<usize>()
 }
 
 /// Whether an operation of it, or of a transaction within it, is such. An empty one is `None`.

@@ -35,6 +35,7 @@ impl From<StoreError> for Refused {
             }
             StoreError::LeaseNotFound | StoreError::MemberNotFound => Code::NotFound,
             StoreError::LeaseExists => Code::FailedPrecondition,
+            StoreError::TooLong => Code::ResourceExhausted,
             StoreError::Unknown => Code::Unimplemented,
         };
         Self(code, error.to_string())

@@ -21,6 +21,9 @@ pub enum StoreError {
     /// A transaction has more than 128 operations in one list. State unchanged.
     #[error("etcdserver: too many operations in txn request")]
     TooManyOps,
+    /// The ranges of a transaction find too much together. State unchanged.
+    #[error("etcdserver: the response would be longer than 256 MiB; ask for fewer ranges at once")]
+    TooLong,
     /// What is asked for was forgotten. State unchanged.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,

@@ -86,6 +86,17 @@ impl Keys {
         revision: i64,
         mut visit: impl FnMut(&Bytes, &Change) -> bool,
     ) {
+        self.visit_all(key, end, revision, |key, change| change.is_none_or(|c| visit(key, c)));
+    }
+
+    /// The same with those that did not exist then but are remembered: they take time as well.
+    pub(super) fn visit_all(
+        &self,
+        key: &[u8],
+        end: &[u8],
+        revision: i64,
+        mut visit: impl FnMut(&Bytes, Option<&Change>) -> bool,
+    ) {
         let Some(bounds) = bounds(key, end) else { return };
         for (key, changes) in self.changes.range::<[u8], _>(bounds) {
             let change = match changes.last() {
@@ -95,8 +106,7 @@ impl Keys {
                     after.checked_sub(1).map(|place| &changes[place])
                 }
             };
-            let existed = change.filter(|change| change.value.is_some());
-            if existed.is_some_and(|change| !visit(key, change)) {
+            if !visit(key, change.filter(|change| change.value.is_some())) {
                 return;
             }
         }

@@ -13,6 +13,7 @@ mod txn;
 mod written;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
@@ -131,6 +132,8 @@ pub struct Store {
     members: BTreeMap<u64, Member>,
     /// A snapshot that is being drawn.
     drawing: Option<Drawing>,
+    /// Shared with readings for which nothing may be dropped.
+    pins: Arc<()>,
 }
 
 impl Store {
@@ -216,7 +219,8 @@ impl Store {
     /// changes at most. Whether there is more to drop. Each member does it when it suits it: what
     /// is dropped here nobody may ask for anyway, but who watches may still be taking it.
     pub fn sweep(&mut self, revision: i64, changes_max: usize) -> bool {
-        self.drawing.is_none() && self.keys.sweep(revision, changes_max)
+        let is_needed = self.drawing.is_some() || Arc::strong_count(&self.pins) > 1;
+        !is_needed && self.keys.sweep(revision, changes_max)
     }
 
     /// Changes before this revision may have been dropped.

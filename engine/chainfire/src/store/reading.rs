@@ -1,6 +1,8 @@
 //! Ranges that are read a part at a time, as they were when that began: a member does nothing else
 //! meanwhile, and one request may want everything, many times over.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::Store;
@@ -12,6 +14,10 @@ use crate::api::{
     KeyValue, RangeRequest, RangeResponse, ResponseHeader, ResponseOp, SortOrder, SortTarget,
     TxnRequest, TxnResponse,
 };
+
+/// No further range is begun when those before it have found so many bytes: one may be all that
+/// the store holds, but not many times that.
+const FOUND_BYTES_MAX: usize = 256 << 20;
 
 /// What somebody reads, as far as it has been read.
 #[derive(Debug)]
@@ -27,13 +33,17 @@ pub(crate) struct Reading {
     next: Option<Bytes>,
     /// Of a transaction: which of its lists, and of those within it, is done.
     path: Vec<bool>,
+    /// What the ranges before this one have found, in bytes.
+    bytes: usize,
+    /// Keeps the store from dropping what is still to be read.
+    pin: Option<Arc<()>>,
 }
 
 impl Reading {
     pub(super) fn new(revision: i64, ranges: Vec<RangeRequest>, path: Vec<bool>) -> Self {
         let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
         let found = vec![RangeResponse { header, ..RangeResponse::default() }; ranges.len()];
-        Self { revision, ranges, found, place: 0, next: None, path }
+        Self { revision, ranges, found, place: 0, next: None, path, bytes: 0, pin: None }
     }
 
     fn answers(ranges: Vec<RangeRequest>, found: Vec<RangeResponse>) -> Vec<RangeResponse> {
@@ -73,10 +83,16 @@ impl Store {
         Ok(Reading::new(self.revision(), ranges, path))
     }
 
+    /// Nothing is dropped, though it is compacted, for as long as this reading is there.
+    pub(crate) fn pin(&self, reading: &mut Reading) {
+        reading.pin = Some(Arc::clone(&self.pins));
+    }
+
     /// Goes on, through so many keys at most. Whether there is more.
     ///
     /// # Errors
     /// [`StoreError::Compacted`]: what is left to read has been dropped meanwhile.
+    /// [`StoreError::TooLong`].
     pub(crate) fn go_on(
         &self,
         reading: &mut Reading,
@@ -87,12 +103,16 @@ impl Store {
             if revision < self.swept() {
                 return Err(StoreError::Compacted);
             }
+            if reading.bytes > FOUND_BYTES_MAX {
+                return Err(StoreError::TooLong);
+            }
             let from = reading.next.take().unwrap_or_else(|| range.key.clone());
             let found = &mut reading.found[reading.place];
             reading.next = self.read(range, &from, revision, &mut keys_max, found);
             if reading.next.is_some() {
                 return Ok(true);
             }
+            reading.bytes += found.kvs.iter().map(|kv| weight(range, kv)).sum::<usize>();
             reading.place += 1;
         }
         Ok(false)
@@ -117,12 +137,13 @@ impl Store {
     ) -> Option<Bytes> {
         let enough = limit(range).filter(|_| is_by_key(range) && !range.count_only);
         let (enough, mut next) = (enough.unwrap_or(usize::MAX), None);
-        self.keys.visit(from, &range.range_end, revision, |key, change| {
+        self.keys.visit_all(from, &range.range_end, revision, |key, change| {
             if *keys_max == 0 {
                 next = Some(key.clone());
                 return false;
             }
             *keys_max -= 1;
+            let Some(change) = change else { return true };
             found.count += 1;
             if !range.count_only && is_wanted(range, change.revision, change.created) {
                 if found.kvs.len() < enough {
@@ -135,6 +156,11 @@ impl Store {
         });
         next
     }
+}
+
+/// What a key takes in an answer, in bytes.
+fn weight(range: &RangeRequest, kv: &KeyValue) -> usize {
+    size_of::<KeyValue>() + kv.key.len() + if range.keys_only { 0 } else { kv.value.len() }
 }
 
 fn limit(range: &RangeRequest) -> Option<usize> {

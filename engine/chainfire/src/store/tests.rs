@@ -465,6 +465,15 @@ fn what_is_read_in_parts_is_as_it_was_at_the_beginning() {
     let revision = store.revision();
     apply(&mut store, What::Compact(CompactionRequest { revision, physical: false })).unwrap();
     assert_eq!(store.go_on(&mut reading, 3), Ok(true), "it is still there");
+    let mut pinned = store.begin_range(&all).unwrap();
+    store.pin(&mut pinned);
+    store.sweep(revision, 1000);
+    assert_eq!(store.go_on(&mut reading, 3), Ok(true), "it is kept");
+    drop(pinned);
     store.sweep(revision, 1000);
     assert_eq!(store.go_on(&mut reading, 3), Err(StoreError::Compacted));
+    let (key, range_end) = (all.key.clone(), all.range_end.clone());
+    apply(&mut store, What::Delete(DeleteRangeRequest { key, range_end, prev_kv: false })).unwrap();
+    let mut reading = store.begin_range(&all).unwrap();
+    assert_eq!(store.go_on(&mut reading, 3), Ok(true), "keys that are gone take time as well");
 }
