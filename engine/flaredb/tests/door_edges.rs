@@ -431,3 +431,37 @@ fn a_lock_is_given_up_by_who_holds_it() {
         assert_eq!(client.text(&mut host, command), answer, "{command}");
     }
 }
+
+/// What RESTORE takes for a value: the version behind it, and no checksum.
+fn payload(value: &[u8]) -> Vec<u8> {
+    [value, &[12, 0], &[0; 8]].concat()
+}
+
+#[test]
+fn a_restore_that_is_sent_again_takes_effect_once() {
+    let mut host = Host::new(1);
+    let mut client = host.connect();
+    let Reply::Integer(session) = client.ask(&mut host, "FLARE.SESSION OPEN") else { panic!() };
+    let (session, old) = (session.to_string(), payload(b"\0\x03old"));
+    let once: [&[u8]; 9] =
+        [b"FLARE.ONCE", session.as_bytes(), b"0", b"0", b"RESTORE", b"k", b"0", &old, b"REPLACE"];
+    assert_eq!(client.raw(&mut host, &once), b"+OK\r\n");
+    assert_eq!(client.send(&mut host, b"GETSET k new\r\n"), b"$3\r\nold\r\n");
+    assert_eq!(client.raw(&mut host, &once), b"+OK\r\n");
+    assert_eq!(client.send(&mut host, b"GET k\r\n"), b"$3\r\nnew\r\n");
+}
+
+#[test]
+fn a_restore_that_is_refused_leaves_the_key() {
+    let mut host = Host::new(1);
+    let mut client = host.connect();
+    let key = vec![b'k'; 100_000];
+    client.raw(&mut host, &[b"SET", &key, b"v"]);
+    let empty = vec![4, 0];
+    let many_deadlines = [&[24][..], &[1; 5], &[0; 3], &[60], &[1, 0, 0].repeat(60)].concat();
+    for (hash, why) in [(empty, "payload"), (many_deadlines, "larger than a log entry")] {
+        let told = client.raw(&mut host, &[b"RESTORE", &key, b"0", &payload(&hash), b"REPLACE"]);
+        assert!(String::from_utf8_lossy(&told).contains(why), "{}", told.escape_ascii());
+        assert_eq!(client.raw(&mut host, &[b"GET", &key]), b"$1\r\nv\r\n");
+    }
+}

@@ -9,6 +9,7 @@ use crate::kv::entry::{
 };
 use crate::kv::{ABSENT, Query, Write};
 use crate::rdb::{Value, parse_payload};
+use crate::session::Transaction;
 
 pub(super) fn dump(call: &mut Call<'_>) -> Executed {
     call.read(&Query::Dump(call.args.at(1)))
@@ -57,7 +58,13 @@ pub(super) fn restore(call: &mut Call<'_>) -> Executed {
             steps
                 .push(Write::Set { key, value, life: Life::Forever, presence, answer }.encode(now));
         }
+        Value::Hash(fields) if fields.is_empty() => return Err(Refusal::BAD_PAYLOAD),
         Value::Hash(fields) => {
+            // Each deadline is a step that names the key: known before they take the memory.
+            let dying = fields.iter().filter(|field| field.deadline.is_some()).count();
+            if dying * key.len() > Transaction::BYTES_MAX {
+                return Err(Refusal::LONG_TRANSACTION);
+            }
             let pairs = fields.iter().flat_map(|field| [&field.name[..], &field.value]);
             steps.push(hash_set(now, key, pairs, HashSet::Status));
             for field in &fields {

@@ -46,6 +46,7 @@ impl Once {
             |entry: &Bytes| Op::Write(Write::Once { session, write, first, entry }.encode(now));
         Ok(match action {
             Action::Keyed(Op::Write(entry)) => Action::Keyed(wrap(&entry)),
+            Action::Retold(Op::Write(entry), retold) => Action::Retold(wrap(&entry), retold),
             Action::Slot(slot, Op::Write(entry)) => Action::Slot(slot, wrap(&entry)),
             Action::Gather(_, Op::Write(_)) => return Err(Refusal::NOT_ONCE),
             other => other,
