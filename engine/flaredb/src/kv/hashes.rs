@@ -157,14 +157,11 @@ impl Kv {
             FieldAnswer::Value => ArrayWriter::array(reply),
         };
         for name in fields.iter() {
-            let record = head.and_then(|head| self.fields.get(head.hash, name));
             if answer == FieldAnswer::Value {
+                let record = head.and_then(|head| self.fields.get(head.hash, name));
                 answers.item(record.map(Record::value));
             }
-            let fate = match (record.cloned(), &mut head) {
-                (Some(record), Some(head)) => self.expire_field(head, name, &record, life, when),
-                _ => NO_FIELD,
-            };
+            let fate = head.as_mut().map_or(NO_FIELD, |h| self.expire_field(h, name, life, when));
             if answer == FieldAnswer::Fate {
                 answers.integer(fate);
             }
@@ -183,14 +180,8 @@ impl Kv {
     }
 
     /// Sets when a field dies; gives what became of it.
-    fn expire_field(
-        &mut self,
-        head: &mut Head,
-        name: &[u8],
-        record: &Record,
-        life: Life,
-        when: ExpireIf,
-    ) -> i64 {
+    fn expire_field(&mut self, head: &mut Head, name: &[u8], life: Life, when: ExpireIf) -> i64 {
+        let Some(record) = self.fields.get(head.hash, name) else { return NO_FIELD };
         let before = record.deadline();
         let after = self.deadline(life, before);
         if life == Life::Forever && before.is_none() {
@@ -199,7 +190,11 @@ impl Kv {
         if !when.allows(before, after) {
             return 0;
         }
-        let fields = head.fields;
+        // The same name may come a million times, and its value may be long.
+        if after == before && after.is_none_or(|at| at > self.clock.now) {
+            return 1;
+        }
+        let (fields, record) = (head.fields, record.clone());
         self.set_field(head, name, record.value(), after);
         if head.fields < fields { 2 } else { 1 }
     }

@@ -113,6 +113,11 @@ impl Mortals {
         (fields, hashes) != ((None, None), (None, None))
     }
 
+    /// Whether no field is to die, and none ever was of the hashes there are.
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.order.is_empty()
+    }
+
     /// How many places of fields there are.
     pub(super) fn len(&self) -> usize {
         self.by_hash.len()

@@ -88,10 +88,11 @@ impl<'a> Draw<'a> {
 
     /// So many different fields, or all if there are no more.
     pub(super) fn different(&mut self, count: usize) -> Vec<&'a Record> {
-        let count = count.min(self.head.fields as usize);
         if self.all.is_empty() {
-            return self.behind(count);
+            return self.behind(count.min(self.head.fields as usize));
         }
+        // Fewer than the head says while dead ones are not buried.
+        let count = count.min(self.all.len());
         for place in 0..count {
             let other = place + self.number() as usize % (self.all.len() - place);
             self.all.swap(place, other);

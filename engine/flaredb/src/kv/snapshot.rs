@@ -4,6 +4,7 @@
 //! |---|---|
 //! | head | 1, group clock 8, keys that died 8, first slot 2, last slot 2, numbers of hashes |
 //! | times | 6, how far the clock is ahead of stamps 8, the latest session forgotten 8 |
+//! | mortals | 7 alone, if fields have deadlines: a program that knows of none refuses it |
 //! | keys | 2, then for each record its length 4 and the record as it lies in memory |
 //! | fields of hashes | 4, then records likewise |
 //! | a session | 5, then its number, its last use, what it has acknowledged, and its answers |
@@ -29,6 +30,7 @@ const END: u8 = 3;
 const FIELDS: u8 = 4;
 const SESSION: u8 = 5;
 const TIMES: u8 = 6;
+const MORTALS: u8 = 7;
 
 /// Bytes of a head that all have.
 const HEAD_BYTES: usize = 28;
@@ -86,7 +88,11 @@ impl Kv {
         let sessions_sum =
             sessions.iter().fold(sum_of(&times), |sum, one| sum.wrapping_add(sum_of(one)));
         let (clock, fields) = (self.clock.now, self.fields.table.len() > 0);
-        let next = Part::First(vec![head, [&[TIMES][..], &times].concat()].into_iter());
+        let mut first = vec![head, [&[TIMES][..], &times].concat()];
+        if !self.fields.mortals.is_empty() {
+            first.push(vec![MORTALS]);
+        }
+        let next = Part::First(first.into_iter());
         self.drawing = Some(Drawing { clock, records, sessions, sessions_sum, fields, next });
     }
 
@@ -165,6 +171,7 @@ impl Kv {
                 self.clock.ahead = rest.get_u64_le();
                 self.sessions.forgotten = rest.get_u64_le();
             }
+            (MORTALS, Restoring::Records { .. }) if rest.is_empty() => {}
             (KEYS | FIELDS, Restoring::Records { mut sum }) => {
                 while !rest.is_empty() {
                     let Some((record, next)) = next_record(rest) else {

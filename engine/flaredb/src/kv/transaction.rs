@@ -9,7 +9,7 @@ use super::hash::hash;
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::record::{Head, Record};
 use super::sessions;
-use super::{BURIED_PER_ENTRY, Kv, List, Write};
+use super::{BURIED_PER_ENTRY, Kv, List, Query, Write};
 
 /// What a transaction may add to the memory of every replica, in bytes, before no more of its
 /// writes are done: its own length says little, as a few bytes may copy or extend a long value.
@@ -41,6 +41,7 @@ impl Kv {
         let mut answers = ArrayWriter::answers(reply);
         // Once there was too much to read nothing more is read: every replica would go through it.
         let (mut answer, mut too_much) = (Vec::new(), false);
+        let mut sifted = 0;
         for step in steps.iter() {
             answer.clear();
             if too_much && !is_write(step) {
@@ -48,6 +49,7 @@ impl Kv {
             } else if self.bytes() > bytes_max && is_write(step) {
                 error(&mut answer, TOO_LARGE);
             } else {
+                sifted += self.sifted_by(step).unwrap_or(0);
                 self.step(step, &mut answer);
                 too_much |= Answer::decode(&answer) == Some(Answer::Error(TOO_LONG.as_bytes()));
             }
@@ -56,9 +58,22 @@ impl Kv {
                 error(&mut answer, TAKEN);
             }
             answers.item(Some(&answer));
-            too_much |= answers.bytes() > READ_BYTES_MAX;
+            too_much |= answers.bytes() + sifted > READ_BYTES_MAX;
         }
         answers.finish_array();
+    }
+
+    /// Through how many fields a step may go, if it reads a hash that has dead ones. They are in no
+    /// answer but take their time, so each counts as a byte of one.
+    fn sifted_by(&self, step: &[u8]) -> Option<usize> {
+        let Step::Read(query) = Step::decode(step)? else { return None };
+        let (Query::HashAll { key, .. } | Query::HashRandom { key, .. } | Query::Dump(key)) =
+            Query::decode(query)?.1
+        else {
+            return None;
+        };
+        let head = self.table.find(self.table.place(key), key)?.head()?;
+        self.fields.mortals.dies(head.hash, 0, self.clock.now).then_some(head.fields as usize)
     }
 
     /// Bytes of all records: the same on every replica.

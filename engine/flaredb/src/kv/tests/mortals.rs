@@ -1,8 +1,8 @@
 //! Fields of hashes that die by themselves, in great numbers.
 
 use super::*;
-use crate::kv::entry::{HashSet, hash_set, hash_set_for, transaction};
-use crate::kv::query::versions;
+use crate::kv::entry::{HashSet, Step, hash_set, hash_set_for, transaction};
+use crate::kv::query::{HashPart, versions};
 
 /// An entry that sets so many fields that live for ten milliseconds.
 fn dying(key: &[u8], count: usize, now: u64) -> Bytes {
@@ -83,5 +83,43 @@ fn what_lives_among_many_dead_is_drawn_and_once_only() {
         let Some(Answer::Array(items)) = Answer::decode(&reply) else { panic!("{reply:?}") };
         let drawn: std::collections::BTreeSet<_> = items.iter().flatten().collect();
         assert_eq!((items.len() as u64, drawn.len()), (count.min(2000), items.len()));
+    }
+}
+
+#[test]
+fn no_more_are_drawn_of_a_small_hash_than_live() {
+    let mut kv = kv();
+    one(&mut kv, lasting(b"h", 1000));
+    one(&mut kv, dying(b"h", 99, 1000));
+    one(&mut kv, lasting(b"h", 1011));
+    let drawn = Drawn::Different(100);
+    let reply = ask(&mut kv, &Query::HashRandom { key: b"h", drawn, values: false, seed: 1 }, 1011);
+    let Some(Answer::Array(items)) = Answer::decode(&reply) else { panic!("{reply:?}") };
+    assert_eq!(items.iter().flatten().collect::<Vec<_>>(), [b"stays"]);
+}
+
+#[test]
+fn a_transaction_does_not_go_through_the_dead_again_and_again() {
+    let mut kv = kv();
+    one(&mut kv, lasting(b"h", 1000));
+    one(&mut kv, dying(b"h", 30_000, 1000));
+    let query = Query::HashAll { key: b"h", part: HashPart::Names }.encode(1011);
+    let step = Step::Read(&query).encode();
+    let steps = std::iter::repeat_n(&step[..], 200);
+    let reply = one(&mut kv, transaction(1011, std::iter::empty(), steps));
+    let Some(Answer::Answers(all)) = Answer::decode(&reply) else { panic!("{reply:?}") };
+    let is_read = |answer: &&[u8]| matches!(Answer::decode(answer), Some(Answer::Array(_)));
+    assert!((100..200).contains(&all.iter().flatten().filter(is_read).count()));
+}
+
+#[test]
+fn a_snapshot_with_dying_fields_has_a_piece_that_earlier_programs_refuse() {
+    let mut kv = kv();
+    for (entry, is_new) in [(lasting(b"h", 1000), false), (dying(b"h", 1, 1000), true)] {
+        one(&mut kv, entry);
+        kv.begin_snapshot();
+        let pieces = snapshots::drawn(&mut kv, 1000, |_| {});
+        assert_eq!(pieces.iter().any(|piece| piece.first() > Some(&6)), is_new);
+        assert_eq!(snapshots::restored(&pieces).unwrap().digest(), kv.digest());
     }
 }
