@@ -164,7 +164,8 @@ impl Record {
     /// Reads a little of each line of the cache, of the first ones of a long record.
     pub(crate) fn touch(&self) -> u8 {
         let lines = self.packed().iter().step_by(LINE_BYTES).take(TOUCHED_LINES_MAX);
-        lines.fold(0, |sum, byte| sum ^ byte)
+        // It begins anywhere in a line, so its end may lie in one more.
+        lines.chain(self.packed().last()).fold(0, |sum, byte| sum ^ byte)
     }
 
     /// The key.

@@ -57,10 +57,11 @@ impl Segment {
         self.slots[self.locate(place, key)?].record.as_ref()
     }
 
-    /// The slot in which a search for this place begins: its word, and its record if it has one.
-    pub(crate) fn home(&self, place: u64) -> (u64, Option<&Record>) {
-        let slot = &self.slots[place as usize & (self.slots.len() - 1)];
-        (slot.word, slot.record.as_ref())
+    /// Reads the slot in which a search for this place begins, and one in the next line of the
+    /// cache, where many end.
+    pub(crate) fn touch(&self, place: u64) -> u64 {
+        let word = |step: usize| self.slots[(place as usize + step) & (self.slots.len() - 1)].word;
+        word(0) ^ word(2)
     }
 
     /// The record in this slot, to be changed without changing its key.

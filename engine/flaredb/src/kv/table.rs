@@ -7,6 +7,7 @@
 
 use std::ops::ControlFlow;
 
+use super::apply::LOOK_AHEAD;
 use super::cursor::Cursor;
 use super::hash::{PLACE_BITS, place};
 use super::record::Record;
@@ -57,12 +58,15 @@ impl Table {
 
     /// Has the processor fetch the slots at these places, then the records in them.
     pub(crate) fn fetch(&self, places: &[u64]) {
-        let home = |place: &u64| self.segments[self.segment_of(*place)].home(*place);
-        let slots = places.iter().fold(0, |sum, place| sum ^ home(place).0);
+        let home = |place: &u64| self.segments[self.segment_of(*place)].touch(*place);
         // What was read must seem to be needed, or nothing is.
-        std::hint::black_box(slots);
-        let bytes = places.iter().filter_map(|place| home(place).1).map(Record::touch);
-        std::hint::black_box(bytes.fold(0, |sum, byte| sum ^ byte));
+        std::hint::black_box(places.iter().fold(0, |sum, place| sum ^ home(place)));
+        // All searches first: the processor guesses their ends wrong, and would drop the fetches.
+        let mut records = [None; LOOK_AHEAD];
+        for (record, place) in records.iter_mut().zip(places) {
+            *record = self.at(*place).next();
+        }
+        std::hint::black_box(records.into_iter().flatten().fold(0, |sum, r| sum ^ r.touch()));
     }
 
     /// The record of this key, to be changed without changing its key.
