@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use multi_raft::MultiReady;
-use raft_core::{Applied, EntryKind, GroupId, LogId, Storage};
+use raft_core::{Applied, Entry, EntryKind, GroupId, LogId, Storage};
 
-use crate::persist::ENTRY_OVERHEAD;
+use crate::persist::weight;
 use crate::shard::{Outlet, Replica, Shard};
 use crate::state_machine::ApplyBatch;
 
@@ -43,70 +43,70 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Applies all committed entries of a poll: they come in runs, one per group.
+    /// Applies all committed entries of a poll: they come in parts, those of a group together.
     fn apply(&mut self, ready: &mut MultiReady, io: &mut impl Outlet) {
         let mut committed = ready.committed_entries.drain(..).peekable();
-        while let Some((group, entry)) = committed.peek() {
-            let group = *group;
-            if !self.understands(group, entry) {
-                self.stop_outgrown(group, entry.id, io);
+        while let Some((group, part)) = committed.next() {
+            let (known, unknown) = part.split_at(self.understood(group, &part));
+            let unknown = unknown.first().map(|entry| entry.id);
+            if let Some(last) = known.last().map(|entry| entry.id) {
+                self.note_commit(group, last, io);
+                self.apply_part(group, known, io);
+                let bytes = weight(known) as u64;
+                // What nobody looks at any more the group's log may use again.
+                drop(part);
+                self.finish_part(group, last, bytes, io);
+            }
+            if let Some(next) = unknown {
+                self.stop_outgrown(group, next, io);
                 while committed.next_if(|(g, _)| *g == group).is_some() {}
-                continue;
-            }
-            // The first was just looked at.
-            let (mut last, mut is_known) = (LogId::default(), true);
-            self.apply_scratch.clear();
-            let mut bytes = 0;
-            while let Some((_, entry)) = committed.next_if(|(g, entry)| {
-                *g == group && (std::mem::take(&mut is_known) || self.understands(group, entry))
-            }) {
-                last = entry.id;
-                bytes += (entry.data.len() + ENTRY_OVERHEAD) as u64;
-                match entry.kind {
-                    EntryKind::Normal => self.apply_scratch.push((entry.id, entry.data)),
-                    // It concerns the replica alone.
-                    EntryKind::NoOp => {}
-                    EntryKind::ConfChange => {
-                        // What was proposed before it is answered before it.
-                        self.apply_run(group, io);
-                        self.apply_scratch.clear();
-                        self.tell_of(group, None);
-                        if let Some(to) = self.claim(group, last, io) {
-                            let index = Bytes::from(last.index.to_string());
-                            self.answer(to, Ok(index), io);
-                        }
-                    }
-                }
-            }
-            self.note_commit(group, last, io);
-            self.apply_run(group, io);
-            // Whoever still waits for a place up to here lost it, to an empty entry for instance.
-            let claimed = self.claim(group, last, io);
-            debug_assert!(claimed.is_none(), "an applied entry was claimed twice");
-            let is_replaying = |replica: &mut Replica| replica.is_replaying();
-            let was_replaying = self.replica(group).is_some_and(is_replaying);
-            self.note_applied(group, last, bytes);
-            self.serve_reads(group, last.index, None, io);
-            if self.raft.applied(group, Applied(last.index)).is_err() {
-                tracing::error!(%group, "applied entries of a group that is not here");
-            }
-            if was_replaying && !self.replica(group).is_some_and(is_replaying) {
-                self.unpark(group, io);
             }
         }
     }
 
-    /// Applies the entries in the scratch list to one group. Reads have their turn in between,
-    /// where they stood when they came.
-    fn apply_run(&mut self, group: GroupId, io: &mut impl Outlet) {
-        let entries = std::mem::take(&mut self.apply_scratch);
+    fn apply_part(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Outlet) {
+        for run in entries.chunk_by(|a, b| a.kind == EntryKind::Normal && b.kind == a.kind) {
+            let Entry { id, kind, .. } = run[0];
+            match kind {
+                EntryKind::Normal => self.apply_commands(group, run, io),
+                // It concerns the replica alone.
+                EntryKind::NoOp => {}
+                EntryKind::ConfChange => {
+                    self.tell_of(group, None);
+                    if let Some(to) = self.claim(group, id, io) {
+                        self.answer(to, Ok(Bytes::from(id.index.to_string())), io);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Everything up to `last` is applied, which took so many more bytes of the log.
+    fn finish_part(&mut self, group: GroupId, last: LogId, bytes: u64, io: &mut impl Outlet) {
+        // Whoever still waits for a place up to here lost it, to an empty entry for instance.
+        let claimed = self.claim(group, last, io);
+        debug_assert!(claimed.is_none(), "an applied entry was claimed twice");
+        let is_replaying = |replica: &mut Replica| replica.is_replaying();
+        let was_replaying = self.replica(group).is_some_and(is_replaying);
+        self.note_applied(group, last, bytes);
+        self.serve_reads(group, last.index, None, io);
+        if self.raft.applied(group, Applied(last.index)).is_err() {
+            tracing::error!(%group, "applied entries of a group that is not here");
+        }
+        if was_replaying && !self.replica(group).is_some_and(is_replaying) {
+            self.unpark(group, io);
+        }
+    }
+
+    /// Applies commands to one group. Reads have their turn in between, where they stood when they
+    /// came.
+    fn apply_commands(&mut self, group: GroupId, mut rest: &[Entry], io: &mut impl Outlet) {
         let mut replies = std::mem::take(&mut self.replies);
-        self.metrics.entries_applied.add(entries.len() as u64);
-        let mut rest = &entries[..];
-        while let Some((next, _)) = rest.first() {
+        self.metrics.entries_applied.add(rest.len() as u64);
+        while let Some(next) = rest.first().map(|entry| entry.id) {
             let before_reads = self.entries_before_reads(group, rest);
             if before_reads == 0 {
-                self.serve_reads(group, next.index.prev(), Some(*next), io);
+                self.serve_reads(group, next.index.prev(), Some(next), io);
                 continue;
             }
             let Some(replica) = self.replica(group) else { break };
@@ -114,13 +114,22 @@ impl<S: Storage> Shard<S> {
             replica.machine.apply(&mut batch);
             let (now, later) = rest.split_at(batch.taken().max(1));
             rest = later;
-            for (place, (id, _)) in now.iter().enumerate() {
-                if let Some(reply_to) = self.claim(group, *id, io) {
-                    self.answer(reply_to, Ok(Bytes::copy_from_slice(replies.reply(place))), io);
+            if replica.writes.is_empty() {
+                continue;
+            }
+            // Most writes are told the same as the one before: they share it.
+            let mut reply = Bytes::new();
+            for (place, entry) in now.iter().enumerate() {
+                if let Some(reply_to) = self.claim(group, entry.id, io) {
+                    if reply != replies.reply(place) {
+                        reply = Bytes::copy_from_slice(replies.reply(place));
+                    }
+                    let is_repeated = reply == replies.reply(place + 1);
+                    let own = if is_repeated { reply.clone() } else { std::mem::take(&mut reply) };
+                    self.answer(reply_to, Ok(own), io);
                 }
             }
         }
         self.replies = replies;
-        self.apply_scratch = entries;
     }
 }

@@ -76,8 +76,8 @@ pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bi
 pub use news::{Event, Events};
 pub use protocol::{ConnectionInfo, Door, Protocol, ProtocolFactory, Ticket};
 pub use raft_core::{
-    ConfChange, ConfChangeError, ConfState, ConfStep, EntryKind, GroupId, Index, LogId, NodeId,
-    Term, TransferError, Transition,
+    ConfChange, ConfChangeError, ConfState, ConfStep, Entry, EntryKind, GroupId, Index, LogId,
+    NodeId, Term, TransferError, Transition,
 };
 pub use remains::{Remains, RemainsError, Replayed, ReplicaRemains};
 pub use request::{Op, Outcome, RequestError};

@@ -25,6 +25,22 @@ pub(crate) const ENTRY_OVERHEAD: usize = 64;
 pub(crate) fn unit_bytes_max(segment_bytes: u64) -> usize {
     UNIT_BYTES_MAX.min(segment_bytes as usize / 2)
 }
+
+/// What entries take in the log, in bytes.
+pub(crate) fn weight(entries: &[Entry]) -> usize {
+    entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum()
+}
+
+/// How many of the entries go into a unit of so many bytes; the first does in any case.
+fn fitting(entries: &[Entry], bytes_max: usize) -> usize {
+    let mut bytes = 0;
+    let overflows = |entry| {
+        bytes += weight(slice::from_ref(entry));
+        bytes > bytes_max
+    };
+    entries.iter().position(overflows).map_or(entries.len(), |place| place.max(1))
+}
+
 /// Ticks between tries while the log takes nothing.
 const RETRY_TICKS: u64 = 10;
 /// Ticks after which a log that takes nothing has a full disk.
@@ -82,7 +98,6 @@ pub(crate) struct Persistence {
     /// Since when there is no room, as was told.
     stuck_since: Option<Tick>,
     backlog: VecDeque<Unit>,
-    entries: Vec<Entry>,
     /// Logs that give way to a snapshot with the batch that comes next, in ascending order.
     restarts: VecDeque<(GroupId, LogId)>,
 }
@@ -125,27 +140,27 @@ impl Persistence {
         self.is_stuck().then_some(Tick(now.0 + RETRY_TICKS))
     }
 
-    /// Adds the gathered entries as one unit. False if the log has failed.
+    /// Adds one unit. False if the log has failed.
     fn add(
         &mut self,
         group: GroupId,
         restart: Option<LogId>,
         hard_state: Option<HardState>,
+        entries: &[Entry],
         mark: &mut u64,
         io: &mut impl Outlet,
     ) -> bool {
         if !self.is_stuck() {
-            match io.persist(group, restart, hard_state, &self.entries) {
+            match io.persist(group, restart, hard_state, entries) {
                 Persisted::At(at) => {
                     *mark = at;
-                    self.entries.clear();
                     return true;
                 }
                 Persisted::Later => {}
                 Persisted::Failed => return false,
             }
         }
-        let entries = std::mem::take(&mut self.entries);
+        let entries = entries.to_vec();
         self.backlog.push_back(Unit { group, restart, hard_state, entries, batches: 0 });
         true
     }
@@ -275,22 +290,19 @@ impl<S: Storage> Shard<S> {
             };
             let mut restart = log.take_restart(group);
             let mut state = states.next_if(|(g, _)| *g == group).map(|(_, state)| state);
-            let mut bytes = 0;
-            log.entries.clear();
-            while let Some((_, entry)) = entries.next_if(|(g, _)| *g == group) {
-                let weight = entry.data.len() + ENTRY_OVERHEAD;
-                if bytes > 0 && bytes + weight > unit_bytes_max {
-                    if !log.add(group, restart.take(), state.take(), &mut mark, io) {
-                        return false;
-                    }
-                    bytes = 0;
+            // Further parts of the group come with the next rounds, in units of their own.
+            let part = entries.next_if(|(g, _)| *g == group).unwrap_or_default().1;
+            bytes_in_all += weight(&part);
+            let mut rest = &part[..];
+            loop {
+                let unit;
+                (unit, rest) = rest.split_at(fitting(rest, unit_bytes_max));
+                if !log.add(group, restart.take(), state.take(), unit, &mut mark, io) {
+                    return false;
                 }
-                bytes += weight;
-                bytes_in_all += weight;
-                log.entries.push(entry);
-            }
-            if !log.add(group, restart, state, &mut mark, io) {
-                return false;
+                if rest.is_empty() {
+                    break;
+                }
             }
         }
         let at = match log.backlog.back_mut() {

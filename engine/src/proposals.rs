@@ -136,7 +136,11 @@ impl<S: Storage> Shard<S> {
         // Nearly always the last place; not after leading, losing leadership with a shortened log,
         // and leading again.
         let key = |id: LogId| (id.index, id.term);
-        let place = replica.writes.partition_point(|w| key(w.id) < key(id));
+        let is_before = |write: &WaitingWrite| key(write.id) < key(id);
+        if replica.writes.back().is_none_or(is_before) {
+            return replica.writes.push_back(WaitingWrite { id, reply_to });
+        }
+        let place = replica.writes.partition_point(is_before);
         replica.writes.insert(place, WaitingWrite { id, reply_to });
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use multi_raft::MultiReady;
-use raft_core::{GroupId, Index, LogId, ReadId, ReadOutcome, Storage, Term};
+use raft_core::{Entry, GroupId, Index, LogId, ReadId, ReadOutcome, Storage, Term};
 
 use crate::request::{Op, RequestError};
 use crate::shard::{Outlet, ReadBatch, Shard, WaitingRead};
@@ -213,17 +213,13 @@ impl<S: Storage> Shard<S> {
     }
 
     /// How many of these entries may be applied before a read has its turn.
-    pub(crate) fn entries_before_reads(
-        &mut self,
-        group: GroupId,
-        entries: &[(LogId, Bytes)],
-    ) -> usize {
+    pub(crate) fn entries_before_reads(&mut self, group: GroupId, entries: &[Entry]) -> usize {
         let waiting = self.replica(group).and_then(|replica| {
             let reads = replica.reads_asked.iter().flat_map(|b| b.reads.front());
             reads.map(|read| read.floor).next()
         });
         let Some(floor) = waiting else { return entries.len() };
-        entries.iter().position(|(id, _)| is_behind(floor, *id)).unwrap_or(entries.len())
+        entries.iter().position(|entry| is_behind(floor, entry.id)).unwrap_or(entries.len())
     }
 }
 

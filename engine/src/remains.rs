@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use raft_core::{EntryKind, GroupId, Index, LogId};
+use raft_core::{Entry, EntryKind, GroupId, Index, LogId};
 use wal::OpenError;
 use wal::inspect::{Export, Files, InspectError};
 
@@ -250,7 +250,7 @@ impl Core {
                     break Err(RemainsError::Later { group, entry: entry.id });
                 }
                 bytes += entry.data.len();
-                batch.push((entry.id, entry.data));
+                batch.push(entry.clone());
             }
             state.last = entry.id;
             if bytes > BATCH_BYTES {
@@ -263,7 +263,7 @@ impl Core {
     }
 }
 
-fn apply(machine: &mut impl StateMachine, commands: &mut Vec<(LogId, raft_core::Bytes)>) {
+fn apply(machine: &mut impl StateMachine, commands: &mut Vec<Entry>) {
     let (mut replies, mut taken) = (Replies::default(), 0);
     while taken < commands.len() {
         let mut batch = ApplyBatch::new(&commands[taken..], &mut replies);

@@ -14,7 +14,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use multi_raft::{MultiRaft, MultiReady};
 use raft_core::{Config, GroupId, LogId, Message, NodeId, NodeMessage, Storage, Term, Tick};
 
@@ -100,7 +99,6 @@ pub(crate) struct Shard<S: Storage> {
     pub(crate) view: Arc<NodeView>,
     pub(crate) metrics: Arc<ShardMetrics>,
     pub(crate) replies: Replies,
-    pub(crate) apply_scratch: Vec<(LogId, Bytes)>,
     /// The log has failed: nothing is promised any more.
     pub(crate) failed: bool,
 }
@@ -137,7 +135,6 @@ impl<S: Storage> Shard<S> {
             view,
             metrics,
             replies: Replies::default(),
-            apply_scratch: Vec::new(),
             failed: false,
         }
     }

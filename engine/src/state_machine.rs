@@ -1,7 +1,7 @@
 //! What an embedder replicates: the state machine contract.
 
 use bytes::Bytes;
-use raft_core::LogId;
+use raft_core::{Entry, LogId};
 
 /// A replicated state machine: one instance per group and node, living on one shard for its whole
 /// life.
@@ -105,7 +105,7 @@ pub struct RestoreError(pub &'static str);
 /// The entries of one `apply` call, and the place for their replies.
 #[derive(Debug)]
 pub struct ApplyBatch<'a> {
-    entries: &'a [(LogId, Bytes)],
+    entries: &'a [Entry],
     next: usize,
     replies: &'a mut Replies,
 }
@@ -145,7 +145,7 @@ impl Replies {
 
 impl<'a> ApplyBatch<'a> {
     /// A batch over these entries, whose replies go to `replies` (cleared first).
-    pub fn new(entries: &'a [(LogId, Bytes)], replies: &'a mut Replies) -> Self {
+    pub fn new(entries: &'a [Entry], replies: &'a mut Replies) -> Self {
         replies.clear();
         Self { entries, next: 0, replies }
     }
@@ -164,7 +164,7 @@ impl<'a> ApplyBatch<'a> {
 
     /// The entries that are left, for a state machine that gains from knowing what comes.
     pub fn upcoming(&self) -> impl Iterator<Item = &'a Bytes> + use<'a> {
-        self.entries[self.next..].iter().map(|(_, data)| data)
+        self.entries[self.next..].iter().map(|entry| &entry.data)
     }
 
     /// The next entry, and the buffer to append its reply to. The reply ends when `next_entry` is
@@ -177,7 +177,7 @@ impl<'a> ApplyBatch<'a> {
         if self.replies.bytes.len() > BYTES_MAX {
             return None;
         }
-        let (id, data) = self.entries.get(self.next)?;
+        let Entry { id, data, .. } = self.entries.get(self.next)?;
         self.next += 1;
         Some((*id, data, &mut self.replies.bytes))
     }
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn long_replies_leave_before_more_are_made() {
-        let entries = [1, 2, 3].map(|n| (LogId::default(), Bytes::from(vec![n])));
+        let entries = [1, 2, 3].map(|n| Entry::command(LogId::default(), Bytes::from(vec![n])));
         let mut replies = Replies::default();
         let mut batch = ApplyBatch::new(&entries, &mut replies);
         while let Some((_, data, reply)) = batch.next_entry() {

@@ -24,11 +24,13 @@ impl<S: Storage> Shard<S> {
         lists.into_iter().flatten().copied().find(lags)
     }
 
-    /// Whether a replica can apply this entry.
-    pub(crate) fn understands(&mut self, group: GroupId, entry: &Entry) -> bool {
+    /// How many of these entries a replica can apply.
+    pub(crate) fn understood(&mut self, group: GroupId, entries: &[Entry]) -> usize {
         let known = self.limits.command_version;
-        let understood = |r: &mut Replica| r.machine.command_version(&entry.data) <= known;
-        entry.kind != EntryKind::Normal || self.replica(group).is_none_or(understood)
+        let Some(Replica { machine, .. }) = self.replica(group) else { return entries.len() };
+        let is_later =
+            |e: &Entry| e.kind == EntryKind::Normal && machine.command_version(&e.data) > known;
+        entries.iter().position(is_later).unwrap_or(entries.len())
     }
 
     /// The next entry of a group is not understood: whatever this replica made of it, it would

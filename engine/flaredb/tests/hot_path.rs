@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use common::Host;
-use engine::{ApplyBatch, Door, Index, LogId, Op, Protocol, Replies, StateMachine, Term};
+use engine::{ApplyBatch, Door, Entry, Index, LogId, Op, Protocol, Replies, StateMachine, Term};
 use flaredb::resp::reply::put_command;
 
 const PIPELINE: usize = 256;
@@ -41,7 +41,7 @@ fn drive(name: &str, make: impl Fn(usize) -> Vec<Vec<u8>>) {
         entries.clear();
         for (_, op, _) in &burst {
             if let Op::Write(entry) = op {
-                entries.push((LogId::new(Term(1), Index(1)), entry.clone()));
+                entries.push(Entry::command(LogId::new(Term(1), Index(1)), entry.clone()));
             }
         }
         let machine = &mut host.groups[0];

@@ -1,7 +1,7 @@
 //! What all groups of a shard want done: the one output shape.
 
 use raft_core::{
-    Entry, Event, GroupId, HardState, Message, NodeId, NodeMessage, ReadId, ReadOutcome,
+    Entries, Event, GroupId, HardState, Message, NodeId, NodeMessage, ReadId, ReadOutcome,
     SnapshotMeta,
 };
 
@@ -24,16 +24,16 @@ pub struct MultiReady {
     /// machine. A host that cannot install one must not hand the receipt back as if it had: it
     /// stops the replica with [`crate::MultiRaft::stop`].
     pub snapshots: Vec<(GroupId, SnapshotMeta)>,
-    /// Entries to persist.
-    pub entries_to_persist: Vec<(GroupId, Entry)>,
+    /// Entries to persist, as the groups hold them: in parts that are shared, none of them empty.
+    pub entries_to_persist: Vec<(GroupId, Entries)>,
     /// What is to be said to other nodes for all groups at once; may leave now, and a newer one of
     /// its kind takes the place of one that has not left.
     pub nodes: Vec<(NodeId, NodeMessage)>,
     /// To be handed back when the hard states, snapshots and entries above are durable. Absent when
     /// there is nothing to persist.
     pub receipt: Option<Receipt>,
-    /// Entries to apply, in order, each exactly once.
-    pub committed_entries: Vec<(GroupId, Entry)>,
+    /// Entries to apply, in order, each exactly once; in such parts too.
+    pub committed_entries: Vec<(GroupId, Entries)>,
     /// Reads that became safe, or failed.
     pub reads: Vec<(GroupId, ReadId, ReadOutcome)>,
     /// What happened, for logs, metrics and callers.
@@ -84,11 +84,8 @@ impl MultiReady {
         }
         self.hard_states.extend(ready.hard_state.take().map(|hard| (group, hard)));
         self.snapshots.extend(ready.snapshot.take().map(|snapshot| (group, snapshot)));
-        self.entries_to_persist.extend(ready.entries_to_persist.iter().map(|e| (group, e.clone())));
-        self.committed_entries.extend(ready.committed_entries.iter().map(|e| (group, e.clone())));
-        // What nobody looks at any more the group's log may use again.
-        ready.entries_to_persist.clear();
-        ready.committed_entries.clear();
+        self.entries_to_persist.extend(ready.entries_to_persist.drain().map(|part| (group, part)));
+        self.committed_entries.extend(ready.committed_entries.drain().map(|part| (group, part)));
         self.reads.extend(ready.reads.drain(..).map(|(id, outcome)| (group, id, outcome)));
         self.events.extend(ready.events.drain(..).map(|event| (group, event)));
     }

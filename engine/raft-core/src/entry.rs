@@ -41,3 +41,11 @@ pub struct Entry {
     /// The command; empty for a [`EntryKind::NoOp`]. Cloning shares the bytes.
     pub data: Bytes,
 }
+
+impl Entry {
+    /// One that holds a command for the state machine.
+    #[must_use]
+    pub const fn command(id: LogId, data: Bytes) -> Self {
+        Self { id, kind: EntryKind::Normal, data }
+    }
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engine::{ApplyBatch, GroupId, LogId, Replies, RestoreError, StateMachine};
+use engine::{ApplyBatch, Entry, GroupId, LogId, Replies, RestoreError, StateMachine};
 use flaredb::kv::{Kv, Write, entry};
 
 use crate::plant::Plant;
@@ -65,7 +65,7 @@ impl Machine {
         }
         let mut replies = Replies::default();
         for _ in 0..times {
-            let entries = [(id, data.clone())];
+            let entries = [Entry::command(id, data.clone())];
             self.kv.apply(&mut ApplyBatch::new(&entries, &mut replies));
         }
         reply.extend_from_slice(replies.reply(0));

@@ -12,6 +12,7 @@ mod versions;
 
 use super::*;
 use crate::membership::catalogue::Catalogue;
+use bytes::Bytes;
 use cluster::{Cluster, GROUP, Member, caller};
 use raft_core::Index;
 

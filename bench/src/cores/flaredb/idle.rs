@@ -98,16 +98,18 @@ impl Idle {
             let inbox = &mut self.inboxes[batch.to.0 as usize - 1];
             inbox.extend(batch.messages.drain(..).map(|(group, m)| (NODES[at], group, m)));
         }
-        for (group, entry) in self.ready.entries_to_persist.drain(..) {
+        for (group, entries) in self.ready.entries_to_persist.drain(..) {
             if let Some(replica) = node.replica(group) {
-                replica.storage().append(&[entry]);
+                replica.storage().append(&entries);
             }
         }
         if let Some(receipt) = self.ready.receipt.take() {
             node.persisted(receipt);
         }
-        for (group, entry) in self.ready.committed_entries.drain(..) {
-            node.applied(group, Applied(entry.id.index)).map_err(unexpected)?;
+        for (group, entries) in self.ready.committed_entries.drain(..) {
+            for entry in &entries {
+                node.applied(group, Applied(entry.id.index)).map_err(unexpected)?;
+            }
         }
         Ok(true)
     }

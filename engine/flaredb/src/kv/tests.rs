@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::{ApplyBatch, Index, LogId, Replies, StateMachine, Term};
+use engine::{ApplyBatch, Entry, Index, LogId, Replies, StateMachine, Term};
 use proptest::prelude::*;
 
 use super::entry::{ExpireIf, Life, Presence, SetAnswer, delete, set_many};
@@ -28,7 +28,7 @@ fn apply(kv: &mut Kv, entries: &[Bytes], sizes: &[usize]) -> Vec<Vec<u8>> {
     let log: Vec<_> = entries
         .iter()
         .enumerate()
-        .map(|(i, e)| (LogId::new(Term(1), Index(i as u64 + 1)), e.clone()))
+        .map(|(i, e)| Entry::command(LogId::new(Term(1), Index(i as u64 + 1)), e.clone()))
         .collect();
     let (mut replies, mut given, mut rest) = (Replies::default(), Vec::new(), &log[..]);
     for size in sizes.iter().cycle() {
@@ -63,7 +63,7 @@ fn a_batch_ends_when_its_replies_are_long() {
     let mut kv = kv();
     one(&mut kv, set(b"k", &vec![b'v'; 3 << 20], Life::Forever, 1));
     let ask = Write::GetExpire { key: b"k", life: Life::Keep }.encode(1);
-    let entries = vec![(LogId::default(), ask); 20];
+    let entries = vec![Entry::command(LogId::default(), ask); 20];
     let mut replies = Replies::default();
     let mut batch = ApplyBatch::new(&entries, &mut replies);
     kv.apply(&mut batch);

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use engine::{
-    ApplyBatch, ConnectionInfo, Door, GroupId, LogId, NodeId, NodeSpec, NodeView, Op, Outcome,
-    Protocol, Replies, RequestError, StateMachine, Ticket,
+    ApplyBatch, ConnectionInfo, Door, Entry, GroupId, LogId, NodeId, NodeSpec, NodeView, Op,
+    Outcome, Protocol, Replies, RequestError, StateMachine, Ticket,
 };
 use flaredb::kv::Kv;
 use flaredb::resp::reply::{Reply, put_command};
@@ -113,11 +113,11 @@ impl Host {
             }
             Op::Write(entry) => {
                 let index = engine::Index(self.logs[place].len() as u64 + 1);
-                let entries = [(LogId::new(engine::Term(1), index), entry.clone())];
+                let entries = [Entry::command(LogId::new(engine::Term(1), index), entry.clone())];
                 let mut replies = Replies::default();
                 machine.apply(&mut ApplyBatch::new(&entries, &mut replies));
                 // The reply of the last entry ends when the batch is asked for one more.
-                self.logs[place].extend(entries);
+                self.logs[place].extend(entries.map(|entry| (entry.id, entry.data)));
                 Ok(Bytes::copy_from_slice(replies.reply(0)))
             }
             Op::Admin(step) => Ok(format!("{step:?}").into()),

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use multi_raft::{BeatConfig, MultiRaft, MultiReady, PeerBatch, Receipt};
 use raft_core::{
-    Applied, Bytes, ConfState, Config, Entry, EntryKind, Event, GroupId, HardState, Index,
+    Applied, Bytes, ConfState, Config, Entries, Entry, EntryKind, Event, GroupId, HardState, Index,
     InitialState, LogId, NodeId, NodeMessage, RaftCore, ReadId, ReadOutcome, SnapshotMeta, Storage,
     StorageError, Term,
 };
@@ -226,10 +226,10 @@ impl Node {
         if let Some(receipt) = ready.receipt.take() {
             let hard_states = std::mem::take(&mut ready.hard_states);
             let snapshots = std::mem::take(&mut ready.snapshots);
-            let entries = std::mem::take(&mut ready.entries_to_persist);
+            let entries = each_of(&ready.entries_to_persist);
             self.writes.push_back(Write { receipt, hard_states, snapshots, entries });
         }
-        for (group, entry) in ready.committed_entries.drain(..) {
+        for (group, entry) in each_of(&ready.committed_entries) {
             let machine = self.machines.entry(group).or_default();
             machine.push(entry.id);
             assert_eq!(entry.id.index.0, machine.len() as u64, "applied in order, each once");
@@ -316,9 +316,14 @@ fn check_shape(ready: &MultiReady) {
 }
 
 /// Whether groups ascend, and each group's entries are consecutive.
-fn is_in_runs(entries: &[(GroupId, Entry)]) -> bool {
-    entries.windows(2).all(|pair| {
+fn is_in_runs(parts: &[(GroupId, Entries)]) -> bool {
+    each_of(parts).windows(2).all(|pair| {
         let [(g, a), (h, b)] = pair else { return false };
         g < h || g == h && a.id.index.next() == b.id.index
     })
+}
+
+fn each_of(parts: &[(GroupId, Entries)]) -> Vec<(GroupId, Entry)> {
+    assert!(parts.iter().all(|(_, part)| !part.is_empty()));
+    parts.iter().flat_map(|(group, part)| part.iter().map(|e| (*group, e.clone()))).collect()
 }

@@ -144,6 +144,11 @@ impl EntryParts {
         self.iter().cloned().collect()
     }
 
+    /// Takes the parts out and keeps the memory of the list.
+    pub fn drain(&mut self) -> impl Iterator<Item = Entries> {
+        self.0.drain(..)
+    }
+
     /// Forgets them and keeps the memory of the list.
     #[inline(always)]
     pub fn clear(&mut self) {

@@ -13,6 +13,7 @@ use crate::protocol::Ticket;
 use crate::snapshots::SnapshotJob;
 use crate::state_machine::{ApplyBatch, RestoreError};
 use crate::view::{GroupSpec, NodeSpec};
+use bytes::Bytes;
 use raft_core::{
     ConfState, Entry, HardState, Index, InitialState, SnapshotMeta, StorageError, Term,
 };

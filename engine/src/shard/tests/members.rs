@@ -9,6 +9,7 @@ use crate::membership::catalogue::{Catalogue, Record};
 use crate::membership::left_out::LeftOut;
 use crate::membership::notes::Note;
 use crate::snapshots::SnapshotJob;
+use bytes::Bytes;
 use raft_core::{ConfChange, ConfChangeError, ConfState, ConfStep, HardState, Index, Term};
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::cluster::{Cluster, GROUP, Member};
+use bytes::Bytes;
 
 #[test]
 fn a_read_sees_the_writes_answered_before_it() {

@@ -7,6 +7,7 @@ use crate::membership::admin::{AdminOp, AdminRefusal};
 use crate::membership::catalogue::Catalogue;
 use crate::membership::notes::Note;
 use crate::snapshots::SnapshotJob;
+use bytes::Bytes;
 use raft_core::{AppendEntriesReply, AppendOutcome, ConfChange, ConfStep, Heartbeat, Index, Term};
 
 #[test]
