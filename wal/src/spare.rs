@@ -1,6 +1,8 @@
 //! The next segments, made ready by a thread of their own so that no append waits for a
 //! directory.
 
+mod freed;
+
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -13,6 +15,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use self::freed::Freed;
 use crate::arena::Blocks;
 use crate::disk::{Access, path_of, sync_dir};
 use crate::op::SegmentId;
@@ -21,9 +24,6 @@ use crate::uring::{Filler, rest_after};
 
 /// How long to wait after a segment could not be made.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-
-/// How many freed files wait for their next use.
-const RECYCLE_MAX: usize = 2;
 
 /// How much is written at once where there is no ring, in bytes.
 const FILL_BYTES: usize = 1 << 20;
@@ -91,7 +91,7 @@ pub(crate) struct Spares {
     signals: Arc<Signals>,
     thread: Option<JoinHandle<()>>,
     adopt: VecDeque<SegmentId>,
-    recycle: VecDeque<SegmentId>,
+    freed: Freed,
     next: SegmentId,
     ordered: usize,
 }
@@ -116,8 +116,8 @@ impl Spares {
             // The thread lives as long as this value, so the channel is open.
             let _ = orders.send(Order::Remove(segment));
         }
-        let (orders, thread, recycle) = (Some(orders), Some(thread), VecDeque::new());
-        Ok(Self { orders, results, signals, thread, adopt, recycle, next, ordered: 0 })
+        let (orders, thread, freed) = (Some(orders), Some(thread), Freed::default());
+        Ok(Self { orders, results, signals, thread, adopt, freed, next, ordered: 0 })
     }
 
     /// Says whether appends wait for the next segment, or soon will.
@@ -137,7 +137,7 @@ impl Spares {
             None => {
                 let new = self.next;
                 self.next = SegmentId(new.0 + 1);
-                let old = self.recycle.pop_front();
+                let old = self.freed.take();
                 old.map_or(Order::Make(new), |old| Order::Recycle { old, new })
             }
         };
@@ -148,10 +148,27 @@ impl Spares {
 
     /// Takes the file of a segment that was freed: to serve again, if that is wanted, else to be
     /// removed.
-    pub(crate) fn take_back(&mut self, segment: SegmentId, reusable: bool) {
-        if reusable && self.recycle.len() < RECYCLE_MAX {
-            self.recycle.push_back(segment);
-        } else if let Some(orders) = &self.orders {
+    pub(crate) fn take_back(&mut self, segment: SegmentId, reusable: bool, now: Instant) {
+        if reusable { self.freed.add(segment, now) } else { self.remove(segment) }
+    }
+
+    /// Removes the files that have waited too long for their next use. On a full disk all of them:
+    /// an order waits for their room.
+    pub(crate) fn trim(&mut self, is_full: bool, now: Instant) {
+        let next =
+            |freed: &mut Freed| if is_full { freed.take() } else { freed.take_unwanted(now) };
+        while let Some(segment) = next(&mut self.freed) {
+            self.remove(segment);
+        }
+    }
+
+    /// When [`Spares::trim`] has something to do.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.freed.next_deadline()
+    }
+
+    fn remove(&self, segment: SegmentId) {
+        if let Some(orders) = &self.orders {
             // The thread lives as long as this value, so the channel is open.
             let _ = orders.send(Order::Remove(segment));
         }

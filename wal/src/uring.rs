@@ -371,9 +371,9 @@ impl Wal {
             self.shared.segments.borrow_mut().forget(freed.slot);
             self.fetching.forget(freed.segment);
             self.files.retain(|(segment, _)| *segment != freed.segment);
-            // On a full disk an order is waiting for room already: this is it.
-            self.spares.take_back(freed.segment, freed.reusable && self.no_spare.is_none());
+            self.spares.take_back(freed.segment, freed.reusable, now);
         }
+        self.spares.trim(self.no_spare.is_some(), now);
         let durable = log.writer().durable();
         self.grow.turn(log.writer_mut().arena_mut(), durable, now);
         let writer = log.writer();

@@ -13,7 +13,8 @@ use crate::reader::LogReader;
 
 impl Wal {
     /// When [`Wal::submit`] should be called next though nothing else happens: for the BEACON of an
-    /// idle log, or to see whether the segment a batch waits for has become ready.
+    /// idle log, to see whether the segment a batch waits for has become ready, or to remove files
+    /// that were kept in vain.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let log = self.shared.log.borrow();
@@ -31,7 +32,7 @@ impl Wal {
         if writer.is_starved() {
             return self.now.map(|now| now + SPARE_POLL);
         }
-        if writer.wants_beacon() { self.beacon_at } else { None }
+        if writer.wants_beacon() { self.beacon_at } else { self.spares.next_deadline() }
     }
 
     /// Whether something was appended that is not durable yet, or a close has not ended.
