@@ -21,6 +21,7 @@ use crate::config::EngineConfig;
 use crate::connections::Connections;
 use crate::error::StartError;
 use crate::handle::{ShardHandle, ShardTask};
+use crate::host::sharing::Sharing;
 use crate::host::{Host, Work};
 use crate::identity::{self, Identity};
 use crate::lanes::Lanes;
@@ -439,6 +440,7 @@ fn open_shard(seed: ShardSeed) -> Result<Host, StartError> {
         lease_ticks: config.lease_ticks(),
         connections_max: config.limits.connections,
         farewell: config.client_farewell,
+        sharing: (!config.pin).then(|| Sharing::new(Instant::now())),
     };
     host.listen(listeners.0, listeners.1);
     Ok(host)

@@ -3,6 +3,7 @@
 //! One turn, in order: reap completions, release what became durable, take in frames, parcels and
 //! clients, move time on, turn the shard, then log before sends, and one entry into the kernel.
 
+pub(crate) mod sharing;
 pub(crate) mod time;
 
 use std::collections::VecDeque;
@@ -67,6 +68,8 @@ pub(crate) struct Host {
     pub(crate) connections_max: usize,
     /// What a client is told that is one too many.
     pub(crate) farewell: &'static [u8],
+    /// None if the shard is pinned.
+    pub(crate) sharing: Option<sharing::Sharing>,
     pub(crate) work: Work,
 }
 
@@ -154,6 +157,7 @@ impl Host {
             if self.is_over(now) {
                 break;
             }
+            self.give_way(now);
             let wait = if busy { Some(Duration::ZERO) } else { self.time_to_sleep(now) };
             let asleep = wait != Some(Duration::ZERO) && self.inlet.prepare_sleep();
             let wait = if asleep { wait } else { Some(Duration::ZERO) };

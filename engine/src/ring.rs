@@ -92,6 +92,13 @@ impl Ring {
         self.uring.submission().is_full()
     }
 
+    /// Submits, and does not look for completions. Whether anything was taken: what goes wrong,
+    /// [`Ring::enter`] meets again.
+    pub(crate) fn submit(&mut self) -> bool {
+        let is_empty = self.uring.submission().is_empty();
+        !is_empty && self.uring.submit().is_ok()
+    }
+
     /// Enters the kernel: submits, and waits for a completion for at most `wait` (zero: not at all,
     /// but the deferred work that makes completions appear is run; `None`: as long as it takes).
     pub(crate) fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
