@@ -5,6 +5,9 @@
 //! cluster_hostile -- --nocapture` is the whole thing; without them it is a small one.
 //! `KINDS=greedy,flood` leaves out the other kinds. With `APART=1` they bother another cluster:
 //! what answers take longer then is due to the processors that all share, not to the node.
+//!
+//! A virtual machine that uses up its share of the host is stopped as a whole, for many times as
+//! long as an answer takes. So it is also printed how long those took that met no such stop.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -12,19 +15,22 @@ mod support;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use support::client::{ClusterClient, Fate};
-use support::cluster::Cluster;
-use support::node::{info_number, peak_bytes, resident_bytes};
+use support::cluster::{Cluster, is_ready};
+use support::node::{info_number, peak_bytes, resident_bytes, wait_for};
 use support::resp::{Reply, command, slot};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// What the hostile may cost a node, in bytes, beside some for each connection.
 const COST_BYTES_MAX: u64 = 512 << 20;
 const CONNECTION_BYTES_MAX: u64 = 64 << 10;
+/// Who comes before everybody else and sleeps for a millisecond is back sooner than this.
+const STANDSTILL_MIN: Duration = Duration::from_millis(3);
 
 fn setting(name: &str, usual: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
@@ -41,6 +47,9 @@ fn started(name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name);
     cluster.layout.snapshot_log_bytes = 64 << 20;
     cluster.start_all();
+    // While new nodes lay out their logs answers are slow without any help of the hostile.
+    let has_spares = |node| info_number(cluster.client(node), "wal_spares") >= 3;
+    wait_for("the logs are laid out", PATIENCE, || (1..=3).all(has_spares));
     cluster
 }
 
@@ -63,10 +72,11 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Writes and reads one key for so long; how long each answer took, in ascending order.
-fn behave(cluster: &Cluster, key: &str, time: Duration) -> Vec<Duration> {
+/// Writes and reads one key for so long; prints how long the answers took.
+fn behave(name: &str, cluster: &Cluster, key: &str, time: Duration) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let (until, mut took) = (Instant::now() + time, Vec::new());
+    let witness = thread::spawn(move || standstills(until));
     while Instant::now() < until {
         let value = took.len().to_string();
         let asked = Instant::now();
@@ -75,24 +85,53 @@ fn behave(cluster: &Cluster, key: &str, time: Duration) -> Vec<Duration> {
             assert!(asked.elapsed() < PATIENCE, "no answer to a SET");
         }
         assert_eq!(client.read(&["GET", key], PATIENCE), Reply::Text(value));
-        took.push(asked.elapsed() / 2);
+        took.push(asked..Instant::now());
     }
-    took.sort_unstable();
-    took
+    tell(name, &took);
+    let Some(stills) = witness.join().unwrap() else {
+        return println!("  whether the machine stood still only root can tell");
+    };
+    took.retain(|pair| stills.iter().all(|still| still.end < pair.start || pair.end < still.start));
+    let lost: Duration = stills.iter().map(|still| still.end - still.start).sum();
+    tell(&format!("  but for {} standstills of {lost:.0?} in all", stills.len()), &took);
 }
 
-fn tell(name: &str, took: &[Duration]) {
-    let at = |part: f64| took[((took.len() - 1) as f64 * part) as usize];
-    println!("{name}: {} pairs, half within {:?}, 99 % within {:?}", took.len(), at(0.5), at(0.99));
+fn tell(name: &str, pairs: &[Range<Instant>]) {
+    let mut took: Vec<_> = pairs.iter().map(|pair| (pair.end - pair.start) / 2).collect();
+    took.sort_unstable();
+    let at = |percent: usize| took.get(took.len() * percent / 100).copied().unwrap_or_default();
+    println!(
+        "{name}: {} pairs, half within {:.2?}, 99 % within {:.2?}",
+        took.len(),
+        at(50),
+        at(99)
+    );
+}
+
+/// When not even a thread of real-time priority could run; none if there may be no such thread.
+fn standstills(until: Instant) -> Option<Vec<Range<Instant>>> {
+    let naps = std::iter::repeat_with(|| {
+        let begun = Instant::now();
+        thread::sleep(Duration::from_millis(1));
+        begun..Instant::now()
+    });
+    let naps = naps.take_while(|nap| nap.start < until);
+    let long = naps.filter(|nap| nap.end - nap.start > STANDSTILL_MIN);
+    schedule(libc::SCHED_FIFO, 1).then(|| long.collect())
+}
+
+/// Says how the calling thread is scheduled; whether it may be so.
+fn schedule(policy: i32, sched_priority: i32) -> bool {
+    let parameter = libc::sched_param { sched_priority };
+    // SAFETY: a plain system call about the calling thread; it reads the parameter and keeps
+    // nothing.
+    unsafe { libc::sched_setscheduler(0, policy, &raw const parameter) == 0 }
 }
 
 /// The hostile have machines of their own; here they share the processors of the nodes, and so they
 /// run when those leave time.
 fn give_way() {
-    let least = libc::sched_param { sched_priority: 0 };
-    // SAFETY: a plain system call about the calling thread; it reads the parameter and keeps
-    // nothing.
-    assert_eq!(unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &raw const least) }, 0);
+    assert!(schedule(libc::SCHED_IDLE, 0));
 }
 
 /// Sends something again and again over connections of its own until told to stop, whatever is
@@ -141,7 +180,7 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
     let bothered = other.as_ref().unwrap_or(&cluster);
     let (address, key) = (bothered.client(1), own_key(&cluster));
     let pid: u32 = bothered.pid(1).parse().unwrap();
-    tell("alone", &behave(&cluster, &key, time / 2));
+    behave("alone", &cluster, &key, time / 2);
     let before = resident_bytes(pid);
 
     let noise: Vec<u8> =
@@ -164,7 +203,7 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
     }
     let stop = AtomicBool::new(false);
     let connections = if is_wanted("slow") { connections } else { 0 };
-    let (took, left) = thread::scope(|scope| {
+    let left = thread::scope(|scope| {
         let dawdlers = scope.spawn(|| dawdle(address, connections, &stop));
         let pests = [
             ("noise", &noise, true),
@@ -179,17 +218,18 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
             scope.spawn(move || pester(address, bytes, reads, stop));
         }
         let stops = Stop(&stop);
-        let took = behave(&cluster, &key, time);
+        behave("among the hostile", &cluster, &key, time);
         drop(stops);
-        (took, dawdlers.join().unwrap())
+        dawdlers.join().unwrap()
     });
-    tell("among the hostile", &took);
     let grown = peak_bytes(pid).saturating_sub(before);
     println!(
         "{left} of {connections} slow connections were left, memory grew by {} KiB at most",
         grown >> 10
     );
     assert!(grown < COST_BYTES_MAX + connections * CONNECTION_BYTES_MAX, "{grown} bytes");
+    // The slow ones may have taken every place that there is for clients.
+    wait_for("a client is let in", PATIENCE, || is_ready(address));
     let told = info_number(address, "protocol_errors") > 0;
     assert!(told || !is_wanted("noise"), "nobody was told of the noise");
 }
