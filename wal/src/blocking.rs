@@ -97,7 +97,7 @@ impl Driver {
     /// # Errors
     /// As [`Driver::turn`].
     pub fn run_until_idle(&mut self) -> Result<(), WalError> {
-        while self.wal.has_work() || self.wal.next_deadline().is_some() {
+        while !self.wal.is_idle() {
             self.turn_or_wait()?;
         }
         Ok(())

@@ -77,6 +77,21 @@ pub(crate) fn hold(file: File, dir: &Path) -> Result<File, OpenError> {
     }
 }
 
+/// What can still be written to the file system that a file or folder is on, in bytes.
+///
+/// # Errors
+/// What the system says.
+pub fn free_bytes(file: &File) -> io::Result<u64> {
+    let mut found = std::mem::MaybeUninit::<libc::statvfs>::uninit();
+    // SAFETY: the file is open, and the call fills the live value if it succeeds.
+    if unsafe { libc::fstatvfs(file.as_raw_fd(), found.as_mut_ptr()) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the call has succeeded.
+    let found = unsafe { found.assume_init() };
+    Ok(found.f_bavail.saturating_mul(found.f_frsize))
+}
+
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }

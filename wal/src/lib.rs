@@ -84,6 +84,7 @@ pub mod writer;
 
 pub use arena::{Blocks, HUGE_BYTES};
 pub use config::{Recovered, RecoveredGroup, WalConfig};
+pub use disk::free_bytes;
 pub use error::{AppendError, Damage, OpenError, ProbeError, REJOIN, WalError};
 pub use isolate::{LostEntry, OnDamage};
 pub use log::{Durations, NOTES, WalSpace, WalStats};

@@ -131,13 +131,13 @@ impl Spares {
     }
 
     /// Orders one more segment.
-    pub(crate) fn order(&mut self) {
+    pub(crate) fn order(&mut self, now: Instant) {
         let order = match self.adopt.pop_front() {
             Some(segment) => Order::Adopt(segment),
             None => {
                 let new = self.next;
                 self.next = SegmentId(new.0 + 1);
-                let old = self.freed.take();
+                let old = self.freed.take(now);
                 old.map_or(Order::Make(new), |old| Order::Recycle { old, new })
             }
         };
@@ -146,18 +146,15 @@ impl Spares {
         }
     }
 
-    /// Takes the file of a segment that was freed: to serve again, if that is wanted, else to be
-    /// removed.
-    pub(crate) fn take_back(&mut self, segment: SegmentId, reusable: bool, now: Instant) {
-        if reusable { self.freed.add(segment, now) } else { self.remove(segment) }
+    /// Takes the file of a segment that was freed, to serve again. The disk has room for so many
+    /// others.
+    pub(crate) fn take_back(&mut self, segment: SegmentId, room: usize, now: Instant) {
+        self.freed.add(segment, room, now);
     }
 
-    /// Removes the files that have waited too long for their next use. On a full disk all of them:
-    /// an order waits for their room.
+    /// Removes the freed files that are not worth their space.
     pub(crate) fn trim(&mut self, is_full: bool, now: Instant) {
-        let next =
-            |freed: &mut Freed| if is_full { freed.take() } else { freed.take_unwanted(now) };
-        while let Some(segment) = next(&mut self.freed) {
+        while let Some(segment) = self.freed.take_unwanted(is_full, now) {
             self.remove(segment);
         }
     }
@@ -167,7 +164,8 @@ impl Spares {
         self.freed.next_deadline()
     }
 
-    fn remove(&self, segment: SegmentId) {
+    /// Has a file removed that is not part of the log.
+    pub(crate) fn remove(&self, segment: SegmentId) {
         if let Some(orders) = &self.orders {
             // The thread lives as long as this value, so the channel is open.
             let _ = orders.send(Order::Remove(segment));

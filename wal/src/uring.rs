@@ -72,6 +72,7 @@ pub struct Wal {
     /// The segment in use and the spares behind it, in ascending order.
     files: VecDeque<(SegmentId, File)>,
     spares: Spares,
+    segment_bytes: u64,
     grow: grow::Grow,
     /// Why the last attempt to make a segment failed, until one succeeds.
     no_spare: Option<i32>,
@@ -88,7 +89,7 @@ pub struct Wal {
     fetching: Fetching,
     /// The files that the ring knows, if it was asked to.
     fixed: Option<fixed::Fixed>,
-    _lock: File,
+    lock: File,
 }
 
 impl fmt::Debug for Wal {
@@ -166,9 +167,9 @@ impl Wal {
             relocations: Vec::new(),
             fetching: Fetching::new(&config.dir),
             fixed: None,
-            _lock: lock,
+            segment_bytes: config.segment_bytes,
+            lock,
         };
-        wal.spares.order();
         match wal.spares.wait() {
             Some(Ok(spare)) => wal.take_spare(spare),
             Some(Err(error)) if is_full(&error) => wal.lacks_spare(&error),
@@ -371,7 +372,12 @@ impl Wal {
             self.shared.segments.borrow_mut().forget(freed.slot);
             self.fetching.forget(freed.segment);
             self.files.retain(|(segment, _)| *segment != freed.segment);
-            self.spares.take_back(freed.segment, freed.reusable, now);
+            if freed.reusable {
+                let room = disk::free_bytes(&self.lock).unwrap_or(0) / self.segment_bytes;
+                self.spares.take_back(freed.segment, room as usize, now);
+            } else {
+                self.spares.remove(freed.segment);
+            }
         }
         self.spares.trim(self.no_spare.is_some(), now);
         let durable = log.writer().durable();
@@ -384,7 +390,7 @@ impl Wal {
         let have = writer.spares() + self.spares.ordered();
         if writer.poisoned().is_none() && !writer.is_closed() {
             for _ in have..target {
-                self.spares.order();
+                self.spares.order(now);
             }
         }
     }
@@ -481,5 +487,10 @@ fn start_spares(
             last = last.max(leftover.segment);
         }
     }
-    Spares::start(workshop, remove, adopt, SegmentId(last.0 + 1))
+    // Who opens the log waits for its first segment, but not for what was freed to go.
+    let (freed, remove): (Vec<_>, _) = remove.into_iter().partition(|id| *id < survey.tail.segment);
+    let mut spares = Spares::start(workshop, remove, adopt, SegmentId(last.0 + 1))?;
+    spares.order(Instant::now());
+    freed.into_iter().for_each(|segment| spares.remove(segment));
+    Ok(spares)
 }

@@ -14,11 +14,8 @@
 //! snapshot that was installed is there no older one, until the next is taken.
 
 use std::collections::BTreeMap;
-use std::ffi::CString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader};
-use std::mem::MaybeUninit;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use raft_core::{GroupId, Index};
@@ -138,15 +135,7 @@ impl Folder {
 
     /// How many bytes one more file may have: an eighth of what is free stays so, for the log.
     pub(crate) fn room(&self) -> io::Result<u64> {
-        let path = CString::new(self.path.as_os_str().as_bytes())?;
-        let mut found = MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: both pointers are to live values, and the call fills the second if it succeeds.
-        if unsafe { libc::statvfs(path.as_ptr(), found.as_mut_ptr()) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: the call has succeeded.
-        let found = unsafe { found.assume_init() };
-        let free = found.f_bavail.saturating_mul(found.f_frsize);
+        let free = wal::free_bytes(&File::open(&self.path)?)?;
         Ok(free - free / 8)
     }
 

@@ -335,7 +335,7 @@ fn a_full_disk_is_told_once_and_the_thread_sleeps() {
     let error = Arc::new(AtomicU32::new(libc::ENOSPC as u32));
     let mut spares =
         Spares::start(failing(&dir, &error), Vec::new(), VecDeque::new(), SegmentId(1)).unwrap();
-    spares.order();
+    spares.order(Instant::now());
     assert!(spares.wait().unwrap().is_err());
     std::thread::sleep(Duration::from_millis(350));
     assert!(spares.poll().is_none(), "the same reason again");

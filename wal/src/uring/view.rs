@@ -17,6 +17,16 @@ impl Wal {
     /// that were kept in vain.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
+        let trims = self.poisoned().is_none();
+        self.work_deadline().or_else(|| self.spares.next_deadline().filter(|_| trims))
+    }
+
+    /// Whether nothing is left to write, now or later.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.has_work() && self.work_deadline().is_none()
+    }
+
+    fn work_deadline(&self) -> Option<Instant> {
         let log = self.shared.log.borrow();
         let writer = log.writer();
         if writer.poisoned().is_some() {
@@ -32,7 +42,7 @@ impl Wal {
         if writer.is_starved() {
             return self.now.map(|now| now + SPARE_POLL);
         }
-        if writer.wants_beacon() { self.beacon_at } else { self.spares.next_deadline() }
+        if writer.wants_beacon() { self.beacon_at } else { None }
     }
 
     /// Whether something was appended that is not durable yet, or a close has not ended.
