@@ -170,6 +170,7 @@ impl Wal {
             segment_bytes: config.segment_bytes,
             lock,
         };
+        wal.spares.order(Instant::now());
         match wal.spares.wait() {
             Some(Ok(spare)) => wal.take_spare(spare),
             Some(Err(error)) if is_full(&error) => wal.lacks_spare(&error),
@@ -487,10 +488,5 @@ fn start_spares(
             last = last.max(leftover.segment);
         }
     }
-    // Who opens the log waits for its first segment, but not for what was freed to go.
-    let (freed, remove): (Vec<_>, _) = remove.into_iter().partition(|id| *id < survey.tail.segment);
-    let mut spares = Spares::start(workshop, remove, adopt, SegmentId(last.0 + 1))?;
-    spares.order(Instant::now());
-    freed.into_iter().for_each(|segment| spares.remove(segment));
-    Ok(spares)
+    Spares::start(workshop, remove, adopt, SegmentId(last.0 + 1))
 }
