@@ -47,6 +47,31 @@ fn a_conflict_below_commit_stops_the_replica() {
     assert_eq!(f.fault(), Some(Fault::CommittedConflict { index: Index(2) }));
 }
 
+/// What goes on where the log ends is taken the short way; what only nearly does is not.
+#[test]
+fn a_follower_that_keeps_up_is_no_less_careful() {
+    let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1], 0));
+    f.step(2, append(2, id(1, 1), 0, &[(2, 2)]));
+    f.take();
+    let no_members = Entry { kind: EntryKind::ConfChange, ..entry(2, 3) };
+    for nonsense in [
+        append(2, id(2, 2), 0, &[(2, 4)]),
+        append(2, id(2, 2), 0, &[(2, 3), (2, 5)]),
+        append(2, id(2, 2), 0, &[(1, 3), (2, 4)]),
+        append(2, id(2, 2), 0, &[(2, 3), (3, 4)]),
+        append(2, id(2, 2), 0, &[(2, 3), (3, 4), (2, 5)]),
+        append(2, id(1, 1), 0, &[(2, 3)]),
+        append(1, id(2, 2), 0, &[(2, 3)]),
+        append_entries(2, id(2, 2), 0, vec![no_members]),
+    ] {
+        assert_eq!(f.core.handle_message(NodeId(2), nonsense), Err(StepError::Malformed));
+    }
+    f.step(2, append(2, id(2, 2), 99, &[(2, 3)]));
+    assert_eq!((f.take(), f.core.commit()), (vec![(2, accepted(2, 3))], Index(3)));
+    f.step(3, append(2, id(2, 3), 0, &[(2, 4)]));
+    assert_eq!(f.fault(), Some(Fault::TwoLeaders { term: Term(2) }));
+}
+
 #[test]
 fn nonsense_is_refused_and_changes_nothing() {
     let mut s = Solo::leader_on(config(), disk_with(&[1, 2, 3], &[1, 1], 0));
