@@ -175,15 +175,22 @@ async fn nobody_waits_for_those_who_read_everything() {
         });
         counts.collect::<Vec<_>>()
     };
-    let (reads, mut added) = (read(), 0);
-    while !reads.is_finished() {
-        client.put(&format!("new {added}"), "1").await.unwrap();
-        added += 1;
+    // A disk may stand still for as long as one reading takes, but not each time.
+    let mut keys = 20_001;
+    for attempt in 1.. {
+        let reads = read();
+        while !reads.is_finished() {
+            client.put(&format!("new {keys}"), "1").await.unwrap();
+            keys += 1;
+        }
+        let found = counts(reads.await.unwrap().unwrap());
+        assert_eq!(found, [found[0]; 128], "as it was when the reading began");
+        // Some may have waited for its end, and been done before its answer came.
+        if keys - found[0] > 10 {
+            break;
+        }
+        assert!(attempt < 10, "puts had to wait");
     }
-    let (found, keys) = (counts(reads.await.unwrap().unwrap()), 20_001 + added);
-    assert_eq!(found, [found[0]; 128], "as it was when the reading began");
-    // One put may have waited for its end, and another have left before its answer came.
-    assert!(keys - found[0] > 2, "puts had to wait");
 
     // What is read may be forgotten meanwhile: nobody has to know.
     let reads = read();

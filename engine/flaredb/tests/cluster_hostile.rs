@@ -47,9 +47,12 @@ fn started(name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name);
     cluster.layout.snapshot_log_bytes = 64 << 20;
     cluster.start_all();
-    // While new nodes lay out their logs answers are slow without any help of the hostile.
-    let has_spares = |node| info_number(cluster.client(node), "wal_spares") >= 3;
-    wait_for("the logs are laid out", PATIENCE, || (1..=3).all(has_spares));
+    // While new nodes lay out their logs answers are slow without any help of the hostile. That
+    // matters where the figures do.
+    if std::env::var_os("PROGRAM").is_some() {
+        let has_spares = |node| info_number(cluster.client(node), "wal_spares") >= 3;
+        wait_for("the logs are laid out", PATIENCE, || (1..=3).all(has_spares));
+    }
     cluster
 }
 
