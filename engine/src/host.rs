@@ -185,7 +185,7 @@ impl Host {
         let mut busy = self.take_arrived() | self.take_parcels(now);
         // Read after what came in was: a lease must not serve who asked when it was over.
         self.move_time(Instant::now());
-        self.connections_resume();
+        self.with_connections(Connections::resume);
         let mut more = false;
         for _ in 0..ROUNDS_PER_TURN {
             more = self.turn_shard();
@@ -358,13 +358,6 @@ impl Host {
         drop(rest);
         self.work.outcomes = outcomes;
         self.work.done = done;
-    }
-
-    fn connections_resume(&mut self) {
-        self.connections.listen_again(self.work.now, &mut self.sockets);
-        if self.connections.has_resumable() {
-            self.with_connections(|c, around| c.resume(around));
-        }
     }
 
     fn take_parcels(&mut self, now: Instant) -> bool {

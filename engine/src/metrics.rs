@@ -157,6 +157,8 @@ metrics! {
         requests_refused,
         /// Clients cut off because what they sent in part, or did not take, was too much.
         clients_cut_off,
+        /// Times that a client who always has more to say had to wait for the sake of others.
+        flood_pauses,
         /// 1 while the log has no room: writes are refused. A gauge.
         disk_full,
         /// Client connections now. A gauge.
@@ -196,6 +198,8 @@ metrics! {
         stages: Stages,
         /// The lane to each other node.
         lanes: LaneTable,
+        /// When a client that does not flood has last asked here, in microseconds since 1970.
+        modest_micros: Counter,
     }
 }
 

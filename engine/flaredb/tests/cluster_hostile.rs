@@ -21,7 +21,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use support::client::{ClusterClient, Fate};
-use support::cluster::{Cluster, is_ready};
+use support::cluster::Cluster;
 use support::node::{info_number, peak_bytes, resident_bytes, wait_for};
 use support::resp::{Reply, command, slot};
 
@@ -31,6 +31,14 @@ const COST_BYTES_MAX: u64 = 512 << 20;
 const CONNECTION_BYTES_MAX: u64 = 64 << 10;
 /// Who comes before everybody else and sleeps for a millisecond is back sooner than this.
 const STANDSTILL_MIN: Duration = Duration::from_millis(3);
+
+/// What tells how much the hostile got done, with the one that behaves.
+const COUNTED: [&str; 4] = [
+    "total_commands_processed",
+    "total_net_input_bytes",
+    "total_net_output_bytes",
+    "total_connections_received",
+];
 
 fn setting(name: &str, usual: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
@@ -43,9 +51,11 @@ fn is_wanted(kind: &str) -> bool {
 
 /// A cluster as people run it: with the small logs of other tests each node would make a snapshot
 /// several times a second.
-fn started(name: &str) -> Cluster {
+fn started(name: &str, connections: u64) -> Cluster {
     let mut cluster = Cluster::prepare(name);
     cluster.layout.snapshot_log_bytes = 64 << 20;
+    // The slow ones must not keep the other hostile out.
+    cluster.layout.connections_max = Some(connections + 500);
     cluster.start_all();
     // While new nodes lay out their logs answers are slow without any help of the hostile. That
     // matters where the figures do.
@@ -137,17 +147,26 @@ fn give_way() {
     assert!(schedule(libc::SCHED_IDLE, 0));
 }
 
+/// The kernel's own threads, which finish the writes of the nodes, are in another group of the
+/// scheduler: to them one gives way only by saying so.
+fn send(stream: &mut TcpStream, bytes: &[u8]) -> std::io::Result<()> {
+    bytes.chunks(64 << 10).try_for_each(|part| {
+        thread::yield_now();
+        stream.write_all(part)
+    })
+}
+
 /// Sends something again and again over connections of its own until told to stop, whatever is
 /// said to it.
 fn pester(address: SocketAddr, bytes: &[u8], reads: bool, stop: &AtomicBool) {
     give_way();
+    let mut answer = vec![0; 1 << 20];
     while !stop.load(Ordering::Relaxed) {
         let Ok(mut stream) = TcpStream::connect(address) else { continue };
         stream.set_write_timeout(Some(Duration::from_millis(200))).unwrap();
         stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-        let mut answer = vec![0; 1 << 20];
         while !stop.load(Ordering::Relaxed) {
-            let sent = stream.write_all(bytes);
+            let sent = send(&mut stream, bytes);
             if sent.is_err() || reads && !matches!(stream.read(&mut answer), Ok(1..)) {
                 break;
             }
@@ -161,6 +180,7 @@ fn dawdle(address: SocketAddr, connections: u64, stop: &AtomicBool) -> usize {
     let mut open: Vec<TcpStream> = Vec::new();
     for _ in 0..connections {
         open.extend(TcpStream::connect(address).ok());
+        thread::yield_now();
     }
     let words = command(&["SET", "slow", &"s".repeat(10_000)]);
     for byte in words.iter().cycle() {
@@ -168,7 +188,7 @@ fn dawdle(address: SocketAddr, connections: u64, stop: &AtomicBool) -> usize {
             break;
         }
         // Who was cut off is gone.
-        open.retain_mut(|stream| stream.write_all(&[*byte]).is_ok());
+        open.retain_mut(|stream| send(stream, &[*byte]).is_ok());
         thread::sleep(Duration::from_millis(100));
     }
     open.len()
@@ -178,8 +198,8 @@ fn dawdle(address: SocketAddr, connections: u64, stop: &AtomicBool) -> usize {
 fn the_hostile_do_not_keep_others_from_their_answers() {
     let connections = setting("CONNECTIONS", 300);
     let time = Duration::from_secs(setting("SECONDS", 3));
-    let cluster = started("hostile");
-    let other = std::env::var_os("APART").map(|_| started("apart"));
+    let cluster = started("hostile", connections);
+    let other = std::env::var_os("APART").map(|_| started("apart", connections));
     let bothered = other.as_ref().unwrap_or(&cluster);
     let (address, key) = (bothered.client(1), own_key(&cluster));
     let pid: u32 = bothered.pid(1).parse().unwrap();
@@ -221,7 +241,12 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
             scope.spawn(move || pester(address, bytes, reads, stop));
         }
         let stops = Stop(&stop);
+        let counted = || COUNTED.map(|name| info_number(address, name));
+        let before = counted();
         behave("among the hostile", &cluster, &key, time);
+        for ((name, after), before) in COUNTED.iter().zip(counted()).zip(before) {
+            println!("  {name}: {} a second", (after - before) / time.as_secs());
+        }
         drop(stops);
         dawdlers.join().unwrap()
     });
@@ -231,8 +256,6 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
         grown >> 10
     );
     assert!(grown < COST_BYTES_MAX + connections * CONNECTION_BYTES_MAX, "{grown} bytes");
-    // The slow ones may have taken every place that there is for clients.
-    wait_for("a client is let in", PATIENCE, || is_ready(address));
     let told = info_number(address, "protocol_errors") > 0;
     assert!(told || !is_wanted("noise"), "nobody was told of the noise");
 }

@@ -282,6 +282,12 @@ impl Sockets {
         self.get_mut(id).map(|socket| &mut socket.input)
     }
 
+    /// Whether the kernel had more for a socket when that last received.
+    #[must_use]
+    pub fn has_more(&self, id: SocketId) -> bool {
+        self.get(id).is_some_and(|socket| socket.has_more)
+    }
+
     /// The output of a socket; append to it, and the next [`Self::submit`] sends it. `None` if the
     /// socket is gone or ending.
     pub fn output(&mut self, id: SocketId) -> Option<&mut Vec<u8>> {

@@ -37,6 +37,7 @@ pub(crate) struct Layout {
     /// Of the log; what the program takes by itself if nothing is said.
     pub(crate) segment_bytes: Option<u64>,
     pub(crate) read_leases: bool,
+    pub(crate) connections_max: Option<u64>,
     pub(crate) peers: Vec<SocketAddr>,
     pub(crate) clients: Vec<SocketAddr>,
 }
@@ -53,6 +54,7 @@ impl Layout {
             snapshot_log_bytes: 64 << 10,
             segment_bytes: None,
             read_leases: false,
+            connections_max: None,
             peers: addresses,
             clients,
         }
@@ -76,6 +78,9 @@ impl Layout {
         }
         if let Some(bytes) = self.segment_bytes {
             text.push_str(&format!("segment_bytes = {bytes}\n"));
+        }
+        if let Some(connections) = self.connections_max {
+            text.push_str(&format!("limits.connections_max = {connections}\n"));
         }
         if node > FOUNDERS {
             text.push_str("join = true\n");

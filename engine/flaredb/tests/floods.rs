@@ -1,0 +1,55 @@
+//! A client that never waits for its answers is paced for the sake of others, and loses none.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod one_node;
+
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use flaredb::config::{LimitsEntry, Partial};
+use flaredb::resp::reply::{Reply, put_command};
+use one_node::{address, ask, connect, start, wait_until_ready};
+
+/// Writes 4 MB in one go, says that this was all, and expects every answer in its place.
+fn flood(addr: SocketAddr) {
+    let (mut commands, mut expected) = (Vec::new(), String::from("+OK\r\n"));
+    put_command(&mut commands, &[b"SET", b"count", b"0"]);
+    for count in 1..=400 {
+        put_command(&mut commands, &[b"SET", b"long", &[b'v'; 10_000]]);
+        put_command(&mut commands, &[b"INCR", b"count"]);
+        expected.push_str(&format!("+OK\r\n:{count}\r\n"));
+    }
+    let (mut stream, mut answers) = (connect(addr), String::new());
+    stream.write_all(&commands).unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    stream.read_to_string(&mut answers).unwrap();
+    assert_eq!(answers, expected);
+}
+
+#[test]
+fn a_flood_is_paced_only_while_others_ask() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let addr = address();
+    let limits = LimitsEntry { flood_bytes_per_second: Some(1 << 20), ..LimitsEntry::default() };
+    let node = start(folder.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
+    let pauses = |core: usize| node.view().shards()[core].flood_pauses.read();
+    // The cores take turns: this one comes to the first.
+    let mut modest = connect(addr);
+    wait_until_ready(&mut modest);
+    flood(addr);
+    assert_eq!(pauses(0) + pauses(1), 0);
+
+    let started = Instant::now();
+    while pauses(0) == 0 || pauses(1) == 0 {
+        assert!(started.elapsed() < Duration::from_secs(120), "a flood is never paced");
+        let flooding = thread::spawn(move || flood(addr));
+        while !flooding.is_finished() {
+            assert_eq!(ask(&mut modest, "EXISTS none"), Reply::Integer(0));
+        }
+        flooding.join().unwrap();
+    }
+    node.shutdown();
+}
