@@ -35,6 +35,9 @@ pub struct DevOptions {
     /// Groups of the whole cluster [default: two per core and node]
     #[arg(long)]
     pub groups: Option<usize>,
+    /// Let leaders answer reads without asking, as `read_leases` in a node's settings does
+    #[arg(long)]
+    pub read_leases: bool,
     /// Where to keep the data [default: a temporary folder, removed at the end]
     #[arg(long)]
     pub data: Option<PathBuf>,
@@ -189,6 +192,7 @@ fn config(options: &DevOptions, id: u64, folder: &Path) -> Result<Config, DevErr
         data: Some(folder.join(format!("node-{id}"))),
         cores: Some(NumberOrWord::Number(options.cores_per_node())),
         groups: options.groups,
+        read_leases: Some(options.read_leases),
         http: Some(local(options.port + id as u16 - 1 + HTTP_PORT_GAP)),
         // The nodes share the machine's cores, so none may claim one for itself.
         pin: Some(false),
