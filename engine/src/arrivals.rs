@@ -226,7 +226,7 @@ impl Host {
         if let Some(secure) = secure {
             self.sockets.secure(socket, Box::new(secure));
         }
-        self.connections.add(socket, peer, &*protocol, self.work.now);
+        self.connections.add(socket, peer, &*protocol);
         self.metrics.connections_accepted.add(1);
     }
 }

@@ -106,17 +106,11 @@ impl Connections {
     }
 
     /// Takes in a connection.
-    pub(crate) fn add(
-        &mut self,
-        socket: SocketId,
-        peer: SocketAddr,
-        make: &ProtocolFactory,
-        now: Instant,
-    ) {
+    pub(crate) fn add(&mut self, socket: SocketId, peer: SocketAddr, make: &ProtocolFactory) {
         self.next += 1;
         let (key, shard) = (self.next, self.common.shard);
         let protocol = make(ConnectionInfo { id: key << SHARD_BITS | shard as u64, peer, shard });
-        self.by_key.insert(key, Connection::new(key, socket, peer, protocol, now));
+        self.by_key.insert(key, Connection::new(key, socket, peer, protocol));
         self.keys.insert(socket, key);
     }
 

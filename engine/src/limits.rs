@@ -19,9 +19,9 @@ pub struct Limits {
     /// stands before what others send next: in the log, and on the way to other nodes. Eight times
     /// as many while no other client of the shard has any under way.
     pub connection_bytes: usize,
-    /// What is taken from a connection that has sent over 1 MiB in one go and still has more, while
-    /// other clients of the node ask; 0 for no limit. A write counts 384 bytes more than it has, a
-    /// read 64, an answer an eighth. What a connection does not use it saves for 30 seconds.
+    /// What is taken from all connections together that are more than 1 MiB of commands ahead of
+    /// their answers, while other clients of the node ask for little; 0 for no limit. A write counts
+    /// 384 bytes more than it has, a read 64, an answer an eighth.
     pub flood_bytes_per_second: u64,
     /// Requests under way of all client connections together; more are left in their sockets. Only
     /// who has none under way always gets one in.
@@ -72,7 +72,7 @@ impl Default for Limits {
             connections: 10_000,
             connection_requests: 128,
             connection_bytes: 64 << 10,
-            flood_bytes_per_second: 8 << 20,
+            flood_bytes_per_second: 16 << 20,
             door_requests: 4096,
             door_bytes: 2 << 20,
             door_input_bytes: 64 << 20,

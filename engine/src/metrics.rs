@@ -157,7 +157,7 @@ metrics! {
         requests_refused,
         /// Clients cut off because what they sent in part, or did not take, was too much.
         clients_cut_off,
-        /// Times that a client who always has more to say had to wait for the sake of others.
+        /// Times that a client who is far ahead of its answers had to wait for the sake of others.
         flood_pauses,
         /// 1 while the log has no room: writes are refused. A gauge.
         disk_full,
@@ -198,7 +198,7 @@ metrics! {
         stages: Stages,
         /// The lane to each other node.
         lanes: LaneTable,
-        /// When a client that does not flood has last asked here, in microseconds since 1970.
+        /// When a client that asks for little has last asked here, in microseconds since 1970.
         modest_micros: Counter,
     }
 }

@@ -67,6 +67,7 @@ pub struct Door<'a> {
     /// Bytes submitted in this call.
     pub(crate) submitted_bytes: usize,
     pub(crate) closing: &'a mut bool,
+    pub(crate) dismissed: bool,
     pub(crate) held: bool,
     pub(crate) view: &'a NodeView,
     pub(crate) unix_micros: u64,
@@ -90,6 +91,7 @@ impl<'a> Door<'a> {
             room: (usize::MAX, usize::MAX),
             submitted_bytes: 0,
             closing,
+            dismissed: false,
             held: false,
             view,
             unix_micros: unix_ms * 1000,
@@ -124,6 +126,14 @@ impl<'a> Door<'a> {
     /// Closes the connection once the output has been sent.
     pub fn close(&mut self) {
         *self.closing = true;
+    }
+
+    /// Closes the connection of a client that has broken the protocol, a moment after the output.
+    /// It has time to read what is wrong, which a reset for its unread bytes could overtake, and
+    /// does not come back thousands of times a second.
+    pub fn dismiss(&mut self) {
+        self.close();
+        self.dismissed = true;
     }
 
     /// Whether this connection, or all of the shard, have as many requests under way as they may

@@ -67,6 +67,8 @@ pub struct Connection {
     scratch: Vec<u8>,
     /// Whether the client may not connect from where it is.
     denied: bool,
+    /// Whether it has said what is no command.
+    garbled: bool,
     closing: bool,
 }
 
@@ -116,6 +118,7 @@ impl Connection {
             waiting_bytes: 0,
             scratch: Vec::new(),
             denied,
+            garbled: false,
             closing: false,
         }
     }
@@ -326,6 +329,7 @@ impl Connection {
             counters.protocol_errors.add(1);
             writer.error(&format!("ERR Protocol error: {error}"));
         });
+        self.garbled = true;
         self.closing = true;
     }
 

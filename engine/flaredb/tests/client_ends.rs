@@ -85,6 +85,20 @@ fn who_is_one_too_many_is_told_so() {
 }
 
 #[test]
+fn who_breaks_the_protocol_is_told_so_and_let_go_a_moment_later() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let addr = address();
+    let node = start(folder.path(), addr, Partial::default());
+    let (mut client, mut told, said) = (connect(addr), String::new(), Instant::now());
+    client.write_all(b"PING\r\n*x\r\nPING\r\n").unwrap();
+    client.read_to_string(&mut told).unwrap();
+    assert_eq!(told, "+PONG\r\n-ERR Protocol error: invalid multibulk length\r\n");
+    // No machine is too slow for this.
+    assert!(said.elapsed() >= Duration::from_millis(100));
+    node.shutdown();
+}
+
+#[test]
 fn who_says_a_command_byte_by_byte_is_answered_all_the_same() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let addr = address();

@@ -13,27 +13,33 @@ use flaredb::config::{LimitsEntry, Partial};
 use flaredb::resp::reply::{Reply, put_command};
 use one_node::{address, ask, connect, start, wait_until_ready};
 
-/// Writes 4 MB in one go, says that this was all, and expects every answer in its place.
+const RATE: u64 = 2 << 20;
+
+/// Says in one go what takes eight seconds at that rate, twice what a core saves, then that this
+/// was all; expects every answer in its place. Few are writes: a slow disk would be pace enough.
 fn flood(addr: SocketAddr) {
     let (mut commands, mut expected) = (Vec::new(), String::from("+OK\r\n"));
     put_command(&mut commands, &[b"SET", b"count", b"0"]);
-    for count in 1..=400 {
-        put_command(&mut commands, &[b"SET", b"long", &[b'v'; 10_000]]);
+    for count in 1..=8 {
+        while (commands.len() as u64) < count * RATE {
+            put_command(&mut commands, &[b"EXISTS", &[b'k'; 1000]]);
+            expected.push_str(":0\r\n");
+        }
         put_command(&mut commands, &[b"INCR", b"count"]);
-        expected.push_str(&format!("+OK\r\n:{count}\r\n"));
+        expected.push_str(&format!(":{count}\r\n"));
     }
     let (mut stream, mut answers) = (connect(addr), String::new());
     stream.write_all(&commands).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     stream.read_to_string(&mut answers).unwrap();
-    assert_eq!(answers, expected);
+    assert!(answers == expected, "answers are missing or out of order");
 }
 
 #[test]
 fn a_flood_is_paced_only_while_others_ask() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let addr = address();
-    let limits = LimitsEntry { flood_bytes_per_second: Some(1 << 20), ..LimitsEntry::default() };
+    let limits = LimitsEntry { flood_bytes_per_second: Some(RATE), ..LimitsEntry::default() };
     let node = start(folder.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
     let pauses = |core: usize| node.view().shards()[core].flood_pauses.read();
     // The cores take turns: this one comes to the first.

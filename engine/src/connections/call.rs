@@ -1,14 +1,14 @@
 //! One connection, one call of its protocol, and what becomes of it afterwards.
 
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use net::{SocketId, Sockets};
 
 use super::common::Common;
 use super::crumbs::{self, Crumbs};
-use super::floods::{self, Flood};
+use super::floods::{self, Backlog, Demand, Manner};
 use super::{Done, Surroundings};
 use crate::mesh::{Caller, ReplyTo, Request};
 use crate::protocol::{Door, Protocol, Ticket};
@@ -19,6 +19,8 @@ use crate::request::Op;
 const INPUT_BYTES_MAX: usize = 8 << 20;
 /// Who holds no more than this of a command that has come in part is never cut off for it.
 const INPUT_BYTES_FREE: usize = 64 << 10;
+/// How long the connection of who was dismissed stays open.
+const LINGER: Duration = Duration::from_millis(100);
 
 /// The connection of one client.
 pub(super) struct Connection {
@@ -49,7 +51,7 @@ pub(super) struct Connection {
     asked_hold: bool,
     closing: bool,
     crumbs: Crumbs,
-    flood: Flood,
+    demand: Demand,
 }
 
 /// How a call of a protocol ended.
@@ -61,6 +63,8 @@ struct Call {
     full: bool,
     /// It may not because of others.
     crowded: bool,
+    /// It is received from even if it is held, to see how far ahead it is.
+    reads_on: bool,
     closing: bool,
 }
 
@@ -70,7 +74,6 @@ impl Connection {
         socket: SocketId,
         peer: SocketAddr,
         protocol: Box<dyn Protocol>,
-        now: Instant,
     ) -> Self {
         Self {
             key,
@@ -90,7 +93,7 @@ impl Connection {
             asked_hold: false,
             closing: false,
             crumbs: Crumbs::default(),
-            flood: Flood::new(now),
+            demand: Demand::default(),
         }
     }
 
@@ -138,7 +141,9 @@ impl Connection {
     /// It was put off, and its time has come.
     pub(super) fn listen_again(&mut self, common: &mut Common, sockets: &mut Sockets) {
         self.put_off = false;
-        if self.held {
+        if self.closing {
+            sockets.close(self.socket, true);
+        } else if self.held {
             self.feed_soon(common);
         } else {
             sockets.pause(self.socket, false);
@@ -180,6 +185,7 @@ impl Connection {
             bytes_left: bytes_max.saturating_sub(self.bytes),
             submitted_bytes: 0,
             closing: &mut closing,
+            dismissed: false,
             held: false,
             view: around.view,
             unix_micros: around.unix_micros,
@@ -196,33 +202,46 @@ impl Connection {
         self.kept = self.protocol.kept_bytes();
         let said = input_before.saturating_sub(input.len());
         let told = door.output.len() - output_before;
-        let call = Call { feeding, full: door.is_full(), crowded: !door.has_room(), closing };
+        let (full, crowded) = (door.is_full(), !door.has_room());
+        if door.dismissed {
+            self.put_off_until(around.now + LINGER, common);
+        }
         common.metrics.client_bytes_out.add(told as u64);
         let weight = floods::weight(said, common.submitted.iter().map(|(_, op, _)| op), told);
-        let has_more = !input.is_empty() || around.sockets.has_more(self.socket);
-        self.pace(weight, has_more, common, around);
+        let backlog = Backlog {
+            bytes: input.len(),
+            has_more: around.sockets.has_more(self.socket),
+            is_held: full || self.asked_hold,
+        };
+        let reads_on = self.pace(weight, backlog, common, around);
         self.let_in(common, around);
+        let call = Call { feeding, full, crowded, reads_on, closing };
         self.settle(call, input, common, around.sockets);
     }
 
     /// Puts it off if it floods the node while others ask, or notes that it is one of those.
+    /// Whether to read on.
     fn pace(
         &mut self,
         weight: u64,
-        has_more: bool,
+        backlog: Backlog,
         common: &mut Common,
         around: &Surroundings<'_>,
-    ) {
-        let (now, rate) = (around.now, common.limits.flood_bytes_per_second);
-        if self.flood.add(weight, has_more, now) {
-            let others_ask = floods::do_others_ask(around.view, around.unix_micros);
-            if let Some(until) = self.flood.pay(weight, rate, others_ask, now) {
-                common.metrics.flood_pauses.add(u64::from(!self.put_off));
-                self.put_off_until(until, common);
-            }
-        } else if !common.submitted.is_empty() && self.flood.is_modest(now) {
+    ) -> bool {
+        let manner = self.demand.add(weight, backlog);
+        if manner == Manner::Modest && !common.submitted.is_empty() {
             common.metrics.modest_micros.set(around.unix_micros);
         }
+        let Manner::Eager { owed } = manner else { return false };
+        let rate = common.limits.flood_bytes_per_second;
+        if rate == 0 || !floods::do_others_ask(around.view, around.unix_micros) {
+            return false;
+        }
+        let until = common.pace.pay(owed, rate, around.now);
+        if until.is_some_and(|until| self.put_off_until(until, common)) {
+            common.note_flood(self.peer, around.now);
+        }
+        backlog.is_short() && common.unread < common.limits.door_input_bytes / 2
     }
 
     /// Sends off what the protocol has submitted.
@@ -254,15 +273,16 @@ impl Connection {
         common: &mut Common,
         sockets: &mut Sockets,
     ) {
-        let Call { feeding, full, crowded, closing } = call;
+        let Call { feeding, full, crowded, reads_on, closing } = call;
         self.note_untaken(sockets.pending_output(self.socket), common);
         let limits = &common.limits;
+        let behind = self.untaken > limits.connection_output_bytes;
         // What a protocol leaves unread it waits for the rest of; more than the ring keeps never
         // comes.
-        let endless = feeding && !full && !self.asked_hold && input.len() >= INPUT_BYTES_MAX;
+        let in_part = feeding && !full && !behind && !self.asked_hold;
+        let endless = in_part && input.len() >= INPUT_BYTES_MAX;
         let unread = common.unread - self.unread + input.len();
-        let hoards = unread > limits.door_input_bytes && input.len() > INPUT_BYTES_FREE;
-        let behind = self.untaken > limits.connection_output_bytes;
+        let hoards = in_part && unread > limits.door_input_bytes && input.len() > INPUT_BYTES_FREE;
         let deaf = self.untaken > limits.connection_output_bytes_max
             || behind && common.untaken > limits.door_output_bytes;
         if (hoards || deaf) && !self.closing {
@@ -288,12 +308,12 @@ impl Connection {
         if !feeding && self.unread > 0 && !full {
             self.feed_soon(common);
         }
-        sockets.pause(self.socket, self.held);
+        sockets.pause(self.socket, self.held && !reads_on);
         // A client that has said all it wants and closed its half still gets all its answers.
         let owed = self.held || self.resuming || self.outstanding > 0 || self.keeps_answers();
         sockets.hold(self.socket, owed && !closing);
-        if closing && !self.closing {
-            self.closing = true;
+        self.closing = closing;
+        if deaf || closing && !self.put_off {
             // Who does not take its answers would not take the end of them either.
             sockets.close(self.socket, !deaf);
         }
@@ -311,9 +331,8 @@ impl Connection {
         }
     }
 
-    fn put_off_until(&mut self, until: Instant, common: &mut Common) {
-        if !std::mem::replace(&mut self.put_off, true) {
-            common.put_off.insert((until, self.key));
-        }
+    /// False if it is put off already.
+    fn put_off_until(&mut self, until: Instant, common: &mut Common) -> bool {
+        !std::mem::replace(&mut self.put_off, true) && common.put_off.insert((until, self.key))
     }
 }

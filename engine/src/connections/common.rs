@@ -1,12 +1,15 @@
 //! What the client connections of a shard have in common: its budgets, and the queues they wait in.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
 use raft_core::GroupId;
 
+use super::floods::Pace;
 use super::recent::Recent;
+use crate::complaints::Complaints;
 use crate::limits::Limits;
 use crate::metrics::ShardMetrics;
 use crate::protocol::Ticket;
@@ -29,6 +32,8 @@ pub(super) struct Common {
     pub(super) taken_at: Instant,
     /// Who has asked for something of late.
     pub(super) recent: Recent,
+    pub(super) pace: Pace,
+    complaints: Complaints<IpAddr>,
     /// Who waits for room on the shard, the longest waiting first.
     pub(super) waiting: VecDeque<u64>,
     /// The connection being fed is one of them.
@@ -53,6 +58,8 @@ impl Common {
             untaken: 0,
             taken_at: Instant::now(),
             recent: Recent::new(Instant::now()),
+            pace: Pace::new(Instant::now()),
+            complaints: Complaints::new(),
             waiting: VecDeque::new(),
             serving: false,
             resume: VecDeque::new(),
@@ -80,6 +87,16 @@ impl Common {
         };
         let least = usize::from(under_way == 0 && self.bytes < 2 * limits.door_bytes);
         (requests.max(least), bytes.max(least))
+    }
+
+    /// A client that floods was put off.
+    pub(super) fn note_flood(&mut self, peer: SocketAddr, now: Instant) {
+        const WHAT: &str = "a client is far ahead of its answers and is slowed down for the sake \
+                            of others; limits.flood_bytes_per_second says how much";
+        self.metrics.flood_pauses.add(1);
+        if self.complaints.is_new(peer.ip(), WHAT, now) {
+            tracing::warn!(%peer, "{WHAT}");
+        }
     }
 
     /// A connection that was put off and whose time has come.

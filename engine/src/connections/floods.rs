@@ -1,8 +1,8 @@
-//! A connection that always has more to say is paced while others ask for little.
+//! Connections that are far ahead of their answers are paced while others ask for little.
 //!
-//! However little it has under way at a time, it would keep processors, lanes and disks busy, and
-//! every request of another client would wait at each of them. Who waits for its answers now and
-//! then is never paced, nor is anybody while there is nobody to make room for.
+//! However little they have under way at a time, they would keep processors, lanes and disks busy,
+//! and every request of another client would wait at each of them. How far one is ahead shows only
+//! by reading on: that is done for who has had more to say for long.
 
 use std::time::{Duration, Instant};
 
@@ -15,13 +15,17 @@ const WRITE_WEIGHT: u64 = 384;
 const READ_WEIGHT: u64 = 64;
 /// So many bytes of answers weigh as one that is said: they pass no lane and no disk.
 const TOLD_PER_WEIGHT: u64 = 8;
-/// So much in one go is a pipeline; more is a flood.
-const PIPELINE_WEIGHT_MAX: u64 = 1 << 20;
-/// For so long a connection saves what it does not use of its rate. One that carries all the work
-/// of a program is behind after a stall, and catches up at full speed with that.
-const SAVED_MAX: Duration = Duration::from_secs(30);
-/// For so long after a flood no room is made for the same connection: the next one begins small.
-const REMEMBERED: Duration = Duration::from_secs(1);
+/// Who does no more than this in one go is modest; who does more may be far ahead.
+const MODEST_WEIGHT_MAX: u64 = 64 << 10;
+/// So many bytes of commands that wait for their turn are a flood, until half of them is all.
+const AHEAD_BYTES_MAX: usize = 1 << 20;
+/// The most weight that a connection earns by being modest. One that carries all the work of a
+/// program is far ahead after a stall, and has to catch up at full speed.
+const EARNED_MAX: u64 = 1 << 30;
+/// For so long a shard saves what floods do not use: for such a connection that is new.
+const SAVED_MAX: Duration = Duration::from_secs(4);
+/// The longest pause: nobody is taken for idle because of one.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// For so long after a modest request room is made for the next, in microseconds. Who looks in once
 /// a second costs a flood next to nothing.
 const EXPECTED_MICROS: u64 = 20_000;
@@ -38,52 +42,90 @@ pub(super) fn do_others_ask(view: &NodeView, unix_micros: u64) -> bool {
     asked.any(|at| at.abs_diff(unix_micros) < EXPECTED_MICROS)
 }
 
-/// How much one connection asks for.
-#[derive(Debug)]
-pub(super) struct Flood {
-    /// The weight of what it has done since it last had nothing more to say.
-    weight: u64,
-    /// Up to when it has used its rate.
-    used_until: Instant,
-    modest_from: Instant,
+/// What a connection has said and the protocol has not taken.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Backlog {
+    /// What was received of it.
+    pub(super) bytes: usize,
+    /// The kernel has more.
+    pub(super) has_more: bool,
+    /// It waits for its turn, not for the rest of a command.
+    pub(super) is_held: bool,
 }
 
-impl Flood {
-    pub(super) fn new(now: Instant) -> Self {
-        Self { weight: 0, used_until: now, modest_from: now }
+impl Backlog {
+    /// Whether more has to be received to tell if it is a flood.
+    pub(super) const fn is_short(self) -> bool {
+        self.bytes < AHEAD_BYTES_MAX
     }
+}
 
-    /// It has done something of this weight. Whether that was a part of a flood.
-    pub(super) fn add(&mut self, weight: u64, has_more: bool, now: Instant) -> bool {
-        self.weight = if has_more { self.weight + weight } else { 0 };
-        let floods = self.weight > PIPELINE_WEIGHT_MAX;
-        if floods {
-            self.modest_from = now + REMEMBERED;
+/// How a connection behaves at the moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Manner {
+    /// It has asked for little and has nothing more to say.
+    Modest,
+    /// Neither that nor the next.
+    Plain,
+    /// It has had more to say for long. So much of what it just did was a flood.
+    Eager { owed: u64 },
+}
+
+/// How much one connection asks for.
+#[derive(Debug, Default)]
+pub(super) struct Demand {
+    /// The weight of what it has done since it last had nothing more to say.
+    weight: u64,
+    earned: u64,
+    floods: bool,
+}
+
+impl Demand {
+    /// It has done something of this weight, and has left this.
+    pub(super) fn add(&mut self, weight: u64, backlog: Backlog) -> Manner {
+        self.weight += weight;
+        let is_little = self.weight <= MODEST_WEIGHT_MAX;
+        if is_little {
+            self.earned = (self.earned + weight).min(EARNED_MAX);
         }
-        floods
+        self.floods |= backlog.is_held && !backlog.is_short();
+        self.floods &= backlog.has_more || backlog.bytes > AHEAD_BYTES_MAX / 2;
+        let is_done = backlog.bytes == 0 && !backlog.has_more;
+        if is_done {
+            self.weight = 0;
+        }
+        match (is_little, is_done) {
+            (true, true) => Manner::Modest,
+            (true, false) | (false, true) => Manner::Plain,
+            (false, false) => {
+                let flooded = if self.floods { weight } else { 0 };
+                let covered = flooded.min(self.earned);
+                self.earned -= covered;
+                Manner::Eager { owed: flooded - covered }
+            }
+        }
+    }
+}
+
+/// The rate that all floods of a shard share.
+#[derive(Debug)]
+pub(super) struct Pace {
+    /// Up to when it is used.
+    used_until: Instant,
+}
+
+impl Pace {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { used_until: now }
     }
 
-    /// Whether it has said all it wanted, and that was little.
-    pub(super) fn is_modest(&self, now: Instant) -> bool {
-        self.weight == 0 && now >= self.modest_from
-    }
-
-    /// Counts a part of a flood against a rate per second, 0 being none. Until when the next part
-    /// has to wait, if it has to.
-    pub(super) fn pay(
-        &mut self,
-        weight: u64,
-        rate: u64,
-        others_ask: bool,
-        now: Instant,
-    ) -> Option<Instant> {
+    /// Counts a part of a flood against a weight per second. Until when the next part has to wait,
+    /// if it has to.
+    pub(super) fn pay(&mut self, weight: u64, rate: u64, now: Instant) -> Option<Instant> {
         let price = Duration::from_nanos(weight.saturating_mul(1_000_000_000).checked_div(rate)?);
         let forfeit = now.saturating_duration_since(self.used_until).saturating_sub(SAVED_MAX);
-        self.used_until += forfeit + price;
-        if !others_ask {
-            self.used_until = self.used_until.min(now);
-        }
-        Some(self.used_until).filter(|until| *until > now)
+        self.used_until = (self.used_until + forfeit + price).min(now + PAUSE_MAX);
+        Some(self.used_until).filter(|until| weight > 0 && *until > now)
     }
 }
 
@@ -92,36 +134,42 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const SECOND: Duration = Duration::from_secs(1);
+    const NONE: Backlog = Backlog { bytes: 0, has_more: false, is_held: false };
+    const SOME: Backlog = Backlog { bytes: 400_000, has_more: false, is_held: true };
+    const ENDLESS: Backlog = Backlog { bytes: AHEAD_BYTES_MAX, has_more: true, is_held: true };
 
     #[test]
-    fn who_waits_for_its_answers_does_not_flood() {
-        let now = Instant::now();
-        let mut flood = Flood::new(now);
-        for _ in 0..100 {
-            assert!(!flood.add(MIB, true, now) && !flood.is_modest(now));
-            assert!(!flood.add(3 * MIB, false, now) && flood.is_modest(now));
-        }
-        assert!(!flood.add(MIB, true, now) && flood.add(1, true, now));
-        assert!(!flood.add(1, false, now));
-        assert!(!flood.is_modest(now) && flood.is_modest(now + REMEMBERED));
+    fn who_is_never_done_but_not_far_ahead_owes_nothing() {
+        let mut demand = Demand::default();
+        assert!((0..100).all(|_| demand.add(MIB, SOME) == Manner::Eager { owed: 0 }));
+        let long_value = Backlog { is_held: false, ..ENDLESS };
+        assert_eq!(demand.add(MIB, long_value), Manner::Eager { owed: 0 });
+        assert_eq!(demand.add(1, NONE), Manner::Plain);
+        assert_eq!(demand.add(1, NONE), Manner::Modest);
     }
 
     #[test]
-    fn a_flood_owes_only_what_it_did_while_others_asked() {
-        let now = Instant::now();
-        let mut flood = Flood::new(now);
-        assert_eq!(flood.pay(100 * MIB, MIB, false, now), None);
-        assert_eq!(flood.pay(MIB, MIB, true, now), Some(now + SECOND));
-        assert_eq!(flood.pay(MIB, MIB, true, now), Some(now + 2 * SECOND));
-        assert_eq!(flood.pay(MIB, 0, true, now), None, "without a rate");
+    fn a_flood_lasts_until_its_end_is_seen() {
+        let mut demand = Demand::default();
+        assert_eq!(demand.add(MIB, ENDLESS), Manner::Eager { owed: MIB });
+        assert_eq!(demand.add(7, Backlog { has_more: true, ..SOME }), Manner::Eager { owed: 7 });
+        assert_eq!(demand.add(7, SOME), Manner::Eager { owed: 0 });
     }
 
     #[test]
-    fn who_has_kept_up_for_long_catches_up_at_once() {
+    fn who_has_kept_up_may_catch_up_as_much() {
+        let mut demand = Demand::default();
+        assert!((0..1024).all(|_| demand.add(1024, NONE) == Manner::Modest));
+        assert_eq!(demand.add(MIB + 5, ENDLESS), Manner::Eager { owed: 5 });
+    }
+
+    #[test]
+    fn floods_wait_once_what_was_saved_is_spent() {
         let start = Instant::now();
-        let (mut flood, now) = (Flood::new(start), start + 3600 * SECOND);
-        assert_eq!(flood.pay(SAVED_MAX.as_secs() * MIB, MIB, true, now), None);
-        assert_eq!(flood.pay(MIB, MIB, true, now), Some(now + SECOND));
+        let (mut pace, now) = (Pace::new(start), start + 100 * SAVED_MAX);
+        assert_eq!(pace.pay(SAVED_MAX.as_secs() * MIB, MIB, now), None);
+        assert_eq!(pace.pay(MIB / 4, MIB, now), Some(now + Duration::from_millis(250)));
+        assert_eq!(pace.pay(0, MIB, now), None, "who owes nothing does not wait for them");
+        assert_eq!(pace.pay(100 * MIB, MIB, now), Some(now + PAUSE_MAX));
     }
 }

@@ -40,7 +40,7 @@ limits! {
     connection_requests_max => connection_requests: usize,
     /// Bytes of these requests.
     connection_bytes_max => connection_bytes: usize,
-    /// What is taken from a connection that floods while others ask; 0 for no limit.
+    /// What a core takes from connections that flood while others ask; 0 for no limit.
     flood_bytes_per_second => flood_bytes_per_second: u64,
     /// Requests under way of all clients of a core.
     door_requests_max => door_requests: usize,

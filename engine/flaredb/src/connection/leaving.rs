@@ -77,7 +77,7 @@ impl Connection {
             self.front += 1;
         }
         if self.closing && self.queue.is_empty() {
-            door.close();
+            if self.garbled { door.dismiss() } else { door.close() }
         }
     }
 
