@@ -26,12 +26,16 @@ const REST_MAX: Duration = Duration::from_secs(10);
 
 /// A system that can be measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum Peer {
     /// `flaredb dev`: three nodes in one process, every write durable on a majority.
     Flaredb,
     /// One redis-server, not replicated, `appendfsync always`.
     Redis,
+    /// The same with `appendfsync everysec`: it answers before a write is durable.
+    RedisEverysec,
+    /// Three redis-server that share the slots, not replicated, `appendfsync always`.
+    RedisCluster,
     /// Three etcd processes.
     Etcd,
     /// Three ChainFire processes.
@@ -59,7 +63,14 @@ pub(crate) struct FlaredbOptions {
 
 impl Peer {
     /// All of them, ours first.
-    pub(crate) const ALL: [Self; 4] = [Self::Flaredb, Self::Chainfire, Self::Redis, Self::Etcd];
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Flaredb,
+        Self::Chainfire,
+        Self::Redis,
+        Self::RedisEverysec,
+        Self::RedisCluster,
+        Self::Etcd,
+    ];
 
     /// Its name beside a figure.
     pub(crate) fn name(self) -> &'static str {
@@ -67,6 +78,8 @@ impl Peer {
             Self::Flaredb => "FlareDB",
             Self::Chainfire => "ChainFire",
             Self::Redis => "one Redis",
+            Self::RedisEverysec => "one Redis, everysec",
+            Self::RedisCluster => "three Redis",
             Self::Etcd => "etcd",
         }
     }
@@ -75,7 +88,7 @@ impl Peer {
     pub(crate) fn role(self) -> Role {
         match self {
             Self::Flaredb | Self::Chainfire => Role::Ours,
-            Self::Redis | Self::Etcd => Role::Peer,
+            Self::Redis | Self::RedisEverysec | Self::RedisCluster | Self::Etcd => Role::Peer,
         }
     }
 
@@ -84,6 +97,8 @@ impl Peer {
         match self {
             Self::Flaredb => "flaredb x3",
             Self::Redis => "redis x1 (not replicated)",
+            Self::RedisEverysec => "redis x1 (not durable)",
+            Self::RedisCluster => "redis x3 (not replicated)",
             Self::Etcd => "etcd x3 (native gRPC)",
             Self::Chainfire => "chainfire x3 (etcd's gRPC)",
         }
@@ -97,7 +112,9 @@ impl Peer {
     ) -> Result<Running, BenchError> {
         match self {
             Self::Flaredb => flaredb::start(folder, options),
-            Self::Redis => redis::start(folder),
+            Self::Redis => redis::start(folder, "always"),
+            Self::RedisEverysec => redis::start(folder, "everysec"),
+            Self::RedisCluster => redis::start_cluster(folder),
             Self::Etcd => etcd::start(folder),
             Self::Chainfire => chainfire::start(folder),
         }

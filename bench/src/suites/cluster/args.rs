@@ -13,6 +13,7 @@ use crate::peers::{FlaredbOptions, Peer};
 const EXAMPLES: &str = "Examples:
   bench cluster --target all --clients 50 --pipeline 1,16 --bytes 128 --seconds 5 --rounds 3
   bench cluster --target flaredb,redis --op get --json figures.json
+  bench cluster --target all,redis-everysec,redis-cluster --op set,get
   bench cluster --target chainfire,etcd --clients 1,64,256 --pipeline 1
   bench cluster --op ycsb-a,ycsb-b,ycsb-c --access hot
   bench cluster --clients 256 --pipeline 1 --rate 5000,10000,20000,40000
@@ -22,10 +23,15 @@ const EXAMPLES: &str = "Examples:
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum TargetName {
     Flaredb,
+    /// One server that flushes its log before it answers.
     Redis,
+    /// One that flushes it once a second.
+    RedisEverysec,
+    /// Three that share the slots, without replicas: what it costs here to be three.
+    RedisCluster,
     Etcd,
     Chainfire,
-    /// All but ChainFire, which is for other work.
+    /// FlareDB, one Redis and etcd.
     All,
 }
 
@@ -105,14 +111,16 @@ impl ClusterArgs {
         }
         let all = |name| match name {
             TargetName::Flaredb => true,
-            TargetName::Chainfire => false,
-            _ => self.at.is_none(),
+            TargetName::Redis | TargetName::Etcd => self.at.is_none(),
+            _ => false,
         } && self.target.contains(&TargetName::All);
         let wanted = |name| self.target.contains(&name) || all(name);
         let peers = [
             (TargetName::Flaredb, Peer::Flaredb),
             (TargetName::Chainfire, Peer::Chainfire),
             (TargetName::Redis, Peer::Redis),
+            (TargetName::RedisEverysec, Peer::RedisEverysec),
+            (TargetName::RedisCluster, Peer::RedisCluster),
             (TargetName::Etcd, Peer::Etcd),
         ];
         Ok(ClusterPlan {
