@@ -165,7 +165,8 @@ impl Connections {
                 connection.listen_again(common, around.sockets);
             }
         }
-        while let Some(key) = common.resume.pop_front() {
+        for _ in 0..common.resume.len() {
+            let Some(key) = common.resume.pop_front() else { break };
             if let Some(connection) = self.by_key.get_mut(&key) {
                 connection.resuming = false;
                 connection.feed(common, around);

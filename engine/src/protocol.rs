@@ -110,9 +110,10 @@ impl<'a> Door<'a> {
         self.output
     }
 
-    /// Takes no more from the client for now, for reasons of the protocol's own: nothing is
-    /// received until [`Protocol::on_bytes`] was called again, after an outcome or when output was
-    /// sent. To be said in each call for which it holds.
+    /// Takes no more from the client for now, for reasons of the protocol's own.
+    /// [`Protocol::on_bytes`] is called again after an outcome or when output was sent; in the next
+    /// turn if it has taken bytes and neither is to come. To be said in each call for which it
+    /// holds.
     pub fn hold(&mut self) {
         self.held = true;
     }

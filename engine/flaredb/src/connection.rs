@@ -36,6 +36,8 @@ mod transaction;
 
 /// Parsing pauses while this many bytes of replies wait for an earlier one, or in the output.
 const WAITING_BYTES_MAX: usize = 1 << 20;
+/// Commands that are taken in one go: those that ask no group would meet no other limit.
+const COMMANDS_MAX: u64 = 1024;
 /// How often the dead of a group are buried for want of memory.
 const BURY_EVERY_MS: u64 = 100;
 /// A ticket is the number of the request in its connection, then the group's place in so many bits.
@@ -377,7 +379,7 @@ impl Protocol for Connection {
         self.flush(door);
         let mut taken = 0;
         let mut commands = 0;
-        while !self.closing && !self.is_full(door) {
+        while !self.closing && commands < COMMANDS_MAX && !self.is_full(door) {
             let limits = *self.limits();
             match self.parser.next(&input[taken..], &limits) {
                 Ok(Some(length)) => {
@@ -399,7 +401,7 @@ impl Protocol for Connection {
             self.flush(door);
         } else {
             input.advance(taken);
-            if !input.is_empty() && self.is_full(door) {
+            if !input.is_empty() && (commands == COMMANDS_MAX || self.is_full(door)) {
                 door.hold();
             }
         }

@@ -122,20 +122,39 @@ client.unwrap()
 print('closed')
 ";
 
+/// A last command and the goodbye in one packet. More than a goodbye must come back.
+const CLOSES_AT_ONCE: &str = "
+import contextlib, socket, ssl, sys
+context = ssl.create_default_context(cafile=sys.argv[2])
+stream = socket.create_connection(('127.0.0.1', int(sys.argv[1])), timeout=10)
+client = context.wrap_socket(stream, server_hostname='localhost')
+client.sendall(b'PING\\r\\n')
+client.recv(7)
+raw = socket.fromfd(client.fileno(), socket.AF_INET, socket.SOCK_STREAM)
+raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+client.sendall(b'ECHO ' + b'x' * 1000 + b'\\r\\n')
+client.setblocking(False)
+with contextlib.suppress(ssl.SSLWantReadError):
+    client.unwrap()
+raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
+raw.settimeout(10)
+print(len(raw.makefile('rb').read()) > 1000)
+";
+
 #[test]
 fn a_client_that_says_goodbye_is_answered() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     write_certificates(folder.path());
     let (node, addr) = start(folder.path(), None);
-    let mut python = Command::new("python3");
-    python.args(["-c", CLOSES, &addr.port().to_string()]).arg(folder.path().join("ca.pem"));
-    match python.output() {
-        Ok(output) => {
-            let said = String::from_utf8_lossy(&output.stdout);
-            let failed = String::from_utf8_lossy(&output.stderr);
-            assert_eq!(said, "b'+PONG\\r\\n'\nclosed\n", "{failed}");
-        }
-        Err(_) => println!("skipped: there is no python3"),
+    for (program, expected) in [(CLOSES, "b'+PONG\\r\\n'\nclosed\n"), (CLOSES_AT_ONCE, "True\n")] {
+        let mut python = Command::new("python3");
+        python.args(["-c", program, &addr.port().to_string()]).arg(folder.path().join("ca.pem"));
+        let Ok(output) = python.output() else {
+            println!("skipped: there is no python3");
+            break;
+        };
+        let failed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{failed}");
     }
     node.shutdown();
 }

@@ -134,6 +134,24 @@ fn half_commands_cost_bounded_memory() {
     set(&mut client, &key_led_by(&cluster, 1, 1), &"v".repeat(1_000_000));
 }
 
+#[test]
+fn a_byte_does_not_keep_the_room_of_what_came_before() {
+    let cluster = Cluster::start("rests");
+    let address = cluster.client(1);
+    let before = resident(address);
+    let mut said = command(&["NOTHING", &"v".repeat(1_000_000)]);
+    said.push(b'*');
+    let mut open = Vec::new();
+    for _ in 0..300 {
+        let mut connection = Connection::open(address, PATIENCE).unwrap();
+        connection.send(&said).unwrap();
+        connection.receive().unwrap();
+        open.push(connection);
+    }
+    let grown = resident(address).saturating_sub(before);
+    assert!(grown < 150 << 20, "{grown} bytes for 300 that are unread");
+}
+
 fn signal(cluster: &mut Cluster, node: usize, signal: i32) {
     let pid = cluster.process(node).pid() as i32;
     // SAFETY: a plain system call; the process is ours and was not waited for.

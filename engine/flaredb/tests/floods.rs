@@ -28,6 +28,10 @@ fn flood(addr: SocketAddr) {
         put_command(&mut commands, &[b"INCR", b"count"]);
         expected.push_str(&format!(":{count}\r\n"));
     }
+    // More than is taken in one go, and nothing comes of it.
+    commands.extend(b"\r\n".repeat(5000));
+    put_command(&mut commands, &[b"PING"]);
+    expected.push_str("+PONG\r\n");
     let (mut stream, mut answers) = (connect(addr), String::new());
     stream.write_all(&commands).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
@@ -50,7 +54,7 @@ fn a_flood_is_paced_only_while_others_ask() {
 
     let started = Instant::now();
     while pauses(0) == 0 || pauses(1) == 0 {
-        assert!(started.elapsed() < Duration::from_secs(120), "a flood is never paced");
+        assert!(started.elapsed() < Duration::from_secs(60), "a flood is never paced");
         let flooding = thread::spawn(move || flood(addr));
         while !flooding.is_finished() {
             assert_eq!(ask(&mut modest, "EXISTS none"), Reply::Integer(0));

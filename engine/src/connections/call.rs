@@ -35,6 +35,8 @@ pub(super) struct Connection {
     wrote: bool,
     /// Bytes of input that the protocol left unread: it waits for the rest of them, or for room.
     unread: usize,
+    /// The most of them that its buffer has held.
+    unread_peak: usize,
     /// Bytes of output that it has not taken, as far as was looked.
     untaken: usize,
     /// Bytes of answers that the protocol keeps until the output is sent.
@@ -49,6 +51,8 @@ pub(super) struct Connection {
     held: bool,
     /// The protocol said that it takes no more when it was last fed.
     asked_hold: bool,
+    /// It is received from even if it is held, to see how far ahead it is.
+    reads_on: bool,
     closing: bool,
     crumbs: Crumbs,
     demand: Demand,
@@ -63,8 +67,6 @@ struct Call {
     full: bool,
     /// It may not because of others.
     crowded: bool,
-    /// It is received from even if it is held, to see how far ahead it is.
-    reads_on: bool,
     closing: bool,
 }
 
@@ -84,6 +86,7 @@ impl Connection {
             bytes: 0,
             wrote: false,
             unread: 0,
+            unread_peak: 0,
             untaken: 0,
             kept: 0,
             waiting: false,
@@ -91,6 +94,7 @@ impl Connection {
             put_off: false,
             held: false,
             asked_hold: false,
+            reads_on: false,
             closing: false,
             crumbs: Crumbs::default(),
             demand: Demand::default(),
@@ -120,6 +124,7 @@ impl Connection {
         let there = around.sockets.input(self.socket).map_or(0, |input| input.len());
         let bytes = there.saturating_sub(self.unread);
         common.metrics.client_bytes_in.add(bytes as u64);
+        self.note_unread(there, common);
         self.feed(common, around);
         let in_part = self.unread > 0 && !self.held && !self.closing;
         if self.crumbs.add(bytes, in_part) {
@@ -152,6 +157,12 @@ impl Connection {
 
     /// Hands the protocol what has come in.
     pub(super) fn feed(&mut self, common: &mut Common, around: &mut Surroundings<'_>) {
+        let is_coming = self.reads_on && !self.closing && around.sockets.has_more(self.socket);
+        if is_coming && common.may_read_on(self.unread) {
+            // That first: who is served as fast as it is read would never be seen to be ahead.
+            self.held = true;
+            return around.sockets.hold(self.socket, true);
+        }
         self.call(&mut Vec::new(), common, around);
     }
 
@@ -211,12 +222,18 @@ impl Connection {
         let backlog = Backlog {
             bytes: input.len(),
             has_more: around.sockets.has_more(self.socket),
-            is_held: full || self.asked_hold,
+            is_long: (full || self.asked_hold)
+                && input.len() > 2 * INPUT_BYTES_FREE
+                && !common.may_read_on(self.unread),
         };
-        let reads_on = self.pace(weight, backlog, common, around);
+        self.reads_on = self.pace(weight, backlog, common, around);
         self.let_in(common, around);
-        let call = Call { feeding, full, crowded, reads_on, closing };
+        let call = Call { feeding, full, crowded, closing };
         self.settle(call, input, common, around.sockets);
+        if self.asked_hold && said > 0 && self.outstanding == 0 && self.untaken == 0 {
+            // It has done enough for one turn, and neither an outcome nor a send is to come.
+            self.feed_soon(common);
+        }
     }
 
     /// Puts it off if it floods the node while others ask, or notes that it is one of those.
@@ -241,7 +258,7 @@ impl Connection {
         if until.is_some_and(|until| self.put_off_until(until, common)) {
             common.note_flood(self.peer, around.now);
         }
-        backlog.is_short() && common.unread < common.limits.door_input_bytes / 2
+        common.may_read_on(backlog.bytes)
     }
 
     /// Sends off what the protocol has submitted.
@@ -273,7 +290,7 @@ impl Connection {
         common: &mut Common,
         sockets: &mut Sockets,
     ) {
-        let Call { feeding, full, crowded, reads_on, closing } = call;
+        let Call { feeding, full, crowded, closing } = call;
         self.note_untaken(sockets.pending_output(self.socket), common);
         let limits = &common.limits;
         let behind = self.untaken > limits.connection_output_bytes;
@@ -294,8 +311,11 @@ impl Connection {
         if closing {
             input.clear();
         }
-        common.unread = common.unread - self.unread + input.len();
-        self.unread = input.len();
+        if self.unread_peak > INPUT_BYTES_FREE && input.len() < self.unread_peak / 4 {
+            // The budget counts what is unread: one byte must not keep the room of a million.
+            (input, self.unread_peak) = (BytesMut::from(&input[..]), 0);
+        }
+        self.note_unread(input.len(), common);
         if let Some(place) = sockets.input(self.socket) {
             *place = input;
         }
@@ -308,7 +328,7 @@ impl Connection {
         if !feeding && self.unread > 0 && !full {
             self.feed_soon(common);
         }
-        sockets.pause(self.socket, self.held && !reads_on);
+        sockets.pause(self.socket, self.held && !self.reads_on);
         // A client that has said all it wants and closed its half still gets all its answers.
         let owed = self.held || self.resuming || self.outstanding > 0 || self.keeps_answers();
         sockets.hold(self.socket, owed && !closing);
@@ -317,6 +337,12 @@ impl Connection {
             // Who does not take its answers would not take the end of them either.
             sockets.close(self.socket, !deaf);
         }
+    }
+
+    fn note_unread(&mut self, unread: usize, common: &mut Common) {
+        common.unread = common.unread - self.unread + unread;
+        self.unread = unread;
+        self.unread_peak = self.unread_peak.max(unread);
     }
 
     /// So many bytes of its output are not sent.

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use raft_core::GroupId;
 
-use super::floods::Pace;
+use super::floods::{AHEAD_BYTES_MAX, Pace};
 use super::recent::Recent;
 use crate::complaints::Complaints;
 use crate::limits::Limits;
@@ -87,6 +87,11 @@ impl Common {
         };
         let least = usize::from(under_way == 0 && self.bytes < 2 * limits.door_bytes);
         (requests.max(least), bytes.max(least))
+    }
+
+    /// Whether a connection with so many unread bytes may get more before it needs them.
+    pub(super) fn may_read_on(&self, unread: usize) -> bool {
+        unread < AHEAD_BYTES_MAX && self.unread < self.limits.door_input_bytes / 4
     }
 
     /// A client that floods was put off.

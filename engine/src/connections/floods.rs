@@ -18,8 +18,8 @@ const TOLD_PER_WEIGHT: u64 = 8;
 /// Who does no more than this in one go is modest; who does more may be far ahead.
 const MODEST_WEIGHT_MAX: u64 = 64 << 10;
 /// So many bytes of commands that wait for their turn are a flood, until half of them is all.
-const AHEAD_BYTES_MAX: usize = 1 << 20;
-/// The most weight that a connection earns by being modest. One that carries all the work of a
+pub(super) const AHEAD_BYTES_MAX: usize = 1 << 20;
+/// The most weight that a connection earns while it keeps up. One that carries all the work of a
 /// program is far ahead after a stall, and has to catch up at full speed.
 const EARNED_MAX: u64 = 1 << 30;
 /// For so long a shard saves what floods do not use: for such a connection that is new.
@@ -49,15 +49,8 @@ pub(super) struct Backlog {
     pub(super) bytes: usize,
     /// The kernel has more.
     pub(super) has_more: bool,
-    /// It waits for its turn, not for the rest of a command.
-    pub(super) is_held: bool,
-}
-
-impl Backlog {
-    /// Whether more has to be received to tell if it is a flood.
-    pub(super) const fn is_short(self) -> bool {
-        self.bytes < AHEAD_BYTES_MAX
-    }
+    /// As much was read ahead as may be, and it waits for its turn, not for the rest of a command.
+    pub(super) is_long: bool,
 }
 
 /// How a connection behaves at the moment.
@@ -85,11 +78,11 @@ impl Demand {
     pub(super) fn add(&mut self, weight: u64, backlog: Backlog) -> Manner {
         self.weight += weight;
         let is_little = self.weight <= MODEST_WEIGHT_MAX;
-        if is_little {
+        self.floods |= backlog.is_long;
+        self.floods &= backlog.has_more || backlog.bytes > AHEAD_BYTES_MAX / 2;
+        if !self.floods && !backlog.has_more {
             self.earned = (self.earned + weight).min(EARNED_MAX);
         }
-        self.floods |= backlog.is_held && !backlog.is_short();
-        self.floods &= backlog.has_more || backlog.bytes > AHEAD_BYTES_MAX / 2;
         let is_done = backlog.bytes == 0 && !backlog.has_more;
         if is_done {
             self.weight = 0;
@@ -134,16 +127,14 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const NONE: Backlog = Backlog { bytes: 0, has_more: false, is_held: false };
-    const SOME: Backlog = Backlog { bytes: 400_000, has_more: false, is_held: true };
-    const ENDLESS: Backlog = Backlog { bytes: AHEAD_BYTES_MAX, has_more: true, is_held: true };
+    const NONE: Backlog = Backlog { bytes: 0, has_more: false, is_long: false };
+    const SOME: Backlog = Backlog { bytes: 400_000, ..NONE };
+    const ENDLESS: Backlog = Backlog { bytes: AHEAD_BYTES_MAX, has_more: true, is_long: true };
 
     #[test]
     fn who_is_never_done_but_not_far_ahead_owes_nothing() {
         let mut demand = Demand::default();
         assert!((0..100).all(|_| demand.add(MIB, SOME) == Manner::Eager { owed: 0 }));
-        let long_value = Backlog { is_held: false, ..ENDLESS };
-        assert_eq!(demand.add(MIB, long_value), Manner::Eager { owed: 0 });
         assert_eq!(demand.add(1, NONE), Manner::Plain);
         assert_eq!(demand.add(1, NONE), Manner::Modest);
     }

@@ -51,6 +51,7 @@ impl Sockets {
                 Op::Accept => self.accept_stalls += u64::from(accepted(socket, id, result, events)),
                 Op::Connect => connected(socket, id, result, events),
                 Op::Receive => {
+                    let (had_more, told) = (socket.has_more, events.len());
                     socket.has_more = cqueue::sock_nonempty(flags);
                     let shared = cqueue::buffer_select(flags);
                     let own = std::mem::take(&mut socket.receive_buffer);
@@ -61,6 +62,11 @@ impl Sockets {
                     };
                     received(socket, id, result, bytes, &mut self.buffers, events);
                     socket.receive_buffer = own;
+                    socket.has_more &= !socket.ended;
+                    let in_vain = had_more && !socket.has_more && events.len() == told;
+                    if in_vain && socket.shares && socket.ending == Ending::Open {
+                        events.push(SocketEvent::Received { id });
+                    }
                     if let Some(buffer) = shared {
                         self.pool.lend(buffer);
                     }
@@ -77,7 +83,8 @@ impl Sockets {
                 Op::Notice => {}
             }
         }
-        socket.heed_end_of_stream();
+        // An end of stream is heeded at the next submission: with TLS it may come with the last
+        // bytes, to which the owner may owe an answer.
         if socket.is_drained() && socket.is_quiet() {
             self.finish(id, events);
         } else {

@@ -282,7 +282,8 @@ impl Sockets {
         self.get_mut(id).map(|socket| &mut socket.input)
     }
 
-    /// Whether the kernel had more for a socket when that last received.
+    /// Whether the kernel had more for a socket when that last received. For one that shares
+    /// buffers [`SocketEvent::Received`] follows then, even if that was only the end of the stream.
     #[must_use]
     pub fn has_more(&self, id: SocketId) -> bool {
         self.get(id).is_some_and(|socket| socket.has_more)
