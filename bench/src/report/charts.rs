@@ -93,7 +93,8 @@ pub(super) fn colour(role: Role, who: &str, nth: usize) -> RGBColor {
         (_, "ChainFire") => OURS[1],
         (_, "one Redis" | "omnipaxos" | "raft-engine") => PEERS[0],
         (_, "etcd" | "raft-rs" | "okaywal") => PEERS[1],
-        (_, "omnipaxos*") => PEERS[2],
+        (_, "three Redis" | "omnipaxos*") => PEERS[2],
+        (_, "one Redis, everysec") => PEERS[3],
         (Role::Ours, _) => OURS[nth % OURS.len()],
         (Role::Peer, _) => PEERS[nth % PEERS.len()],
     }
