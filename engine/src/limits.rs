@@ -20,8 +20,8 @@ pub struct Limits {
     /// as many while no other client of the shard has any under way.
     pub connection_bytes: usize,
     /// What is taken from all connections together that are more than 1 MiB of commands ahead of
-    /// their answers, while other clients of the node ask for little; 0 for no limit. A write counts
-    /// 384 bytes more than it has, a read 64, an answer an eighth.
+    /// their answers, while other clients of the node ask for little; 0 for no limit. A write
+    /// counts 384 bytes more than it has, a read 64, an answer an eighth.
     pub flood_bytes_per_second: u64,
     /// Requests under way of all client connections together; more are left in their sockets. Only
     /// who has none under way always gets one in.

@@ -112,7 +112,7 @@ impl<'a> Door<'a> {
 
     /// Takes no more from the client for now, for reasons of the protocol's own.
     /// [`Protocol::on_bytes`] is called again after an outcome or when output was sent; in the next
-    /// turn if it has taken bytes and neither is to come. To be said in each call for which it
+    /// turn if it has taken bytes and no outcome is to come. To be said in each call for which it
     /// holds.
     pub fn hold(&mut self) {
         self.held = true;

@@ -158,9 +158,11 @@ impl Connection {
     /// Hands the protocol what has come in.
     pub(super) fn feed(&mut self, common: &mut Common, around: &mut Surroundings<'_>) {
         let is_coming = self.reads_on && !self.closing && around.sockets.has_more(self.socket);
-        if is_coming && common.may_read_on(self.unread) {
+        let can_wait = !self.keeps_answers() && !common.serving;
+        if is_coming && can_wait && common.may_read_on(self.unread) {
             // That first: who is served as fast as it is read would never be seen to be ahead.
             self.held = true;
+            around.sockets.pause(self.socket, false);
             return around.sockets.hold(self.socket, true);
         }
         self.call(&mut Vec::new(), common, around);
@@ -223,15 +225,15 @@ impl Connection {
             bytes: input.len(),
             has_more: around.sockets.has_more(self.socket),
             is_long: (full || self.asked_hold)
-                && input.len() > 2 * INPUT_BYTES_FREE
+                && input.len() > floods::AHEAD_BYTES_MIN
                 && !common.may_read_on(self.unread),
         };
         self.reads_on = self.pace(weight, backlog, common, around);
         self.let_in(common, around);
         let call = Call { feeding, full, crowded, closing };
         self.settle(call, input, common, around.sockets);
-        if self.asked_hold && said > 0 && self.outstanding == 0 && self.untaken == 0 {
-            // It has done enough for one turn, and neither an outcome nor a send is to come.
+        if self.asked_hold && said > 0 && self.outstanding == 0 {
+            // It has done enough for one turn, and no outcome is to come.
             self.feed_soon(common);
         }
     }

@@ -19,6 +19,8 @@ const TOLD_PER_WEIGHT: u64 = 8;
 const MODEST_WEIGHT_MAX: u64 = 64 << 10;
 /// So many bytes of commands that wait for their turn are a flood, until half of them is all.
 pub(super) const AHEAD_BYTES_MAX: usize = 1 << 20;
+/// Fewer are one if there is no room to read on, but not as few as these.
+pub(super) const AHEAD_BYTES_MIN: usize = 128 << 10;
 /// The most weight that a connection earns while it keeps up. One that carries all the work of a
 /// program is far ahead after a stall, and has to catch up at full speed.
 const EARNED_MAX: u64 = 1 << 30;

@@ -165,7 +165,9 @@ fn arm_receive(
     let first = if socket.has_more { 0 } else { POLL_FIRST };
     let entry = if socket.shares {
         let receive = opcode::Recv::new(fd, ptr::null_mut(), recv_bytes as u32);
-        let receive = receive.buf_group(u16::from(q.tag)).ioprio(first);
+        // The owner counts on hearing of what was said to be there, even if it is not.
+        let at_once = if socket.has_more { libc::MSG_DONTWAIT } else { 0 };
+        let receive = receive.buf_group(u16::from(q.tag)).ioprio(first).flags(at_once);
         receive.build().flags(squeue::Flags::BUFFER_SELECT)
     } else {
         if socket.receive_buffer.is_empty() {
