@@ -13,16 +13,17 @@ use flaredb::config::{LimitsEntry, Partial};
 use flaredb::resp::reply::{Reply, put_command};
 use one_node::{address, ask, connect, start, wait_until_ready};
 
-const RATE: u64 = 2 << 20;
+const RATE: u64 = 1 << 20;
 
 /// Says in one go what takes eight seconds at that rate, twice what a core saves, then that this
-/// was all; expects every answer in its place. Few are writes: a slow disk would be pace enough.
+/// was all; expects every answer in its place. It is little work: a slow disk or processor would be
+/// pace enough.
 fn flood(addr: SocketAddr) {
     let (mut commands, mut expected) = (Vec::new(), String::from("+OK\r\n"));
     put_command(&mut commands, &[b"SET", b"count", b"0"]);
     for count in 1..=8 {
         while (commands.len() as u64) < count * RATE {
-            put_command(&mut commands, &[b"EXISTS", &[b'k'; 1000]]);
+            put_command(&mut commands, &[b"HEXISTS", b"none", &[b'f'; 16_000]]);
             expected.push_str(":0\r\n");
         }
         put_command(&mut commands, &[b"INCR", b"count"]);
