@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::error::{BenchError, Tried};
 use crate::load::ask;
-use crate::process::{Server, free_ports};
+use crate::process::{Server, free_ports, local};
 
 /// How many nodes there are.
 pub(crate) const NODES: usize = 3;
@@ -47,7 +47,7 @@ impl Nodes {
         settings: &str,
     ) -> Result<Self, BenchError> {
         let ports = free_ports(2 * NODES)?;
-        let address = |port: &u16| SocketAddr::from((Ipv4Addr::LOCALHOST, *port));
+        let address = |port: &u16| local(*port);
         let mut nodes = Self {
             program,
             folder: folder.to_owned(),

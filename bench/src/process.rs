@@ -129,6 +129,11 @@ pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>, BenchError> {
     ports.tried("asking for free ports")
 }
 
+/// The address of a port on loopback.
+pub(crate) fn local(port: u16) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
+}
+
 /// Whether somebody listens.
 pub(crate) fn answers(address: SocketAddr) -> bool {
     TcpStream::connect_timeout(&address, Duration::from_millis(200)).is_ok()

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::Running;
 use crate::error::{BenchError, Tried};
 use crate::load::{Dialect, Routing, Target};
-use crate::process::{Server, answers, free_ports, on_path};
+use crate::process::{Server, answers, free_ports, local, on_path};
 
 const NODES: usize = 3;
 /// Until a leader is elected at the first start, and somewhat longer.
@@ -58,8 +58,7 @@ pub(super) fn start(folder: &Path) -> Result<Running, BenchError> {
         let log = folder.join(format!("chainfire-{id}.log"));
         servers.push(Server::start("chainfire", &mut command, log)?);
     }
-    let endpoints: Vec<SocketAddr> =
-        clients.iter().map(|&port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
+    let endpoints: Vec<SocketAddr> = clients.iter().map(|&port| local(port)).collect();
     for (server, &address) in servers.iter_mut().zip(&endpoints) {
         server.wait_until(|| answers(address))?;
     }

@@ -1,6 +1,6 @@
 //! Three etcd processes on loopback.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Running;
 use crate::error::BenchError;
 use crate::load::{Dialect, Routing, Target};
-use crate::process::{Server, answers, free_ports, on_path};
+use crate::process::{Server, answers, free_ports, local, on_path};
 
 const NODES: usize = 3;
 /// More than any round writes; the default of 2 GiB would stop a long one.
@@ -42,8 +42,7 @@ pub(super) fn start(folder: &Path) -> Result<Running, BenchError> {
         let log = folder.join(format!("etcd-{n}.log"));
         servers.push(Server::start("etcd", &mut command, log)?);
     }
-    let endpoints: Vec<SocketAddr> =
-        clients.iter().map(|&port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
+    let endpoints: Vec<SocketAddr> = clients.iter().map(|&port| local(port)).collect();
     for (server, &address) in servers.iter_mut().zip(&endpoints) {
         // The client port is opened once the member has joined and knows a leader.
         server.wait_until(|| answers(address))?;

@@ -1,6 +1,6 @@
 //! FlareDB: three nodes in one process, as `flaredb dev` runs them.
 
-use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::{FlaredbOptions, Running};
 use crate::error::{BenchError, Tried};
 use crate::load::{Dialect, Reply, Routing, SLOTS, Target, ask};
-use crate::process::{Server, answers, on_path};
+use crate::process::{Server, answers, local, on_path};
 
 const NODES: u16 = 3;
 /// Peer ports lie this far above client ports.
@@ -27,7 +27,7 @@ pub(super) fn start(folder: &Path, options: &FlaredbOptions) -> Result<Running, 
         .arg(folder.join("flaredb"))
         .args(&options.arguments);
     let mut server = Server::start("flaredb", &mut command, folder.join("flaredb.log"))?;
-    let first = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let first = local(port);
     server.wait_until(|| is_ready(first))?;
     Ok(Running { servers: vec![server], target: target(first)? })
 }
@@ -57,8 +57,8 @@ pub(crate) fn find(options: &FlaredbOptions) -> Result<PathBuf, BenchError> {
 fn free_base_port() -> Result<u16, BenchError> {
     let free = |port: u16| {
         (0..NODES).all(|n| {
-            let client = SocketAddr::from((Ipv4Addr::LOCALHOST, port + n));
-            let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, port + n + PEER_PORT_OFFSET));
+            let client = local(port + n);
+            let peer = local(port + n + PEER_PORT_OFFSET);
             !answers(client) && !answers(peer)
         })
     };

@@ -1,13 +1,12 @@
 //! redis-server with a log and without replicas: one, or three that share the slots.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
 use super::{Running, flaredb};
 use crate::error::{BenchError, Tried};
 use crate::load::{Dialect, Reply, Routing, SLOTS, Target, ask};
-use crate::process::{Server, free_ports, on_path};
+use crate::process::{Server, free_ports, local, on_path};
 
 const NODES: usize = 3;
 
@@ -73,8 +72,4 @@ fn tell(port: u16, command: &str) -> Result<(), BenchError> {
         Reply::Text(_) => Ok(()),
         other => Err(BenchError::Answer(format!("{command}: {other:?}"))),
     }
-}
-
-fn local(port: u16) -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }

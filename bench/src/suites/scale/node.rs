@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write};
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -14,6 +13,7 @@ use engine::{
 use serde::{Deserialize, Serialize};
 
 use crate::error::{BenchError, Tried};
+use crate::process::local;
 
 /// How long a node that was told to watch does so.
 const WATCH_MAX: Duration = Duration::from_secs(60);
@@ -109,7 +109,7 @@ fn config(args: &NodeArgs) -> EngineConfig {
     let ids: Vec<NodeId> = (1..=args.ports.len() as u64).map(NodeId).collect();
     let spec = |(id, port): (&NodeId, &u16)| NodeSpec {
         id: *id,
-        peer_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, *port)),
+        peer_addr: local(*port),
         client_addr: None,
     };
     let nodes = ids.iter().zip(&args.ports).map(spec).collect();
