@@ -21,7 +21,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use support::client::{ClusterClient, Fate};
-use support::cluster::Cluster;
+use support::cluster::{Cluster, is_ready};
 use support::node::{info_number, peak_bytes, resident_bytes, wait_for};
 use support::resp::{Reply, command, slot};
 
@@ -256,6 +256,7 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
         grown >> 10
     );
     assert!(grown < COST_BYTES_MAX + connections * CONNECTION_BYTES_MAX, "{grown} bytes");
+    wait_for("every slot is served afterwards", PATIENCE, || is_ready(address));
     let told = info_number(address, "protocol_errors") > 0;
     assert!(told || !is_wanted("noise"), "nobody was told of the noise");
 }
