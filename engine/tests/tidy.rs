@@ -134,13 +134,13 @@ fn named_in_code(text: &str, word: &str) -> bool {
 }
 
 fn may_name_glommio(path: &str) -> bool {
-    path == "engine/src/runtime.rs"
+    path == "engine/src/io/runtime.rs"
 }
 
 fn may_name_io_uring(path: &str) -> bool {
     let beside = ["/tests/", "/tests.rs", "/examples/"].iter().any(|at| path.contains(at));
     match path.split_once('/') {
-        Some(("engine", rest)) => matches!(rest, "src/ring.rs" | "src/builder.rs"),
+        Some(("engine", rest)) => rest == "src/io/ring.rs",
         Some(("wal" | "net", rest)) => rest.starts_with("src/uring") || beside,
         _ => false,
     }

@@ -6,27 +6,8 @@ use raft_core::Tick;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::Host;
-
-/// Time that passes for Raft in one turn at most, in ticks: after a stall the frames that wait are
-/// read before their senders are found dead.
-const TICKS_PER_TURN_MAX: u64 = 20;
-
-/// The same with leases of so many ticks, or without: none may outlast time that is passed over.
-///
-/// Nor may more pass than that. What a leader said is heard before time moves on, so a follower's
-/// promise to keep still is shorter by what passes then: see `EngineConfig::lease_ticks`.
-#[must_use]
-pub const fn ticks_per_turn(lease_ticks: u64) -> u64 {
-    if lease_ticks > 0 { lease_ticks + 1 } else { TICKS_PER_TURN_MAX }
-}
-
-/// How long a shard that waits for Raft's time sleeps at most, in ticks: after a longer sleep not
-/// all of it would pass, and a dead leader would be missed late.
-#[must_use]
-pub const fn ticks_asleep(lease_ticks: u64) -> u64 {
-    // It may wake a little late.
-    ticks_per_turn(lease_ticks).div_ceil(2)
-}
+use super::shutdown::Shutdown;
+use crate::shard::{ticks_asleep, ticks_per_turn};
 
 impl Host {
     /// Raft's time follows the clock, but after a stall only in steps.
@@ -43,7 +24,7 @@ impl Host {
         } else {
             self.work.ticked + self.tick * u32::try_from(step).unwrap_or(u32::MAX)
         };
-        self.shard.advance_to(Tick(self.shard.now.0 + step));
+        self.shard.advance_to(Tick(self.shard.now().0 + step));
         self.lanes.advance_to(now, &mut self.sockets);
         while let Some(peer) = self.lanes.take_lost() {
             self.lane_is_down(peer);
@@ -56,7 +37,7 @@ impl Host {
         let alone = !self.lanes.has_peers();
         let longest = if alone { 1_000_000 } else { ticks_asleep(self.lease_ticks) };
         let raft = self.shard.next_deadline().map(|at| {
-            let ticks = at.0.saturating_sub(self.shard.now.0).min(longest);
+            let ticks = at.0.saturating_sub(self.shard.now().0).min(longest);
             self.work.ticked + self.tick * u32::try_from(ticks).unwrap_or(u32::MAX)
         });
         let deadlines = [
@@ -70,8 +51,7 @@ impl Host {
             self.connections.next_deadline(),
         ];
         // While the node ends its shards look at each other often.
-        let ending = self.work.draining.or(self.work.leaving);
-        let draining = ending.map(|_| now + Duration::from_millis(2));
+        let draining = (self.shutdown != Shutdown::Running).then(|| now + Duration::from_millis(2));
         let due = deadlines.into_iter().chain([draining]).flatten().min()?;
         Some(due.saturating_duration_since(now))
     }
@@ -111,7 +91,7 @@ pub(super) fn unix_micros() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::EngineConfig;
+    use crate::api::config::EngineConfig;
 
     /// A follower that stood still hears the leader, promises to keep still, and then passes over
     /// the time it missed.

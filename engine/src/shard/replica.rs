@@ -6,10 +6,10 @@ use bytes::Bytes;
 use raft_core::{GroupId, Index, LogId, NodeId, ReadId, Tick};
 
 use super::queue::Queue;
-use crate::mesh::ReplyTo;
-use crate::replay::REPLAY_ENTRIES;
-use crate::request::Op;
-use crate::state_machine::StateMachine;
+use super::replay::REPLAY_ENTRIES;
+use crate::api::reply::ReplyTo;
+use crate::api::request::Op;
+use crate::api::state_machine::StateMachine;
 
 /// A write in the log whose outcome somebody waits for.
 #[derive(Debug)]

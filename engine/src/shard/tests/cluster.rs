@@ -5,17 +5,18 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::super::*;
-use crate::membership::catalogue::{CATALOGUE, Catalogue};
-use crate::membership::notes::Note;
-use crate::mesh::Caller;
-use crate::persist::Persisted;
-use crate::protocol::Ticket;
-use crate::snapshots::SnapshotJob;
-use crate::state_machine::{ApplyBatch, RestoreError};
-use crate::view::{GroupSpec, NodeSpec};
+use crate::api::protocol::Ticket;
+use crate::api::reply::Caller;
+use crate::api::state_machine::{ApplyBatch, RestoreError};
+use crate::api::view::{GroupSpec, NodeSpec};
+use crate::shard::effects::Persisted;
+use crate::shard::membership::catalogue::{CATALOGUE, Catalogue};
+use crate::shard::membership::control::Note;
+use crate::shard::snapshot::jobs::SnapshotJob;
 use bytes::Bytes;
 use raft_core::{
-    ConfState, Entry, HardState, Index, InitialState, SnapshotMeta, StorageError, Term,
+    ConfState, Entry, HardState, Index, InitialState, Message, NodeMessage, SnapshotMeta,
+    StorageError, Term,
 };
 
 pub(super) const GROUP: GroupId = GroupId(1);

@@ -1,8 +1,8 @@
 //! What a shard refuses when its log cannot keep up, and that it goes on by itself.
 
 use super::*;
-use crate::membership::admin::AdminOp;
-use crate::snapshots::SnapshotJob;
+use crate::api::admin::AdminOp;
+use crate::shard::snapshot::jobs::SnapshotJob;
 
 /// More than the log of a test may hold back.
 const LARGE: usize = 600_000;

@@ -4,13 +4,15 @@ use std::rc::Rc;
 
 use super::super::*;
 use super::cluster::{Cluster, GROUP, Member, caller};
-use crate::membership::admin::{AdminOp, AdminRefusal};
-use crate::membership::catalogue::{Catalogue, Record};
-use crate::membership::left_out::LeftOut;
-use crate::membership::notes::Note;
-use crate::snapshots::SnapshotJob;
+use crate::api::admin::{AdminOp, AdminRefusal};
+use crate::shard::membership::catalogue::{Catalogue, Record};
+use crate::shard::membership::control::Note;
+use crate::shard::membership::inactive::LeftOut;
+use crate::shard::snapshot::jobs::SnapshotJob;
 use bytes::Bytes;
-use raft_core::{ConfChange, ConfChangeError, ConfState, ConfStep, HardState, Index, Term};
+use raft_core::{
+    ConfChange, ConfChangeError, ConfState, ConfStep, HardState, Index, Message, Term,
+};
 
 #[test]
 fn changed_members_are_no_command() {
@@ -177,7 +179,7 @@ fn a_replica_is_dropped_only_when_it_is_no_member() {
 fn what_can_be_no_group_cannot_be_dropped() {
     let mut cluster = Cluster::led();
     let Member { shard, world, .. } = &mut cluster.members[0];
-    for (ticket, group) in [(1, GroupId(0)), (2, GroupId(crate::GROUP_NUMBER_MAX + 1))] {
+    for (ticket, group) in [(1, GroupId(0)), (2, GroupId(crate::api::view::GROUP_NUMBER_MAX + 1))] {
         let drop = AdminOp::Drop { epoch: Index(0), gone: true };
         shard.admin(group, drop, caller(ticket, true), world);
         let refused = Err(RequestError::Refused(AdminRefusal::Number));
@@ -294,7 +296,8 @@ fn a_replica_that_was_left_out_comes_back_in_a_later_term() {
     world.records = vec![Record::Joined { group: GROUP, term: Term(6) }.entry(Index(1)).1];
     shard.membership.next = Index(2);
     admin(&mut cluster, 2, 1, AdminOp::Status);
-    let report = crate::GroupReport::parse(&said(&cluster, 2, 1)).expect("it is there");
+    let report =
+        crate::api::report::GroupReport::parse(&said(&cluster, 2, 1)).expect("it is there");
     assert!(report.stopped && report.term == Term(7) && report.conf == ConfState::default());
     // It may have been added again since it was removed by that entry.
     admin(&mut cluster, 2, 4, AdminOp::Drop { epoch: Index(5), gone: false });

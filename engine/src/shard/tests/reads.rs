@@ -3,6 +3,7 @@
 use super::super::*;
 use super::cluster::{Cluster, GROUP, Member};
 use bytes::Bytes;
+use raft_core::Message;
 
 #[test]
 fn a_read_sees_the_writes_answered_before_it() {

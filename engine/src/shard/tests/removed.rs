@@ -3,12 +3,14 @@
 use super::super::*;
 use super::cluster::{Cluster, GROUP, Member, caller};
 use super::members::{admin, found, remove, said};
-use crate::membership::admin::{AdminOp, AdminRefusal};
-use crate::membership::catalogue::Catalogue;
-use crate::membership::notes::Note;
-use crate::snapshots::SnapshotJob;
+use crate::api::admin::{AdminOp, AdminRefusal};
+use crate::shard::membership::catalogue::Catalogue;
+use crate::shard::membership::control::Note;
+use crate::shard::snapshot::jobs::SnapshotJob;
 use bytes::Bytes;
-use raft_core::{AppendEntriesReply, AppendOutcome, ConfChange, ConfStep, Heartbeat, Index, Term};
+use raft_core::{
+    AppendEntriesReply, AppendOutcome, ConfChange, ConfStep, Heartbeat, Index, Message, Term,
+};
 
 #[test]
 fn a_removed_replica_is_told_so_and_ends() {

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 
 use super::*;
-use crate::membership::admin::AdminOp;
-use crate::snapshots::{Arrived, SnapshotJob, SnapshotNews};
+use crate::api::admin::AdminOp;
+use crate::shard::snapshot::jobs::{Arrived, SnapshotJob, SnapshotNews};
 use cluster::{Journal, MemLog};
-use raft_core::{ConfState, InstallSnapshot, SnapshotMeta};
+use raft_core::{ConfState, InstallSnapshot, Message, SnapshotMeta};
 
 fn meta(term: u64, index: u64) -> SnapshotMeta {
     let conf = ConfState::of_voters([1, 2, 3].map(NodeId));
@@ -117,8 +117,8 @@ fn a_snapshot_that_cannot_be_read_ends_only_its_own_building() {
 /// Refuses every piece, and takes three goes to be freed.
 struct Stubborn(u32);
 
-impl crate::StateMachine for Stubborn {
-    fn apply(&mut self, _: &mut crate::ApplyBatch<'_>) {}
+impl crate::api::state_machine::StateMachine for Stubborn {
+    fn apply(&mut self, _: &mut crate::api::state_machine::ApplyBatch<'_>) {}
     fn read(&mut self, _: &[u8], _: &mut Vec<u8>) {}
     fn digest(&self) -> u64 {
         0
@@ -138,14 +138,14 @@ fn a_snapshot_that_cannot_be_restored_is_refused_and_removed() {
         shard.snapshot_news(SnapshotNews::Arrived(arrived(index)), world);
     }
     let waiting = |shard: &Shard<MemLog>| {
-        shard.snapshots.in_hand().map(|a| a.meta.last.index.0).collect::<Vec<_>>()
+        shard.pending_snapshots().map(|a| a.meta.last.index.0).collect::<Vec<_>>()
     };
     assert_eq!(waiting(shard), [50, 60], "their sender may be told that they are worked on");
     let (group, index) = (GROUP, Index(50));
     let piece = Some(vec![1]);
     shard.snapshot_news(SnapshotNews::Loaded { group, index, piece }, world);
     assert_eq!(waiting(shard), [60]);
-    let refused = shard.snapshots.take_refused();
+    let refused = shard.take_rejected_snapshots();
     assert!(matches!(&refused[..], [a] if a.meta == meta(1, 50) && a.from == NodeId(1)));
     assert!(
         world

@@ -1,0 +1,15 @@
+//! Types shared by every layer and by embedders: settings, requests, errors and traits. No I/O.
+
+pub(crate) mod admin;
+pub(crate) mod codec;
+pub(crate) mod config;
+pub(crate) mod error;
+pub(crate) mod limits;
+pub(crate) mod log_sync;
+pub(crate) mod nodes;
+pub(crate) mod protocol;
+pub(crate) mod reply;
+pub(crate) mod report;
+pub(crate) mod request;
+pub(crate) mod state_machine;
+pub(crate) mod view;

@@ -1,0 +1,230 @@
+//! What arrives on the sockets of a shard: peers, clients, and those that have yet to say which.
+
+use std::io::Write as _;
+use std::net::TcpStream;
+use std::os::fd::OwnedFd;
+use std::time::Instant;
+
+use bytes::BytesMut;
+use net::{Hello, SocketEvent, SocketId};
+use raft_core::NodeId;
+
+use super::Host;
+use super::mesh::Parcel;
+use crate::telemetry::events::Event;
+use crate::transport::peer::LaneNews;
+use crate::transport::peer::handshake::StrangerNews;
+
+/// Clients taken in per turn.
+const ARRIVALS_PER_TURN: usize = 16;
+
+impl Host {
+    pub(crate) fn socket_event(&mut self, event: SocketEvent, now: Instant) {
+        match event {
+            SocketEvent::Accepted { listener, fd, peer } => {
+                if self.work.client_listener == Some(listener) {
+                    self.work.arrived.push_back((fd, peer));
+                } else {
+                    let socket = self.sockets.adopt(fd);
+                    self.strangers.add(socket, peer, now, &mut self.sockets);
+                }
+            }
+            SocketEvent::Connected { id } => self.lanes.connected(id, now, &mut self.sockets),
+            SocketEvent::Received { id } => self.received(id),
+            SocketEvent::Sent { id } => {
+                if let Some(key) = self.connections.key_of(id) {
+                    self.connections.sent(key, self.sockets.pending_output(id), now);
+                }
+            }
+            SocketEvent::Released { id, fd, input, secure } => {
+                if let Some((shard, hello)) = self.strangers.released(id) {
+                    // A full mesh drops the connection; the peer dials again.
+                    let _ = self.mesh.send(shard, Parcel::Lane { fd, hello, input, secure });
+                }
+            }
+            SocketEvent::Closed { id, error } => self.closed(id, error.as_ref(), now),
+        }
+    }
+
+    /// Takes in clients that were accepted, a few per turn: thousands may come at once, and each
+    /// costs system calls and memory. True if there are more.
+    pub(crate) fn take_arrived(&mut self) -> bool {
+        for _ in 0..ARRIVALS_PER_TURN {
+            let Some((fd, peer)) = self.work.arrived.pop_front() else {
+                return false;
+            };
+            self.place_client(fd, peer);
+        }
+        !self.work.arrived.is_empty()
+    }
+
+    pub(crate) fn received(&mut self, id: SocketId) {
+        if let Some(key) = self.connections.key_of(id) {
+            self.with_connections(|c, around| c.received(key, around));
+        } else if self.lanes.owns(id) {
+            self.lane_received(id);
+        } else {
+            let (own, peers) = (self.lanes.own(), self.lanes.peers());
+            let now = self.work.now;
+            match self.strangers.received(id, now, own, peers, &mut self.sockets) {
+                StrangerNews::None => {}
+                StrangerNews::Refused => self.metrics.peers_refused.add(1),
+                StrangerNews::Ours(hello) => {
+                    let input = self.sockets.input(id).map(std::mem::take).unwrap_or_default();
+                    self.adopt_lane(id, &hello, &input);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn lane_received(&mut self, id: SocketId) {
+        let Some(mut input) = self.sockets.input(id).map(std::mem::take) else {
+            return;
+        };
+        let news = self.lanes.received(id, &mut input, self.work.now, &self.metrics);
+        if let Some(place) = self.sockets.input(id) {
+            *place = input;
+        }
+        match news {
+            Ok(LaneNews::None) => {}
+            Ok(LaneNews::Up(peer)) => {
+                self.lane_is_up(peer);
+                self.step_messages(id, peer);
+            }
+            Ok(LaneNews::Messages(peer)) => self.step_messages(id, peer),
+            Err((peer, refusal)) => {
+                self.lanes.complain(peer, &refusal, self.work.now);
+                self.refuse(id);
+            }
+        }
+    }
+
+    fn step_messages(&mut self, id: SocketId, from: NodeId) {
+        loop {
+            match self.lanes.next_message(from) {
+                Ok(Some((group, message))) => self.shard.step(group, from, message),
+                Ok(None) => {
+                    while let Some(message) = self.lanes.next_node_message(from) {
+                        self.shard.step_node(from, message);
+                    }
+                    return self.take_bulk(from);
+                }
+                Err(error) => {
+                    self.lanes.complain(from, &error, self.work.now);
+                    return self.refuse(id);
+                }
+            }
+        }
+    }
+
+    fn refuse(&mut self, id: SocketId) {
+        self.metrics.peers_refused.add(1);
+        self.sockets.close(id, false);
+    }
+
+    pub(crate) fn adopt_lane(&mut self, socket: SocketId, hello: &Hello, rest: &BytesMut) {
+        match self.lanes.accept(hello, rest, socket, &mut self.sockets) {
+            Ok(peer) => self.lane_is_up(peer),
+            Err(refusal) => {
+                self.lanes.complain(hello.node, &refusal, self.work.now);
+                self.refuse(socket);
+            }
+        }
+    }
+
+    fn lane_is_up(&mut self, peer: NodeId) {
+        // It may have taken the place of one that nobody saw end.
+        self.lane_lost(peer);
+        self.shard.peer_up(peer, self.lanes.speaks_beats(peer));
+        self.view.note_command_version(peer, self.lanes.command_version(peer));
+        if self.index == 0 {
+            self.view.note_connected(peer, true);
+            self.view.newsroom().tell(Event::PeerUp { node: peer });
+        }
+        let (lanes, own) = (&self.lanes, self.view.node());
+        self.shard.campaign_where_preferred(|node| node == own || lanes.is_up(node));
+        self.greet(peer);
+    }
+
+    /// A lane that was up is up no more.
+    pub(crate) fn lane_is_down(&mut self, peer: NodeId) {
+        if self.index == 0 {
+            self.view.note_connected(peer, false);
+            self.view.newsroom().tell(Event::PeerDown { node: peer });
+        }
+        self.shard.peer_down(peer);
+        self.lane_lost(peer);
+    }
+
+    /// What was on its way to a node is probably lost: those whom it concerns find out.
+    fn lane_lost(&mut self, peer: NodeId) {
+        self.transfers.lost(peer);
+        for group in self.lanes.take_unanswered(peer) {
+            self.shard.report_unreachable(group, peer);
+        }
+    }
+
+    fn closed(&mut self, id: SocketId, error: Option<&std::io::Error>, now: Instant) {
+        if let Some(error) = error {
+            tracing::debug!(?id, %error, "a connection ended");
+        }
+        let refused = error.filter(|e| e.get_ref().is_some_and(|e| e.is::<net::TlsError>()));
+        self.metrics.peers_refused.add(u64::from(refused.is_some()));
+        if let Some(key) = self.connections.key_of(id) {
+            self.connections.remove(key);
+            return;
+        }
+        let dialed = self.lanes.peer_of(id);
+        if let Some((peer, error)) = dialed.zip(refused) {
+            self.lanes.complain(peer, error, now);
+        }
+        if let Some(peer) = self.lanes.closed(id, now) {
+            self.lane_is_down(peer);
+        } else if let Some((from, error)) = self.strangers.closed(id).zip(refused) {
+            self.strangers.name(from, error, now);
+        }
+    }
+
+    /// A client came: the shards take turns, unless it has chosen one by its port.
+    fn place_client(&mut self, fd: OwnedFd, peer: std::net::SocketAddr) {
+        let total: u64 = self.view.shards().iter().map(|s| s.connections.read()).sum();
+        if total >= self.connections_max as u64 {
+            self.metrics.connections_refused.add(1);
+            // Into the empty buffer of a new socket; who speaks TLS would not understand it.
+            if !self.connections.is_secure() {
+                let _ = TcpStream::from(fd).write(self.farewell);
+            }
+            return;
+        }
+        let mut shard = self.index;
+        if !self.view.has_port_per_shard() {
+            shard = self.work.next_client_shard % self.mesh.shards();
+            self.work.next_client_shard += 1;
+        }
+        if shard == self.index {
+            self.adopt_client(fd, peer);
+        } else {
+            // A full mesh drops the connection: the shard has too much to do already.
+            let _ = self.mesh.send(shard, Parcel::Connection { fd, peer });
+        }
+    }
+
+    pub(crate) fn adopt_client(&mut self, fd: OwnedFd, peer: std::net::SocketAddr) {
+        let Some(protocol) = self.protocol.clone() else {
+            return;
+        };
+        if self.shutdown.refuses_requests() {
+            return;
+        }
+        let Ok(secure) = self.connections.secure() else {
+            return;
+        };
+        let socket = self.sockets.adopt(fd);
+        self.sockets.share(socket);
+        if let Some(secure) = secure {
+            self.sockets.secure(socket, Box::new(secure));
+        }
+        self.connections.add(socket, peer, &*protocol);
+        self.metrics.connections_accepted.add(1);
+    }
+}

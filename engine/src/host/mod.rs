@@ -1,0 +1,411 @@
+//! The host of a shard: its ring, log, sockets, lanes and clients, and the loop that turns them.
+//!
+//! One turn, in order: reap completions, release what became durable, take in frames, parcels and
+//! clients, move time on, turn the shard, then log before sends, and one entry into the kernel.
+
+mod effects;
+pub(crate) mod handle;
+mod inbound;
+mod membership;
+pub(crate) mod mesh;
+pub(crate) mod open;
+mod recovery;
+mod shutdown;
+mod snapshots;
+mod time;
+mod yielding;
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use net::{SocketEvent, SocketId, SocketLimits, Sockets};
+
+use self::effects::{HostOutlet, Outgoing};
+use self::handle::ShardHandle;
+use self::mesh::{Inlet, Mesh, Parcel};
+use self::shutdown::Shutdown;
+use self::yielding::Sharing;
+use crate::api::protocol::ProtocolFactory;
+use crate::api::reply::{Caller, Request};
+use crate::api::request::{Outcome, RequestError};
+use crate::api::view::NodeView;
+use crate::io::catchup::{CatchUp, Wanted};
+use crate::io::log::ShardLog;
+use crate::io::ring::{Completion, Ring, TAG_NET, TAG_WAL};
+use crate::io::snapshot::worker::Worker;
+use crate::io::storage::{GroupLog, SnapshotTable};
+use crate::shard::{Outlet, Shard};
+use crate::telemetry::metrics::ShardMetrics;
+use crate::telemetry::timings::Timings;
+use crate::transport::client::{Connections, Done, Surroundings};
+use crate::transport::peer::Lanes;
+use crate::transport::peer::handshake::Strangers;
+use crate::transport::snapshots::Transfers;
+
+/// Parcels taken per turn, so that a busy mesh does not starve the rest.
+const PARCELS_PER_TURN: usize = 1024;
+/// Rounds of outcomes that cause requests that cause outcomes, per turn.
+const ROUNDS_PER_TURN: usize = 4;
+
+/// Everything a shard's thread owns.
+pub(crate) struct Host {
+    index: usize,
+    shard: Shard<GroupLog>,
+    ring: Ring,
+    wal: ShardLog,
+    sockets: Sockets,
+    lanes: Lanes,
+    strangers: Strangers,
+    worker: Worker,
+    transfers: Transfers,
+    catchup: CatchUp,
+    snapshots: SnapshotTable,
+    connections: Connections,
+    protocol: Option<Arc<ProtocolFactory>>,
+    handle: ShardHandle,
+    mesh: Mesh,
+    inlet: Inlet,
+    view: Arc<NodeView>,
+    metrics: Arc<ShardMetrics>,
+    tick: Duration,
+    /// How long a leader serves reads without asking again; 0 for never.
+    lease_ticks: u64,
+    connections_max: usize,
+    /// What a client is told that is one too many.
+    farewell: &'static [u8],
+    /// None if the shard is pinned.
+    sharing: Option<Sharing>,
+    shutdown: Shutdown,
+    work: Work,
+}
+
+/// The lists and clocks of the loop, kept between turns.
+struct Work {
+    completions: Vec<Completion>,
+    events: Vec<SocketEvent>,
+    requests: Vec<Request>,
+    outcomes: Vec<(Caller, Outcome)>,
+    done: Vec<Done>,
+    outgoing: Vec<Outgoing>,
+    ticked: Instant,
+    slept: time::Slept,
+    /// When the turn began.
+    now: Instant,
+    /// The wall clock in microseconds since 1970, read once per turn.
+    unix_micros: u64,
+    /// Clients that were accepted and are not taken in yet.
+    arrived: VecDeque<(OwnedFd, SocketAddr)>,
+    next_client_shard: usize,
+    /// A full mesh queue refused the node list; it is sent again in the next turn.
+    resend_nodes: bool,
+    client_listener: Option<SocketId>,
+    /// When the senders of snapshots that are being restored hear of them again.
+    remind_at: Option<Instant>,
+    timings: Timings,
+}
+
+impl Work {
+    pub(crate) fn new(shards: usize) -> Self {
+        Self {
+            completions: Vec::new(),
+            events: Vec::new(),
+            requests: Vec::new(),
+            outcomes: Vec::new(),
+            done: Vec::new(),
+            outgoing: (0..shards).map(|_| Outgoing::default()).collect(),
+            ticked: Instant::now(),
+            slept: time::Slept::new(),
+            now: Instant::now(),
+            unix_micros: time::unix_micros(),
+            arrived: VecDeque::new(),
+            next_client_shard: 0,
+            resend_nodes: false,
+            client_listener: None,
+            remind_at: None,
+            timings: Timings::new(Instant::now()),
+        }
+    }
+}
+
+impl Host {
+    /// The sockets of a shard.
+    pub(crate) fn sockets(ring: &Ring) -> io::Result<Sockets> {
+        Sockets::new(TAG_NET, SocketLimits::default(), &ring.submitter())
+    }
+
+    /// Accepts peers and clients here: shard 0 does for all, unless clients come to each.
+    pub(crate) fn listen(&mut self, peers: Option<TcpListener>, clients: Option<TcpListener>) {
+        peers.map(|peers| self.sockets.listen(peers));
+        self.work.client_listener = clients.map(|clients| self.sockets.listen(clients));
+    }
+
+    /// Turns until shut down.
+    pub(crate) fn run(&mut self) {
+        self.work.ticked = Instant::now();
+        self.shard.campaign_where_preferred(|node| node == self.view.node());
+        loop {
+            let now = Instant::now();
+            let busy = self.turn(now);
+            if self.advance_shutdown(now) {
+                break;
+            }
+            self.give_way(now);
+            let wait = if busy { Some(Duration::ZERO) } else { self.time_to_sleep(now) };
+            let asleep = wait != Some(Duration::ZERO) && self.inlet.prepare_sleep();
+            let wait = if asleep { wait } else { Some(Duration::ZERO) };
+            if let Err(error) = self.ring.enter(wait) {
+                tracing::error!(%error, "the ring of this shard has failed");
+                break;
+            }
+            if asleep {
+                self.inlet.woke();
+            }
+        }
+        self.close();
+    }
+
+    /// One turn. True if there is more to do at once.
+    fn turn(&mut self, now: Instant) -> bool {
+        self.work.unix_micros = time::unix_micros();
+        self.work.now = now;
+        self.reap(now);
+        let mut busy = self.take_arrived() | self.take_parcels(now);
+        // Read after what came in was: a lease must not serve who asked when it was over.
+        self.move_time(Instant::now());
+        self.with_connections(Connections::resume);
+        let mut more = false;
+        for _ in 0..ROUNDS_PER_TURN {
+            more = self.turn_shard();
+            if self.work.outcomes.is_empty() && self.work.requests.is_empty() {
+                break;
+            }
+            self.deliver();
+        }
+        busy |= more || !self.work.outcomes.is_empty() || !self.work.requests.is_empty();
+        busy |= self.connections.has_resumable() || self.handle.has_requests();
+        self.spread_nodes();
+        busy |= self.move_snapshots(now);
+        self.lanes.flush(now, &mut self.sockets, &self.metrics);
+        busy |= self.flush_mesh();
+        self.work.timings.submitting(now, &self.metrics.stages);
+        busy |= self.submit(now);
+        while let Some(group) = self.wal.take_should_compact() {
+            self.metrics.wal_compactions.add(1);
+            self.shard.want_snapshot(group);
+            busy = true;
+        }
+        self.count();
+        busy | self.ring.is_full() | self.sockets.has_starved()
+    }
+
+    /// Submits what is due: the log before the sends. True if the log has written already.
+    fn submit(&mut self, now: Instant) -> bool {
+        let log_bytes = self.metrics.wal_payload_bytes.read();
+        let wal = &mut self.wal;
+        self.catchup.go_on(now, log_bytes, |Wanted { group, from, to }, bytes| {
+            wal.fetch(group, from, to, bytes);
+        });
+        let written = self.wal.write();
+        let (wal, sockets) = (&mut self.wal, &mut self.sockets);
+        self.ring.fill(|sq| {
+            wal.submit(now, sq);
+            sockets.submit(sq);
+        });
+        written
+    }
+
+    fn digest_completions(&mut self) {
+        let mut completions = std::mem::take(&mut self.work.completions);
+        self.ring.reap(&mut completions);
+        for done in completions.drain(..) {
+            match done.tag() {
+                TAG_WAL => self.wal.complete(done.user_data, done.result),
+                TAG_NET => self.sockets.complete(
+                    done.user_data,
+                    done.result,
+                    done.flags,
+                    &mut self.work.events,
+                ),
+                _ => {}
+            }
+        }
+        self.work.completions = completions;
+    }
+
+    fn reap(&mut self, now: Instant) {
+        self.digest_completions();
+        let durable = self.wal.durable().0;
+        self.work.timings.durable(durable, now, &self.metrics.stages);
+        self.shard.durable(durable);
+        while let Some(group) = self.wal.take_fetched() {
+            self.metrics.wal_fetches.add(1);
+            self.catchup.read(group, now);
+            self.shard.fetched(group);
+        }
+        if let Some(error) = self.wal.poisoned().filter(|_| !self.shard.has_failed()) {
+            tracing::error!(%error, "a write to the log failed; it is never tried again");
+            self.with_shard(|shard, io| shard.fail(io));
+        }
+        let mut events = std::mem::take(&mut self.work.events);
+        for event in events.drain(..) {
+            self.socket_event(event, now);
+        }
+        self.work.events = events;
+    }
+
+    /// Lets `act` work with the shard and the outlet of this host.
+    pub(crate) fn with_shard<R>(
+        &mut self,
+        act: impl FnOnce(&mut Shard<GroupLog>, &mut HostOutlet<'_>) -> R,
+    ) -> R {
+        let mut io = HostOutlet {
+            index: self.index,
+            wal: &mut self.wal,
+            lanes: &mut self.lanes,
+            outcomes: &mut self.work.outcomes,
+            outgoing: &mut self.work.outgoing,
+            metrics: &self.metrics,
+            worker: &self.worker,
+            transfers: &mut self.transfers,
+            catchup: &mut self.catchup,
+            snapshots: &self.snapshots,
+            now: self.work.now,
+            begun: self.work.timings.begun,
+            appended: &mut self.work.timings.appended,
+        };
+        act(&mut self.shard, &mut io)
+    }
+
+    /// Lets `act` work with the client connections and what they need of this host.
+    pub(crate) fn with_connections(
+        &mut self,
+        act: impl FnOnce(&mut Connections, &mut Surroundings<'_>),
+    ) {
+        let mut around = Surroundings {
+            sockets: &mut self.sockets,
+            view: &self.view,
+            now: self.work.now,
+            unix_micros: self.work.unix_micros,
+            requests: &mut self.work.requests,
+        };
+        act(&mut self.connections, &mut around);
+    }
+
+    fn turn_shard(&mut self) -> bool {
+        let mut requests = std::mem::take(&mut self.work.requests);
+        requests.append(&mut self.handle.take_requests());
+        for request in requests.drain(..) {
+            self.dispatch(request);
+        }
+        self.work.requests = requests;
+        self.with_shard(|shard, io| shard.turn(io))
+    }
+
+    /// Brings a request to the shard that owns its group.
+    fn dispatch(&mut self, request: Request) {
+        let owner = self.view.shard_of(request.group);
+        if self.shutdown.refuses_requests() {
+            // Who leads the group by now can do what this node will not.
+            let leader = self
+                .view
+                .leader(request.group)
+                .filter(|leader| *leader != self.view.node() && self.view.is_connected(*leader));
+            let error =
+                leader.map_or(RequestError::Stopped, |leader| RequestError::NotLeader { leader });
+            self.with_shard(|_, io| io.reply(request.reply_to, Err(error)));
+        } else if owner == self.index {
+            self.with_shard(|shard, io| shard.request(request, io));
+        } else {
+            self.metrics.mesh_requests.add(1);
+            self.work.outgoing[owner].requests.push(request);
+        }
+    }
+
+    /// Hands outcomes to the callers that live here. They may make new requests.
+    fn deliver(&mut self) {
+        let mut outcomes = std::mem::take(&mut self.work.outcomes);
+        if !outcomes.is_empty() {
+            self.work.timings.answering();
+        }
+        let mut done = std::mem::take(&mut self.work.done);
+        let mut rest = outcomes.drain(..).peekable();
+        while let Some((caller, outcome)) = rest.next() {
+            match caller {
+                Caller::Connection { key, ticket, bytes, .. } => {
+                    done.push((ticket, bytes as usize, outcome));
+                    // Those of one connection mostly come together, and are handed over together.
+                    let next = rest.peek().map(|(caller, _)| caller);
+                    if !matches!(next, Some(Caller::Connection { key: next, .. }) if *next == key) {
+                        self.with_connections(|c, around| c.complete(key, &mut done, around));
+                    }
+                }
+                Caller::Handle { key, .. } => self.handle.complete(key, outcome),
+            }
+        }
+        drop(rest);
+        self.work.outcomes = outcomes;
+        self.work.done = done;
+    }
+
+    fn take_parcels(&mut self, now: Instant) -> bool {
+        for _ in 0..PARCELS_PER_TURN {
+            let Some(parcel) = self.inlet.take() else {
+                return false;
+            };
+            match parcel {
+                Parcel::Requests(mut requests, since) => {
+                    self.metrics.stages.queue.record(now.saturating_duration_since(since));
+                    self.work.requests.append(&mut requests);
+                }
+                Parcel::Request(request, since) => {
+                    self.metrics.stages.queue.record(now.saturating_duration_since(since));
+                    self.work.requests.push(request);
+                }
+                Parcel::Replies(mut replies) => self.work.outcomes.append(&mut replies),
+                Parcel::Lane { fd, hello, input, secure } => {
+                    let socket = self.sockets.adopt(fd);
+                    if let Some(secure) = secure {
+                        self.sockets.secure(socket, secure);
+                    }
+                    self.adopt_lane(socket, &hello, &input);
+                }
+                Parcel::Connection { fd, peer } => self.adopt_client(fd, peer),
+                Parcel::Disconnect(key) => self.connections.cut_off(key, &mut self.sockets),
+                Parcel::Snapshot(news) => self.snapshot_news(*news),
+                Parcel::Nodes(nodes) => self.take_nodes(&nodes),
+                Parcel::Task(task) => (task.0)(&self.handle),
+                Parcel::Shutdown => self.begin_shutdown(now),
+            }
+        }
+        true
+    }
+
+    fn count(&self) {
+        let stats = self.wal.stats();
+        let m = &self.metrics;
+        m.wal_writes.set(stats.writes);
+        m.wal_bytes.set(stats.bytes);
+        m.wal_payload_bytes.set(stats.payload_bytes);
+        m.wal_entries.set(stats.entries);
+        m.wal_flushes.set(stats.flushes);
+        m.wal_micros.set(stats.durable.micros);
+        m.wal_micros_max.set(stats.durable.micros_max);
+        m.wal_segments.set(stats.segments - stats.freed);
+        m.wal_spares.set(stats.spares);
+        m.wal_live_entries.set(stats.live_entries);
+        m.wal_live_bytes.set(stats.live_bytes);
+        m.wal_spare_misses.set(stats.spare_misses);
+        m.wal_full.set(stats.full);
+        m.wal_refused.set(stats.refused);
+        m.wal_purges.set(stats.purges);
+        m.wal_checkpoints.set(stats.checkpoints);
+        m.wal_freed.set(stats.freed);
+        m.wal_relocated.set(stats.relocated);
+        m.wal_relocated_bytes.set(stats.relocated_bytes);
+        self.metrics.connections.set(self.connections.len() as u64);
+    }
+}

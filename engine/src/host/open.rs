@@ -1,0 +1,251 @@
+//! Shard startup: recovers the WAL and the replicas, and assembles the [`Host`].
+
+use std::net::TcpListener;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use net::{ClientTls, Hello, Tls};
+use raft_core::{BootError, ConfState, Index};
+use wal::WalConfig;
+
+use super::handle::ShardHandle;
+use super::mesh::{Inlet, Mesh, Parcel, SendRefused};
+use super::recovery::{bury_leftovers, founder, take_catalogue};
+use super::shutdown::Shutdown;
+use super::yielding::Sharing;
+use super::{Host, Work};
+use crate::api::config::EngineConfig;
+use crate::api::error::StartError;
+use crate::api::protocol::ProtocolFactory;
+use crate::api::state_machine::MachineFactory;
+use crate::api::view::NodeView;
+use crate::io::catchup::CatchUp;
+use crate::io::identity::Identity;
+use crate::io::log;
+use crate::io::log::ShardLog;
+use crate::io::ring::{Ring, TAG_WAL};
+use crate::io::snapshot::dir::Folder;
+use crate::io::snapshot::restore::restore;
+use crate::io::snapshot::worker::Worker;
+use crate::io::storage::{GroupLog, SnapshotTable};
+use crate::shard::{LeftOut, Origin, Shard, core_config, limits};
+use crate::transport::client::Connections;
+use crate::transport::peer::Lanes;
+use crate::transport::peer::handshake::Strangers;
+use crate::transport::snapshots::Transfers;
+
+/// Configurations that are looked for to be shared: a cluster has few that are the same in many
+/// groups.
+const CONFS_SHARED_MAX: usize = 64;
+
+/// What a shard's thread starts from.
+pub(crate) struct ShardSeed {
+    pub(crate) index: usize,
+    pub(crate) config: Arc<EngineConfig>,
+    pub(crate) identity: Identity,
+    pub(crate) view: Arc<NodeView>,
+    pub(crate) mesh: Mesh,
+    pub(crate) inlet: Inlet,
+    pub(crate) machines: Arc<MachineFactory>,
+    pub(crate) protocol: Option<Arc<ProtocolFactory>>,
+    /// Its own, for peers and for clients.
+    pub(crate) listeners: (Option<TcpListener>, Option<TcpListener>),
+    pub(crate) tls: Option<Tls>,
+    pub(crate) client_tls: Option<ClientTls>,
+}
+
+/// Recovers the log of a shard and puts its parts together.
+pub(crate) fn open_shard(seed: ShardSeed) -> Result<Host, StartError> {
+    let ShardSeed {
+        index,
+        config,
+        identity,
+        view,
+        mesh,
+        inlet,
+        machines,
+        protocol,
+        listeners,
+        tls,
+        client_tls,
+    } = seed;
+    let now = Instant::now();
+    let ring = Ring::new(&inlet).map_err(StartError::Uring)?;
+    let sockets = Host::sockets(&ring).map_err(StartError::Uring)?;
+    let (mut wal, mut recovered) =
+        ShardLog::open(wal_config(index, &config, identity), config.log_sync)
+            .map_err(|error| StartError::Wal { shard: index, error })?;
+    view.shards()[index].wal_sync.set(wal.sync_number());
+    let known = wal.register(&ring, config.shards);
+    view.shards()[index].wal_registered_bytes.set(known as u64);
+    let lost = log::lost_groups(&recovered);
+    tracing::info!(
+        shard = index,
+        groups = recovered.groups.len(),
+        bytes = recovered.bytes,
+        millis = now.elapsed().as_millis() as u64,
+        "log recovered"
+    );
+    let mut wal = wal;
+    let catalogue = take_catalogue(index, &config, &mut wal, &recovered)?;
+    let mut shard = Shard::new(index, limits(&config), Arc::clone(&view));
+    shard.remember(&catalogue);
+    shard.coalesce_heartbeats(&config, identity.incarnation);
+    let make = Arc::clone(&machines);
+    shard.set_machines(Rc::new(move |group| make(group)));
+    let path = config.data.join(format!("core-{index:03}")).join("snapshots");
+    let folder = Folder::open(path.clone())
+        .map_err(|error| StartError::Folder { path: path.clone(), error })?;
+    let found = folder.list().map_err(|error| StartError::Folder { path, error })?;
+    let snapshots = SnapshotTable::default();
+    let mut confs: Vec<Rc<ConfState>> = Vec::new();
+    for origin in catalogue.origins().cloned() {
+        let found_in_log = recovered.groups.remove(&origin.group).map(|found| found.hard_state);
+        let hard = origin.hard_state(found_in_log);
+        let Origin { group, conf, .. } = origin;
+        let conf = shared(&mut confs, conf);
+        let storage =
+            || GroupLog::new(wal.reader(), group, hard, Rc::clone(&conf), Rc::clone(&snapshots));
+        let left_out = |corrupt| {
+            LeftOut::new(config.node, (hard, ConfState::clone(&conf)), &storage(), corrupt)
+        };
+        if lost.contains(&group) {
+            shard.leave_out(group, left_out(true), machines(group));
+            continue;
+        }
+        // A file that was being installed when the node ended, on a disk that had nothing before:
+        // the log does not know of it, nor do the promises that a lost disk had made.
+        let begun = conf.voters.len() < 2 || wal.reader().last_index(group) > Index(0);
+        let known = found.get(&group).filter(|_| begun).map(Vec::as_slice).unwrap_or_default();
+        let machine = match restore(&folder, group, known, &*machines) {
+            Some((machine, meta)) => {
+                snapshots.borrow_mut().insert(group, meta);
+                machine
+            }
+            None => machines(group),
+        };
+        let mut members = conf.voters.clone();
+        // The one that the configuration names first campaigns first.
+        let place = usize::try_from(group.number()).unwrap_or(usize::MAX).wrapping_sub(1);
+        let named = config.groups.get(place).filter(|spec| spec.id == group);
+        if let Some(first) = named.and_then(|spec| spec.replicas.first()) {
+            members.sort_by_key(|member| member != first);
+        }
+        let core = core_config(&config, group);
+        match shard.create(group, members, core, storage(), machine) {
+            Err(StartError::Group {
+                group: id,
+                error: BootError::SnapshotGap { snapshot, first },
+            }) => {
+                tracing::error!(
+                    group = %id, %snapshot, log_begins_at = %first, folder = %folder,
+                    "the replica of this group does not run: its log begins behind the newest \
+                     snapshot that can be read, and nothing here holds what came before. The other \
+                     groups run. It runs again when its leader has sent it a snapshot; without a \
+                     leader, stop this node, copy the newest file of this group from the same \
+                     folder of another node into this one, and start again"
+                );
+                shard.leave_out(group, left_out(false), machines(group));
+            }
+            created => created?,
+        }
+        shard.begin_replay(group, |applied| wal.reader().rest(group, applied));
+        shard.members_changed(group);
+    }
+    bury_leftovers(index, &catalogue, &mut wal, &recovered, &folder, &found)?;
+    shard.set_replica_factory(founder(&config, &wal, &snapshots));
+    let worker = start_worker(index, &config, mesh.clone(), folder)?;
+    let own = own_hello(index, &config, identity);
+    let lanes =
+        Lanes::new(own, &view.nodes(), &config.limits, tls.clone(), &view.shards()[index], now);
+    let mut host = Host {
+        index,
+        shard,
+        ring,
+        wal,
+        sockets,
+        strangers: Strangers::new(tls),
+        worker,
+        transfers: Transfers::new(config.snapshot_bytes_per_second),
+        catchup: CatchUp::default(),
+        snapshots,
+        lanes,
+        connections: Connections::new(
+            index,
+            config.limits.clone(),
+            Arc::clone(&view.shards()[index]),
+            client_tls,
+        ),
+        protocol,
+        handle: ShardHandle::new(index, Arc::clone(&view)),
+        shutdown: Shutdown::Running,
+        work: Work::new(mesh.shards()),
+        mesh,
+        inlet,
+        metrics: Arc::clone(&view.shards()[index]),
+        view,
+        tick: config.tick,
+        lease_ticks: config.lease_ticks(),
+        connections_max: config.limits.connections,
+        farewell: config.client_farewell,
+        sharing: (!config.pin).then(|| Sharing::new(Instant::now())),
+    };
+    host.listen(listeners.0, listeners.1);
+    Ok(host)
+}
+
+/// The one copy of a configuration, if it is among the first that there were.
+fn shared(known: &mut Vec<Rc<ConfState>>, conf: ConfState) -> Rc<ConfState> {
+    if let Some(known) = known.iter().find(|known| ***known == conf) {
+        return Rc::clone(known);
+    }
+    let conf = Rc::new(conf);
+    if known.len() < CONFS_SHARED_MAX {
+        known.push(Rc::clone(&conf));
+    }
+    conf
+}
+
+/// Starts the thread that works on the snapshot files of a shard; its news come as parcels.
+fn start_worker(
+    index: usize,
+    config: &EngineConfig,
+    mesh: Mesh,
+    folder: Folder,
+) -> Result<Worker, StartError> {
+    let report = move |news| match mesh.send(index, Parcel::Snapshot(news)) {
+        Err(SendRefused::Full(Parcel::Snapshot(news))) => Some(news),
+        _ => None,
+    };
+    let name = format!("n{}-snap-{index}", config.node);
+    let bytes_max = config.limits.snapshot_file_bytes;
+    Worker::start(name, folder, bytes_max, report)
+        .map_err(|error| StartError::Thread(error.to_string()))
+}
+
+fn wal_config(index: usize, config: &EngineConfig, identity: Identity) -> WalConfig {
+    WalConfig {
+        core: u32::try_from(index).unwrap_or(u32::MAX),
+        store: identity.store,
+        segment_bytes: config.segment_bytes,
+        space_bytes_max: config.log_space_bytes_max,
+        on_damage: config.on_log_damage,
+        tag: TAG_WAL,
+        ..WalConfig::new(config.data.join(format!("core-{index:03}")).join("wal"))
+    }
+}
+
+fn own_hello(index: usize, config: &EngineConfig, identity: Identity) -> Hello {
+    Hello {
+        protocol_version: net::PROTOCOL_VERSION,
+        cluster_id: config.cluster_id,
+        node: config.node,
+        incarnation: identity.incarnation,
+        shard: u32::try_from(index).unwrap_or(u32::MAX),
+        shards: u32::try_from(config.shards).unwrap_or(u32::MAX),
+        features: net::FEATURE_SNAPSHOTS | net::FEATURE_BEATS | net::FEATURE_NOTES,
+        command_version: config.command_version,
+        key_groups: config.key_groups,
+    }
+}

@@ -1,0 +1,91 @@
+//! What a shard remembers of its replicas, at the start of a node.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use raft_core::{Config, GroupId, Index};
+use wal::{Recovered, Wal};
+
+use crate::api::config::EngineConfig;
+use crate::api::error::StartError;
+use crate::api::nodes::NodeTable;
+use crate::api::view::shard_of;
+use crate::io::snapshot::dir::Folder;
+use crate::io::storage::{GroupLog, SnapshotTable};
+use crate::shard::{CATALOGUE, Catalogue, Founder, core_config};
+
+/// What the records of a shard say of its replicas. The first start takes over what the
+/// configuration says, and later ones go by the records alone.
+pub(crate) fn take_catalogue(
+    index: usize,
+    config: &EngineConfig,
+    wal: &mut Wal,
+    recovered: &Recovered,
+) -> Result<Catalogue, StartError> {
+    let unreadable = |_| StartError::Catalogue { shard: index };
+    let mut entries = Vec::new();
+    if let Some(found) = recovered.groups.get(&CATALOGUE) {
+        let mut next = found.first_index;
+        let end = found.last.index.next();
+        while next < end {
+            let reader = wal.reader();
+            reader.entries(CATALOGUE, next, end, 1 << 20, &mut entries).map_err(unreadable)?;
+            let after = entries.last().map_or(next, |entry| entry.id.index.next());
+            if after == next {
+                return Err(StartError::Catalogue { shard: index });
+            }
+            next = after;
+        }
+    }
+    let mut catalogue = Catalogue::read(&entries).ok_or(StartError::Catalogue { shard: index })?;
+    if index == 0 {
+        for record in NodeTable::of_config(&config.nodes).records() {
+            catalogue.nodes.merge(record.clone());
+        }
+    }
+    let here = config.groups.iter().filter(|g| shard_of(g.id, config.shards) == index);
+    let here = here.filter(|g| !config.join && g.replicas.contains(&config.node));
+    for (hard, entry) in catalogue.begin(here) {
+        let added = wal.append(CATALOGUE, Some(hard), &[entry]).map(drop);
+        added.map_err(|error| StartError::Append { shard: index, error })?;
+    }
+    Ok(catalogue)
+}
+
+/// A crash may have come between a tombstone and what it stands for.
+pub(crate) fn bury_leftovers(
+    index: usize,
+    catalogue: &Catalogue,
+    wal: &mut Wal,
+    recovered: &Recovered,
+    folder: &Folder,
+    snapshots: &BTreeMap<GroupId, Vec<Index>>,
+) -> Result<(), StartError> {
+    for group in recovered.groups.keys().filter(|group| catalogue.is_dead(**group)) {
+        let deleted = wal.delete(*group).map(drop);
+        deleted.map_err(|error| StartError::Append { shard: index, error })?;
+    }
+    for group in snapshots.keys().filter(|group| catalogue.is_dead(**group)) {
+        if let Err(error) = folder.remove_group(*group) {
+            tracing::warn!(%group, %error, "snapshots of a destroyed group stay");
+        }
+    }
+    Ok(())
+}
+
+/// Makes replicas at run time.
+pub(crate) fn founder(
+    config: &EngineConfig,
+    wal: &Wal,
+    snapshots: &SnapshotTable,
+) -> Rc<Founder<GroupLog>> {
+    // Not the settings of the node themselves: they name every group it began with.
+    let core = core_config(config, GroupId(0));
+    let reader = wal.reader();
+    let snapshots = SnapshotTable::clone(snapshots);
+    Rc::new(move |group, hard, conf| {
+        let snapshots = SnapshotTable::clone(&snapshots);
+        let log = GroupLog::new(reader.clone(), group, hard, Rc::new(conf), snapshots);
+        (Config { seed: group.0, ..core.clone() }, log)
+    })
+}

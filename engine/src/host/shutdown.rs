@@ -1,0 +1,144 @@
+//! Graceful shutdown: transfer leadership, redirect clients, drain requests, close.
+
+use std::time::{Duration, Instant};
+
+use super::Host;
+use super::effects::Outgoing;
+
+/// Time allowed for leadership transfers.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long clients are still redirected after leadership was transferred.
+const REDIRECT_PERIOD: Duration = Duration::from_millis(300);
+/// Time allowed for requests in flight, and again for the replies of other shards.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The phases of a shard's shutdown, in order. `deadline` ends a wait that does not end by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shutdown {
+    /// No shutdown was requested.
+    Running,
+    /// Leadership is moving to other nodes. `redirect` is the length of the next phase.
+    Transferring { deadline: Instant, redirect: Duration },
+    /// Clients are learning the new leaders.
+    Redirecting { deadline: Instant, until: Instant },
+    /// Waiting for the other shards to finish their transfers.
+    Transferred { deadline: Instant },
+    /// New requests are refused; requests in flight may finish.
+    Draining { deadline: Instant },
+    /// All replicas have stopped. Waiting for the replies that other shards owe to local clients.
+    Drained { deadline: Instant },
+}
+
+impl Shutdown {
+    /// Whether new requests and clients are refused.
+    pub(super) fn refuses_requests(self) -> bool {
+        matches!(self, Self::Draining { .. } | Self::Drained { .. })
+    }
+}
+
+impl Host {
+    /// Starts the shutdown. Requests are served until every shard has transferred its leaders.
+    pub(super) fn begin_shutdown(&mut self, now: Instant) {
+        self.shard.drain_leaders();
+        let redirect = if self.shard.can_hand_over() { REDIRECT_PERIOD } else { Duration::ZERO };
+        self.shutdown = Shutdown::Transferring { deadline: now + TRANSFER_TIMEOUT, redirect };
+    }
+
+    /// Whether the loop ended on request rather than by a failure.
+    pub(crate) fn was_shut_down(&self) -> bool {
+        self.shutdown.refuses_requests()
+    }
+
+    /// Passes through every phase that is complete. Returns true when the loop must exit: the
+    /// shutdown has finished or the WAL has failed.
+    pub(super) fn advance_shutdown(&mut self, now: Instant) -> bool {
+        use Shutdown::{Drained, Draining, Redirecting, Transferred, Transferring};
+
+        if self.shard.has_failed() {
+            return true;
+        }
+        loop {
+            self.shutdown = match self.shutdown {
+                // The shard may win an election, or find a successor, in any of these phases.
+                Transferring { deadline, .. }
+                | Redirecting { deadline, .. }
+                | Transferred { deadline }
+                    if now < deadline && self.shard.can_hand_over() =>
+                {
+                    return false;
+                }
+                Transferring { deadline, redirect } => {
+                    Redirecting { deadline, until: now + redirect }
+                }
+                Redirecting { deadline, until } if now >= until => {
+                    self.mesh.note_rid();
+                    Transferred { deadline }
+                }
+                Redirecting { deadline, .. } | Transferred { deadline }
+                    if self.mesh.all_rid() || now >= deadline + REDIRECT_PERIOD =>
+                {
+                    Draining { deadline: now + DRAIN_TIMEOUT }
+                }
+                Draining { deadline } if self.is_quiet() || now >= deadline => {
+                    self.with_shard(|shard, io| shard.end(io));
+                    self.deliver();
+                    self.mesh.note_drained();
+                    Drained { deadline: deadline + DRAIN_TIMEOUT }
+                }
+                Drained { deadline } => {
+                    return self.is_quiet() && self.mesh.all_drained() || now >= deadline;
+                }
+                _ => return false,
+            };
+        }
+    }
+
+    /// Nothing is under way here: no request of a caller that lives here, nothing for others.
+    fn is_quiet(&self) -> bool {
+        let answered = self.connections.outstanding() == 0 && self.handle.outstanding() == 0;
+        let sent =
+            self.work.outgoing.iter().all(Outgoing::is_empty) && self.work.outcomes.is_empty();
+        let done =
+            self.shard.pending_requests() == 0 && answered && sent && self.wal.in_flight() == 0;
+        done && !self.connections.is_telling(self.work.now)
+    }
+
+    /// Ends: tells who still waits, closes the log and every socket, and leaves nothing to the
+    /// kernel.
+    pub(super) fn close(&mut self) {
+        self.with_shard(|shard, io| shard.end(io));
+        self.deliver();
+        self.flush_mesh();
+        self.close_sockets(true);
+        self.wal.close();
+        self.finish();
+    }
+
+    fn close_sockets(&mut self, flush: bool) {
+        for id in self.sockets.ids() {
+            self.sockets.hold(id, false);
+            self.sockets.close(id, flush);
+        }
+    }
+
+    /// Enters the kernel until the log and the sockets need it no more.
+    fn finish(&mut self) {
+        let started = Instant::now();
+        let mut flushing = true;
+        while started.elapsed() < Duration::from_secs(2) {
+            // Whoever does not take its last answers by now will not.
+            if flushing && started.elapsed() > Duration::from_millis(500) {
+                flushing = false;
+                self.close_sockets(false);
+            }
+            self.submit(Instant::now());
+            if self.wal.is_closed() && self.sockets.in_flight() == 0 {
+                break;
+            }
+            if self.ring.enter(Some(Duration::from_millis(20))).is_err() {
+                break;
+            }
+            self.digest_completions();
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! Whose a data folder is: written at the first start, checked at every other.
+//!
+//! A folder of another node or cluster must never be taken for one's own: its votes and entries
+//! would be those of a stranger.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+use crate::api::config::EngineConfig;
+use crate::api::error::StartError;
+
+const FILE: &str = "NODE";
+/// Over how many groups keys are spread.
+const KEY_GROUPS: &str = "GROUPS";
+/// Where the next text is written before it takes the place of the old one.
+const SPARE: &str = "NODE.new";
+
+/// The identity of a data folder and of this run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Identity {
+    /// The identity of the store, drawn at the first start.
+    pub(crate) store: u128,
+    /// The number of this run: higher than that of every earlier one.
+    pub(crate) incarnation: u64,
+}
+
+/// What the file says, one `name value` per line.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Record {
+    pub(crate) cluster: u128,
+    node: u64,
+    pub(crate) shards: usize,
+    store: u128,
+    incarnation: u64,
+}
+
+impl Record {
+    fn parse(text: &str) -> Option<Self> {
+        let mut record = Self::default();
+        let mut seen = 0;
+        for line in text.lines() {
+            let (name, value) = line.split_once(' ')?;
+            match name {
+                "cluster" => record.cluster = u128::from_str_radix(value, 16).ok()?,
+                "node" => record.node = value.parse().ok()?,
+                "shards" => record.shards = value.parse().ok()?,
+                "store" => record.store = u128::from_str_radix(value, 16).ok()?,
+                "incarnation" => record.incarnation = value.parse().ok()?,
+                _ => return None,
+            }
+            seen += 1;
+        }
+        (seen == 5).then_some(record)
+    }
+
+    fn format(&self) -> String {
+        let Self { cluster, node, shards, store, incarnation } = self;
+        format!(
+            "cluster {cluster:032x}\nnode {node}\nshards {shards}\nstore {store:032x}\n\
+             incarnation {incarnation}\n"
+        )
+    }
+
+    fn whose(&self) -> String {
+        format!("node {} of cluster {:032x}", self.node, self.cluster)
+    }
+}
+
+/// How many shards a data folder was begun with, if it was: each has a log there, so the number
+/// stays.
+#[must_use]
+pub fn shards_of(data: &Path) -> Option<usize> {
+    of(data).map(|record| record.shards)
+}
+
+/// Whose a folder is, if it is anybody's.
+pub(crate) fn of(data: &Path) -> Option<Record> {
+    Record::parse(&fs::read_to_string(data.join(FILE)).ok()?)
+}
+
+/// Over how many groups a data folder spreads keys: see [`EngineConfig::key_groups`]. Zero if it
+/// was begun and does not say so, none if it was not.
+#[must_use]
+pub fn key_groups_of(data: &Path) -> Option<u32> {
+    match fs::read_to_string(data.join(KEY_GROUPS)) {
+        Ok(text) => Some(text.trim().parse().unwrap_or(0)),
+        Err(_) => data.join(FILE).exists().then_some(0),
+    }
+}
+
+/// Remembers over how many groups keys are spread, or finds that it is another number now.
+fn keep_key_groups(config: &EngineConfig) -> Result<(), StartError> {
+    let (path, expected) = (config.data.clone(), config.key_groups);
+    match key_groups_of(&path).unwrap_or(0) {
+        0 if expected > 0 => {
+            let kept = write_in_place(&path.join(KEY_GROUPS), &format!("{expected}\n"));
+            match kept.and_then(|()| File::open(&path)?.sync_all()) {
+                // A node starts on a full disk. The next start tries again.
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+                kept => kept.map_err(|error| StartError::Folder { path, error }),
+            }
+        }
+        found if found != expected => Err(StartError::KeyGroups { path, found, expected }),
+        _ => Ok(()),
+    }
+}
+
+/// Opens the data folder, making it if it is not there, and notes this run in it.
+pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
+    let failed = |error| StartError::Folder { path: config.data.clone(), error };
+    fs::create_dir_all(&config.data).map_err(failed)?;
+    let path = config.data.join(FILE);
+    let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let clock = u64::try_from(clock.as_nanos()).unwrap_or(u64::MAX / 2);
+    let mut record = Record {
+        cluster: config.cluster_id,
+        node: config.node.0,
+        shards: config.shards,
+        store: random_id().map_err(failed)?,
+        incarnation: clock,
+    };
+    match fs::read_to_string(&path) {
+        Ok(text) => {
+            let found = Record::parse(&text);
+            let same = |f: &Record| (f.cluster, f.node) == (record.cluster, record.node);
+            let Some(before) = found.as_ref().filter(|f| same(f)) else {
+                let found =
+                    found.map_or_else(|| format!("nobody ({FILE} is damaged)"), |f| f.whose());
+                let path = config.data.clone();
+                return Err(StartError::Foreign { path, found, expected: record.whose() });
+            };
+            if before.shards != record.shards {
+                let (found, expected) = (before.shards, record.shards);
+                let path = config.data.clone();
+                return Err(StartError::Shards { path, found, expected });
+            }
+            record.store = before.store;
+            record.incarnation = clock.max(before.incarnation + 1);
+        }
+        Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+        Err(e) => return Err(failed(e)),
+    }
+    // Before the file by which a folder counts as begun.
+    keep_key_groups(config)?;
+    write_whole(&config.data, &record.format()).map_err(failed)?;
+    Ok(Identity { store: record.store, incarnation: record.incarnation })
+}
+
+/// Replaces the file so that a crash leaves either the old one or the new one.
+///
+/// The two change places, so that there is always a second file that already has its space: a node
+/// must start on a full disk.
+fn write_whole(folder: &Path, text: &str) -> io::Result<()> {
+    let (whole, aside) = (folder.join(FILE), folder.join(SPARE));
+    write_in_place(&aside, text)?;
+    if renameat_with(CWD, &aside, CWD, &whole, RenameFlags::EXCHANGE).is_err() {
+        // There is none yet, or the file system cannot do that.
+        fs::rename(&aside, &whole)?;
+        write_in_place(&aside, text)?;
+    }
+    File::open(folder)?.sync_all()
+}
+
+/// Writes a text over what the file holds, which keeps its space.
+fn write_in_place(path: &Path, text: &str) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.set_len(text.len() as u64)?;
+    file.sync_all()
+}
+
+fn random_id() -> io::Result<u128> {
+    let mut bytes = [0u8; 16];
+    io::Read::read_exact(&mut File::open("/dev/urandom")?, &mut bytes)?;
+    Ok(u128::from_le_bytes(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+    use crate::api::config::EngineConfig;
+
+    #[test]
+    fn a_record_survives_its_text() {
+        let record = Record { cluster: 7, node: 3, shards: 2, store: 1 << 90, incarnation: 99 };
+        assert_eq!(Record::parse(&record.format()), Some(record));
+        assert_eq!(Record::parse("node 1\n"), None);
+        assert_eq!(Record::parse("garbage"), None);
+    }
+
+    #[test]
+    fn a_folder_remembers_over_how_many_groups_it_spreads_keys() {
+        let folder = tempfile::tempdir().unwrap();
+        let spread =
+            |key_groups| EngineConfig { key_groups, ..EngineConfig::single(folder.path(), 1) };
+        assert_eq!(key_groups_of(folder.path()), None);
+        open(&spread(0)).unwrap();
+        assert_eq!(key_groups_of(folder.path()), Some(0), "as one of an earlier version");
+        open(&spread(6)).unwrap();
+        open(&spread(6)).unwrap();
+        assert_eq!(key_groups_of(folder.path()), Some(6));
+        for other in [0, 8] {
+            let error = open(&spread(other)).unwrap_err().to_string();
+            assert!(error.contains("set it to 6"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_folder_remembers_its_node() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = EngineConfig::single(folder.path(), 1);
+        let first = open(&config).unwrap();
+        let second = open(&config).unwrap();
+        assert_eq!(first.store, second.store);
+        assert!(second.incarnation > first.incarnation);
+        // What the last run left aside is written over, not made anew.
+        let spare = fs::metadata(folder.path().join(SPARE)).unwrap().ino();
+        open(&config).unwrap();
+        assert_eq!(fs::metadata(folder.path().join(FILE)).unwrap().ino(), spare);
+        let other = EngineConfig { cluster_id: 5, ..config.clone() };
+        assert!(matches!(open(&other), Err(StartError::Foreign { .. })));
+        let other = EngineConfig { shards: 2, ..config.clone() };
+        let error = open(&other).unwrap_err().to_string();
+        assert!(error.contains("a log for each of 1") && error.contains("say 2"), "{error}");
+        assert_eq!(
+            (shards_of(folder.path()), shards_of(&folder.path().join("new"))),
+            (Some(1), None)
+        );
+        fs::write(folder.path().join(FILE), "scribble").unwrap();
+        assert!(open(&config).unwrap_err().to_string().contains("damaged"));
+    }
+}

@@ -1,0 +1,208 @@
+//! The log of a shard: on the shard's ring, or, where that cannot be, through plain files.
+
+use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut};
+use std::path::Path;
+
+use raft_core::GroupId;
+use wal::{OpenError, ProbeError, Recovered, SyncMethod, Wal, WalConfig, blocking};
+
+use super::ring::Ring;
+use super::runtime::MEMLOCK_KIB;
+use crate::api::error::StartError;
+use crate::api::log_sync::LogSync;
+
+/// What [`LogSync::Auto`] means for the disk under `data`.
+pub(crate) fn resolve_sync(sync: LogSync, data: &Path) -> Result<LogSync, StartError> {
+    if sync != LogSync::Auto {
+        return Ok(sync);
+    }
+    let failed = |error| StartError::Disk { path: data.to_owned(), error };
+    match wal::choose_sync(data) {
+        Ok(choice) => {
+            let (dsync, flush) = choice.measured.unwrap_or_default();
+            tracing::info!(
+                method = %choice.method,
+                measured = choice.measured.is_some(),
+                dsync_micros = dsync.lone.as_micros() as u64,
+                dsync_per_second = dsync.per_second,
+                flush_micros = flush.lone.as_micros() as u64,
+                flush_per_second = flush.per_second,
+                "how the log becomes durable"
+            );
+            Ok(match choice.method {
+                SyncMethod::Dsync => LogSync::Dsync,
+                SyncMethod::Flush => LogSync::Flush,
+            })
+        }
+        Err(ProbeError::NoDirectIo { .. }) => Ok(LogSync::Blocking),
+        Err(error @ ProbeError::Full { .. }) => {
+            tracing::warn!(%error, "each write of the log is synced by itsync");
+            Ok(LogSync::Dsync)
+        }
+        Err(error) => Err(failed(error)),
+    }
+}
+
+/// Warns of what is known to lose direct writes whatever a program does.
+pub(crate) fn warn_of_known_faults(data: &Path) {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    if is_faulty_kernel(&release) {
+        tracing::warn!(
+            kernel = release.trim(),
+            "this kernel is known to corrupt direct writes to ext4 files: install another one"
+        );
+    }
+    if options_of(data).is_some_and(|options| options.lines().any(|line| line == "fast_commit")) {
+        tracing::warn!(
+            folder = %data.display(),
+            "this ext4 file system has fast commits, which are known to lose what was flushed: \
+             turn them off with `tune2fs -O ^fast_commit`"
+        );
+    }
+}
+
+/// Linux 6.1.64 and 6.1.65 wrote direct and synchronous writes of ext4 to the wrong place.
+fn is_faulty_kernel(release: &str) -> bool {
+    let number = release.trim().split('-').next().unwrap_or_default();
+    matches!(number, "6.1.64" | "6.1.65")
+}
+
+/// What the ext4 file system of a folder was mounted with, if it is one.
+fn options_of(data: &Path) -> Option<String> {
+    use std::os::unix::fs::MetadataExt;
+    let device = std::fs::metadata(data).ok()?.dev();
+    let (major, minor) = (libc::major(device), libc::minor(device));
+    let device = std::fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")).ok()?;
+    let options = Path::new("/proc/fs/ext4").join(device.file_name()?).join("options");
+    std::fs::read_to_string(options).ok()
+}
+
+/// The groups that have lost what they acknowledged, and must not run; each loss is named.
+pub(crate) fn lost_groups(recovered: &Recovered) -> BTreeSet<GroupId> {
+    for lost in &recovered.lost {
+        let (group, index) = (lost.group, lost.index);
+        tracing::error!(
+            %group, %index, segment = %lost.segment, offset = lost.offset,
+            "an entry that was acknowledged is damaged: this replica neither votes nor answers; \
+             the other replicas of the group go on without it; {}",
+            wal::REJOIN
+        );
+    }
+    wal::isolate::groups_of(&recovered.lost)
+}
+
+/// How much memory may be locked, in KiB, if the system says.
+pub(crate) fn memlock_kib() -> Option<u64> {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointer is to a live value of the type that the call fills.
+    let answered = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) } == 0;
+    answered.then_some(limit.rlim_cur / 1024)
+}
+
+/// How much the log of each shard may lock: half of what the rings leave, so that other programs
+/// of this user can start as well.
+fn lockable_bytes(shards: usize) -> usize {
+    let rings_kib = MEMLOCK_KIB * shards as u64;
+    let left_kib = memlock_kib().unwrap_or(0).saturating_sub(rings_kib);
+    let bytes = left_kib.saturating_mul(1024) / 2 / shards.max(1) as u64;
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// The log of a shard.
+pub(crate) enum ShardLog {
+    /// Its writes go to the shard's ring.
+    Ring(Wal),
+    /// Its writes are done when [`ShardLog::write`] returns.
+    Files(blocking::Driver),
+}
+
+impl ShardLog {
+    /// Opens it so, or through plain files where the file system wants that.
+    pub(crate) fn open(config: WalConfig, sync: LogSync) -> Result<(Self, Recovered), OpenError> {
+        let method = match sync {
+            LogSync::Auto | LogSync::Dsync => Some(SyncMethod::Dsync),
+            LogSync::Flush => Some(SyncMethod::Flush),
+            LogSync::Blocking => None,
+        };
+        if let Some(method) = method {
+            match Wal::open(config.clone().synced_by(method)) {
+                Ok((wal, recovered)) => return Ok((Self::Ring(wal), recovered)),
+                Err(OpenError::NoDirectIo { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        tracing::warn!(
+            folder = %config.dir.display(),
+            "the log is written through the page cache, and its shard waits for every flush: that \
+             is slow, and on a file system in memory nothing survives the machine; put the data \
+             folder on ext4 or xfs on a local disk"
+        );
+        let (files, recovered) = blocking::Driver::open(config)?;
+        Ok((Self::Files(files), recovered))
+    }
+
+    /// Makes the ring know its files and memory beforehand, as far as that may be; how many bytes.
+    pub(crate) fn register(&mut self, ring: &Ring, shards: usize) -> usize {
+        let Self::Ring(wal) = self else { return 0 };
+        let took = wal.register(&ring.submitter(), lockable_bytes(shards));
+        tracing::info!(
+            files = took.files,
+            bytes = took.buffer_bytes,
+            os_error = took.os_error,
+            "what the ring knows of the log beforehand; all of it would save some processor time"
+        );
+        took.buffer_bytes
+    }
+
+    /// How it becomes durable, as a metric.
+    pub(crate) fn sync_number(&self) -> u64 {
+        match self {
+            Self::Files(_) => LogSync::Blocking.number(),
+            Self::Ring(wal) if wal.sync() == SyncMethod::Flush => LogSync::Flush.number(),
+            Self::Ring(_) => LogSync::Dsync.number(),
+        }
+    }
+
+    /// Writes what may be written now, where the ring does not: it is durable on return. True if
+    /// something was, or if the log has stopped; the shard has to hear of either.
+    pub(crate) fn write(&mut self) -> bool {
+        match self {
+            Self::Ring(_) => false,
+            Self::Files(files) => files.turn().map_or(true, |written| written > 0),
+        }
+    }
+}
+
+impl Deref for ShardLog {
+    type Target = Wal;
+
+    fn deref(&self) -> &Wal {
+        match self {
+            Self::Ring(wal) => wal,
+            Self::Files(files) => files.wal(),
+        }
+    }
+}
+
+impl DerefMut for ShardLog {
+    fn deref_mut(&mut self) -> &mut Wal {
+        match self {
+            Self::Ring(wal) => wal,
+            Self::Files(files) => files.wal_mut(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kernels_that_corrupt_are_known() {
+        assert!(is_faulty_kernel("6.1.64\n") && is_faulty_kernel("6.1.65-1-amd64"));
+        for fine in ["6.1.66", "6.1.6", "6.1.640", "6.6.64", "", "6.18.44-fc-v657"] {
+            assert!(!is_faulty_kernel(fine), "{fine}");
+        }
+    }
+}

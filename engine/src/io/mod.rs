@@ -1,0 +1,9 @@
+//! Disk and kernel access: the ring, the WAL, snapshot files, identity files and threads.
+
+pub(crate) mod catchup;
+pub(crate) mod identity;
+pub(crate) mod log;
+pub(crate) mod ring;
+pub(crate) mod runtime;
+pub(crate) mod snapshot;
+pub(crate) mod storage;

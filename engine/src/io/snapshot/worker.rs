@@ -1,0 +1,428 @@
+//! The thread that works on the snapshot files of a shard, job after job.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Write};
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
+use net::Piece;
+use raft_core::{GroupId, Index, LogId, NodeId, SnapshotMeta};
+use wal::snapshot::{FileError, FileReader, FileWriter};
+
+use super::dir::{Folder, Unfinished};
+use super::pace;
+use super::writeback::{SteadyFile, UNWRITTEN_MAX};
+use crate::api::state_machine::PIECE_BYTES;
+use crate::shard::{Arrived, SnapshotJob, SnapshotNews};
+
+/// How many jobs may wait before what peers send is dropped. The shard's own jobs never are: each
+/// waits for the news of the one before, so they are few, and a snapshot without one of its pieces
+/// would be none.
+const QUEUE_JOBS: usize = 256;
+
+/// A file that was not read for so long is not being sent any more: whoever read it, a node or an
+/// operator, has gone without a word.
+const READ_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// The way to the worker of a shard. Dropping it ends the worker.
+pub(crate) struct Worker {
+    jobs: Option<Sender<SnapshotJob>>,
+    ended: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Worker {
+    /// Starts a worker on this folder, which takes no file of a peer above `bytes_max`. `report`
+    /// hands news to the shard, or gives them back when it could not; it is asked again until it
+    /// could.
+    pub(crate) fn start(
+        name: String,
+        folder: Folder,
+        bytes_max: u64,
+        mut report: impl FnMut(Box<SnapshotNews>) -> Option<Box<SnapshotNews>> + Send + 'static,
+    ) -> io::Result<Self> {
+        let (sender, receiver): (_, Receiver<SnapshotJob>) = unbounded();
+        let ended = Arc::new(AtomicBool::new(false));
+        let over = Arc::clone(&ended);
+        let thread = thread::Builder::new().name(name).spawn(move || {
+            pace::give_way();
+            let mut files = Files::new(folder, bytes_max);
+            // At the end nobody waits for what is still to be done.
+            while let Some(job) = next_job(&receiver, files.removable().is_some()) {
+                if over.load(Ordering::Relaxed) {
+                    break;
+                }
+                let begun = Instant::now();
+                let elsewhere = match job {
+                    Some(SnapshotJob::Load { took, .. }) => took,
+                    _ => Duration::ZERO,
+                };
+                files.remove_part();
+                for news in job.into_iter().flat_map(|job| files.work(job)) {
+                    let mut left = report(Box::new(news));
+                    while let Some(news) = left.take().filter(|_| !over.load(Ordering::Relaxed)) {
+                        thread::sleep(Duration::from_millis(1));
+                        left = report(news);
+                    }
+                }
+                thread::sleep(pace::rest_after(elsewhere + begun.elapsed()));
+            }
+        })?;
+        Ok(Self { jobs: Some(sender), ended, thread: Some(thread) })
+    }
+
+    /// Hands over a job. False if it is a peer's and too many wait, or if the worker has ended.
+    pub(crate) fn send(&self, job: SnapshotJob) -> bool {
+        let refused =
+            |jobs: &Sender<_>| matches!(job, SnapshotJob::Keep { .. }) && jobs.len() >= QUEUE_JOBS;
+        let jobs = self.jobs.as_ref().filter(|jobs| !refused(jobs));
+        jobs.is_some_and(|jobs| jobs.send(job).is_ok())
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.ended.store(true, Ordering::Relaxed);
+        self.jobs = None;
+        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+            tracing::error!("the snapshot thread of a shard has panicked");
+        }
+    }
+}
+
+/// A snapshot being taken; nothing is written any more once that failed.
+struct Taking {
+    group: GroupId,
+    meta: SnapshotMeta,
+    writer: Option<FileWriter<BufWriter<SteadyFile>>>,
+    /// How many bytes more it may have.
+    room: u64,
+}
+
+impl Taking {
+    fn piece(&mut self, data: &[u8]) -> io::Result<()> {
+        let Some(writer) = &mut self.writer else { return Ok(()) };
+        let room = self.room.checked_sub(data.len() as u64);
+        self.room = room.ok_or(io::ErrorKind::StorageFull)?;
+        writer.piece(data)
+    }
+}
+
+/// A snapshot being received.
+struct Coming {
+    from: NodeId,
+    last: LogId,
+    file: SteadyFile,
+    /// Looks at every byte as it comes.
+    check: FileReader<VecDeque<u8>>,
+    file_bytes: u64,
+}
+
+/// A file being sent to a node, which gets one at a time. It stays open, so it stays readable when
+/// it is kept no more.
+struct Sending {
+    group: GroupId,
+    index: Index,
+    file: File,
+    file_bytes: u64,
+    /// When it was read last.
+    read: Instant,
+}
+
+/// The next job. None of them, if there is none and the worker has something else to do; nothing at
+/// all, if the shard has ended.
+fn next_job(jobs: &Receiver<SnapshotJob>, busy: bool) -> Option<Option<SnapshotJob>> {
+    if !busy {
+        return jobs.recv().ok().map(Some);
+    }
+    match jobs.try_recv() {
+        Ok(job) => Some(Some(job)),
+        Err(TryRecvError::Empty) => Some(None),
+        Err(TryRecvError::Disconnected) => None,
+    }
+}
+
+struct Files {
+    folder: Folder,
+    taking: Option<Taking>,
+    loading: Option<(GroupId, Index, FileReader<BufReader<File>>)>,
+    sending: BTreeMap<NodeId, Sending>,
+    coming: BTreeMap<GroupId, Coming>,
+    /// Snapshots that are kept no more, removed part by part.
+    retired: VecDeque<(GroupId, Index)>,
+    /// The longest file that is received, in bytes.
+    bytes_max: u64,
+}
+
+impl Files {
+    fn new(folder: Folder, bytes_max: u64) -> Self {
+        let (sending, coming, retired) = (BTreeMap::new(), BTreeMap::new(), VecDeque::new());
+        Self { folder, taking: None, loading: None, sending, coming, retired, bytes_max }
+    }
+
+    /// A snapshot that is kept no more and is not being sent either.
+    fn removable(&self) -> Option<usize> {
+        let sent = |of| {
+            let mut of = self.sending.values().filter(|s| (s.group, s.index) == of);
+            of.any(|sending| sending.read.elapsed() < READ_PAUSE_MAX)
+        };
+        self.retired.iter().position(|retired| !sent(*retired))
+    }
+
+    /// Removes a part of what is kept no more, if there is anything.
+    fn remove_part(&mut self) {
+        let Some(place) = self.removable() else { return };
+        let (group, index) = self.retired[place];
+        let more = self.folder.remove_part(group, index).unwrap_or_else(|error| {
+            // The next start tries again.
+            warn(group, &error);
+            false
+        });
+        if !more {
+            self.retired.remove(place);
+        }
+    }
+
+    /// What became of snapshots that were to be retired.
+    fn note_retired(&mut self, group: GroupId, retired: io::Result<Vec<Index>>) {
+        match retired {
+            Ok(indexes) => self.retired.extend(indexes.into_iter().map(|index| (group, index))),
+            Err(error) => warn(group, &error),
+        }
+    }
+
+    fn work(&mut self, job: SnapshotJob) -> Vec<SnapshotNews> {
+        match job {
+            SnapshotJob::Begin { group, meta } => {
+                let writer = self.begin(group, &meta);
+                let writer = writer.inspect_err(|error| warn(group, error)).ok();
+                let room = self.folder.room().unwrap_or(0);
+                self.taking = Some(Taking { group, meta, writer, room });
+                Vec::new()
+            }
+            SnapshotJob::Piece(data) => {
+                if let Some(taking) = &mut self.taking {
+                    if let Err(error) = taking.piece(&data) {
+                        warn(taking.group, &error);
+                        taking.writer = None;
+                        // Others need the room, and more pieces may come for a long time.
+                        let index = taking.meta.last.index;
+                        self.folder.discard(taking.group, index, Unfinished::Taking);
+                    }
+                }
+                vec![SnapshotNews::Wrote]
+            }
+            SnapshotJob::End => self.end().into_iter().collect(),
+            SnapshotJob::Abort => {
+                if let Some(Taking { group, meta, .. }) = self.taking.take() {
+                    self.folder.discard(group, meta.last.index, Unfinished::Taking);
+                }
+                Vec::new()
+            }
+            SnapshotJob::Load { group, index, first, .. } => vec![self.load(group, index, first)],
+            SnapshotJob::Read { to, group, index, offset } => {
+                let read = self.read(to, group, index, offset);
+                let (file_bytes, data) = match read {
+                    Ok((file_bytes, data)) => (file_bytes, Some(data.into())),
+                    Err(error) => {
+                        warn(group, &error);
+                        self.sending.remove(&to);
+                        (0, None)
+                    }
+                };
+                vec![SnapshotNews::ToSend { to, group, index, file_bytes, offset, data }]
+            }
+            SnapshotJob::Forget { group } => {
+                self.forget(group);
+                self.sending.retain(|_, sending| sending.group != group);
+                let retired = self.folder.retire_group(group);
+                self.note_retired(group, retired);
+                Vec::new()
+            }
+            SnapshotJob::Keep { from, piece } => self.keep(from, piece),
+            SnapshotJob::Installed { group, index } => {
+                let retired = self.folder.prune(group, index);
+                self.note_retired(group, retired);
+                Vec::new()
+            }
+            SnapshotJob::Reject { group, index } => {
+                let retired = self.folder.retire(group, index).and_then(|()| self.folder.sync());
+                self.note_retired(group, retired.map(|()| vec![index]));
+                Vec::new()
+            }
+        }
+    }
+
+    fn begin(
+        &self,
+        group: GroupId,
+        meta: &SnapshotMeta,
+    ) -> io::Result<FileWriter<BufWriter<SteadyFile>>> {
+        let file =
+            SteadyFile::new(self.folder.create(group, meta.last.index, Unfinished::Taking)?);
+        FileWriter::new(BufWriter::with_capacity(UNWRITTEN_MAX as usize, file), group, meta)
+    }
+
+    fn end(&mut self) -> Option<SnapshotNews> {
+        let Taking { group, meta, writer, .. } = self.taking.take()?;
+        let index = meta.last.index;
+        let ended = writer.ok_or(None).and_then(|writer| {
+            let file = writer.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
+            Ok(self.folder.publish(file.file(), group, index, Unfinished::Taking)?)
+        });
+        match ended {
+            Ok(retired) => {
+                self.note_retired(group, Ok(retired));
+                Some(SnapshotNews::Taken { group, meta })
+            }
+            Err(error) => {
+                if let Some(error) = error {
+                    warn(group, &error);
+                }
+                self.folder.discard(group, index, Unfinished::Taking);
+                Some(SnapshotNews::NotTaken { group, index })
+            }
+        }
+    }
+
+    fn load(&mut self, group: GroupId, index: Index, first: bool) -> SnapshotNews {
+        let mut piece = Vec::new();
+        match self.load_next(group, index, first, &mut piece) {
+            Ok(more) => SnapshotNews::Loaded { group, index, piece: more.then_some(piece) },
+            Err(error) => {
+                warn(group, &error);
+                SnapshotNews::NotLoaded { group, index }
+            }
+        }
+    }
+
+    fn load_next(
+        &mut self,
+        group: GroupId,
+        index: Index,
+        first: bool,
+        piece: &mut Vec<u8>,
+    ) -> Result<bool, FileError> {
+        if first {
+            self.loading = Some((group, index, self.folder.read(group, index)?));
+        }
+        match &mut self.loading {
+            Some((g, i, reader)) if (*g, *i) == (group, index) => reader.next(piece),
+            _ => Err(FileError::Damaged("its first piece was not read")),
+        }
+    }
+
+    fn read(
+        &mut self,
+        to: NodeId,
+        group: GroupId,
+        index: Index,
+        offset: u64,
+    ) -> io::Result<(u64, Vec<u8>)> {
+        let open = self.sending.get(&to).is_some_and(|s| (s.group, s.index) == (group, index));
+        if !open {
+            let file = self.folder.raw(group, index)?;
+            let file_bytes = file.metadata()?.len();
+            let read = Instant::now();
+            self.sending.insert(to, Sending { group, index, file, file_bytes, read });
+        }
+        let Some(Sending { file, file_bytes, read, .. }) = self.sending.get_mut(&to) else {
+            return Err(io::ErrorKind::NotFound.into());
+        };
+        *read = Instant::now();
+        let file_bytes = *file_bytes;
+        let length = file_bytes.saturating_sub(offset).min(PIECE_BYTES as u64);
+        let mut data = vec![0; length as usize];
+        file.read_exact_at(&mut data, offset)?;
+        if offset + length >= file_bytes {
+            self.sending.remove(&to);
+        }
+        Ok((file_bytes, data))
+    }
+
+    /// Keeps a part of a file. One that is not the next is not kept; the sender learns which is.
+    fn keep(&mut self, from: NodeId, piece: Piece) -> Vec<SnapshotNews> {
+        let (group, last) = (piece.group, piece.snapshot.last);
+        let (next, arrived) = match self.keep_next(from, piece) {
+            Ok((next, arrived)) => (Some(next), arrived),
+            Err(error) => {
+                warn(group, &error);
+                self.forget(group);
+                (None, None)
+            }
+        };
+        let kept = SnapshotNews::Kept { from, group, last, next };
+        arrived.map(SnapshotNews::Arrived).into_iter().chain([kept]).collect()
+    }
+
+    fn keep_next(
+        &mut self,
+        from: NodeId,
+        piece: Piece,
+    ) -> Result<(u64, Option<Arrived>), FileError> {
+        let Piece { group, term, snapshot: meta, file_bytes, offset, data } = piece;
+        let last = meta.last;
+        let known = |c: &Coming| (c.from, c.last, c.file_bytes) == (from, last, file_bytes);
+        if !self.coming.get(&group).is_some_and(known) {
+            // It would be believed at the next start, whatever the core says to it now.
+            if !meta.is_sound() || last.term > term {
+                return Err(FileError::Damaged("there can be no such snapshot"));
+            }
+            if offset != 0 {
+                return Ok((0, None));
+            }
+            // What the first part holds says already whether the rest can be of any use.
+            let check = FileReader::new(VecDeque::from(data.to_vec()))?;
+            if (check.group(), check.meta()) != (group, &meta) {
+                return Err(FileError::Damaged("it is not the snapshot that was announced"));
+            }
+            if file_bytes > self.folder.room()?.min(self.bytes_max) {
+                return Err(FileError::TooLarge(file_bytes));
+            }
+            // A node sends one at a time: what it began before it has given up.
+            let begun = self.coming.iter().filter(|(g, c)| **g == group || c.from == from);
+            for group in begun.map(|(group, _)| *group).collect::<Vec<_>>() {
+                self.forget(group);
+            }
+            let file = self.folder.create(group, last.index, Unfinished::Coming)?;
+            let file = SteadyFile::new(file);
+            self.coming.insert(group, Coming { from, last, file, check, file_bytes });
+        }
+        let Some(coming) = self.coming.get_mut(&group) else {
+            return Err(FileError::Damaged("it is not being received"));
+        };
+        if offset != coming.file.bytes() {
+            return Ok((coming.file.bytes(), None));
+        }
+        // The first part has been there since the check began.
+        coming.check.feed(if offset == 0 { &[] } else { &data })?;
+        coming.file.write_all(&data)?;
+        if coming.file.bytes() < file_bytes {
+            return Ok((coming.file.bytes(), None));
+        }
+        if !coming.check.is_over() {
+            return Err(FileError::Damaged("it is cut short"));
+        }
+        self.folder.publish(coming.file.file(), group, last.index, Unfinished::Coming)?;
+        self.coming.remove(&group);
+        Ok((file_bytes, Some(Arrived { from, term, group, meta, file_bytes })))
+    }
+
+    fn forget(&mut self, group: GroupId) {
+        if let Some(coming) = self.coming.remove(&group) {
+            self.folder.discard(group, coming.last.index, Unfinished::Coming);
+        }
+    }
+}
+
+fn warn(group: GroupId, error: &dyn std::fmt::Display) {
+    tracing::warn!(%group, %error, "work on a snapshot has failed");
+}
+
+#[cfg(test)]
+mod tests;

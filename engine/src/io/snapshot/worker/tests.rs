@@ -1,0 +1,229 @@
+//! The worker's promises: no job of the shard is lost, and no bad piece ends it.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use raft_core::{ConfState, Term};
+
+use super::*;
+
+const GROUP: GroupId = GroupId(1);
+
+fn meta(index: u64) -> SnapshotMeta {
+    let conf = ConfState::of_voters([1, 2, 3].map(NodeId));
+    SnapshotMeta { last: LogId::new(Term(1), Index(index)), conf }
+}
+
+fn files() -> (tempfile::TempDir, Files) {
+    let temp = tempfile::tempdir().unwrap();
+    let files = Files::new(Folder::open(temp.path().to_owned()).unwrap(), 1 << 20);
+    (temp, files)
+}
+
+/// The file of a snapshot of a group.
+fn file(group: GroupId, index: u64) -> Vec<u8> {
+    let mut writer = FileWriter::new(Vec::new(), group, &meta(index)).unwrap();
+    writer.piece(b"state").unwrap();
+    writer.finish().unwrap()
+}
+
+/// A hundred bytes of a file that is a hundred longer than its content.
+fn keep(from: u64, group: u64, offset: u64) -> SnapshotJob {
+    let (group, snapshot) = (GroupId(group), meta(9));
+    let mut file = file(group, 9);
+    file.resize(file.len() + 100, 0);
+    let file_bytes = file.len() as u64;
+    let data = file[offset as usize..].iter().take(100).copied().collect::<Vec<_>>().into();
+    let piece = Piece { group, term: Term(1), snapshot, file_bytes, offset, data };
+    SnapshotJob::Keep { from: NodeId(from), piece }
+}
+
+#[test]
+fn a_snapshot_without_room_is_given_up_at_once() {
+    let (temp, mut files) = files();
+    let there = || std::fs::read_dir(temp.path()).unwrap().count();
+    files.work(SnapshotJob::Begin { group: GROUP, meta: meta(7) });
+    files.taking.as_mut().unwrap().room = 5;
+    files.work(SnapshotJob::Piece(b"four".to_vec()));
+    assert_eq!(there(), 1);
+    files.work(SnapshotJob::Piece(b"more".to_vec()));
+    assert_eq!(there(), 0, "others need the room");
+    files.work(SnapshotJob::Piece(b"a".to_vec()));
+    let news = files.work(SnapshotJob::End);
+    assert!(matches!(&news[..], [SnapshotNews::NotTaken { group: GROUP, index: Index(7) }]));
+}
+
+#[test]
+fn a_flood_of_pieces_from_peers_takes_no_job_of_the_shard() {
+    let temp = tempfile::tempdir().unwrap();
+    let folder = Folder::open(temp.path().to_owned()).unwrap();
+    let (news, heard) = mpsc::channel();
+    let open = Arc::new(AtomicBool::new(false));
+    let gate = Arc::clone(&open);
+    let worker = Worker::start("snap".into(), folder.clone(), 1 << 20, move |what| {
+        if !gate.load(Ordering::Relaxed) {
+            return Some(what);
+        }
+        news.send(*what).unwrap();
+        None
+    })
+    .unwrap();
+    let taken = (0..2 * QUEUE_JOBS).filter(|_| worker.send(keep(2, 1, 0))).count();
+    assert!((QUEUE_JOBS..=QUEUE_JOBS + 1).contains(&taken), "{taken} pieces wait");
+    assert!(worker.send(SnapshotJob::Begin { group: GROUP, meta: meta(7) }));
+    assert!(worker.send(SnapshotJob::Piece(b"one".to_vec())));
+    assert!(worker.send(SnapshotJob::Piece(b"two".to_vec())));
+    assert!(worker.send(SnapshotJob::End));
+    open.store(true, Ordering::Relaxed);
+    loop {
+        match heard.recv_timeout(Duration::from_secs(10)).unwrap() {
+            SnapshotNews::Taken { meta: taken, .. } => break assert_eq!(taken, meta(7)),
+            SnapshotNews::NotTaken { .. } => panic!("it could be written"),
+            _ => {}
+        }
+    }
+    let mut reader = folder.read(GROUP, Index(7)).unwrap();
+    let mut pieces = Vec::new();
+    let mut piece = Vec::new();
+    while reader.next(&mut piece).unwrap() {
+        pieces.push(piece.clone());
+    }
+    assert_eq!(pieces, [b"one", b"two"]);
+}
+
+#[test]
+fn a_piece_that_is_too_large_fails_its_snapshot_and_nothing_else() {
+    let (_temp, mut files) = files();
+    for (index, bytes) in [(7, wal::snapshot::PIECE_BYTES_MAX + 1), (8, 10)] {
+        files.work(SnapshotJob::Begin { group: GROUP, meta: meta(index) });
+        files.work(SnapshotJob::Piece(vec![0; bytes]));
+        let news = files.work(SnapshotJob::End);
+        match (index, &news[..]) {
+            (7, [SnapshotNews::NotTaken { index: Index(7), .. }]) => {}
+            (8, [SnapshotNews::Taken { .. }]) => {}
+            _ => panic!("{news:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_node_that_is_given_up_holds_one_file_open_at_most() {
+    let (_temp, mut files) = files();
+    for group in 1..=20 {
+        let group = GroupId(group);
+        files.work(SnapshotJob::Begin { group, meta: meta(7) });
+        // More than one part, so that nobody comes to its end.
+        files.work(SnapshotJob::Piece(vec![3; 2 * PIECE_BYTES]));
+        files.work(SnapshotJob::End);
+        let read = SnapshotJob::Read { to: NodeId(2), group, index: Index(7), offset: 0 };
+        let news = files.work(read);
+        assert!(matches!(&news[..], [SnapshotNews::ToSend { data: Some(_), .. }]), "{news:?}");
+        assert_eq!(files.sending.len(), 1);
+    }
+    // It stays readable when it is kept no more.
+    let group = GroupId(20);
+    for index in [8, 9, 10] {
+        files.work(SnapshotJob::Begin { group, meta: meta(index) });
+        files.work(SnapshotJob::End);
+    }
+    for offset in [1, 2].map(|part| part * PIECE_BYTES as u64) {
+        // Until it is sent it is not removed either, but another is that has gone since.
+        files.remove_part();
+        assert_eq!((files.removable(), files.retired.len()), (None, 1));
+        let news = files.work(SnapshotJob::Read { to: NodeId(2), group, index: Index(7), offset });
+        assert!(matches!(&news[..], [SnapshotNews::ToSend { data: Some(_), .. }]), "{news:?}");
+    }
+    files.remove_part();
+    assert!(files.retired.is_empty());
+}
+
+#[test]
+fn a_file_that_nobody_reads_on_does_not_stay_for_ever() {
+    let (_temp, mut files) = files();
+    for index in 7..11 {
+        files.work(SnapshotJob::Begin { group: GROUP, meta: meta(index) });
+        files.work(SnapshotJob::Piece(vec![3; 2 * PIECE_BYTES]));
+        files.work(SnapshotJob::End);
+        let (to, group, index) = (NodeId(0), GROUP, Index(7));
+        files.work(SnapshotJob::Read { to, group, index, offset: 0 });
+    }
+    assert_eq!(files.retired, [(GROUP, Index(7)), (GROUP, Index(8))]);
+    assert_eq!(files.removable(), Some(1));
+    files.remove_part();
+    assert_eq!(files.removable(), None, "it is being read");
+    let read = &mut files.sending.get_mut(&NodeId(0)).unwrap().read;
+    *read = read.checked_sub(READ_PAUSE_MAX).unwrap();
+    files.remove_part();
+    assert!(files.retired.is_empty());
+}
+
+#[test]
+fn a_node_that_begins_again_and_again_leaves_one_file() {
+    let (temp, mut files) = files();
+    for group in 1..=20 {
+        files.work(keep(2, group, 0));
+        files.work(keep(3, group + 100, 0));
+    }
+    assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 2, "one of each sender");
+    let news = files.work(keep(3, 120, 50));
+    assert!(matches!(news[..], [SnapshotNews::Kept { next: Some(100), .. }]), "where it stands");
+    // Another sender of the same group takes over from the beginning, once it is there.
+    let news = files.work(keep(3, 20, 100));
+    assert!(matches!(news[..], [SnapshotNews::Kept { next: Some(0), .. }]), "{news:?}");
+    assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 2);
+    let news = files.work(keep(3, 20, 0));
+    assert!(matches!(news[..], [SnapshotNews::Kept { next: Some(100), .. }]), "{news:?}");
+    assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1);
+}
+
+#[test]
+fn a_file_that_cannot_be_what_was_announced_is_refused_with_its_first_part() {
+    let (temp, mut files) = files();
+    let piece = |file: Vec<u8>, file_bytes, snapshot| {
+        let data = file.into();
+        let piece = Piece { group: GROUP, term: Term(1), snapshot, file_bytes, offset: 0, data };
+        SnapshotJob::Keep { from: NodeId(2), piece }
+    };
+    let bad = [
+        piece(file(GROUP, 9), 2 << 20, meta(9)),
+        piece(file(GROUP, 9), u64::MAX, meta(9)),
+        piece(file(GROUP, 9), 500, meta(8)),
+        piece(file(GroupId(2), 9), 500, meta(9)),
+        piece(vec![0; 100], 500, meta(9)),
+        piece(Vec::new(), 500, meta(9)),
+    ];
+    for job in bad {
+        let what = format!("{job:?}");
+        let news = files.work(job);
+        assert!(matches!(news[..], [SnapshotNews::Kept { next: None, .. }]), "{what}: {news:?}");
+        assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0, "{what}");
+    }
+    let good = file(GROUP, 9);
+    let bytes = good.len() as u64;
+    let news = files.work(piece(good, bytes, meta(9)));
+    assert!(matches!(news[..], [SnapshotNews::Arrived(_), SnapshotNews::Kept { .. }]), "{news:?}");
+}
+
+#[test]
+fn snapshots_that_come_drive_out_none_that_are_of_use() {
+    let (_temp, mut files) = files();
+    for index in [5, 7] {
+        files.work(SnapshotJob::Begin { group: GROUP, meta: meta(index) });
+        files.work(SnapshotJob::End);
+    }
+    let kept = |files: &Files| files.folder.list().unwrap().remove(&GROUP).unwrap();
+    for index in [20, 30, 40] {
+        let data: bytes::Bytes = file(GROUP, index).into();
+        let (file_bytes, snapshot) = (data.len() as u64, meta(index));
+        let piece = Piece { group: GROUP, term: Term(1), snapshot, file_bytes, offset: 0, data };
+        files.work(SnapshotJob::Keep { from: NodeId(2), piece });
+        assert_eq!(kept(&files), [index, 7, 5].map(Index), "the state is still that of 7");
+        if index < 40 {
+            files.work(SnapshotJob::Reject { group: GROUP, index: Index(index) });
+            assert_eq!(kept(&files), [7, 5].map(Index));
+        }
+    }
+    files.work(SnapshotJob::Installed { group: GROUP, index: Index(40) });
+    assert_eq!(kept(&files), [40, 7].map(Index));
+}

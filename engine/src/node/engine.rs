@@ -1,0 +1,274 @@
+//! Starting and ending a node.
+
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use net::{ClientTlsFiles, TlsFiles};
+use raft_core::GroupId;
+
+use super::client::Client;
+use super::listeners::Listeners;
+use super::prometheus::Metrics;
+use crate::api::config::EngineConfig;
+use crate::api::error::StartError;
+use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory};
+use crate::api::state_machine::{MachineFactory, StateMachine};
+use crate::api::view::{GroupSpec, NodeView};
+use crate::host::handle::{ShardHandle, ShardTask};
+use crate::host::mesh::{Inlet, Mesh, Parcel, SendRefused};
+use crate::host::open::{ShardSeed, open_shard};
+use crate::io::identity::Identity;
+use crate::io::runtime::ShardThread;
+use crate::io::{identity, log, ring, runtime};
+use crate::telemetry::events::Events;
+use crate::telemetry::metrics::ShardMetrics;
+
+/// A running node. Dropping it shuts it down.
+pub struct Engine {
+    view: Arc<NodeView>,
+    mesh: Mesh,
+    threads: Vec<ShardThread>,
+}
+
+/// A node about to be started: see [`Engine::builder`].
+pub struct EngineBuilder {
+    config: EngineConfig,
+    machines: Option<Arc<MachineFactory>>,
+    protocol: Option<Arc<ProtocolFactory>>,
+}
+
+impl EngineBuilder {
+    /// How the state machine of a group is made. Required.
+    #[must_use]
+    pub fn state_machine<F>(mut self, make: F) -> Self
+    where
+        F: Fn(GroupId) -> Box<dyn StateMachine> + Send + Sync + 'static,
+    {
+        self.machines = Some(Arc::new(make));
+        self
+    }
+
+    /// How the protocol of a client connection is made. Without it clients are not served over TCP.
+    #[must_use]
+    pub fn protocol<F>(mut self, make: F) -> Self
+    where
+        F: Fn(ConnectionInfo) -> Box<dyn Protocol> + Send + Sync + 'static,
+    {
+        self.protocol = Some(Arc::new(make));
+        self
+    }
+
+    /// Starts the node: returns when all its shards have recovered their logs and run.
+    ///
+    /// # Errors
+    /// [`StartError`], one sentence that says what is wrong and what to do. Nothing runs then.
+    pub fn start(self) -> Result<Engine, StartError> {
+        let Self { config, machines, protocol } = self;
+        config.validate()?;
+        let machines = machines.ok_or(StartError::Config("a state machine is required"))?;
+        check_memlock(config.shards)?;
+        ring::probe().map_err(StartError::Uring)?;
+        // First: a port that is taken leaves an empty folder empty.
+        let listeners = Listeners::bind(&config, protocol.is_some())?;
+        let identity = identity::open(&config)?;
+        log::warn_of_known_faults(&config.data);
+        let log_sync = log::resolve_sync(config.log_sync, &config.data)?;
+        let config = EngineConfig { log_sync, ..config };
+        let fsync = match wal::probe_fsync(&config.data) {
+            Ok(time) => Some(time),
+            // A node starts on a full disk: it has reads to serve, and others to vote for.
+            Err(wal::ProbeError::Full { .. }) => None,
+            Err(error) => return Err(StartError::Disk { path: config.data.clone(), error }),
+        };
+        let view = NodeView::new(
+            config.node,
+            config.cluster_id,
+            config.nodes.clone(),
+            config.groups.clone(),
+            config.shards,
+            fsync,
+        );
+        let view = Arc::new(view.with_port_per_shard(config.client_port_per_shard));
+        let (mesh, inlets) = Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
+        let mut engine = Engine { view, mesh, threads: Vec::new() };
+        engine.spawn(config, identity, inlets, machines, protocol, listeners)?;
+        Ok(engine)
+    }
+}
+
+impl Engine {
+    /// Starts to build a node with these settings.
+    #[must_use]
+    pub fn builder(config: EngineConfig) -> EngineBuilder {
+        EngineBuilder { config, machines: None, protocol: None }
+    }
+
+    /// What the node knows of itself, the cluster and the leaders.
+    #[must_use]
+    pub fn view(&self) -> Arc<NodeView> {
+        Arc::clone(&self.view)
+    }
+
+    /// Counters, gauges and timings, also as text for Prometheus.
+    #[must_use]
+    pub fn metrics(&self) -> Metrics {
+        Metrics::new(Arc::clone(&self.view))
+    }
+
+    /// What happens on the node from now on.
+    #[must_use]
+    pub fn events(&self) -> Events {
+        self.view.newsroom().listen()
+    }
+
+    /// A way to send requests from any thread.
+    #[must_use]
+    pub fn client(&self) -> Client {
+        Client::new(self.mesh.clone(), Arc::clone(&self.view))
+    }
+
+    /// Runs something on a shard, with the shard's own handle. False if the shard has ended or is
+    /// full.
+    pub fn run_on(&self, shard: usize, task: impl FnOnce(&ShardHandle) + Send + 'static) -> bool {
+        self.mesh.send(shard, Parcel::Task(ShardTask(Box::new(task)))).is_ok()
+    }
+
+    /// Waits until every group with a replica here knows its leader; false if that takes longer.
+    #[must_use]
+    pub fn wait_for_leaders(&self, timeout: Duration) -> bool {
+        let until = Instant::now() + timeout;
+        let node = self.view.node();
+        let here = |g: &&GroupSpec| g.replicas.contains(&node);
+        loop {
+            if self.view.groups().iter().filter(here).all(|g| self.view.leader(g.id).is_some()) {
+                return true;
+            }
+            if Instant::now() >= until {
+                return false;
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Whether all shards still run: one ends by itself only when its ring has failed.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        !self.view.shards().iter().any(|s| s.failed.read() != 0)
+    }
+
+    /// Ends the node: what is under way is finished or answered, the logs are closed. Blocks until
+    /// done.
+    pub fn shutdown(mut self) {
+        self.end();
+    }
+
+    fn end(&mut self) {
+        for shard in 0..self.threads.len() {
+            while let Err(SendRefused::Full(_)) = self.mesh.send(shard, Parcel::Shutdown) {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
+        for thread in self.threads.drain(..) {
+            if let Err(error) = thread.join() {
+                tracing::error!(%error, "a shard ended badly");
+            }
+        }
+    }
+
+    fn spawn(
+        &mut self,
+        config: EngineConfig,
+        identity: Identity,
+        inlets: Vec<Inlet>,
+        machines: Arc<MachineFactory>,
+        protocol: Option<Arc<ProtocolFactory>>,
+        mut listeners: Listeners,
+    ) -> Result<(), StartError> {
+        let tls = config.tls.as_ref().map(TlsFiles::load).transpose()?;
+        let client_tls = config.client_tls.as_ref().map(ClientTlsFiles::load).transpose()?;
+        let config = Arc::new(config);
+        let processors = if config.pin { runtime::processors() } else { Vec::new() };
+        let (started, reports) = mpsc::channel();
+        for (index, inlet) in inlets.into_iter().enumerate() {
+            let seed = ShardSeed {
+                index,
+                config: Arc::clone(&config),
+                identity,
+                view: Arc::clone(&self.view),
+                mesh: self.mesh.clone(),
+                inlet,
+                machines: Arc::clone(&machines),
+                protocol: protocol.clone(),
+                listeners: listeners.of_next_shard(),
+                tls: tls.clone(),
+                client_tls: client_tls.clone(),
+            };
+            let report = started.clone();
+            let name = format!("n{}-shard-{index}", config.node);
+            let processor = processors.get(index % processors.len().max(1)).copied();
+            let thread = runtime::spawn(&name, processor, move || run_shard(seed, report))?;
+            self.threads.push(thread);
+        }
+        drop(started);
+        for _ in 0..self.threads.len() {
+            reports.recv().map_err(|_| StartError::Thread("it ended at once".into()))??;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Engine {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+impl std::fmt::Debug for Engine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Engine").field("node", &self.view.node()).finish_non_exhaustive()
+    }
+}
+
+impl std::fmt::Debug for EngineBuilder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("EngineBuilder").field("config", &self.config).finish_non_exhaustive()
+    }
+}
+
+/// Says that a shard has ended by itself, unless it is told otherwise: also when it panicked.
+struct EndGuard {
+    metrics: Arc<ShardMetrics>,
+    as_asked: bool,
+}
+
+impl Drop for EndGuard {
+    fn drop(&mut self) {
+        self.metrics.failed.set(u64::from(!self.as_asked));
+    }
+}
+
+/// The life of a shard's thread.
+fn run_shard(seed: ShardSeed, report: mpsc::Sender<Result<(), StartError>>) {
+    let metrics = Arc::clone(&seed.view.shards()[seed.index]);
+    let mut guard = EndGuard { metrics, as_asked: false };
+    let opened = open_shard(seed);
+    let (result, host) = match opened {
+        Ok(host) => (Ok(()), Some(host)),
+        Err(error) => (Err(error), None),
+    };
+    // The starter waits for this; if it is gone nobody wants the shard, and it is told to end.
+    let _ = report.send(result);
+    drop(report);
+    if let Some(mut host) = host {
+        host.run();
+        guard.as_asked = host.was_shut_down();
+    }
+}
+
+fn check_memlock(shards: usize) -> Result<(), StartError> {
+    let need_kib = runtime::MEMLOCK_KIB;
+    match log::memlock_kib().filter(|have_kib| *have_kib < need_kib) {
+        Some(have_kib) => Err(StartError::Memlock { have_kib, need_kib, shards }),
+        None => Ok(()),
+    }
+}

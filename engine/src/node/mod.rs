@@ -1,0 +1,7 @@
+//! A whole node as embedders see it: startup, clients, metrics and offline access. The top layer.
+
+pub(crate) mod client;
+pub(crate) mod engine;
+mod listeners;
+pub(crate) mod offline;
+pub(crate) mod prometheus;

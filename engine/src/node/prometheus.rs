@@ -1,0 +1,177 @@
+//! The metrics of a node as text that Prometheus reads (exposition format 0.0.4).
+//!
+//! One prefix, `flaredb_`; one label for the shard, `core`; never one for a group, of which there
+//! may be a hundred thousand.
+
+use std::fmt::{Display, Write as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::view::NodeView;
+use crate::telemetry::histogram::Durations;
+use crate::telemetry::metrics::{LaneMetrics, MetricInfo, ShardMetrics};
+
+/// The limits of the buckets that are shown: 2^n microseconds.
+const SHOWN_BUCKETS: std::ops::Range<u32> = 0..24;
+
+/// The metrics of a node, to be looked at at any time from any thread.
+#[derive(Clone, Debug)]
+pub struct Metrics {
+    view: Arc<NodeView>,
+}
+
+/// A page of metrics being written.
+#[derive(Debug, Default)]
+struct Page(String);
+
+impl Metrics {
+    pub(crate) fn new(view: Arc<NodeView>) -> Self {
+        Self { view }
+    }
+
+    /// A counter or gauge by its name, all shards together; `None` if there is none of that name.
+    #[must_use]
+    pub fn total(&self, name: &str) -> Option<u64> {
+        let of = |shard: &Arc<ShardMetrics>| shard.each().find(|(n, _)| *n == name).map(|(_, v)| v);
+        self.view.shards().iter().map(of).sum()
+    }
+
+    /// The durations of a stage, all shards together; `None` if there is no such stage.
+    #[must_use]
+    pub fn stage(&self, name: &str) -> Option<Durations> {
+        let mut sum = Durations::default();
+        for shard in self.view.shards() {
+            shard.stages.each().find(|(stage, _)| *stage == name)?.1.add_to(&mut sum);
+        }
+        Some(sum)
+    }
+
+    /// All of them as a page of text.
+    #[must_use]
+    pub fn render(&self) -> String {
+        let mut page = Page::default();
+        let shards = self.view.shards();
+        for (place, info) in ShardMetrics::infos().enumerate() {
+            let name = page.begin("", &info);
+            for (core, shard) in shards.iter().enumerate() {
+                let value = shard.each().nth(place).map_or(0, |(_, value)| value);
+                page.sample(&name, format_args!("core=\"{core}\""), value);
+            }
+        }
+        for (place, info) in LaneMetrics::infos().enumerate() {
+            let name = page.begin("lane_", &info);
+            for (core, shard) in shards.iter().enumerate() {
+                for (peer, lane) in shard.lanes.all() {
+                    let value = lane.each().nth(place).map_or(0, |(_, value)| value);
+                    page.sample(&name, format_args!("core=\"{core}\",peer=\"{peer}\""), value);
+                }
+            }
+        }
+        page.stages(shards);
+        page.0
+    }
+}
+
+impl Page {
+    fn line(&mut self, line: impl Display) {
+        // Writing to a string cannot fail.
+        let _ = writeln!(self.0, "{line}");
+    }
+
+    /// Begins a metric; gives its whole name.
+    fn begin(&mut self, prefix: &str, info: &MetricInfo) -> String {
+        let (kind, ending) = if info.is_gauge() { ("gauge", "") } else { ("counter", "_total") };
+        let name = format!("flaredb_{prefix}{}{ending}", info.name);
+        self.line(format_args!("# HELP {name} {}", info.help.trim()));
+        self.line(format_args!("# TYPE {name} {kind}"));
+        name
+    }
+
+    fn sample(&mut self, name: &str, labels: impl Display, value: impl Display) {
+        self.line(format_args!("{name}{{{labels}}} {value}"));
+    }
+
+    fn stages(&mut self, shards: &[Arc<ShardMetrics>]) {
+        let name = "flaredb_stage_seconds";
+        self.line(format_args!("# HELP {name} How long requests stay in each stage."));
+        self.line(format_args!("# TYPE {name} histogram"));
+        for (core, shard) in shards.iter().enumerate() {
+            for (stage, histogram) in shard.stages.each() {
+                let mut durations = Durations::default();
+                histogram.add_to(&mut durations);
+                let labels = format!("core=\"{core}\",stage=\"{stage}\"");
+                for power in SHOWN_BUCKETS {
+                    let limit = Duration::from_micros(1 << power);
+                    let labels = format!("{labels},le=\"{}\"", limit.as_secs_f64());
+                    self.sample(&format!("{name}_bucket"), labels, durations.below(limit));
+                }
+                let count = durations.count();
+                self.sample(&format!("{name}_bucket"), format!("{labels},le=\"+Inf\""), count);
+                self.sample(&format!("{name}_sum"), &labels, durations.sum().as_secs_f64());
+                self.sample(&format!("{name}_count"), &labels, count);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::NodeId;
+
+    use super::*;
+    use crate::api::view::NodeSpec;
+
+    fn metrics() -> (Arc<NodeView>, Metrics) {
+        let spec =
+            NodeSpec { id: NodeId(1), peer_addr: ([127, 0, 0, 1], 1).into(), client_addr: None };
+        let view = NodeView::new(NodeId(1), 1, vec![spec], Vec::new(), 2, None);
+        let view = Arc::new(view);
+        (Arc::clone(&view), Metrics::new(view))
+    }
+
+    #[test]
+    fn a_page_has_every_metric_of_every_core_and_says_what_it_is() {
+        let (view, metrics) = metrics();
+        view.shards()[1].requests.add(7);
+        view.shards()[0].stages.wal.record(Duration::from_micros(300));
+        view.shards()[0].lanes.of(NodeId(3)).ups.add(2);
+        let page = metrics.render();
+        for line in [
+            "# TYPE flaredb_requests_total counter",
+            "flaredb_requests_total{core=\"0\"} 0",
+            "flaredb_requests_total{core=\"1\"} 7",
+            "# TYPE flaredb_groups_led gauge",
+            "# TYPE flaredb_wal_micros_max gauge",
+            "flaredb_connections_accepted_total{core=\"1\"} 0",
+            "flaredb_lane_ups_total{core=\"0\",peer=\"3\"} 2",
+            "flaredb_stage_seconds_bucket{core=\"0\",stage=\"wal\",le=\"0.000256\"} 0",
+            "flaredb_stage_seconds_bucket{core=\"0\",stage=\"wal\",le=\"0.000512\"} 1",
+            "flaredb_stage_seconds_sum{core=\"0\",stage=\"wal\"} 0.0003",
+            "flaredb_stage_seconds_count{core=\"1\",stage=\"wal\"} 0",
+        ] {
+            assert!(page.lines().any(|found| found == line), "{line} is missing in\n{page}");
+        }
+        assert_eq!(metrics.total("requests"), Some(7));
+        assert_eq!(metrics.total("nonsense"), None);
+        assert_eq!(metrics.stage("wal").unwrap().count(), 1);
+        assert!(metrics.stage("nonsense").is_none());
+    }
+
+    #[test]
+    fn no_name_is_there_twice_and_every_line_has_the_form() {
+        let (_, metrics) = metrics();
+        let page = metrics.render();
+        let mut names = std::collections::BTreeSet::new();
+        for line in page.lines() {
+            if let Some(rest) = line.strip_prefix("# TYPE ") {
+                assert!(names.insert(rest.split(' ').next().unwrap()), "{line}");
+            } else if !line.starts_with("# HELP ") {
+                let (name, rest) = line.split_once('{').unwrap();
+                let (labels, value) = rest.split_once("} ").unwrap();
+                assert!(name.starts_with("flaredb_") && !labels.contains("group"), "{line}");
+                assert!(value.parse::<f64>().is_ok(), "{line}");
+            }
+        }
+        assert!(names.len() > 30);
+    }
+}

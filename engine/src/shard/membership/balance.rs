@@ -1,0 +1,282 @@
+//! Leaders spread over the nodes: a shard that leads at least two groups more than the same shard
+//! of another node, and a 64th more, hands some over, a few at a time and not at once. One that is
+//! to lead nothing, or can write nothing as its disk is full, hands all over.
+//!
+//! It counts what the others say they lead. Who was not up for a while, who lags behind and who
+//! wants to lead nothing is given nothing; a difference of one is none, so nothing goes back and
+//! forth, and one of a few among thousands is not worth the elections.
+
+use std::collections::BTreeMap;
+
+use raft_core::{GroupId, NodeId, RaftCore, Storage, Tick};
+
+use super::control::Note;
+use crate::shard::Shard;
+
+/// Entries that a successor may lack: it gets them before it is asked to lead.
+const LAG_MAX: u64 = 256;
+/// Groups that are handed over at once to even things out, or a 128th of what is led if that is
+/// more, and to be rid of them.
+const GIVEN_MAX: u64 = 16;
+const SHED_MAX: u64 = 512;
+/// Ticks between looks while all is to be handed over, and between words about the load.
+const SHORT_TICKS: u64 = 5;
+
+/// What the same shard of another node said of itself.
+#[derive(Clone, Copy, Debug)]
+struct Load {
+    led: u64,
+    draining: bool,
+    /// Since when it is up.
+    since: Tick,
+}
+
+/// What a shard knows of the load of others.
+#[derive(Debug)]
+pub(crate) struct Balance {
+    peers: BTreeMap<NodeId, Load>,
+    now: Tick,
+    /// When to look again.
+    next: Tick,
+    /// What the others know of this shard.
+    told: (u64, bool),
+    told_at: Tick,
+    interval: u64,
+}
+
+/// From which difference on it is worth something to even things out, of one who leads so many.
+fn uneven_from(led: u64) -> u64 {
+    (led / 64).max(2)
+}
+
+impl Balance {
+    /// Nothing is known yet; a look each so many ticks.
+    pub(crate) fn new(interval: u64) -> Self {
+        Self {
+            peers: BTreeMap::new(),
+            now: Tick(0),
+            next: Tick(interval),
+            told: (0, false),
+            told_at: Tick(0),
+            interval: interval.max(1),
+        }
+    }
+
+    pub(crate) fn heard(&mut self, from: NodeId, led: u64, draining: bool) {
+        // Whoever wants to lead again has just come back.
+        let known = self.peers.get(&from).filter(|load| draining || !load.draining);
+        let since = known.map_or(self.now, |load| load.since);
+        self.peers.insert(from, Load { led, draining, since });
+    }
+
+    /// Whether a node said last that it wants to lead nothing.
+    pub(super) fn is_draining(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|load| load.draining)
+    }
+
+    /// The lane to a node is down.
+    pub(crate) fn lost(&mut self, node: NodeId) {
+        self.peers.remove(&node);
+    }
+
+    /// Whether a node was up long enough to be given something.
+    fn is_settled(&self, load: &Load) -> bool {
+        self.now.0 >= load.since.0 + 4 * self.interval
+    }
+
+    /// Who leads so much less that it should be given groups, and how many.
+    fn poorest(&self, led: u64) -> Option<(NodeId, u64)> {
+        let takers = self.peers.iter().filter(|(_, l)| !l.draining && self.is_settled(l));
+        let (node, load) = takers.min_by_key(|(node, load)| (load.led, **node))?;
+        let more = led.checked_sub(load.led).filter(|more| *more >= uneven_from(led))?;
+        Some((*node, (more / 2).clamp(1, GIVEN_MAX.max(led / 128))))
+    }
+
+    /// When there may be something to do, if the shard leads so many.
+    fn next_look(&self, led: u64, draining: bool) -> Option<Tick> {
+        let untold = (led, draining) != self.told;
+        let uneven = self.peers.values().any(|l| !l.draining && led >= l.led + uneven_from(led));
+        let telling = untold.then_some(Tick(self.told_at.0 + SHORT_TICKS));
+        let giving = (draining && led > 0 || uneven).then_some(self.next);
+        telling.into_iter().chain(giving).min()
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// When leaders should be looked at next.
+    pub(crate) fn next_balance(&self) -> Option<Tick> {
+        self.balance.next_look(self.led, self.is_unfit())
+    }
+
+    /// Whether this shard should lead nothing.
+    pub(super) fn is_unfit(&self) -> bool {
+        self.membership.draining || self.persistence.is_full(self.now)
+    }
+
+    /// A lane is up: its node learns what this shard leads.
+    pub(crate) fn greet(&mut self, node: NodeId) {
+        self.balance.lost(node);
+        // What the node asked before may concern a replica of before.
+        self.membership.asked.retain(|(_, from), _| *from != node);
+        let (led, draining) = (self.led, self.is_unfit());
+        self.membership.tell(node, Note::Load { led, draining });
+        let untold = self.replicas().filter(|r| r.leading && !self.voters(r.id).contains(&node));
+        for group in untold.map(|r| r.id).collect::<Vec<_>>() {
+            self.tell_of(group, Some(node));
+        }
+    }
+
+    /// Tells the others how much this shard leads, and hands groups over if it is too much.
+    pub(crate) fn spread_leaders(&mut self) {
+        let now = self.now;
+        self.balance.now = now;
+        let state = (self.led, self.is_unfit());
+        if state != self.balance.told && now.0 >= self.balance.told_at.0 + SHORT_TICKS {
+            (self.balance.told, self.balance.told_at) = (state, now);
+            let (led, draining) = state;
+            for node in self.view.nodes().iter().map(|n| n.id).filter(|id| *id != self.node) {
+                self.membership.tell(node, Note::Load { led, draining });
+            }
+        }
+        if now < self.balance.next {
+            return;
+        }
+        let pause = if state.1 { SHORT_TICKS } else { self.balance.interval };
+        self.balance.next = Tick(now.0 + pause);
+        if state.1 {
+            self.shed();
+        } else if let Some((node, count)) = self.balance.poorest(state.0) {
+            self.give(node, count);
+        }
+    }
+
+    /// Hands some groups over to a node that leads fewer.
+    fn give(&mut self, node: NodeId, count: u64) {
+        let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
+        let mut given = 0;
+        for group in led {
+            let free = given < count && !self.is_handed_over(group);
+            if free && self.successors(group).any(|id| id == node) {
+                given += u64::from(self.raft.transfer_leader(group, node).is_ok());
+            }
+        }
+        if given > 0 {
+            tracing::debug!(%node, given, "leaders are handed over to even things out");
+        }
+        if let Some(load) = self.balance.peers.get_mut(&node) {
+            // Until it says so itself.
+            load.led += given;
+        }
+    }
+
+    fn is_handed_over(&self, group: GroupId) -> bool {
+        self.raft.status(group).is_some_and(|status| status.transfer.is_some())
+    }
+
+    /// Hands everything over to whoever takes it.
+    fn shed(&mut self) {
+        let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
+        let mut given = 0;
+        for group in led {
+            if given == SHED_MAX {
+                return;
+            }
+            if self.is_handed_over(group)
+                || !self.membership.draining && !self.can_elect_alone(group)
+            {
+                continue;
+            }
+            let load = |id: &NodeId| self.balance.peers.get(id).map_or(u64::MAX, |l| l.led);
+            let Some(node) = self.successors(group).min_by_key(load) else { continue };
+            if self.raft.transfer_leader(group, node).is_ok() {
+                given += 1;
+                if let Some(load) = self.balance.peers.get_mut(&node) {
+                    load.led += 1;
+                }
+            }
+        }
+    }
+
+    /// Who could lead a group that is led here, as far as is known.
+    fn successors(&self, group: GroupId) -> impl Iterator<Item = NodeId> + '_ {
+        let core = self.raft.replica(group).filter(|core| core.status().established);
+        let last = core.map_or(0, |core| core.status().last.index.0);
+        let peers = core.into_iter().flat_map(RaftCore::peers);
+        let fit = peers.filter(move |p| p.voter && p.active && p.matched.0 + LAG_MAX >= last);
+        let ids = fit.map(|p| p.id).filter(|id| self.view.is_connected(*id));
+        ids.filter(|id| self.balance.peers.contains_key(id) && !self.balance.is_draining(*id))
+    }
+
+    /// Whether the others can elect a leader without the vote of this node, which cannot write it
+    /// down. If they cannot, the group keeps the leader it has, who can still answer reads.
+    fn can_elect_alone(&self, group: GroupId) -> bool {
+        self.successors(group).count() > self.voters(group).len() / 2
+    }
+
+    /// Whether anything led here can be handed over.
+    pub(crate) fn can_hand_over(&self) -> bool {
+        self.replicas().any(|r| r.leading && self.successors(r.id).next().is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn balance(at: u64, loads: &[(u64, u64, bool)]) -> Balance {
+        let mut balance = Balance::new(10);
+        for (node, led, draining) in loads {
+            balance.heard(NodeId(*node), *led, *draining);
+        }
+        balance.now = Tick(at);
+        balance
+    }
+
+    #[test]
+    fn the_poorest_is_given_half_of_the_difference() {
+        let even = balance(100, &[(2, 4, false), (3, 5, false)]);
+        assert_eq!(even.poorest(5), None, "one more is none");
+        assert_eq!(even.poorest(6), Some((NodeId(2), 1)));
+        assert_eq!(even.poorest(4), None);
+        let empty = balance(100, &[(2, 9, false), (3, 0, false)]);
+        assert_eq!(empty.poorest(9), Some((NodeId(3), 4)));
+        assert_eq!(empty.poorest(900), Some((NodeId(3), GIVEN_MAX)));
+        assert_eq!(empty.poorest(12_800), Some((NodeId(3), 100)));
+        let many = balance(100, &[(2, 1000, false)]);
+        assert_eq!(many.poorest(1014), None, "14 of a thousand are none");
+        assert_eq!(many.poorest(1016), Some((NodeId(2), 8)));
+    }
+
+    #[test]
+    fn who_came_a_moment_ago_or_drains_is_given_nothing() {
+        let mut balance = balance(39, &[(2, 0, false), (3, 0, true)]);
+        assert_eq!(balance.poorest(9), None);
+        balance.now = Tick(40);
+        assert_eq!(balance.poorest(9), Some((NodeId(2), 4)));
+        // It says something new and is still the same; when its lane was down it is new.
+        balance.heard(NodeId(2), 1, false);
+        assert_eq!(balance.poorest(9), Some((NodeId(2), 4)));
+        balance.lost(NodeId(2));
+        balance.heard(NodeId(2), 1, false);
+        assert_eq!(balance.poorest(9), None);
+        // So is who wanted to lead nothing until now.
+        balance.heard(NodeId(3), 0, false);
+        balance.now = Tick(79);
+        assert_eq!(balance.poorest(9), None);
+        balance.now = Tick(80);
+        assert_eq!(balance.poorest(9), Some((NodeId(3), 4)));
+    }
+
+    #[test]
+    fn an_even_shard_that_has_told_so_sleeps() {
+        let mut balance = balance(100, &[(2, 4, false)]);
+        assert_eq!(balance.next_look(0, false), None);
+        assert_eq!(balance.next_look(4, false), Some(Tick(SHORT_TICKS)), "it has to tell");
+        balance.told = (4, false);
+        assert_eq!(balance.next_look(4, false), None);
+        balance.told = (6, false);
+        assert_eq!(balance.next_look(6, false), Some(Tick(10)));
+        balance.told = (4, true);
+        assert_eq!(balance.next_look(4, true), Some(Tick(10)));
+    }
+}

@@ -1,0 +1,378 @@
+//! Which groups a shard has replicas of, and which it had: records in the shard's own log, under a
+//! group number that no group has. So a record is in the order of everything else in that log, and
+//! durable by the same write.
+//!
+//! A replica's record is appended before anything of the replica, a tombstone before its log is
+//! deleted: whatever a crash leaves of the log says the same.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut, Bytes};
+use multi_raft::Tombstone;
+use raft_core::{ConfState, Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};
+
+use crate::api::codec::{put_nodes, take_bool, take_nodes};
+use crate::api::nodes::{NodeRecord, NodeTable};
+use crate::api::view::GroupSpec;
+
+/// The number under which the records are: they are given up before long.
+pub const CATALOGUE: GroupId = wal::NOTES;
+/// The term of its entries: nobody else writes them.
+const TERM: Term = Term(1);
+
+/// One record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Record {
+    /// The configuration was taken over; from here on the records alone say what there is.
+    Begun,
+    /// A replica of a group that began with these voters.
+    Created { group: GroupId, voters: Vec<NodeId> },
+    /// A replica that learns of its group from the others; it began in this term.
+    Joined { group: GroupId, term: Term },
+    /// The end of a replica.
+    Buried(Tombstone),
+    /// A node of the cluster.
+    Node(NodeRecord),
+    /// A replica has promised more than its log says.
+    Marked { group: GroupId, mark: Mark },
+}
+
+/// What a replica has promised beyond what its log says. It lasts as long as the replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mark {
+    /// Another one was here before, up to this term, and may be lost with its disk. Zero if there
+    /// certainly was none.
+    Succeeds(Term),
+    /// Its log contradicts what its group has committed: it takes part in nothing.
+    Stopped,
+}
+
+impl Record {
+    fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        match self {
+            Self::Begun => out.put_u8(1),
+            Self::Created { group, voters } => {
+                out.put_u8(2);
+                out.put_u64_le(group.0);
+                put_nodes(&mut out, voters);
+            }
+            Self::Joined { group, term } => {
+                out.put_u8(3);
+                out.put_u64_le(group.0);
+                out.put_u64_le(term.0);
+            }
+            Self::Buried(Tombstone { group, term, last, gone }) => {
+                out.put_u8(4);
+                out.put_u64_le(group.0);
+                out.put_u64_le(term.0);
+                out.put_u8(u8::from(*gone));
+                out.put_u64_le(last.term.0);
+                out.put_u64_le(last.index.0);
+            }
+            Self::Node(record) => {
+                out.put_u8(5);
+                record.put(&mut out);
+            }
+            Self::Marked { group, mark: Mark::Succeeds(term) } => {
+                out.put_u8(6);
+                out.put_u64_le(group.0);
+                out.put_u64_le(term.0);
+            }
+            Self::Marked { group, mark: Mark::Stopped } => {
+                out.put_u8(7);
+                out.put_u64_le(group.0);
+            }
+        }
+        out.into()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut rest = bytes;
+        let group = |rest: &mut &[u8]| rest.try_get_u64_le().ok().map(GroupId);
+        let term = |rest: &mut &[u8]| rest.try_get_u64_le().ok().map(Term);
+        let record = match rest.try_get_u8().ok()? {
+            1 => Self::Begun,
+            2 => Self::Created { group: group(&mut rest)?, voters: take_nodes(&mut rest)? },
+            3 => Self::Joined { group: group(&mut rest)?, term: term(&mut rest)? },
+            4 => {
+                let (group, left) = (group(&mut rest)?, term(&mut rest)?);
+                let mut tombstone = Tombstone::of_term(group, left, take_bool(&mut rest)?);
+                // Earlier versions knew the term alone.
+                if !rest.is_empty() {
+                    let term = term(&mut rest)?;
+                    tombstone.last = LogId::new(term, Index(rest.try_get_u64_le().ok()?));
+                }
+                Self::Buried(tombstone)
+            }
+            5 => Self::Node(NodeRecord::take(&mut rest)?),
+            6 => {
+                let (group, term) = (group(&mut rest)?, term(&mut rest)?);
+                Self::Marked { group, mark: Mark::Succeeds(term) }
+            }
+            7 => Self::Marked { group: group(&mut rest)?, mark: Mark::Stopped },
+            _ => return None,
+        };
+        rest.is_empty().then_some(record)
+    }
+
+    /// The entry that holds the record at this place, and the hard state that goes with it.
+    pub(crate) fn entry(&self, index: Index) -> (HardState, Entry) {
+        let id = LogId::new(TERM, index);
+        let hard = HardState { term: TERM, vote: None, commit: index };
+        (hard, Entry { id, kind: EntryKind::Normal, data: self.encode() })
+    }
+}
+
+/// A replica as the records describe it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The group.
+    pub group: GroupId,
+    /// The configuration it began with; empty if it learns of it from others.
+    pub conf: ConfState,
+    /// The term it began in.
+    pub term: Term,
+}
+
+impl Origin {
+    /// What the replica goes on with after a start, given what its log has. A log notes a term when
+    /// the replica comes to it: not the one it began in, which is only here, and in which it has
+    /// not voted then.
+    #[must_use]
+    pub fn hard_state(&self, found: Option<HardState>) -> HardState {
+        let found = found.unwrap_or_default();
+        let began = HardState { term: self.term, vote: None, ..found };
+        if found.term < self.term { began } else { found }
+    }
+
+    /// Whether this is the replica that the tombstone stands for, or an earlier one. One of the
+    /// same group that began later is not: its tombstone may be written again behind its record.
+    fn ends_with(&self, tombstone: &Tombstone) -> bool {
+        let later = self.group == tombstone.group && self.term > tombstone.term;
+        self.group <= tombstone.group && (tombstone.gone || !later)
+    }
+}
+
+/// What the records of a shard say.
+#[derive(Clone, Debug, Default)]
+pub struct Catalogue {
+    pub(crate) begun: bool,
+    /// By number.
+    origins: BTreeMap<u64, Origin>,
+    tombstones: BTreeMap<u64, Tombstone>,
+    pub(crate) marks: BTreeMap<GroupId, Mark>,
+    pub(crate) nodes: NodeTable,
+    /// Where the next record goes.
+    pub(crate) next: Index,
+}
+
+impl Catalogue {
+    /// No records yet.
+    #[must_use]
+    pub fn new() -> Self {
+        Self { next: Index(1), ..Self::default() }
+    }
+
+    /// Takes in the entries of [`CATALOGUE`], in order. `None` if one is no record of this version:
+    /// nothing of it may be used.
+    #[must_use]
+    pub fn read<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Option<Self> {
+        let mut catalogue = Self::new();
+        for entry in entries {
+            catalogue.note(Record::decode(&entry.data)?);
+            catalogue.next = entry.id.index.next();
+        }
+        Some(catalogue)
+    }
+
+    /// The replicas there are, in ascending order of number.
+    pub fn origins(&self) -> impl Iterator<Item = &Origin> {
+        self.origins.values()
+    }
+
+    /// What was destroyed, one per number.
+    pub fn tombstones(&self) -> impl Iterator<Item = Tombstone> + '_ {
+        self.tombstones.values().copied()
+    }
+
+    /// Whether what a log or a folder still holds of a group belongs to a replica that has ended: a
+    /// crash may have come between its tombstone and its deletion.
+    #[must_use]
+    pub fn is_dead(&self, group: GroupId) -> bool {
+        let buried = self.tombstones.get(&group.number()).is_some_and(|t| t.group >= group);
+        // Whatever they say, the records themselves have no end.
+        buried && self.origin(group).is_none() && group != CATALOGUE
+    }
+
+    /// Takes the groups of a configuration over, if none was before: the entries to append to
+    /// [`CATALOGUE`], in order, before anything of the replicas, each with its hard state.
+    pub fn begin<'a>(
+        &mut self,
+        here: impl IntoIterator<Item = &'a GroupSpec>,
+    ) -> Vec<(HardState, Entry)> {
+        if self.begun {
+            return Vec::new();
+        }
+        let created = |g: &GroupSpec| Record::Created { group: g.id, voters: g.replicas.clone() };
+        let records = here.into_iter().map(created).chain([Record::Begun]).collect();
+        self.append(records)
+    }
+
+    /// The entries that hold these records behind those there are.
+    pub(crate) fn append(&mut self, records: Vec<Record>) -> Vec<(HardState, Entry)> {
+        let entries = records.into_iter().map(|record| {
+            let entry = record.entry(self.next);
+            self.next = self.next.next();
+            self.note(record);
+            entry
+        });
+        entries.collect()
+    }
+
+    pub(crate) fn origin(&self, group: GroupId) -> Option<&Origin> {
+        self.origins.get(&group.number()).filter(|origin| origin.group == group)
+    }
+
+    pub(crate) fn note(&mut self, record: Record) {
+        match record {
+            Record::Begun => self.begun = true,
+            Record::Created { group, voters } => {
+                let origin = Origin { group, conf: ConfState::of_voters(voters), term: Term(0) };
+                self.origins.insert(group.number(), origin);
+            }
+            Record::Joined { group, term } => {
+                let origin = Origin { group, conf: ConfState::default(), term };
+                self.origins.insert(group.number(), origin);
+            }
+            Record::Buried(tombstone) => {
+                let number = tombstone.group.number();
+                let ends = |origin: &Origin| origin.ends_with(&tombstone);
+                if let Some(ended) = self.origins.get(&number).filter(|origin| ends(origin)) {
+                    self.marks.remove(&ended.group);
+                    self.origins.remove(&number);
+                }
+                self.tombstones.insert(number, tombstone);
+            }
+            Record::Node(record) => {
+                self.nodes.merge(record);
+            }
+            Record::Marked { group, mark } => {
+                self.marks.insert(group, mark);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const G: GroupId = GroupId(7);
+
+    fn buried(group: GroupId, term: u64, gone: bool) -> Record {
+        Record::Buried(Tombstone::of_term(group, Term(term), gone))
+    }
+
+    fn read(records: &[Record]) -> Catalogue {
+        let entry = |(place, record): (usize, &Record)| record.entry(Index(place as u64 + 1)).1;
+        Catalogue::read(&records.iter().enumerate().map(entry).collect::<Vec<_>>()).unwrap()
+    }
+
+    #[test]
+    fn the_last_word_on_a_number_counts() {
+        let voters = vec![NodeId(1), NodeId(2)];
+        let next = G.reborn().unwrap();
+        let mut records = vec![Record::Begun, Record::Created { group: G, voters: voters.clone() }];
+        let groups = |records: &[Record]| read(records).origins().cloned().collect::<Vec<_>>();
+        let conf = ConfState::of_voters(voters.clone());
+        assert_eq!(groups(&records), [Origin { group: G, conf, term: Term(0) }]);
+        records.push(buried(G, 4, false));
+        assert_eq!(groups(&records), []);
+        records.push(Record::Joined { group: G, term: Term(5) });
+        let conf = ConfState::default();
+        assert_eq!(groups(&records), [Origin { group: G, conf, term: Term(5) }]);
+        records.push(buried(G, 6, true));
+        records.push(Record::Created { group: next, voters });
+        assert_eq!(read(&records).origins().map(|o| o.group).collect::<Vec<_>>(), [next]);
+        let dead: Vec<_> = read(&records).tombstones().collect();
+        assert_eq!(dead, [Tombstone::of_term(G, Term(6), true)]);
+        assert_eq!(read(&records).next, Index(7));
+        records.push(buried(CATALOGUE, 0, true));
+        let last = read(&records);
+        assert!(last.is_dead(G) && !last.is_dead(next) && !last.is_dead(CATALOGUE));
+    }
+
+    #[test]
+    fn a_configuration_is_taken_over_once() {
+        let spec = |id| GroupSpec { id: GroupId(id), replicas: vec![NodeId(1)] };
+        let mut catalogue = Catalogue::new();
+        let entries = catalogue.begin(&[spec(1), spec(3)]);
+        let indexes: Vec<u64> = entries.iter().map(|(_, entry)| entry.id.index.0).collect();
+        assert_eq!(indexes, [1, 2, 3]);
+        let mut again = Catalogue::read(entries.iter().map(|(_, entry)| entry)).unwrap();
+        assert_eq!(again.origins().map(|o| o.group.0).collect::<Vec<_>>(), [1, 3]);
+        assert_eq!((again.begin(&[spec(1), spec(2)]), again.next), (Vec::new(), Index(4)));
+    }
+
+    #[test]
+    fn a_crash_while_records_are_written_again_ends_no_replica() {
+        let next = G.reborn().unwrap();
+        let other = GroupId(9);
+        let mut records = vec![
+            Record::Begun,
+            Record::Created { group: G, voters: vec![NodeId(1)] },
+            buried(G, 4, true),
+            Record::Created { group: next, voters: vec![NodeId(1)] },
+            buried(other, 8, false),
+            Record::Joined { group: other, term: Term(9) },
+        ];
+        let before = read(&records);
+        let origins: Vec<Origin> = before.origins().cloned().collect();
+        assert_eq!(origins.len(), 2);
+        let again = [0, 2, 3, 4, 5].map(|place: usize| records[place].clone());
+        for record in again {
+            records.push(record);
+            assert!(read(&records).origins().eq(&origins), "{:?}", records.last());
+        }
+        records.push(buried(other, 9, false));
+        assert_eq!(read(&records).origins().map(|o| o.group).collect::<Vec<_>>(), [next]);
+    }
+
+    #[test]
+    fn a_mark_lasts_as_long_as_its_replica() {
+        let marked = |mark| Record::Marked { group: G, mark };
+        let created = Record::Created { group: G, voters: vec![NodeId(1)] };
+        let mut records = vec![created.clone(), marked(Mark::Succeeds(Term(6)))];
+        let mark = |records: &[Record]| read(records).marks.get(&G).copied();
+        assert_eq!(mark(&records), Some(Mark::Succeeds(Term(6))));
+        // Written again, one after the other.
+        records.extend([marked(Mark::Stopped), created]);
+        assert_eq!(mark(&records), Some(Mark::Stopped));
+        records.push(buried(G, 7, false));
+        assert_eq!(mark(&records), None);
+    }
+
+    #[test]
+    fn a_replica_is_never_in_an_earlier_term_than_it_began_in() {
+        let origin = Origin { group: G, conf: ConfState::default(), term: Term(5) };
+        let hard = |term, vote, commit| HardState { term: Term(term), vote, commit: Index(commit) };
+        assert_eq!(origin.hard_state(None), hard(5, None, 0));
+        // It has entries, and was in no other term yet.
+        assert_eq!(origin.hard_state(Some(hard(0, None, 3))), hard(5, None, 3));
+        for found in [hard(5, Some(NodeId(2)), 3), hard(6, None, 3)] {
+            assert_eq!(origin.hard_state(Some(found)), found);
+        }
+    }
+
+    #[test]
+    fn what_is_no_record_is_refused() {
+        let entry = |data: &'static [u8]| Entry {
+            data: Bytes::from_static(data),
+            ..Record::Begun.entry(Index(1)).1
+        };
+        for data in [&b""[..], b"\x09", b"\x01\x01", b"\x02\x01", b"\x04\0\0\0\0\0\0\0\0"] {
+            assert!(Catalogue::read([&entry(data)]).is_none(), "{data:?}");
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Records that are appended while the shard runs, and given up when others say the same.
+//!
+//! With every new one a few of those that hold are written again, in order of number. When all
+//! were, whatever is older is of no use: the records stay in proportion to what there is, and
+//! nobody ever has to write them all at once.
+
+use multi_raft::MultiReady;
+use raft_core::{ConfState, Event, GroupId, HardState, Index, LogId, Storage, Term};
+
+use super::Ack;
+use super::catalogue::{Mark, Record};
+use crate::shard::{Outlet, Shard};
+
+/// Group numbers whose records are written again with each new one.
+const RENEWED_AT_ONCE: usize = 4;
+
+/// How far the records that hold have been written again.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Renewal {
+    /// Where this round began.
+    since: Index,
+    /// The place of the next number, as in the list of replicas.
+    place: usize,
+}
+
+impl<S: Storage> Shard<S> {
+    /// Appends a record; what is given with it is done when the record is durable.
+    pub(super) fn record(&mut self, record: &Record, mut acks: Vec<Ack>, io: &mut impl Outlet) {
+        if let Some(through) = self.renew_records(io) {
+            acks.push(Ack::GiveUp(through));
+        }
+        self.append_record(record, acks, io);
+    }
+
+    fn append_record(&mut self, record: &Record, acks: Vec<Ack>, io: &mut impl Outlet) {
+        let index = self.membership.next;
+        let (hard, entry) = record.entry(index);
+        self.membership.next = index.next();
+        if !self.persistence.append_record(hard, entry, acks, io) {
+            self.fail(io);
+        }
+    }
+
+    /// Writes a few records again. Once that is durable those up to this one can go, if it was the
+    /// end of a round.
+    fn renew_records(&mut self, io: &mut impl Outlet) -> Option<Index> {
+        let Renewal { since, place } = self.membership.renewal;
+        let (mut since, mut records) = (since, Vec::new());
+        if place == 0 {
+            since = self.membership.next;
+            records.push(Record::Begun);
+            records.extend(self.membership.nodes.news().into_iter().map(Record::Node));
+        }
+        let shards = self.shards as usize;
+        let last = self.raft.last_tombstone().map_or(0, |t| t.group.number() as usize / shards + 1);
+        let end = last.max(self.replicas.len());
+        let next = (place + RENEWED_AT_ONCE).min(end);
+        for place in place..next {
+            let number = GroupId((place * shards + self.index) as u64);
+            records.extend(self.raft.tombstone(number).map(Record::Buried));
+            records.extend(self.record_of(place));
+            records.extend(self.mark_of(place));
+        }
+        for record in records {
+            if self.failed {
+                return None;
+            }
+            self.append_record(&record, Vec::new(), io);
+        }
+        let over = next == end;
+        self.membership.renewal = Renewal { since, place: if over { 0 } else { next } };
+        over.then(|| since.prev())
+    }
+
+    /// The record of the replica at this place of the list.
+    fn record_of(&self, place: usize) -> Option<Record> {
+        let group = self.replicas.get(place)?.as_ref()?.id;
+        let (hard, conf) = match self.membership.left_out.get(&group) {
+            Some(left_out) => (left_out.hard, left_out.origin.clone()),
+            None => {
+                let began = self.raft.replica(group)?.storage().initial_state().ok()?;
+                (began.hard, began.conf)
+            }
+        };
+        Some(origin_record(group, hard, conf))
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    fn mark_of(&self, place: usize) -> Option<Record> {
+        let group = self.replicas.get(place)?.as_ref()?.id;
+        let mark = *self.membership.marks.get(&group)?;
+        Some(Record::Marked { group, mark })
+    }
+
+    /// Puts on record what a replica has promised beyond what its log says, before anything that is
+    /// persisted from here on. Renews no other records: very many replicas may learn of their past
+    /// at once.
+    pub(crate) fn mark(&mut self, group: GroupId, mark: Mark, io: &mut impl Outlet) {
+        self.membership.marks.insert(group, mark);
+        if !self.failed {
+            self.append_record(&Record::Marked { group, mark }, Vec::new(), io);
+        }
+    }
+
+    /// Puts on record which replicas learned what was here before them.
+    pub(crate) fn mark_successors(&mut self, ready: &MultiReady, io: &mut impl Outlet) {
+        for (group, event) in &ready.events {
+            if let Event::Succeeds { predecessor } = event {
+                if *predecessor > Term(0) {
+                    tracing::info!(
+                        %group, term = %predecessor,
+                        "the group is older than this replica, which votes when it has caught up"
+                    );
+                }
+                self.mark(*group, Mark::Succeeds(*predecessor), io);
+            }
+        }
+    }
+
+    /// What is known of the promises of a replica that was just made. Whether it takes part.
+    pub(crate) fn heed_mark(&mut self, group: GroupId) -> bool {
+        let known = match self.membership.marks.get(&group) {
+            Some(Mark::Stopped) => return self.raft.stop(group).is_err(),
+            Some(Mark::Succeeds(term)) => Some(LogId::end_of(*term)),
+            None => None,
+        };
+        // It was just made: it cannot be unknown.
+        let _ = self.raft.succeed(group, known);
+        true
+    }
+}
+
+fn origin_record(group: GroupId, hard: HardState, conf: ConfState) -> Record {
+    match conf.voters.is_empty() {
+        true => Record::Joined { group, term: hard.term },
+        false => Record::Created { group, voters: conf.voters },
+    }
+}

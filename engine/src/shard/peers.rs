@@ -1,0 +1,82 @@
+//! Input from peers: Raft messages, connection changes and delivery reports.
+
+use raft_core::{GroupId, Message, NodeId, NodeMessage, SnapshotStatus, Storage, Term};
+
+use super::Shard;
+
+impl<S: Storage> Shard<S> {
+    /// A message from the same group on another node.
+    pub(crate) fn step(&mut self, group: GroupId, from: NodeId, message: Message) {
+        self.metrics.messages_received.add(1);
+        if self.replica(group).is_none() {
+            return self.step_unknown(group, from, &message);
+        }
+        if matches!(message, Message::PreVote(_) | Message::RequestVote(_)) {
+            self.ask_for_members(group, from);
+        }
+        if let Some(replica) = self.replica(group).filter(|r| r.stopped) {
+            // It takes no part any more, but it can say where to go.
+            if matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_)) {
+                replica.leader = Some(from);
+                self.view.note_leader(group, Some(from));
+                self.ask_for_past(group, from);
+            }
+            return;
+        }
+        if matches!(message, Message::InstallSnapshot(_)) {
+            // Only with its content, which comes another way and makes the message itself.
+            self.metrics.peers_refused.add(1);
+            return tracing::debug!(%group, %from, "a snapshot without its content is refused");
+        }
+        if self.persistence.bytes() > 2 * self.limits.log_fill_bytes_max
+            && matches!(&message, Message::AppendEntries(m) if !m.entries.is_empty())
+        {
+            // The disk cannot keep up: the leader sends them again when it hears from here next.
+            return self.metrics.entries_deferred.add(1);
+        }
+        if let Err(error) = self.raft.step(group, from, message) {
+            self.metrics.peers_refused.add(1);
+            tracing::debug!(%group, %from, %error, "message refused");
+        }
+    }
+
+    /// What another node says for all groups at once.
+    pub(crate) fn step_node(&mut self, from: NodeId, message: NodeMessage) {
+        self.metrics.beats_received.add(1);
+        self.raft.step_node(from, message);
+    }
+
+    /// The connection to `node` is up. `coalesces` says whether it accepts coalesced heartbeats.
+    pub(crate) fn peer_up(&mut self, node: NodeId, coalesces: bool) {
+        self.raft.peer_up(node, coalesces);
+    }
+
+    /// The connection to `node` is down.
+    pub(crate) fn peer_down(&mut self, node: NodeId) {
+        self.balance.lost(node);
+        self.raft.peer_down(node);
+    }
+
+    /// Reports that entries of `group` sent to `node` may have been lost.
+    pub(crate) fn report_unreachable(&mut self, group: GroupId, node: NodeId) {
+        // Fails only if the group has been removed since.
+        let _ = self.raft.unreachable(group, node);
+    }
+
+    /// Reports the progress of a snapshot transfer to `node`.
+    pub(crate) fn report_snapshot(&mut self, group: GroupId, node: NodeId, status: SnapshotStatus) {
+        // Fails only if the group has been removed since.
+        let _ = self.raft.snapshot_status(group, node, status);
+    }
+
+    /// Whether a group has a replica here that takes snapshots. Members change, and this replica
+    /// may not know of it: any node of the cluster may lead.
+    pub(crate) fn takes_snapshots(&mut self, group: GroupId) -> bool {
+        self.replica(group).is_some_and(|r| !r.stopped) || self.wants_past(group)
+    }
+
+    /// Whether a term of a group is over, as far as this node knows: then its leader is none.
+    pub(crate) fn is_over(&self, group: GroupId, term: Term) -> bool {
+        self.raft.status(group).is_some_and(|status| status.hard.term > term)
+    }
+}

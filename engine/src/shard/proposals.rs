@@ -1,0 +1,254 @@
+//! Requests on their way into a group, and the fate of writes (who leads, who waits, who gave up).
+//!
+//! A write whose entry is in a log is answered with the truth when its fate is learned: its own
+//! entry was applied, or **another entry was committed at its place**. That its entry was cut off
+//! here proves nothing: another replica may still hold it and be elected. What cannot be learned in
+//! time is `Uncertain`.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use raft_core::{GroupId, LogId, ProposeError, Storage, Tick};
+
+use super::replica::{Parked, WaitingRead, WaitingWrite};
+use super::{Outlet, Shard};
+use crate::api::reply::ReplyTo;
+use crate::api::request::{Op, RequestError};
+
+/// Until when a proposer that was refused for too many uncommitted bytes should wait.
+const BUSY_RETRY: Duration = Duration::from_millis(5);
+/// The same while the disk is full.
+const LOG_RETRY: Duration = Duration::from_millis(100);
+
+impl<S: Storage> Shard<S> {
+    /// Brings a request to the leader, if that is here; refuses it if it is elsewhere; lets it wait
+    /// if there is none, at most until `until` if it has waited before.
+    pub(crate) fn route(
+        &mut self,
+        group: GroupId,
+        op: Op,
+        to: ReplyTo,
+        until: Option<Tick>,
+        io: &mut impl Outlet,
+    ) {
+        let node = self.node;
+        let full = self.answer_bytes > self.limits.answer_bytes_max;
+        let Some(replica) = self.replica(group) else {
+            return self.answer(to, Err(RequestError::UnknownGroup(group)), io);
+        };
+        let (leading, leader) = (replica.leading, replica.leader);
+        if replica.stopped {
+            let elsewhere = leader.filter(|leader| self.view.is_connected(*leader));
+            let error = elsewhere
+                .map_or(RequestError::Stopped, |leader| RequestError::NotLeader { leader });
+            return self.answer(to, Err(error), io);
+        }
+        if let Op::ReadHere(query) = op {
+            if full {
+                return self.refuse(to, BUSY_RETRY, io);
+            }
+            let mut answer = Vec::new();
+            let shared = replica.machine.read_shared(&query, &mut answer);
+            self.answer_bytes += answer.len();
+            self.metrics.reads.add(1);
+            return self.answer(to, Ok(shared.unwrap_or_else(|| answer.into())), io);
+        }
+        match (leading, leader) {
+            (true, _) if replica.is_replaying() => self.park(group, op, to, until, io),
+            // What its caller wrote before may wait there.
+            (true, _) if !replica.parked.is_empty() && to.follows_writes() => {
+                self.park(group, op, to, until, io);
+            }
+            (true, _) => self.submit(group, op, to, until, io),
+            // A leader that cannot be reached is about to be replaced: better to wait than to send
+            // the client to a dead node.
+            (false, Some(leader)) if leader != node && self.view.is_connected(leader) => {
+                self.answer(to, Err(RequestError::NotLeader { leader }), io);
+            }
+            (false, _) => self.park(group, op, to, until, io),
+        }
+    }
+
+    fn submit(
+        &mut self,
+        group: GroupId,
+        op: Op,
+        to: ReplyTo,
+        until: Option<Tick>,
+        io: &mut impl Outlet,
+    ) {
+        let lagging = match &op {
+            Op::Write(command) => self.who_lags(group, command),
+            _ => None,
+        };
+        if let Some(node) = lagging {
+            return self.answer(to, Err(RequestError::TooNew { node }), io);
+        }
+        match op {
+            Op::Read(query) => {
+                let Some(replica) = self.replica(group) else { return };
+                let floor = replica.newest;
+                replica.reads_open.push_back(WaitingRead { query, reply_to: to, floor });
+                if replica.reads_open.len() == 1 {
+                    self.reads_open.push(group);
+                }
+            }
+            // Neither comes this way.
+            Op::Admin(_) | Op::ReadHere(_) => self.refuse(to, BUSY_RETRY, io),
+            Op::Write(_) if self.persistence.is_stuck() => self.refuse(to, LOG_RETRY, io),
+            Op::Write(_) if self.persistence.bytes() > self.limits.log_fill_bytes_max => {
+                self.refuse(to, BUSY_RETRY, io);
+            }
+            Op::Write(data) => match self.raft.propose(group, data.clone()) {
+                Ok(id) => {
+                    self.time_commit(group, id, io);
+                    self.await_fate(group, id, to);
+                }
+                Err(multi_raft::ProposeError::UnknownGroup) => {
+                    self.answer(to, Err(RequestError::UnknownGroup(group)), io);
+                }
+                Err(multi_raft::ProposeError::Refused(refused)) => match refused {
+                    // Leadership was lost in this very turn: the event that says so is on its way.
+                    ProposeError::NotLeader { leader: Some(leader) } if leader != self.node => {
+                        self.answer(to, Err(RequestError::NotLeader { leader }), io);
+                    }
+                    // A transfer ends soon, one way or the other.
+                    ProposeError::NotLeader { .. } | ProposeError::Transferring { .. } => {
+                        self.park(group, Op::Write(data), to, until, io);
+                    }
+                    ProposeError::Busy => self.refuse(to, BUSY_RETRY, io),
+                    ProposeError::TooLarge => self.answer(to, Err(RequestError::TooLarge), io),
+                    ProposeError::Stopped => self.answer(to, Err(RequestError::Stopped), io),
+                },
+            },
+        }
+    }
+
+    pub(crate) fn refuse(&mut self, to: ReplyTo, retry_after: Duration, io: &mut impl Outlet) {
+        self.metrics.requests_refused.add(1);
+        self.answer(to, Err(RequestError::Busy { retry_after }), io);
+    }
+
+    /// The write is in the log: its caller waits for what becomes of it.
+    pub(crate) fn await_fate(&mut self, group: GroupId, id: LogId, reply_to: ReplyTo) {
+        self.metrics.proposals.add(1);
+        let Some(replica) = self.replica(group) else { return };
+        replica.newest = id;
+        // Nearly always the last place; not after leading, losing leadership with a shortened log,
+        // and leading again.
+        let key = |id: LogId| (id.index, id.term);
+        let is_before = |write: &WaitingWrite| key(write.id) < key(id);
+        if replica.writes.back().is_none_or(is_before) {
+            return replica.writes.push_back(WaitingWrite { id, reply_to });
+        }
+        let place = replica.writes.partition_point(is_before);
+        replica.writes.insert(place, WaitingWrite { id, reply_to });
+    }
+
+    /// Lets a request wait for a leader, or until the leader has replayed its log.
+    pub(crate) fn park(
+        &mut self,
+        group: GroupId,
+        op: Op,
+        reply_to: ReplyTo,
+        until: Option<Tick>,
+        io: &mut impl Outlet,
+    ) {
+        if self.parked_bytes > self.limits.parked_bytes_max {
+            return self.refuse(reply_to, BUSY_RETRY, io);
+        }
+        let until = until.unwrap_or(Tick(self.now.0 + self.limits.leaderless_wait_ticks));
+        let bytes = op.bytes();
+        let Some(replica) = self.replica(group) else { return };
+        replica.parked.push_back(Parked { until, op, reply_to });
+        self.parked_bytes += bytes;
+        self.parked.insert((until, group));
+    }
+
+    /// A leader is known and has replayed its log: the requests that waited for that go on.
+    pub(crate) fn unpark(&mut self, group: GroupId, io: &mut impl Outlet) {
+        let Some(replica) = self.replica(group) else { return };
+        for parked in std::mem::take(&mut replica.parked) {
+            self.parked_bytes -= parked.op.bytes();
+            self.route(group, parked.op, parked.reply_to, Some(parked.until), io);
+        }
+    }
+
+    /// Answers what has waited long enough.
+    pub(crate) fn expire(&mut self, io: &mut impl Outlet) {
+        while let Some((at, group)) = self.parked.first().copied() {
+            if at > self.now {
+                break;
+            }
+            self.parked.pop_first();
+            self.expire_parked(group, io);
+        }
+        while let Some((at, group, term)) = self.fates.front().copied() {
+            if at > self.now {
+                break;
+            }
+            self.fates.pop_front();
+            self.give_up(group, term, io);
+        }
+    }
+
+    fn expire_parked(&mut self, group: GroupId, io: &mut impl Outlet) {
+        let now = self.now;
+        while let Some(replica) = self.replica(group) {
+            if replica.parked.front().is_none_or(|p| p.until > now) {
+                return;
+            }
+            let Some(parked) = replica.parked.pop_front() else { return };
+            let replaying = replica.is_replaying();
+            let error = if replaying { RequestError::Replaying } else { RequestError::NoLeader };
+            self.parked_bytes -= parked.op.bytes();
+            self.answer(parked.reply_to, Err(error), io);
+        }
+    }
+
+    /// The fate of the writes up to `term` could not be learned in time.
+    fn give_up(&mut self, group: GroupId, term: raft_core::Term, io: &mut impl Outlet) {
+        let Some(replica) = self.replica(group) else { return };
+        let writes = std::mem::take(&mut replica.writes);
+        let (given_up, kept): (VecDeque<_>, _) =
+            writes.into_iter().partition(|w| w.id.term <= term);
+        replica.writes = kept.into();
+        for WaitingWrite { id, reply_to } in given_up {
+            self.answer(reply_to, Err(RequestError::Uncertain { id }), io);
+        }
+    }
+
+    /// Whether the entry of this write was committed cannot be told any more.
+    pub(crate) fn lose_track(&mut self, group: GroupId, id: LogId, io: &mut impl Outlet) {
+        let Some(replica) = self.replica(group) else { return };
+        let place = replica.writes.iter().position(|w| w.id == id);
+        if let Some(write) = place.and_then(|place| replica.writes.remove(place)) {
+            self.answer(write.reply_to, Err(RequestError::Uncertain { id }), io);
+        }
+    }
+
+    /// The caller of the entry that was just applied, if one waits; callers of entries that lost
+    /// their place to it are told so: theirs is certainly not applied, now or later.
+    pub(crate) fn claim(
+        &mut self,
+        group: GroupId,
+        applied: LogId,
+        io: &mut impl Outlet,
+    ) -> Option<ReplyTo> {
+        loop {
+            let replica = self.replica(group)?;
+            if replica.writes.front()?.id.index > applied.index {
+                return None;
+            }
+            let write = replica.writes.pop_front()?;
+            if write.id == applied {
+                return Some(write.reply_to);
+            }
+            let lost = match replica.leader {
+                Some(leader) if !replica.leading => RequestError::NotLeader { leader },
+                _ => RequestError::NoLeader,
+            };
+            self.answer(write.reply_to, Err(lost), io);
+        }
+    }
+}

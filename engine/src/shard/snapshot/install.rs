@@ -1,0 +1,186 @@
+//! Installing snapshots: a state machine of its own is built aside, and takes the place of the old
+//! one when the core says so. All of it or nothing.
+
+use std::time::Duration;
+
+use raft_core::{GroupId, Index, InstallSnapshot, Message, SnapshotMeta, Storage};
+
+use super::jobs::{Arrived, OPERATOR, SnapshotJob, SnapshotNews};
+use crate::api::state_machine::StateMachine;
+use crate::shard::{Outlet, Shard};
+use crate::telemetry::events::Event;
+
+/// A state machine being built from a snapshot that arrived.
+pub(super) struct Staging {
+    arrived: Arrived,
+    machine: Box<dyn StateMachine>,
+    /// It has all pieces, and the core was told.
+    whole: bool,
+}
+
+impl Staging {
+    /// What it is built from, while it is not whole.
+    pub(super) fn unfinished(&self) -> Option<&Arrived> {
+        Some(&self.arrived).filter(|_| !self.whole)
+    }
+
+    /// Whether it waits for a piece of this snapshot; news may come late, of one given up.
+    fn waits_for(&self, group: GroupId, index: Index) -> bool {
+        let Arrived { group: own, meta, .. } = &self.arrived;
+        !self.whole && (*own, meta.last.index) == (group, index)
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// What became of work on files.
+    pub(crate) fn snapshot_news(&mut self, news: SnapshotNews, io: &mut impl Outlet) {
+        match news {
+            SnapshotNews::Wrote => self.snapshot_wrote(),
+            SnapshotNews::Taken { group, meta } => self.snapshot_taken(group, &meta, io),
+            SnapshotNews::NotTaken { group, index } => self.snapshot_not_taken(group, index),
+            SnapshotNews::Loaded { group, index, piece } => {
+                let staging = self.snapshots.staging.as_mut();
+                let Some(staging) = staging.filter(|s| s.waits_for(group, index)) else {
+                    return;
+                };
+                let begun = io.clock();
+                match piece {
+                    Some(piece) => match staging.machine.restore_piece(&piece) {
+                        Ok(()) => {
+                            let took = io.clock().saturating_sub(begun);
+                            io.snapshot(SnapshotJob::Load { group, index, first: false, took });
+                        }
+                        Err(error) => {
+                            tracing::error!(
+                                %group, %index, from = %staging.arrived.from, %error,
+                                "a snapshot of another node cannot be restored and is removed; \
+                                 the group goes on with the state it has"
+                            );
+                            io.snapshot(SnapshotJob::Reject { group, index });
+                            self.unstage(io);
+                        }
+                    },
+                    None => self.staged(io),
+                }
+            }
+            SnapshotNews::NotLoaded { group, index } => {
+                if self.snapshots.staging.as_ref().is_some_and(|s| s.waits_for(group, index)) {
+                    self.unstage(io);
+                }
+            }
+            SnapshotNews::Arrived(arrived) => {
+                self.snapshots.arrived.push_back(arrived);
+                self.stage_next(io);
+            }
+            SnapshotNews::ToSend { to: OPERATOR, data, .. } => self.give_part(data, io),
+            // The host's own business.
+            SnapshotNews::ToSend { .. } | SnapshotNews::Kept { .. } => {}
+        }
+    }
+
+    /// Begins to build the state machine of the next snapshot that arrived.
+    fn stage_next(&mut self, io: &mut impl Outlet) {
+        while self.snapshots.staging.is_none() {
+            let Some(arrived) = self.snapshots.arrived.pop_front() else {
+                return;
+            };
+            let (group, index) = (arrived.group, arrived.meta.last.index);
+            let wants_past = self.wants_past(group);
+            let Some(replica) = self.replica(group).filter(|r| !r.stopped || wants_past) else {
+                continue;
+            };
+            if index <= replica.applied.index {
+                // Nothing to install, but the leader waits for the answer.
+                self.tell(&arrived);
+            } else if let Some(machines) = &self.snapshots.machines {
+                let machine = machines(group);
+                self.snapshots.staging = Some(Staging { arrived, machine, whole: false });
+                let took = Duration::ZERO;
+                io.snapshot(SnapshotJob::Load { group, index, first: true, took });
+            }
+        }
+    }
+
+    /// The state machine has all pieces: the core decides whether it is still wanted.
+    fn staged(&mut self, io: &mut impl Outlet) {
+        if let Some(mut staging) = self.snapshots.staging.take() {
+            if self.wants_past(staging.arrived.group) {
+                return self.take_past(&staging.arrived, staging.machine, io);
+            }
+            staging.whole = true;
+            self.tell(&staging.arrived);
+            self.snapshots.staging = Some(staging);
+        }
+    }
+
+    fn tell(&mut self, arrived: &Arrived) {
+        let Arrived { from, term, group, meta, .. } = arrived;
+        let message = InstallSnapshot { term: *term, snapshot: Box::new(meta.clone()) };
+        if let Err(error) = self.raft.step(*group, *from, Message::InstallSnapshot(message)) {
+            tracing::debug!(%group, %from, %error, "a snapshot is refused");
+        }
+    }
+
+    /// Lets go of what is being built and what has come of a group that ends here.
+    pub(crate) fn unstage_group(&mut self, group: GroupId, io: &mut impl Outlet) {
+        self.snapshots.arrived.retain(|arrived| arrived.group != group);
+        if let Some(ended) = self.snapshots.staging.take_if(|s| s.arrived.group == group) {
+            self.snapshots.retired.push_back(ended.machine);
+            self.stage_next(io);
+        }
+    }
+
+    /// Lets go of what is being built, of which nothing can come, and goes on with the next.
+    fn unstage(&mut self, io: &mut impl Outlet) {
+        if let Some(Staging { arrived, machine, .. }) = self.snapshots.staging.take() {
+            self.snapshots.refused.push(arrived);
+            self.snapshots.retired.push_back(machine);
+        }
+        self.stage_next(io);
+    }
+
+    /// The end of a turn: a state machine that the core did not want is of no use any more, and the
+    /// next can be built.
+    pub(crate) fn drop_unwanted(&mut self, io: &mut impl Outlet) {
+        let unwanted = self.snapshots.staging.take_if(|staging| staging.whole);
+        self.snapshots.retired.extend(unwanted.map(|staging| staging.machine));
+        self.stage_next(io);
+    }
+
+    /// Puts a snapshot in place of a group's state and log, as the core wants. False if there is no
+    /// state machine of it here: then the replica must stop.
+    pub(crate) fn install_snapshot(
+        &mut self,
+        group: GroupId,
+        meta: &SnapshotMeta,
+        io: &mut impl Outlet,
+    ) -> bool {
+        let fits = |s: &mut Staging| {
+            s.whole && s.arrived.group == group && s.arrived.meta.last == meta.last
+        };
+        let staged = self.snapshots.staging.take_if(fits);
+        let Some(replica) = self.replica(group) else {
+            return false;
+        };
+        let old = match staged {
+            Some(staging) => Some(std::mem::replace(&mut replica.machine, staging.machine)),
+            // The state machine was made of this very snapshot at the start, and only the log is
+            // still the old one.
+            None if replica.applied == meta.last => None,
+            None => return false,
+        };
+        replica.machine.installed();
+        replica.applied = meta.last;
+        replica.snapshot = meta.last.index;
+        replica.log_bytes = 0;
+        self.note_replayed(group, meta.last, 0);
+        self.metrics.snapshots_installed.add(1);
+        self.view.newsroom().tell(Event::SnapshotInstalled { group, last: meta.last });
+        tracing::info!(%group, last = %meta.last, "a snapshot is installed");
+        self.snapshots.retired.extend(old);
+        self.abort_snapshot(group, io);
+        io.keep_snapshot(group, meta);
+        io.snapshot(SnapshotJob::Installed { group, index: meta.last.index });
+        true
+    }
+}

@@ -1,0 +1,8 @@
+//! Metrics, events and log rate limiting. The bottom layer.
+
+pub(crate) mod counter;
+pub(crate) mod events;
+pub(crate) mod histogram;
+pub(crate) mod log_limiter;
+pub(crate) mod metrics;
+pub(crate) mod timings;

@@ -1,0 +1,5 @@
+//! Network connections of a shard: peers, snapshot transfers and clients.
+
+pub(crate) mod client;
+pub(crate) mod peer;
+pub(crate) mod snapshots;

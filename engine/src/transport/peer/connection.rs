@@ -1,0 +1,144 @@
+//! One lane: how far its connection has come, and what waits to leave on it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use net::{Backoff, Hello, Inbox, Outbox, OutboxLimits, Session, SocketId};
+use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
+
+use super::recent_appends::Unanswered;
+use crate::api::view::NodeSpec;
+use crate::telemetry::metrics::{LaneMetrics, ShardMetrics};
+
+/// How long a peer may leave what it was sent without any word before its lane is made anew: the
+/// way there or back is lost, whatever TCP still hopes.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(4);
+
+/// How far a lane has come.
+pub(super) enum State {
+    /// Not connected; the dialling side tries again at this time.
+    Down { again: Option<Instant> },
+    /// The connection is being made.
+    Dialing { socket: SocketId, until: Instant },
+    /// Our hello is out, theirs is awaited.
+    Greeting { socket: SocketId, session: Session, until: Instant },
+    /// Frames flow.
+    Up { socket: SocketId },
+}
+
+/// The connection to the same shard of one other node.
+pub(super) struct Lane {
+    pub(super) peer: NodeId,
+    pub(super) addr: SocketAddr,
+    pub(super) state: State,
+    pub(super) backoff: Backoff,
+    pub(super) outbox: Outbox,
+    pub(super) inbox: Inbox,
+    /// The newest of each, if it has not left: they leave before the messages.
+    pub(super) beat: Option<Beat>,
+    pub(super) beat_reply: Option<BeatReply>,
+    /// Pieces of snapshots and answers to them: they leave behind the messages.
+    pub(super) bulk: Vec<u8>,
+    /// Who was sent entries lately.
+    pub(super) unanswered: Unanswered,
+    pub(super) metrics: Arc<LaneMetrics>,
+    /// What the peer takes beside messages: its features.
+    pub(super) features: u32,
+    /// The newest version of commands that it understands.
+    pub(super) command_version: u8,
+    /// Something in the outbox wants an answer.
+    pub(super) asking: bool,
+    /// When the first question left after which nothing was received.
+    pub(super) unheard_since: Option<Instant>,
+}
+
+impl Lane {
+    /// Whether it leads to one of these nodes, and where that is.
+    pub(super) fn is_wanted(&self, nodes: &[NodeSpec]) -> bool {
+        nodes.iter().any(|node| (node.id, node.peer_addr) == (self.peer, self.addr))
+    }
+
+    pub(super) fn new(
+        own: &Hello,
+        node: &NodeSpec,
+        outbox: OutboxLimits,
+        metrics: &ShardMetrics,
+        now: Instant,
+    ) -> Self {
+        Self {
+            peer: node.id,
+            addr: node.peer_addr,
+            state: State::Down { again: (own.node < node.id).then_some(now) },
+            backoff: Backoff::new(own.node.0 << 32 | node.id.0 << 16 | u64::from(own.shard)),
+            outbox: Outbox::new(outbox),
+            inbox: Inbox::new(),
+            bulk: Vec::new(),
+            beat: None,
+            beat_reply: None,
+            unanswered: Unanswered::default(),
+            metrics: metrics.lanes.of(node.id),
+            features: 0,
+            command_version: 0,
+            asking: false,
+            unheard_since: None,
+        }
+    }
+
+    pub(super) fn socket(&self) -> Option<SocketId> {
+        match &self.state {
+            State::Down { .. } => None,
+            State::Dialing { socket, .. }
+            | State::Greeting { socket, .. }
+            | State::Up { socket } => Some(*socket),
+        }
+    }
+
+    pub(super) fn seal_beats(&mut self, output: &mut Vec<u8>) {
+        let reply = self.beat_reply.take().map(NodeMessage::BeatReply);
+        let beat = self.beat.take().map(NodeMessage::Beat);
+        reply.iter().chain(&beat).for_each(|m| net::seal_node_message(m, output));
+    }
+
+    /// Puts a message into the outbox. False if it was dropped.
+    pub(super) fn push(&mut self, group: GroupId, message: &Message) -> bool {
+        if matches!(message, Message::AppendEntries(m) if !m.entries.is_empty()) {
+            // Also on a lane that is down: when it is up again they are known to be missing.
+            self.unanswered.note(group);
+        }
+        if !matches!(self.state, State::Up { .. }) {
+            return false;
+        }
+        self.asking |= matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_));
+        self.outbox.push(group, message)
+    }
+
+    pub(super) fn is_silent(&self, now: Instant) -> bool {
+        self.unheard_since.is_some_and(|since| since + SILENCE_MAX <= now)
+    }
+
+    pub(super) fn up(&mut self, socket: SocketId, hello: &Hello) {
+        tracing::info!(peer = %self.peer, "lane is up");
+        self.state = State::Up { socket };
+        self.metrics.ups.add(1);
+        self.metrics.up.set(1);
+        self.backoff.reset();
+        self.outbox.clear();
+        self.inbox = Inbox::new();
+        self.bulk.clear();
+        (self.beat, self.beat_reply) = (None, None);
+        (self.features, self.command_version) = (hello.features, hello.command_version);
+        (self.asking, self.unheard_since) = (false, None);
+    }
+
+    pub(super) fn down(&mut self, own: NodeId, now: Instant) {
+        if matches!(self.state, State::Up { .. }) {
+            tracing::info!(peer = %self.peer, "lane is down");
+        }
+        self.metrics.up.set(0);
+        self.outbox.clear();
+        self.bulk.clear();
+        let again = (own < self.peer).then(|| now + self.backoff.next_wait());
+        self.state = State::Down { again };
+    }
+}

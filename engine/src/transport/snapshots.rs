@@ -1,0 +1,294 @@
+//! Sending snapshots to followers whose log starts too late: one at a time to each node, one piece
+//! under way, paced so that everything else on the lane has its turn.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use net::{Answer, Bulk, Piece};
+use raft_core::{
+    GroupId, Index, InstallSnapshot, LogId, NodeId, SnapshotMeta, SnapshotStatus, Term,
+};
+
+use crate::shard::SnapshotJob;
+
+/// How long the answer to a piece may take.
+const ANSWER_WAIT: Duration = Duration::from_secs(10);
+
+/// How long a snapshot that was refused waits before it is sent again; doubled every time.
+const RETRY_FIRST: Duration = Duration::from_secs(2);
+/// The longest such wait.
+const RETRY_MAX: Duration = Duration::from_secs(300);
+
+/// How far the snapshot that is first in line has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// The next part is read when its time has come.
+    Due { offset: u64, at: Instant },
+    /// The next part is being read.
+    Reading { offset: u64, until: Instant },
+    /// A piece is on its way.
+    Sent { until: Instant },
+}
+
+/// A snapshot for a follower.
+#[derive(Debug)]
+struct Transfer {
+    group: GroupId,
+    term: Term,
+    snapshot: SnapshotMeta,
+    file_bytes: u64,
+    step: Step,
+}
+
+/// The snapshots for one node, the first of them on its way.
+#[derive(Debug)]
+struct Line {
+    to: NodeId,
+    transfers: VecDeque<Transfer>,
+}
+
+/// A group whose snapshots a node refuses, or that cannot be read here.
+#[derive(Clone, Copy, Debug)]
+struct Refused {
+    times: u32,
+    until: Instant,
+}
+
+/// What is to be done for the transfers.
+#[derive(Debug)]
+pub(crate) enum Deed {
+    /// Work on files.
+    Job(SnapshotJob),
+    /// Put this on the lane to a node.
+    Send(NodeId, Bulk),
+    /// The core is to know how a snapshot is doing.
+    Tell(GroupId, NodeId, SnapshotStatus),
+}
+
+/// All snapshots on their way from a shard.
+#[derive(Debug)]
+pub(crate) struct Transfers {
+    lines: Vec<Line>,
+    bytes_per_second: u64,
+    /// When the next byte may leave.
+    free_at: Option<Instant>,
+    /// Files that have arrived whole, whose installation is awaited.
+    delivered: BTreeMap<(NodeId, GroupId), LogId>,
+    refused: BTreeMap<(NodeId, GroupId), Refused>,
+    deeds: Vec<Deed>,
+}
+
+impl Transfers {
+    /// None yet; together they send no more than this.
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
+        let bytes_per_second = bytes_per_second.max(1);
+        Self {
+            lines: Vec::new(),
+            bytes_per_second,
+            free_at: None,
+            delivered: BTreeMap::new(),
+            refused: BTreeMap::new(),
+            deeds: Vec::new(),
+        }
+    }
+
+    /// The core wants a snapshot sent.
+    pub(crate) fn begin(
+        &mut self,
+        to: NodeId,
+        group: GroupId,
+        message: &InstallSnapshot,
+        now: Instant,
+    ) {
+        self.delivered.remove(&(to, group));
+        if let Some(refused) = self.refused.get(&(to, group)) {
+            if now < refused.until {
+                // The core asks again and again, whenever the follower shows that it is alive.
+                return self.deeds.push(Deed::Tell(group, to, SnapshotStatus::Failed));
+            }
+            if now > refused.until + 2 * RETRY_MAX {
+                self.refused.remove(&(to, group));
+            }
+        }
+        let place = match self.lines.iter().position(|line| line.to == to) {
+            Some(place) => place,
+            None => {
+                self.lines.push(Line { to, transfers: VecDeque::new() });
+                self.lines.len() - 1
+            }
+        };
+        let transfers = &mut self.lines[place].transfers;
+        let snapshot = (*message.snapshot).clone();
+        // Asked for again after a time-out: the old one is as good as lost.
+        transfers.retain(|t| t.group != group);
+        let at = self.free_at.map_or(now, |free_at| free_at.max(now));
+        let step = Step::Due { offset: 0, at };
+        transfers.push_back(Transfer { group, term: message.term, snapshot, file_bytes: 0, step });
+    }
+
+    /// A newer snapshot is there: those that wait in line for their turn send it instead. The old
+    /// one may be gone by then.
+    pub(crate) fn renew(&mut self, group: GroupId, newest: &SnapshotMeta) {
+        let waiting = self.lines.iter_mut().flat_map(|line| &mut line.transfers);
+        for transfer in waiting.filter(|t| t.group == group) {
+            if matches!(transfer.step, Step::Due { offset: 0, .. }) {
+                transfer.snapshot.clone_from(newest);
+            }
+        }
+    }
+
+    /// A part was read.
+    pub(crate) fn read(
+        &mut self,
+        to: NodeId,
+        (group, index): (GroupId, Index),
+        file_bytes: u64,
+        offset: u64,
+        data: Option<Bytes>,
+        now: Instant,
+    ) {
+        let Some(transfer) = self.first(to).filter(|t| {
+            t.group == group
+                && t.snapshot.last.index == index
+                && matches!(t.step, Step::Reading { offset: o, .. } if o == offset)
+        }) else {
+            return;
+        };
+        let Some(data) = data else {
+            self.note_refusal(to, group, now);
+            return self.fail_first(to);
+        };
+        transfer.file_bytes = file_bytes;
+        transfer.step = Step::Sent { until: now + ANSWER_WAIT };
+        let (term, snapshot) = (transfer.term, transfer.snapshot.clone());
+        let nanos = data.len() as u64 * 1_000_000_000 / self.bytes_per_second;
+        self.free_at = Some(self.free_at.unwrap_or(now).max(now) + Duration::from_nanos(nanos));
+        let piece = Piece { group, term, snapshot, file_bytes, offset, data };
+        self.deeds.push(Deed::Send(to, Bulk::Piece(piece)));
+    }
+
+    /// A follower has answered a piece.
+    pub(crate) fn answered(&mut self, from: NodeId, answer: &Answer, now: Instant) {
+        let free_at = self.free_at.unwrap_or(now);
+        let fits = |t: &&mut Transfer| {
+            t.group == answer.group
+                && t.snapshot.last == answer.last
+                && matches!(t.step, Step::Sent { .. })
+        };
+        let Some(transfer) = self.first(from).filter(fits) else {
+            return self.answered_late(from, answer, now);
+        };
+        let group = transfer.group;
+        match answer.next {
+            Some(offset) if offset < transfer.file_bytes => {
+                transfer.step = Step::Due { offset, at: free_at };
+                self.deeds.push(Deed::Tell(group, from, SnapshotStatus::Moving));
+            }
+            // That it was installed the follower's core says itself.
+            Some(_) => {
+                self.pop_first(from);
+                self.delivered.insert((from, group), answer.last);
+                self.deeds.push(Deed::Tell(group, from, SnapshotStatus::Moving));
+            }
+            None => {
+                self.note_refusal(from, group, now);
+                self.fail_first(from);
+            }
+        }
+    }
+
+    /// A follower speaks of a file that it has whole: it is still restoring it, or cannot.
+    fn answered_late(&mut self, from: NodeId, answer: &Answer, now: Instant) {
+        let group = answer.group;
+        if self.delivered.get(&(from, group)) != Some(&answer.last) {
+            return;
+        }
+        let status = match answer.next {
+            Some(_) => SnapshotStatus::Moving,
+            None => {
+                self.delivered.remove(&(from, group));
+                self.note_refusal(from, group, now);
+                SnapshotStatus::Failed
+            }
+        };
+        self.deeds.push(Deed::Tell(group, from, status));
+    }
+
+    /// What was sent is of no use there, or cannot be sent: the same again would be no better.
+    fn note_refusal(&mut self, to: NodeId, group: GroupId, now: Instant) {
+        let refused = self.refused.entry((to, group)).or_insert(Refused { times: 0, until: now });
+        let wait = RETRY_FIRST.saturating_mul(1 << refused.times.min(16)).min(RETRY_MAX);
+        refused.times = refused.times.saturating_add(1);
+        refused.until = now + wait;
+        tracing::warn!(
+            %group, %to, times = refused.times, retry_seconds = wait.as_secs(),
+            "a snapshot is refused by this node or cannot be read here; the log of one of the two \
+             says why"
+        );
+    }
+
+    /// The lane to a node is gone, or never knew of snapshots. Its next life may take what this one
+    /// refused.
+    pub(crate) fn lost(&mut self, to: NodeId) {
+        self.delivered.retain(|(node, _), _| *node != to);
+        self.refused.retain(|(node, _), _| *node != to);
+        while self.first(to).is_some() {
+            self.fail_first(to);
+        }
+    }
+
+    /// Time goes on: begins what is due and gives up who does not answer.
+    pub(crate) fn advance_to(&mut self, now: Instant) {
+        for place in 0..self.lines.len() {
+            let Line { to, transfers } = &mut self.lines[place];
+            let (to, Some(first)) = (*to, transfers.front_mut()) else {
+                continue;
+            };
+            match first.step {
+                Step::Due { offset, at } if at <= now => {
+                    first.step = Step::Reading { offset, until: now + ANSWER_WAIT };
+                    let (group, index) = (first.group, first.snapshot.last.index);
+                    self.deeds.push(Deed::Job(SnapshotJob::Read { to, group, index, offset }));
+                }
+                Step::Reading { until, .. } | Step::Sent { until } if until <= now => {
+                    self.fail_first(to);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// When something is due next.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let firsts = self.lines.iter().filter_map(|line| line.transfers.front());
+        let deadlines = firsts.map(|t| match t.step {
+            Step::Due { at, .. } => at,
+            Step::Reading { until, .. } | Step::Sent { until } => until,
+        });
+        deadlines.min()
+    }
+
+    /// What is to be done, in order.
+    pub(crate) fn take_deeds(&mut self) -> Vec<Deed> {
+        std::mem::take(&mut self.deeds)
+    }
+
+    fn first(&mut self, to: NodeId) -> Option<&mut Transfer> {
+        self.lines.iter_mut().find(|line| line.to == to)?.transfers.front_mut()
+    }
+
+    fn pop_first(&mut self, to: NodeId) -> Option<Transfer> {
+        self.lines.iter_mut().find(|line| line.to == to)?.transfers.pop_front()
+    }
+
+    fn fail_first(&mut self, to: NodeId) {
+        if let Some(transfer) = self.pop_first(to) {
+            tracing::warn!(group = %transfer.group, %to, "a snapshot does not arrive");
+            self.deeds.push(Deed::Tell(transfer.group, to, SnapshotStatus::Failed));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
