@@ -24,13 +24,13 @@ mod shard;
 mod telemetry;
 mod transport;
 
-pub use api::admin::{AdminOp, AdminRefusal, DRAINING, SNAPSHOT_PART_BYTES};
+pub use api::admin::{AdminError, AdminOp, DRAINING, SNAPSHOT_PART_BYTES};
 pub use api::config::EngineConfig;
 pub use api::error::StartError;
 pub use api::limits::Limits;
 pub use api::log_sync::LogSync;
 pub use api::nodes::NodeRecord;
-pub use api::protocol::{ConnectionInfo, Door, Protocol, ProtocolFactory, Ticket};
+pub use api::protocol::{ConnectionInfo, Protocol, ProtocolContext, ProtocolFactory, Ticket};
 pub use api::report::{GroupReport, PeerReport};
 pub use api::request::{Op, Outcome, RequestError};
 pub use api::state_machine::{ApplyBatch, Replies, RestoreError, StateMachine};
@@ -40,7 +40,7 @@ pub use io::identity::{key_groups_of, shards_of};
 pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
 pub use node::client::{Client, Pending};
 pub use node::engine::{Engine, EngineBuilder};
-pub use node::offline::{Remains, RemainsError, Replayed, ReplicaRemains};
+pub use node::offline::{OfflineError, OfflineNode, OfflineReplica, Replayed};
 pub use node::prometheus::Metrics;
 pub use raft_core::{
     ConfChange, ConfChangeError, ConfState, ConfStep, Entry, EntryKind, GroupId, Index, LogId,
@@ -50,5 +50,13 @@ pub use shard::bare;
 pub use telemetry::counter::Counter;
 pub use telemetry::events::{Event, Events};
 pub use telemetry::histogram::{Durations, Histogram};
-pub use telemetry::metrics::{LaneMetrics, LaneTable, MetricInfo, ShardMetrics, Stages};
+pub use telemetry::metrics::{MetricInfo, PeerMetrics, PeerMetricsTable, ShardMetrics, Stages};
 pub use wal::OnDamage;
+
+// Names of earlier releases.
+#[doc(no_inline)]
+pub use self::{
+    AdminError as AdminRefusal, OfflineError as RemainsError, OfflineNode as Remains,
+    OfflineReplica as ReplicaRemains, PeerMetrics as LaneMetrics, PeerMetricsTable as LaneTable,
+    ProtocolContext as Door,
+};

@@ -4,14 +4,14 @@
 use raft_core::{ConfChange, ConfChangeError, Index, NodeId, TransferError};
 
 use super::nodes::NodeRecord;
-use super::state_machine::PIECE_BYTES;
+use super::state_machine::CHUNK_BYTES;
 use super::view::GROUP_NUMBER_MAX;
 
 /// The line of [`AdminOp::Groups`] by which a shard says that it wants to lead nothing.
 pub const DRAINING: &str = "draining";
 
 /// How much of a snapshot's file [`AdminOp::SnapshotPart`] gives at once, in bytes.
-pub const SNAPSHOT_PART_BYTES: usize = PIECE_BYTES;
+pub const SNAPSHOT_PART_BYTES: usize = CHUNK_BYTES;
 
 /// One step. It goes to the shard of the group it names; the answer is text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub enum AdminOp {
 
 /// Why a step was not taken. State unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AdminRefusal {
+pub enum AdminError {
     /// The members cannot be changed like this. State unchanged.
     #[error("the members cannot be changed: {0}")]
     Change(#[from] ConfChangeError),

@@ -82,7 +82,7 @@ impl NodeTable {
     }
 
     /// What others may not know: all that is not of the configuration.
-    pub(crate) fn news(&self) -> Vec<NodeRecord> {
+    pub(crate) fn updates(&self) -> Vec<NodeRecord> {
         self.records().filter(|record| record.version > 0).cloned().collect()
     }
 
@@ -120,7 +120,7 @@ mod tests {
             for place in order {
                 table.merge(heard[*place].clone());
             }
-            table.news()
+            table.updates()
         };
         let expected = table(&[0, 1, 2, 3, 4, 5]);
         assert_eq!(expected, [record(4, 3, 2, false), record(5, 1, 1, true)]);

@@ -25,11 +25,11 @@ pub trait Protocol: 'static {
     /// there.
     ///
     /// Called again with more bytes; also with none, after outcomes have made room, if it stopped
-    /// early because [`Door::is_full`].
-    fn on_bytes(&mut self, input: &mut BytesMut, door: &mut Door<'_>);
+    /// early because [`ProtocolContext::is_full`].
+    fn on_bytes(&mut self, input: &mut BytesMut, context: &mut ProtocolContext<'_>);
 
-    /// A submitted request has its outcome: exactly one per [`Door::submit`], in any order.
-    fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, door: &mut Door<'_>);
+    /// A submitted request has its outcome: exactly one per [`ProtocolContext::submit`], in any order.
+    fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>);
 
     /// Bytes of answers that it keeps until the client has taken what is in the output. If there
     /// are any, [`Protocol::on_bytes`] is called when that was sent. They count as output that the
@@ -55,7 +55,7 @@ pub struct ConnectionInfo {
 
 /// What a protocol may do with the engine.
 #[derive(Debug)]
-pub struct Door<'a> {
+pub struct ProtocolContext<'a> {
     pub(crate) output: &'a mut Vec<u8>,
     pub(crate) requests: &'a mut Vec<(GroupId, Op, Ticket)>,
     pub(crate) outstanding: usize,
@@ -73,7 +73,7 @@ pub struct Door<'a> {
     pub(crate) unix_micros: u64,
 }
 
-impl<'a> Door<'a> {
+impl<'a> ProtocolContext<'a> {
     /// A door for a protocol under test: what is submitted and written lands in the given places.
     pub fn new(
         output: &'a mut Vec<u8>,
@@ -118,7 +118,7 @@ impl<'a> Door<'a> {
         self.held = true;
     }
 
-    /// Whether the protocol said [`Door::hold`].
+    /// Whether the protocol said [`ProtocolContext::hold`].
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.held

@@ -78,7 +78,7 @@ impl GroupReport {
     }
 
     /// How a replica is that does not run here: nothing is known of it but its term and who leads.
-    pub(crate) fn left_out(group: GroupId, term: Term, leader: Option<NodeId>) -> Self {
+    pub(crate) fn inactive(group: GroupId, term: Term, leader: Option<NodeId>) -> Self {
         Self {
             group,
             leads: false,

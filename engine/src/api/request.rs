@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{GroupId, LogId, NodeId};
 
-use super::admin::{AdminOp, AdminRefusal};
+use super::admin::{AdminError, AdminOp};
 
 /// What a client wants of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub enum RequestError {
     },
     /// An operator's step was not taken. State unchanged.
     #[error(transparent)]
-    Refused(AdminRefusal),
+    Refused(AdminError),
     /// The command is larger than an entry may be. Certainly not applied.
     #[error("the command is larger than an entry may be")]
     TooLarge,

@@ -5,7 +5,7 @@ use raft_core::{Entry, GroupId, LogId};
 
 /// What a state machine is asked for at once, and what is read to be sent, in bytes. With a piece
 /// everybody has well below a millisecond of work, however slow fresh memory is.
-pub(crate) const PIECE_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// Makes the state machine of a group; called on the shard that will own it.
 pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send + Sync;

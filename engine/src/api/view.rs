@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, NodeId};
 
-use crate::telemetry::events::Newsroom;
+use crate::telemetry::events::EventBus;
 use crate::telemetry::metrics::ShardMetrics;
 
 /// A node of the cluster and where it is reached.
@@ -71,7 +71,7 @@ pub struct NodeView {
     port_per_shard: bool,
     fsync: Option<Duration>,
     started: Instant,
-    newsroom: Newsroom,
+    events: EventBus,
 }
 
 impl NodeView {
@@ -101,7 +101,7 @@ impl NodeView {
             port_per_shard: false,
             fsync,
             started: Instant::now(),
-            newsroom: Newsroom::default(),
+            events: EventBus::default(),
         }
     }
 
@@ -119,8 +119,8 @@ impl NodeView {
     }
 
     /// Where events are told and heard.
-    pub(crate) fn newsroom(&self) -> &Newsroom {
-        &self.newsroom
+    pub(crate) fn events(&self) -> &EventBus {
+        &self.events
     }
 
     /// This node.

@@ -8,52 +8,52 @@ use raft_core::{
 use wal::Wal;
 
 use super::Host;
-use super::mesh::{Parcel, SendRefused};
+use super::mesh::{SendError, ShardMessage};
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Outcome, RequestError};
-use crate::io::catchup::{CatchUp, Wanted};
+use crate::io::catchup::{CatchUp, FetchRange};
 use crate::io::snapshot::worker::Worker;
 use crate::io::storage::SnapshotTable;
-use crate::shard::{Note, Outlet, Persisted, SnapshotJob};
+use crate::shard::{ControlMessage, Effects, Persisted, SnapshotJob};
 use crate::telemetry::metrics::ShardMetrics;
-use crate::transport::peer::Lanes;
+use crate::transport::peer::PeerConnections;
 use crate::transport::snapshots::Transfers;
 
 /// What goes to another shard at the end of the turn.
 #[derive(Default)]
 pub(crate) struct Outgoing {
-    pub(crate) requests: Vec<Request>,
-    pub(crate) replies: Vec<(Caller, Outcome)>,
+    pub(super) requests: Vec<Request>,
+    pub(super) replies: Vec<(Caller, Outcome)>,
 }
 
 impl Outgoing {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.requests.is_empty() && self.replies.is_empty()
     }
 }
 
 /// Where the effects of the shard's turn go.
-pub(crate) struct HostOutlet<'a> {
-    pub(crate) index: usize,
-    pub(crate) wal: &'a mut Wal,
-    pub(crate) lanes: &'a mut Lanes,
-    pub(crate) outcomes: &'a mut Vec<(Caller, Outcome)>,
-    pub(crate) outgoing: &'a mut [Outgoing],
-    pub(crate) metrics: &'a ShardMetrics,
-    pub(crate) worker: &'a Worker,
-    pub(crate) transfers: &'a mut Transfers,
-    pub(crate) catchup: &'a mut CatchUp,
-    pub(crate) snapshots: &'a SnapshotTable,
-    pub(crate) now: Instant,
+pub(crate) struct HostEffects<'a> {
+    pub(super) index: usize,
+    pub(super) wal: &'a mut Wal,
+    pub(super) peers: &'a mut PeerConnections,
+    pub(super) outcomes: &'a mut Vec<(Caller, Outcome)>,
+    pub(super) outgoing: &'a mut [Outgoing],
+    pub(super) metrics: &'a ShardMetrics,
+    pub(super) worker: &'a Worker,
+    pub(super) transfers: &'a mut Transfers,
+    pub(super) catchup: &'a mut CatchUp,
+    pub(super) snapshots: &'a SnapshotTable,
+    pub(super) now: Instant,
     /// When the shard began to run.
-    pub(crate) begun: Instant,
+    pub(super) begun: Instant,
     /// Up to where the log was appended to.
-    pub(crate) appended: &'a mut u64,
+    pub(super) appended: &'a mut u64,
 }
 
-impl Outlet for HostOutlet<'_> {
+impl Effects for HostEffects<'_> {
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage) {
-        if !self.lanes.push_to_node(to, message) {
+        if !self.peers.push_to_node(to, message) {
             self.metrics.messages_dropped.add(1);
         }
     }
@@ -62,7 +62,7 @@ impl Outlet for HostOutlet<'_> {
         if let Message::InstallSnapshot(message) = message {
             // It travels with its content, and is made anew from that over there.
             self.transfers.begin(to, group, message, self.now);
-        } else if !self.lanes.push(to, group, message) {
+        } else if !self.peers.push(to, group, message) {
             self.metrics.messages_dropped.add(1);
         }
     }
@@ -121,7 +121,7 @@ impl Outlet for HostOutlet<'_> {
     }
 
     fn fetch_for_follower(&mut self, group: GroupId, from: Index, to: Index) -> bool {
-        self.catchup.want(Wanted { group, from, to });
+        self.catchup.want(FetchRange { group, from, to });
         true
     }
 
@@ -139,12 +139,12 @@ impl Outlet for HostOutlet<'_> {
         self.snapshots.borrow_mut().remove(&group);
     }
 
-    fn note(&mut self, to: NodeId, note: &Note) -> bool {
-        if self.lanes.is_full(to) {
+    fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool {
+        if self.peers.is_full(to) {
             return false;
         }
         // A lane that is down tells what matters when it comes up.
-        self.lanes.push_bulk(to, &net::Bulk::Note(note.encode()));
+        self.peers.push_bulk(to, &net::Bulk::Note(note.encode()));
         true
     }
 
@@ -165,13 +165,13 @@ impl Outlet for HostOutlet<'_> {
 
 impl Host {
     /// Sends what goes to other shards. True if some could not be sent yet.
-    pub(crate) fn flush_mesh(&mut self) -> bool {
+    pub(super) fn flush_mesh(&mut self) -> bool {
         let mut kept = false;
         for (shard, outgoing) in self.work.outgoing.iter_mut().enumerate() {
             if !outgoing.replies.is_empty() {
-                let parcel = Parcel::Replies(std::mem::take(&mut outgoing.replies));
-                if let Err(SendRefused::Full(Parcel::Replies(replies))) =
-                    self.mesh.send(shard, parcel)
+                let message = ShardMessage::Replies(std::mem::take(&mut outgoing.replies));
+                if let Err(SendError::Full(ShardMessage::Replies(replies))) =
+                    self.mesh.send(shard, message)
                 {
                     outgoing.replies = replies;
                     kept = true;
@@ -179,13 +179,13 @@ impl Host {
             }
             if !outgoing.requests.is_empty() {
                 let requests = std::mem::take(&mut outgoing.requests);
-                let parcel = Parcel::Requests(requests, self.work.now);
-                match self.mesh.send(shard, parcel) {
-                    Err(SendRefused::Full(Parcel::Requests(requests, _))) => {
+                let message = ShardMessage::Requests(requests, self.work.now);
+                match self.mesh.send(shard, message) {
+                    Err(SendError::Full(ShardMessage::Requests(requests, _))) => {
                         outgoing.requests = requests;
                         kept = true;
                     }
-                    Err(SendRefused::Ended(Parcel::Requests(requests, _))) => {
+                    Err(SendError::Ended(ShardMessage::Requests(requests, _))) => {
                         for request in requests {
                             if let ReplyTo::Shard { caller, .. } = request.reply_to {
                                 self.work.outcomes.push((caller, Err(RequestError::Stopped)));

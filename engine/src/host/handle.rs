@@ -22,11 +22,11 @@ pub(crate) struct ShardTask(pub(crate) Box<dyn FnOnce(&ShardHandle) + Send>);
 /// A shard, seen by code that runs on it. Requests to groups of the same shard do not leave the
 /// core; others take the mesh. Cheap to clone; keep it in a callback to go on from there.
 #[derive(Clone)]
-pub struct ShardHandle(Rc<Seat>);
+pub struct ShardHandle(Rc<Inner>);
 
 /// What all handles of a shard share. The view is counted once here and not by every handle: its
 /// count is written by all shards, and each write takes it from the others.
-struct Seat {
+struct Inner {
     shard: usize,
     view: Arc<NodeView>,
     queue: RefCell<Queue>,
@@ -43,7 +43,7 @@ struct Queue {
 
 impl ShardHandle {
     pub(crate) fn new(shard: usize, view: Arc<NodeView>) -> Self {
-        Self(Rc::new(Seat { shard, view, queue: RefCell::default() }))
+        Self(Rc::new(Inner { shard, view, queue: RefCell::default() }))
     }
 
     /// The number of this shard on its node, from zero.
@@ -96,22 +96,22 @@ impl ShardHandle {
     }
 
     /// Requests made and not yet answered.
-    pub(crate) fn outstanding(&self) -> usize {
+    pub(super) fn outstanding(&self) -> usize {
         self.0.queue.borrow().callbacks.len()
     }
 
     /// Whether requests were made since they were last taken.
-    pub(crate) fn has_requests(&self) -> bool {
+    pub(super) fn has_requests(&self) -> bool {
         !self.0.queue.borrow().requests.is_empty()
     }
 
     /// The requests made since the last call.
-    pub(crate) fn take_requests(&self) -> Vec<Request> {
+    pub(super) fn take_requests(&self) -> Vec<Request> {
         std::mem::take(&mut self.0.queue.borrow_mut().requests)
     }
 
     /// Runs the callback of a request. It may make new requests.
-    pub(crate) fn complete(&self, key: u64, outcome: Outcome) {
+    pub(super) fn complete(&self, key: u64, outcome: Outcome) {
         let then = self.0.queue.borrow_mut().callbacks.remove(&key);
         if let Some(then) = then {
             then(outcome);

@@ -10,26 +10,26 @@ use net::{Hello, SocketEvent, SocketId};
 use raft_core::NodeId;
 
 use super::Host;
-use super::mesh::Parcel;
+use super::mesh::ShardMessage;
 use crate::telemetry::events::Event;
-use crate::transport::peer::LaneNews;
-use crate::transport::peer::handshake::StrangerNews;
+use crate::transport::peer::PeerEvent;
+use crate::transport::peer::handshake::HandshakeEvent;
 
 /// Clients taken in per turn.
-const ARRIVALS_PER_TURN: usize = 16;
+const ACCEPTS_PER_TURN: usize = 16;
 
 impl Host {
-    pub(crate) fn socket_event(&mut self, event: SocketEvent, now: Instant) {
+    pub(super) fn socket_event(&mut self, event: SocketEvent, now: Instant) {
         match event {
             SocketEvent::Accepted { listener, fd, peer } => {
                 if self.work.client_listener == Some(listener) {
                     self.work.arrived.push_back((fd, peer));
                 } else {
                     let socket = self.sockets.adopt(fd);
-                    self.strangers.add(socket, peer, now, &mut self.sockets);
+                    self.handshakes.add(socket, peer, now, &mut self.sockets);
                 }
             }
-            SocketEvent::Connected { id } => self.lanes.connected(id, now, &mut self.sockets),
+            SocketEvent::Connected { id } => self.peers.connected(id, now, &mut self.sockets),
             SocketEvent::Received { id } => self.received(id),
             SocketEvent::Sent { id } => {
                 if let Some(key) = self.connections.key_of(id) {
@@ -37,9 +37,11 @@ impl Host {
                 }
             }
             SocketEvent::Released { id, fd, input, secure } => {
-                if let Some((shard, hello)) = self.strangers.released(id) {
+                if let Some((shard, hello)) = self.handshakes.released(id) {
                     // A full mesh drops the connection; the peer dials again.
-                    let _ = self.mesh.send(shard, Parcel::Lane { fd, hello, input, secure });
+                    let _ = self
+                        .mesh
+                        .send(shard, ShardMessage::PeerConnection { fd, hello, input, secure });
                 }
             }
             SocketEvent::Closed { id, error } => self.closed(id, error.as_ref(), now),
@@ -48,8 +50,8 @@ impl Host {
 
     /// Takes in clients that were accepted, a few per turn: thousands may come at once, and each
     /// costs system calls and memory. True if there are more.
-    pub(crate) fn take_arrived(&mut self) -> bool {
-        for _ in 0..ARRIVALS_PER_TURN {
+    pub(super) fn adopt_accepted(&mut self) -> bool {
+        for _ in 0..ACCEPTS_PER_TURN {
             let Some((fd, peer)) = self.work.arrived.pop_front() else {
                 return false;
             };
@@ -58,42 +60,42 @@ impl Host {
         !self.work.arrived.is_empty()
     }
 
-    pub(crate) fn received(&mut self, id: SocketId) {
+    pub(super) fn received(&mut self, id: SocketId) {
         if let Some(key) = self.connections.key_of(id) {
-            self.with_connections(|c, around| c.received(key, around));
-        } else if self.lanes.owns(id) {
-            self.lane_received(id);
+            self.with_connections(|c, io| c.received(key, io));
+        } else if self.peers.owns(id) {
+            self.peer_received(id);
         } else {
-            let (own, peers) = (self.lanes.own(), self.lanes.peers());
+            let (own, peers) = (self.peers.own(), self.peers.peers());
             let now = self.work.now;
-            match self.strangers.received(id, now, own, peers, &mut self.sockets) {
-                StrangerNews::None => {}
-                StrangerNews::Refused => self.metrics.peers_refused.add(1),
-                StrangerNews::Ours(hello) => {
+            match self.handshakes.received(id, now, own, peers, &mut self.sockets) {
+                HandshakeEvent::None => {}
+                HandshakeEvent::Refused => self.metrics.peers_refused.add(1),
+                HandshakeEvent::Ours(hello) => {
                     let input = self.sockets.input(id).map(std::mem::take).unwrap_or_default();
-                    self.adopt_lane(id, &hello, &input);
+                    self.adopt_peer(id, &hello, &input);
                 }
             }
         }
     }
 
-    pub(crate) fn lane_received(&mut self, id: SocketId) {
+    pub(super) fn peer_received(&mut self, id: SocketId) {
         let Some(mut input) = self.sockets.input(id).map(std::mem::take) else {
             return;
         };
-        let news = self.lanes.received(id, &mut input, self.work.now, &self.metrics);
+        let event = self.peers.received(id, &mut input, self.work.now, &self.metrics);
         if let Some(place) = self.sockets.input(id) {
             *place = input;
         }
-        match news {
-            Ok(LaneNews::None) => {}
-            Ok(LaneNews::Up(peer)) => {
-                self.lane_is_up(peer);
+        match event {
+            Ok(PeerEvent::None) => {}
+            Ok(PeerEvent::Up(peer)) => {
+                self.peer_connected(peer);
                 self.step_messages(id, peer);
             }
-            Ok(LaneNews::Messages(peer)) => self.step_messages(id, peer),
+            Ok(PeerEvent::Messages(peer)) => self.step_messages(id, peer),
             Err((peer, refusal)) => {
-                self.lanes.complain(peer, &refusal, self.work.now);
+                self.peers.log_refusal(peer, &refusal, self.work.now);
                 self.refuse(id);
             }
         }
@@ -101,16 +103,16 @@ impl Host {
 
     fn step_messages(&mut self, id: SocketId, from: NodeId) {
         loop {
-            match self.lanes.next_message(from) {
+            match self.peers.next_message(from) {
                 Ok(Some((group, message))) => self.shard.step(group, from, message),
                 Ok(None) => {
-                    while let Some(message) = self.lanes.next_node_message(from) {
+                    while let Some(message) = self.peers.next_node_message(from) {
                         self.shard.step_node(from, message);
                     }
                     return self.take_bulk(from);
                 }
                 Err(error) => {
-                    self.lanes.complain(from, &error, self.work.now);
+                    self.peers.log_refusal(from, &error, self.work.now);
                     return self.refuse(id);
                 }
             }
@@ -122,44 +124,44 @@ impl Host {
         self.sockets.close(id, false);
     }
 
-    pub(crate) fn adopt_lane(&mut self, socket: SocketId, hello: &Hello, rest: &BytesMut) {
-        match self.lanes.accept(hello, rest, socket, &mut self.sockets) {
-            Ok(peer) => self.lane_is_up(peer),
+    pub(super) fn adopt_peer(&mut self, socket: SocketId, hello: &Hello, rest: &BytesMut) {
+        match self.peers.accept(hello, rest, socket, &mut self.sockets) {
+            Ok(peer) => self.peer_connected(peer),
             Err(refusal) => {
-                self.lanes.complain(hello.node, &refusal, self.work.now);
+                self.peers.log_refusal(hello.node, &refusal, self.work.now);
                 self.refuse(socket);
             }
         }
     }
 
-    fn lane_is_up(&mut self, peer: NodeId) {
+    fn peer_connected(&mut self, peer: NodeId) {
         // It may have taken the place of one that nobody saw end.
-        self.lane_lost(peer);
-        self.shard.peer_up(peer, self.lanes.speaks_beats(peer));
-        self.view.note_command_version(peer, self.lanes.command_version(peer));
+        self.report_lost_messages(peer);
+        self.shard.peer_up(peer, self.peers.speaks_beats(peer));
+        self.view.note_command_version(peer, self.peers.command_version(peer));
         if self.index == 0 {
             self.view.note_connected(peer, true);
-            self.view.newsroom().tell(Event::PeerUp { node: peer });
+            self.view.events().publish(Event::PeerUp { node: peer });
         }
-        let (lanes, own) = (&self.lanes, self.view.node());
-        self.shard.campaign_where_preferred(|node| node == own || lanes.is_up(node));
+        let (peers, own) = (&self.peers, self.view.node());
+        self.shard.campaign_where_preferred(|node| node == own || peers.is_up(node));
         self.greet(peer);
     }
 
     /// A lane that was up is up no more.
-    pub(crate) fn lane_is_down(&mut self, peer: NodeId) {
+    pub(super) fn peer_disconnected(&mut self, peer: NodeId) {
         if self.index == 0 {
             self.view.note_connected(peer, false);
-            self.view.newsroom().tell(Event::PeerDown { node: peer });
+            self.view.events().publish(Event::PeerDown { node: peer });
         }
         self.shard.peer_down(peer);
-        self.lane_lost(peer);
+        self.report_lost_messages(peer);
     }
 
     /// What was on its way to a node is probably lost: those whom it concerns find out.
-    fn lane_lost(&mut self, peer: NodeId) {
+    fn report_lost_messages(&mut self, peer: NodeId) {
         self.transfers.lost(peer);
-        for group in self.lanes.take_unanswered(peer) {
+        for group in self.peers.take_recent_appends(peer) {
             self.shard.report_unreachable(group, peer);
         }
     }
@@ -174,14 +176,14 @@ impl Host {
             self.connections.remove(key);
             return;
         }
-        let dialed = self.lanes.peer_of(id);
+        let dialed = self.peers.peer_of(id);
         if let Some((peer, error)) = dialed.zip(refused) {
-            self.lanes.complain(peer, error, now);
+            self.peers.log_refusal(peer, error, now);
         }
-        if let Some(peer) = self.lanes.closed(id, now) {
-            self.lane_is_down(peer);
-        } else if let Some((from, error)) = self.strangers.closed(id).zip(refused) {
-            self.strangers.name(from, error, now);
+        if let Some(peer) = self.peers.closed(id, now) {
+            self.peer_disconnected(peer);
+        } else if let Some((from, error)) = self.handshakes.closed(id).zip(refused) {
+            self.handshakes.log_refusal(from, error, now);
         }
     }
 
@@ -192,7 +194,7 @@ impl Host {
             self.metrics.connections_refused.add(1);
             // Into the empty buffer of a new socket; who speaks TLS would not understand it.
             if !self.connections.is_secure() {
-                let _ = TcpStream::from(fd).write(self.farewell);
+                let _ = TcpStream::from(fd).write(self.max_clients_reply);
             }
             return;
         }
@@ -205,11 +207,11 @@ impl Host {
             self.adopt_client(fd, peer);
         } else {
             // A full mesh drops the connection: the shard has too much to do already.
-            let _ = self.mesh.send(shard, Parcel::Connection { fd, peer });
+            let _ = self.mesh.send(shard, ShardMessage::Connection { fd, peer });
         }
     }
 
-    pub(crate) fn adopt_client(&mut self, fd: OwnedFd, peer: std::net::SocketAddr) {
+    pub(super) fn adopt_client(&mut self, fd: OwnedFd, peer: std::net::SocketAddr) {
         let Some(protocol) = self.protocol.clone() else {
             return;
         };

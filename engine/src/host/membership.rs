@@ -5,13 +5,13 @@ use std::sync::Arc;
 use raft_core::NodeId;
 
 use super::Host;
-use super::mesh::{Parcel, SendRefused};
+use super::mesh::{SendError, ShardMessage};
 use crate::api::view::NodeSpec;
-use crate::shard::Note;
+use crate::shard::ControlMessage;
 
 impl Host {
     /// A lane is up: its node learns what it may have missed.
-    pub(crate) fn greet(&mut self, peer: NodeId) {
+    pub(super) fn greet(&mut self, peer: NodeId) {
         if self.index == 0 {
             self.shard.send_node_updates(peer);
         }
@@ -19,9 +19,9 @@ impl Host {
     }
 
     /// A peer says something beside Raft.
-    pub(crate) fn take_note(&mut self, from: NodeId, bytes: &[u8]) {
-        let for_shard_0 = |note: &Note| matches!(note, Note::Nodes(_));
-        match Note::decode(bytes).filter(|note| self.index == 0 || !for_shard_0(note)) {
+    pub(super) fn receive_control(&mut self, from: NodeId, bytes: &[u8]) {
+        let for_shard_0 = |note: &ControlMessage| matches!(note, ControlMessage::Nodes(_));
+        match ControlMessage::decode(bytes).filter(|note| self.index == 0 || !for_shard_0(note)) {
             Some(note) => self.with_shard(|shard, io| shard.noted(from, note, io)),
             None => {
                 self.metrics.peers_refused.add(1);
@@ -31,7 +31,7 @@ impl Host {
     }
 
     /// Tells everybody when the nodes of the cluster have changed. Shard 0 alone hears of it.
-    pub(crate) fn spread_nodes(&mut self) {
+    pub(super) fn broadcast_nodes(&mut self) {
         let retry = std::mem::take(&mut self.work.resend_nodes);
         if !self.shard.take_nodes_changed() && !retry {
             return;
@@ -40,27 +40,27 @@ impl Host {
         self.view.note_nodes(nodes.to_vec());
         for shard in 1..self.mesh.shards() {
             // Told again in the next turn: it is a matter of moments.
-            let parcel = Parcel::Nodes(Arc::clone(&nodes));
-            let full = matches!(self.mesh.send(shard, parcel), Err(SendRefused::Full(_)));
+            let message = ShardMessage::Nodes(Arc::clone(&nodes));
+            let full = matches!(self.mesh.send(shard, message), Err(SendError::Full(_)));
             self.work.resend_nodes |= full;
         }
         // Who is removed hears of it with the others, as long as it is there.
         let updates = self.shard.node_updates();
-        for peer in self.lanes.up() {
+        for peer in self.peers.up() {
             for update in &updates {
-                self.lanes.push_bulk(peer, &net::Bulk::Note(update.encode()));
+                self.peers.push_bulk(peer, &net::Bulk::Note(update.encode()));
             }
         }
-        self.lanes.flush(self.work.now, &mut self.sockets, &self.metrics);
+        self.peers.flush(self.work.now, &mut self.sockets, &self.metrics);
         self.take_nodes(&nodes);
     }
 
     /// Talks to these nodes from now on.
-    pub(crate) fn take_nodes(&mut self, nodes: &[NodeSpec]) {
+    pub(super) fn take_nodes(&mut self, nodes: &[NodeSpec]) {
         // As long as its lane is there it can say what is lost with it.
-        for peer in self.lanes.unwanted(nodes) {
-            self.lane_is_down(peer);
+        for peer in self.peers.unwanted(nodes) {
+            self.peer_disconnected(peer);
         }
-        self.lanes.set_nodes(nodes, &self.metrics, self.work.now, &mut self.sockets);
+        self.peers.set_nodes(nodes, &self.metrics, self.work.now, &mut self.sockets);
     }
 }

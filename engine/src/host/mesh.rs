@@ -20,10 +20,10 @@ use crate::api::limits::Limits;
 use crate::api::reply::{Caller, Request};
 use crate::api::request::Outcome;
 use crate::api::view::NodeSpec;
-use crate::shard::SnapshotNews;
+use crate::shard::SnapshotEvent;
 
 /// What is sent to a shard.
-pub(crate) enum Parcel {
+pub(crate) enum ShardMessage {
     /// Requests for groups it owns, and when they were sent.
     Requests(Vec<Request>, Instant),
     /// One request, from a thread outside the shards, and when it was sent.
@@ -31,13 +31,13 @@ pub(crate) enum Parcel {
     /// Outcomes for callers that live there.
     Replies(Vec<(Caller, Outcome)>),
     /// A peer's connection, with the hello that says it belongs there and the bytes read after it.
-    Lane { fd: OwnedFd, hello: Hello, input: BytesMut, secure: Option<Box<Secure>> },
+    PeerConnection { fd: OwnedFd, hello: Hello, input: BytesMut, secure: Option<Box<Secure>> },
     /// A client's connection.
     Connection { fd: OwnedFd, peer: std::net::SocketAddr },
     /// The end of the client connection with this key.
     Disconnect(u64),
     /// What became of work on snapshot files.
-    Snapshot(Box<SnapshotNews>),
+    Snapshot(Box<SnapshotEvent>),
     /// The nodes of the cluster, from shard 0.
     Nodes(Arc<Vec<NodeSpec>>),
     /// Something to run there.
@@ -46,7 +46,7 @@ pub(crate) enum Parcel {
     Shutdown,
 }
 
-impl Parcel {
+impl ShardMessage {
     /// What a request of another thread weighs, in bytes; what shards send each other is bounded by
     /// what they let in.
     fn request_bytes(&self) -> usize {
@@ -57,7 +57,7 @@ impl Parcel {
     }
 }
 
-impl Weight {
+impl QueuedBytes {
     /// Adds bytes and says how many there were before.
     fn add(&self, bytes: usize) -> usize {
         if bytes == 0 { 0 } else { self.bytes.fetch_add(bytes, Ordering::Relaxed) }
@@ -73,30 +73,30 @@ impl Weight {
 /// The sending ends to all shards of a node.
 #[derive(Clone)]
 pub(crate) struct Mesh {
-    doors: Arc<[Door]>,
+    endpoints: Arc<[Endpoint]>,
     /// Shards that have nothing under way any more, at the end of the node.
     drained: Arc<AtomicUsize>,
     /// Shards that lead nothing any more, at the end of the node.
-    rid: Arc<AtomicUsize>,
+    transferred: Arc<AtomicUsize>,
 }
 
-struct Door {
-    queue: Sender<Parcel>,
+struct Endpoint {
+    queue: Sender<ShardMessage>,
     waker: Arc<Waker>,
-    weight: Arc<Weight>,
+    queued: Arc<QueuedBytes>,
 }
 
 /// The bytes of the requests of other threads that wait for a shard.
-struct Weight {
+struct QueuedBytes {
     bytes: AtomicUsize,
     bytes_max: usize,
 }
 
 /// The receiving end of one shard.
-pub(crate) struct Inlet {
-    queue: Receiver<Parcel>,
+pub(crate) struct MeshReceiver {
+    queue: Receiver<ShardMessage>,
     waker: Arc<Waker>,
-    weight: Arc<Weight>,
+    queued: Arc<QueuedBytes>,
 }
 
 /// Wakes one shard.
@@ -107,87 +107,95 @@ struct Waker {
 
 impl Mesh {
     /// A mesh between this many shards, with the receiving end of each.
-    pub(crate) fn new(shards: usize, limits: &Limits) -> io::Result<(Self, Vec<Inlet>)> {
-        let mut doors = Vec::with_capacity(shards);
-        let mut inlets = Vec::with_capacity(shards);
+    pub(crate) fn new(shards: usize, limits: &Limits) -> io::Result<(Self, Vec<MeshReceiver>)> {
+        let mut endpoints = Vec::with_capacity(shards);
+        let mut receivers = Vec::with_capacity(shards);
         for _ in 0..shards {
             let (sender, receiver) = bounded(limits.mesh_parcels);
             let waker = Arc::new(Waker::new()?);
             let bytes_max = limits.mesh_bytes;
-            let weight = Arc::new(Weight { bytes: AtomicUsize::new(0), bytes_max });
-            let door = Door { queue: sender, waker: Arc::clone(&waker), weight: weight.clone() };
-            doors.push(door);
-            inlets.push(Inlet { queue: receiver, waker, weight });
+            let queued = Arc::new(QueuedBytes { bytes: AtomicUsize::new(0), bytes_max });
+            let endpoint =
+                Endpoint { queue: sender, waker: Arc::clone(&waker), queued: queued.clone() };
+            endpoints.push(endpoint);
+            receivers.push(MeshReceiver { queue: receiver, waker, queued });
         }
-        Ok((Self { doors: doors.into(), drained: Arc::default(), rid: Arc::default() }, inlets))
+        Ok((
+            Self {
+                endpoints: endpoints.into(),
+                drained: Arc::default(),
+                transferred: Arc::default(),
+            },
+            receivers,
+        ))
     }
 
     /// Sends a parcel and wakes the shard if it sleeps. A full queue or an ended shard gives it
     /// back.
-    pub(crate) fn send(&self, shard: usize, parcel: Parcel) -> Result<(), SendRefused> {
-        let Some(door) = self.doors.get(shard) else {
-            return Err(SendRefused::Ended(parcel));
+    pub(crate) fn send(&self, shard: usize, message: ShardMessage) -> Result<(), SendError> {
+        let Some(endpoint) = self.endpoints.get(shard) else {
+            return Err(SendError::Ended(message));
         };
-        let bytes = parcel.request_bytes();
-        let before = door.weight.add(bytes);
+        let bytes = message.request_bytes();
+        let before = endpoint.queued.add(bytes);
         // One always passes: what is larger than all the room waits for nobody.
-        if before > 0 && before.saturating_add(bytes) > door.weight.bytes_max {
-            door.weight.take(bytes);
-            return Err(SendRefused::Full(parcel));
+        if before > 0 && before.saturating_add(bytes) > endpoint.queued.bytes_max {
+            endpoint.queued.take(bytes);
+            return Err(SendError::Full(message));
         }
-        door.queue.try_send(parcel).map_err(|e| {
-            door.weight.take(bytes);
+        endpoint.queue.try_send(message).map_err(|e| {
+            endpoint.queued.take(bytes);
             match e {
-                TrySendError::Full(parcel) => SendRefused::Full(parcel),
-                TrySendError::Disconnected(parcel) => SendRefused::Ended(parcel),
+                TrySendError::Full(message) => SendError::Full(message),
+                TrySendError::Disconnected(message) => SendError::Ended(message),
             }
         })?;
         fence(Ordering::SeqCst);
-        door.waker.wake();
+        endpoint.waker.wake();
         Ok(())
     }
 
     /// A shard has nothing under way any more. It goes on for the others until all say so.
-    pub(crate) fn note_drained(&self) {
+    pub(super) fn note_drained(&self) {
         self.drained.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub(crate) fn all_drained(&self) -> bool {
-        self.drained.load(Ordering::SeqCst) >= self.doors.len()
+    pub(super) fn all_drained(&self) -> bool {
+        self.drained.load(Ordering::SeqCst) >= self.endpoints.len()
     }
 
     /// A shard leads nothing any more that another node could lead.
-    pub(crate) fn note_rid(&self) {
-        self.rid.fetch_add(1, Ordering::SeqCst);
+    pub(super) fn note_transferred(&self) {
+        self.transferred.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub(crate) fn all_rid(&self) -> bool {
-        self.rid.load(Ordering::SeqCst) >= self.doors.len()
+    pub(super) fn all_transferred(&self) -> bool {
+        self.transferred.load(Ordering::SeqCst) >= self.endpoints.len()
     }
 
     pub(crate) fn shards(&self) -> usize {
-        self.doors.len()
+        self.endpoints.len()
     }
 }
 
 /// A parcel that could not be delivered.
-pub(crate) enum SendRefused {
+pub(crate) enum SendError {
     /// The shard has too much to do; it may be tried again.
-    Full(Parcel),
+    Full(ShardMessage),
     /// The shard has ended.
-    Ended(Parcel),
+    Ended(ShardMessage),
 }
 
-impl Inlet {
+impl MeshReceiver {
     /// The next parcel, if any.
-    pub(crate) fn take(&self) -> Option<Parcel> {
-        let parcel = self.queue.try_recv().ok()?;
-        self.weight.take(parcel.request_bytes());
-        Some(parcel)
+    pub(crate) fn take(&self) -> Option<ShardMessage> {
+        let message = self.queue.try_recv().ok()?;
+        self.queued.take(message.request_bytes());
+        Some(message)
     }
 
     /// Announces sleep. False if there is work after all: then do not sleep.
-    pub(crate) fn prepare_sleep(&self) -> bool {
+    pub(super) fn prepare_sleep(&self) -> bool {
         self.waker.sleeping.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if self.queue.is_empty() {
@@ -198,12 +206,12 @@ impl Inlet {
     }
 
     /// Says that the shard is awake: senders need not wake it.
-    pub(crate) fn woke(&self) {
+    pub(super) fn woke(&self) {
         self.waker.sleeping.store(false, Ordering::Relaxed);
     }
 }
 
-impl AsRawFd for Inlet {
+impl AsRawFd for MeshReceiver {
     fn as_raw_fd(&self) -> RawFd {
         self.waker.eventfd.as_raw_fd()
     }

@@ -24,30 +24,30 @@ use std::time::{Duration, Instant};
 
 use net::{SocketEvent, SocketId, SocketLimits, Sockets};
 
-use self::effects::{HostOutlet, Outgoing};
+use self::effects::{HostEffects, Outgoing};
 use self::handle::ShardHandle;
-use self::mesh::{Inlet, Mesh, Parcel};
+use self::mesh::{Mesh, MeshReceiver, ShardMessage};
 use self::shutdown::Shutdown;
-use self::yielding::Sharing;
+use self::yielding::YieldPolicy;
 use crate::api::protocol::ProtocolFactory;
 use crate::api::reply::{Caller, Request};
 use crate::api::request::{Outcome, RequestError};
 use crate::api::view::NodeView;
-use crate::io::catchup::{CatchUp, Wanted};
+use crate::io::catchup::{CatchUp, FetchRange};
 use crate::io::log::ShardLog;
 use crate::io::ring::{Completion, Ring, TAG_NET, TAG_WAL};
 use crate::io::snapshot::worker::Worker;
 use crate::io::storage::{GroupLog, SnapshotTable};
-use crate::shard::{Outlet, Shard};
+use crate::shard::{Effects, Shard};
 use crate::telemetry::metrics::ShardMetrics;
 use crate::telemetry::timings::Timings;
-use crate::transport::client::{Connections, Done, Surroundings};
-use crate::transport::peer::Lanes;
-use crate::transport::peer::handshake::Strangers;
+use crate::transport::client::{ClientIo, Connections, Done};
+use crate::transport::peer::PeerConnections;
+use crate::transport::peer::handshake::Handshakes;
 use crate::transport::snapshots::Transfers;
 
 /// Parcels taken per turn, so that a busy mesh does not starve the rest.
-const PARCELS_PER_TURN: usize = 1024;
+const MESSAGES_PER_TURN: usize = 1024;
 /// Rounds of outcomes that cause requests that cause outcomes, per turn.
 const ROUNDS_PER_TURN: usize = 4;
 
@@ -58,8 +58,8 @@ pub(crate) struct Host {
     ring: Ring,
     wal: ShardLog,
     sockets: Sockets,
-    lanes: Lanes,
-    strangers: Strangers,
+    peers: PeerConnections,
+    handshakes: Handshakes,
     worker: Worker,
     transfers: Transfers,
     catchup: CatchUp,
@@ -68,7 +68,7 @@ pub(crate) struct Host {
     protocol: Option<Arc<ProtocolFactory>>,
     handle: ShardHandle,
     mesh: Mesh,
-    inlet: Inlet,
+    receiver: MeshReceiver,
     view: Arc<NodeView>,
     metrics: Arc<ShardMetrics>,
     tick: Duration,
@@ -76,9 +76,9 @@ pub(crate) struct Host {
     lease_ticks: u64,
     connections_max: usize,
     /// What a client is told that is one too many.
-    farewell: &'static [u8],
+    max_clients_reply: &'static [u8],
     /// None if the shard is pinned.
-    sharing: Option<Sharing>,
+    yielding: Option<YieldPolicy>,
     shutdown: Shutdown,
     work: Work,
 }
@@ -92,7 +92,7 @@ struct Work {
     done: Vec<Done>,
     outgoing: Vec<Outgoing>,
     ticked: Instant,
-    slept: time::Slept,
+    suspended: time::SuspendClock,
     /// When the turn began.
     now: Instant,
     /// The wall clock in microseconds since 1970, read once per turn.
@@ -118,7 +118,7 @@ impl Work {
             done: Vec::new(),
             outgoing: (0..shards).map(|_| Outgoing::default()).collect(),
             ticked: Instant::now(),
-            slept: time::Slept::new(),
+            suspended: time::SuspendClock::new(),
             now: Instant::now(),
             unix_micros: time::unix_micros(),
             arrived: VecDeque::new(),
@@ -133,12 +133,12 @@ impl Work {
 
 impl Host {
     /// The sockets of a shard.
-    pub(crate) fn sockets(ring: &Ring) -> io::Result<Sockets> {
+    fn sockets(ring: &Ring) -> io::Result<Sockets> {
         Sockets::new(TAG_NET, SocketLimits::default(), &ring.submitter())
     }
 
     /// Accepts peers and clients here: shard 0 does for all, unless clients come to each.
-    pub(crate) fn listen(&mut self, peers: Option<TcpListener>, clients: Option<TcpListener>) {
+    fn listen(&mut self, peers: Option<TcpListener>, clients: Option<TcpListener>) {
         peers.map(|peers| self.sockets.listen(peers));
         self.work.client_listener = clients.map(|clients| self.sockets.listen(clients));
     }
@@ -153,16 +153,16 @@ impl Host {
             if self.advance_shutdown(now) {
                 break;
             }
-            self.give_way(now);
+            self.yield_cpu(now);
             let wait = if busy { Some(Duration::ZERO) } else { self.time_to_sleep(now) };
-            let asleep = wait != Some(Duration::ZERO) && self.inlet.prepare_sleep();
+            let asleep = wait != Some(Duration::ZERO) && self.receiver.prepare_sleep();
             let wait = if asleep { wait } else { Some(Duration::ZERO) };
             if let Err(error) = self.ring.enter(wait) {
                 tracing::error!(%error, "the ring of this shard has failed");
                 break;
             }
             if asleep {
-                self.inlet.woke();
+                self.receiver.woke();
             }
         }
         self.close();
@@ -173,7 +173,7 @@ impl Host {
         self.work.unix_micros = time::unix_micros();
         self.work.now = now;
         self.reap(now);
-        let mut busy = self.take_arrived() | self.take_parcels(now);
+        let mut busy = self.adopt_accepted() | self.receive_messages(now);
         // Read after what came in was: a lease must not serve who asked when it was over.
         self.move_time(Instant::now());
         self.with_connections(Connections::resume);
@@ -187,9 +187,9 @@ impl Host {
         }
         busy |= more || !self.work.outcomes.is_empty() || !self.work.requests.is_empty();
         busy |= self.connections.has_resumable() || self.handle.has_requests();
-        self.spread_nodes();
-        busy |= self.move_snapshots(now);
-        self.lanes.flush(now, &mut self.sockets, &self.metrics);
+        self.broadcast_nodes();
+        busy |= self.advance_transfers(now);
+        self.peers.flush(now, &mut self.sockets, &self.metrics);
         busy |= self.flush_mesh();
         self.work.timings.submitting(now, &self.metrics.stages);
         busy |= self.submit(now);
@@ -206,7 +206,7 @@ impl Host {
     fn submit(&mut self, now: Instant) -> bool {
         let log_bytes = self.metrics.wal_payload_bytes.read();
         let wal = &mut self.wal;
-        self.catchup.go_on(now, log_bytes, |Wanted { group, from, to }, bytes| {
+        self.catchup.poll(now, log_bytes, |FetchRange { group, from, to }, bytes| {
             wal.fetch(group, from, to, bytes);
         });
         let written = self.wal.write();
@@ -258,14 +258,14 @@ impl Host {
     }
 
     /// Lets `act` work with the shard and the outlet of this host.
-    pub(crate) fn with_shard<R>(
+    fn with_shard<R>(
         &mut self,
-        act: impl FnOnce(&mut Shard<GroupLog>, &mut HostOutlet<'_>) -> R,
+        act: impl FnOnce(&mut Shard<GroupLog>, &mut HostEffects<'_>) -> R,
     ) -> R {
-        let mut io = HostOutlet {
+        let mut io = HostEffects {
             index: self.index,
             wal: &mut self.wal,
-            lanes: &mut self.lanes,
+            peers: &mut self.peers,
             outcomes: &mut self.work.outcomes,
             outgoing: &mut self.work.outgoing,
             metrics: &self.metrics,
@@ -281,18 +281,15 @@ impl Host {
     }
 
     /// Lets `act` work with the client connections and what they need of this host.
-    pub(crate) fn with_connections(
-        &mut self,
-        act: impl FnOnce(&mut Connections, &mut Surroundings<'_>),
-    ) {
-        let mut around = Surroundings {
+    fn with_connections(&mut self, act: impl FnOnce(&mut Connections, &mut ClientIo<'_>)) {
+        let mut io = ClientIo {
             sockets: &mut self.sockets,
             view: &self.view,
             now: self.work.now,
             unix_micros: self.work.unix_micros,
             requests: &mut self.work.requests,
         };
-        act(&mut self.connections, &mut around);
+        act(&mut self.connections, &mut io);
     }
 
     fn turn_shard(&mut self) -> bool {
@@ -340,7 +337,7 @@ impl Host {
                     // Those of one connection mostly come together, and are handed over together.
                     let next = rest.peek().map(|(caller, _)| caller);
                     if !matches!(next, Some(Caller::Connection { key: next, .. }) if *next == key) {
-                        self.with_connections(|c, around| c.complete(key, &mut done, around));
+                        self.with_connections(|c, io| c.complete(key, &mut done, io));
                     }
                 }
                 Caller::Handle { key, .. } => self.handle.complete(key, outcome),
@@ -351,34 +348,36 @@ impl Host {
         self.work.done = done;
     }
 
-    fn take_parcels(&mut self, now: Instant) -> bool {
-        for _ in 0..PARCELS_PER_TURN {
-            let Some(parcel) = self.inlet.take() else {
+    fn receive_messages(&mut self, now: Instant) -> bool {
+        for _ in 0..MESSAGES_PER_TURN {
+            let Some(message) = self.receiver.take() else {
                 return false;
             };
-            match parcel {
-                Parcel::Requests(mut requests, since) => {
+            match message {
+                ShardMessage::Requests(mut requests, since) => {
                     self.metrics.stages.queue.record(now.saturating_duration_since(since));
                     self.work.requests.append(&mut requests);
                 }
-                Parcel::Request(request, since) => {
+                ShardMessage::Request(request, since) => {
                     self.metrics.stages.queue.record(now.saturating_duration_since(since));
                     self.work.requests.push(request);
                 }
-                Parcel::Replies(mut replies) => self.work.outcomes.append(&mut replies),
-                Parcel::Lane { fd, hello, input, secure } => {
+                ShardMessage::Replies(mut replies) => self.work.outcomes.append(&mut replies),
+                ShardMessage::PeerConnection { fd, hello, input, secure } => {
                     let socket = self.sockets.adopt(fd);
                     if let Some(secure) = secure {
                         self.sockets.secure(socket, secure);
                     }
-                    self.adopt_lane(socket, &hello, &input);
+                    self.adopt_peer(socket, &hello, &input);
                 }
-                Parcel::Connection { fd, peer } => self.adopt_client(fd, peer),
-                Parcel::Disconnect(key) => self.connections.cut_off(key, &mut self.sockets),
-                Parcel::Snapshot(news) => self.snapshot_news(*news),
-                Parcel::Nodes(nodes) => self.take_nodes(&nodes),
-                Parcel::Task(task) => (task.0)(&self.handle),
-                Parcel::Shutdown => self.begin_shutdown(now),
+                ShardMessage::Connection { fd, peer } => self.adopt_client(fd, peer),
+                ShardMessage::Disconnect(key) => {
+                    self.connections.disconnect(key, &mut self.sockets)
+                }
+                ShardMessage::Snapshot(event) => self.snapshot_news(*event),
+                ShardMessage::Nodes(nodes) => self.take_nodes(&nodes),
+                ShardMessage::Task(task) => (task.0)(&self.handle),
+                ShardMessage::Shutdown => self.begin_shutdown(now),
             }
         }
         true

@@ -10,10 +10,10 @@ use raft_core::{BootError, ConfState, Index};
 use wal::WalConfig;
 
 use super::handle::ShardHandle;
-use super::mesh::{Inlet, Mesh, Parcel, SendRefused};
-use super::recovery::{bury_leftovers, founder, take_catalogue};
+use super::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
+use super::recovery::{delete_destroyed, load_catalogue, replica_factory};
 use super::shutdown::Shutdown;
-use super::yielding::Sharing;
+use super::yielding::YieldPolicy;
 use super::{Host, Work};
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
@@ -25,14 +25,14 @@ use crate::io::identity::Identity;
 use crate::io::log;
 use crate::io::log::ShardLog;
 use crate::io::ring::{Ring, TAG_WAL};
-use crate::io::snapshot::dir::Folder;
+use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::snapshot::restore::restore;
 use crate::io::snapshot::worker::Worker;
 use crate::io::storage::{GroupLog, SnapshotTable};
-use crate::shard::{LeftOut, Origin, Shard, core_config, limits};
+use crate::shard::{InactiveReplica, Origin, Shard, core_config, limits};
 use crate::transport::client::Connections;
-use crate::transport::peer::Lanes;
-use crate::transport::peer::handshake::Strangers;
+use crate::transport::peer::PeerConnections;
+use crate::transport::peer::handshake::Handshakes;
 use crate::transport::snapshots::Transfers;
 
 /// Configurations that are looked for to be shared: a cluster has few that are the same in many
@@ -40,13 +40,13 @@ use crate::transport::snapshots::Transfers;
 const CONFS_SHARED_MAX: usize = 64;
 
 /// What a shard's thread starts from.
-pub(crate) struct ShardSeed {
+pub(crate) struct ShardInit {
     pub(crate) index: usize,
     pub(crate) config: Arc<EngineConfig>,
     pub(crate) identity: Identity,
     pub(crate) view: Arc<NodeView>,
     pub(crate) mesh: Mesh,
-    pub(crate) inlet: Inlet,
+    pub(crate) receiver: MeshReceiver,
     pub(crate) machines: Arc<MachineFactory>,
     pub(crate) protocol: Option<Arc<ProtocolFactory>>,
     /// Its own, for peers and for clients.
@@ -56,14 +56,14 @@ pub(crate) struct ShardSeed {
 }
 
 /// Recovers the log of a shard and puts its parts together.
-pub(crate) fn open_shard(seed: ShardSeed) -> Result<Host, StartError> {
-    let ShardSeed {
+pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
+    let ShardInit {
         index,
         config,
         identity,
         view,
         mesh,
-        inlet,
+        receiver,
         machines,
         protocol,
         listeners,
@@ -71,7 +71,7 @@ pub(crate) fn open_shard(seed: ShardSeed) -> Result<Host, StartError> {
         client_tls,
     } = seed;
     let now = Instant::now();
-    let ring = Ring::new(&inlet).map_err(StartError::Uring)?;
+    let ring = Ring::new(&receiver).map_err(StartError::Uring)?;
     let sockets = Host::sockets(&ring).map_err(StartError::Uring)?;
     let (mut wal, mut recovered) =
         ShardLog::open(wal_config(index, &config, identity), config.log_sync)
@@ -88,16 +88,16 @@ pub(crate) fn open_shard(seed: ShardSeed) -> Result<Host, StartError> {
         "log recovered"
     );
     let mut wal = wal;
-    let catalogue = take_catalogue(index, &config, &mut wal, &recovered)?;
+    let catalogue = load_catalogue(index, &config, &mut wal, &recovered)?;
     let mut shard = Shard::new(index, limits(&config), Arc::clone(&view));
     shard.remember(&catalogue);
     shard.coalesce_heartbeats(&config, identity.incarnation);
     let make = Arc::clone(&machines);
     shard.set_machines(Rc::new(move |group| make(group)));
     let path = config.data.join(format!("core-{index:03}")).join("snapshots");
-    let folder = Folder::open(path.clone())
+    let dir = SnapshotDir::open(path.clone())
         .map_err(|error| StartError::Folder { path: path.clone(), error })?;
-    let found = folder.list().map_err(|error| StartError::Folder { path, error })?;
+    let found = dir.list().map_err(|error| StartError::Folder { path, error })?;
     let snapshots = SnapshotTable::default();
     let mut confs: Vec<Rc<ConfState>> = Vec::new();
     for origin in catalogue.origins().cloned() {
@@ -107,18 +107,18 @@ pub(crate) fn open_shard(seed: ShardSeed) -> Result<Host, StartError> {
         let conf = shared(&mut confs, conf);
         let storage =
             || GroupLog::new(wal.reader(), group, hard, Rc::clone(&conf), Rc::clone(&snapshots));
-        let left_out = |corrupt| {
-            LeftOut::new(config.node, (hard, ConfState::clone(&conf)), &storage(), corrupt)
+        let inactive = |corrupt| {
+            InactiveReplica::new(config.node, (hard, ConfState::clone(&conf)), &storage(), corrupt)
         };
         if lost.contains(&group) {
-            shard.leave_out(group, left_out(true), machines(group));
+            shard.add_inactive(group, inactive(true), machines(group));
             continue;
         }
         // A file that was being installed when the node ended, on a disk that had nothing before:
         // the log does not know of it, nor do the promises that a lost disk had made.
         let begun = conf.voters.len() < 2 || wal.reader().last_index(group) > Index(0);
         let known = found.get(&group).filter(|_| begun).map(Vec::as_slice).unwrap_or_default();
-        let machine = match restore(&folder, group, known, &*machines) {
+        let machine = match restore(&dir, group, known, &*machines) {
             Some((machine, meta)) => {
                 snapshots.borrow_mut().insert(group, meta);
                 machine
@@ -139,38 +139,44 @@ pub(crate) fn open_shard(seed: ShardSeed) -> Result<Host, StartError> {
                 error: BootError::SnapshotGap { snapshot, first },
             }) => {
                 tracing::error!(
-                    group = %id, %snapshot, log_begins_at = %first, folder = %folder,
+                    group = %id, %snapshot, log_begins_at = %first, dir = %dir,
                     "the replica of this group does not run: its log begins behind the newest \
                      snapshot that can be read, and nothing here holds what came before. The other \
                      groups run. It runs again when its leader has sent it a snapshot; without a \
                      leader, stop this node, copy the newest file of this group from the same \
                      folder of another node into this one, and start again"
                 );
-                shard.leave_out(group, left_out(false), machines(group));
+                shard.add_inactive(group, inactive(false), machines(group));
             }
             created => created?,
         }
         shard.begin_replay(group, |applied| wal.reader().rest(group, applied));
         shard.members_changed(group);
     }
-    bury_leftovers(index, &catalogue, &mut wal, &recovered, &folder, &found)?;
-    shard.set_replica_factory(founder(&config, &wal, &snapshots));
-    let worker = start_worker(index, &config, mesh.clone(), folder)?;
+    delete_destroyed(index, &catalogue, &mut wal, &recovered, &dir, &found)?;
+    shard.set_replica_factory(replica_factory(&config, &wal, &snapshots));
+    let worker = start_worker(index, &config, mesh.clone(), dir)?;
     let own = own_hello(index, &config, identity);
-    let lanes =
-        Lanes::new(own, &view.nodes(), &config.limits, tls.clone(), &view.shards()[index], now);
+    let peers = PeerConnections::new(
+        own,
+        &view.nodes(),
+        &config.limits,
+        tls.clone(),
+        &view.shards()[index],
+        now,
+    );
     let mut host = Host {
         index,
         shard,
         ring,
         wal,
         sockets,
-        strangers: Strangers::new(tls),
+        handshakes: Handshakes::new(tls),
         worker,
         transfers: Transfers::new(config.snapshot_bytes_per_second),
         catchup: CatchUp::default(),
         snapshots,
-        lanes,
+        peers,
         connections: Connections::new(
             index,
             config.limits.clone(),
@@ -182,14 +188,14 @@ pub(crate) fn open_shard(seed: ShardSeed) -> Result<Host, StartError> {
         shutdown: Shutdown::Running,
         work: Work::new(mesh.shards()),
         mesh,
-        inlet,
+        receiver,
         metrics: Arc::clone(&view.shards()[index]),
         view,
         tick: config.tick,
         lease_ticks: config.lease_ticks(),
         connections_max: config.limits.connections,
-        farewell: config.client_farewell,
-        sharing: (!config.pin).then(|| Sharing::new(Instant::now())),
+        max_clients_reply: config.client_farewell,
+        yielding: (!config.pin).then(|| YieldPolicy::new(Instant::now())),
     };
     host.listen(listeners.0, listeners.1);
     Ok(host)
@@ -212,15 +218,15 @@ fn start_worker(
     index: usize,
     config: &EngineConfig,
     mesh: Mesh,
-    folder: Folder,
+    dir: SnapshotDir,
 ) -> Result<Worker, StartError> {
-    let report = move |news| match mesh.send(index, Parcel::Snapshot(news)) {
-        Err(SendRefused::Full(Parcel::Snapshot(news))) => Some(news),
+    let report = move |event| match mesh.send(index, ShardMessage::Snapshot(event)) {
+        Err(SendError::Full(ShardMessage::Snapshot(event))) => Some(event),
         _ => None,
     };
     let name = format!("n{}-snap-{index}", config.node);
     let bytes_max = config.limits.snapshot_file_bytes;
-    Worker::start(name, folder, bytes_max, report)
+    Worker::start(name, dir, bytes_max, report)
         .map_err(|error| StartError::Thread(error.to_string()))
 }
 

@@ -10,13 +10,13 @@ use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::nodes::NodeTable;
 use crate::api::view::shard_of;
-use crate::io::snapshot::dir::Folder;
+use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::storage::{GroupLog, SnapshotTable};
-use crate::shard::{CATALOGUE, Catalogue, Founder, core_config};
+use crate::shard::{CATALOGUE, Catalogue, ReplicaFactory, core_config};
 
 /// What the records of a shard say of its replicas. The first start takes over what the
 /// configuration says, and later ones go by the records alone.
-pub(crate) fn take_catalogue(
+pub(crate) fn load_catalogue(
     index: usize,
     config: &EngineConfig,
     wal: &mut Wal,
@@ -53,12 +53,12 @@ pub(crate) fn take_catalogue(
 }
 
 /// A crash may have come between a tombstone and what it stands for.
-pub(crate) fn bury_leftovers(
+pub(crate) fn delete_destroyed(
     index: usize,
     catalogue: &Catalogue,
     wal: &mut Wal,
     recovered: &Recovered,
-    folder: &Folder,
+    dir: &SnapshotDir,
     snapshots: &BTreeMap<GroupId, Vec<Index>>,
 ) -> Result<(), StartError> {
     for group in recovered.groups.keys().filter(|group| catalogue.is_dead(**group)) {
@@ -66,7 +66,7 @@ pub(crate) fn bury_leftovers(
         deleted.map_err(|error| StartError::Append { shard: index, error })?;
     }
     for group in snapshots.keys().filter(|group| catalogue.is_dead(**group)) {
-        if let Err(error) = folder.remove_group(*group) {
+        if let Err(error) = dir.remove_group(*group) {
             tracing::warn!(%group, %error, "snapshots of a destroyed group stay");
         }
     }
@@ -74,11 +74,11 @@ pub(crate) fn bury_leftovers(
 }
 
 /// Makes replicas at run time.
-pub(crate) fn founder(
+pub(crate) fn replica_factory(
     config: &EngineConfig,
     wal: &Wal,
     snapshots: &SnapshotTable,
-) -> Rc<Founder<GroupLog>> {
+) -> Rc<ReplicaFactory<GroupLog>> {
     // Not the settings of the node themselves: they name every group it began with.
     let core = core_config(config, GroupId(0));
     let reader = wal.reader();

@@ -40,7 +40,8 @@ impl Host {
     /// Starts the shutdown. Requests are served until every shard has transferred its leaders.
     pub(super) fn begin_shutdown(&mut self, now: Instant) {
         self.shard.drain_leaders();
-        let redirect = if self.shard.can_hand_over() { REDIRECT_PERIOD } else { Duration::ZERO };
+        let redirect =
+            if self.shard.can_transfer_leaders() { REDIRECT_PERIOD } else { Duration::ZERO };
         self.shutdown = Shutdown::Transferring { deadline: now + TRANSFER_TIMEOUT, redirect };
     }
 
@@ -63,7 +64,7 @@ impl Host {
                 Transferring { deadline, .. }
                 | Redirecting { deadline, .. }
                 | Transferred { deadline }
-                    if now < deadline && self.shard.can_hand_over() =>
+                    if now < deadline && self.shard.can_transfer_leaders() =>
                 {
                     return false;
                 }
@@ -71,11 +72,11 @@ impl Host {
                     Redirecting { deadline, until: now + redirect }
                 }
                 Redirecting { deadline, until } if now >= until => {
-                    self.mesh.note_rid();
+                    self.mesh.note_transferred();
                     Transferred { deadline }
                 }
                 Redirecting { deadline, .. } | Transferred { deadline }
-                    if self.mesh.all_rid() || now >= deadline + REDIRECT_PERIOD =>
+                    if self.mesh.all_transferred() || now >= deadline + REDIRECT_PERIOD =>
                 {
                     Draining { deadline: now + DRAIN_TIMEOUT }
                 }
@@ -100,7 +101,7 @@ impl Host {
             self.work.outgoing.iter().all(Outgoing::is_empty) && self.work.outcomes.is_empty();
         let done =
             self.shard.pending_requests() == 0 && answered && sent && self.wal.in_flight() == 0;
-        done && !self.connections.is_telling(self.work.now)
+        done && !self.connections.is_sending_replies(self.work.now)
     }
 
     /// Ends: tells who still waits, closes the log and every socket, and leaves nothing to the

@@ -6,8 +6,8 @@ use net::{Answer, Bulk};
 use raft_core::NodeId;
 
 use super::Host;
-use crate::shard::{Arrived, OPERATOR, SnapshotJob, SnapshotNews};
-use crate::transport::snapshots::Deed;
+use crate::shard::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
+use crate::transport::snapshots::Action;
 
 /// How often the sender of a snapshot hears that it is being restored; it gives up on one that it
 /// has heard nothing of for much longer.
@@ -15,39 +15,39 @@ const REMIND_EVERY: Duration = Duration::from_secs(5);
 
 impl Host {
     /// What became of work on snapshot files.
-    pub(crate) fn snapshot_news(&mut self, news: SnapshotNews) {
+    pub(super) fn snapshot_news(&mut self, event: SnapshotEvent) {
         let now = self.work.now;
-        match news {
-            SnapshotNews::ToSend { to, group, index, file_bytes, offset, data }
+        match event {
+            SnapshotEvent::ToSend { to, group, index, file_bytes, offset, data }
                 if to != OPERATOR =>
             {
                 self.transfers.read(to, (group, index), file_bytes, offset, data, now);
             }
-            SnapshotNews::Kept { from, group, last, next } => {
+            SnapshotEvent::Kept { from, group, last, next } => {
                 // If the lane is gone the sender knows.
-                self.lanes.push_bulk(from, &Bulk::Answer(Answer { group, last, next }));
+                self.peers.push_bulk(from, &Bulk::Answer(Answer { group, last, next }));
             }
-            news => self.with_shard(|shard, io| shard.snapshot_news(news, io)),
+            event => self.with_shard(|shard, io| shard.snapshot_news(event, io)),
         }
     }
 
     /// What bulk frames of a node have brought.
-    pub(crate) fn take_bulk(&mut self, from: NodeId) {
-        while let Some(bulk) = self.lanes.next_bulk(from) {
+    pub(super) fn take_bulk(&mut self, from: NodeId) {
+        while let Some(bulk) = self.peers.next_bulk(from) {
             match bulk {
-                Bulk::Note(bytes) => self.take_note(from, &bytes),
+                Bulk::Note(bytes) => self.receive_control(from, &bytes),
                 Bulk::Answer(answer) => self.transfers.answered(from, &answer, self.work.now),
                 Bulk::Piece(piece) => {
                     let group = piece.group;
-                    self.shard.past_comes(group);
+                    self.shard.defer_snapshot_request(group);
                     if !self.shard.takes_snapshots(group) {
                         self.metrics.peers_refused.add(1);
                         tracing::debug!(%group, %from, "a piece of a snapshot is refused");
-                    } else if self.shard.is_over(group, piece.term) {
+                    } else if self.shard.is_stale_term(group, piece.term) {
                         // Two who send at once would each undo what the other one did.
                         let last = piece.snapshot.last;
                         let answer = Bulk::Answer(Answer { group, last, next: None });
-                        self.lanes.push_bulk(from, &answer);
+                        self.peers.push_bulk(from, &answer);
                     } else if !self.worker.send(SnapshotJob::Keep { from, piece }) {
                         // The sender waits for the answer in vain and begins again.
                         tracing::warn!(%group, %from, "a piece of a snapshot is dropped");
@@ -58,50 +58,50 @@ impl Host {
     }
 
     /// Moves the snapshots on that are on their way to others. True if that woke a group.
-    pub(crate) fn move_snapshots(&mut self, now: Instant) -> bool {
-        self.speak_of_snapshots(now);
+    pub(super) fn advance_transfers(&mut self, now: Instant) -> bool {
+        self.report_restores(now);
         self.transfers.advance_to(now);
         let mut woken = false;
         loop {
-            let deeds = self.transfers.take_deeds();
-            if deeds.is_empty() {
+            let actions = self.transfers.take_actions();
+            if actions.is_empty() {
                 return woken;
             }
-            for deed in deeds {
-                woken |= matches!(deed, Deed::Tell(..));
-                self.do_deed(deed);
+            for action in actions {
+                woken |= matches!(action, Action::Report(..));
+                self.run_action(action);
             }
         }
     }
 
-    fn do_deed(&mut self, deed: Deed) {
-        match deed {
-            Deed::Job(job) => {
+    fn run_action(&mut self, action: Action) {
+        match action {
+            Action::Job(job) => {
                 // What is not read now is given up when its time is over.
                 if !self.worker.send(job) {
                     tracing::error!("the snapshot thread has ended: nothing is sent");
                 }
             }
-            Deed::Send(to, bulk) => {
+            Action::Send(to, bulk) => {
                 if let Bulk::Piece(piece) = &bulk {
                     self.metrics.snapshot_bytes_sent.add(piece.data.len() as u64);
                 }
-                if !self.lanes.push_bulk(to, &bulk) {
+                if !self.peers.push_bulk(to, &bulk) {
                     self.transfers.lost(to);
                 }
             }
-            Deed::Tell(group, to, status) => {
+            Action::Report(group, to, status) => {
                 self.shard.report_snapshot(group, to, status);
             }
         }
     }
 
     /// Tells senders which snapshots cannot be restored and, now and then, which still are.
-    fn speak_of_snapshots(&mut self, now: Instant) {
+    fn report_restores(&mut self, now: Instant) {
         let refused = self.shard.take_rejected_snapshots();
         for Arrived { from, group, meta, .. } in refused {
             let answer = Answer { group, last: meta.last, next: None };
-            self.lanes.push_bulk(from, &Bulk::Answer(answer));
+            self.peers.push_bulk(from, &Bulk::Answer(answer));
         }
         if self.work.remind_at.is_some_and(|at| now < at) {
             return;
@@ -110,7 +110,7 @@ impl Host {
         for Arrived { from, group, meta, file_bytes, .. } in self.shard.pending_snapshots() {
             self.work.remind_at = Some(now + REMIND_EVERY);
             let answer = Answer { group: *group, last: meta.last, next: Some(*file_bytes) };
-            self.lanes.push_bulk(*from, &Bulk::Answer(answer));
+            self.peers.push_bulk(*from, &Bulk::Answer(answer));
         }
     }
 }

@@ -16,7 +16,7 @@ impl Host {
         let passed = now.saturating_duration_since(self.work.ticked).as_nanos() / nanos;
         let passed = u64::try_from(passed).unwrap_or(u64::MAX);
         // Nor may a lease outlast a sleep in which this clock stood still.
-        let woke = self.lease_ticks > 0 && self.work.slept.has_grown(slept(), self.tick);
+        let woke = self.lease_ticks > 0 && self.work.suspended.has_grown(suspended(), self.tick);
         let passed = if woke { u64::MAX } else { passed };
         let step = passed.min(ticks_per_turn(self.lease_ticks));
         self.work.ticked = if passed > step {
@@ -25,16 +25,16 @@ impl Host {
             self.work.ticked + self.tick * u32::try_from(step).unwrap_or(u32::MAX)
         };
         self.shard.advance_to(Tick(self.shard.now().0 + step));
-        self.lanes.advance_to(now, &mut self.sockets);
-        while let Some(peer) = self.lanes.take_lost() {
-            self.lane_is_down(peer);
+        self.peers.advance_to(now, &mut self.sockets);
+        while let Some(peer) = self.peers.take_lost() {
+            self.peer_disconnected(peer);
         }
-        self.strangers.advance_to(now, &mut self.sockets);
+        self.handshakes.advance_to(now, &mut self.sockets);
     }
 
     pub(super) fn time_to_sleep(&self, now: Instant) -> Option<Duration> {
         // A node that is alone misses nobody.
-        let alone = !self.lanes.has_peers();
+        let alone = !self.peers.has_peers();
         let longest = if alone { 1_000_000 } else { ticks_asleep(self.lease_ticks) };
         let raft = self.shard.next_deadline().map(|at| {
             let ticks = at.0.saturating_sub(self.shard.now().0).min(longest);
@@ -43,8 +43,8 @@ impl Host {
         let deadlines = [
             raft,
             self.wal.next_deadline(),
-            self.lanes.next_deadline(),
-            self.strangers.next_deadline(),
+            self.peers.next_deadline(),
+            self.handshakes.next_deadline(),
             self.transfers.next_deadline(),
             self.catchup.next_deadline(),
             self.work.remind_at,
@@ -59,11 +59,11 @@ impl Host {
 
 /// How long the machine had slept when somebody looked last.
 #[derive(Debug)]
-pub(super) struct Slept(Duration);
+pub(super) struct SuspendClock(Duration);
 
-impl Slept {
+impl SuspendClock {
     pub(super) fn new() -> Self {
-        Self(slept())
+        Self(suspended())
     }
 
     /// Whether it has slept since. What is shorter than `least` may be the time between two looks
@@ -76,7 +76,7 @@ impl Slept {
 }
 
 /// How long the machine has slept since its start: meanwhile one of two clocks stands still.
-fn slept() -> Duration {
+fn suspended() -> Duration {
     let read = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
     // In this order it is never found to be longer than it was.
     let all = read(ClockId::Boottime);
@@ -112,10 +112,10 @@ mod tests {
     #[test]
     fn a_sleep_is_noticed_once() {
         let (ms, tick) = (Duration::from_millis, Duration::from_millis(10));
-        let mut slept = Slept(ms(100));
-        assert!(!slept.has_grown(ms(99), tick));
-        assert!(!slept.has_grown(ms(110), tick), "time passes between two looks");
-        assert!(slept.has_grown(ms(400), tick));
-        assert!(!slept.has_grown(ms(400), tick));
+        let mut suspended = SuspendClock(ms(100));
+        assert!(!suspended.has_grown(ms(99), tick));
+        assert!(!suspended.has_grown(ms(110), tick), "time passes between two looks");
+        assert!(suspended.has_grown(ms(400), tick));
+        assert!(!suspended.has_grown(ms(400), tick));
     }
 }

@@ -19,11 +19,11 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// When a shard gives way.
 #[derive(Debug)]
-pub(crate) struct Sharing {
+pub(crate) struct YieldPolicy {
     not_before: Instant,
 }
 
-impl Sharing {
+impl YieldPolicy {
     pub(crate) fn new(now: Instant) -> Self {
         Self { not_before: now }
     }
@@ -44,12 +44,12 @@ impl Sharing {
 impl Host {
     /// At the end of a turn: submits what that has queued, and lets run who waits for this
     /// processor.
-    pub(super) fn give_way(&mut self, now: Instant) {
-        let Some(sharing) = &mut self.sharing else { return };
-        if sharing.is_due(self.connections.outstanding(), now) && self.ring.submit() {
+    pub(super) fn yield_cpu(&mut self, now: Instant) {
+        let Some(yielding) = &mut self.yielding else { return };
+        if yielding.is_due(self.connections.outstanding(), now) && self.ring.submit() {
             let left = Instant::now();
             std::thread::yield_now();
-            sharing.note(left, left.elapsed());
+            yielding.note(left, left.elapsed());
         }
     }
 }
@@ -61,12 +61,12 @@ mod tests {
     #[test]
     fn nobody_is_given_way_again_who_keeps_the_processor() {
         let (start, ms) = (Instant::now(), Duration::from_millis);
-        let mut sharing = Sharing::new(start);
-        sharing.note(start, ms(1));
-        assert!(sharing.is_due(10, start + ms(1)) && !sharing.is_due(1, start + ms(1)));
-        sharing.note(start, ms(4));
-        assert!(!sharing.is_due(10, start + ms(80)) && sharing.is_due(10, start + ms(90)));
-        sharing.note(start, ms(5000));
-        assert!(sharing.is_due(10, start + ms(5200)));
+        let mut yielding = YieldPolicy::new(start);
+        yielding.note(start, ms(1));
+        assert!(yielding.is_due(10, start + ms(1)) && !yielding.is_due(1, start + ms(1)));
+        yielding.note(start, ms(4));
+        assert!(!yielding.is_due(10, start + ms(80)) && yielding.is_due(10, start + ms(90)));
+        yielding.note(start, ms(5000));
+        assert!(yielding.is_due(10, start + ms(5200)));
     }
 }

@@ -25,7 +25,7 @@ const GROWTH_MAX: u64 = READ_BYTES_MAX / 4;
 
 /// Entries of a group, the first and the last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct FetchRange {
     pub(crate) group: GroupId,
     pub(crate) from: Index,
     pub(crate) to: Index,
@@ -52,25 +52,25 @@ pub(crate) struct CatchUp {
 
 impl CatchUp {
     /// A leader needs entries for a follower. It asks again for the same when others have come.
-    pub(crate) fn want(&mut self, wanted: Wanted) {
+    pub(crate) fn want(&mut self, wanted: FetchRange) {
         self.waiting.insert((wanted.group, wanted.from), wanted.to);
     }
 
-    fn take_next(&mut self) -> Option<Wanted> {
+    fn take_next(&mut self) -> Option<FetchRange> {
         let after = self.waiting.range((self.next, Index(0))..).next();
         let end = *after.or_else(|| self.waiting.first_key_value())?.0;
         let to = self.waiting.remove(&end)?;
         self.next = GroupId(end.0.0.saturating_add(1));
-        Some(Wanted { group: end.0, from: end.1, to })
+        Some(FetchRange { group: end.0, from: end.1, to })
     }
 
     /// Has the next entries read, so many bytes of each group, when their time has come.
     /// `log_bytes` is what was ever appended.
-    pub(crate) fn go_on(
+    pub(crate) fn poll(
         &mut self,
         now: Instant,
         log_bytes: u64,
-        mut read: impl FnMut(Wanted, u64),
+        mut read: impl FnMut(FetchRange, u64),
     ) {
         let grows = log_bytes >= self.log_bytes + GROWTH_MAX;
         let rests = !grows && self.rests_until.is_some_and(|until| now < until);
@@ -96,7 +96,7 @@ impl CatchUp {
         }
     }
 
-    /// When [`CatchUp::go_on`] has something to do, if no read ends before.
+    /// When [`CatchUp::poll`] has something to do, if no read ends before.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.rests_until.filter(|_| self.reading.is_empty() && !self.waiting.is_empty())
     }
@@ -106,14 +106,14 @@ impl CatchUp {
 mod tests {
     use super::*;
 
-    fn wanted(group: u64, from: u64) -> Wanted {
-        Wanted { group: GroupId(group), from: Index(from), to: Index(from + 9) }
+    fn wanted(group: u64, from: u64) -> FetchRange {
+        FetchRange { group: GroupId(group), from: Index(from), to: Index(from + 9) }
     }
 
     /// What is read now, and how much of each.
-    fn go_on(catchup: &mut CatchUp, now: Instant, log_bytes: u64) -> Vec<(Wanted, u64)> {
+    fn poll(catchup: &mut CatchUp, now: Instant, log_bytes: u64) -> Vec<(FetchRange, u64)> {
         let mut begun = Vec::new();
-        catchup.go_on(now, log_bytes, |wanted, bytes| begun.push((wanted, bytes)));
+        catchup.poll(now, log_bytes, |wanted, bytes| begun.push((wanted, bytes)));
         begun
     }
 
@@ -125,17 +125,17 @@ mod tests {
             catchup.want(wanted(group, 10));
         }
         let half = READ_BYTES_MAX / 2;
-        assert_eq!(go_on(&mut catchup, start, 0), [(wanted(1, 10), half), (wanted(2, 10), half)]);
+        assert_eq!(poll(&mut catchup, start, 0), [(wanted(1, 10), half), (wanted(2, 10), half)]);
         catchup.read(GroupId(3), after(1));
         catchup.read(GroupId(2), after(1));
         catchup.want(wanted(2, 20));
-        assert_eq!((go_on(&mut catchup, after(1), 0), catchup.next_deadline()), (vec![], None));
+        assert_eq!((poll(&mut catchup, after(1), 0), catchup.next_deadline()), (vec![], None));
         catchup.read(GroupId(1), after(2));
         assert_eq!(catchup.next_deadline(), Some(after(18)));
-        assert_eq!(go_on(&mut catchup, after(17), 0), []);
-        assert_eq!(go_on(&mut catchup, after(18), 0), [(wanted(2, 20), READ_BYTES_MAX)]);
+        assert_eq!(poll(&mut catchup, after(17), 0), []);
+        assert_eq!(poll(&mut catchup, after(18), 0), [(wanted(2, 20), READ_BYTES_MAX)]);
         catchup.read(GroupId(2), after(1018));
-        assert_eq!((go_on(&mut catchup, after(2000), 0), catchup.next_deadline()), (vec![], None));
+        assert_eq!((poll(&mut catchup, after(2000), 0), catchup.next_deadline()), (vec![], None));
         catchup.want(wanted(2, 30));
         assert_eq!(catchup.next_deadline(), Some(after(1068)));
     }
@@ -147,7 +147,7 @@ mod tests {
         let mut rounds = 0;
         while catchup.next_deadline().is_some() || rounds == 0 {
             let now = now + rounds * REST_MAX;
-            for (wanted, _) in go_on(&mut catchup, now, 0) {
+            for (wanted, _) in poll(&mut catchup, now, 0) {
                 catchup.read(wanted.group, now);
             }
             rounds += 1;
@@ -160,7 +160,7 @@ mod tests {
         let (mut catchup, now) = (CatchUp::default(), Instant::now());
         (1..=2 * READS_MAX as u64).for_each(|group| catchup.want(wanted(group, 1)));
         for _ in 0..2 {
-            for (Wanted { group, from, .. }, _) in go_on(&mut catchup, now, 0) {
+            for (FetchRange { group, from, .. }, _) in poll(&mut catchup, now, 0) {
                 assert_eq!(from, Index(1), "group {group} has its second turn too early");
                 catchup.read(group, now);
                 catchup.want(wanted(group.0, 2));
@@ -174,10 +174,10 @@ mod tests {
         let mut log_bytes = 1 << 40;
         for from in 1..=5 {
             catchup.want(wanted(1, from));
-            assert_eq!(go_on(&mut catchup, now, log_bytes).len(), 1);
+            assert_eq!(poll(&mut catchup, now, log_bytes).len(), 1);
             catchup.read(GroupId(1), now + Duration::from_millis(5));
             catchup.want(wanted(1, from + 1));
-            assert_eq!(go_on(&mut catchup, now, log_bytes + GROWTH_MAX - 1), []);
+            assert_eq!(poll(&mut catchup, now, log_bytes + GROWTH_MAX - 1), []);
             log_bytes += GROWTH_MAX;
         }
     }

@@ -65,7 +65,7 @@ impl Record {
         )
     }
 
-    fn whose(&self) -> String {
+    fn owner(&self) -> String {
         format!("node {} of cluster {:032x}", self.node, self.cluster)
     }
 }
@@ -129,9 +129,9 @@ pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
             let same = |f: &Record| (f.cluster, f.node) == (record.cluster, record.node);
             let Some(before) = found.as_ref().filter(|f| same(f)) else {
                 let found =
-                    found.map_or_else(|| format!("nobody ({FILE} is damaged)"), |f| f.whose());
+                    found.map_or_else(|| format!("nobody ({FILE} is damaged)"), |f| f.owner());
                 let path = config.data.clone();
-                return Err(StartError::Foreign { path, found, expected: record.whose() });
+                return Err(StartError::Foreign { path, found, expected: record.owner() });
             };
             if before.shards != record.shards {
                 let (found, expected) = (before.shards, record.shards);
@@ -146,7 +146,7 @@ pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
     }
     // Before the file by which a folder counts as begun.
     keep_key_groups(config)?;
-    write_whole(&config.data, &record.format()).map_err(failed)?;
+    replace_atomically(&config.data, &record.format()).map_err(failed)?;
     Ok(Identity { store: record.store, incarnation: record.incarnation })
 }
 
@@ -154,15 +154,15 @@ pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
 ///
 /// The two change places, so that there is always a second file that already has its space: a node
 /// must start on a full disk.
-fn write_whole(folder: &Path, text: &str) -> io::Result<()> {
-    let (whole, aside) = (folder.join(FILE), folder.join(SPARE));
+fn replace_atomically(dir: &Path, text: &str) -> io::Result<()> {
+    let (whole, aside) = (dir.join(FILE), dir.join(SPARE));
     write_in_place(&aside, text)?;
     if renameat_with(CWD, &aside, CWD, &whole, RenameFlags::EXCHANGE).is_err() {
         // There is none yet, or the file system cannot do that.
         fs::rename(&aside, &whole)?;
         write_in_place(&aside, text)?;
     }
-    File::open(folder)?.sync_all()
+    File::open(dir)?.sync_all()
 }
 
 /// Writes a text over what the file holds, which keeps its space.
@@ -196,15 +196,15 @@ mod tests {
 
     #[test]
     fn a_folder_remembers_over_how_many_groups_it_spreads_keys() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let spread =
-            |key_groups| EngineConfig { key_groups, ..EngineConfig::single(folder.path(), 1) };
-        assert_eq!(key_groups_of(folder.path()), None);
+            |key_groups| EngineConfig { key_groups, ..EngineConfig::single(dir.path(), 1) };
+        assert_eq!(key_groups_of(dir.path()), None);
         open(&spread(0)).unwrap();
-        assert_eq!(key_groups_of(folder.path()), Some(0), "as one of an earlier version");
+        assert_eq!(key_groups_of(dir.path()), Some(0), "as one of an earlier version");
         open(&spread(6)).unwrap();
         open(&spread(6)).unwrap();
-        assert_eq!(key_groups_of(folder.path()), Some(6));
+        assert_eq!(key_groups_of(dir.path()), Some(6));
         for other in [0, 8] {
             let error = open(&spread(other)).unwrap_err().to_string();
             assert!(error.contains("set it to 6"), "{error}");
@@ -213,26 +213,23 @@ mod tests {
 
     #[test]
     fn a_folder_remembers_its_node() {
-        let folder = tempfile::tempdir().unwrap();
-        let config = EngineConfig::single(folder.path(), 1);
+        let dir = tempfile::tempdir().unwrap();
+        let config = EngineConfig::single(dir.path(), 1);
         let first = open(&config).unwrap();
         let second = open(&config).unwrap();
         assert_eq!(first.store, second.store);
         assert!(second.incarnation > first.incarnation);
         // What the last run left aside is written over, not made anew.
-        let spare = fs::metadata(folder.path().join(SPARE)).unwrap().ino();
+        let spare = fs::metadata(dir.path().join(SPARE)).unwrap().ino();
         open(&config).unwrap();
-        assert_eq!(fs::metadata(folder.path().join(FILE)).unwrap().ino(), spare);
+        assert_eq!(fs::metadata(dir.path().join(FILE)).unwrap().ino(), spare);
         let other = EngineConfig { cluster_id: 5, ..config.clone() };
         assert!(matches!(open(&other), Err(StartError::Foreign { .. })));
         let other = EngineConfig { shards: 2, ..config.clone() };
         let error = open(&other).unwrap_err().to_string();
         assert!(error.contains("a log for each of 1") && error.contains("say 2"), "{error}");
-        assert_eq!(
-            (shards_of(folder.path()), shards_of(&folder.path().join("new"))),
-            (Some(1), None)
-        );
-        fs::write(folder.path().join(FILE), "scribble").unwrap();
+        assert_eq!((shards_of(dir.path()), shards_of(&dir.path().join("new"))), (Some(1), None));
+        fs::write(dir.path().join(FILE), "scribble").unwrap();
         assert!(open(&config).unwrap_err().to_string().contains("damaged"));
     }
 }

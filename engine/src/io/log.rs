@@ -55,7 +55,7 @@ pub(crate) fn warn_of_known_faults(data: &Path) {
     }
     if options_of(data).is_some_and(|options| options.lines().any(|line| line == "fast_commit")) {
         tracing::warn!(
-            folder = %data.display(),
+            dir = %data.display(),
             "this ext4 file system has fast commits, which are known to lose what was flushed: \
              turn them off with `tune2fs -O ^fast_commit`"
         );
@@ -133,7 +133,7 @@ impl ShardLog {
             }
         }
         tracing::warn!(
-            folder = %config.dir.display(),
+            dir = %config.dir.display(),
             "the log is written through the page cache, and its shard waits for every flush: that \
              is slow, and on a file system in memory nothing survives the machine; put the data \
              folder on ext4 or xfs on a local disk"

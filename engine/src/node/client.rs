@@ -13,8 +13,8 @@ use crate::api::admin::AdminOp;
 use crate::api::reply::{ClientReply, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::NodeView;
-use crate::host::mesh::{Mesh, Parcel, SendRefused};
-use crate::transport::client::place_of;
+use crate::host::mesh::{Mesh, SendError, ShardMessage};
+use crate::transport::client::split_connection_id;
 
 /// Sends requests to the groups of a node from any thread, sync or async. Cheap to clone.
 ///
@@ -92,8 +92,9 @@ impl Client {
     /// Ends a client's connection, by [`crate::ConnectionInfo::id`]; what was submitted goes on.
     /// False if its shard has too much to do to be told.
     pub fn disconnect(&self, connection: u64) -> bool {
-        let (shard, key) = place_of(connection);
-        shard < self.view.shards().len() && self.mesh.send(shard, Parcel::Disconnect(key)).is_ok()
+        let (shard, key) = split_connection_id(connection);
+        shard < self.view.shards().len()
+            && self.mesh.send(shard, ShardMessage::Disconnect(key)).is_ok()
     }
 
     /// What the node knows of itself, the cluster and the leaders.
@@ -106,15 +107,15 @@ impl Client {
         let (sender, receiver) = oneshot::channel();
         let reply = ClientReply::new(sender, &op, &self.writes);
         let request = Request { group, op, reply_to: ReplyTo::Client(reply) };
-        let parcel = Parcel::Request(request, Instant::now());
-        let refused = match self.mesh.send(self.view.shard_of(group), parcel) {
+        let message = ShardMessage::Request(request, Instant::now());
+        let refused = match self.mesh.send(self.view.shard_of(group), message) {
             Ok(()) => None,
-            Err(SendRefused::Full(parcel)) => {
-                Some((parcel, RequestError::Busy { retry_after: Duration::from_millis(5) }))
+            Err(SendError::Full(message)) => {
+                Some((message, RequestError::Busy { retry_after: Duration::from_millis(5) }))
             }
-            Err(SendRefused::Ended(parcel)) => Some((parcel, RequestError::Stopped)),
+            Err(SendError::Ended(message)) => Some((message, RequestError::Stopped)),
         };
-        if let Some((Parcel::Request(request, _), error)) = refused {
+        if let Some((ShardMessage::Request(request, _), error)) = refused {
             if let ReplyTo::Client(reply) = request.reply_to {
                 reply.send(Err(error));
             }

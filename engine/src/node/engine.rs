@@ -15,8 +15,8 @@ use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory};
 use crate::api::state_machine::{MachineFactory, StateMachine};
 use crate::api::view::{GroupSpec, NodeView};
 use crate::host::handle::{ShardHandle, ShardTask};
-use crate::host::mesh::{Inlet, Mesh, Parcel, SendRefused};
-use crate::host::open::{ShardSeed, open_shard};
+use crate::host::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
+use crate::host::open::{ShardInit, open_shard};
 use crate::io::identity::Identity;
 use crate::io::runtime::ShardThread;
 use crate::io::{identity, log, ring, runtime};
@@ -89,9 +89,10 @@ impl EngineBuilder {
             fsync,
         );
         let view = Arc::new(view.with_port_per_shard(config.client_port_per_shard));
-        let (mesh, inlets) = Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
+        let (mesh, receivers) =
+            Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine { view, mesh, threads: Vec::new() };
-        engine.spawn(config, identity, inlets, machines, protocol, listeners)?;
+        engine.spawn(config, identity, receivers, machines, protocol, listeners)?;
         Ok(engine)
     }
 }
@@ -118,7 +119,7 @@ impl Engine {
     /// What happens on the node from now on.
     #[must_use]
     pub fn events(&self) -> Events {
-        self.view.newsroom().listen()
+        self.view.events().subscribe()
     }
 
     /// A way to send requests from any thread.
@@ -130,7 +131,7 @@ impl Engine {
     /// Runs something on a shard, with the shard's own handle. False if the shard has ended or is
     /// full.
     pub fn run_on(&self, shard: usize, task: impl FnOnce(&ShardHandle) + Send + 'static) -> bool {
-        self.mesh.send(shard, Parcel::Task(ShardTask(Box::new(task)))).is_ok()
+        self.mesh.send(shard, ShardMessage::Task(ShardTask(Box::new(task)))).is_ok()
     }
 
     /// Waits until every group with a replica here knows its leader; false if that takes longer.
@@ -164,7 +165,7 @@ impl Engine {
 
     fn end(&mut self) {
         for shard in 0..self.threads.len() {
-            while let Err(SendRefused::Full(_)) = self.mesh.send(shard, Parcel::Shutdown) {
+            while let Err(SendError::Full(_)) = self.mesh.send(shard, ShardMessage::Shutdown) {
                 std::thread::sleep(Duration::from_millis(1));
             }
         }
@@ -179,7 +180,7 @@ impl Engine {
         &mut self,
         config: EngineConfig,
         identity: Identity,
-        inlets: Vec<Inlet>,
+        receivers: Vec<MeshReceiver>,
         machines: Arc<MachineFactory>,
         protocol: Option<Arc<ProtocolFactory>>,
         mut listeners: Listeners,
@@ -189,14 +190,14 @@ impl Engine {
         let config = Arc::new(config);
         let processors = if config.pin { runtime::processors() } else { Vec::new() };
         let (started, reports) = mpsc::channel();
-        for (index, inlet) in inlets.into_iter().enumerate() {
-            let seed = ShardSeed {
+        for (index, receiver) in receivers.into_iter().enumerate() {
+            let seed = ShardInit {
                 index,
                 config: Arc::clone(&config),
                 identity,
                 view: Arc::clone(&self.view),
                 mesh: self.mesh.clone(),
-                inlet,
+                receiver,
                 machines: Arc::clone(&machines),
                 protocol: protocol.clone(),
                 listeners: listeners.of_next_shard(),
@@ -248,7 +249,7 @@ impl Drop for EndGuard {
 }
 
 /// The life of a shard's thread.
-fn run_shard(seed: ShardSeed, report: mpsc::Sender<Result<(), StartError>>) {
+fn run_shard(seed: ShardInit, report: mpsc::Sender<Result<(), StartError>>) {
     let metrics = Arc::clone(&seed.view.shards()[seed.index]);
     let mut guard = EndGuard { metrics, as_asked: false };
     let opened = open_shard(seed);

@@ -11,7 +11,7 @@ use wal::inspect::{Export, Files, InspectError};
 use crate::api::state_machine::{ApplyBatch, Replies, StateMachine};
 use crate::io::identity;
 use crate::io::identity::key_groups_of;
-use crate::io::snapshot::dir::Folder;
+use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::snapshot::restore::restore_one;
 use crate::shard::{CATALOGUE, Catalogue, Mark, Origin};
 
@@ -19,26 +19,26 @@ use crate::shard::{CATALOGUE, Catalogue, Mark, Origin};
 const BATCH_BYTES: usize = 1 << 20;
 
 /// The data folder of a stopped node. Nothing in it is changed.
-pub struct Remains {
+pub struct OfflineNode {
     path: PathBuf,
     cluster: u128,
     cores: Vec<Core>,
     /// Of cores whose logs cannot be read.
-    failures: Vec<RemainsError>,
+    failures: Vec<OfflineError>,
 }
 
 struct Core {
     path: PathBuf,
     log: Export<Files>,
-    snapshots: Folder,
+    snapshots: SnapshotDir,
     /// By group number.
-    replicas: BTreeMap<u64, ReplicaRemains>,
+    replicas: BTreeMap<u64, OfflineReplica>,
 }
 
 /// What is left of a replica. Of several of one group the greatest came furthest: it has everything
 /// that any majority of them acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ReplicaRemains {
+pub struct OfflineReplica {
     /// It had not stopped because it contradicted its group.
     pub trusted: bool,
     /// The group, of whatever life.
@@ -55,12 +55,12 @@ pub struct Replayed<M> {
     /// Up to which entry.
     pub last: LogId,
     /// Why the log was not applied up to its end, if it was not.
-    pub error: Option<RemainsError>,
+    pub error: Option<OfflineError>,
 }
 
 /// Why something cannot be had from a folder.
 #[derive(Debug, thiserror::Error)]
-pub enum RemainsError {
+pub enum OfflineError {
     /// It is no data folder of a node.
     #[error("{0} is no data folder: it has no file NODE; give what the node's `data` setting says")]
     NoNode(PathBuf),
@@ -102,21 +102,21 @@ pub enum RemainsError {
     },
 }
 
-impl RemainsError {
+impl OfflineError {
     fn is_of_a_running_node(&self) -> bool {
         let Self::Log { error: InspectError::Open(error), .. } = self else { return false };
         matches!(error, OpenError::Locked { .. })
     }
 }
 
-impl Remains {
+impl OfflineNode {
     /// Reads and proves the logs in a data folder. Those that cannot be read are passed over, see
-    /// [`Remains::failures`].
+    /// [`OfflineNode::failures`].
     ///
     /// # Errors
-    /// [`RemainsError`]: it is no such folder, or its node runs.
-    pub fn open(path: &Path) -> Result<Self, RemainsError> {
-        let record = identity::of(path).ok_or_else(|| RemainsError::NoNode(path.to_owned()))?;
+    /// [`OfflineError`]: it is no such folder, or its node runs.
+    pub fn open(path: &Path) -> Result<Self, OfflineError> {
+        let record = identity::of(path).ok_or_else(|| OfflineError::NoNode(path.to_owned()))?;
         let (mut cores, mut failures) = (Vec::new(), Vec::new());
         for core in 0..record.shards {
             match Core::open(path.join(format!("core-{core:03}"))) {
@@ -149,13 +149,13 @@ impl Remains {
 
     /// What is wrong with cores of which nothing can be had.
     #[must_use]
-    pub fn failures(&self) -> &[RemainsError] {
+    pub fn failures(&self) -> &[OfflineError] {
         &self.failures
     }
 
     /// The replica of a group of this number, whatever its life.
     #[must_use]
-    pub fn replica(&self, number: u64) -> Option<ReplicaRemains> {
+    pub fn replica(&self, number: u64) -> Option<OfflineReplica> {
         self.cores.iter().find_map(|core| core.replicas.get(&number).copied())
     }
 
@@ -164,44 +164,44 @@ impl Remains {
     /// version.
     ///
     /// # Errors
-    /// [`RemainsError`]: there is no state at all.
+    /// [`OfflineError`]: there is no state at all.
     pub fn replay<M: StateMachine>(
         &mut self,
         group: GroupId,
         command_version: u8,
         machine: impl Fn() -> M,
-    ) -> Result<Replayed<M>, RemainsError> {
+    ) -> Result<Replayed<M>, OfflineError> {
         let found = self.replica(group.number()).filter(|found| found.group == group);
         let is_here = |core: &&mut Core| core.replicas.contains_key(&group.number());
         let (Some(found), Some(core)) = (found, self.cores.iter_mut().find(is_here)) else {
-            return Err(RemainsError::NoBeginning { path: self.path.clone(), group });
+            return Err(OfflineError::NoBeginning { path: self.path.clone(), group });
         };
         let mut state = core.begin(group, machine)?;
-        state.error = core.go_on(group, command_version, &mut state).err();
+        state.error = core.replay_log(group, command_version, &mut state).err();
         if !found.trusted {
             let path = core.path.clone();
-            state.error.get_or_insert(RemainsError::Contradicts { path, group });
+            state.error.get_or_insert(OfflineError::Contradicts { path, group });
         }
         Ok(state)
     }
 }
 
 impl Core {
-    fn open(path: PathBuf) -> Result<Self, RemainsError> {
-        let failed = |error| RemainsError::Log { path: path.clone(), error };
+    fn open(path: PathBuf) -> Result<Self, OfflineError> {
+        let failed = |error| OfflineError::Log { path: path.clone(), error };
         let files = Files::open(path.join("wal")).map_err(failed)?;
         let mut log = Export::open(files).map_err(failed)?;
         let records = log.entries(CATALOGUE, LogId::default()).collect::<Result<Vec<_>, _>>();
         let catalogue = Catalogue::read(&records.map_err(failed)?);
-        let catalogue = catalogue.ok_or_else(|| RemainsError::Catalogue(path.clone()))?;
-        let snapshots = Folder::at(path.join("snapshots"));
+        let catalogue = catalogue.ok_or_else(|| OfflineError::Catalogue(path.clone()))?;
+        let snapshots = SnapshotDir::at(path.join("snapshots"));
         let taken = snapshots.list().unwrap_or_default();
         let of = |&Origin { group, .. }: &Origin| {
             let trusted = catalogue.marks.get(&group) != Some(&Mark::Stopped);
             let last = log.log(group).map_or_else(|_| LogId::default(), |log| log.last_id());
             let end = |index: &Index| Some(snapshots.read(group, *index).ok()?.meta().last);
             let last = taken.get(&group).into_iter().flatten().filter_map(end).fold(last, Ord::max);
-            (group.number(), ReplicaRemains { trusted, group, last })
+            (group.number(), OfflineReplica { trusted, group, last })
         };
         let replicas = catalogue.origins().map(of).collect();
         Ok(Self { path, log, snapshots, replicas })
@@ -212,7 +212,7 @@ impl Core {
         &self,
         group: GroupId,
         machine: impl Fn() -> M,
-    ) -> Result<Replayed<M>, RemainsError> {
+    ) -> Result<Replayed<M>, OfflineError> {
         let (first, end) =
             self.log.log(group).map_or((Index(1), Index(0)), |log| (log.first(), log.last()));
         let known = self.snapshots.list().unwrap_or_default().remove(&group).unwrap_or_default();
@@ -225,30 +225,30 @@ impl Core {
         }
         // One that was added and has had nothing yet says nothing of its group.
         if first > Index(1) || end == Index(0) {
-            return Err(RemainsError::NoBeginning { path: self.path.clone(), group });
+            return Err(OfflineError::NoBeginning { path: self.path.clone(), group });
         }
         Ok(Replayed { machine: machine(), last: LogId::default(), error: None })
     }
 
-    fn go_on<M: StateMachine>(
+    fn replay_log<M: StateMachine>(
         &mut self,
         group: GroupId,
         command_version: u8,
         state: &mut Replayed<M>,
-    ) -> Result<(), RemainsError> {
+    ) -> Result<(), OfflineError> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         let mut entries = self.log.entries(group, state.last);
         let ended = loop {
             let entry = match entries.next() {
                 None => break Ok(()),
                 Some(Err(error)) => {
-                    break Err(RemainsError::Log { path: self.path.clone(), error });
+                    break Err(OfflineError::Log { path: self.path.clone(), error });
                 }
                 Some(Ok(entry)) => entry,
             };
             if entry.kind == EntryKind::Normal {
                 if state.machine.command_version(&entry.data) > command_version {
-                    break Err(RemainsError::Later { group, entry: entry.id });
+                    break Err(OfflineError::Later { group, entry: entry.id });
                 }
                 bytes += entry.data.len();
                 batch.push(entry.clone());

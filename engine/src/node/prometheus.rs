@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::api::view::NodeView;
 use crate::telemetry::histogram::Durations;
-use crate::telemetry::metrics::{LaneMetrics, MetricInfo, ShardMetrics};
+use crate::telemetry::metrics::{MetricInfo, PeerMetrics, ShardMetrics};
 
 /// The limits of the buckets that are shown: 2^n microseconds.
 const SHOWN_BUCKETS: std::ops::Range<u32> = 0..24;
@@ -58,7 +58,7 @@ impl Metrics {
                 page.sample(&name, format_args!("core=\"{core}\""), value);
             }
         }
-        for (place, info) in LaneMetrics::infos().enumerate() {
+        for (place, info) in PeerMetrics::infos().enumerate() {
             let name = page.begin("lane_", &info);
             for (core, shard) in shards.iter().enumerate() {
                 for (peer, lane) in shard.lanes.all() {

@@ -8,7 +8,7 @@ use raft_core::{Applied, Entry, EntryKind, GroupId, LogId, Storage};
 
 use super::persist::weight;
 use super::replica::Replica;
-use super::{Outlet, Shard};
+use super::{Effects, Shard};
 use crate::api::state_machine::ApplyBatch;
 
 /// A write that is timed for longer was lost on the way.
@@ -16,7 +16,7 @@ const TIMED_MAX: Duration = Duration::from_secs(10);
 
 impl<S: Storage> Shard<S> {
     /// [`Shard::apply`], and how long that took.
-    pub(crate) fn apply_timed(&mut self, ready: &mut MultiReady, io: &mut impl Outlet) {
+    pub(super) fn apply_timed(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         if ready.committed_entries.is_empty() {
             return;
         }
@@ -26,14 +26,14 @@ impl<S: Storage> Shard<S> {
     }
 
     /// A write was proposed: the time until it is committed is taken, one at a time.
-    pub(crate) fn time_commit(&mut self, group: GroupId, id: LogId, io: &mut impl Outlet) {
+    pub(super) fn time_commit(&mut self, group: GroupId, id: LogId, io: &mut impl Effects) {
         if self.timed.is_none() {
             self.timed = Some((group, id, io.clock()));
         }
     }
 
     /// A group's entries up to this one are committed.
-    fn note_commit(&mut self, group: GroupId, last: LogId, io: &mut impl Outlet) {
+    fn note_commit(&mut self, group: GroupId, last: LogId, io: &mut impl Effects) {
         let Some((of, id, since)) = self.timed else { return };
         let took = io.clock().saturating_sub(since);
         if of == group && id.index <= last.index {
@@ -45,10 +45,10 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Applies all committed entries of a poll: they come in parts, those of a group together.
-    fn apply(&mut self, ready: &mut MultiReady, io: &mut impl Outlet) {
+    fn apply(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         let mut committed = ready.committed_entries.drain(..).peekable();
         while let Some((group, part)) = committed.next() {
-            let (known, unknown) = part.split_at(self.understood(group, &part));
+            let (known, unknown) = part.split_at(self.supported_prefix(group, &part));
             let unknown = unknown.first().map(|entry| entry.id);
             if let Some(last) = known.last().map(|entry| entry.id) {
                 self.note_commit(group, last, io);
@@ -59,13 +59,13 @@ impl<S: Storage> Shard<S> {
                 self.finish_part(group, last, bytes, io);
             }
             if let Some(next) = unknown {
-                self.stop_outgrown(group, next, io);
+                self.stop_outdated(group, next, io);
                 while committed.next_if(|(g, _)| *g == group).is_some() {}
             }
         }
     }
 
-    fn apply_part(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Outlet) {
+    fn apply_part(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Effects) {
         for run in entries.chunk_by(|a, b| a.kind == EntryKind::Normal && b.kind == a.kind) {
             let Entry { id, kind, .. } = run[0];
             match kind {
@@ -73,9 +73,9 @@ impl<S: Storage> Shard<S> {
                 // It concerns the replica alone.
                 EntryKind::NoOp => {}
                 EntryKind::ConfChange => {
-                    self.tell_of(group, None);
+                    self.announce_leader(group, None);
                     if let Some(to) = self.claim(group, id, io) {
-                        self.answer(to, Ok(Bytes::from(id.index.to_string())), io);
+                        self.reply(to, Ok(Bytes::from(id.index.to_string())), io);
                     }
                 }
             }
@@ -83,7 +83,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Everything up to `last` is applied, which took so many more bytes of the log.
-    fn finish_part(&mut self, group: GroupId, last: LogId, bytes: u64, io: &mut impl Outlet) {
+    fn finish_part(&mut self, group: GroupId, last: LogId, bytes: u64, io: &mut impl Effects) {
         // Whoever still waits for a place up to here lost it, to an empty entry for instance.
         let claimed = self.claim(group, last, io);
         debug_assert!(claimed.is_none(), "an applied entry was claimed twice");
@@ -101,7 +101,7 @@ impl<S: Storage> Shard<S> {
 
     /// Applies commands to one group. Reads have their turn in between, where they stood when they
     /// came.
-    fn apply_commands(&mut self, group: GroupId, mut rest: &[Entry], io: &mut impl Outlet) {
+    fn apply_commands(&mut self, group: GroupId, mut rest: &[Entry], io: &mut impl Effects) {
         let mut replies = std::mem::take(&mut self.replies);
         self.metrics.entries_applied.add(rest.len() as u64);
         while let Some(next) = rest.first().map(|entry| entry.id) {
@@ -127,7 +127,7 @@ impl<S: Storage> Shard<S> {
                     }
                     let is_repeated = reply == replies.reply(place + 1);
                     let own = if is_repeated { reply.clone() } else { std::mem::take(&mut reply) };
-                    self.answer(reply_to, Ok(own), io);
+                    self.reply(reply_to, Ok(own), io);
                 }
             }
         }

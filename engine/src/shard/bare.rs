@@ -1,6 +1,6 @@
 //! A shard without a ring: the real turn, for whoever makes up the world around it.
 //!
-//! The host gives a shard a ring, a log and sockets. A simulator gives it [`Surroundings`] instead
+//! The host gives a shard a ring, a log and sockets. A simulator gives it [`ShardIo`] instead
 //! and drives the same code: the same requests, proposals, reads, persistence and apply.
 
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use raft_core::{
 };
 
 use super::config::{core_config, limits};
-use super::{Outlet, Shard};
+use super::{Effects, Shard};
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::reply::{Caller, ReplyTo, Request};
@@ -24,11 +24,15 @@ use crate::api::view::{GroupSpec, NodeView};
 pub use super::config::{ticks_asleep, ticks_per_turn};
 pub use super::effects::Persisted;
 pub use super::membership::catalogue::{CATALOGUE, Catalogue, Origin};
-pub use super::membership::control::Note;
-pub use super::snapshot::jobs::{Arrived, SnapshotJob, SnapshotNews};
+pub use super::membership::control::ControlMessage;
+pub use super::snapshot::jobs::{Arrived, SnapshotEvent, SnapshotJob};
+
+// Names of earlier releases.
+#[doc(no_inline)]
+pub use self::{ControlMessage as Note, ShardIo as Surroundings, SnapshotEvent as SnapshotNews};
 
 /// Where the effects of a turn of a [`BareShard`] go.
-pub trait Surroundings {
+pub trait ShardIo {
     /// Sends a message to the same group on another node. May be lost.
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message);
 
@@ -66,7 +70,7 @@ pub trait Surroundings {
 
     /// Tells the same shard of another node something: over there it is [`BareShard::noted`]. May
     /// be lost.
-    fn note(&mut self, to: NodeId, note: &Note);
+    fn note(&mut self, to: NodeId, note: &ControlMessage);
 }
 
 /// The groups of one core without the core: one call per thing that can happen to them.
@@ -139,7 +143,7 @@ impl<S: Storage> BareShard<S> {
 
     /// A request; its outcome comes with this ticket. A read may overtake writes that have no
     /// outcome yet.
-    pub fn request(&mut self, group: GroupId, op: Op, ticket: u64, io: &mut impl Surroundings) {
+    pub fn request(&mut self, group: GroupId, op: Op, ticket: u64, io: &mut impl ShardIo) {
         let caller = Caller::Handle { key: ticket, follows: false };
         let reply_to = ReplyTo::Shard { shard: 0, caller };
         self.shard.request(Request { group, op, reply_to }, &mut Bridge(io));
@@ -151,8 +155,8 @@ impl<S: Storage> BareShard<S> {
     }
 
     /// What became of work on snapshot files.
-    pub fn snapshot_news(&mut self, news: SnapshotNews, io: &mut impl Surroundings) {
-        self.shard.snapshot_news(news, &mut Bridge(io));
+    pub fn snapshot_news(&mut self, event: SnapshotEvent, io: &mut impl ShardIo) {
+        self.shard.snapshot_news(event, &mut Bridge(io));
     }
 
     /// Makes the state machines of snapshots that arrive with this; without it none is installed.
@@ -163,12 +167,13 @@ impl<S: Storage> BareShard<S> {
     /// Makes the settings and the logs of replicas that come to be with this; without it none does.
     pub fn set_founder(
         &mut self,
-        founder: impl Fn(GroupId, HardState, ConfState) -> S + 'static,
+        replica_factory: impl Fn(GroupId, HardState, ConfState) -> S + 'static,
         config: &EngineConfig,
     ) {
         let config = config.clone();
-        let found =
-            move |group, hard, conf| (core_config(&config, group), founder(group, hard, conf));
+        let found = move |group, hard, conf| {
+            (core_config(&config, group), replica_factory(group, hard, conf))
+        };
         self.shard.set_replica_factory(Rc::new(found));
     }
 
@@ -178,8 +183,8 @@ impl<S: Storage> BareShard<S> {
         self.shard.remember(catalogue);
     }
 
-    /// Another node has said something: a [`Surroundings::note`] of its shard.
-    pub fn noted(&mut self, from: NodeId, note: Note, io: &mut impl Surroundings) {
+    /// Another node has said something: a [`ShardIo::note`] of its shard.
+    pub fn noted(&mut self, from: NodeId, note: ControlMessage, io: &mut impl ShardIo) {
         self.shard.noted(from, note, &mut Bridge(io));
     }
 
@@ -194,12 +199,12 @@ impl<S: Storage> BareShard<S> {
     }
 
     /// One turn: writes all that is due to `io`. True if more is due at once.
-    pub fn turn(&mut self, io: &mut impl Surroundings) -> bool {
+    pub fn turn(&mut self, io: &mut impl ShardIo) -> bool {
         self.shard.turn(&mut Bridge(io))
     }
 
     /// The log has failed for good: whoever waits learns what can be known.
-    pub fn fail(&mut self, io: &mut impl Surroundings) {
+    pub fn fail(&mut self, io: &mut impl ShardIo) {
         self.shard.fail(&mut Bridge(io));
     }
 
@@ -245,7 +250,7 @@ impl<S: Storage> std::fmt::Debug for BareShard<S> {
 
 struct Bridge<'a, W>(&'a mut W);
 
-impl<W: Surroundings> Outlet for Bridge<'_, W> {
+impl<W: ShardIo> Effects for Bridge<'_, W> {
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message) {
         self.0.send(to, group, message);
     }
@@ -284,7 +289,7 @@ impl<W: Surroundings> Outlet for Bridge<'_, W> {
         self.0.drop_snapshot(group);
     }
 
-    fn note(&mut self, to: NodeId, note: &Note) -> bool {
+    fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool {
         self.0.note(to, note);
         true
     }

@@ -14,30 +14,30 @@ const ELECTIONS_MAX: u64 = 256;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShardLimits {
     /// How long a request waits for a leader.
-    pub(crate) leaderless_wait_ticks: u64,
+    pub(super) leaderless_wait_ticks: u64,
     /// How long the fate of a proposal is looked for after leadership was lost.
-    pub(crate) fate_wait_ticks: u64,
+    pub(super) outcome_timeout_ticks: u64,
     /// Requests under way.
-    pub(crate) requests_max: usize,
+    pub(super) requests_max: usize,
     /// Bytes of requests that wait for a leader.
-    pub(crate) parked_bytes_max: usize,
+    pub(super) parked_bytes_max: usize,
     /// Bytes that are not durable yet.
-    pub(crate) log_fill_bytes_max: usize,
+    pub(super) log_fill_bytes_max: usize,
     /// Answers to reads in one turn, in bytes; the one that passes it is still given.
-    pub(crate) answer_bytes_max: usize,
+    pub(super) answer_bytes_max: usize,
     /// One unit of the log, in bytes.
-    pub(crate) unit_bytes_max: usize,
+    pub(super) unit_bytes_max: usize,
     /// A log longer than this since the last snapshot is due for the next, in bytes.
-    pub(crate) snapshot_log_bytes: u64,
+    pub(super) snapshot_log_bytes: u64,
     /// The newest version of commands that is understood here.
-    pub(crate) command_version: u8,
+    pub(super) command_version: u8,
 }
 
 pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
     let ticks = |d: Duration| (d.as_nanos() / config.tick.as_nanos().max(1)) as u64;
     ShardLimits {
         leaderless_wait_ticks: ticks(config.leaderless_wait).max(1),
-        fate_wait_ticks: 2 * config.election_timeout_ticks,
+        outcome_timeout_ticks: 2 * config.election_timeout_ticks,
         requests_max: config.limits.requests,
         parked_bytes_max: config.limits.parked_bytes,
         log_fill_bytes_max: config.limits.log_fill_bytes,

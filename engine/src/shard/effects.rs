@@ -6,7 +6,7 @@ use raft_core::{
     Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, SnapshotMeta,
 };
 
-use super::membership::control::Note;
+use super::membership::control::ControlMessage;
 use super::snapshot::jobs::SnapshotJob;
 use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
@@ -23,7 +23,7 @@ pub enum Persisted {
 }
 
 /// Where the effects of a turn go.
-pub(crate) trait Outlet {
+pub(crate) trait Effects {
     /// Sends a message to the same group on another node. May be lost.
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message);
 
@@ -79,5 +79,5 @@ pub(crate) trait Outlet {
 
     /// Tells the same shard of another node something. May be lost; false if there is no room now,
     /// and it is to be tried again.
-    fn note(&mut self, to: NodeId, note: &Note) -> bool;
+    fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool;
 }

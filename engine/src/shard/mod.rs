@@ -1,7 +1,7 @@
 //! One shard: the groups of one core, their state machines and the requests that wait for them.
 //!
 //! Pure: it is told the time, fed with messages, requests and durability, and writes its effects to
-//! an [`Outlet`]. The host gives it a ring; the simulator gives it a made-up world.
+//! an [`Effects`]. The host gives it a ring; the simulator gives it a made-up world.
 //!
 //! A turn: ask for reads, then until nothing moves: send, persist, apply, look at events, answer
 //! reads.
@@ -32,19 +32,19 @@ use raft_core::{Config, GroupId, LogId, NodeId, Storage, Term, Tick};
 
 use self::config::{ShardLimits, beat_config};
 pub(crate) use self::config::{core_config, limits, ticks_asleep, ticks_per_turn};
-pub(crate) use self::effects::{Outlet, Persisted};
-pub(crate) use self::membership::Founder;
+pub(crate) use self::effects::{Effects, Persisted};
 use self::membership::Membership;
+pub(crate) use self::membership::ReplicaFactory;
 use self::membership::balance::Balance;
 pub(crate) use self::membership::catalogue::{CATALOGUE, Catalogue, Mark, Origin};
-pub(crate) use self::membership::control::Note;
-pub(crate) use self::membership::inactive::LeftOut;
+pub(crate) use self::membership::control::ControlMessage;
+pub(crate) use self::membership::inactive::InactiveReplica;
 use self::persist::Persistence;
 use self::queue::Queue;
 use self::replay::Replays;
 use self::replica::Replica;
 use self::snapshot::Snapshots;
-pub(crate) use self::snapshot::jobs::{Arrived, OPERATOR, SnapshotJob, SnapshotNews};
+pub(crate) use self::snapshot::jobs::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::reply::{ReplyTo, Request};
@@ -84,7 +84,7 @@ pub(crate) struct Shard<S: Storage> {
     /// Bytes of all parked requests.
     parked_bytes: usize,
     /// Until when the fate of a group's writes up to a term is looked for, in order of time.
-    fates: VecDeque<(Tick, GroupId, raft_core::Term)>,
+    outcome_deadlines: VecDeque<(Tick, GroupId, raft_core::Term)>,
     persistence: Persistence,
     replays: Replays,
     snapshots: Snapshots,
@@ -121,13 +121,13 @@ impl<S: Storage> Shard<S> {
             reads_open: Vec::new(),
             parked: BTreeSet::new(),
             parked_bytes: 0,
-            fates: VecDeque::new(),
+            outcome_deadlines: VecDeque::new(),
             persistence: Persistence::default(),
             replays: Replays::default(),
             snapshots: Snapshots::new(limits.snapshot_log_bytes),
             membership: Membership::new(),
             // Twice the time a fate is looked for is the time of an election.
-            balance: Balance::new(limits.fate_wait_ticks / 2),
+            balance: Balance::new(limits.outcome_timeout_ticks / 2),
             timed: None,
             led: 0,
             view,
@@ -154,7 +154,7 @@ impl<S: Storage> Shard<S> {
             buried => StartError::Buried { group, error: buried },
         })?;
         self.add(group, members.first() == Some(&self.node), applied, machine);
-        if !self.heed_mark(group) {
+        if !self.apply_mark(group) {
             tracing::error!(%group, "the replica does not run: it contradicts its group");
             self.note_fault(group);
             if let Some(replica) = self.replica(group) {
@@ -190,7 +190,7 @@ impl<S: Storage> Shard<S> {
             reads_open: VecDeque::new(),
             reads_asked: Queue::default(),
             parked: Queue::default(),
-            handing_over: Queue::default(),
+            transfer_waiters: Queue::default(),
         });
         self.metrics.groups.add(1);
     }
@@ -242,15 +242,18 @@ impl<S: Storage> Shard<S> {
     /// When something is due next, if nothing else happens.
     pub(crate) fn next_deadline(&self) -> Option<Tick> {
         let parked = self.parked.first().map(|(at, _)| *at);
-        let fates = self.fates.front().map(|(at, _, _)| *at);
+        let outcome_deadlines = self.outcome_deadlines.front().map(|(at, _, _)| *at);
         let log = self.persistence.next_try(self.now);
         let balance = self.next_balance();
-        [self.raft.next_deadline(), parked, fates, log, balance].into_iter().flatten().min()
+        [self.raft.next_deadline(), parked, outcome_deadlines, log, balance]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Installs the snapshots that the cores want. A replica whose snapshot is not here stops: what
     /// belongs to it is not persisted without it, and the core never hears that it was.
-    fn install_snapshots(&mut self, ready: &mut MultiReady, io: &mut impl Outlet) {
+    fn install_snapshots(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, snapshot) in ready.snapshots.drain(..) {
             if self.install_snapshot(group, &snapshot, io) {
                 self.persistence.restart(group, snapshot.last);
@@ -293,7 +296,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// One turn: writes all that is due to `io`. True if more is due at once.
-    pub(crate) fn turn(&mut self, io: &mut impl Outlet) -> bool {
+    pub(crate) fn turn(&mut self, io: &mut impl Effects) -> bool {
         if self.failed {
             return false;
         }
@@ -304,7 +307,7 @@ impl<S: Storage> Shard<S> {
             self.fail(io);
             return false;
         }
-        self.ask_for_reads(io);
+        self.request_read_indexes(io);
         let mut ready = std::mem::take(&mut self.ready);
         let mut more = true;
         for _ in 0..POLLS_PER_TURN {
@@ -325,17 +328,17 @@ impl<S: Storage> Shard<S> {
             self.settle_reads(&mut ready, io);
         }
         self.ready = ready;
-        self.tell_of_room();
+        self.report_disk_space();
         self.watch_replays();
         self.drop_unwanted(io);
         more |= self.take_snapshots(io) | self.snapshots.free_retired();
         self.expire(io);
-        self.spread_leaders();
-        self.flush_notes(io);
+        self.balance_leaders();
+        self.flush_control(io);
         more || !self.reads_open.is_empty()
     }
 
-    fn send(&mut self, ready: &mut MultiReady, io: &mut impl Outlet) {
+    fn send(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (to, message) in ready.nodes.drain(..) {
             self.metrics.beats_sent.add(1);
             io.send_to_node(to, message);
@@ -349,19 +352,19 @@ impl<S: Storage> Shard<S> {
     }
 
     /// This node led a group, or did not, and leads it now, or does not.
-    pub(crate) fn count_led(&mut self, before: bool, now: bool) {
+    fn count_led(&mut self, before: bool, now: bool) {
         self.led = self.led + u64::from(now) - u64::from(before);
         self.metrics.groups_led.set(self.led);
     }
 
     /// Gives a request its outcome.
-    pub(crate) fn answer(&mut self, to: ReplyTo, outcome: Outcome, io: &mut impl Outlet) {
+    pub(crate) fn reply(&mut self, to: ReplyTo, outcome: Outcome, io: &mut impl Effects) {
         self.requests = self.requests.saturating_sub(1);
         io.reply(to, outcome);
     }
 
     /// A request for a group of this shard.
-    pub(crate) fn request(&mut self, request: Request, io: &mut impl Outlet) {
+    pub(crate) fn request(&mut self, request: Request, io: &mut impl Effects) {
         self.metrics.requests.add(1);
         self.requests += 1;
         // Writes may wait for as long as a quorum has no room for them. Reads go on, and so does
@@ -374,7 +377,7 @@ impl<S: Storage> Shard<S> {
         if self.requests > requests_max {
             self.metrics.requests_refused.add(1);
             let retry_after = Duration::from_millis(10);
-            return self.answer(request.reply_to, Err(RequestError::Busy { retry_after }), io);
+            return self.reply(request.reply_to, Err(RequestError::Busy { retry_after }), io);
         }
         match request.op {
             Op::Admin(op) => self.admin(request.group, *op, request.reply_to, io),

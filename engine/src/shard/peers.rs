@@ -12,14 +12,14 @@ impl<S: Storage> Shard<S> {
             return self.step_unknown(group, from, &message);
         }
         if matches!(message, Message::PreVote(_) | Message::RequestVote(_)) {
-            self.ask_for_members(group, from);
+            self.check_membership(group, from);
         }
         if let Some(replica) = self.replica(group).filter(|r| r.stopped) {
             // It takes no part any more, but it can say where to go.
             if matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_)) {
                 replica.leader = Some(from);
                 self.view.note_leader(group, Some(from));
-                self.ask_for_past(group, from);
+                self.request_snapshot(group, from);
             }
             return;
         }
@@ -72,11 +72,11 @@ impl<S: Storage> Shard<S> {
     /// Whether a group has a replica here that takes snapshots. Members change, and this replica
     /// may not know of it: any node of the cluster may lead.
     pub(crate) fn takes_snapshots(&mut self, group: GroupId) -> bool {
-        self.replica(group).is_some_and(|r| !r.stopped) || self.wants_past(group)
+        self.replica(group).is_some_and(|r| !r.stopped) || self.needs_snapshot(group)
     }
 
     /// Whether a term of a group is over, as far as this node knows: then its leader is none.
-    pub(crate) fn is_over(&self, group: GroupId, term: Term) -> bool {
+    pub(crate) fn is_stale_term(&self, group: GroupId, term: Term) -> bool {
         self.raft.status(group).is_some_and(|status| status.hard.term > term)
     }
 }

@@ -13,7 +13,7 @@ use raft_core::{Entry, GroupId, HardState, LogId, Storage, Tick};
 use super::effects::Persisted;
 use super::membership::Ack;
 use super::membership::catalogue::CATALOGUE;
-use super::{Outlet, Shard};
+use super::{Effects, Shard};
 use crate::telemetry::events::Event;
 
 /// One unit of the log at most, in bytes. Larger runs of entries become several units: a prefix of
@@ -106,7 +106,7 @@ impl Persistence {
     }
 
     /// Whether the log takes nothing at the moment: then no write is let in.
-    pub(crate) fn is_stuck(&self) -> bool {
+    pub(super) fn is_stuck(&self) -> bool {
         !self.backlog.is_empty() || !self.steps.is_empty()
     }
 
@@ -122,11 +122,11 @@ impl Persistence {
 
     /// Whether nothing is on its way.
     #[cfg(test)]
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && self.records.is_empty()
     }
 
-    pub(crate) fn next_try(&self, now: Tick) -> Option<Tick> {
+    pub(super) fn next_try(&self, now: Tick) -> Option<Tick> {
         self.is_stuck().then_some(Tick(now.0 + RETRY_TICKS))
     }
 
@@ -138,7 +138,7 @@ impl Persistence {
         hard_state: Option<HardState>,
         entries: &[Entry],
         mark: &mut u64,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) -> bool {
         if !self.is_stuck() {
             match io.persist(group, restart, hard_state, entries) {
@@ -156,12 +156,12 @@ impl Persistence {
     }
 
     /// Adds a record. False if the log has failed.
-    pub(crate) fn append_record(
+    pub(super) fn append_record(
         &mut self,
         hard_state: HardState,
         entry: Entry,
         acks: Vec<Ack>,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) -> bool {
         self.records.push_back((None, acks));
         self.steps.push_back(Step::Record(hard_state, entry));
@@ -169,13 +169,13 @@ impl Persistence {
     }
 
     /// Deletes a group from the log. False if the log has failed.
-    pub(crate) fn delete(&mut self, group: GroupId, io: &mut impl Outlet) -> bool {
+    pub(crate) fn delete(&mut self, group: GroupId, io: &mut impl Effects) -> bool {
         self.steps.push_back(Step::Delete(group));
         self.take_steps(io)
     }
 
     /// Offers the log records and deletions. False if it has failed.
-    fn take_steps(&mut self, io: &mut impl Outlet) -> bool {
+    fn take_steps(&mut self, io: &mut impl Effects) -> bool {
         while let Some(step) = self.steps.front() {
             let taken = match step {
                 Step::Record(hard, entry) => {
@@ -221,7 +221,7 @@ impl Persistence {
     }
 
     /// Does this when every record that was added before is durable; gives it back if all are.
-    pub(crate) fn behind_records(&mut self, ack: Ack) -> Option<Ack> {
+    pub(super) fn behind_records(&mut self, ack: Ack) -> Option<Ack> {
         match self.records.back_mut() {
             Some((_, acks)) => acks.push(ack),
             None => return Some(ack),
@@ -230,12 +230,12 @@ impl Persistence {
     }
 
     /// What waits for a record to become durable.
-    pub(crate) fn acks(&self) -> impl Iterator<Item = &Ack> {
+    pub(super) fn acks(&self) -> impl Iterator<Item = &Ack> {
         self.records.iter().flat_map(|(_, acks)| acks)
     }
 
     /// What waited for a record to become durable.
-    pub(crate) fn take_acks(&mut self) -> impl Iterator<Item = Ack> {
+    pub(super) fn take_acks(&mut self) -> impl Iterator<Item = Ack> {
         std::mem::take(&mut self.records).into_iter().flat_map(|(_, acks)| acks)
     }
 }
@@ -259,7 +259,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Hands everything to persist to the log, as atomic units. False if the log has failed.
-    pub(crate) fn persist(&mut self, ready: &mut MultiReady, io: &mut impl Outlet) -> bool {
+    pub(super) fn persist(&mut self, ready: &mut MultiReady, io: &mut impl Effects) -> bool {
         let Some(receipt) = ready.receipt.take() else { return true };
         let unit_bytes_max = self.limits.unit_bytes_max;
         let log = &mut self.persistence;
@@ -308,7 +308,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Says when the log has no room, and when it has again.
-    pub(crate) fn tell_of_room(&mut self) {
+    pub(super) fn report_disk_space(&mut self) {
         let stuck = self.persistence.is_stuck();
         if self.persistence.stuck_since.is_some() == stuck {
             return;
@@ -318,11 +318,11 @@ impl<S: Storage> Shard<S> {
         let event = if stuck { Event::DiskFull { shard } } else { Event::DiskHasRoom { shard } };
         self.metrics.disk_full.set(u64::from(stuck));
         tracing::warn!(shard, full = stuck, "the disk under the log");
-        self.view.newsroom().tell(event);
+        self.view.events().publish(event);
     }
 
     /// Offers the log what it had no room for. False if it has failed.
-    pub(crate) fn persist_backlog(&mut self, io: &mut impl Outlet) -> bool {
+    pub(super) fn persist_backlog(&mut self, io: &mut impl Effects) -> bool {
         let log = &mut self.persistence;
         if !log.take_steps(io) {
             return false;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use raft_core::{GroupId, LogId, ProposeError, Storage, Tick};
 
 use super::replica::{Parked, WaitingRead, WaitingWrite};
-use super::{Outlet, Shard};
+use super::{Effects, Shard};
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 
@@ -23,25 +23,25 @@ const LOG_RETRY: Duration = Duration::from_millis(100);
 impl<S: Storage> Shard<S> {
     /// Brings a request to the leader, if that is here; refuses it if it is elsewhere; lets it wait
     /// if there is none, at most until `until` if it has waited before.
-    pub(crate) fn route(
+    pub(super) fn route(
         &mut self,
         group: GroupId,
         op: Op,
         to: ReplyTo,
         until: Option<Tick>,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
         let node = self.node;
         let full = self.answer_bytes > self.limits.answer_bytes_max;
         let Some(replica) = self.replica(group) else {
-            return self.answer(to, Err(RequestError::UnknownGroup(group)), io);
+            return self.reply(to, Err(RequestError::UnknownGroup(group)), io);
         };
         let (leading, leader) = (replica.leading, replica.leader);
         if replica.stopped {
             let elsewhere = leader.filter(|leader| self.view.is_connected(*leader));
             let error = elsewhere
                 .map_or(RequestError::Stopped, |leader| RequestError::NotLeader { leader });
-            return self.answer(to, Err(error), io);
+            return self.reply(to, Err(error), io);
         }
         if let Op::ReadHere(query) = op {
             if full {
@@ -51,7 +51,7 @@ impl<S: Storage> Shard<S> {
             let shared = replica.machine.read_shared(&query, &mut answer);
             self.answer_bytes += answer.len();
             self.metrics.reads.add(1);
-            return self.answer(to, Ok(shared.unwrap_or_else(|| answer.into())), io);
+            return self.reply(to, Ok(shared.unwrap_or_else(|| answer.into())), io);
         }
         match (leading, leader) {
             (true, _) if replica.is_replaying() => self.park(group, op, to, until, io),
@@ -63,7 +63,7 @@ impl<S: Storage> Shard<S> {
             // A leader that cannot be reached is about to be replaced: better to wait than to send
             // the client to a dead node.
             (false, Some(leader)) if leader != node && self.view.is_connected(leader) => {
-                self.answer(to, Err(RequestError::NotLeader { leader }), io);
+                self.reply(to, Err(RequestError::NotLeader { leader }), io);
             }
             (false, _) => self.park(group, op, to, until, io),
         }
@@ -75,14 +75,14 @@ impl<S: Storage> Shard<S> {
         op: Op,
         to: ReplyTo,
         until: Option<Tick>,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
         let lagging = match &op {
-            Op::Write(command) => self.who_lags(group, command),
+            Op::Write(command) => self.outdated_member(group, command),
             _ => None,
         };
         if let Some(node) = lagging {
-            return self.answer(to, Err(RequestError::TooNew { node }), io);
+            return self.reply(to, Err(RequestError::TooNew { node }), io);
         }
         match op {
             Op::Read(query) => {
@@ -102,35 +102,35 @@ impl<S: Storage> Shard<S> {
             Op::Write(data) => match self.raft.propose(group, data.clone()) {
                 Ok(id) => {
                     self.time_commit(group, id, io);
-                    self.await_fate(group, id, to);
+                    self.await_outcome(group, id, to);
                 }
                 Err(multi_raft::ProposeError::UnknownGroup) => {
-                    self.answer(to, Err(RequestError::UnknownGroup(group)), io);
+                    self.reply(to, Err(RequestError::UnknownGroup(group)), io);
                 }
                 Err(multi_raft::ProposeError::Refused(refused)) => match refused {
                     // Leadership was lost in this very turn: the event that says so is on its way.
                     ProposeError::NotLeader { leader: Some(leader) } if leader != self.node => {
-                        self.answer(to, Err(RequestError::NotLeader { leader }), io);
+                        self.reply(to, Err(RequestError::NotLeader { leader }), io);
                     }
                     // A transfer ends soon, one way or the other.
                     ProposeError::NotLeader { .. } | ProposeError::Transferring { .. } => {
                         self.park(group, Op::Write(data), to, until, io);
                     }
                     ProposeError::Busy => self.refuse(to, BUSY_RETRY, io),
-                    ProposeError::TooLarge => self.answer(to, Err(RequestError::TooLarge), io),
-                    ProposeError::Stopped => self.answer(to, Err(RequestError::Stopped), io),
+                    ProposeError::TooLarge => self.reply(to, Err(RequestError::TooLarge), io),
+                    ProposeError::Stopped => self.reply(to, Err(RequestError::Stopped), io),
                 },
             },
         }
     }
 
-    pub(crate) fn refuse(&mut self, to: ReplyTo, retry_after: Duration, io: &mut impl Outlet) {
+    pub(crate) fn refuse(&mut self, to: ReplyTo, retry_after: Duration, io: &mut impl Effects) {
         self.metrics.requests_refused.add(1);
-        self.answer(to, Err(RequestError::Busy { retry_after }), io);
+        self.reply(to, Err(RequestError::Busy { retry_after }), io);
     }
 
     /// The write is in the log: its caller waits for what becomes of it.
-    pub(crate) fn await_fate(&mut self, group: GroupId, id: LogId, reply_to: ReplyTo) {
+    pub(super) fn await_outcome(&mut self, group: GroupId, id: LogId, reply_to: ReplyTo) {
         self.metrics.proposals.add(1);
         let Some(replica) = self.replica(group) else { return };
         replica.newest = id;
@@ -146,13 +146,13 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Lets a request wait for a leader, or until the leader has replayed its log.
-    pub(crate) fn park(
+    pub(super) fn park(
         &mut self,
         group: GroupId,
         op: Op,
         reply_to: ReplyTo,
         until: Option<Tick>,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
         if self.parked_bytes > self.limits.parked_bytes_max {
             return self.refuse(reply_to, BUSY_RETRY, io);
@@ -166,7 +166,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// A leader is known and has replayed its log: the requests that waited for that go on.
-    pub(crate) fn unpark(&mut self, group: GroupId, io: &mut impl Outlet) {
+    pub(super) fn unpark(&mut self, group: GroupId, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         for parked in std::mem::take(&mut replica.parked) {
             self.parked_bytes -= parked.op.bytes();
@@ -175,7 +175,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Answers what has waited long enough.
-    pub(crate) fn expire(&mut self, io: &mut impl Outlet) {
+    pub(super) fn expire(&mut self, io: &mut impl Effects) {
         while let Some((at, group)) = self.parked.first().copied() {
             if at > self.now {
                 break;
@@ -183,16 +183,16 @@ impl<S: Storage> Shard<S> {
             self.parked.pop_first();
             self.expire_parked(group, io);
         }
-        while let Some((at, group, term)) = self.fates.front().copied() {
+        while let Some((at, group, term)) = self.outcome_deadlines.front().copied() {
             if at > self.now {
                 break;
             }
-            self.fates.pop_front();
+            self.outcome_deadlines.pop_front();
             self.give_up(group, term, io);
         }
     }
 
-    fn expire_parked(&mut self, group: GroupId, io: &mut impl Outlet) {
+    fn expire_parked(&mut self, group: GroupId, io: &mut impl Effects) {
         let now = self.now;
         while let Some(replica) = self.replica(group) {
             if replica.parked.front().is_none_or(|p| p.until > now) {
@@ -202,38 +202,38 @@ impl<S: Storage> Shard<S> {
             let replaying = replica.is_replaying();
             let error = if replaying { RequestError::Replaying } else { RequestError::NoLeader };
             self.parked_bytes -= parked.op.bytes();
-            self.answer(parked.reply_to, Err(error), io);
+            self.reply(parked.reply_to, Err(error), io);
         }
     }
 
     /// The fate of the writes up to `term` could not be learned in time.
-    fn give_up(&mut self, group: GroupId, term: raft_core::Term, io: &mut impl Outlet) {
+    fn give_up(&mut self, group: GroupId, term: raft_core::Term, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         let writes = std::mem::take(&mut replica.writes);
         let (given_up, kept): (VecDeque<_>, _) =
             writes.into_iter().partition(|w| w.id.term <= term);
         replica.writes = kept.into();
         for WaitingWrite { id, reply_to } in given_up {
-            self.answer(reply_to, Err(RequestError::Uncertain { id }), io);
+            self.reply(reply_to, Err(RequestError::Uncertain { id }), io);
         }
     }
 
     /// Whether the entry of this write was committed cannot be told any more.
-    pub(crate) fn lose_track(&mut self, group: GroupId, id: LogId, io: &mut impl Outlet) {
+    pub(super) fn reply_uncertain(&mut self, group: GroupId, id: LogId, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         let place = replica.writes.iter().position(|w| w.id == id);
         if let Some(write) = place.and_then(|place| replica.writes.remove(place)) {
-            self.answer(write.reply_to, Err(RequestError::Uncertain { id }), io);
+            self.reply(write.reply_to, Err(RequestError::Uncertain { id }), io);
         }
     }
 
     /// The caller of the entry that was just applied, if one waits; callers of entries that lost
     /// their place to it are told so: theirs is certainly not applied, now or later.
-    pub(crate) fn claim(
+    pub(super) fn claim(
         &mut self,
         group: GroupId,
         applied: LogId,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) -> Option<ReplyTo> {
         loop {
             let replica = self.replica(group)?;
@@ -248,7 +248,7 @@ impl<S: Storage> Shard<S> {
                 Some(leader) if !replica.leading => RequestError::NotLeader { leader },
                 _ => RequestError::NoLeader,
             };
-            self.answer(write.reply_to, Err(lost), io);
+            self.reply(write.reply_to, Err(lost), io);
         }
     }
 }

@@ -11,12 +11,12 @@ pub(crate) struct Queue<T>(Option<Box<VecDeque<T>>>);
 
 impl<T> Queue<T> {
     /// The first item and the right to change it.
-    pub(crate) fn front_mut(&mut self) -> Option<&mut T> {
+    pub(super) fn front_mut(&mut self) -> Option<&mut T> {
         self.0.as_mut()?.front_mut()
     }
 
     /// Takes the first item.
-    pub(crate) fn pop_front(&mut self) -> Option<T> {
+    pub(super) fn pop_front(&mut self) -> Option<T> {
         self.0.as_mut()?.pop_front()
     }
 }

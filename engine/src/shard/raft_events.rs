@@ -4,12 +4,12 @@ use multi_raft::MultiReady;
 use raft_core::{Event, Fault, GroupId, Index, LogId, NodeId, Role, Storage, Term, Tick};
 
 use super::membership::catalogue::Mark;
-use super::{Outlet, Shard};
+use super::{Effects, Shard};
 use crate::telemetry::events;
 
 impl<S: Storage> Shard<S> {
     /// Looks at everything that happened since the last poll.
-    pub(crate) fn observe(&mut self, ready: &mut MultiReady, io: &mut impl Outlet) {
+    pub(super) fn observe(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, event) in ready.events.drain(..) {
             match event {
                 Event::Changed { role, term, leader } => {
@@ -17,7 +17,7 @@ impl<S: Storage> Shard<S> {
                 }
                 Event::Established { term } => {
                     tracing::debug!(%group, %term, "leader is established");
-                    self.tell_of(group, None);
+                    self.announce_leader(group, None);
                 }
                 Event::Fault(fault) => {
                     tracing::error!(%group, ?fault, "the replica stops: it cannot be trusted");
@@ -35,15 +35,15 @@ impl<S: Storage> Shard<S> {
                 // Cut off here is not lost for good: the fate of a write is decided at its place in
                 // the log.
                 Event::Lost { .. } => {}
-                Event::Uncertain { id } => self.lose_track(group, id, io),
+                Event::Uncertain { id } => self.reply_uncertain(group, id, io),
                 Event::ConfChanged { index } => {
                     tracing::debug!(%group, %index, "the members of the group change");
-                    self.view.newsroom().tell(events::Event::Members { group, index });
+                    self.view.events().publish(events::Event::Members { group, index });
                     self.members_changed(group);
                 }
                 Event::TransferAborted { to } => {
                     tracing::info!(%group, %to, "leads on: the other node did not take over");
-                    self.handed_over(group, Some(to), io);
+                    self.finish_transfer(group, Some(to), io);
                     self.unpark(group, io);
                 }
                 // On record already: see `mark_successors`.
@@ -65,13 +65,13 @@ impl<S: Storage> Shard<S> {
 
     /// The leader counts on a replica that had entries, and here is none: it was on a disk that is
     /// lost. What begins anew in its place must not vote, also not after the next start.
-    fn drop_lost(&mut self, group: GroupId, io: &mut impl Outlet) {
+    fn drop_lost(&mut self, group: GroupId, io: &mut impl Effects) {
         tracing::error!(
             %group,
             "the disk of this replica was lost: the node holds none until it is added again; start \
              a node that lost its disk with --join"
         );
-        self.bury(group, false, Vec::new(), io);
+        self.destroy_replica(group, false, Vec::new(), io);
     }
 
     /// Entries that had to be fetched are there: the core reads them with the next turn.
@@ -81,9 +81,9 @@ impl<S: Storage> Shard<S> {
     }
 
     /// The replica of a group does not run here any more, or never did.
-    pub(crate) fn note_fault(&self, group: GroupId) {
+    pub(super) fn note_fault(&self, group: GroupId) {
         self.metrics.groups_faulted.add(1);
-        self.view.newsroom().tell(events::Event::Faulted { group });
+        self.view.events().publish(events::Event::Faulted { group });
     }
 
     fn changed(
@@ -92,9 +92,9 @@ impl<S: Storage> Shard<S> {
         role: Role,
         term: Term,
         leader: Option<NodeId>,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
-        let fate_at = Tick(self.now.0 + self.limits.fate_wait_ticks);
+        let deadline = Tick(self.now.0 + self.limits.outcome_timeout_ticks);
         let last = self.raft.status(group).map(|status| status.last);
         let Some(replica) = self.replica(group).filter(|r| !r.stopped) else { return };
         let (led, before) = (replica.leading, replica.leader);
@@ -107,12 +107,12 @@ impl<S: Storage> Shard<S> {
         }
         let newest_write = replica.writes.iter().map(|w| w.id.term).max();
         if led && !leading {
-            self.fates.extend(newest_write.map(|newest| (fate_at, group, newest)));
+            self.outcome_deadlines.extend(newest_write.map(|newest| (deadline, group, newest)));
             self.reroute_all(group, io);
         }
         self.view.note_leader(group, leader);
         if before != leader {
-            self.view.newsroom().tell(events::Event::Leader { group, leader, term });
+            self.view.events().publish(events::Event::Leader { group, leader, term });
         }
         self.count_led(led, leading);
         if leading && !led {
@@ -123,7 +123,7 @@ impl<S: Storage> Shard<S> {
             self.unpark(group, io);
         }
         if led && !leading {
-            self.handed_over(group, None, io);
+            self.finish_transfer(group, None, io);
         }
     }
 }

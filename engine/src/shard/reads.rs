@@ -15,7 +15,7 @@ use multi_raft::MultiReady;
 use raft_core::{Entry, GroupId, Index, LogId, ReadId, ReadOutcome, Storage, Term};
 
 use super::replica::{ReadBatch, WaitingRead};
-use super::{Outlet, Shard};
+use super::{Effects, Shard};
 use crate::api::request::{Op, RequestError};
 
 /// Until when a reader should wait that was refused for the length of others' answers.
@@ -23,18 +23,18 @@ const ANSWERS_RETRY: Duration = Duration::from_millis(10);
 /// Later than any entry.
 const LATEST: LogId = LogId::new(Term(u64::MAX), Index(u64::MAX));
 /// Of so many reads the state machine hears before they are answered.
-const EXPECTED: usize = 32;
+const PREFETCH_READS: usize = 32;
 /// Room for an answer that is kept for the next one, in bytes.
 const SCRATCH_MAX: usize = 1 << 20;
 
 impl<S: Storage> Shard<S> {
-    pub(crate) fn new_read(&mut self) -> ReadId {
+    pub(super) fn new_read(&mut self) -> ReadId {
         self.next_read += 1;
         ReadId(self.next_read)
     }
 
     /// Asks for one confirmation per group with reads that came in this turn.
-    pub(crate) fn ask_for_reads(&mut self, io: &mut impl Outlet) {
+    pub(super) fn request_read_indexes(&mut self, io: &mut impl Effects) {
         for group in std::mem::take(&mut self.reads_open) {
             let id = self.new_read();
             let Some(replica) = self.replica(group) else { continue };
@@ -51,16 +51,16 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Leadership was lost before these reads could be answered: nothing was read, they start over.
-    pub(crate) fn reroute(
+    pub(super) fn reroute(
         &mut self,
         group: GroupId,
         reads: impl IntoIterator<Item = WaitingRead>,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
         let mut reads = reads.into_iter().peekable();
         if let Some(leader) = self.raft.leader(group).filter(|leader| *leader != self.node) {
             for WaitingRead { reply_to, .. } in reads {
-                self.answer(reply_to, Err(RequestError::NotLeader { leader }), io);
+                self.reply(reply_to, Err(RequestError::NotLeader { leader }), io);
             }
         } else if reads.peek().is_some() {
             // The event that says who leads, or that nobody does, is on its way.
@@ -70,7 +70,7 @@ impl<S: Storage> Shard<S> {
                 if own.is_some_and(|write| *write > floor) {
                     // What its caller wrote after it may be applied by the time that somebody
                     // leads: then the read would see it.
-                    self.answer(reply_to, Err(RequestError::NoLeader), io);
+                    self.reply(reply_to, Err(RequestError::NoLeader), io);
                 } else {
                     self.park(group, Op::Read(query), reply_to, None, io);
                 }
@@ -95,9 +95,9 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Answers the reads that became safe, and starts those over that lost their leader.
-    pub(crate) fn settle_reads(&mut self, ready: &mut MultiReady, io: &mut impl Outlet) {
+    pub(super) fn settle_reads(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, id, outcome) in ready.reads.drain(..) {
-            self.settle_asked(group, id, outcome);
+            self.finish_membership_check(group, id, outcome);
             let Some(replica) = self.replica(group) else { continue };
             // A batch that is not there was answered when a later entry was committed, or started
             // over when leadership was lost.
@@ -113,15 +113,15 @@ impl<S: Storage> Shard<S> {
     }
 
     /// A batch of reads is confirmed: answers those that need not wait for writes of their callers.
-    fn serve_confirmed(&mut self, group: GroupId, place: usize, io: &mut impl Outlet) {
+    fn serve_confirmed(&mut self, group: GroupId, place: usize, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         let applied = replica.applied.index;
         let batch = &mut replica.reads_asked[place];
         batch.confirmed = true;
         let mut reads = std::mem::take(&mut batch.reads);
         for number in 0..reads.len() {
-            if number % EXPECTED == 0 {
-                self.expect(group, &reads);
+            if number % PREFETCH_READS == 0 {
+                self.prefetch(group, &reads);
             }
             let Some(read) = reads.pop_front() else { break };
             let early = read.floor.index > applied;
@@ -138,9 +138,11 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Tells the state machine which of these reads are next.
-    fn expect(&mut self, group: GroupId, reads: &VecDeque<WaitingRead>) {
+    fn prefetch(&mut self, group: GroupId, reads: &VecDeque<WaitingRead>) {
         if let Some(replica) = self.replica(group).filter(|_| reads.len() > 1) {
-            replica.machine.expect(&mut reads.iter().take(EXPECTED).map(|read| &read.query[..]));
+            replica
+                .machine
+                .expect(&mut reads.iter().take(PREFETCH_READS).map(|read| &read.query[..]));
         }
     }
 
@@ -151,7 +153,7 @@ impl<S: Storage> Shard<S> {
         group: GroupId,
         read: WaitingRead,
         early: bool,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) -> Option<WaitingRead> {
         // All answers are in memory until the turn ends.
         if self.answer_bytes > self.limits.answer_bytes_max {
@@ -172,7 +174,7 @@ impl<S: Storage> Shard<S> {
             self.answer_bytes += answer.len();
             self.metrics.reads.add(1);
             let answer = shared.unwrap_or_else(|| Bytes::copy_from_slice(&answer));
-            self.answer(read.reply_to, Ok(answer), io);
+            self.reply(read.reply_to, Ok(answer), io);
             None
         };
         answer.clear();
@@ -182,7 +184,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Leadership is lost: reads wait for entries that may never come, confirmed or not.
-    pub(crate) fn reroute_all(&mut self, group: GroupId, io: &mut impl Outlet) {
+    pub(super) fn reroute_all(&mut self, group: GroupId, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         let asked = std::mem::take(&mut replica.reads_asked);
         self.reroute(group, asked.into_iter().flat_map(|b| b.reads), io);
@@ -190,12 +192,12 @@ impl<S: Storage> Shard<S> {
 
     /// Answers the reads whose place in the log is reached, in order: `applied` is, and `next`, if
     /// given, is about to be.
-    pub(crate) fn serve_reads(
+    pub(super) fn serve_reads(
         &mut self,
         group: GroupId,
         applied: Index,
         next: Option<LogId>,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
         loop {
             let Some(replica) = self.replica(group) else { return };
@@ -214,7 +216,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// How many of these entries may be applied before a read has its turn.
-    pub(crate) fn entries_before_reads(&mut self, group: GroupId, entries: &[Entry]) -> usize {
+    pub(super) fn entries_before_reads(&mut self, group: GroupId, entries: &[Entry]) -> usize {
         let waiting = self.replica(group).and_then(|replica| {
             let reads = replica.reads_asked.iter().flat_map(|b| b.reads.front());
             reads.map(|read| read.floor).next()

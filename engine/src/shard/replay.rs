@@ -49,7 +49,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// A group has applied its log up to this entry, so many more bytes of it.
-    pub(crate) fn note_replayed(&mut self, group: GroupId, last: LogId, bytes: u64) {
+    pub(super) fn note_replayed(&mut self, group: GroupId, last: LogId, bytes: u64) {
         // Every batch comes by here, for as long as the node runs.
         if self.replays.by_group.is_empty() {
             return;
@@ -65,7 +65,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// A group has nothing to replay any more.
-    pub(crate) fn end_replay(&mut self, group: GroupId) {
+    pub(super) fn end_replay(&mut self, group: GroupId) {
         if let Some(replay) = self.replays.by_group.remove(&group) {
             self.metrics.replayed_bytes.add(replay.bytes);
             self.count_replays();
@@ -73,7 +73,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Counts them again if time has passed: some may wait for a leader in vain.
-    pub(crate) fn watch_replays(&mut self) {
+    pub(super) fn watch_replays(&mut self) {
         if !self.replays.by_group.is_empty() && self.replays.counted != self.now {
             self.count_replays();
         }
@@ -82,8 +82,8 @@ impl<S: Storage> Shard<S> {
     fn count_replays(&mut self) {
         self.replays.counted = self.now;
         // The fate of a write is looked for during two election timeouts.
-        let patience = self.limits.fate_wait_ticks / 2 * ELECTIONS;
-        let early = self.now.0 < self.replays.begun.0 + patience;
+        let timeout = self.limits.outcome_timeout_ticks / 2 * ELECTIONS;
+        let early = self.now.0 < self.replays.begun.0 + timeout;
         let goes_on = |group: &&GroupId| early || self.view.leader(**group).is_some();
         let count = self.replays.by_group.keys().filter(goes_on).count();
         self.metrics.groups_replaying.set(count as u64);

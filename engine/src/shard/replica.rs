@@ -14,66 +14,66 @@ use crate::api::state_machine::StateMachine;
 /// A write in the log whose outcome somebody waits for.
 #[derive(Debug)]
 pub(crate) struct WaitingWrite {
-    pub(crate) id: LogId,
-    pub(crate) reply_to: ReplyTo,
+    pub(super) id: LogId,
+    pub(super) reply_to: ReplyTo,
 }
 
 /// A read that somebody waits for.
 #[derive(Debug)]
 pub(crate) struct WaitingRead {
-    pub(crate) query: Bytes,
-    pub(crate) reply_to: ReplyTo,
+    pub(super) query: Bytes,
+    pub(super) reply_to: ReplyTo,
     /// The newest entry of this leadership when the read came: the read is answered before anything
     /// later is applied, and after this one if its caller may have written it.
-    pub(crate) floor: LogId,
+    pub(super) floor: LogId,
 }
 
 /// The reads that share one confirmation.
 #[derive(Debug)]
 pub(crate) struct ReadBatch {
-    pub(crate) id: ReadId,
-    pub(crate) confirmed: bool,
-    pub(crate) reads: VecDeque<WaitingRead>,
+    pub(super) id: ReadId,
+    pub(super) confirmed: bool,
+    pub(super) reads: VecDeque<WaitingRead>,
 }
 
 /// A request that waits for a leader.
 #[derive(Debug)]
 pub(crate) struct Parked {
-    pub(crate) until: Tick,
-    pub(crate) op: Op,
-    pub(crate) reply_to: ReplyTo,
+    pub(super) until: Tick,
+    pub(super) op: Op,
+    pub(super) reply_to: ReplyTo,
 }
 
 /// This node's replica of a group.
 pub(crate) struct Replica {
-    pub(crate) id: GroupId,
-    pub(crate) machine: Box<dyn StateMachine>,
-    pub(crate) leader: Option<NodeId>,
-    pub(crate) leading: bool,
-    pub(crate) stopped: bool,
+    pub(super) id: GroupId,
+    pub(super) machine: Box<dyn StateMachine>,
+    pub(super) leader: Option<NodeId>,
+    pub(super) leading: bool,
+    pub(super) stopped: bool,
     /// Campaigns first when the cluster starts.
-    pub(crate) preferred: bool,
+    pub(super) preferred: bool,
     /// The newest entry of this leadership.
-    pub(crate) newest: LogId,
-    pub(crate) applied: LogId,
+    pub(super) newest: LogId,
+    pub(super) applied: LogId,
     /// The last index of the newest snapshot.
-    pub(crate) snapshot: Index,
+    pub(super) snapshot: Index,
     /// Payload applied since that was begun, in bytes.
-    pub(crate) log_bytes: u64,
+    pub(super) log_bytes: u64,
     /// In order of index, then term: several leaderships of this node may wait at one place.
-    pub(crate) writes: Queue<WaitingWrite>,
+    pub(super) writes: Queue<WaitingWrite>,
     /// Reads that came in this turn: they share one confirmation.
-    pub(crate) reads_open: VecDeque<WaitingRead>,
-    pub(crate) reads_asked: Queue<ReadBatch>,
-    pub(crate) parked: Queue<Parked>,
+    pub(super) reads_open: VecDeque<WaitingRead>,
+    pub(super) reads_asked: Queue<ReadBatch>,
+    pub(super) parked: Queue<Parked>,
     /// Who waits for leadership to be handed over.
-    pub(crate) handing_over: Queue<(NodeId, ReplyTo)>,
+    pub(super) transfer_waiters: Queue<(NodeId, ReplyTo)>,
 }
 
 impl Replica {
     /// Whether it leads and is far from having applied what its log held when it was elected, as
     /// after a start. Nothing can be answered until then.
-    pub(crate) fn is_replaying(&self) -> bool {
+    pub(super) fn is_replaying(&self) -> bool {
         let left = self.newest.index.0.saturating_sub(self.applied.index.0);
         self.leading && self.applied.term < self.newest.term && left > REPLAY_ENTRIES
     }

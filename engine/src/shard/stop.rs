@@ -3,19 +3,19 @@
 use raft_core::{GroupId, LogId, Storage};
 
 use super::membership::Ack;
-use super::{Outlet, Shard};
+use super::{Effects, Shard};
 use crate::api::request::RequestError;
 
 impl<S: Storage> Shard<S> {
     /// The log has failed for good: whoever waits learns what can be known.
-    pub(crate) fn fail(&mut self, io: &mut impl Outlet) {
+    pub(crate) fn fail(&mut self, io: &mut impl Effects) {
         self.failed = true;
         tracing::error!("the log of this shard has failed; its groups stop here");
         self.end(io);
     }
 
     /// The node ends: whoever still waits learns what can be known.
-    pub(crate) fn end(&mut self, io: &mut impl Outlet) {
+    pub(crate) fn end(&mut self, io: &mut impl Effects) {
         let groups: Vec<GroupId> = self.replicas().map(|r| r.id).collect();
         for group in groups {
             self.stop_replica(group, io);
@@ -25,17 +25,17 @@ impl<S: Storage> Shard<S> {
         let acks = self.persistence.take_acks();
         for ack in acks.chain(self.membership.take_acked()).collect::<Vec<_>>() {
             if let Ack::Reply(to, _) = ack {
-                self.answer(to, Err(RequestError::Uncertain { id: unknown }), io);
+                self.reply(to, Err(RequestError::Uncertain { id: unknown }), io);
             }
         }
         self.parked.clear();
         self.parked_bytes = 0;
-        self.fates.clear();
+        self.outcome_deadlines.clear();
         self.reads_open.clear();
     }
 
     /// Stops one replica: nothing is read or promised any more, and every caller is told.
-    pub(crate) fn stop_replica(&mut self, group: GroupId, io: &mut impl Outlet) {
+    pub(super) fn stop_replica(&mut self, group: GroupId, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else {
             return;
         };
@@ -46,16 +46,16 @@ impl<S: Storage> Shard<S> {
         let asked = std::mem::take(&mut replica.reads_asked).into_iter().flat_map(|b| b.reads);
         let open = std::mem::take(&mut replica.reads_open);
         let parked = std::mem::take(&mut replica.parked);
-        let handing_over =
-            std::mem::take(&mut replica.handing_over).into_iter().map(|(_, reply_to)| reply_to);
+        let transfer_waiters =
+            std::mem::take(&mut replica.transfer_waiters).into_iter().map(|(_, reply_to)| reply_to);
         self.parked_bytes -= parked.iter().map(|p| p.op.bytes()).sum::<usize>();
         for write in writes {
-            self.answer(write.reply_to, Err(RequestError::Uncertain { id: write.id }), io);
+            self.reply(write.reply_to, Err(RequestError::Uncertain { id: write.id }), io);
         }
         let waiting =
             asked.chain(open).map(|r| r.reply_to).chain(parked.into_iter().map(|p| p.reply_to));
-        for reply_to in waiting.chain(handing_over).collect::<Vec<_>>() {
-            self.answer(reply_to, Err(RequestError::Stopped), io);
+        for reply_to in waiting.chain(transfer_waiters).collect::<Vec<_>>() {
+            self.reply(reply_to, Err(RequestError::Stopped), io);
         }
         self.view.note_leader(group, None);
         self.count_led(led, false);

@@ -4,13 +4,13 @@
 use raft_core::{ConfState, Entry, EntryKind, GroupId, LogId, NodeId, Storage};
 
 use super::replica::Replica;
-use super::{Outlet, Shard};
+use super::{Effects, Shard};
 
 impl<S: Storage> Shard<S> {
     /// A member of the group that is known not to understand this command. One that was not met
     /// since this node started is not waited for: it may be gone for good, and if it comes back its
     /// replica stops rather than guess.
-    pub(crate) fn who_lags(&mut self, group: GroupId, command: &[u8]) -> Option<NodeId> {
+    pub(super) fn outdated_member(&mut self, group: GroupId, command: &[u8]) -> Option<NodeId> {
         let version = self.replica(group)?.machine.command_version(command);
         if version == 0 {
             return None;
@@ -26,7 +26,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// How many of these entries a replica can apply.
-    pub(crate) fn understood(&mut self, group: GroupId, entries: &[Entry]) -> usize {
+    pub(super) fn supported_prefix(&mut self, group: GroupId, entries: &[Entry]) -> usize {
         let known = self.limits.command_version;
         let Some(Replica { machine, .. }) = self.replica(group) else { return entries.len() };
         let is_later =
@@ -36,7 +36,7 @@ impl<S: Storage> Shard<S> {
 
     /// The next entry of a group is not understood: whatever this replica made of it, it would
     /// differ from the others from then on. It takes part in nothing until the node is upgraded.
-    pub(crate) fn stop_outgrown(&mut self, group: GroupId, next: LogId, io: &mut impl Outlet) {
+    pub(super) fn stop_outdated(&mut self, group: GroupId, next: LogId, io: &mut impl Effects) {
         tracing::error!(
             %group, entry = %next,
             "the replica stops: its log holds a command of a later version. Upgrade this node, and \

@@ -75,19 +75,19 @@ pub enum Event {
 
 /// Hands events to those who listen. Costs a look at a flag while nobody does.
 #[derive(Debug, Default)]
-pub(crate) struct Newsroom {
-    heard: AtomicBool,
-    listeners: Mutex<Vec<(Sender<Event>, Arc<AtomicU64>)>>,
+pub(crate) struct EventBus {
+    has_subscribers: AtomicBool,
+    subscribers: Mutex<Vec<(Sender<Event>, Arc<AtomicU64>)>>,
 }
 
-impl Newsroom {
+impl EventBus {
     /// Something happened.
-    pub(crate) fn tell(&self, event: Event) {
-        if !self.heard.load(Ordering::Relaxed) {
+    pub(crate) fn publish(&self, event: Event) {
+        if !self.has_subscribers.load(Ordering::Relaxed) {
             return;
         }
-        let mut listeners = self.listeners.lock().unwrap_or_else(PoisonError::into_inner);
-        listeners.retain(|(queue, lost)| match queue.try_send(event) {
+        let mut subscribers = self.subscribers.lock().unwrap_or_else(PoisonError::into_inner);
+        subscribers.retain(|(queue, lost)| match queue.try_send(event) {
             Ok(()) => true,
             Err(TrySendError::Full(_)) => {
                 lost.fetch_add(1, Ordering::Relaxed);
@@ -95,16 +95,16 @@ impl Newsroom {
             }
             Err(TrySendError::Disconnected(_)) => false,
         });
-        self.heard.store(!listeners.is_empty(), Ordering::Relaxed);
+        self.has_subscribers.store(!subscribers.is_empty(), Ordering::Relaxed);
     }
 
     /// Everything that happens from now on.
-    pub(crate) fn listen(&self) -> Events {
+    pub(crate) fn subscribe(&self) -> Events {
         let (sender, queue) = bounded(QUEUE_EVENTS);
         let lost = Arc::new(AtomicU64::new(0));
-        let mut listeners = self.listeners.lock().unwrap_or_else(PoisonError::into_inner);
-        listeners.push((sender, Arc::clone(&lost)));
-        self.heard.store(true, Ordering::Relaxed);
+        let mut subscribers = self.subscribers.lock().unwrap_or_else(PoisonError::into_inner);
+        subscribers.push((sender, Arc::clone(&lost)));
+        self.has_subscribers.store(true, Ordering::Relaxed);
         Events { queue, lost }
     }
 }
@@ -143,20 +143,20 @@ mod tests {
 
     #[test]
     fn listeners_hear_what_fits_and_know_what_did_not() {
-        let (room, event) = (Newsroom::default(), |node| Event::PeerUp { node: NodeId(node) });
-        room.tell(event(1));
-        let (first, second) = (room.listen(), room.listen());
-        room.tell(event(2));
+        let (bus, event) = (EventBus::default(), |node| Event::PeerUp { node: NodeId(node) });
+        bus.publish(event(1));
+        let (first, second) = (bus.subscribe(), bus.subscribe());
+        bus.publish(event(2));
         assert_eq!((first.take(), second.take()), (Some(event(2)), Some(event(2))));
         assert_eq!(first.take(), None);
         for node in 0..QUEUE_EVENTS as u64 + 10 {
-            room.tell(event(node));
+            bus.publish(event(node));
             assert!(second.take().is_some());
         }
         assert_eq!((first.lost(), second.lost()), (10, 0));
         assert_eq!(first.wait(Duration::ZERO), Some(event(0)));
         drop((first, second));
-        room.tell(event(3));
-        assert!(!room.heard.load(Ordering::Relaxed), "nobody listens");
+        bus.publish(event(3));
+        assert!(!bus.has_subscribers.load(Ordering::Relaxed), "nobody listens");
     }
 }

@@ -8,30 +8,30 @@ use std::time::{Duration, Instant};
 const REPEAT_AFTER: Duration = Duration::from_secs(600);
 /// How many complaints are remembered; then all are forgotten, so that a flood of different ones is
 /// bounded as well.
-const REMEMBERED: usize = 256;
+const MESSAGES_MAX: usize = 256;
 
 /// What was said lately, of whom.
 #[derive(Debug)]
-pub(crate) struct Complaints<K> {
-    said: BTreeMap<(K, String), Instant>,
+pub(crate) struct LogLimiter<K> {
+    logged: BTreeMap<(K, String), Instant>,
 }
 
-impl<K: Ord> Complaints<K> {
+impl<K: Ord> LogLimiter<K> {
     /// Nothing was said yet.
     pub(crate) const fn new() -> Self {
-        Self { said: BTreeMap::new() }
+        Self { logged: BTreeMap::new() }
     }
 
     /// Whether this is to be said now.
-    pub(crate) fn is_new(&mut self, of: K, what: &str, now: Instant) -> bool {
-        let complaint = (of, what.to_owned());
-        if self.said.get(&complaint).is_some_and(|said| now < *said + REPEAT_AFTER) {
+    pub(crate) fn allow(&mut self, source: K, message: &str, now: Instant) -> bool {
+        let key = (source, message.to_owned());
+        if self.logged.get(&key).is_some_and(|logged| now < *logged + REPEAT_AFTER) {
             return false;
         }
-        if self.said.len() >= REMEMBERED {
-            self.said.clear();
+        if self.logged.len() >= MESSAGES_MAX {
+            self.logged.clear();
         }
-        self.said.insert(complaint, now);
+        self.logged.insert(key, now);
         true
     }
 }
@@ -42,15 +42,15 @@ mod tests {
 
     #[test]
     fn the_same_is_said_once_in_a_while() {
-        let (mut complaints, start) = (Complaints::new(), Instant::now());
-        assert!(complaints.is_new(1, "late", start));
-        assert!(!complaints.is_new(1, "late", start + REPEAT_AFTER / 2));
-        assert!(complaints.is_new(1, "loud", start));
-        assert!(complaints.is_new(2, "late", start));
-        assert!(complaints.is_new(1, "late", start + REPEAT_AFTER));
+        let (mut log_limiter, start) = (LogLimiter::new(), Instant::now());
+        assert!(log_limiter.allow(1, "late", start));
+        assert!(!log_limiter.allow(1, "late", start + REPEAT_AFTER / 2));
+        assert!(log_limiter.allow(1, "loud", start));
+        assert!(log_limiter.allow(2, "late", start));
+        assert!(log_limiter.allow(1, "late", start + REPEAT_AFTER));
         for number in 0..10_000 {
-            complaints.is_new(number, "late", start);
+            log_limiter.allow(number, "late", start);
         }
-        assert!(complaints.said.len() <= REMEMBERED);
+        assert!(log_limiter.logged.len() <= MESSAGES_MAX);
     }
 }

@@ -175,7 +175,7 @@ metrics! {
         /// How long requests stay in each stage.
         stages: Stages,
         /// The lane to each other node.
-        lanes: LaneTable,
+        lanes: PeerMetricsTable,
         /// When a client that asks for little has last asked here, in microseconds since 1970.
         modest_micros: Counter,
     }
@@ -183,7 +183,7 @@ metrics! {
 
 metrics! {
     /// The counters of the lane between a shard and the same shard of another node.
-    LaneMetrics {
+    PeerMetrics {
         /// How often the lane came up.
         ups,
         /// 1 while the lane is up. A gauge.
@@ -242,18 +242,18 @@ impl Stages {
 
 /// The counters of lanes, by node.
 #[derive(Debug, Default)]
-pub struct LaneTable(Mutex<BTreeMap<NodeId, Arc<LaneMetrics>>>);
+pub struct PeerMetricsTable(Mutex<BTreeMap<NodeId, Arc<PeerMetrics>>>);
 
-impl LaneTable {
+impl PeerMetricsTable {
     /// The counters of the lane to a node; the same every time.
-    pub(crate) fn of(&self, node: NodeId) -> Arc<LaneMetrics> {
+    pub(crate) fn of(&self, node: NodeId) -> Arc<PeerMetrics> {
         let mut lanes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(lanes.entry(node).or_default())
     }
 
     /// All lanes there have been, in ascending order of node.
     #[must_use]
-    pub fn all(&self) -> Vec<(NodeId, Arc<LaneMetrics>)> {
+    pub fn all(&self) -> Vec<(NodeId, Arc<PeerMetrics>)> {
         let lanes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         lanes.iter().map(|(node, lane)| (*node, Arc::clone(lane))).collect()
     }

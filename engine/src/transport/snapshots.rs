@@ -43,40 +43,40 @@ struct Transfer {
 
 /// The snapshots for one node, the first of them on its way.
 #[derive(Debug)]
-struct Line {
+struct PeerQueue {
     to: NodeId,
     transfers: VecDeque<Transfer>,
 }
 
 /// A group whose snapshots a node refuses, or that cannot be read here.
 #[derive(Clone, Copy, Debug)]
-struct Refused {
+struct RetryState {
     times: u32,
     until: Instant,
 }
 
 /// What is to be done for the transfers.
 #[derive(Debug)]
-pub(crate) enum Deed {
+pub(crate) enum Action {
     /// Work on files.
     Job(SnapshotJob),
     /// Put this on the lane to a node.
     Send(NodeId, Bulk),
     /// The core is to know how a snapshot is doing.
-    Tell(GroupId, NodeId, SnapshotStatus),
+    Report(GroupId, NodeId, SnapshotStatus),
 }
 
 /// All snapshots on their way from a shard.
 #[derive(Debug)]
 pub(crate) struct Transfers {
-    lines: Vec<Line>,
+    queues: Vec<PeerQueue>,
     bytes_per_second: u64,
     /// When the next byte may leave.
     free_at: Option<Instant>,
     /// Files that have arrived whole, whose installation is awaited.
     delivered: BTreeMap<(NodeId, GroupId), LogId>,
-    refused: BTreeMap<(NodeId, GroupId), Refused>,
-    deeds: Vec<Deed>,
+    refused: BTreeMap<(NodeId, GroupId), RetryState>,
+    actions: Vec<Action>,
 }
 
 impl Transfers {
@@ -84,12 +84,12 @@ impl Transfers {
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         let bytes_per_second = bytes_per_second.max(1);
         Self {
-            lines: Vec::new(),
+            queues: Vec::new(),
             bytes_per_second,
             free_at: None,
             delivered: BTreeMap::new(),
             refused: BTreeMap::new(),
-            deeds: Vec::new(),
+            actions: Vec::new(),
         }
     }
 
@@ -105,20 +105,20 @@ impl Transfers {
         if let Some(refused) = self.refused.get(&(to, group)) {
             if now < refused.until {
                 // The core asks again and again, whenever the follower shows that it is alive.
-                return self.deeds.push(Deed::Tell(group, to, SnapshotStatus::Failed));
+                return self.actions.push(Action::Report(group, to, SnapshotStatus::Failed));
             }
             if now > refused.until + 2 * RETRY_MAX {
                 self.refused.remove(&(to, group));
             }
         }
-        let place = match self.lines.iter().position(|line| line.to == to) {
+        let place = match self.queues.iter().position(|queue| queue.to == to) {
             Some(place) => place,
             None => {
-                self.lines.push(Line { to, transfers: VecDeque::new() });
-                self.lines.len() - 1
+                self.queues.push(PeerQueue { to, transfers: VecDeque::new() });
+                self.queues.len() - 1
             }
         };
-        let transfers = &mut self.lines[place].transfers;
+        let transfers = &mut self.queues[place].transfers;
         let snapshot = (*message.snapshot).clone();
         // Asked for again after a time-out: the old one is as good as lost.
         transfers.retain(|t| t.group != group);
@@ -130,7 +130,7 @@ impl Transfers {
     /// A newer snapshot is there: those that wait in line for their turn send it instead. The old
     /// one may be gone by then.
     pub(crate) fn renew(&mut self, group: GroupId, newest: &SnapshotMeta) {
-        let waiting = self.lines.iter_mut().flat_map(|line| &mut line.transfers);
+        let waiting = self.queues.iter_mut().flat_map(|queue| &mut queue.transfers);
         for transfer in waiting.filter(|t| t.group == group) {
             if matches!(transfer.step, Step::Due { offset: 0, .. }) {
                 transfer.snapshot.clone_from(newest);
@@ -165,7 +165,7 @@ impl Transfers {
         let nanos = data.len() as u64 * 1_000_000_000 / self.bytes_per_second;
         self.free_at = Some(self.free_at.unwrap_or(now).max(now) + Duration::from_nanos(nanos));
         let piece = Piece { group, term, snapshot, file_bytes, offset, data };
-        self.deeds.push(Deed::Send(to, Bulk::Piece(piece)));
+        self.actions.push(Action::Send(to, Bulk::Piece(piece)));
     }
 
     /// A follower has answered a piece.
@@ -183,13 +183,13 @@ impl Transfers {
         match answer.next {
             Some(offset) if offset < transfer.file_bytes => {
                 transfer.step = Step::Due { offset, at: free_at };
-                self.deeds.push(Deed::Tell(group, from, SnapshotStatus::Moving));
+                self.actions.push(Action::Report(group, from, SnapshotStatus::Moving));
             }
             // That it was installed the follower's core says itself.
             Some(_) => {
                 self.pop_first(from);
                 self.delivered.insert((from, group), answer.last);
-                self.deeds.push(Deed::Tell(group, from, SnapshotStatus::Moving));
+                self.actions.push(Action::Report(group, from, SnapshotStatus::Moving));
             }
             None => {
                 self.note_refusal(from, group, now);
@@ -212,12 +212,13 @@ impl Transfers {
                 SnapshotStatus::Failed
             }
         };
-        self.deeds.push(Deed::Tell(group, from, status));
+        self.actions.push(Action::Report(group, from, status));
     }
 
     /// What was sent is of no use there, or cannot be sent: the same again would be no better.
     fn note_refusal(&mut self, to: NodeId, group: GroupId, now: Instant) {
-        let refused = self.refused.entry((to, group)).or_insert(Refused { times: 0, until: now });
+        let refused =
+            self.refused.entry((to, group)).or_insert(RetryState { times: 0, until: now });
         let wait = RETRY_FIRST.saturating_mul(1 << refused.times.min(16)).min(RETRY_MAX);
         refused.times = refused.times.saturating_add(1);
         refused.until = now + wait;
@@ -240,8 +241,8 @@ impl Transfers {
 
     /// Time goes on: begins what is due and gives up who does not answer.
     pub(crate) fn advance_to(&mut self, now: Instant) {
-        for place in 0..self.lines.len() {
-            let Line { to, transfers } = &mut self.lines[place];
+        for place in 0..self.queues.len() {
+            let PeerQueue { to, transfers } = &mut self.queues[place];
             let (to, Some(first)) = (*to, transfers.front_mut()) else {
                 continue;
             };
@@ -249,7 +250,7 @@ impl Transfers {
                 Step::Due { offset, at } if at <= now => {
                     first.step = Step::Reading { offset, until: now + ANSWER_WAIT };
                     let (group, index) = (first.group, first.snapshot.last.index);
-                    self.deeds.push(Deed::Job(SnapshotJob::Read { to, group, index, offset }));
+                    self.actions.push(Action::Job(SnapshotJob::Read { to, group, index, offset }));
                 }
                 Step::Reading { until, .. } | Step::Sent { until } if until <= now => {
                     self.fail_first(to);
@@ -261,7 +262,7 @@ impl Transfers {
 
     /// When something is due next.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let firsts = self.lines.iter().filter_map(|line| line.transfers.front());
+        let firsts = self.queues.iter().filter_map(|queue| queue.transfers.front());
         let deadlines = firsts.map(|t| match t.step {
             Step::Due { at, .. } => at,
             Step::Reading { until, .. } | Step::Sent { until } => until,
@@ -270,22 +271,22 @@ impl Transfers {
     }
 
     /// What is to be done, in order.
-    pub(crate) fn take_deeds(&mut self) -> Vec<Deed> {
-        std::mem::take(&mut self.deeds)
+    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
+        std::mem::take(&mut self.actions)
     }
 
     fn first(&mut self, to: NodeId) -> Option<&mut Transfer> {
-        self.lines.iter_mut().find(|line| line.to == to)?.transfers.front_mut()
+        self.queues.iter_mut().find(|queue| queue.to == to)?.transfers.front_mut()
     }
 
     fn pop_first(&mut self, to: NodeId) -> Option<Transfer> {
-        self.lines.iter_mut().find(|line| line.to == to)?.transfers.pop_front()
+        self.queues.iter_mut().find(|queue| queue.to == to)?.transfers.pop_front()
     }
 
     fn fail_first(&mut self, to: NodeId) {
         if let Some(transfer) = self.pop_first(to) {
             tracing::warn!(group = %transfer.group, %to, "a snapshot does not arrive");
-            self.deeds.push(Deed::Tell(transfer.group, to, SnapshotStatus::Failed));
+            self.actions.push(Action::Report(transfer.group, to, SnapshotStatus::Failed));
         }
     }
 }

@@ -3,8 +3,8 @@
 //! | name | what |
 //! |---|---|
 //! | `<group>-<index>.snap`, numbers of 16 hex digits | a snapshot, whole and durable |
-//! | `<group>-<index>.taking` | one that is being written |
-//! | `<group>-<index>.coming` | one that is being received |
+//! | `<group>-<index>.creating` | one that is being written |
+//! | `<group>-<index>.receiving` | one that is being received |
 //! | `<group>-<index>.gone` | one that is kept no more, removed part by part |
 //! | `<group>-<index>.damaged` | one that could not be read; for people to look at |
 //!
@@ -30,7 +30,7 @@ const REMOVED_AT_ONCE: u64 = 4 << 20;
 
 /// A folder of snapshots. Cheap to clone; any thread may use it, but only one writes.
 #[derive(Clone, Debug)]
-pub(crate) struct Folder {
+pub(crate) struct SnapshotDir {
     path: PathBuf,
 }
 
@@ -38,37 +38,37 @@ pub(crate) struct Folder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unfinished {
     /// A snapshot of the state machine here.
-    Taking,
+    Creating,
     /// A snapshot from another node.
-    Coming,
+    Receiving,
 }
 
 impl Unfinished {
-    const fn ending(self) -> &'static str {
+    const fn extension(self) -> &'static str {
         match self {
-            Self::Taking => "taking",
-            Self::Coming => "coming",
+            Self::Creating => "taking",
+            Self::Receiving => "coming",
         }
     }
 }
 
-impl Folder {
+impl SnapshotDir {
     /// The folder, made if it is not there, without what earlier runs left unfinished.
     pub(crate) fn open(path: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&path)?;
         for entry in fs::read_dir(&path)? {
             let path = entry?.path();
-            let ending = path.extension().and_then(|e| e.to_str());
-            if ending.is_some_and(|e| ["taking", "coming", "gone"].contains(&e)) {
+            let extension = path.extension().and_then(|e| e.to_str());
+            if extension.is_some_and(|e| ["taking", "coming", "gone"].contains(&e)) {
                 fs::remove_file(&path)?;
             }
         }
-        let folder = Self { path };
-        folder.sync()?;
-        if let Some(above) = folder.path.parent() {
+        let dir = Self { path };
+        dir.sync()?;
+        if let Some(above) = dir.path.parent() {
             sync(above)?;
         }
-        Ok(folder)
+        Ok(dir)
     }
 
     /// The folder as it is, to be read only.
@@ -88,7 +88,7 @@ impl Folder {
     }
 
     /// Makes an unfinished file durable and gives it its name. One that was taken here drives out
-    /// what is kept no more, see [`Folder::prune`]; one that came does so when it is installed.
+    /// what is kept no more, see [`SnapshotDir::prune`]; one that came does so when it is installed.
     pub(crate) fn publish(
         &self,
         file: &File,
@@ -99,11 +99,11 @@ impl Folder {
         file.sync_all()?;
         fs::rename(self.unfinished(group, index, kind), self.named(group, index))?;
         self.sync()?;
-        if kind == Unfinished::Taking { self.prune(group, index) } else { Ok(Vec::new()) }
+        if kind == Unfinished::Creating { self.prune(group, index) } else { Ok(Vec::new()) }
     }
 
     /// Retires the snapshots of a group that are kept no more, now that this one is of use. They
-    /// are to be removed with [`Folder::remove_part`].
+    /// are to be removed with [`SnapshotDir::remove_part`].
     pub(crate) fn prune(&self, group: GroupId, index: Index) -> io::Result<Vec<Index>> {
         // Newer ones do not count: they arrived and were not installed, or are of no use now.
         let all = self.list()?.remove(&group).unwrap_or_default();
@@ -139,7 +139,7 @@ impl Folder {
     }
 
     /// Takes its name from a snapshot that cannot be read, so that it stands in nobody's way.
-    pub(crate) fn set_aside(&self, group: GroupId, index: Index) -> io::Result<()> {
+    pub(crate) fn quarantine(&self, group: GroupId, index: Index) -> io::Result<()> {
         let named = self.named(group, index);
         fs::rename(&named, named.with_extension("damaged"))?;
         self.sync()
@@ -207,7 +207,7 @@ impl Folder {
     }
 
     fn unfinished(&self, group: GroupId, index: Index, kind: Unfinished) -> PathBuf {
-        self.path.join(format!("{:016x}-{:016x}.{}", group.0, index.0, kind.ending()))
+        self.path.join(format!("{:016x}-{:016x}.{}", group.0, index.0, kind.extension()))
     }
 
     pub(crate) fn sync(&self) -> io::Result<()> {
@@ -215,7 +215,7 @@ impl Folder {
     }
 }
 
-impl std::fmt::Display for Folder {
+impl std::fmt::Display for SnapshotDir {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.path.display().fmt(f)
     }
@@ -238,67 +238,67 @@ mod tests {
     use raft_core::{ConfState, LogId, NodeId, SnapshotMeta, Term};
     use wal::snapshot::FileWriter;
 
-    fn take(folder: &Folder, group: u64, index: u64) {
+    fn take(dir: &SnapshotDir, group: u64, index: u64) {
         let (group, index) = (GroupId(group), Index(index));
-        let file = folder.create(group, index, Unfinished::Taking).unwrap();
+        let file = dir.create(group, index, Unfinished::Creating).unwrap();
         let conf = ConfState::of_voters([NodeId(1)]);
         let meta = SnapshotMeta { last: LogId::new(Term(1), index), conf };
         let mut writer = FileWriter::new(&file, group, &meta).unwrap();
         writer.piece(b"state").unwrap();
         writer.finish().unwrap();
-        folder.publish(&file, group, index, Unfinished::Taking).unwrap();
+        dir.publish(&file, group, index, Unfinished::Creating).unwrap();
     }
 
     #[test]
     fn the_two_newest_are_kept_and_found_again() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("core-000").join("snapshots");
-        let folder = Folder::open(path.clone()).unwrap();
+        let dir = SnapshotDir::open(path.clone()).unwrap();
         for index in [5, 9, 300] {
-            take(&folder, 1, index);
+            take(&dir, 1, index);
         }
-        take(&folder, 2, 7);
-        folder.create(GroupId(1), Index(400), Unfinished::Coming).unwrap();
-        let folder = Folder::open(path.clone()).unwrap();
-        let listed = folder.list().unwrap();
+        take(&dir, 2, 7);
+        dir.create(GroupId(1), Index(400), Unfinished::Receiving).unwrap();
+        let dir = SnapshotDir::open(path.clone()).unwrap();
+        let listed = dir.list().unwrap();
         assert_eq!(listed[&GroupId(1)], [Index(300), Index(9)]);
         assert_eq!(listed[&GroupId(2)], [Index(7)]);
         assert_eq!(fs::read_dir(path).unwrap().count(), 3, "nothing unfinished is left");
-        let mut reader = folder.read(GroupId(1), Index(300)).unwrap();
+        let mut reader = dir.read(GroupId(1), Index(300)).unwrap();
         let mut piece = Vec::new();
         assert!(reader.next(&mut piece).unwrap());
         assert_eq!(piece, b"state");
         assert!(!reader.next(&mut piece).unwrap());
-        folder.set_aside(GroupId(1), Index(300)).unwrap();
-        assert_eq!(folder.list().unwrap()[&GroupId(1)], [Index(9)]);
+        dir.quarantine(GroupId(1), Index(300)).unwrap();
+        assert_eq!(dir.list().unwrap()[&GroupId(1)], [Index(9)]);
     }
 
     #[test]
     fn what_is_newer_does_not_drive_out_what_was_just_taken() {
         let temp = tempfile::tempdir().unwrap();
-        let folder = Folder::open(temp.path().to_owned()).unwrap();
-        let kept = || folder.list().unwrap().remove(&GroupId(1)).unwrap();
+        let dir = SnapshotDir::open(temp.path().to_owned()).unwrap();
+        let kept = || dir.list().unwrap().remove(&GroupId(1)).unwrap();
         for index in [5, 80, 90, 60] {
-            take(&folder, 1, index);
+            take(&dir, 1, index);
         }
         assert_eq!(kept(), [Index(90), Index(80), Index(60)], "the log goes back to none below 60");
-        take(&folder, 1, 70);
+        take(&dir, 1, 70);
         assert_eq!(kept(), [Index(90), Index(80), Index(70), Index(60)]);
-        take(&folder, 1, 100);
+        take(&dir, 1, 100);
         assert_eq!(kept(), [Index(100), Index(90)]);
     }
 
     #[test]
     fn what_is_retired_is_removed_part_by_part() {
         let temp = tempfile::tempdir().unwrap();
-        let folder = Folder::open(temp.path().to_owned()).unwrap();
-        take(&folder, 1, 5);
+        let dir = SnapshotDir::open(temp.path().to_owned()).unwrap();
+        take(&dir, 1, 5);
         let (group, index) = (GroupId(1), Index(5));
-        let file = OpenOptions::new().write(true).open(folder.named(group, index)).unwrap();
+        let file = OpenOptions::new().write(true).open(dir.named(group, index)).unwrap();
         file.set_len(2 * REMOVED_AT_ONCE + 1).unwrap();
-        folder.retire(group, index).unwrap();
-        assert!(folder.list().unwrap().is_empty(), "nobody finds it any more");
-        let more: Vec<bool> = (0..3).map(|_| folder.remove_part(group, index).unwrap()).collect();
+        dir.retire(group, index).unwrap();
+        assert!(dir.list().unwrap().is_empty(), "nobody finds it any more");
+        let more: Vec<bool> = (0..3).map(|_| dir.remove_part(group, index).unwrap()).collect();
         assert_eq!(more, [true, true, false]);
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 0);
     }
@@ -306,9 +306,9 @@ mod tests {
     #[test]
     fn a_file_under_a_wrong_name_is_refused() {
         let temp = tempfile::tempdir().unwrap();
-        let folder = Folder::open(temp.path().to_owned()).unwrap();
-        take(&folder, 1, 5);
-        fs::rename(folder.named(GroupId(1), Index(5)), folder.named(GroupId(2), Index(5))).unwrap();
-        assert!(matches!(folder.read(GroupId(2), Index(5)), Err(FileError::Damaged(_))));
+        let dir = SnapshotDir::open(temp.path().to_owned()).unwrap();
+        take(&dir, 1, 5);
+        fs::rename(dir.named(GroupId(1), Index(5)), dir.named(GroupId(2), Index(5))).unwrap();
+        assert!(matches!(dir.read(GroupId(2), Index(5)), Err(FileError::Damaged(_))));
     }
 }

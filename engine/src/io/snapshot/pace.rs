@@ -22,7 +22,7 @@ pub(super) fn rest_after(work: Duration) -> Duration {
 
 /// Has the calling thread give way to the shards where they share a processor, and never interrupt
 /// them when it wakes up.
-pub(super) fn give_way() {
+pub(super) fn lower_priority() {
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
         sched_policy: libc::SCHED_BATCH as u32,
@@ -53,7 +53,7 @@ mod tests {
     #[test]
     fn the_thread_gives_way_from_then_on() {
         let policy = std::thread::spawn(|| {
-            give_way();
+            lower_priority();
             // SAFETY: it reads a number of the calling thread.
             unsafe { libc::sched_getscheduler(0) }
         });

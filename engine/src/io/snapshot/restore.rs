@@ -3,7 +3,7 @@
 use raft_core::{GroupId, Index, SnapshotMeta};
 use wal::snapshot::FileError;
 
-use super::dir::Folder;
+use super::dir::SnapshotDir;
 use crate::api::state_machine::{MachineFactory, RestoreError, StateMachine};
 
 /// A state machine as the newest readable snapshot of its group says, and what that stands for.
@@ -11,13 +11,13 @@ use crate::api::state_machine::{MachineFactory, RestoreError, StateMachine};
 /// to the one before it. It is set aside if it is damaged; one that cannot be read just now, or by
 /// this version, or with these settings, may yet be the only way to the state: it keeps its name.
 pub(crate) fn restore(
-    folder: &Folder,
+    dir: &SnapshotDir,
     group: GroupId,
     known: &[Index],
     machines: &MachineFactory,
 ) -> Option<(Box<dyn StateMachine>, SnapshotMeta)> {
     for index in known {
-        let error = match restore_one(folder, group, *index, || machines(group)) {
+        let error = match restore_one(dir, group, *index, || machines(group)) {
             Ok(restored) => return Some(restored),
             Err(error) => error,
         };
@@ -26,7 +26,7 @@ pub(crate) fn restore(
             continue;
         }
         tracing::error!(%group, %index, %error, "a snapshot cannot be used and is set aside");
-        if let Err(error) = folder.set_aside(group, *index) {
+        if let Err(error) = dir.quarantine(group, *index) {
             tracing::error!(%group, %index, %error, "it keeps its name");
         }
     }
@@ -35,12 +35,12 @@ pub(crate) fn restore(
 
 /// What one snapshot holds.
 pub(crate) fn restore_one<M: StateMachine + ?Sized>(
-    folder: &Folder,
+    dir: &SnapshotDir,
     group: GroupId,
     index: Index,
     machine: impl FnOnce() -> Box<M>,
 ) -> Result<(Box<M>, SnapshotMeta), RestoreFileError> {
-    let mut reader = folder.read(group, index)?;
+    let mut reader = dir.read(group, index)?;
     let (mut machine, mut piece) = (machine(), Vec::new());
     while reader.next(&mut piece)? {
         machine.restore_piece(&piece)?;
@@ -84,43 +84,43 @@ mod tests {
         }
     }
 
-    fn take(folder: &Folder, index: Index, piece: &[u8]) {
-        let file = folder.create(GROUP, index, Unfinished::Taking).unwrap();
+    fn take(dir: &SnapshotDir, index: Index, piece: &[u8]) {
+        let file = dir.create(GROUP, index, Unfinished::Creating).unwrap();
         let conf = ConfState::of_voters([1, 2, 3].map(NodeId));
         let meta = SnapshotMeta { last: LogId::new(Term(1), index), conf };
         let mut writer = FileWriter::new(&file, GROUP, &meta).unwrap();
         writer.piece(piece).unwrap();
         writer.finish().unwrap();
-        folder.publish(&file, GROUP, index, Unfinished::Taking).unwrap();
+        dir.publish(&file, GROUP, index, Unfinished::Creating).unwrap();
     }
 
-    fn restored(folder: &Folder, machine: &'static [u8]) -> Option<Index> {
-        let known = folder.list().unwrap().remove(&GROUP).unwrap_or_default();
-        let restored = restore(folder, GROUP, &known, &move |_| Box::new(Picky(machine)));
+    fn restored(dir: &SnapshotDir, machine: &'static [u8]) -> Option<Index> {
+        let known = dir.list().unwrap().remove(&GROUP).unwrap_or_default();
+        let restored = restore(dir, GROUP, &known, &move |_| Box::new(Picky(machine)));
         restored.map(|(_, meta)| meta.last.index)
     }
 
     #[test]
     fn only_damage_takes_the_name_of_a_snapshot() {
         let temp = tempfile::tempdir().unwrap();
-        let folder = Folder::open(temp.path().to_owned()).unwrap();
+        let dir = SnapshotDir::open(temp.path().to_owned()).unwrap();
         let newest = temp.path().join("0000000000000001-0000000000000009.snap");
-        take(&folder, Index(5), b"old");
-        take(&folder, Index(9), b"new");
+        take(&dir, Index(5), b"old");
+        take(&dir, Index(9), b"new");
         // Other settings: nothing fits, and nothing is lost.
-        assert_eq!(restored(&folder, b"other"), None);
-        assert_eq!(restored(&folder, b"old"), Some(Index(5)));
-        assert_eq!(restored(&folder, b"new"), Some(Index(9)));
+        assert_eq!(restored(&dir, b"other"), None);
+        assert_eq!(restored(&dir, b"old"), Some(Index(5)));
+        assert_eq!(restored(&dir, b"new"), Some(Index(9)));
         // A later version wrote it.
         let good = fs::read(&newest).unwrap();
         let mut later = good.clone();
         later[8] += 1;
         fs::write(&newest, later).unwrap();
-        assert_eq!(restored(&folder, b"old"), Some(Index(5)));
+        assert_eq!(restored(&dir, b"old"), Some(Index(5)));
         fs::write(&newest, &good).unwrap();
-        assert_eq!(restored(&folder, b"new"), Some(Index(9)));
+        assert_eq!(restored(&dir, b"new"), Some(Index(9)));
         fs::write(&newest, &good[..20]).unwrap();
-        assert_eq!(restored(&folder, b"old"), Some(Index(5)));
+        assert_eq!(restored(&dir, b"old"), Some(Index(5)));
         assert!(!newest.exists() && newest.with_extension("damaged").exists());
     }
 }

@@ -14,11 +14,11 @@ use net::Piece;
 use raft_core::{GroupId, Index, LogId, NodeId, SnapshotMeta};
 use wal::snapshot::{FileError, FileReader, FileWriter};
 
-use super::dir::{Folder, Unfinished};
+use super::dir::{SnapshotDir, Unfinished};
 use super::pace;
-use super::writeback::{SteadyFile, UNWRITTEN_MAX};
-use crate::api::state_machine::PIECE_BYTES;
-use crate::shard::{Arrived, SnapshotJob, SnapshotNews};
+use super::writeback::{UNWRITTEN_MAX, WritebackFile};
+use crate::api::state_machine::CHUNK_BYTES;
+use crate::shard::{Arrived, SnapshotEvent, SnapshotJob};
 
 /// How many jobs may wait before what peers send is dropped. The shard's own jobs never are: each
 /// waits for the news of the one before, so they are few, and a snapshot without one of its pieces
@@ -42,16 +42,16 @@ impl Worker {
     /// could.
     pub(crate) fn start(
         name: String,
-        folder: Folder,
+        dir: SnapshotDir,
         bytes_max: u64,
-        mut report: impl FnMut(Box<SnapshotNews>) -> Option<Box<SnapshotNews>> + Send + 'static,
+        mut report: impl FnMut(Box<SnapshotEvent>) -> Option<Box<SnapshotEvent>> + Send + 'static,
     ) -> io::Result<Self> {
         let (sender, receiver): (_, Receiver<SnapshotJob>) = unbounded();
         let ended = Arc::new(AtomicBool::new(false));
         let over = Arc::clone(&ended);
         let thread = thread::Builder::new().name(name).spawn(move || {
-            pace::give_way();
-            let mut files = Files::new(folder, bytes_max);
+            pace::lower_priority();
+            let mut files = Files::new(dir, bytes_max);
             // At the end nobody waits for what is still to be done.
             while let Some(job) = next_job(&receiver, files.removable().is_some()) {
                 if over.load(Ordering::Relaxed) {
@@ -63,11 +63,11 @@ impl Worker {
                     _ => Duration::ZERO,
                 };
                 files.remove_part();
-                for news in job.into_iter().flat_map(|job| files.work(job)) {
-                    let mut left = report(Box::new(news));
-                    while let Some(news) = left.take().filter(|_| !over.load(Ordering::Relaxed)) {
+                for event in job.into_iter().flat_map(|job| files.work(job)) {
+                    let mut left = report(Box::new(event));
+                    while let Some(event) = left.take().filter(|_| !over.load(Ordering::Relaxed)) {
                         thread::sleep(Duration::from_millis(1));
-                        left = report(news);
+                        left = report(event);
                     }
                 }
                 thread::sleep(pace::rest_after(elsewhere + begun.elapsed()));
@@ -96,15 +96,15 @@ impl Drop for Worker {
 }
 
 /// A snapshot being taken; nothing is written any more once that failed.
-struct Taking {
+struct Creating {
     group: GroupId,
     meta: SnapshotMeta,
-    writer: Option<FileWriter<BufWriter<SteadyFile>>>,
+    writer: Option<FileWriter<BufWriter<WritebackFile>>>,
     /// How many bytes more it may have.
     room: u64,
 }
 
-impl Taking {
+impl Creating {
     fn piece(&mut self, data: &[u8]) -> io::Result<()> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
         let room = self.room.checked_sub(data.len() as u64);
@@ -114,10 +114,10 @@ impl Taking {
 }
 
 /// A snapshot being received.
-struct Coming {
+struct Receiving {
     from: NodeId,
     last: LogId,
-    file: SteadyFile,
+    file: WritebackFile,
     /// Looks at every byte as it comes.
     check: FileReader<VecDeque<u8>>,
     file_bytes: u64,
@@ -148,11 +148,11 @@ fn next_job(jobs: &Receiver<SnapshotJob>, busy: bool) -> Option<Option<SnapshotJ
 }
 
 struct Files {
-    folder: Folder,
-    taking: Option<Taking>,
+    dir: SnapshotDir,
+    creating: Option<Creating>,
     loading: Option<(GroupId, Index, FileReader<BufReader<File>>)>,
     sending: BTreeMap<NodeId, Sending>,
-    coming: BTreeMap<GroupId, Coming>,
+    receiving: BTreeMap<GroupId, Receiving>,
     /// Snapshots that are kept no more, removed part by part.
     retired: VecDeque<(GroupId, Index)>,
     /// The longest file that is received, in bytes.
@@ -160,9 +160,9 @@ struct Files {
 }
 
 impl Files {
-    fn new(folder: Folder, bytes_max: u64) -> Self {
-        let (sending, coming, retired) = (BTreeMap::new(), BTreeMap::new(), VecDeque::new());
-        Self { folder, taking: None, loading: None, sending, coming, retired, bytes_max }
+    fn new(dir: SnapshotDir, bytes_max: u64) -> Self {
+        let (sending, receiving, retired) = (BTreeMap::new(), BTreeMap::new(), VecDeque::new());
+        Self { dir, creating: None, loading: None, sending, receiving, retired, bytes_max }
     }
 
     /// A snapshot that is kept no more and is not being sent either.
@@ -178,7 +178,7 @@ impl Files {
     fn remove_part(&mut self) {
         let Some(place) = self.removable() else { return };
         let (group, index) = self.retired[place];
-        let more = self.folder.remove_part(group, index).unwrap_or_else(|error| {
+        let more = self.dir.remove_part(group, index).unwrap_or_else(|error| {
             // The next start tries again.
             warn(group, &error);
             false
@@ -196,31 +196,31 @@ impl Files {
         }
     }
 
-    fn work(&mut self, job: SnapshotJob) -> Vec<SnapshotNews> {
+    fn work(&mut self, job: SnapshotJob) -> Vec<SnapshotEvent> {
         match job {
             SnapshotJob::Begin { group, meta } => {
                 let writer = self.begin(group, &meta);
                 let writer = writer.inspect_err(|error| warn(group, error)).ok();
-                let room = self.folder.room().unwrap_or(0);
-                self.taking = Some(Taking { group, meta, writer, room });
+                let room = self.dir.room().unwrap_or(0);
+                self.creating = Some(Creating { group, meta, writer, room });
                 Vec::new()
             }
             SnapshotJob::Piece(data) => {
-                if let Some(taking) = &mut self.taking {
-                    if let Err(error) = taking.piece(&data) {
-                        warn(taking.group, &error);
-                        taking.writer = None;
+                if let Some(creating) = &mut self.creating {
+                    if let Err(error) = creating.piece(&data) {
+                        warn(creating.group, &error);
+                        creating.writer = None;
                         // Others need the room, and more pieces may come for a long time.
-                        let index = taking.meta.last.index;
-                        self.folder.discard(taking.group, index, Unfinished::Taking);
+                        let index = creating.meta.last.index;
+                        self.dir.discard(creating.group, index, Unfinished::Creating);
                     }
                 }
-                vec![SnapshotNews::Wrote]
+                vec![SnapshotEvent::Wrote]
             }
             SnapshotJob::End => self.end().into_iter().collect(),
             SnapshotJob::Abort => {
-                if let Some(Taking { group, meta, .. }) = self.taking.take() {
-                    self.folder.discard(group, meta.last.index, Unfinished::Taking);
+                if let Some(Creating { group, meta, .. }) = self.creating.take() {
+                    self.dir.discard(group, meta.last.index, Unfinished::Creating);
                 }
                 Vec::new()
             }
@@ -235,23 +235,23 @@ impl Files {
                         (0, None)
                     }
                 };
-                vec![SnapshotNews::ToSend { to, group, index, file_bytes, offset, data }]
+                vec![SnapshotEvent::ToSend { to, group, index, file_bytes, offset, data }]
             }
             SnapshotJob::Forget { group } => {
                 self.forget(group);
                 self.sending.retain(|_, sending| sending.group != group);
-                let retired = self.folder.retire_group(group);
+                let retired = self.dir.retire_group(group);
                 self.note_retired(group, retired);
                 Vec::new()
             }
             SnapshotJob::Keep { from, piece } => self.keep(from, piece),
             SnapshotJob::Installed { group, index } => {
-                let retired = self.folder.prune(group, index);
+                let retired = self.dir.prune(group, index);
                 self.note_retired(group, retired);
                 Vec::new()
             }
             SnapshotJob::Reject { group, index } => {
-                let retired = self.folder.retire(group, index).and_then(|()| self.folder.sync());
+                let retired = self.dir.retire(group, index).and_then(|()| self.dir.sync());
                 self.note_retired(group, retired.map(|()| vec![index]));
                 Vec::new()
             }
@@ -262,41 +262,41 @@ impl Files {
         &self,
         group: GroupId,
         meta: &SnapshotMeta,
-    ) -> io::Result<FileWriter<BufWriter<SteadyFile>>> {
+    ) -> io::Result<FileWriter<BufWriter<WritebackFile>>> {
         let file =
-            SteadyFile::new(self.folder.create(group, meta.last.index, Unfinished::Taking)?);
+            WritebackFile::new(self.dir.create(group, meta.last.index, Unfinished::Creating)?);
         FileWriter::new(BufWriter::with_capacity(UNWRITTEN_MAX as usize, file), group, meta)
     }
 
-    fn end(&mut self) -> Option<SnapshotNews> {
-        let Taking { group, meta, writer, .. } = self.taking.take()?;
+    fn end(&mut self) -> Option<SnapshotEvent> {
+        let Creating { group, meta, writer, .. } = self.creating.take()?;
         let index = meta.last.index;
         let ended = writer.ok_or(None).and_then(|writer| {
             let file = writer.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
-            Ok(self.folder.publish(file.file(), group, index, Unfinished::Taking)?)
+            Ok(self.dir.publish(file.file(), group, index, Unfinished::Creating)?)
         });
         match ended {
             Ok(retired) => {
                 self.note_retired(group, Ok(retired));
-                Some(SnapshotNews::Taken { group, meta })
+                Some(SnapshotEvent::Taken { group, meta })
             }
             Err(error) => {
                 if let Some(error) = error {
                     warn(group, &error);
                 }
-                self.folder.discard(group, index, Unfinished::Taking);
-                Some(SnapshotNews::NotTaken { group, index })
+                self.dir.discard(group, index, Unfinished::Creating);
+                Some(SnapshotEvent::NotTaken { group, index })
             }
         }
     }
 
-    fn load(&mut self, group: GroupId, index: Index, first: bool) -> SnapshotNews {
+    fn load(&mut self, group: GroupId, index: Index, first: bool) -> SnapshotEvent {
         let mut piece = Vec::new();
         match self.load_next(group, index, first, &mut piece) {
-            Ok(more) => SnapshotNews::Loaded { group, index, piece: more.then_some(piece) },
+            Ok(more) => SnapshotEvent::Loaded { group, index, piece: more.then_some(piece) },
             Err(error) => {
                 warn(group, &error);
-                SnapshotNews::NotLoaded { group, index }
+                SnapshotEvent::NotLoaded { group, index }
             }
         }
     }
@@ -309,7 +309,7 @@ impl Files {
         piece: &mut Vec<u8>,
     ) -> Result<bool, FileError> {
         if first {
-            self.loading = Some((group, index, self.folder.read(group, index)?));
+            self.loading = Some((group, index, self.dir.read(group, index)?));
         }
         match &mut self.loading {
             Some((g, i, reader)) if (*g, *i) == (group, index) => reader.next(piece),
@@ -326,7 +326,7 @@ impl Files {
     ) -> io::Result<(u64, Vec<u8>)> {
         let open = self.sending.get(&to).is_some_and(|s| (s.group, s.index) == (group, index));
         if !open {
-            let file = self.folder.raw(group, index)?;
+            let file = self.dir.raw(group, index)?;
             let file_bytes = file.metadata()?.len();
             let read = Instant::now();
             self.sending.insert(to, Sending { group, index, file, file_bytes, read });
@@ -336,7 +336,7 @@ impl Files {
         };
         *read = Instant::now();
         let file_bytes = *file_bytes;
-        let length = file_bytes.saturating_sub(offset).min(PIECE_BYTES as u64);
+        let length = file_bytes.saturating_sub(offset).min(CHUNK_BYTES as u64);
         let mut data = vec![0; length as usize];
         file.read_exact_at(&mut data, offset)?;
         if offset + length >= file_bytes {
@@ -346,7 +346,7 @@ impl Files {
     }
 
     /// Keeps a part of a file. One that is not the next is not kept; the sender learns which is.
-    fn keep(&mut self, from: NodeId, piece: Piece) -> Vec<SnapshotNews> {
+    fn keep(&mut self, from: NodeId, piece: Piece) -> Vec<SnapshotEvent> {
         let (group, last) = (piece.group, piece.snapshot.last);
         let (next, arrived) = match self.keep_next(from, piece) {
             Ok((next, arrived)) => (Some(next), arrived),
@@ -356,8 +356,8 @@ impl Files {
                 (None, None)
             }
         };
-        let kept = SnapshotNews::Kept { from, group, last, next };
-        arrived.map(SnapshotNews::Arrived).into_iter().chain([kept]).collect()
+        let kept = SnapshotEvent::Kept { from, group, last, next };
+        arrived.map(SnapshotEvent::Arrived).into_iter().chain([kept]).collect()
     }
 
     fn keep_next(
@@ -367,8 +367,8 @@ impl Files {
     ) -> Result<(u64, Option<Arrived>), FileError> {
         let Piece { group, term, snapshot: meta, file_bytes, offset, data } = piece;
         let last = meta.last;
-        let known = |c: &Coming| (c.from, c.last, c.file_bytes) == (from, last, file_bytes);
-        if !self.coming.get(&group).is_some_and(known) {
+        let known = |c: &Receiving| (c.from, c.last, c.file_bytes) == (from, last, file_bytes);
+        if !self.receiving.get(&group).is_some_and(known) {
             // It would be believed at the next start, whatever the core says to it now.
             if !meta.is_sound() || last.term > term {
                 return Err(FileError::Damaged("there can be no such snapshot"));
@@ -381,41 +381,41 @@ impl Files {
             if (check.group(), check.meta()) != (group, &meta) {
                 return Err(FileError::Damaged("it is not the snapshot that was announced"));
             }
-            if file_bytes > self.folder.room()?.min(self.bytes_max) {
+            if file_bytes > self.dir.room()?.min(self.bytes_max) {
                 return Err(FileError::TooLarge(file_bytes));
             }
             // A node sends one at a time: what it began before it has given up.
-            let begun = self.coming.iter().filter(|(g, c)| **g == group || c.from == from);
+            let begun = self.receiving.iter().filter(|(g, c)| **g == group || c.from == from);
             for group in begun.map(|(group, _)| *group).collect::<Vec<_>>() {
                 self.forget(group);
             }
-            let file = self.folder.create(group, last.index, Unfinished::Coming)?;
-            let file = SteadyFile::new(file);
-            self.coming.insert(group, Coming { from, last, file, check, file_bytes });
+            let file = self.dir.create(group, last.index, Unfinished::Receiving)?;
+            let file = WritebackFile::new(file);
+            self.receiving.insert(group, Receiving { from, last, file, check, file_bytes });
         }
-        let Some(coming) = self.coming.get_mut(&group) else {
+        let Some(receiving) = self.receiving.get_mut(&group) else {
             return Err(FileError::Damaged("it is not being received"));
         };
-        if offset != coming.file.bytes() {
-            return Ok((coming.file.bytes(), None));
+        if offset != receiving.file.bytes() {
+            return Ok((receiving.file.bytes(), None));
         }
         // The first part has been there since the check began.
-        coming.check.feed(if offset == 0 { &[] } else { &data })?;
-        coming.file.write_all(&data)?;
-        if coming.file.bytes() < file_bytes {
-            return Ok((coming.file.bytes(), None));
+        receiving.check.feed(if offset == 0 { &[] } else { &data })?;
+        receiving.file.write_all(&data)?;
+        if receiving.file.bytes() < file_bytes {
+            return Ok((receiving.file.bytes(), None));
         }
-        if !coming.check.is_over() {
+        if !receiving.check.is_over() {
             return Err(FileError::Damaged("it is cut short"));
         }
-        self.folder.publish(coming.file.file(), group, last.index, Unfinished::Coming)?;
-        self.coming.remove(&group);
+        self.dir.publish(receiving.file.file(), group, last.index, Unfinished::Receiving)?;
+        self.receiving.remove(&group);
         Ok((file_bytes, Some(Arrived { from, term, group, meta, file_bytes })))
     }
 
     fn forget(&mut self, group: GroupId) {
-        if let Some(coming) = self.coming.remove(&group) {
-            self.folder.discard(group, coming.last.index, Unfinished::Coming);
+        if let Some(receiving) = self.receiving.remove(&group) {
+            self.dir.discard(group, receiving.last.index, Unfinished::Receiving);
         }
     }
 }

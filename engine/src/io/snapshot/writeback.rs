@@ -12,14 +12,14 @@ pub(crate) const UNWRITTEN_MAX: u64 = 256 << 10;
 
 /// A new file, written from its beginning to its end.
 #[derive(Debug)]
-pub(crate) struct SteadyFile {
+pub(crate) struct WritebackFile {
     file: File,
     bytes: u64,
     /// Up to where it was handed to the disk.
     written: u64,
 }
 
-impl SteadyFile {
+impl WritebackFile {
     pub(crate) const fn new(file: File) -> Self {
         Self { file, bytes: 0, written: 0 }
     }
@@ -50,7 +50,7 @@ impl SteadyFile {
     }
 }
 
-impl Write for SteadyFile {
+impl Write for WritebackFile {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let written = self.file.write(data)?;
         self.bytes += written as u64;
@@ -73,14 +73,14 @@ mod tests {
     fn never_is_much_of_it_in_memory_only() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("x");
-        let mut steady = SteadyFile::new(File::create(&path).unwrap());
+        let mut writeback = WritebackFile::new(File::create(&path).unwrap());
         let mut expected = Vec::new();
         for (number, bytes) in [1, 100_000, 300_000, 0, 250_000, 600_000].into_iter().enumerate() {
             let part = vec![number as u8; bytes];
-            steady.write_all(&part).unwrap();
+            writeback.write_all(&part).unwrap();
             expected.extend_from_slice(&part);
-            assert_eq!(steady.bytes(), expected.len() as u64);
-            assert!(steady.bytes() - steady.written < UNWRITTEN_MAX);
+            assert_eq!(writeback.bytes(), expected.len() as u64);
+            assert!(writeback.bytes() - writeback.written < UNWRITTEN_MAX);
         }
         assert!(std::fs::read(path).unwrap() == expected);
     }

@@ -7,13 +7,13 @@ use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage, Ter
 
 use super::Ack;
 use super::catalogue::Record;
-use crate::api::admin::{AdminOp, AdminRefusal, DRAINING};
+use crate::api::admin::{AdminError, AdminOp, DRAINING};
 use crate::api::nodes::NodeRecord;
 use crate::api::reply::ReplyTo;
 use crate::api::report::GroupReport;
 use crate::api::request::{Outcome, RequestError};
 use crate::api::view::GroupSpec;
-use crate::shard::{Outlet, Shard};
+use crate::shard::{Effects, Shard};
 
 fn text(words: impl ToString) -> Outcome {
     Ok(Bytes::from(words.to_string()))
@@ -27,39 +27,45 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Takes a step that an operator asks for.
-    pub(crate) fn admin(&mut self, group: GroupId, op: AdminOp, to: ReplyTo, io: &mut impl Outlet) {
+    pub(crate) fn admin(
+        &mut self,
+        group: GroupId,
+        op: AdminOp,
+        to: ReplyTo,
+        io: &mut impl Effects,
+    ) {
         let here = self.resolve(group);
         let joins = op == AdminOp::Join;
         match op {
             AdminOp::Status => {
                 let report = self.report(here).ok_or(RequestError::UnknownGroup(group));
-                self.answer(to, report.and_then(text), io);
+                self.reply(to, report.and_then(text), io);
             }
             AdminOp::Groups => {
                 let groups: Vec<GroupId> = self.replicas().map(|r| r.id).collect();
                 let lines =
                     groups.into_iter().filter_map(|g| Some(format!("{}\n", self.report(g)?)));
                 let mut all: String = lines.collect();
-                if self.is_unfit() {
+                if self.avoids_leading() {
                     all.push_str(DRAINING);
                     all.push('\n');
                 }
-                self.answer(to, text(all), io);
+                self.reply(to, text(all), io);
             }
             AdminOp::Change { epoch: Some(epoch), .. } if self.has_changed(here, epoch) => {
-                self.answer(to, Err(RequestError::Refused(AdminRefusal::Changed)), io);
+                self.reply(to, Err(RequestError::Refused(AdminError::Changed)), io);
             }
             AdminOp::Change { change, .. } => match self.raft.propose_conf_change(here, &change) {
-                Ok(id) => self.await_fate(here, id, to),
+                Ok(id) => self.await_outcome(here, id, to),
                 Err(multi_raft::ConfChangeError::UnknownGroup) => {
-                    self.answer(to, Err(RequestError::UnknownGroup(group)), io);
+                    self.reply(to, Err(RequestError::UnknownGroup(group)), io);
                 }
                 Err(multi_raft::ConfChangeError::Refused(why)) => {
                     let error = match why {
                         raft_core::ConfChangeError::NotLeader { leader } => self.led_by(leader),
                         why => RequestError::Refused(why.into()),
                     };
-                    self.answer(to, Err(error), io);
+                    self.reply(to, Err(error), io);
                 }
             },
             AdminOp::Life => {
@@ -69,36 +75,36 @@ impl<S: Storage> Shard<S> {
                     if t.gone { t.group.reborn().unwrap_or(t.group) } else { t.group }
                 };
                 let next = self.raft.tombstone(group).map_or(there, next);
-                self.answer(to, text(there.max(next)), io);
+                self.reply(to, text(there.max(next)), io);
             }
-            AdminOp::Transfer(node) => self.hand_over(here, node, to, io),
+            AdminOp::Transfer(node) => self.transfer_leader(here, node, to, io),
             AdminOp::Create(_) | AdminOp::Join | AdminOp::Drop { .. }
-                if self.is_early(group, joins) =>
+                if self.is_unknown_generation(group, joins) =>
             {
-                self.refuse_step(to, AdminRefusal::Life, io);
+                self.refuse_admin(to, AdminError::Life, io);
             }
-            AdminOp::Create(voters) => self.found_group(group, voters, to, io),
+            AdminOp::Create(voters) => self.create_group(group, voters, to, io),
             AdminOp::Join => self.join(group, to, io),
             AdminOp::Drop { epoch, gone } => self.drop_group(group, epoch, gone, to, io),
             AdminOp::Campaign => {
                 let asked = self.raft.campaign(here);
                 let outcome = asked.map_err(|_| RequestError::UnknownGroup(group));
-                self.answer(to, outcome.and_then(|()| text("ok")), io);
+                self.reply(to, outcome.and_then(|()| text("ok")), io);
             }
             AdminOp::Node(record) => self.set_node(record, to, io),
             AdminOp::Nodes => {
                 let records = self.membership.nodes.records();
                 let all: String = records.map(node_line).collect();
-                self.answer(to, text(all), io);
+                self.reply(to, text(all), io);
             }
             AdminOp::Drain(draining) => {
                 self.membership.draining = draining;
-                self.answer(to, text("ok"), io);
+                self.reply(to, text("ok"), io);
             }
             AdminOp::Snapshot(through) => {
                 let newest = self.snapshot_through(here, through);
                 let newest = newest.ok_or(RequestError::UnknownGroup(group));
-                self.answer(to, newest.and_then(text), io);
+                self.reply(to, newest.and_then(text), io);
             }
             AdminOp::SnapshotPart { index, offset } => {
                 self.read_snapshot(here, index, offset, to, io);
@@ -117,125 +123,136 @@ impl<S: Storage> Shard<S> {
     fn report(&mut self, group: GroupId) -> Option<GroupReport> {
         let replica = self.replica(group)?;
         let (stopped, leader) = (replica.stopped, replica.leader);
-        let left_out = || GroupReport::left_out(group, self.term_left_out(group), leader);
-        Some(GroupReport::of(&self.raft, group, stopped).unwrap_or_else(left_out))
+        let inactive = || GroupReport::inactive(group, self.inactive_term(group), leader);
+        Some(GroupReport::of(&self.raft, group, stopped).unwrap_or_else(inactive))
     }
 
-    fn hand_over(&mut self, group: GroupId, node: NodeId, to: ReplyTo, io: &mut impl Outlet) {
+    fn transfer_leader(
+        &mut self,
+        group: GroupId,
+        node: NodeId,
+        to: ReplyTo,
+        io: &mut impl Effects,
+    ) {
         if self.balance.is_draining(node) {
             // It would give the group away at once, and the others would have had an election.
-            return self.refuse_step(to, AdminRefusal::Unwilling(node), io);
+            return self.refuse_admin(to, AdminError::Unwilling(node), io);
         }
         let error = match self.raft.transfer_leader(group, node) {
             Ok(()) => {
                 if let Some(replica) = self.replica(group) {
-                    replica.handing_over.push_back((node, to));
+                    replica.transfer_waiters.push_back((node, to));
                 }
                 return;
             }
             Err(multi_raft::TransferError::UnknownGroup) => RequestError::UnknownGroup(group),
             Err(multi_raft::TransferError::Refused(why)) => match why {
                 raft_core::TransferError::NotLeader { leader: Some(leader) } if leader == node => {
-                    return self.answer(to, text("ok"), io);
+                    return self.reply(to, text("ok"), io);
                 }
                 raft_core::TransferError::NotLeader { leader } => self.led_by(leader),
                 raft_core::TransferError::NotAVoter(_) if node == self.node => {
-                    return self.answer(to, text("ok"), io);
+                    return self.reply(to, text("ok"), io);
                 }
                 why => RequestError::Refused(why.into()),
             },
         };
-        self.answer(to, Err(error), io);
+        self.reply(to, Err(error), io);
     }
 
     /// A handing over has ended: well, or not because this node did not take over. Another one, to
     /// another node, may have taken its place.
-    pub(crate) fn handed_over(
+    pub(in crate::shard) fn finish_transfer(
         &mut self,
         group: GroupId,
         failed: Option<NodeId>,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
         let Some(replica) = self.replica(group) else { return };
-        let (ended, others): (VecDeque<_>, VecDeque<_>) = std::mem::take(&mut replica.handing_over)
-            .into_iter()
-            .partition(|(node, _)| failed.is_none_or(|failed| failed == *node));
-        replica.handing_over = others.into();
+        let (ended, others): (VecDeque<_>, VecDeque<_>) =
+            std::mem::take(&mut replica.transfer_waiters)
+                .into_iter()
+                .partition(|(node, _)| failed.is_none_or(|failed| failed == *node));
+        replica.transfer_waiters = others.into();
         for (_, to) in ended {
-            let refused = failed.map(|node| RequestError::Refused(AdminRefusal::NotTaken(node)));
-            self.answer(to, refused.map_or_else(|| text("ok"), Err), io);
+            let refused = failed.map(|node| RequestError::Refused(AdminError::NotTaken(node)));
+            self.reply(to, refused.map_or_else(|| text("ok"), Err), io);
         }
     }
 
-    fn found_group(
+    fn create_group(
         &mut self,
         group: GroupId,
         voters: Vec<NodeId>,
         to: ReplyTo,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
         let conf = ConfState::of_voters(voters);
         let known = |id: &NodeId| self.view.node_spec(*id).is_some();
         if !conf.voters.contains(&self.node) || !conf.voters.iter().all(known) {
-            return self.refuse_step(to, AdminRefusal::Voters, io);
+            return self.refuse_admin(to, AdminError::Voters, io);
         }
         if let Some(there) = self.replica_of_number(group).map(|r| r.id) {
             let same = self.raft.replica(there).is_some_and(|core| *core.conf() == conf);
             if there == group && same {
-                return self.answer_again(to, text("ok"), io);
+                return self.reply_when_durable(to, text("ok"), io);
             }
-            return self.refuse_step(to, AdminRefusal::Exists, io);
+            return self.refuse_admin(to, AdminError::Exists, io);
         }
         let buried = self.raft.tombstone(group).is_some_and(|t| t.group >= group);
         if buried {
-            return self.refuse_step(to, AdminRefusal::Destroyed, io);
+            return self.refuse_admin(to, AdminError::Destroyed, io);
         }
         let replicas = conf.voters.clone();
         let record = Record::Created { group, voters: replicas.clone() };
         let acks = vec![Ack::Reply(to, text("ok"))];
-        let founded = self.found(group, &record, HardState::default(), conf, acks, io);
-        if founded.is_ok() {
+        let created = self.create_replica(group, &record, HardState::default(), conf, acks, io);
+        if created.is_ok() {
             self.view.note_group(GroupSpec { id: group, replicas });
         }
-        self.give_back(founded, io);
+        self.reply_on_error(created, io);
     }
 
-    fn join(&mut self, group: GroupId, to: ReplyTo, io: &mut impl Outlet) {
+    fn join(&mut self, group: GroupId, to: ReplyTo, io: &mut impl Effects) {
         let there = self.replica_of_number(group).map(|r| r.id);
         if let Some(there) = there.filter(|there| *there >= group) {
             if there == group {
                 // Again: what it began with is behind it by now, or is still its term.
                 let term = self.raft.replica(group).map_or(Term(0), |core| core.term());
-                return self.answer_again(to, text(term), io);
+                return self.reply_when_durable(to, text(term), io);
             }
-            return self.refuse_step(to, AdminRefusal::Destroyed, io);
+            return self.refuse_admin(to, AdminError::Destroyed, io);
         }
         let tombstone = self.raft.tombstone(group).filter(|t| t.group >= group);
         if tombstone.is_some_and(|t| t.group > group || t.gone) {
-            return self.refuse_step(to, AdminRefusal::Destroyed, io);
+            return self.refuse_admin(to, AdminError::Destroyed, io);
         }
         let term = tombstone.map_or(Term(0), |t| t.term.next());
         let record = Record::Joined { group, term };
         let hard = HardState { term, ..HardState::default() };
         let acks = vec![Ack::Reply(to, text(term))];
-        let founded = self.found(group, &record, hard, ConfState::default(), acks, io);
-        self.give_back(founded, io);
+        let created = self.create_replica(group, &record, hard, ConfState::default(), acks, io);
+        self.reply_on_error(created, io);
     }
 
     /// Answers a step that was taken before. Its record may still be on the way to the disk, and a
     /// crash would undo the step: the answer waits for it.
-    fn answer_again(&mut self, to: ReplyTo, outcome: Outcome, io: &mut impl Outlet) {
+    fn reply_when_durable(&mut self, to: ReplyTo, outcome: Outcome, io: &mut impl Effects) {
         let ack = Ack::Reply(to, outcome);
         if let Some(Ack::Reply(to, outcome)) = self.persistence.behind_records(ack) {
-            self.answer(to, outcome, io);
+            self.reply(to, outcome, io);
         }
     }
 
-    fn give_back(&mut self, founded: Result<(), (AdminRefusal, Vec<Ack>)>, io: &mut impl Outlet) {
-        if let Err((why, acks)) = founded {
+    fn reply_on_error(
+        &mut self,
+        created: Result<(), (AdminError, Vec<Ack>)>,
+        io: &mut impl Effects,
+    ) {
+        if let Err((why, acks)) = created {
             for ack in acks {
                 if let Ack::Reply(to, _) = ack {
-                    self.refuse_step(to, why, io);
+                    self.refuse_admin(to, why, io);
                 }
             }
         }
@@ -247,47 +264,48 @@ impl<S: Storage> Shard<S> {
         epoch: Index,
         gone: bool,
         to: ReplyTo,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
         if !self.may_hold(group) {
-            return self.refuse_step(to, AdminRefusal::Number, io);
+            return self.refuse_admin(to, AdminError::Number, io);
         }
         let tombstone = self.raft.tombstone(group);
         let there = self.replica(group).is_some();
         let is_over = tombstone.is_some_and(|t| t.group > group || t.group == group && t.gone);
         // That a life is over ends all earlier ones as well: it may be a mistyped number.
-        let is_known = tombstone.is_some() || group.life() == 0 || self.living(group).is_some();
+        let is_known =
+            tombstone.is_some() || group.life() == 0 || self.current_generation(group).is_some();
         if !there && (!gone || is_over || !is_known) {
-            return self.answer_again(to, text("ok"), io);
+            return self.reply_when_durable(to, text("ok"), io);
         }
         if there && !gone && self.is_member_after(group, epoch) {
-            return self.refuse_step(to, AdminRefusal::Member, io);
+            return self.refuse_admin(to, AdminError::Member, io);
         }
-        self.bury(group, gone, vec![Ack::Reply(to, text("ok"))], io);
+        self.destroy_replica(group, gone, vec![Ack::Reply(to, text("ok"))], io);
     }
 
     /// Whether this node is a member of a group as far as is known here, and that is newer than
     /// the configuration of this entry.
     pub(super) fn is_member_after(&self, group: GroupId, epoch: Index) -> bool {
-        match (self.raft.replica(group), self.membership.left_out.get(&group)) {
+        match (self.raft.replica(group), self.membership.inactive.get(&group)) {
             (Some(core), _) => core.may_be_member_since(epoch),
-            (None, left_out) => left_out.is_some_and(|l| l.is_member_after(epoch)),
+            (None, inactive) => inactive.is_some_and(|l| l.is_member_after(epoch)),
         }
     }
 
-    fn set_node(&mut self, record: NodeRecord, to: ReplyTo, io: &mut impl Outlet) {
+    fn set_node(&mut self, record: NodeRecord, to: ReplyTo, io: &mut impl Effects) {
         let own_end = record.removed && record.spec.id == self.node;
         let known = self.membership.nodes.get(record.spec.id);
         if known == Some(&record) {
-            return self.answer_again(to, text("ok"), io);
+            return self.reply_when_durable(to, text("ok"), io);
         }
         if own_end || record.version == 0 || known.is_some_and(|k| k.version >= record.version) {
-            return self.refuse_step(to, AdminRefusal::OldNews, io);
+            return self.refuse_admin(to, AdminError::OldNews, io);
         }
         self.learn_node(record, vec![Ack::Reply(to, text("ok"))], io);
     }
 
-    pub(super) fn learn_node(&mut self, record: NodeRecord, acks: Vec<Ack>, io: &mut impl Outlet) {
+    pub(super) fn learn_node(&mut self, record: NodeRecord, acks: Vec<Ack>, io: &mut impl Effects) {
         let spec = &record.spec;
         let (node, addr, removed) = (spec.id, spec.peer_addr, record.removed);
         tracing::info!(%node, %addr, removed, "a node of the cluster is known");
@@ -296,8 +314,8 @@ impl<S: Storage> Shard<S> {
         self.record(&Record::Node(record), acks, io);
     }
 
-    fn refuse_step(&mut self, to: ReplyTo, why: AdminRefusal, io: &mut impl Outlet) {
-        self.answer(to, Err(RequestError::Refused(why)), io);
+    fn refuse_admin(&mut self, to: ReplyTo, why: AdminError, io: &mut impl Effects) {
+        self.reply(to, Err(RequestError::Refused(why)), io);
     }
 }
 

@@ -10,15 +10,15 @@ use std::collections::BTreeMap;
 
 use raft_core::{GroupId, NodeId, RaftCore, Storage, Tick};
 
-use super::control::Note;
+use super::control::ControlMessage;
 use crate::shard::Shard;
 
 /// Entries that a successor may lack: it gets them before it is asked to lead.
 const LAG_MAX: u64 = 256;
 /// Groups that are handed over at once to even things out, or a 128th of what is led if that is
 /// more, and to be rid of them.
-const GIVEN_MAX: u64 = 16;
-const SHED_MAX: u64 = 512;
+const TRANSFERS_MAX: u64 = 16;
+const DRAIN_TRANSFERS_MAX: u64 = 512;
 /// Ticks between looks while all is to be handed over, and between words about the load.
 const SHORT_TICKS: u64 = 5;
 
@@ -39,8 +39,8 @@ pub(crate) struct Balance {
     /// When to look again.
     next: Tick,
     /// What the others know of this shard.
-    told: (u64, bool),
-    told_at: Tick,
+    reported: (u64, bool),
+    reported_at: Tick,
     interval: u64,
 }
 
@@ -56,13 +56,13 @@ impl Balance {
             peers: BTreeMap::new(),
             now: Tick(0),
             next: Tick(interval),
-            told: (0, false),
-            told_at: Tick(0),
+            reported: (0, false),
+            reported_at: Tick(0),
             interval: interval.max(1),
         }
     }
 
-    pub(crate) fn heard(&mut self, from: NodeId, led: u64, draining: bool) {
+    pub(in crate::shard) fn heard(&mut self, from: NodeId, led: u64, draining: bool) {
         // Whoever wants to lead again has just come back.
         let known = self.peers.get(&from).filter(|load| draining || !load.draining);
         let since = known.map_or(self.now, |load| load.since);
@@ -85,18 +85,18 @@ impl Balance {
     }
 
     /// Who leads so much less that it should be given groups, and how many.
-    fn poorest(&self, led: u64) -> Option<(NodeId, u64)> {
+    fn least_loaded(&self, led: u64) -> Option<(NodeId, u64)> {
         let takers = self.peers.iter().filter(|(_, l)| !l.draining && self.is_settled(l));
         let (node, load) = takers.min_by_key(|(node, load)| (load.led, **node))?;
         let more = led.checked_sub(load.led).filter(|more| *more >= uneven_from(led))?;
-        Some((*node, (more / 2).clamp(1, GIVEN_MAX.max(led / 128))))
+        Some((*node, (more / 2).clamp(1, TRANSFERS_MAX.max(led / 128))))
     }
 
     /// When there may be something to do, if the shard leads so many.
-    fn next_look(&self, led: u64, draining: bool) -> Option<Tick> {
-        let untold = (led, draining) != self.told;
+    fn next_check(&self, led: u64, draining: bool) -> Option<Tick> {
+        let untold = (led, draining) != self.reported;
         let uneven = self.peers.values().any(|l| !l.draining && led >= l.led + uneven_from(led));
-        let telling = untold.then_some(Tick(self.told_at.0 + SHORT_TICKS));
+        let telling = untold.then_some(Tick(self.reported_at.0 + SHORT_TICKS));
         let giving = (draining && led > 0 || uneven).then_some(self.next);
         telling.into_iter().chain(giving).min()
     }
@@ -104,12 +104,12 @@ impl Balance {
 
 impl<S: Storage> Shard<S> {
     /// When leaders should be looked at next.
-    pub(crate) fn next_balance(&self) -> Option<Tick> {
-        self.balance.next_look(self.led, self.is_unfit())
+    pub(in crate::shard) fn next_balance(&self) -> Option<Tick> {
+        self.balance.next_check(self.led, self.avoids_leading())
     }
 
     /// Whether this shard should lead nothing.
-    pub(super) fn is_unfit(&self) -> bool {
+    pub(super) fn avoids_leading(&self) -> bool {
         self.membership.draining || self.persistence.is_full(self.now)
     }
 
@@ -118,24 +118,24 @@ impl<S: Storage> Shard<S> {
         self.balance.lost(node);
         // What the node asked before may concern a replica of before.
         self.membership.asked.retain(|(_, from), _| *from != node);
-        let (led, draining) = (self.led, self.is_unfit());
-        self.membership.tell(node, Note::Load { led, draining });
+        let (led, draining) = (self.led, self.avoids_leading());
+        self.membership.send(node, ControlMessage::Load { led, draining });
         let untold = self.replicas().filter(|r| r.leading && !self.voters(r.id).contains(&node));
         for group in untold.map(|r| r.id).collect::<Vec<_>>() {
-            self.tell_of(group, Some(node));
+            self.announce_leader(group, Some(node));
         }
     }
 
     /// Tells the others how much this shard leads, and hands groups over if it is too much.
-    pub(crate) fn spread_leaders(&mut self) {
+    pub(in crate::shard) fn balance_leaders(&mut self) {
         let now = self.now;
         self.balance.now = now;
-        let state = (self.led, self.is_unfit());
-        if state != self.balance.told && now.0 >= self.balance.told_at.0 + SHORT_TICKS {
-            (self.balance.told, self.balance.told_at) = (state, now);
+        let state = (self.led, self.avoids_leading());
+        if state != self.balance.reported && now.0 >= self.balance.reported_at.0 + SHORT_TICKS {
+            (self.balance.reported, self.balance.reported_at) = (state, now);
             let (led, draining) = state;
             for node in self.view.nodes().iter().map(|n| n.id).filter(|id| *id != self.node) {
-                self.membership.tell(node, Note::Load { led, draining });
+                self.membership.send(node, ControlMessage::Load { led, draining });
             }
         }
         if now < self.balance.next {
@@ -144,18 +144,18 @@ impl<S: Storage> Shard<S> {
         let pause = if state.1 { SHORT_TICKS } else { self.balance.interval };
         self.balance.next = Tick(now.0 + pause);
         if state.1 {
-            self.shed();
-        } else if let Some((node, count)) = self.balance.poorest(state.0) {
-            self.give(node, count);
+            self.transfer_all();
+        } else if let Some((node, count)) = self.balance.least_loaded(state.0) {
+            self.transfer_to(node, count);
         }
     }
 
     /// Hands some groups over to a node that leads fewer.
-    fn give(&mut self, node: NodeId, count: u64) {
+    fn transfer_to(&mut self, node: NodeId, count: u64) {
         let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
         let mut given = 0;
         for group in led {
-            let free = given < count && !self.is_handed_over(group);
+            let free = given < count && !self.is_transferring(group);
             if free && self.successors(group).any(|id| id == node) {
                 given += u64::from(self.raft.transfer_leader(group, node).is_ok());
             }
@@ -169,19 +169,19 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    fn is_handed_over(&self, group: GroupId) -> bool {
+    fn is_transferring(&self, group: GroupId) -> bool {
         self.raft.status(group).is_some_and(|status| status.transfer.is_some())
     }
 
     /// Hands everything over to whoever takes it.
-    fn shed(&mut self) {
+    fn transfer_all(&mut self) {
         let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
         let mut given = 0;
         for group in led {
-            if given == SHED_MAX {
+            if given == DRAIN_TRANSFERS_MAX {
                 return;
             }
-            if self.is_handed_over(group)
+            if self.is_transferring(group)
                 || !self.membership.draining && !self.can_elect_alone(group)
             {
                 continue;
@@ -214,7 +214,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Whether anything led here can be handed over.
-    pub(crate) fn can_hand_over(&self) -> bool {
+    pub(crate) fn can_transfer_leaders(&self) -> bool {
         self.replicas().any(|r| r.leading && self.successors(r.id).next().is_some())
     }
 }
@@ -235,48 +235,48 @@ mod tests {
     #[test]
     fn the_poorest_is_given_half_of_the_difference() {
         let even = balance(100, &[(2, 4, false), (3, 5, false)]);
-        assert_eq!(even.poorest(5), None, "one more is none");
-        assert_eq!(even.poorest(6), Some((NodeId(2), 1)));
-        assert_eq!(even.poorest(4), None);
+        assert_eq!(even.least_loaded(5), None, "one more is none");
+        assert_eq!(even.least_loaded(6), Some((NodeId(2), 1)));
+        assert_eq!(even.least_loaded(4), None);
         let empty = balance(100, &[(2, 9, false), (3, 0, false)]);
-        assert_eq!(empty.poorest(9), Some((NodeId(3), 4)));
-        assert_eq!(empty.poorest(900), Some((NodeId(3), GIVEN_MAX)));
-        assert_eq!(empty.poorest(12_800), Some((NodeId(3), 100)));
+        assert_eq!(empty.least_loaded(9), Some((NodeId(3), 4)));
+        assert_eq!(empty.least_loaded(900), Some((NodeId(3), TRANSFERS_MAX)));
+        assert_eq!(empty.least_loaded(12_800), Some((NodeId(3), 100)));
         let many = balance(100, &[(2, 1000, false)]);
-        assert_eq!(many.poorest(1014), None, "14 of a thousand are none");
-        assert_eq!(many.poorest(1016), Some((NodeId(2), 8)));
+        assert_eq!(many.least_loaded(1014), None, "14 of a thousand are none");
+        assert_eq!(many.least_loaded(1016), Some((NodeId(2), 8)));
     }
 
     #[test]
     fn who_came_a_moment_ago_or_drains_is_given_nothing() {
         let mut balance = balance(39, &[(2, 0, false), (3, 0, true)]);
-        assert_eq!(balance.poorest(9), None);
+        assert_eq!(balance.least_loaded(9), None);
         balance.now = Tick(40);
-        assert_eq!(balance.poorest(9), Some((NodeId(2), 4)));
+        assert_eq!(balance.least_loaded(9), Some((NodeId(2), 4)));
         // It says something new and is still the same; when its lane was down it is new.
         balance.heard(NodeId(2), 1, false);
-        assert_eq!(balance.poorest(9), Some((NodeId(2), 4)));
+        assert_eq!(balance.least_loaded(9), Some((NodeId(2), 4)));
         balance.lost(NodeId(2));
         balance.heard(NodeId(2), 1, false);
-        assert_eq!(balance.poorest(9), None);
+        assert_eq!(balance.least_loaded(9), None);
         // So is who wanted to lead nothing until now.
         balance.heard(NodeId(3), 0, false);
         balance.now = Tick(79);
-        assert_eq!(balance.poorest(9), None);
+        assert_eq!(balance.least_loaded(9), None);
         balance.now = Tick(80);
-        assert_eq!(balance.poorest(9), Some((NodeId(3), 4)));
+        assert_eq!(balance.least_loaded(9), Some((NodeId(3), 4)));
     }
 
     #[test]
     fn an_even_shard_that_has_told_so_sleeps() {
         let mut balance = balance(100, &[(2, 4, false)]);
-        assert_eq!(balance.next_look(0, false), None);
-        assert_eq!(balance.next_look(4, false), Some(Tick(SHORT_TICKS)), "it has to tell");
-        balance.told = (4, false);
-        assert_eq!(balance.next_look(4, false), None);
-        balance.told = (6, false);
-        assert_eq!(balance.next_look(6, false), Some(Tick(10)));
-        balance.told = (4, true);
-        assert_eq!(balance.next_look(4, true), Some(Tick(10)));
+        assert_eq!(balance.next_check(0, false), None);
+        assert_eq!(balance.next_check(4, false), Some(Tick(SHORT_TICKS)), "it has to tell");
+        balance.reported = (4, false);
+        assert_eq!(balance.next_check(4, false), None);
+        balance.reported = (6, false);
+        assert_eq!(balance.next_check(6, false), Some(Tick(10)));
+        balance.reported = (4, true);
+        assert_eq!(balance.next_check(4, true), Some(Tick(10)));
     }
 }

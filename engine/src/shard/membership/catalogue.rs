@@ -117,7 +117,7 @@ impl Record {
     }
 
     /// The entry that holds the record at this place, and the hard state that goes with it.
-    pub(crate) fn entry(&self, index: Index) -> (HardState, Entry) {
+    pub(in crate::shard) fn entry(&self, index: Index) -> (HardState, Entry) {
         let id = LogId::new(TERM, index);
         let hard = HardState { term: TERM, vote: None, commit: index };
         (hard, Entry { id, kind: EntryKind::Normal, data: self.encode() })
@@ -230,7 +230,7 @@ impl Catalogue {
         entries.collect()
     }
 
-    pub(crate) fn origin(&self, group: GroupId) -> Option<&Origin> {
+    pub(super) fn origin(&self, group: GroupId) -> Option<&Origin> {
         self.origins.get(&group.number()).filter(|origin| origin.group == group)
     }
 

@@ -12,7 +12,7 @@ const RECORDS_MAX: u64 = 4096;
 
 /// Something to know.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum ControlMessage {
     /// Nodes of the cluster.
     Nodes(Vec<NodeRecord>),
     /// The receiver is no member of the group, unless by this entry or a later one; or the group is
@@ -56,7 +56,7 @@ pub enum Note {
     },
 }
 
-impl Note {
+impl ControlMessage {
     /// The bytes of the note.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -97,7 +97,7 @@ impl Note {
         out.into()
     }
 
-    /// Reads what [`Note::encode`] wrote; `None` for anything else.
+    /// Reads what [`ControlMessage::encode`] wrote; `None` for anything else.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;
@@ -137,21 +137,21 @@ mod tests {
         let record = NodeRecord { spec, version: 2, removed: false };
         let (group, voters) = (GroupId(9), vec![NodeId(1), NodeId(7)]);
         let notes = [
-            Note::Nodes(vec![record.clone(), record]),
-            Note::Gone { group, epoch: Index(5), gone: true },
-            Note::Led { group, term: Term(3), voters },
-            Note::Load { led: 12, draining: false },
-            Note::Lacks { group, through: Index(8) },
-            Note::Holds { group },
+            ControlMessage::Nodes(vec![record.clone(), record]),
+            ControlMessage::Gone { group, epoch: Index(5), gone: true },
+            ControlMessage::Led { group, term: Term(3), voters },
+            ControlMessage::Load { led: 12, draining: false },
+            ControlMessage::Lacks { group, through: Index(8) },
+            ControlMessage::Holds { group },
         ];
         for note in notes {
             let bytes = note.encode();
-            assert_eq!(Note::decode(&bytes), Some(note));
+            assert_eq!(ControlMessage::decode(&bytes), Some(note));
             for end in 0..bytes.len() {
-                assert_eq!(Note::decode(&bytes[..end]), None);
+                assert_eq!(ControlMessage::decode(&bytes[..end]), None);
             }
-            assert_eq!(Note::decode(&[&bytes[..], b"x"].concat()), None);
+            assert_eq!(ControlMessage::decode(&[&bytes[..], b"x"].concat()), None);
         }
-        assert_eq!(Note::decode(&[1, 255, 255, 255, 255, 255, 255, 255, 255]), None);
+        assert_eq!(ControlMessage::decode(&[1, 255, 255, 255, 255, 255, 255, 255, 255]), None);
     }
 }

@@ -10,31 +10,31 @@ use raft_core::{
     Term, Tick,
 };
 
-use super::control::Note;
+use super::control::ControlMessage;
 use crate::api::state_machine::StateMachine;
 use crate::shard::snapshot::jobs::{Arrived, SnapshotJob};
-use crate::shard::{Outlet, Shard};
+use crate::shard::{Effects, Shard};
 
 /// Ticks between two questions for a snapshot, if nothing comes.
 const ASK_TICKS: u64 = 500;
 
 /// A replica that does not run.
 #[derive(Clone, Debug)]
-pub(crate) struct LeftOut {
+pub(crate) struct InactiveReplica {
     /// Its term, vote and commit, as they are in the log.
     pub(crate) hard: HardState,
     /// The members it began with, as they are on record.
     pub(crate) origin: ConfState,
     /// The entry of the newest configuration that it may know and that names this node, or may.
-    pub(crate) epoch: Index,
+    pub(in crate::shard) epoch: Index,
     /// There is one.
-    pub(crate) is_member: bool,
+    pub(in crate::shard) is_member: bool,
     /// A snapshot up to this entry, or a later one, is all it lacks.
-    pub(crate) lacks: Option<Index>,
-    pub(crate) ask_at: Tick,
+    pub(in crate::shard) lacks: Option<Index>,
+    pub(in crate::shard) ask_at: Tick,
 }
 
-impl LeftOut {
+impl InactiveReplica {
     /// One with this log. Unless it is damaged all it lacks is what came before.
     pub(crate) fn new(
         node: NodeId,
@@ -53,7 +53,7 @@ impl LeftOut {
     }
 
     /// Whether it may know of a configuration that names this node and is as new as this one.
-    pub(crate) fn is_member_after(&self, epoch: Index) -> bool {
+    pub(super) fn is_member_after(&self, epoch: Index) -> bool {
         self.is_member && self.epoch >= epoch
     }
 }
@@ -79,58 +79,58 @@ fn newest_membership(
 impl<S: Storage> Shard<S> {
     /// Notes a group whose replica cannot run here; whoever asks for it is told that it has
     /// stopped.
-    pub(crate) fn leave_out(
+    pub(crate) fn add_inactive(
         &mut self,
         group: GroupId,
-        left_out: LeftOut,
+        inactive: InactiveReplica,
         machine: Box<dyn StateMachine>,
     ) {
         self.add(group, false, LogId::default(), machine);
         if let Some(replica) = self.replica(group) {
             replica.stopped = true;
         }
-        self.membership.left_out.insert(group, left_out);
+        self.membership.inactive.insert(group, inactive);
         self.note_fault(group);
     }
 
     /// The term of a replica that does not run.
-    pub(crate) fn term_left_out(&self, group: GroupId) -> Term {
-        self.membership.left_out.get(&group).map_or(Term(0), |left_out| left_out.hard.term)
+    pub(super) fn inactive_term(&self, group: GroupId) -> Term {
+        self.membership.inactive.get(&group).map_or(Term(0), |inactive| inactive.hard.term)
     }
 
     /// Whether a snapshot would make a replica run again that does not.
-    pub(crate) fn wants_past(&self, group: GroupId) -> bool {
-        self.membership.left_out.get(&group).is_some_and(|left_out| left_out.lacks.is_some())
+    pub(in crate::shard) fn needs_snapshot(&self, group: GroupId) -> bool {
+        self.membership.inactive.get(&group).is_some_and(|inactive| inactive.lacks.is_some())
     }
 
     /// A leader speaks to a replica that does not run: it may have what is missing here.
-    pub(crate) fn ask_for_past(&mut self, group: GroupId, leader: NodeId) {
+    pub(in crate::shard) fn request_snapshot(&mut self, group: GroupId, leader: NodeId) {
         let now = self.now;
         let on_its_way = self.pending_snapshots().any(|arrived| arrived.group == group);
-        let Some(left_out) = self.membership.left_out.get_mut(&group) else { return };
-        let Some(through) = left_out.lacks.filter(|_| now >= left_out.ask_at && !on_its_way) else {
+        let Some(inactive) = self.membership.inactive.get_mut(&group) else { return };
+        let Some(through) = inactive.lacks.filter(|_| now >= inactive.ask_at && !on_its_way) else {
             return;
         };
-        left_out.ask_at = Tick(now.0 + ASK_TICKS);
-        self.membership.tell(leader, Note::Lacks { group, through });
+        inactive.ask_at = Tick(now.0 + ASK_TICKS);
+        self.membership.send(leader, ControlMessage::Lacks { group, through });
     }
 
     /// A piece of a snapshot for such a replica has come: no need to ask for another.
-    pub(crate) fn past_comes(&mut self, group: GroupId) {
+    pub(crate) fn defer_snapshot_request(&mut self, group: GroupId) {
         let ask_at = Tick(self.now.0 + ASK_TICKS);
-        if let Some(left_out) = self.membership.left_out.get_mut(&group) {
-            left_out.ask_at = ask_at;
+        if let Some(inactive) = self.membership.inactive.get_mut(&group) {
+            inactive.ask_at = ask_at;
         }
     }
 
     /// A member lacks what came before its log: it is sent the newest snapshot, or the next one if
     /// that is too old.
-    pub(super) fn send_past(
+    pub(super) fn send_repair_snapshot(
         &mut self,
         to: NodeId,
         group: GroupId,
         through: Index,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
         if !self.replica(group).is_some_and(|r| r.leading) {
             return;
@@ -147,26 +147,30 @@ impl<S: Storage> Shard<S> {
     }
 
     /// The state before the log of a replica that did not run is here: now it runs.
-    pub(crate) fn take_past(
+    pub(in crate::shard) fn reactivate(
         &mut self,
         arrived: &Arrived,
         mut machine: Box<dyn StateMachine>,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
         let (group, last) = (arrived.group, arrived.meta.last);
-        let Some(founder) = self.membership.founder.clone() else { return };
-        let Some(left_out) = self.membership.left_out.remove(&group) else { return };
+        let Some(replica_factory) = self.membership.replica_factory.clone() else { return };
+        let Some(inactive) = self.membership.inactive.remove(&group) else { return };
         io.keep_snapshot(group, &arrived.meta);
-        let (config, storage) = founder(group, left_out.hard, left_out.origin.clone());
+        let (config, storage) = replica_factory(group, inactive.hard, inactive.origin.clone());
         machine.installed();
         self.remove_replica(group);
-        let members = left_out.origin.voters.clone();
+        let members = inactive.origin.voters.clone();
         if let Err(error) = self.create(group, members, config, storage, machine) {
             tracing::error!(%group, %last, %error, "a snapshot does not fit the log it is for");
             io.drop_snapshot(group);
             if let Some(machines) = self.snapshots.machines.clone() {
                 // Another one would fit no better.
-                self.leave_out(group, LeftOut { lacks: None, ..left_out }, machines(group));
+                self.add_inactive(
+                    group,
+                    InactiveReplica { lacks: None, ..inactive },
+                    machines(group),
+                );
             }
             return;
         }

@@ -5,16 +5,16 @@ use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage};
 
 use super::Ack;
 use super::catalogue::{CATALOGUE, Catalogue, Record};
-use super::control::Note;
-use crate::api::admin::AdminRefusal;
+use super::control::ControlMessage;
+use crate::api::admin::AdminError;
 use crate::api::view::{GROUP_NUMBER_MAX, GroupSpec, shard_of};
 use crate::shard::replica::Replica;
 use crate::shard::snapshot::jobs::SnapshotJob;
-use crate::shard::{Outlet, Shard};
+use crate::shard::{Effects, Shard};
 
 impl<S: Storage> Shard<S> {
     /// Forgets this node's replica of a group, which has stopped. Its state goes bit by bit.
-    pub(crate) fn remove_replica(&mut self, group: GroupId) {
+    pub(in crate::shard) fn remove_replica(&mut self, group: GroupId) {
         let place = (group.number() / self.shards) as usize;
         let there = self.replicas.get_mut(place);
         if let Some(replica) = there.and_then(|there| there.take_if(|r| r.id == group)) {
@@ -24,14 +24,14 @@ impl<S: Storage> Shard<S> {
     }
 
     /// This node's replica of the group of a number, in whatever life.
-    pub(crate) fn replica_of_number(&self, group: GroupId) -> Option<&Replica> {
+    pub(super) fn replica_of_number(&self, group: GroupId) -> Option<&Replica> {
         let place = usize::try_from(group.number() / self.shards).ok()?;
         let there = self.replicas.get(place)?.as_ref();
         there.filter(|r| r.id.number() == group.number())
     }
 
     /// Which group is meant by one in its first life: the one that has its number now.
-    pub(crate) fn resolve(&self, group: GroupId) -> GroupId {
+    pub(in crate::shard) fn resolve(&self, group: GroupId) -> GroupId {
         let there = self.replica_of_number(group).filter(|_| group.life() == 0);
         there.map_or(group, |replica| replica.id)
     }
@@ -51,7 +51,7 @@ impl<S: Storage> Shard<S> {
             self.membership.nodes.merge(record.clone());
         }
         // The host knows only what the configuration says.
-        self.membership.nodes_changed = !self.membership.nodes.news().is_empty();
+        self.membership.nodes_changed = !self.membership.nodes.updates().is_empty();
     }
 
     /// Whether there can be a group of this number, and its replica here is on this shard. Under
@@ -62,35 +62,37 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Makes a replica that begins with this configuration, empty if it is to learn it.
-    pub(super) fn found(
+    pub(super) fn create_replica(
         &mut self,
         group: GroupId,
         record: &Record,
         hard: HardState,
         conf: ConfState,
         acks: Vec<Ack>,
-        io: &mut impl Outlet,
-    ) -> Result<(), (AdminRefusal, Vec<Ack>)> {
+        io: &mut impl Effects,
+    ) -> Result<(), (AdminError, Vec<Ack>)> {
         if !self.may_hold(group) {
-            return Err((AdminRefusal::Number, acks));
+            return Err((AdminError::Number, acks));
         }
         let machines = self.snapshots.machines.clone();
-        let (Some(machines), Some(founder)) = (machines, self.membership.founder.clone()) else {
-            return Err((AdminRefusal::NotMade, acks));
+        let (Some(machines), Some(replica_factory)) =
+            (machines, self.membership.replica_factory.clone())
+        else {
+            return Err((AdminError::NotMade, acks));
         };
         let voters = conf.voters.clone();
-        let (config, storage) = founder(group, hard, conf);
+        let (config, storage) = replica_factory(group, hard, conf);
         // What is to go with the old replica would take the new one's snapshots along.
         let forgets = |ack: &Ack| matches!(ack, Ack::Forget(of) if *of == group);
         let forgets = self.persistence.acks().chain(&self.membership.acked).any(forgets);
         if forgets || storage.first_index() > Index(1) || storage.last_index() > Index(0) {
-            return Err((AdminRefusal::Deleting, acks));
+            return Err((AdminError::Deleting, acks));
         }
         // The replica is made first: one that cannot be must not be on record.
         if let Err(error) = self.create(group, voters, config, storage, machines(group)) {
             tracing::warn!(%group, %error, "a replica cannot be made");
             let destroyed = self.raft.tombstone(group).is_some_and(|t| t.group >= group);
-            let why = if destroyed { AdminRefusal::Destroyed } else { AdminRefusal::NotMade };
+            let why = if destroyed { AdminError::Destroyed } else { AdminError::NotMade };
             return Err((why, acks));
         }
         self.record(record, acks, io);
@@ -100,18 +102,18 @@ impl<S: Storage> Shard<S> {
 
     /// Ends the replica of a group here, or notes that there is to be none. With `gone` the group
     /// itself is destroyed. What is given is done when the tombstone is durable.
-    pub(crate) fn bury(
+    pub(in crate::shard) fn destroy_replica(
         &mut self,
         group: GroupId,
         gone: bool,
         mut acks: Vec<Ack>,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) {
         let node = self.node;
         let followed = self.replica(group).and_then(|r| r.leader).filter(|l| *l != node);
-        let told = self.membership.told.get(&group.number()).copied();
-        let told = told.filter(|told| told.group == group);
-        let leader = followed.or(told.map(|told| told.leader));
+        let leader_hint = self.membership.leader_hints.get(&group.number()).copied();
+        let leader_hint = leader_hint.filter(|leader_hint| leader_hint.group == group);
+        let leader = followed.or(leader_hint.map(|leader_hint| leader_hint.leader));
         let was_here = self.replica(group).is_some();
         let tombstone = if was_here {
             self.abort_snapshot(group, io);
@@ -123,8 +125,8 @@ impl<S: Storage> Shard<S> {
             None
         };
         // One that did not run may have spoken in its term all the same.
-        let term = self.term_left_out(group);
-        self.membership.left_out.remove(&group);
+        let term = self.inactive_term(group);
+        self.membership.inactive.remove(&group);
         self.membership.marks.remove(&group);
         let tombstone = tombstone.unwrap_or(Tombstone::of_term(group, term, gone));
         self.raft.bury(tombstone);
@@ -140,11 +142,11 @@ impl<S: Storage> Shard<S> {
         }
         io.drop_snapshot(group);
         if gone {
-            if told.is_some() {
-                self.membership.told.remove(&group.number());
+            if leader_hint.is_some() {
+                self.membership.leader_hints.remove(&group.number());
             }
             self.view.note_gone(group);
-            if !self.is_outlived(group) {
+            if !self.is_superseded(group) {
                 self.view.note_leader(group, None);
             }
         } else {
@@ -154,10 +156,10 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Does what waited for something that is durable now.
-    pub(crate) fn settle_acks(&mut self, io: &mut impl Outlet) {
+    pub(in crate::shard) fn settle_acks(&mut self, io: &mut impl Effects) {
         for ack in std::mem::take(&mut self.membership.acked) {
             match ack {
-                Ack::Reply(to, outcome) => self.answer(to, outcome, io),
+                Ack::Reply(to, outcome) => self.reply(to, outcome, io),
                 Ack::Forget(group) => io.snapshot(SnapshotJob::Forget { group }),
                 Ack::GiveUp(through) => io.compact(CATALOGUE, through),
             }
@@ -174,7 +176,7 @@ impl<S: Storage> Shard<S> {
 
     /// Tells the nodes that have no vote in a group who leads it: they send their clients here, and
     /// ask whether they are members if they have a replica. Only this node, if one is named.
-    pub(crate) fn tell_of(&mut self, group: GroupId, only: Option<NodeId>) {
+    pub(in crate::shard) fn announce_leader(&mut self, group: GroupId, only: Option<NodeId>) {
         let core = self.raft.replica(group);
         // `Replica::leading` is of the last turn: by now the term may be another's.
         let Some(core) = core.filter(|core| core.role() == Role::Leader) else { return };
@@ -182,7 +184,7 @@ impl<S: Storage> Shard<S> {
         for node in self.view.nodes().iter().map(|node| node.id) {
             if node != self.node && !voters.contains(&node) && only.is_none_or(|o| o == node) {
                 let voters = voters.clone();
-                self.membership.tell(node, Note::Led { group, term, voters });
+                self.membership.send(node, ControlMessage::Led { group, term, voters });
             }
         }
     }

@@ -21,8 +21,8 @@ use std::rc::Rc;
 use raft_core::{ConfState, Config, GroupId, HardState, Index, NodeId, ReadId, Storage, Term};
 
 use self::catalogue::Mark;
-use self::control::Note;
-use self::inactive::LeftOut;
+use self::control::ControlMessage;
+use self::inactive::InactiveReplica;
 use self::records::Renewal;
 use super::Shard;
 use crate::api::nodes::NodeTable;
@@ -35,7 +35,7 @@ const RECORDS_PER_MESSAGE: usize = 512;
 
 /// Makes the settings and the empty log of a replica that comes to be, from the hard state and the
 /// configuration it begins with.
-pub(crate) type Founder<S> = dyn Fn(GroupId, HardState, ConfState) -> (Config, S);
+pub(crate) type ReplicaFactory<S> = dyn Fn(GroupId, HardState, ConfState) -> (Config, S);
 
 /// What is to be done when something is durable.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ pub(crate) enum Ack {
 
 /// Who says that it leads a group.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct LeaderHint {
     group: GroupId,
     term: Term,
     leader: NodeId,
@@ -59,67 +59,67 @@ struct Told {
 /// What a shard knows of its membership beside the replicas.
 pub(crate) struct Membership<S> {
     /// Without it no replica comes to be at run time.
-    pub(crate) founder: Option<Rc<Founder<S>>>,
+    pub(super) replica_factory: Option<Rc<ReplicaFactory<S>>>,
     /// Where the next record goes.
-    pub(crate) next: Index,
+    pub(super) next: Index,
     renewal: Renewal,
     /// What became durable since the last turn.
     acked: Vec<Ack>,
     /// What is to be told to others.
-    notes: Vec<(NodeId, Note)>,
+    notes: Vec<(NodeId, ControlMessage)>,
     /// The nodes of the cluster; kept by shard 0.
-    pub(crate) nodes: NodeTable,
+    pub(super) nodes: NodeTable,
     /// Whether the nodes changed since the host asked.
-    pub(crate) nodes_changed: bool,
+    pub(super) nodes_changed: bool,
     /// The newest leaders that told of groups without a vote here, by number.
-    told: BTreeMap<u64, Told>,
+    leader_hints: BTreeMap<u64, LeaderHint>,
     /// The nodes that asked whether they are members of a group led here, and the read by which
     /// that is confirmed.
     asked: BTreeMap<(GroupId, NodeId), ReadId>,
     /// The replicas that do not run.
-    pub(crate) left_out: BTreeMap<GroupId, LeftOut>,
+    pub(super) inactive: BTreeMap<GroupId, InactiveReplica>,
     /// What replicas have promised beyond what their logs say.
-    pub(crate) marks: BTreeMap<GroupId, Mark>,
+    pub(super) marks: BTreeMap<GroupId, Mark>,
     /// Leads nothing from now on.
-    pub(crate) draining: bool,
+    pub(super) draining: bool,
 }
 
 impl<S> Membership<S> {
     pub(crate) fn new() -> Self {
         Self {
-            founder: None,
+            replica_factory: None,
             next: Index(1),
             renewal: Renewal::default(),
             acked: Vec::new(),
             notes: Vec::new(),
             nodes: NodeTable::default(),
             nodes_changed: false,
-            told: BTreeMap::new(),
+            leader_hints: BTreeMap::new(),
             asked: BTreeMap::new(),
-            left_out: BTreeMap::new(),
+            inactive: BTreeMap::new(),
             marks: BTreeMap::new(),
             draining: false,
         }
     }
 
     /// What became durable and nobody was told yet.
-    pub(crate) fn take_acked(&mut self) -> Vec<Ack> {
+    pub(super) fn take_acked(&mut self) -> Vec<Ack> {
         std::mem::take(&mut self.acked)
     }
 
-    pub(crate) fn ack(&mut self, acks: impl IntoIterator<Item = Ack>) {
+    pub(super) fn ack(&mut self, acks: impl IntoIterator<Item = Ack>) {
         self.acked.extend(acks);
     }
 
-    pub(crate) fn tell(&mut self, node: NodeId, note: Note) {
+    pub(crate) fn send(&mut self, node: NodeId, note: ControlMessage) {
         self.notes.push((node, note));
     }
 }
 
 impl<S: Storage> Shard<S> {
     /// Sets the constructor of replicas. Without it no replica is created at run time.
-    pub(crate) fn set_replica_factory(&mut self, factory: Rc<Founder<S>>) {
-        self.membership.founder = Some(factory);
+    pub(crate) fn set_replica_factory(&mut self, factory: Rc<ReplicaFactory<S>>) {
+        self.membership.replica_factory = Some(factory);
     }
 
     /// Starts transferring away the leadership of every group.
@@ -138,15 +138,18 @@ impl<S: Storage> Shard<S> {
     }
 
     /// The node records that differ from the configuration, as control messages.
-    pub(crate) fn node_updates(&self) -> Vec<Note> {
-        let records = self.membership.nodes.news();
-        records.chunks(RECORDS_PER_MESSAGE).map(|chunk| Note::Nodes(chunk.to_vec())).collect()
+    pub(crate) fn node_updates(&self) -> Vec<ControlMessage> {
+        let records = self.membership.nodes.updates();
+        records
+            .chunks(RECORDS_PER_MESSAGE)
+            .map(|chunk| ControlMessage::Nodes(chunk.to_vec()))
+            .collect()
     }
 
     /// Queues [`Shard::node_updates`] for `peer`.
     pub(crate) fn send_node_updates(&mut self, peer: NodeId) {
         for update in self.node_updates() {
-            self.membership.tell(peer, update);
+            self.membership.send(peer, update);
         }
     }
 }

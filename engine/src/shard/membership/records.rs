@@ -9,7 +9,7 @@ use raft_core::{ConfState, Event, GroupId, HardState, Index, LogId, Storage, Ter
 
 use super::Ack;
 use super::catalogue::{Mark, Record};
-use crate::shard::{Outlet, Shard};
+use crate::shard::{Effects, Shard};
 
 /// Group numbers whose records are written again with each new one.
 const RENEWED_AT_ONCE: usize = 4;
@@ -25,14 +25,14 @@ pub(crate) struct Renewal {
 
 impl<S: Storage> Shard<S> {
     /// Appends a record; what is given with it is done when the record is durable.
-    pub(super) fn record(&mut self, record: &Record, mut acks: Vec<Ack>, io: &mut impl Outlet) {
+    pub(super) fn record(&mut self, record: &Record, mut acks: Vec<Ack>, io: &mut impl Effects) {
         if let Some(through) = self.renew_records(io) {
             acks.push(Ack::GiveUp(through));
         }
         self.append_record(record, acks, io);
     }
 
-    fn append_record(&mut self, record: &Record, acks: Vec<Ack>, io: &mut impl Outlet) {
+    fn append_record(&mut self, record: &Record, acks: Vec<Ack>, io: &mut impl Effects) {
         let index = self.membership.next;
         let (hard, entry) = record.entry(index);
         self.membership.next = index.next();
@@ -43,13 +43,13 @@ impl<S: Storage> Shard<S> {
 
     /// Writes a few records again. Once that is durable those up to this one can go, if it was the
     /// end of a round.
-    fn renew_records(&mut self, io: &mut impl Outlet) -> Option<Index> {
+    fn renew_records(&mut self, io: &mut impl Effects) -> Option<Index> {
         let Renewal { since, place } = self.membership.renewal;
         let (mut since, mut records) = (since, Vec::new());
         if place == 0 {
             since = self.membership.next;
             records.push(Record::Begun);
-            records.extend(self.membership.nodes.news().into_iter().map(Record::Node));
+            records.extend(self.membership.nodes.updates().into_iter().map(Record::Node));
         }
         let shards = self.shards as usize;
         let last = self.raft.last_tombstone().map_or(0, |t| t.group.number() as usize / shards + 1);
@@ -75,8 +75,8 @@ impl<S: Storage> Shard<S> {
     /// The record of the replica at this place of the list.
     fn record_of(&self, place: usize) -> Option<Record> {
         let group = self.replicas.get(place)?.as_ref()?.id;
-        let (hard, conf) = match self.membership.left_out.get(&group) {
-            Some(left_out) => (left_out.hard, left_out.origin.clone()),
+        let (hard, conf) = match self.membership.inactive.get(&group) {
+            Some(inactive) => (inactive.hard, inactive.origin.clone()),
             None => {
                 let began = self.raft.replica(group)?.storage().initial_state().ok()?;
                 (began.hard, began.conf)
@@ -96,7 +96,7 @@ impl<S: Storage> Shard<S> {
     /// Puts on record what a replica has promised beyond what its log says, before anything that is
     /// persisted from here on. Renews no other records: very many replicas may learn of their past
     /// at once.
-    pub(crate) fn mark(&mut self, group: GroupId, mark: Mark, io: &mut impl Outlet) {
+    pub(in crate::shard) fn mark(&mut self, group: GroupId, mark: Mark, io: &mut impl Effects) {
         self.membership.marks.insert(group, mark);
         if !self.failed {
             self.append_record(&Record::Marked { group, mark }, Vec::new(), io);
@@ -104,7 +104,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Puts on record which replicas learned what was here before them.
-    pub(crate) fn mark_successors(&mut self, ready: &MultiReady, io: &mut impl Outlet) {
+    pub(in crate::shard) fn mark_successors(&mut self, ready: &MultiReady, io: &mut impl Effects) {
         for (group, event) in &ready.events {
             if let Event::Succeeds { predecessor } = event {
                 if *predecessor > Term(0) {
@@ -119,7 +119,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// What is known of the promises of a replica that was just made. Whether it takes part.
-    pub(crate) fn heed_mark(&mut self, group: GroupId) -> bool {
+    pub(in crate::shard) fn apply_mark(&mut self, group: GroupId) -> bool {
         let known = match self.membership.marks.get(&group) {
             Some(Mark::Stopped) => return self.raft.stop(group).is_err(),
             Some(Mark::Succeeds(term)) => Some(LogId::end_of(*term)),

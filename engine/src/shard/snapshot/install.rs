@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use raft_core::{GroupId, Index, InstallSnapshot, Message, SnapshotMeta, Storage};
 
-use super::jobs::{Arrived, OPERATOR, SnapshotJob, SnapshotNews};
+use super::jobs::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
 use crate::api::state_machine::StateMachine;
-use crate::shard::{Outlet, Shard};
+use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
 
 /// A state machine being built from a snapshot that arrived.
@@ -15,30 +15,30 @@ pub(super) struct Staging {
     arrived: Arrived,
     machine: Box<dyn StateMachine>,
     /// It has all pieces, and the core was told.
-    whole: bool,
+    complete: bool,
 }
 
 impl Staging {
     /// What it is built from, while it is not whole.
     pub(super) fn unfinished(&self) -> Option<&Arrived> {
-        Some(&self.arrived).filter(|_| !self.whole)
+        Some(&self.arrived).filter(|_| !self.complete)
     }
 
     /// Whether it waits for a piece of this snapshot; news may come late, of one given up.
     fn waits_for(&self, group: GroupId, index: Index) -> bool {
         let Arrived { group: own, meta, .. } = &self.arrived;
-        !self.whole && (*own, meta.last.index) == (group, index)
+        !self.complete && (*own, meta.last.index) == (group, index)
     }
 }
 
 impl<S: Storage> Shard<S> {
     /// What became of work on files.
-    pub(crate) fn snapshot_news(&mut self, news: SnapshotNews, io: &mut impl Outlet) {
-        match news {
-            SnapshotNews::Wrote => self.snapshot_wrote(),
-            SnapshotNews::Taken { group, meta } => self.snapshot_taken(group, &meta, io),
-            SnapshotNews::NotTaken { group, index } => self.snapshot_not_taken(group, index),
-            SnapshotNews::Loaded { group, index, piece } => {
+    pub(crate) fn snapshot_news(&mut self, event: SnapshotEvent, io: &mut impl Effects) {
+        match event {
+            SnapshotEvent::Wrote => self.snapshot_wrote(),
+            SnapshotEvent::Taken { group, meta } => self.snapshot_taken(group, &meta, io),
+            SnapshotEvent::NotTaken { group, index } => self.snapshot_not_taken(group, index),
+            SnapshotEvent::Loaded { group, index, piece } => {
                 let staging = self.snapshots.staging.as_mut();
                 let Some(staging) = staging.filter(|s| s.waits_for(group, index)) else {
                     return;
@@ -63,38 +63,38 @@ impl<S: Storage> Shard<S> {
                     None => self.staged(io),
                 }
             }
-            SnapshotNews::NotLoaded { group, index } => {
+            SnapshotEvent::NotLoaded { group, index } => {
                 if self.snapshots.staging.as_ref().is_some_and(|s| s.waits_for(group, index)) {
                     self.unstage(io);
                 }
             }
-            SnapshotNews::Arrived(arrived) => {
+            SnapshotEvent::Arrived(arrived) => {
                 self.snapshots.arrived.push_back(arrived);
                 self.stage_next(io);
             }
-            SnapshotNews::ToSend { to: OPERATOR, data, .. } => self.give_part(data, io),
+            SnapshotEvent::ToSend { to: OPERATOR, data, .. } => self.give_part(data, io),
             // The host's own business.
-            SnapshotNews::ToSend { .. } | SnapshotNews::Kept { .. } => {}
+            SnapshotEvent::ToSend { .. } | SnapshotEvent::Kept { .. } => {}
         }
     }
 
     /// Begins to build the state machine of the next snapshot that arrived.
-    fn stage_next(&mut self, io: &mut impl Outlet) {
+    fn stage_next(&mut self, io: &mut impl Effects) {
         while self.snapshots.staging.is_none() {
             let Some(arrived) = self.snapshots.arrived.pop_front() else {
                 return;
             };
             let (group, index) = (arrived.group, arrived.meta.last.index);
-            let wants_past = self.wants_past(group);
-            let Some(replica) = self.replica(group).filter(|r| !r.stopped || wants_past) else {
+            let needs_snapshot = self.needs_snapshot(group);
+            let Some(replica) = self.replica(group).filter(|r| !r.stopped || needs_snapshot) else {
                 continue;
             };
             if index <= replica.applied.index {
                 // Nothing to install, but the leader waits for the answer.
-                self.tell(&arrived);
+                self.offer_snapshot(&arrived);
             } else if let Some(machines) = &self.snapshots.machines {
                 let machine = machines(group);
-                self.snapshots.staging = Some(Staging { arrived, machine, whole: false });
+                self.snapshots.staging = Some(Staging { arrived, machine, complete: false });
                 let took = Duration::ZERO;
                 io.snapshot(SnapshotJob::Load { group, index, first: true, took });
             }
@@ -102,18 +102,18 @@ impl<S: Storage> Shard<S> {
     }
 
     /// The state machine has all pieces: the core decides whether it is still wanted.
-    fn staged(&mut self, io: &mut impl Outlet) {
+    fn staged(&mut self, io: &mut impl Effects) {
         if let Some(mut staging) = self.snapshots.staging.take() {
-            if self.wants_past(staging.arrived.group) {
-                return self.take_past(&staging.arrived, staging.machine, io);
+            if self.needs_snapshot(staging.arrived.group) {
+                return self.reactivate(&staging.arrived, staging.machine, io);
             }
-            staging.whole = true;
-            self.tell(&staging.arrived);
+            staging.complete = true;
+            self.offer_snapshot(&staging.arrived);
             self.snapshots.staging = Some(staging);
         }
     }
 
-    fn tell(&mut self, arrived: &Arrived) {
+    fn offer_snapshot(&mut self, arrived: &Arrived) {
         let Arrived { from, term, group, meta, .. } = arrived;
         let message = InstallSnapshot { term: *term, snapshot: Box::new(meta.clone()) };
         if let Err(error) = self.raft.step(*group, *from, Message::InstallSnapshot(message)) {
@@ -122,7 +122,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Lets go of what is being built and what has come of a group that ends here.
-    pub(crate) fn unstage_group(&mut self, group: GroupId, io: &mut impl Outlet) {
+    pub(in crate::shard) fn unstage_group(&mut self, group: GroupId, io: &mut impl Effects) {
         self.snapshots.arrived.retain(|arrived| arrived.group != group);
         if let Some(ended) = self.snapshots.staging.take_if(|s| s.arrived.group == group) {
             self.snapshots.retired.push_back(ended.machine);
@@ -131,7 +131,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Lets go of what is being built, of which nothing can come, and goes on with the next.
-    fn unstage(&mut self, io: &mut impl Outlet) {
+    fn unstage(&mut self, io: &mut impl Effects) {
         if let Some(Staging { arrived, machine, .. }) = self.snapshots.staging.take() {
             self.snapshots.refused.push(arrived);
             self.snapshots.retired.push_back(machine);
@@ -141,22 +141,22 @@ impl<S: Storage> Shard<S> {
 
     /// The end of a turn: a state machine that the core did not want is of no use any more, and the
     /// next can be built.
-    pub(crate) fn drop_unwanted(&mut self, io: &mut impl Outlet) {
-        let unwanted = self.snapshots.staging.take_if(|staging| staging.whole);
+    pub(in crate::shard) fn drop_unwanted(&mut self, io: &mut impl Effects) {
+        let unwanted = self.snapshots.staging.take_if(|staging| staging.complete);
         self.snapshots.retired.extend(unwanted.map(|staging| staging.machine));
         self.stage_next(io);
     }
 
     /// Puts a snapshot in place of a group's state and log, as the core wants. False if there is no
     /// state machine of it here: then the replica must stop.
-    pub(crate) fn install_snapshot(
+    pub(in crate::shard) fn install_snapshot(
         &mut self,
         group: GroupId,
         meta: &SnapshotMeta,
-        io: &mut impl Outlet,
+        io: &mut impl Effects,
     ) -> bool {
         let fits = |s: &mut Staging| {
-            s.whole && s.arrived.group == group && s.arrived.meta.last == meta.last
+            s.complete && s.arrived.group == group && s.arrived.meta.last == meta.last
         };
         let staged = self.snapshots.staging.take_if(fits);
         let Some(replica) = self.replica(group) else {
@@ -175,7 +175,7 @@ impl<S: Storage> Shard<S> {
         replica.log_bytes = 0;
         self.note_replayed(group, meta.last, 0);
         self.metrics.snapshots_installed.add(1);
-        self.view.newsroom().tell(Event::SnapshotInstalled { group, last: meta.last });
+        self.view.events().publish(Event::SnapshotInstalled { group, last: meta.last });
         tracing::info!(%group, last = %meta.last, "a snapshot is installed");
         self.snapshots.retired.extend(old);
         self.abort_snapshot(group, io);

@@ -19,7 +19,7 @@ pub enum SnapshotJob {
         /// What it stands for.
         meta: SnapshotMeta,
     },
-    /// Its next piece; answered by [`SnapshotNews::Wrote`].
+    /// Its next piece; answered by [`SnapshotEvent::Wrote`].
     Piece(Vec<u8>),
     /// It is whole: make it durable and give it its name.
     End,
@@ -78,7 +78,7 @@ pub enum SnapshotJob {
 
 /// What became of a job.
 #[derive(Debug)]
-pub enum SnapshotNews {
+pub enum SnapshotEvent {
     /// A piece of the snapshot being taken is in its file.
     Wrote,
     /// The snapshot that was taken is durable.

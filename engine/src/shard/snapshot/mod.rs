@@ -1,6 +1,6 @@
 //! Snapshots: the state of a group in a file, so that its log need not go back to the beginning.
 //!
-//! Who does what: [`taking`] decides when one is due and draws it from the state machine a piece
+//! Who does what: [`creating`] decides when one is due and draws it from the state machine a piece
 //! per turn; [`staging`] builds a state machine from one that arrived and swaps it in;
 //! [`transfers`] sends them to followers whose log starts too late, [`export`] gives them to an
 //! operator. All file work is done by the
@@ -17,7 +17,7 @@ use std::rc::Rc;
 
 use raft_core::{GroupId, Storage};
 
-use self::create::Taking;
+use self::create::Creating;
 use self::install::Staging;
 use self::jobs::Arrived;
 use super::Shard;
@@ -30,12 +30,12 @@ pub(crate) type LocalFactory = dyn Fn(GroupId) -> Box<dyn StateMachine>;
 /// What a shard knows of its snapshots.
 pub(crate) struct Snapshots {
     /// A log longer than this since the last snapshot is due for the next, in bytes.
-    pub(crate) log_bytes_max: u64,
+    pub(super) log_bytes_max: u64,
     /// Makes the state machines of snapshots that arrive; without it none is installed.
-    pub(crate) machines: Option<Rc<LocalFactory>>,
+    pub(super) machines: Option<Rc<LocalFactory>>,
     /// Groups whose log is due.
     due: VecDeque<GroupId>,
-    taking: Option<Taking>,
+    creating: Option<Creating>,
     arrived: VecDeque<Arrived>,
     staging: Option<Staging>,
     /// Snapshots that arrived and cannot be restored; their senders are to know.
@@ -52,7 +52,7 @@ impl Snapshots {
             log_bytes_max,
             machines: None,
             due: VecDeque::new(),
-            taking: None,
+            creating: None,
             arrived: VecDeque::new(),
             staging: None,
             refused: Vec::new(),
@@ -62,12 +62,12 @@ impl Snapshots {
     }
 
     /// Nobody wants this state machine any more.
-    pub(crate) fn retire(&mut self, machine: Box<dyn StateMachine>) {
+    pub(super) fn retire(&mut self, machine: Box<dyn StateMachine>) {
         self.retired.push_back(machine);
     }
 
     /// Frees a part of what gave way. Whether there is more.
-    pub(crate) fn free_retired(&mut self) -> bool {
+    pub(super) fn free_retired(&mut self) -> bool {
         if self.retired.front_mut().is_some_and(|machine| !machine.free_piece()) {
             self.retired.pop_front();
         }

@@ -11,7 +11,7 @@ use crate::api::state_machine::{ApplyBatch, RestoreError};
 use crate::api::view::{GroupSpec, NodeSpec};
 use crate::shard::effects::Persisted;
 use crate::shard::membership::catalogue::{CATALOGUE, Catalogue};
-use crate::shard::membership::control::Note;
+use crate::shard::membership::control::ControlMessage;
 use crate::shard::snapshot::jobs::SnapshotJob;
 use bytes::Bytes;
 use raft_core::{
@@ -32,7 +32,7 @@ pub(super) struct MemLog {
 
 impl MemLog {
     /// The same log, of a replica that begins with this and knows nobody.
-    pub(super) fn founded(&self, hard: HardState) -> Self {
+    pub(super) fn created(&self, hard: HardState) -> Self {
         self.stored.borrow_mut().0 = hard;
         Self { is_strange: true, ..self.clone() }
     }
@@ -150,12 +150,12 @@ pub(super) struct World {
     /// What is on record.
     pub(super) records: Vec<Entry>,
     pub(super) deleted: Vec<GroupId>,
-    pub(super) notes: Vec<(NodeId, Note)>,
+    pub(super) notes: Vec<(NodeId, ControlMessage)>,
     /// There is no room for notes.
     pub(super) lanes_are_full: bool,
 }
 
-impl Outlet for World {
+impl Effects for World {
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message) {
         self.sent.push((to, group, message.clone()));
     }
@@ -213,7 +213,7 @@ impl Outlet for World {
     fn drop_snapshot(&mut self, _: GroupId) {
         self.kept.clear();
     }
-    fn note(&mut self, to: NodeId, note: &Note) -> bool {
+    fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool {
         let has_room = !self.lanes_are_full;
         self.notes.extend(has_room.then(|| (to, note.clone())));
         has_room
@@ -236,7 +236,7 @@ pub(super) struct Member {
 /// Three nodes; messages between nodes on different sides of a cut are lost.
 pub(super) struct Cluster {
     pub(super) members: Vec<Member>,
-    pub(super) cut_off: Option<usize>,
+    pub(super) disconnect: Option<usize>,
     pub(super) now: u64,
 }
 
@@ -252,7 +252,7 @@ impl Member {
         let groups = vec![GroupSpec { id: GROUP, replicas: replicas.clone() }];
         let limits = ShardLimits {
             leaderless_wait_ticks: 70,
-            fate_wait_ticks: 200,
+            outcome_timeout_ticks: 200,
             requests_max: 100,
             parked_bytes_max: 1 << 20,
             log_fill_bytes_max: 1 << 20,
@@ -284,7 +284,7 @@ pub(super) fn caller(ticket: u64, follows: bool) -> ReplyTo {
 impl Cluster {
     pub(super) fn new() -> Self {
         let member = |id| Member::new(id, MemLog::default(), Vec::new());
-        Self { members: (1..=3).map(member).collect(), cut_off: None, now: 0 }
+        Self { members: (1..=3).map(member).collect(), disconnect: None, now: 0 }
     }
 
     /// The node dies and comes back with what its log holds.
@@ -316,7 +316,7 @@ impl Cluster {
     /// long that it gives up within 65 ticks.
     pub(super) fn handing_over_in_vain() -> Self {
         let mut cluster = Self::led();
-        cluster.cut_off = Some(1);
+        cluster.disconnect = Some(1);
         cluster.pass(45);
         cluster.members[0].shard.raft.transfer_leader(GROUP, NodeId(2)).unwrap();
         cluster.pass(40);
@@ -349,7 +349,7 @@ impl Cluster {
             quiet &= !more && world.sent.is_empty() && settled;
             for (to, group, message) in std::mem::take(&mut world.sent) {
                 let there = to.0 as usize - 1;
-                if self.cut_off.is_none_or(|cut| cut != place && cut != there) {
+                if self.disconnect.is_none_or(|cut| cut != place && cut != there) {
                     self.members[there].shard.step(group, NodeId(place as u64 + 1), message);
                 }
             }
@@ -399,7 +399,7 @@ impl Cluster {
     }
 
     pub(super) fn leader(&self) -> Option<usize> {
-        let cut = self.cut_off;
+        let cut = self.disconnect;
         let leads =
             |(p, m): &(usize, &Member)| Some(*p) != cut && m.shard.replicas().all(|r| r.leading);
         self.members.iter().enumerate().find(leads).map(|(place, _)| place)

@@ -6,7 +6,7 @@ use super::cluster::Cluster;
 fn with_one_behind() -> Cluster {
     let mut cluster = Cluster::led();
     cluster.pass(20);
-    cluster.cut_off = Some(2);
+    cluster.disconnect = Some(2);
     for ticket in 1..=3 {
         cluster.write(0, ticket);
         cluster.settle();
@@ -18,7 +18,7 @@ fn with_one_behind() -> Cluster {
 #[test]
 fn an_empty_disk_elects_nobody_who_is_behind() {
     let mut cluster = with_one_behind();
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.wipe(1);
     cluster.pass(1000);
     assert_eq!(cluster.leader(), None, "one has forgotten, the other never heard");
@@ -26,12 +26,12 @@ fn an_empty_disk_elects_nobody_who_is_behind() {
     cluster.restart(1);
     cluster.pass(500);
     assert_eq!(cluster.leader(), None);
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     cluster.pass(500);
     cluster.assert_equal_journals(&[1, 2, 3]);
     // It has everything, and counts again.
     cluster.restart(1);
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.pass(500);
     assert!(cluster.leader().is_some());
 }
@@ -43,11 +43,11 @@ fn a_log_that_lost_its_end_stops_for_good() {
     cluster.restart(1);
     cluster.pass(20);
     assert!(cluster.members[1].shard.replicas().all(|replica| replica.stopped));
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.restart(1);
     cluster.pass(1000);
     assert_eq!(cluster.leader(), None, "a start has changed nothing");
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     cluster.pass(500);
     cluster.write(0, 4);
     cluster.settle();

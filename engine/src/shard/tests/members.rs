@@ -4,10 +4,10 @@ use std::rc::Rc;
 
 use super::super::*;
 use super::cluster::{Cluster, GROUP, Member, caller};
-use crate::api::admin::{AdminOp, AdminRefusal};
+use crate::api::admin::{AdminError, AdminOp};
 use crate::shard::membership::catalogue::{Catalogue, Record};
-use crate::shard::membership::control::Note;
-use crate::shard::membership::inactive::LeftOut;
+use crate::shard::membership::control::ControlMessage;
+use crate::shard::membership::inactive::InactiveReplica;
 use crate::shard::snapshot::jobs::SnapshotJob;
 use bytes::Bytes;
 use raft_core::{
@@ -59,13 +59,13 @@ fn leadership_that_is_handed_over_is_taken() {
 #[test]
 fn a_write_that_nobody_can_tell_of_is_uncertain() {
     let mut cluster = Cluster::led();
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.write(0, 1);
     cluster.write(0, 2);
     let Member { shard, world, .. } = &mut cluster.members[0];
     let id = LogId::new(Term(1), Index(3));
-    shard.lose_track(GROUP, id, world);
-    shard.lose_track(GROUP, id, world);
+    shard.reply_uncertain(GROUP, id, world);
+    shard.reply_uncertain(GROUP, id, world);
     assert_eq!(cluster.outcome(0, 2), Some(&Err(RequestError::Uncertain { id })));
     assert_eq!(cluster.outcome(0, 1), None, "the others wait on");
 }
@@ -112,7 +112,7 @@ fn a_change_for_other_members_is_refused() {
     };
     admin(&mut cluster, 0, 1, change(3, 0));
     let epoch = said(&cluster, 0, 1).parse().unwrap();
-    let refused = Some(Err(RequestError::Refused(AdminRefusal::Changed)));
+    let refused = Some(Err(RequestError::Refused(AdminError::Changed)));
     cluster.ask(0, 2, Op::Admin(Box::new(change(2, 0))));
     assert_eq!(cluster.outcome(0, 2), refused.as_ref());
     admin(&mut cluster, 0, 3, change(2, epoch));
@@ -122,18 +122,18 @@ fn a_change_for_other_members_is_refused() {
 #[test]
 fn a_change_of_the_members_is_answered_when_it_is_committed() {
     let mut cluster = Cluster::led();
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.ask(0, 1, Op::Admin(Box::new(remove(3))));
     cluster.settle();
     assert_eq!(cluster.outcome(0, 1), None, "nobody else has it");
     cluster.ask(0, 2, Op::Admin(Box::new(remove(2))));
     let index = Index(2);
-    let pending = AdminRefusal::Change(ConfChangeError::InProgress { index });
+    let pending = AdminError::Change(ConfChangeError::InProgress { index });
     assert_eq!(cluster.outcome(0, 2), Some(&Err(RequestError::Refused(pending))));
     // A leader that was deposed says what became of it, and takes no more.
     cluster.pass(240);
     let leader = cluster.leader().unwrap();
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     cluster.write(leader, 7);
     cluster.pass(40);
     let leader_id = NodeId(leader as u64 + 1);
@@ -152,7 +152,7 @@ fn a_change_of_the_members_is_answered_when_it_is_committed() {
 #[test]
 fn a_replica_is_dropped_only_when_it_is_no_member() {
     let mut cluster = Cluster::led();
-    let member = Some(Err(RequestError::Refused(AdminRefusal::Member)));
+    let member = Some(Err(RequestError::Refused(AdminError::Member)));
     for (place, ticket) in [(0, 1), (1, 1)] {
         admin(&mut cluster, place, ticket, AdminOp::Drop { epoch: Index(0), gone: false });
         assert_eq!(cluster.outcome(place, ticket), member.as_ref());
@@ -182,7 +182,7 @@ fn what_can_be_no_group_cannot_be_dropped() {
     for (ticket, group) in [(1, GroupId(0)), (2, GroupId(crate::api::view::GROUP_NUMBER_MAX + 1))] {
         let drop = AdminOp::Drop { epoch: Index(0), gone: true };
         shard.admin(group, drop, caller(ticket, true), world);
-        let refused = Err(RequestError::Refused(AdminRefusal::Number));
+        let refused = Err(RequestError::Refused(AdminError::Number));
         assert_eq!(world.outcomes.get(&ticket), Some(&refused));
     }
     assert!(world.records.is_empty());
@@ -224,10 +224,10 @@ fn leadership_goes_where_an_operator_wants_it() {
     admin(&mut cluster, 2, 1, AdminOp::Transfer(NodeId(3)));
     admin(&mut cluster, 0, 2, AdminOp::Transfer(NodeId(3)));
     assert_eq!((said(&cluster, 2, 1), said(&cluster, 0, 2)), ("ok".into(), "ok".into()));
-    cluster.cut_off = Some(1);
+    cluster.disconnect = Some(1);
     cluster.ask(2, 3, Op::Admin(Box::new(AdminOp::Transfer(NodeId(2)))));
     cluster.pass(110);
-    let late = AdminRefusal::NotTaken(NodeId(2));
+    let late = AdminError::NotTaken(NodeId(2));
     assert_eq!(cluster.outcome(2, 3), Some(&Err(RequestError::Refused(late))));
 }
 
@@ -235,8 +235,8 @@ fn leadership_goes_where_an_operator_wants_it() {
 pub(super) fn found(cluster: &mut Cluster, place: usize) {
     let Member { shard, world, journal } = &mut cluster.members[place];
     let (log, node, journal) = (world.log.clone(), shard.node, Rc::clone(journal));
-    let founder = move |_, hard, _: ConfState| (Config::new(node), log.founded(hard));
-    shard.membership.founder = Some(Rc::new(founder));
+    let replica_factory = move |_, hard, _: ConfState| (Config::new(node), log.created(hard));
+    shard.membership.replica_factory = Some(Rc::new(replica_factory));
     let machine = move |_| -> Box<dyn StateMachine> {
         journal.borrow_mut().clear();
         Box::new(super::cluster::Journal(Rc::clone(&journal)))
@@ -290,8 +290,8 @@ fn a_replica_that_was_left_out_comes_back_in_a_later_term() {
     let origin = ConfState::of_voters((1..=3).map(NodeId));
     // Its log begins behind the fifth entry, and holds no configuration.
     let (epoch, lacks, ask_at) = (Index(5), Some(Index(5)), Tick(0));
-    let left_out = LeftOut { hard, origin, epoch, is_member: true, lacks, ask_at };
-    shard.leave_out(GROUP, left_out, machine);
+    let inactive = InactiveReplica { hard, origin, epoch, is_member: true, lacks, ask_at };
+    shard.add_inactive(GROUP, inactive, machine);
     // Its record is from a join in the term before.
     world.records = vec![Record::Joined { group: GROUP, term: Term(6) }.entry(Index(1)).1];
     shard.membership.next = Index(2);
@@ -301,10 +301,14 @@ fn a_replica_that_was_left_out_comes_back_in_a_later_term() {
     assert!(report.stopped && report.term == Term(7) && report.conf == ConfState::default());
     // It may have been added again since it was removed by that entry.
     admin(&mut cluster, 2, 4, AdminOp::Drop { epoch: Index(5), gone: false });
-    let member = Err(RequestError::Refused(AdminRefusal::Member));
+    let member = Err(RequestError::Refused(AdminError::Member));
     assert_eq!(cluster.outcome(2, 4), Some(&member));
     let Member { shard, world, .. } = &mut cluster.members[2];
-    shard.noted(NodeId(1), Note::Gone { group: GROUP, epoch: Index(5), gone: false }, world);
+    shard.noted(
+        NodeId(1),
+        ControlMessage::Gone { group: GROUP, epoch: Index(5), gone: false },
+        world,
+    );
     assert!(shard.replica(GROUP).is_some());
     admin(&mut cluster, 2, 2, AdminOp::Drop { epoch: Index(6), gone: false });
     assert_eq!(said(&cluster, 2, 2), "ok");
@@ -328,8 +332,8 @@ fn a_lost_replica_does_not_come_back_by_itself() {
     shard.raft.advance_to(Tick(cluster.now));
     *world = super::cluster::World::default();
     let log = world.log.clone();
-    let founder = move |_, hard, _: ConfState| (Config::new(NodeId(3)), log.founded(hard));
-    shard.membership.founder = Some(Rc::new(founder));
+    let replica_factory = move |_, hard, _: ConfState| (Config::new(NodeId(3)), log.created(hard));
+    shard.membership.replica_factory = Some(Rc::new(replica_factory));
     let machine = |_| -> Box<dyn StateMachine> { Box::<super::cluster::Journal>::default() };
     shard.snapshots.machines = Some(Rc::new(machine));
     let last = LogId::new(Term(9), Index(99));
@@ -352,7 +356,7 @@ fn a_lost_replica_does_not_come_back_by_itself() {
     assert_eq!(Catalogue::read(&world.records).unwrap().origins().count(), 1);
     assert_eq!(shard.raft.status(GROUP).unwrap().applied, Index(4));
     // It has no vote, so it never campaigns.
-    cluster.cut_off = Some(2);
+    cluster.disconnect = Some(2);
     cluster.pass(400);
     assert_eq!(cluster.members[2].shard.raft.status(GROUP).unwrap().hard.term, Term(1));
 }
@@ -366,7 +370,7 @@ fn a_replica_begins_when_the_end_of_the_old_one_is_durable() {
     let epoch = Index(said(&cluster, 0, 2).parse().unwrap());
     cluster.ask(2, 1, Op::Admin(Box::new(AdminOp::Drop { epoch, gone: false })));
     cluster.ask(2, 2, Op::Admin(Box::new(AdminOp::Join)));
-    let deleting = Some(Err(RequestError::Refused(AdminRefusal::Deleting)));
+    let deleting = Some(Err(RequestError::Refused(AdminError::Deleting)));
     assert_eq!(cluster.outcome(2, 2), deleting.as_ref());
     cluster.settle();
     admin(&mut cluster, 2, 3, AdminOp::Join);
@@ -429,7 +433,9 @@ fn who_cannot_write_hands_over_if_the_others_can_elect() {
         let leads = cluster.members[0].shard.replica(GROUP).unwrap().leading;
         assert_eq!(leads, others_full);
         let told = std::mem::take(&mut cluster.members[0].world.notes);
-        let unfit = |(_, note): &(_, Note)| matches!(note, Note::Load { draining: true, .. });
+        let unfit = |(_, note): &(_, ControlMessage)| {
+            matches!(note, ControlMessage::Load { draining: true, .. })
+        };
         assert!(told.iter().any(unfit), "nobody is to hand it anything");
     }
 }
@@ -438,11 +444,11 @@ fn who_cannot_write_hands_over_if_the_others_can_elect() {
 #[test]
 fn who_hands_over_to_another_node_is_told_of_that_one() {
     let mut cluster = Cluster::led();
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.ask(0, 1, Op::Admin(Box::new(AdminOp::Transfer(NodeId(2)))));
     cluster.ask(0, 2, Op::Admin(Box::new(AdminOp::Transfer(NodeId(3)))));
     cluster.settle();
-    let refused = RequestError::Refused(AdminRefusal::NotTaken(NodeId(2)));
+    let refused = RequestError::Refused(AdminError::NotTaken(NodeId(2)));
     assert_eq!(cluster.outcome(0, 1), Some(&Err(refused)));
     assert_eq!(cluster.outcome(0, 2), None);
 }

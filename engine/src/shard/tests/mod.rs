@@ -44,7 +44,7 @@ fn a_follower_names_the_leader() {
 fn a_request_waits_rather_than_be_sent_to_a_dead_leader() {
     let mut cluster = Cluster::led();
     cluster.members[1].shard.view.note_connected(NodeId(1), false);
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.write(1, 1);
     assert_eq!(cluster.outcome(1, 1), None);
     cluster.pass(70);
@@ -81,7 +81,7 @@ fn a_request_that_waited_goes_to_the_leader_that_is_elected() {
 #[test]
 fn a_write_without_a_quorum_is_never_called_untouched() {
     let mut cluster = Cluster::led();
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.write(0, 1);
     cluster.ask(0, 2, Op::Read(Bytes::new()));
     cluster.pass(250);
@@ -96,14 +96,14 @@ fn a_write_without_a_quorum_is_never_called_untouched() {
 #[test]
 fn a_write_whose_place_was_taken_is_certainly_not_applied() {
     let mut cluster = Cluster::led();
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.write(0, 1);
     cluster.pass(240);
     let leader = cluster.leader().unwrap();
     cluster.write(leader, 7);
     cluster.settle();
     assert_eq!(cluster.outcome(leader, 7), Some(&Ok(Bytes::from_static(&[1]))));
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     cluster.pass(40);
     let leader = NodeId(leader as u64 + 1);
     assert_eq!(cluster.outcome(0, 1), Some(&Err(RequestError::NotLeader { leader })));
@@ -120,11 +120,11 @@ fn a_write_that_another_leader_commits_is_answered_with_the_truth() {
     for (to, group, message) in std::mem::take(&mut world.sent) {
         cluster.members[to.0 as usize - 1].shard.step(group, NodeId(1), message);
     }
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.pass(240);
     assert!(cluster.leader().is_some());
     assert_eq!(cluster.outcome(0, 1), None);
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     cluster.pass(40);
     assert_eq!(cluster.outcome(0, 1), Some(&Ok(Bytes::from_static(&[1]))));
     cluster.assert_equal_journals(&[1]);
@@ -161,7 +161,7 @@ fn too_many_requests_are_refused_at_the_door() {
 fn writes_of_two_leaderships_at_one_place_get_their_own_answers() {
     let mut cluster = Cluster::led();
     // Node 1 proposes to nobody, loses its place in the log, and leads again before it gives up.
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     for ticket in 1..=5 {
         cluster.write(0, ticket);
     }
@@ -184,7 +184,7 @@ fn writes_of_two_leaderships_at_one_place_get_their_own_answers() {
         entries: vec![entry].into(),
     });
     cluster.members[0].shard.step(GROUP, NodeId(other as u64 + 1), append);
-    cluster.cut_off = Some(other);
+    cluster.disconnect = Some(other);
     cluster.settle();
     cluster.pass(110);
     cluster.members[0].shard.raft.campaign(GROUP).unwrap();
@@ -194,7 +194,7 @@ fn writes_of_two_leaderships_at_one_place_get_their_own_answers() {
         cluster.write(0, ticket);
     }
     cluster.pass(30);
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     cluster.pass(400);
     cluster.assert_equal_journals(&[11, 12, 13, 14]);
     for ticket in 11..=14 {

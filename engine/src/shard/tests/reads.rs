@@ -125,7 +125,7 @@ fn no_read_waits_for_an_entry_of_a_lost_leadership() {
     shard.step(GROUP, NodeId(2), Message::RequestVote(ask));
     shard.turn(world);
     assert!(shard.replica(GROUP).unwrap().reads_asked.is_empty());
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.fill_others(false);
     cluster.pass(400);
     assert!(cluster.outcome(0, 3).is_some());

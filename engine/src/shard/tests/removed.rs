@@ -3,9 +3,9 @@
 use super::super::*;
 use super::cluster::{Cluster, GROUP, Member, caller};
 use super::members::{admin, found, remove, said};
-use crate::api::admin::{AdminOp, AdminRefusal};
+use crate::api::admin::{AdminError, AdminOp};
 use crate::shard::membership::catalogue::Catalogue;
-use crate::shard::membership::control::Note;
+use crate::shard::membership::control::ControlMessage;
 use crate::shard::snapshot::jobs::SnapshotJob;
 use bytes::Bytes;
 use raft_core::{
@@ -17,15 +17,15 @@ fn a_removed_replica_is_told_so_and_ends() {
     let mut cluster = Cluster::led();
     cluster.write(0, 1);
     cluster.settle();
-    cluster.cut_off = Some(2);
+    cluster.disconnect = Some(2);
     admin(&mut cluster, 0, 2, remove(3));
     cluster.pass(300);
     assert!(cluster.members[2].shard.replica(GROUP).is_some(), "it has not heard");
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     cluster.pass(200);
     let notes = std::mem::take(&mut cluster.members[0].world.notes);
-    let gone = |(to, note): &(NodeId, Note)| {
-        *to == NodeId(3) && matches!(note, Note::Gone { group: GROUP, gone: false, .. })
+    let gone = |(to, note): &(NodeId, ControlMessage)| {
+        *to == NodeId(3) && matches!(note, ControlMessage::Gone { group: GROUP, gone: false, .. })
     };
     let (_, note) = notes.into_iter().find(gone).expect("the leader tells it");
     let others = &cluster.members[1].world.notes;
@@ -45,7 +45,11 @@ fn a_removed_replica_is_told_so_and_ends() {
     assert!(cluster.members[2].shard.replica(GROUP).is_none());
     // A member is not told so by a leader of old.
     let Member { shard, world, .. } = &mut cluster.members[1];
-    shard.noted(NodeId(3), Note::Gone { group: GROUP, epoch: Index(1), gone: false }, world);
+    shard.noted(
+        NodeId(3),
+        ControlMessage::Gone { group: GROUP, epoch: Index(1), gone: false },
+        world,
+    );
     assert!(shard.replica(GROUP).is_some());
 }
 
@@ -63,7 +67,7 @@ fn spread_notes(cluster: &mut Cluster) {
         }
         for (from, to, note) in notes {
             let there = to.0 as usize - 1;
-            if cluster.cut_off.is_none_or(|cut| cut != from && cut != there) {
+            if cluster.disconnect.is_none_or(|cut| cut != from && cut != there) {
                 let Member { shard, world, .. } = &mut cluster.members[there];
                 shard.noted(NodeId(from as u64 + 1), note, world);
             }
@@ -80,11 +84,11 @@ fn a_learner_that_was_removed_while_it_was_away_ends_when_it_is_back() {
     cluster.pass(30);
     spread_notes(&mut cluster);
     assert!(cluster.members[2].shard.replica(GROUP).is_some(), "a learner is a member");
-    cluster.cut_off = Some(2);
+    cluster.disconnect = Some(2);
     admin(&mut cluster, 0, 2, remove(3));
     spread_notes(&mut cluster);
     cluster.restart(2);
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     cluster.members[0].shard.greet(NodeId(3));
     spread_notes(&mut cluster);
     let Member { shard, world, .. } = &mut cluster.members[2];
@@ -96,16 +100,16 @@ fn a_learner_that_was_removed_while_it_was_away_ends_when_it_is_back() {
 #[test]
 fn who_may_have_been_deposed_ends_no_replica() {
     let mut cluster = Cluster::led();
-    cluster.cut_off = Some(2);
+    cluster.disconnect = Some(2);
     admin(&mut cluster, 0, 1, remove(3));
     // For all that the leader knows now somebody else leads.
-    cluster.cut_off = Some(1);
+    cluster.disconnect = Some(1);
     let Member { shard, world, .. } = &mut cluster.members[0];
     world.notes.clear();
     shard.greet(NodeId(3));
     spread_notes(&mut cluster);
     assert!(cluster.members[2].shard.replica(GROUP).is_some());
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     cluster.pass(30);
     spread_notes(&mut cluster);
     assert!(cluster.members[2].shard.replica(GROUP).is_none(), "now it is certain");
@@ -124,7 +128,9 @@ fn what_a_lane_cannot_take_is_told_later() {
     assert_eq!(world.notes, []);
     world.lanes_are_full = false;
     shard.turn(world);
-    let led = |(to, note): &(NodeId, Note)| *to == NodeId(3) && matches!(note, Note::Led { .. });
+    let led = |(to, note): &(NodeId, ControlMessage)| {
+        *to == NodeId(3) && matches!(note, ControlMessage::Led { .. })
+    };
     assert!(world.notes.iter().any(led), "{:?}", world.notes);
 }
 
@@ -140,7 +146,7 @@ fn a_replica_that_waits_to_be_added_is_not_ended() {
     cluster.members[0].shard.greet(NodeId(3));
     spread_notes(&mut cluster);
     let Member { shard, world, .. } = &mut cluster.members[2];
-    let gone = Note::Gone { group: GROUP, epoch: Index(9), gone: false };
+    let gone = ControlMessage::Gone { group: GROUP, epoch: Index(9), gone: false };
     shard.noted(NodeId(1), gone, world);
     assert!(shard.replica(GROUP).is_some());
 }
@@ -149,7 +155,7 @@ fn a_replica_that_waits_to_be_added_is_not_ended() {
 #[test]
 fn a_replica_that_catches_up_is_not_ended_by_who_was_away() {
     let mut cluster = Cluster::led();
-    cluster.cut_off = Some(2);
+    cluster.disconnect = Some(2);
     admin(&mut cluster, 0, 1, remove(3));
     let removed = Index(said(&cluster, 0, 1).parse().unwrap());
     let add = ConfChange::new([ConfStep::AddLearner(NodeId(3))]);
@@ -165,10 +171,10 @@ fn a_replica_that_catches_up_is_not_ended_by_who_was_away() {
     };
     let Member { shard, world, .. } = &mut cluster.members[2];
     shard.step(GROUP, NodeId(1), Message::AppendEntries(probe));
-    let gone = Note::Gone { group: GROUP, epoch: removed.next(), gone: false };
+    let gone = ControlMessage::Gone { group: GROUP, epoch: removed.next(), gone: false };
     shard.noted(NodeId(2), gone, world);
     assert!(shard.replica(GROUP).is_some());
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     cluster.pass(50);
     let learner = cluster.members[2].shard.raft.replica(GROUP).unwrap();
     assert_eq!(learner.conf().learners, [NodeId(3)]);
@@ -180,15 +186,19 @@ fn who_removed_itself_in_vain_is_still_a_member() {
     let mut cluster = Cluster::led();
     admin(&mut cluster, 0, 1, remove(2));
     let epoch = Index(said(&cluster, 0, 1).parse().unwrap());
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.ask(0, 2, Op::Admin(Box::new(remove(1))));
     cluster.pass(300);
     let Member { shard, world, .. } = &mut cluster.members[0];
     assert!(!shard.raft.replica(GROUP).unwrap().conf().contains(NodeId(1)));
     // Somebody who has not heard of that configuration, and somebody who knows better.
-    shard.noted(NodeId(2), Note::Gone { group: GROUP, epoch, gone: false }, world);
+    shard.noted(NodeId(2), ControlMessage::Gone { group: GROUP, epoch, gone: false }, world);
     assert!(shard.replica(GROUP).is_some());
-    shard.noted(NodeId(3), Note::Gone { group: GROUP, epoch: epoch.next(), gone: false }, world);
+    shard.noted(
+        NodeId(3),
+        ControlMessage::Gone { group: GROUP, epoch: epoch.next(), gone: false },
+        world,
+    );
     assert!(shard.replica(GROUP).is_none());
 }
 
@@ -218,9 +228,9 @@ fn a_destroyed_group_ends_where_it_has_its_only_voter() {
         cluster.pass(30);
         spread_notes(&mut cluster);
     }
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     destroy(&mut cluster, 1);
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     assert!(cluster.members[0].shard.replica(GROUP).unwrap().leading);
     cluster.members[0].shard.greet(NodeId(2));
     spread_notes(&mut cluster);
@@ -231,7 +241,7 @@ fn a_destroyed_group_ends_where_it_has_its_only_voter() {
 #[test]
 fn who_was_deposed_does_not_say_that_it_leads_the_next_term() {
     let mut cluster = Cluster::led();
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.ask(0, 1, Op::Admin(Box::new(remove(3))));
     cluster.settle();
     let Member { shard, world, .. } = &mut cluster.members[0];
@@ -252,7 +262,7 @@ fn who_was_deposed_does_not_say_that_it_leads_the_next_term() {
 fn a_step_for_a_later_life_ends_no_earlier_one() {
     let mut cluster = Cluster::led();
     let later = GROUP.reborn().unwrap();
-    let refused = Err(RequestError::Refused(AdminRefusal::Life));
+    let refused = Err(RequestError::Refused(AdminError::Life));
     let steps = [
         AdminOp::Join,
         AdminOp::Drop { epoch: Index(99), gone: false },
@@ -303,9 +313,9 @@ fn who_leads_an_earlier_life_is_not_where_clients_go() {
     let Member { shard, world, .. } = &mut cluster.members[2];
     let [earlier, later] = [GroupId(9), GroupId(9).reborn().unwrap()];
     let voters = vec![NodeId(1)];
-    shard.noted(NodeId(1), Note::Led { group: later, term: Term(1), voters }, world);
+    shard.noted(NodeId(1), ControlMessage::Led { group: later, term: Term(1), voters }, world);
     let voters = vec![NodeId(2)];
-    shard.noted(NodeId(2), Note::Led { group: earlier, term: Term(7), voters }, world);
+    shard.noted(NodeId(2), ControlMessage::Led { group: earlier, term: Term(7), voters }, world);
     let heartbeat = Heartbeat { term: Term(7), commit: Index(0), round: 0 };
     shard.step(earlier, NodeId(2), Message::Heartbeat(heartbeat));
     assert_eq!(shard.view.leader(later), Some(NodeId(1)));
@@ -316,15 +326,15 @@ fn who_leads_an_earlier_life_is_not_where_clients_go() {
 #[test]
 fn who_hears_of_a_later_life_asks_whether_its_own_is_over() {
     let mut cluster = Cluster::led();
-    cluster.cut_off = Some(2);
+    cluster.disconnect = Some(2);
     destroy(&mut cluster, 0);
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     let later = GROUP.reborn().unwrap();
     // Only the first knows that it is over.
     for (away, ends) in [(0, false), (1, true)] {
-        cluster.cut_off = Some(away);
+        cluster.disconnect = Some(away);
         let Member { shard, world, .. } = &mut cluster.members[2];
-        let led = Note::Led { group: later, term: Term(1), voters: vec![NodeId(2)] };
+        let led = ControlMessage::Led { group: later, term: Term(1), voters: vec![NodeId(2)] };
         shard.noted(NodeId(2), led, world);
         spread_notes(&mut cluster);
         assert_eq!(cluster.members[2].shard.replica(GROUP).is_none(), ends);
@@ -336,7 +346,7 @@ fn who_hears_of_a_later_life_asks_whether_its_own_is_over() {
 fn a_later_life_comes_when_the_earlier_one_is_known_to_be_over() {
     let mut cluster = Cluster::led();
     found(&mut cluster, 2);
-    cluster.cut_off = Some(2);
+    cluster.disconnect = Some(2);
     destroy(&mut cluster, 0);
     destroy(&mut cluster, 1);
     let later = GROUP.reborn().unwrap();
@@ -346,14 +356,14 @@ fn a_later_life_comes_when_the_earlier_one_is_known_to_be_over() {
         cluster.settle();
         cluster.outcome(2, ticket).cloned()
     };
-    let refused = Err(RequestError::Refused(AdminRefusal::Life));
+    let refused = Err(RequestError::Refused(AdminError::Life));
     assert_eq!(join(&mut cluster, 1), Some(refused.clone()));
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     spread_notes(&mut cluster);
     assert!(cluster.members[2].shard.replica(GROUP).is_none());
     assert_eq!(join(&mut cluster, 2), Some(refused), "nobody has told of it");
     let Member { shard, world, .. } = &mut cluster.members[2];
-    let led = Note::Led { group: later, term: Term(1), voters: vec![NodeId(1)] };
+    let led = ControlMessage::Led { group: later, term: Term(1), voters: vec![NodeId(1)] };
     shard.noted(NodeId(1), led, world);
     assert_eq!(join(&mut cluster, 3), Some(Ok(Bytes::from_static(b"0"))));
 }

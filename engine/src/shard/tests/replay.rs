@@ -46,12 +46,12 @@ fn a_shard_replays_until_it_has_applied_what_its_log_held() {
 #[test]
 fn who_has_no_leader_for_long_does_not_replay() {
     let mut cluster = restarted();
-    cluster.cut_off = Some(0);
+    cluster.disconnect = Some(0);
     cluster.pass(400);
     assert_eq!((replays(&cluster, 0).0, replays(&cluster, 1).0), (1, 0));
     cluster.pass(200);
     assert_eq!(replays(&cluster, 0).0, 0);
-    cluster.cut_off = None;
+    cluster.disconnect = None;
     cluster.pass(200);
     let (groups, all, done) = replays(&cluster, 0);
     assert_eq!((groups, done), (0, all));

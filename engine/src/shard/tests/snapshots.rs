@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use super::*;
 use crate::api::admin::AdminOp;
-use crate::shard::snapshot::jobs::{Arrived, SnapshotJob, SnapshotNews};
+use crate::shard::snapshot::jobs::{Arrived, SnapshotEvent, SnapshotJob};
 use cluster::{Journal, MemLog};
 use raft_core::{ConfState, InstallSnapshot, Message, SnapshotMeta};
 
@@ -44,9 +44,9 @@ fn install(cluster: &mut Cluster, meta: &SnapshotMeta) {
     let index = meta.last.index;
     let (from, term) = (NodeId(1), Term(1));
     let arrived = Arrived { from, term, group: GROUP, meta: meta.clone(), file_bytes: 9 };
-    shard.snapshot_news(SnapshotNews::Arrived(arrived), world);
+    shard.snapshot_news(SnapshotEvent::Arrived(arrived), world);
     for piece in [Some(vec![7; 9]), None] {
-        shard.snapshot_news(SnapshotNews::Loaded { group: GROUP, index, piece }, world);
+        shard.snapshot_news(SnapshotEvent::Loaded { group: GROUP, index, piece }, world);
     }
     shard.turn(world);
     assert_eq!(world.kept.last(), Some(meta));
@@ -60,7 +60,7 @@ fn a_snapshot_that_is_durable_too_late_changes_nothing() {
     let Member { shard, world, .. } = &mut cluster.members[1];
     let last = &world.jobs[world.jobs.len() - 2..];
     assert!(matches!(last, [SnapshotJob::Abort, SnapshotJob::Installed { index: Index(50), .. }]));
-    shard.snapshot_news(SnapshotNews::Taken { group: GROUP, meta: taken }, world);
+    shard.snapshot_news(SnapshotEvent::Taken { group: GROUP, meta: taken }, world);
     assert_eq!(world.kept, [meta(1, 50)], "the newest snapshot is still the one installed");
     assert_eq!(world.compacted, []);
     assert_eq!(shard.replica(GROUP).unwrap().snapshot, Index(50));
@@ -71,10 +71,10 @@ fn late_news_of_one_snapshot_do_not_end_another() {
     let (mut cluster, taken) = drawn();
     let Member { shard, world, .. } = &mut cluster.members[1];
     let index = Index(taken.last.index.0 - 1);
-    shard.snapshot_news(SnapshotNews::NotTaken { group: GROUP, index }, world);
-    shard.snapshot_news(SnapshotNews::Taken { group: GroupId(9), meta: taken.clone() }, world);
+    shard.snapshot_news(SnapshotEvent::NotTaken { group: GROUP, index }, world);
+    shard.snapshot_news(SnapshotEvent::Taken { group: GroupId(9), meta: taken.clone() }, world);
     assert_eq!(world.kept, []);
-    shard.snapshot_news(SnapshotNews::Taken { group: GROUP, meta: taken.clone() }, world);
+    shard.snapshot_news(SnapshotEvent::Taken { group: GROUP, meta: taken.clone() }, world);
     assert_eq!(world.kept, [taken]);
     assert_eq!(world.compacted, [], "there is none before it");
 }
@@ -82,21 +82,24 @@ fn late_news_of_one_snapshot_do_not_end_another() {
 #[test]
 fn the_pieces_of_a_leader_that_was_deposed_are_not_wanted() {
     let mut cluster = Cluster::led();
-    assert!(!cluster.members[1].shard.is_over(GROUP, Term(1)));
-    cluster.cut_off = Some(0);
+    assert!(!cluster.members[1].shard.is_stale_term(GROUP, Term(1)));
+    cluster.disconnect = Some(0);
     cluster.pass(250);
     assert!(cluster.leader().is_some_and(|leader| leader != 0));
     let term = cluster.members[1].shard.raft.status(GROUP).unwrap().hard.term;
-    assert!(cluster.members[1].shard.is_over(GROUP, Term(1)));
-    assert!(!cluster.members[1].shard.is_over(GROUP, term));
-    assert!(!cluster.members[1].shard.is_over(GroupId(99), Term(1)), "nothing is known of it");
+    assert!(cluster.members[1].shard.is_stale_term(GROUP, Term(1)));
+    assert!(!cluster.members[1].shard.is_stale_term(GROUP, term));
+    assert!(
+        !cluster.members[1].shard.is_stale_term(GroupId(99), Term(1)),
+        "nothing is known of it"
+    );
 }
 
 #[test]
 fn a_snapshot_that_cannot_be_read_ends_only_its_own_building() {
     let (mut cluster, _) = drawn();
     let Member { shard, world, .. } = &mut cluster.members[1];
-    shard.snapshot_news(SnapshotNews::Arrived(arrived(50)), world);
+    shard.snapshot_news(SnapshotEvent::Arrived(arrived(50)), world);
     let loads = |jobs: &[SnapshotJob]| {
         let load = |job: &&SnapshotJob| matches!(job, SnapshotJob::Load { .. });
         jobs.iter().filter(load).count()
@@ -104,13 +107,13 @@ fn a_snapshot_that_cannot_be_read_ends_only_its_own_building() {
     assert_eq!(loads(&world.jobs), 1);
     // News of another one that was given up, then the first piece.
     let (group, index) = (GROUP, Index(50));
-    shard.snapshot_news(SnapshotNews::NotLoaded { group, index: Index(40) }, world);
+    shard.snapshot_news(SnapshotEvent::NotLoaded { group, index: Index(40) }, world);
     let piece = Some(Vec::new());
-    shard.snapshot_news(SnapshotNews::Loaded { group, index, piece }, world);
+    shard.snapshot_news(SnapshotEvent::Loaded { group, index, piece }, world);
     assert_eq!(loads(&world.jobs), 2, "the building goes on");
-    shard.snapshot_news(SnapshotNews::NotLoaded { group, index }, world);
+    shard.snapshot_news(SnapshotEvent::NotLoaded { group, index }, world);
     let piece = Some(Vec::new());
-    shard.snapshot_news(SnapshotNews::Loaded { group, index, piece }, world);
+    shard.snapshot_news(SnapshotEvent::Loaded { group, index, piece }, world);
     assert_eq!(loads(&world.jobs), 2, "its own end is the end");
 }
 
@@ -135,7 +138,7 @@ fn a_snapshot_that_cannot_be_restored_is_refused_and_removed() {
     let Member { shard, world, .. } = &mut cluster.members[1];
     shard.snapshots.machines = Some(Rc::new(|_| Box::new(Stubborn(3))));
     for index in [50, 60] {
-        shard.snapshot_news(SnapshotNews::Arrived(arrived(index)), world);
+        shard.snapshot_news(SnapshotEvent::Arrived(arrived(index)), world);
     }
     let waiting = |shard: &Shard<MemLog>| {
         shard.pending_snapshots().map(|a| a.meta.last.index.0).collect::<Vec<_>>()
@@ -143,7 +146,7 @@ fn a_snapshot_that_cannot_be_restored_is_refused_and_removed() {
     assert_eq!(waiting(shard), [50, 60], "their sender may be told that they are worked on");
     let (group, index) = (GROUP, Index(50));
     let piece = Some(vec![1]);
-    shard.snapshot_news(SnapshotNews::Loaded { group, index, piece }, world);
+    shard.snapshot_news(SnapshotEvent::Loaded { group, index, piece }, world);
     assert_eq!(waiting(shard), [60]);
     let refused = shard.take_rejected_snapshots();
     assert!(matches!(&refused[..], [a] if a.meta == meta(1, 50) && a.from == NodeId(1)));
@@ -220,7 +223,7 @@ fn a_snapshot_that_could_not_be_written_is_tried_again_soon() {
     let (mut cluster, taken) = drawn();
     let Member { shard, world, .. } = &mut cluster.members[1];
     let (usual, before) = (shard.snapshots.log_bytes_max, world.jobs.len());
-    let failed = SnapshotNews::NotTaken { group: GROUP, index: taken.last.index };
+    let failed = SnapshotEvent::NotTaken { group: GROUP, index: taken.last.index };
     shard.snapshot_news(failed, world);
     shard.take_snapshots(world);
     assert_eq!(world.jobs.len(), before, "not at once");
@@ -238,8 +241,8 @@ fn operators_who_ask_for_too_many_parts_at_once_are_told_to_wait() {
     assert!(matches!(cluster.outcome(0, 999), Some(Err(RequestError::Busy { .. }))));
     let Member { shard, world, .. } = &mut cluster.members[0];
     let (to, group, index, data) = (NodeId(0), GROUP, Index(1), Some(Bytes::from("part")));
-    let news = SnapshotNews::ToSend { to, group, index, file_bytes: 4, offset: 0, data };
-    shard.snapshot_news(news, world);
+    let event = SnapshotEvent::ToSend { to, group, index, file_bytes: 4, offset: 0, data };
+    shard.snapshot_news(event, world);
     assert_eq!(cluster.outcome(0, 0), Some(&Ok(Bytes::from("part"))));
     cluster.ask(0, 1000, Op::Admin(Box::new(part)));
     assert_eq!(cluster.outcome(0, 1000), None);

@@ -4,24 +4,24 @@
 use std::time::Duration;
 
 /// Fewer bytes than this that do not complete a command are a crumb.
-const CRUMB_BYTES: usize = 64;
+const FRAGMENT_BYTES: usize = 64;
 /// After so many in a row a connection is put off. Who writes a command in several parts has fewer.
-const CRUMBS_MAX: u8 = 8;
+const FRAGMENTS_MAX: u8 = 8;
 /// For how long: what comes meanwhile is taken in together.
-pub(super) const PUT_OFF: Duration = Duration::from_secs(1);
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 /// The crumbs of a connection since it last said more.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Crumbs {
+pub(super) struct SlowSenderGuard {
     count: u8,
 }
 
-impl Crumbs {
+impl SlowSenderGuard {
     /// So many bytes came, and left a command in part or not. Whether that was one crumb too many.
-    pub(super) fn add(&mut self, bytes: usize, in_part: bool) -> bool {
-        let is_crumb = in_part && bytes < CRUMB_BYTES;
-        self.count = if is_crumb { (self.count + 1).min(CRUMBS_MAX) } else { 0 };
-        self.count == CRUMBS_MAX
+    pub(super) fn add(&mut self, bytes: usize, partial: bool) -> bool {
+        let is_fragment = partial && bytes < FRAGMENT_BYTES;
+        self.count = if is_fragment { (self.count + 1).min(FRAGMENTS_MAX) } else { 0 };
+        self.count == FRAGMENTS_MAX
     }
 }
 
@@ -31,11 +31,11 @@ mod tests {
 
     #[test]
     fn who_says_little_again_and_again_is_put_off() {
-        let mut crumbs = Crumbs::default();
-        let said = [(1, true), (1, true), (20, true), (1, false), (1, true)];
-        assert!(!said.into_iter().any(|(bytes, in_part)| crumbs.add(bytes, in_part)));
-        assert!((2..CRUMBS_MAX).all(|_| !crumbs.add(1, true)));
-        assert!(crumbs.add(1, true) && crumbs.add(30, true), "until it says more");
-        assert!(!crumbs.add(CRUMB_BYTES, true) && !crumbs.add(1, true));
+        let mut slow_sender = SlowSenderGuard::default();
+        let bytes_in = [(1, true), (1, true), (20, true), (1, false), (1, true)];
+        assert!(!bytes_in.into_iter().any(|(bytes, partial)| slow_sender.add(bytes, partial)));
+        assert!((2..FRAGMENTS_MAX).all(|_| !slow_sender.add(1, true)));
+        assert!(slow_sender.add(1, true) && slow_sender.add(30, true), "until it says more");
+        assert!(!slow_sender.add(FRAGMENT_BYTES, true) && !slow_sender.add(1, true));
     }
 }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use net::{Backoff, Hello, Inbox, Outbox, OutboxLimits, Session, SocketId};
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
-use super::recent_appends::Unanswered;
+use super::recent_appends::RecentAppends;
 use crate::api::view::NodeSpec;
-use crate::telemetry::metrics::{LaneMetrics, ShardMetrics};
+use crate::telemetry::metrics::{PeerMetrics, ShardMetrics};
 
 /// How long a peer may leave what it was sent without any word before its lane is made anew: the
 /// way there or back is lost, whatever TCP still hopes.
@@ -22,13 +22,13 @@ pub(super) enum State {
     /// The connection is being made.
     Dialing { socket: SocketId, until: Instant },
     /// Our hello is out, theirs is awaited.
-    Greeting { socket: SocketId, session: Session, until: Instant },
+    Handshaking { socket: SocketId, session: Session, until: Instant },
     /// Frames flow.
     Up { socket: SocketId },
 }
 
 /// The connection to the same shard of one other node.
-pub(super) struct Lane {
+pub(super) struct PeerConnection {
     pub(super) peer: NodeId,
     pub(super) addr: SocketAddr,
     pub(super) state: State,
@@ -41,8 +41,8 @@ pub(super) struct Lane {
     /// Pieces of snapshots and answers to them: they leave behind the messages.
     pub(super) bulk: Vec<u8>,
     /// Who was sent entries lately.
-    pub(super) unanswered: Unanswered,
-    pub(super) metrics: Arc<LaneMetrics>,
+    pub(super) recent_appends: RecentAppends,
+    pub(super) metrics: Arc<PeerMetrics>,
     /// What the peer takes beside messages: its features.
     pub(super) features: u32,
     /// The newest version of commands that it understands.
@@ -53,7 +53,7 @@ pub(super) struct Lane {
     pub(super) unheard_since: Option<Instant>,
 }
 
-impl Lane {
+impl PeerConnection {
     /// Whether it leads to one of these nodes, and where that is.
     pub(super) fn is_wanted(&self, nodes: &[NodeSpec]) -> bool {
         nodes.iter().any(|node| (node.id, node.peer_addr) == (self.peer, self.addr))
@@ -76,7 +76,7 @@ impl Lane {
             bulk: Vec::new(),
             beat: None,
             beat_reply: None,
-            unanswered: Unanswered::default(),
+            recent_appends: RecentAppends::default(),
             metrics: metrics.lanes.of(node.id),
             features: 0,
             command_version: 0,
@@ -89,7 +89,7 @@ impl Lane {
         match &self.state {
             State::Down { .. } => None,
             State::Dialing { socket, .. }
-            | State::Greeting { socket, .. }
+            | State::Handshaking { socket, .. }
             | State::Up { socket } => Some(*socket),
         }
     }
@@ -104,7 +104,7 @@ impl Lane {
     pub(super) fn push(&mut self, group: GroupId, message: &Message) -> bool {
         if matches!(message, Message::AppendEntries(m) if !m.entries.is_empty()) {
             // Also on a lane that is down: when it is up again they are known to be missing.
-            self.unanswered.note(group);
+            self.recent_appends.note(group);
         }
         if !matches!(self.state, State::Up { .. }) {
             return false;

@@ -9,12 +9,12 @@ use std::time::Instant;
 
 use net::{HANDSHAKE_TIMEOUT, Hello, Peers, Refusal, SocketId, Sockets, Tls};
 
-use crate::telemetry::log_limiter::Complaints;
+use crate::telemetry::log_limiter::LogLimiter;
 
 /// How many may be unknown at a time; more are closed at once.
-const STRANGERS_MAX: usize = 256;
+const PENDING_MAX: usize = 256;
 
-struct Stranger {
+struct PendingHandshake {
     peer: SocketAddr,
     until: Instant,
     /// Set when the connection is on its way to another shard.
@@ -22,14 +22,14 @@ struct Stranger {
 }
 
 /// The connections that have not yet said who they are.
-pub(crate) struct Strangers {
-    by_socket: BTreeMap<SocketId, Stranger>,
+pub(crate) struct Handshakes {
+    by_socket: BTreeMap<SocketId, PendingHandshake>,
     tls: Option<Tls>,
-    complaints: Complaints<IpAddr>,
+    log_limiter: LogLimiter<IpAddr>,
 }
 
 /// What became of a stranger's bytes.
-pub(crate) enum StrangerNews {
+pub(crate) enum HandshakeEvent {
     /// Nothing yet, or it is on its way to another shard.
     None,
     /// It was refused and its connection is being closed.
@@ -38,10 +38,10 @@ pub(crate) enum StrangerNews {
     Ours(Hello),
 }
 
-impl Strangers {
+impl Handshakes {
     /// Nobody yet.
     pub(crate) fn new(tls: Option<Tls>) -> Self {
-        Self { by_socket: BTreeMap::new(), tls, complaints: Complaints::new() }
+        Self { by_socket: BTreeMap::new(), tls, log_limiter: LogLimiter::new() }
     }
 
     /// A connection was accepted.
@@ -60,12 +60,18 @@ impl Strangers {
                 sockets.close(id, false);
             }
         }
-        self.by_socket.insert(id, Stranger { peer, until: now + HANDSHAKE_TIMEOUT, leaving: None });
+        self.by_socket
+            .insert(id, PendingHandshake { peer, until: now + HANDSHAKE_TIMEOUT, leaving: None });
     }
 
     /// Says what was wrong with a stranger, once of those from the same place.
-    pub(crate) fn name(&mut self, from: SocketAddr, what: &dyn std::fmt::Display, now: Instant) {
-        if self.complaints.is_new(from.ip(), &what.to_string(), now) {
+    pub(crate) fn log_refusal(
+        &mut self,
+        from: SocketAddr,
+        what: &dyn std::fmt::Display,
+        now: Instant,
+    ) {
+        if self.log_limiter.allow(from.ip(), &what.to_string(), now) {
             tracing::warn!(%from, "a stranger is refused: {what}");
         }
     }
@@ -78,18 +84,18 @@ impl Strangers {
         own: &Hello,
         peers: &Peers,
         sockets: &mut Sockets,
-    ) -> StrangerNews {
-        let Some(stranger) = self.by_socket.get_mut(&id) else {
-            return StrangerNews::None;
+    ) -> HandshakeEvent {
+        let Some(pending) = self.by_socket.get_mut(&id) else {
+            return HandshakeEvent::None;
         };
-        if stranger.leaving.is_some() {
-            return StrangerNews::None;
+        if pending.leaving.is_some() {
+            return HandshakeEvent::None;
         }
         let Some(input) = sockets.input(id) else {
-            return StrangerNews::None;
+            return HandshakeEvent::None;
         };
         let hello = match net::read_hello(input) {
-            Ok(None) => return StrangerNews::None,
+            Ok(None) => return HandshakeEvent::None,
             Ok(Some(hello)) if !sockets.speaks_for(id, hello.node) => {
                 Err(Refusal::Certificate { node: hello.node })
             }
@@ -99,19 +105,19 @@ impl Strangers {
         match hello {
             Ok(hello) if hello.shard == own.shard => {
                 self.by_socket.remove(&id);
-                StrangerNews::Ours(hello)
+                HandshakeEvent::Ours(hello)
             }
             Ok(hello) => {
-                stranger.leaving = Some((hello.shard as usize, hello));
+                pending.leaving = Some((hello.shard as usize, hello));
                 sockets.release(id);
-                StrangerNews::None
+                HandshakeEvent::None
             }
             Err(refusal) => {
-                let from = stranger.peer;
+                let from = pending.peer;
                 self.by_socket.remove(&id);
                 sockets.close(id, false);
-                self.name(from, &refusal, now);
-                StrangerNews::Refused
+                self.log_refusal(from, &refusal, now);
+                HandshakeEvent::Refused
             }
         }
     }
@@ -123,13 +129,12 @@ impl Strangers {
 
     /// A connection ended before it had said who it is: where it came from.
     pub(crate) fn closed(&mut self, id: SocketId) -> Option<SocketAddr> {
-        self.by_socket.remove(&id).map(|stranger| stranger.peer)
+        self.by_socket.remove(&id).map(|pending| pending.peer)
     }
 
     /// Closes those that took too long, and the oldest where there are too many.
     pub(crate) fn advance_to(&mut self, now: Instant, sockets: &mut Sockets) {
-        while self.by_socket.len() > STRANGERS_MAX
-            || self.next_deadline().is_some_and(|at| at <= now)
+        while self.by_socket.len() > PENDING_MAX || self.next_deadline().is_some_and(|at| at <= now)
         {
             let oldest = self.by_socket.iter().min_by_key(|(_, s)| s.until).map(|(id, _)| *id);
             let Some(id) = oldest else { return };

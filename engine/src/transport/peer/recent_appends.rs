@@ -15,7 +15,7 @@ const NAMES: usize = 1024;
 
 /// The groups that were sent entries over one lane within the last [`KEPT`], at least.
 #[derive(Debug, Default)]
-pub(crate) struct Unanswered {
+pub(crate) struct RecentAppends {
     groups: Vec<GroupId>,
     /// Those before, until the others have become as old.
     older: Vec<GroupId>,
@@ -24,7 +24,7 @@ pub(crate) struct Unanswered {
     merge_at: usize,
 }
 
-impl Unanswered {
+impl RecentAppends {
     /// A group is sent entries.
     pub(crate) fn note(&mut self, group: GroupId) {
         if self.groups.last() == Some(&group) {
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn who_was_sent_something_lately_is_named_once() {
-        let (mut lately, start) = (Unanswered::default(), Instant::now());
+        let (mut lately, start) = (RecentAppends::default(), Instant::now());
         lately.forget(start);
         for round in 0..50_000 {
             lately.note(GroupId(round % 7));
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn who_was_sent_nothing_for_long_is_not_named() {
-        let (mut lately, start) = (Unanswered::default(), Instant::now());
+        let (mut lately, start) = (RecentAppends::default(), Instant::now());
         lately.note(GroupId(1));
         lately.forget(start);
         lately.forget(start + KEPT);
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_hundred_thousand_groups_are_held_once_each() {
-        let mut lately = Unanswered::default();
+        let mut lately = RecentAppends::default();
         for _ in 0..3 {
             (0..100_000).for_each(|group| lately.note(GroupId(group)));
         }

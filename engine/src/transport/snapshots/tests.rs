@@ -13,9 +13,9 @@ fn install(index: u64) -> InstallSnapshot {
     InstallSnapshot { term: Term(1), snapshot: Box::new(SnapshotMeta { last, conf }) }
 }
 
-fn read_offset(deeds: &[Deed]) -> Option<u64> {
-    deeds.iter().find_map(|deed| match deed {
-        Deed::Job(SnapshotJob::Read { offset, .. }) => Some(*offset),
+fn read_offset(actions: &[Action]) -> Option<u64> {
+    actions.iter().find_map(|action| match action {
+        Action::Job(SnapshotJob::Read { offset, .. }) => Some(*offset),
         _ => None,
     })
 }
@@ -30,15 +30,15 @@ fn it_goes_on_where_the_follower_says_and_no_faster_than_it_may() {
     let now = Instant::now();
     transfers.begin(TO, GROUP, &install(9), now);
     transfers.advance_to(now);
-    assert_eq!(read_offset(&transfers.take_deeds()), Some(0));
+    assert_eq!(read_offset(&transfers.take_actions()), Some(0));
     transfers.read(TO, (GROUP, Index(9)), 1000, 0, Some(Bytes::from(vec![0; 50])), now);
-    assert!(matches!(&transfers.take_deeds()[..], [Deed::Send(TO, Bulk::Piece(_))]));
+    assert!(matches!(&transfers.take_actions()[..], [Action::Send(TO, Bulk::Piece(_))]));
     transfers.answered(TO, &answer(9, Some(300)), now);
     transfers.advance_to(now + Duration::from_millis(499));
-    assert_eq!(read_offset(&transfers.take_deeds()), None, "50 bytes take half a second");
+    assert_eq!(read_offset(&transfers.take_actions()), None, "50 bytes take half a second");
     assert_eq!(transfers.next_deadline(), Some(now + Duration::from_millis(500)));
     transfers.advance_to(now + Duration::from_millis(500));
-    assert_eq!(read_offset(&transfers.take_deeds()), Some(300));
+    assert_eq!(read_offset(&transfers.take_actions()), Some(300));
     transfers.read(TO, (GROUP, Index(9)), 1000, 300, Some(Bytes::new()), now);
     transfers.answered(TO, &answer(9, Some(1000)), now);
     assert_eq!(transfers.next_deadline(), None, "it is over");
@@ -50,18 +50,18 @@ fn who_waits_in_line_gets_the_newest_one() {
     transfers.begin(TO, GROUP, &install(9), now);
     transfers.begin(TO, GroupId(2), &install(5), now);
     transfers.advance_to(now);
-    transfers.take_deeds();
+    transfers.take_actions();
     // The first is being read already.
     for group in [GROUP, GroupId(2)] {
         transfers.renew(group, &install(20).snapshot);
     }
     transfers.read(TO, (GROUP, Index(9)), 5, 0, Some(Bytes::from_static(b"12345")), now);
     transfers.answered(TO, &answer(9, Some(5)), now);
-    transfers.take_deeds();
+    transfers.take_actions();
     transfers.advance_to(now);
-    let deeds = transfers.take_deeds();
-    let [Deed::Job(SnapshotJob::Read { group, index, .. })] = &deeds[..] else {
-        panic!("{deeds:?}");
+    let actions = transfers.take_actions();
+    let [Action::Job(SnapshotJob::Read { group, index, .. })] = &actions[..] else {
+        panic!("{actions:?}");
     };
     assert_eq!((*group, *index), (GroupId(2), Index(20)));
 }
@@ -74,18 +74,21 @@ fn whoever_does_not_answer_is_given_up() {
     transfers.begin(TO, GroupId(2), &install(5), now);
     transfers.advance_to(now);
     transfers.read(TO, (GROUP, Index(9)), 10, 0, Some(Bytes::from_static(b"12345")), now);
-    transfers.take_deeds();
+    transfers.take_actions();
     transfers.answered(TO, &answer(8, Some(5)), now);
-    assert!(transfers.take_deeds().is_empty(), "an answer to something else");
+    assert!(transfers.take_actions().is_empty(), "an answer to something else");
     transfers.advance_to(now + ANSWER_WAIT);
-    let deeds = transfers.take_deeds();
-    assert!(matches!(&deeds[..], [Deed::Tell(GROUP, TO, SnapshotStatus::Failed)]), "{deeds:?}");
+    let actions = transfers.take_actions();
+    assert!(
+        matches!(&actions[..], [Action::Report(GROUP, TO, SnapshotStatus::Failed)]),
+        "{actions:?}"
+    );
     transfers.advance_to(now + ANSWER_WAIT);
-    assert_eq!(read_offset(&transfers.take_deeds()), Some(0), "the next in line");
+    assert_eq!(read_offset(&transfers.take_actions()), Some(0), "the next in line");
     transfers.lost(TO);
     assert!(matches!(
-        &transfers.take_deeds()[..],
-        [Deed::Tell(GroupId(2), TO, SnapshotStatus::Failed)]
+        &transfers.take_actions()[..],
+        [Action::Report(GroupId(2), TO, SnapshotStatus::Failed)]
     ));
 }
 
@@ -95,15 +98,15 @@ fn delivered(transfers: &mut Transfers, now: Instant) {
     transfers.advance_to(now);
     transfers.read(TO, (GROUP, Index(9)), 10, 0, Some(Bytes::from(vec![0; 10])), now);
     transfers.answered(TO, &answer(9, Some(10)), now);
-    transfers.take_deeds();
+    transfers.take_actions();
 }
 
 fn told(transfers: &mut Transfers) -> Vec<SnapshotStatus> {
-    let tell = |deed| match deed {
-        Deed::Tell(GROUP, TO, status) => Some(status),
+    let tell = |action| match action {
+        Action::Report(GROUP, TO, status) => Some(status),
         _ => None,
     };
-    transfers.take_deeds().into_iter().filter_map(tell).collect()
+    transfers.take_actions().into_iter().filter_map(tell).collect()
 }
 
 #[test]
@@ -140,7 +143,7 @@ fn what_is_refused_is_not_sent_again_at_once() {
         // Others do not wait for it.
         transfers.begin(TO, GroupId(2), &install(5), now);
         transfers.advance_to(now);
-        assert_eq!(read_offset(&transfers.take_deeds()), Some(0));
+        assert_eq!(read_offset(&transfers.take_actions()), Some(0));
         transfers.pop_first(TO);
         now += wait;
         wait = (2 * wait).min(RETRY_MAX);
@@ -152,7 +155,7 @@ fn what_is_refused_is_not_sent_again_at_once() {
     transfers.lost(TO);
     transfers.begin(TO, GROUP, &install(9), now);
     transfers.advance_to(now);
-    assert_eq!(read_offset(&transfers.take_deeds()), Some(0));
+    assert_eq!(read_offset(&transfers.take_actions()), Some(0));
 }
 
 #[test]
@@ -163,9 +166,9 @@ fn what_cannot_be_read_here_is_not_read_over_and_over() {
     transfers.read(TO, (GROUP, Index(9)), 0, 0, None, now);
     transfers.begin(TO, GROUP, &install(9), now);
     transfers.advance_to(now);
-    let deeds = transfers.take_deeds();
-    let reads = |deed: &&Deed| matches!(deed, Deed::Job(_));
-    assert_eq!(deeds.iter().filter(reads).count(), 1, "{deeds:?}");
+    let actions = transfers.take_actions();
+    let reads = |action: &&Action| matches!(action, Action::Job(_));
+    assert_eq!(actions.iter().filter(reads).count(), 1, "{actions:?}");
 }
 
 #[test]
@@ -174,6 +177,6 @@ fn also_the_first_piece_waits_for_its_time() {
     delivered(&mut transfers, now);
     transfers.begin(TO, GroupId(2), &install(5), now);
     transfers.advance_to(now);
-    assert_eq!(read_offset(&transfers.take_deeds()), None);
+    assert_eq!(read_offset(&transfers.take_actions()), None);
     assert_eq!(transfers.next_deadline(), Some(now + Duration::from_secs(1)));
 }

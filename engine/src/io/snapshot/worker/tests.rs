@@ -17,7 +17,7 @@ fn meta(index: u64) -> SnapshotMeta {
 
 fn files() -> (tempfile::TempDir, Files) {
     let temp = tempfile::tempdir().unwrap();
-    let files = Files::new(Folder::open(temp.path().to_owned()).unwrap(), 1 << 20);
+    let files = Files::new(SnapshotDir::open(temp.path().to_owned()).unwrap(), 1 << 20);
     (temp, files)
 }
 
@@ -44,28 +44,28 @@ fn a_snapshot_without_room_is_given_up_at_once() {
     let (temp, mut files) = files();
     let there = || std::fs::read_dir(temp.path()).unwrap().count();
     files.work(SnapshotJob::Begin { group: GROUP, meta: meta(7) });
-    files.taking.as_mut().unwrap().room = 5;
+    files.creating.as_mut().unwrap().room = 5;
     files.work(SnapshotJob::Piece(b"four".to_vec()));
     assert_eq!(there(), 1);
     files.work(SnapshotJob::Piece(b"more".to_vec()));
     assert_eq!(there(), 0, "others need the room");
     files.work(SnapshotJob::Piece(b"a".to_vec()));
-    let news = files.work(SnapshotJob::End);
-    assert!(matches!(&news[..], [SnapshotNews::NotTaken { group: GROUP, index: Index(7) }]));
+    let event = files.work(SnapshotJob::End);
+    assert!(matches!(&event[..], [SnapshotEvent::NotTaken { group: GROUP, index: Index(7) }]));
 }
 
 #[test]
 fn a_flood_of_pieces_from_peers_takes_no_job_of_the_shard() {
     let temp = tempfile::tempdir().unwrap();
-    let folder = Folder::open(temp.path().to_owned()).unwrap();
-    let (news, heard) = mpsc::channel();
+    let dir = SnapshotDir::open(temp.path().to_owned()).unwrap();
+    let (event, heard) = mpsc::channel();
     let open = Arc::new(AtomicBool::new(false));
     let gate = Arc::clone(&open);
-    let worker = Worker::start("snap".into(), folder.clone(), 1 << 20, move |what| {
+    let worker = Worker::start("snap".into(), dir.clone(), 1 << 20, move |what| {
         if !gate.load(Ordering::Relaxed) {
             return Some(what);
         }
-        news.send(*what).unwrap();
+        event.send(*what).unwrap();
         None
     })
     .unwrap();
@@ -78,12 +78,12 @@ fn a_flood_of_pieces_from_peers_takes_no_job_of_the_shard() {
     open.store(true, Ordering::Relaxed);
     loop {
         match heard.recv_timeout(Duration::from_secs(10)).unwrap() {
-            SnapshotNews::Taken { meta: taken, .. } => break assert_eq!(taken, meta(7)),
-            SnapshotNews::NotTaken { .. } => panic!("it could be written"),
+            SnapshotEvent::Taken { meta: taken, .. } => break assert_eq!(taken, meta(7)),
+            SnapshotEvent::NotTaken { .. } => panic!("it could be written"),
             _ => {}
         }
     }
-    let mut reader = folder.read(GROUP, Index(7)).unwrap();
+    let mut reader = dir.read(GROUP, Index(7)).unwrap();
     let mut pieces = Vec::new();
     let mut piece = Vec::new();
     while reader.next(&mut piece).unwrap() {
@@ -98,11 +98,11 @@ fn a_piece_that_is_too_large_fails_its_snapshot_and_nothing_else() {
     for (index, bytes) in [(7, wal::snapshot::PIECE_BYTES_MAX + 1), (8, 10)] {
         files.work(SnapshotJob::Begin { group: GROUP, meta: meta(index) });
         files.work(SnapshotJob::Piece(vec![0; bytes]));
-        let news = files.work(SnapshotJob::End);
-        match (index, &news[..]) {
-            (7, [SnapshotNews::NotTaken { index: Index(7), .. }]) => {}
-            (8, [SnapshotNews::Taken { .. }]) => {}
-            _ => panic!("{news:?}"),
+        let event = files.work(SnapshotJob::End);
+        match (index, &event[..]) {
+            (7, [SnapshotEvent::NotTaken { index: Index(7), .. }]) => {}
+            (8, [SnapshotEvent::Taken { .. }]) => {}
+            _ => panic!("{event:?}"),
         }
     }
 }
@@ -114,11 +114,11 @@ fn a_node_that_is_given_up_holds_one_file_open_at_most() {
         let group = GroupId(group);
         files.work(SnapshotJob::Begin { group, meta: meta(7) });
         // More than one part, so that nobody comes to its end.
-        files.work(SnapshotJob::Piece(vec![3; 2 * PIECE_BYTES]));
+        files.work(SnapshotJob::Piece(vec![3; 2 * CHUNK_BYTES]));
         files.work(SnapshotJob::End);
         let read = SnapshotJob::Read { to: NodeId(2), group, index: Index(7), offset: 0 };
-        let news = files.work(read);
-        assert!(matches!(&news[..], [SnapshotNews::ToSend { data: Some(_), .. }]), "{news:?}");
+        let event = files.work(read);
+        assert!(matches!(&event[..], [SnapshotEvent::ToSend { data: Some(_), .. }]), "{event:?}");
         assert_eq!(files.sending.len(), 1);
     }
     // It stays readable when it is kept no more.
@@ -127,12 +127,12 @@ fn a_node_that_is_given_up_holds_one_file_open_at_most() {
         files.work(SnapshotJob::Begin { group, meta: meta(index) });
         files.work(SnapshotJob::End);
     }
-    for offset in [1, 2].map(|part| part * PIECE_BYTES as u64) {
+    for offset in [1, 2].map(|part| part * CHUNK_BYTES as u64) {
         // Until it is sent it is not removed either, but another is that has gone since.
         files.remove_part();
         assert_eq!((files.removable(), files.retired.len()), (None, 1));
-        let news = files.work(SnapshotJob::Read { to: NodeId(2), group, index: Index(7), offset });
-        assert!(matches!(&news[..], [SnapshotNews::ToSend { data: Some(_), .. }]), "{news:?}");
+        let event = files.work(SnapshotJob::Read { to: NodeId(2), group, index: Index(7), offset });
+        assert!(matches!(&event[..], [SnapshotEvent::ToSend { data: Some(_), .. }]), "{event:?}");
     }
     files.remove_part();
     assert!(files.retired.is_empty());
@@ -143,7 +143,7 @@ fn a_file_that_nobody_reads_on_does_not_stay_for_ever() {
     let (_temp, mut files) = files();
     for index in 7..11 {
         files.work(SnapshotJob::Begin { group: GROUP, meta: meta(index) });
-        files.work(SnapshotJob::Piece(vec![3; 2 * PIECE_BYTES]));
+        files.work(SnapshotJob::Piece(vec![3; 2 * CHUNK_BYTES]));
         files.work(SnapshotJob::End);
         let (to, group, index) = (NodeId(0), GROUP, Index(7));
         files.work(SnapshotJob::Read { to, group, index, offset: 0 });
@@ -166,14 +166,14 @@ fn a_node_that_begins_again_and_again_leaves_one_file() {
         files.work(keep(3, group + 100, 0));
     }
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 2, "one of each sender");
-    let news = files.work(keep(3, 120, 50));
-    assert!(matches!(news[..], [SnapshotNews::Kept { next: Some(100), .. }]), "where it stands");
+    let event = files.work(keep(3, 120, 50));
+    assert!(matches!(event[..], [SnapshotEvent::Kept { next: Some(100), .. }]), "where it stands");
     // Another sender of the same group takes over from the beginning, once it is there.
-    let news = files.work(keep(3, 20, 100));
-    assert!(matches!(news[..], [SnapshotNews::Kept { next: Some(0), .. }]), "{news:?}");
+    let event = files.work(keep(3, 20, 100));
+    assert!(matches!(event[..], [SnapshotEvent::Kept { next: Some(0), .. }]), "{event:?}");
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 2);
-    let news = files.work(keep(3, 20, 0));
-    assert!(matches!(news[..], [SnapshotNews::Kept { next: Some(100), .. }]), "{news:?}");
+    let event = files.work(keep(3, 20, 0));
+    assert!(matches!(event[..], [SnapshotEvent::Kept { next: Some(100), .. }]), "{event:?}");
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1);
 }
 
@@ -195,14 +195,17 @@ fn a_file_that_cannot_be_what_was_announced_is_refused_with_its_first_part() {
     ];
     for job in bad {
         let what = format!("{job:?}");
-        let news = files.work(job);
-        assert!(matches!(news[..], [SnapshotNews::Kept { next: None, .. }]), "{what}: {news:?}");
+        let event = files.work(job);
+        assert!(matches!(event[..], [SnapshotEvent::Kept { next: None, .. }]), "{what}: {event:?}");
         assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0, "{what}");
     }
     let good = file(GROUP, 9);
     let bytes = good.len() as u64;
-    let news = files.work(piece(good, bytes, meta(9)));
-    assert!(matches!(news[..], [SnapshotNews::Arrived(_), SnapshotNews::Kept { .. }]), "{news:?}");
+    let event = files.work(piece(good, bytes, meta(9)));
+    assert!(
+        matches!(event[..], [SnapshotEvent::Arrived(_), SnapshotEvent::Kept { .. }]),
+        "{event:?}"
+    );
 }
 
 #[test]
@@ -212,7 +215,7 @@ fn snapshots_that_come_drive_out_none_that_are_of_use() {
         files.work(SnapshotJob::Begin { group: GROUP, meta: meta(index) });
         files.work(SnapshotJob::End);
     }
-    let kept = |files: &Files| files.folder.list().unwrap().remove(&GROUP).unwrap();
+    let kept = |files: &Files| files.dir.list().unwrap().remove(&GROUP).unwrap();
     for index in [20, 30, 40] {
         let data: bytes::Bytes = file(GROUP, index).into();
         let (file_bytes, snapshot) = (data.len() as u64, meta(index));
