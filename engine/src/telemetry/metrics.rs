@@ -21,13 +21,22 @@ impl MetricInfo {
     /// Whether it goes up and down; other metrics only grow.
     #[must_use]
     pub fn is_gauge(&self) -> bool {
-        self.help.ends_with("A gauge.")
+        let mut declared = ShardMetrics::KINDS.iter().chain(PeerMetrics::KINDS);
+        declared.any(|declared| *declared == (self.name, Kind::Gauge))
     }
 }
 
+/// The Prometheus type of a metric. The exported name of a counter ends in `_total`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Counter,
+    Gauge,
+}
+
+/// Declares a struct of metrics as `name: Kind`. Each doc comment is also the help text.
 macro_rules! metrics {
     (
-        $(#[$outer:meta])* $type:ident { $($(#[doc = $doc:literal])* $name:ident),+ $(,)? }
+        $(#[$outer:meta])* $type:ident { $($(#[doc = $doc:literal])* $name:ident: $kind:ident),+ $(,)? }
         and { $($(#[$more_doc:meta])* $more:ident: $more_type:ty),* $(,)? }
     ) => {
         $(#[$outer])*
@@ -38,6 +47,8 @@ macro_rules! metrics {
         }
 
         impl $type {
+            const KINDS: &[(&str, Kind)] = &[$((stringify!($name), Kind::$kind),)+];
+
             /// Every metric with its name, in the order of declaration.
             pub fn each(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
                 [$((stringify!($name), self.$name.read()),)+].into_iter()
@@ -55,122 +66,122 @@ metrics! {
     /// The counters, gauges and timings of one shard.
     ShardMetrics {
         /// Turns of the loop.
-        turns,
+        turns: Counter,
         /// Requests that came in, reads and writes, from connections and from the library.
-        requests,
+        requests: Counter,
         /// Writes proposed to a group led here.
-        proposals,
+        proposals: Counter,
         /// Linearizable reads answered here.
-        reads,
+        reads: Counter,
         /// Entries applied to state machines, as leader or follower.
-        entries_applied,
+        entries_applied: Counter,
         /// Durable writes of the WAL: one may carry the entries of many groups and requests.
-        wal_writes,
+        wal_writes: Counter,
         /// Bytes of those writes, padding included.
-        wal_bytes,
+        wal_bytes: Counter,
         /// Bytes of the records in them.
-        wal_payload_bytes,
+        wal_payload_bytes: Counter,
         /// Log entries in those writes.
-        wal_entries,
+        wal_entries: Counter,
         /// Reads of entries that were not in memory and were fetched, each for one group.
-        wal_fetches,
+        wal_fetches: Counter,
         /// Flushes beside them: none where each write is durable by itself.
-        wal_flushes,
+        wal_flushes: Counter,
         /// How the log becomes durable: 0 each write by itself, 1 one flush for several, 2 the
-        /// shard writes through the page cache and waits. A gauge.
-        wal_sync,
-        /// Bytes of the memory it writes from that the ring knows beforehand. A gauge.
-        wal_registered_bytes,
+        /// shard writes through the page cache and waits.
+        wal_sync: Gauge,
+        /// Bytes of the memory it writes from that the ring knows beforehand.
+        wal_registered_bytes: Gauge,
         /// Microseconds from the submission of a write to the turn that found it durable, summed
         /// up.
-        wal_micros,
-        /// The longest of them. A gauge.
-        wal_micros_max,
-        /// Segments of the log, the one in use among them. A gauge.
-        wal_segments,
-        /// Segments that are ready. A gauge.
-        wal_spares,
-        /// Entries in the log that are still wanted; each takes eight bytes of memory. A gauge.
-        wal_live_entries,
-        /// Bytes of their records: what else the segments hold is dead. A gauge.
-        wal_live_bytes,
+        wal_micros: Counter,
+        /// The longest of them.
+        wal_micros_max: Gauge,
+        /// Segments of the log, the one in use among them.
+        wal_segments: Gauge,
+        /// Segments that are ready.
+        wal_spares: Gauge,
+        /// Entries in the log that are still wanted; each takes eight bytes of memory.
+        wal_live_entries: Gauge,
+        /// Bytes of their records: what else the segments hold is dead.
+        wal_live_bytes: Gauge,
         /// How often a write had to wait because the next segment was not ready.
-        wal_spare_misses,
+        wal_spare_misses: Counter,
         /// How often no segment could be made, for want of space as a rule.
-        wal_full,
+        wal_full: Counter,
         /// Units refused because the disk is full; they are tried again.
-        wal_refused,
+        wal_refused: Counter,
         /// Logs of groups that gave up a prefix.
-        wal_purges,
+        wal_purges: Counter,
         /// Checkpoints of the log.
-        wal_checkpoints,
+        wal_checkpoints: Counter,
         /// Segments that were freed.
-        wal_freed,
+        wal_freed: Counter,
         /// Living entries copied out of mostly dead segments.
-        wal_relocated,
+        wal_relocated: Counter,
         /// Bytes of these.
-        wal_relocated_bytes,
+        wal_relocated_bytes: Counter,
         /// Groups asked to take a snapshot because too much of them would have to be copied.
-        wal_compactions,
+        wal_compactions: Counter,
         /// Raft messages sent to peers.
-        messages_sent,
+        messages_sent: Counter,
         /// Raft messages received from peers.
-        messages_received,
+        messages_received: Counter,
         /// Beats, each for all idle groups shared with a node, and answers to them, sent.
-        beats_sent,
+        beats_sent: Counter,
         /// The same, received.
-        beats_received,
+        beats_received: Counter,
         /// Frames sent to peers.
-        frames_sent,
+        frames_sent: Counter,
         /// Raft messages dropped because the lane was down or full; Raft repeats what matters.
-        messages_dropped,
+        messages_dropped: Counter,
         /// Messages with entries of leaders dropped because the disk cannot keep up; they come
         /// again.
-        entries_deferred,
+        entries_deferred: Counter,
         /// Connections and frames refused because they were not what they should be.
-        peers_refused,
+        peers_refused: Counter,
         /// Requests handed to another shard of this node.
-        mesh_requests,
+        mesh_requests: Counter,
         /// Requests refused because too much was under way.
-        requests_refused,
+        requests_refused: Counter,
         /// Clients cut off because what they sent in part, or did not take, was too much.
-        clients_cut_off,
+        clients_cut_off: Counter,
         /// Times that a client who is far ahead of its answers had to wait for the sake of others.
-        flood_pauses,
-        /// 1 while the log has no room: writes are refused. A gauge.
-        disk_full,
-        /// Client connections now. A gauge.
-        connections,
+        flood_pauses: Counter,
+        /// 1 while the log has no room: writes are refused.
+        disk_full: Gauge,
+        /// Client connections now.
+        connections: Gauge,
         /// Client connections since the start.
-        connections_accepted,
+        connections_accepted: Counter,
         /// Clients turned away because there were as many as there may be.
-        connections_refused,
-        /// Groups with a replica here. A gauge.
-        groups,
-        /// Groups whose replica here has stopped for good, or never ran. A gauge.
-        groups_faulted,
-        /// Groups that have yet to apply what their log held at the start. A gauge.
-        groups_replaying,
-        /// Bytes of log that were to be applied again after the start. A gauge.
-        replay_bytes,
-        /// Bytes of these that have been, or need not be. A gauge.
-        replayed_bytes,
-        /// Groups led here. A gauge.
-        groups_led,
+        connections_refused: Counter,
+        /// Groups with a replica here.
+        groups: Gauge,
+        /// Groups whose replica here has stopped for good, or never ran.
+        groups_faulted: Gauge,
+        /// Groups that have yet to apply what their log held at the start.
+        groups_replaying: Gauge,
+        /// Bytes of log that were to be applied again after the start.
+        replay_bytes: Gauge,
+        /// Bytes of these that have been, or need not be.
+        replayed_bytes: Gauge,
+        /// Groups led here.
+        groups_led: Gauge,
         /// Elections won here.
-        elections_won,
+        elections_won: Counter,
         /// Snapshots taken here.
-        snapshots_taken,
+        snapshots_taken: Counter,
         /// Snapshots of other nodes installed here.
-        snapshots_installed,
+        snapshots_installed: Counter,
         /// Bytes of snapshots sent to peers.
-        snapshot_bytes_sent,
+        snapshot_bytes_sent: Counter,
         /// Bytes received from clients.
-        client_bytes_in,
+        client_bytes_in: Counter,
         /// Bytes sent to clients.
-        client_bytes_out,
-        /// 1 once the shard has ended by itself: its log or its ring has failed. A gauge.
-        failed,
+        client_bytes_out: Counter,
+        /// 1 once the shard has ended by itself: its log or its ring has failed.
+        failed: Gauge,
     } and {
         /// How long requests stay in each stage.
         stages: Stages,
@@ -185,21 +196,21 @@ metrics! {
     /// The counters of the lane between a shard and the same shard of another node.
     PeerMetrics {
         /// How often the lane came up.
-        ups,
-        /// 1 while the lane is up. A gauge.
-        up,
+        ups: Counter,
+        /// 1 while the lane is up.
+        up: Gauge,
         /// Frames sent.
-        frames_sent,
+        frames_sent: Counter,
         /// Bytes sent in frames.
-        bytes_sent,
+        bytes_sent: Counter,
         /// Bytes received.
-        bytes_received,
+        bytes_received: Counter,
         /// Messages received.
-        messages_received,
+        messages_received: Counter,
         /// Messages dropped because the lane was down or full.
-        messages_dropped,
+        messages_dropped: Counter,
         /// Connections ended because of what came on them, or of who was at their other end.
-        refused,
+        refused: Counter,
     } and {}
 }
 
@@ -256,5 +267,20 @@ impl PeerMetricsTable {
     pub fn all(&self) -> Vec<(NodeId, Arc<PeerMetrics>)> {
         let lanes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         lanes.iter().map(|(node, lane)| (*node, Arc::clone(lane))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Also fails if a shard metric and a peer metric share a name but differ in type.
+    #[test]
+    fn the_type_of_a_metric_does_not_depend_on_its_help() {
+        for &(name, kind) in ShardMetrics::KINDS.iter().chain(PeerMetrics::KINDS) {
+            for help in ["", "A gauge."] {
+                assert_eq!(MetricInfo { name, help }.is_gauge(), kind == Kind::Gauge, "{name}");
+            }
+        }
     }
 }
