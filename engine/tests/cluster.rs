@@ -146,7 +146,7 @@ fn what_keeps_a_node_from_starting_is_said_in_one_sentence() {
     let file = folder.path().join("file");
     std::fs::write(&file, "in the way").unwrap();
     let error = start(EngineConfig::single(&file, 1));
-    assert!(error.contains("cannot be used") && error.contains("choose a folder"), "{error}");
+    assert!(error.contains("cannot be used") && error.contains("choose a directory"), "{error}");
 
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut nodes = nodes(3);
@@ -159,6 +159,6 @@ fn what_keeps_a_node_from_starting_is_said_in_one_sentence() {
         .start()
         .unwrap();
     let error = start(EngineConfig::single(folder.path().join("b"), 1));
-    assert!(error.contains("log of shard 0"), "{error}");
+    assert!(error.contains("WAL of shard 0"), "{error}");
     running.shutdown();
 }

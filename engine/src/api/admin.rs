@@ -1,5 +1,5 @@
-//! What an operator may ask of a node: the single steps. Who wants more carries them out one after
-//! the other; each may be asked for again.
+//! Administrative operations. Each is a single step that is safe to retry; callers compose larger
+//! changes from several steps.
 
 use raft_core::{ConfChange, ConfChangeError, Index, NodeId, TransferError};
 
@@ -7,117 +7,123 @@ use super::nodes::NodeRecord;
 use super::state_machine::CHUNK_BYTES;
 use super::view::GROUP_NUMBER_MAX;
 
-/// The line of [`AdminOp::Groups`] by which a shard says that it wants to lead nothing.
+/// The line in the reply to [`AdminOp::Groups`] that marks a shard as giving up leadership.
 pub const DRAINING: &str = "draining";
 
-/// How much of a snapshot's file [`AdminOp::SnapshotPart`] gives at once, in bytes.
+/// The maximum size of a reply to [`AdminOp::SnapshotPart`], in bytes.
 pub const SNAPSHOT_PART_BYTES: usize = CHUNK_BYTES;
 
-/// One step. It goes to the shard of the group it names; the answer is text.
+/// An administrative operation, run by the shard that owns the addressed group. The reply is text,
+/// except for [`AdminOp::SnapshotPart`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminOp {
-    /// How the replica here is: a [`crate::GroupReport`].
+    /// Returns the [`crate::GroupReport`] of the local replica.
     Status,
-    /// How all replicas of the shard are, a line each; and [`DRAINING`], if that is so.
+    /// Returns one report line per replica of the shard, then [`DRAINING`] if the shard is draining
+    /// or its disk is full.
     Groups,
-    /// Changes the members of a group led here. Answered when it is committed, with its index.
+    /// Changes the membership of a group that this node leads. Replies with the index of the entry
+    /// once it is committed.
     Change {
-        /// The change.
+        /// The change to propose.
         change: ConfChange,
-        /// Refused unless this entry holds the newest configuration: what is right for the members
-        /// that somebody saw may leave others without a quorum.
+        /// If set, the change is refused unless the latest configuration is at this index. A change
+        /// planned for one configuration may leave another without a quorum.
         epoch: Option<Index>,
     },
-    /// Hands leadership of a group led here over. Answered when it is over.
+    /// Transfers the leadership of a group that this node leads. Replies when the transfer ends.
     Transfer(NodeId),
-    /// Which life the group of a number is in here, or would be made in: its identity.
+    /// Returns the group ID, including the generation, that this group number has on this node or
+    /// would be created with.
     Life,
-    /// Makes the replica here of a new group of these voters. Every voter is to be told the same.
-    /// Answered when it is durable.
+    /// Creates the local replica of a new group with these voters. Send the same list to every
+    /// voter. Replies once the replica is durable.
     Create(Vec<NodeId>),
-    /// Makes an empty replica here of a group that is elsewhere: the leader may then add this node,
-    /// which must not be a member now. One that lost its disk is removed before it joins again.
-    /// Answered when it is durable, with the term it begins in: the leader must be in a later one
-    /// before it adds this node, or it steps down when it does.
+    /// Creates an empty replica of an existing group, so that the leader can add this node. The
+    /// node must not be a member yet: remove a node that lost its disk before it joins again.
+    ///
+    /// Replies with the replica's initial term once the replica is durable. The leader must be in a
+    /// later term before it adds this node, or it steps down when it does.
     Join,
-    /// Destroys the replica here. Answered when it is durable.
+    /// Destroys the local replica. Replies once the tombstone is durable.
     Drop {
-        /// Refused if the node is a member by this entry or a later one.
+        /// The operation is refused if a configuration at or after this index includes this node.
         epoch: Index,
-        /// The group itself is to be destroyed: every node is to be told.
+        /// Destroys the group itself, not just this replica. Send it to every node.
         gone: bool,
     },
-    /// Lets this replica campaign.
+    /// Starts an election on the local replica.
     Campaign,
-    /// Takes in what is true of a node from now on. Answered when it is durable.
+    /// Stores a node record. Replies once it is durable.
     Node(NodeRecord),
-    /// All nodes that are known of, a line each.
+    /// Returns one line per known node.
     Nodes,
-    /// Leads nothing from now on, or may lead again. Lasts until the node ends.
+    /// With `true`, the shard transfers away every group that it leads; with `false`, it may lead
+    /// again. The setting lasts until the node stops.
     Drain(bool),
-    /// Takes a snapshot of the replica here unless the newest one covers this entry, which must be
-    /// applied here. Answered with the last index of the newest: ask again until it is far enough.
+    /// Starts a snapshot of the local replica unless the latest one covers this index, which must
+    /// be applied locally. Replies with the last index of the latest snapshot: repeat the operation
+    /// until that is high enough.
     Snapshot(Index),
-    /// Reads the file of a snapshot, whose last index this is, from a byte on. Answered with
-    /// [`SNAPSHOT_PART_BYTES`], or with what is left. [`wal::snapshot::FileReader`] reads it.
+    /// Reads up to [`SNAPSHOT_PART_BYTES`] of a snapshot file; a shorter reply is the end of the
+    /// file. Decode the file with [`wal::snapshot::FileReader`].
     SnapshotPart {
-        /// Its last index.
+        /// The last index of the snapshot.
         index: Index,
-        /// Where in the file.
+        /// The byte offset in the file.
         offset: u64,
     },
 }
 
-/// Why a step was not taken. State unchanged.
+/// The reason an [`AdminOp`] was refused. The state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
-    /// The members cannot be changed like this. State unchanged.
-    #[error("the members cannot be changed: {0}")]
+    /// The Raft core rejected the membership change.
+    #[error("cannot change membership: {0}")]
     Change(#[from] ConfChangeError),
-    /// The change was decided on for other members. State unchanged.
-    #[error("the members have changed meanwhile; look at them and ask again")]
+    /// The change was planned for a configuration that is no longer the latest.
+    #[error("membership changed concurrently; check the group's status and retry")]
     Changed,
-    /// Leadership cannot be handed over. State unchanged.
-    #[error("leadership cannot be handed over: {0}")]
+    /// The Raft core rejected the leadership transfer.
+    #[error("cannot transfer leadership: {0}")]
     Transfer(#[from] TransferError),
-    /// The other node gives away what it leads. State unchanged.
-    #[error("node {0} wants to lead nothing: it is drained, or its disk is full")]
+    /// The transfer target is giving up leadership itself.
+    #[error("cannot transfer leadership: node {0} is draining or its disk is full")]
     Unwilling(NodeId),
-    /// The other node did not take over in time. State unchanged.
-    #[error("node {0} did not take over in time; see that it is up and not behind")]
+    /// The leadership transfer timed out.
+    #[error("leadership transfer to node {0} timed out; check that it is up and caught up")]
     NotTaken(NodeId),
-    /// There is such a group, or another life of its number. State unchanged.
-    #[error("the group is here already, with other members or in another life; see its status")]
+    /// The group, or another generation of its number, already exists.
+    #[error("group already exists with other members or another generation; check its status")]
     Exists,
-    /// The group was destroyed. State unchanged.
-    #[error("the group was destroyed and does not come back; make one in its next life")]
+    /// The group was destroyed.
+    #[error("group was destroyed; create a new generation to reuse its number")]
     Destroyed,
-    /// The group is not known in this life, or not to be over in an earlier one. State unchanged.
+    /// This generation of the group is unknown, or an earlier one is not known to be destroyed.
     #[error(
-        "the group is not known in this life, or one of an earlier life is not known to be \
-         destroyed; see that the number is right, and ask again in a moment"
+        "unknown group generation, or an earlier generation is not known to be destroyed; check \
+         the group ID and retry shortly"
     )]
     Life,
-    /// The number is none that a group may have. State unchanged.
-    #[error("groups are numbered from 1 to {}", GROUP_NUMBER_MAX)]
+    /// The group number is out of range.
+    #[error("group number must be between 1 and {}", GROUP_NUMBER_MAX)]
     Number,
-    /// The new group must have a replica here. State unchanged.
-    #[error("this node is not among the voters, or one of them is not in the cluster")]
+    /// The voters do not include this node, or include an unknown node.
+    #[error("the voters must include this node and must all be nodes of the cluster")]
     Voters,
-    /// The replica here is still a member of its group. State unchanged.
-    #[error("the replica here is a member of its group; remove it from the group first")]
+    /// The local replica is still a member of its group.
+    #[error("this replica is still a member of its group; remove it from the group first")]
     Member,
-    /// What the old replica left is still being deleted. State unchanged.
-    #[error("the old replica is still being deleted; ask again in a moment")]
+    /// The data of the previous replica is still being deleted.
+    #[error("the previous replica is still being deleted; retry shortly")]
     Deleting,
-    /// The replica does not start. State unchanged.
-    #[error("the replica cannot be made here; see the log of the node")]
+    /// The replica failed to start.
+    #[error("failed to create the replica; see the node's log output")]
     NotMade,
-    /// There is no such snapshot, or not any more. State unchanged.
-    #[error("the snapshot is not here, or not any more; ask for another")]
+    /// The snapshot does not exist, or was deleted.
+    #[error("snapshot not found, possibly replaced by a newer one; request another snapshot")]
     NoSnapshot,
-    /// A record of this node would say that it is removed, or is older than what is known.
-    /// State unchanged.
-    #[error("what is known of the node is newer; look at the nodes and ask again")]
+    /// The record is no newer than the stored one, or would remove the receiving node.
+    #[error("node record is stale or would remove this node; list the nodes and retry")]
     OldNews,
 }

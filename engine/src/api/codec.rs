@@ -1,11 +1,12 @@
-//! The bytes of records and notes: words little-endian, lists with their length before them.
+//! Encoding of catalogue records and control messages: little-endian integers and length-prefixed
+//! lists.
 
 use std::net::SocketAddr;
 
 use bytes::{Buf, BufMut};
 use raft_core::NodeId;
 
-/// Nodes in a list at most.
+/// Maximum length of a node list.
 const NODES_MAX: u64 = 4096;
 
 pub(crate) fn put_nodes(out: &mut Vec<u8>, nodes: &[NodeId]) {
@@ -21,10 +22,10 @@ pub(crate) fn take_nodes(rest: &mut &[u8]) -> Option<Vec<NodeId>> {
     Some((0..length).map(|_| NodeId(rest.get_u64_le())).collect())
 }
 
-/// An address as text; an empty one is none.
+/// Encodes an address as text, and `None` as the empty string.
 pub(crate) fn put_addr(out: &mut Vec<u8>, addr: Option<SocketAddr>) {
     let text = addr.map(|addr| addr.to_string()).unwrap_or_default();
-    // The longest address with its port and scope has less than a hundred characters.
+    // An address with its port and scope is shorter than 100 characters.
     out.put_u8(text.len() as u8);
     out.extend_from_slice(text.as_bytes());
 }

@@ -1,4 +1,4 @@
-//! The settings of a node.
+//! Node configuration.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -13,87 +13,92 @@ use super::limits::Limits;
 use super::log_sync::LogSync;
 use super::view::{GroupSpec, NodeSpec};
 
-/// The settings of a node. Make one with [`EngineConfig::new`] and change what differs.
+/// The configuration of a node. Start from [`EngineConfig::new`] and override the defaults.
 #[derive(Clone, Debug)]
 pub struct EngineConfig {
-    /// This node; it must be among `nodes`.
+    /// The ID of this node. Must be nonzero and listed in `nodes`.
     pub node: NodeId,
-    /// The identity of the cluster: nodes of another cluster are refused.
+    /// The cluster ID. Peers with a different ID are refused. Default: 0.
     pub cluster_id: u128,
-    /// All nodes of the cluster.
+    /// All nodes of the cluster, in ascending order of ID.
     pub nodes: Vec<NodeSpec>,
-    /// The groups that the cluster begins with, numbered from 1 without gaps. Taken over at the
-    /// first start of a data folder: what there is afterwards the folder remembers.
+    /// The initial groups, numbered from 1 without gaps. Replicas are created from this list only
+    /// on the first start; later starts use the catalogue in the data directory. Default: none.
     pub groups: Vec<GroupSpec>,
-    /// Over how many groups the embedder spreads keys, if the group of a key follows from that
-    /// number: the same on every node, for ever. A folder remembers it ([`key_groups_of`]), and
-    /// nodes that differ do not talk. Zero if it does not matter.
+    /// The number of groups that the embedder partitions keys over, if the group of a key depends
+    /// on it. It can never change: the data directory stores it ([`key_groups_of`]), and peers with
+    /// a different value are refused. Default: 0, for no such partitioning.
     ///
     /// [`key_groups_of`]: crate::key_groups_of
     pub key_groups: u32,
-    /// This node comes to a cluster that runs: it begins without replicas, and holds a group when
-    /// it is told to.
+    /// Joins a running cluster: the node starts without replicas and gets them through
+    /// administrative operations. Default: `false`.
     pub join: bool,
-    /// The folder that holds everything this node must not forget.
+    /// The data directory, which holds all persistent state of the node.
     pub data: PathBuf,
-    /// Shards of this node, one thread each; the same number on every node, for ever.
+    /// The number of shards, one thread each, from 1 to 1024. Must be equal on all nodes and can
+    /// never change. Default: 1.
     pub shards: usize,
-    /// Pin each shard to a processor of its own, as far as there are enough.
+    /// Pins each shard to its own CPU, as far as there are enough CPUs. Default: `true`.
     pub pin: bool,
-    /// How the logs become durable.
+    /// How WAL writes are made durable. Default: [`LogSync::Auto`].
     pub log_sync: LogSync,
-    /// What to do when a log has lost what was acknowledged.
+    /// The action at startup if WAL corruption affects acknowledged data. Default:
+    /// [`OnDamage::Fail`].
     pub on_log_damage: OnDamage,
-    /// Size of a WAL segment file, in bytes; a multiple of 4096.
+    /// The size of a WAL segment file, in bytes; a multiple of 4096. Default: 64 MiB.
     pub segment_bytes: u64,
-    /// What the WAL of a shard should not take more than, in bytes. Above it living entries are
-    /// copied together as fast as the log is written; nothing is refused.
+    /// Soft limit on the WAL size of a shard, in bytes. Above it, live entries are compacted as
+    /// fast as the WAL is written; writes are not rejected. Default: no limit.
     pub log_space_bytes_max: u64,
-    /// A group takes a snapshot when so many bytes of its log were applied since the last one; its
-    /// log is then kept back to the snapshot before. The WAL holds up to about three times this for
-    /// a busy group.
+    /// Bytes of log that a group applies between snapshots. The log is retained back to the
+    /// previous snapshot, so a busy group uses up to about three times this much WAL. Default: 64
+    /// MiB.
     pub snapshot_log_bytes: u64,
-    /// Snapshots leave for followers no faster than this, from each shard.
+    /// The maximum rate at which each shard sends snapshots to followers. Default: 256 MiB/s.
     pub snapshot_bytes_per_second: u64,
-    /// The unit of Raft's time.
+    /// The length of a Raft tick; at least 1 ms. Default: 10 ms.
     pub tick: Duration,
-    /// Ticks without a leader before a replica campaigns; the real timeout is drawn from `n..2n`.
+    /// Ticks without a leader before a replica campaigns. The actual timeout is randomized in
+    /// `n..2n`. Default: 80.
     pub election_timeout_ticks: u64,
-    /// Ticks between heartbeats.
+    /// Ticks between heartbeats. Default: 12.
     pub heartbeat_interval_ticks: u64,
-    /// For a third of an election timeout after a quorum has answered a leader serves reads without
-    /// asking again. Safe while no node's clock runs at twice the speed of another's. The same
-    /// choice on every node.
+    /// Lets a leader serve reads without a quorum round for a third of an election timeout after a
+    /// quorum has acknowledged it. Safe as long as no node's clock runs twice as fast as another's.
+    /// Must be equal on all nodes. Default: `false`.
     pub read_leases: bool,
-    /// How long a request may wait for a leader to be elected.
+    /// How long a request waits for a leader to be elected. Default: 700 ms.
     pub leaderless_wait: Duration,
-    /// The largest command, in bytes; at most 4 MiB, and never more than a quarter of a segment.
+    /// The maximum size of a command, in bytes. At most 4 MiB, and capped at a quarter of
+    /// `segment_bytes`. Default: 4 MiB.
     pub entry_bytes_max: usize,
-    /// The newest version of commands that this program's state machines understand: see
-    /// [`StateMachine::command_version`](crate::StateMachine::command_version).
+    /// The highest command version that this program's state machines support; see
+    /// [`StateMachine::command_version`](crate::StateMachine::command_version). Default: 0.
     pub command_version: u8,
-    /// What may be under way.
+    /// Limits on connections, requests and buffers.
     pub limits: Limits,
-    /// Lanes are secured with these; without it they are plain. The same choice on every node.
+    /// TLS files for peer connections. Enable TLS on all nodes or on none. Default: plaintext.
     pub tls: Option<TlsFiles>,
-    /// Clients reach each shard on a port of its own: the node's for shard 0, and for each further
-    /// one the next. The same choice on every node.
+    /// Gives each shard its own client port: shard `i` listens on the node's client port plus `i`.
+    /// Must be equal on all nodes. Default: `false`.
     pub client_port_per_shard: bool,
-    /// Clients speak TLS with these; without it plainly.
+    /// TLS files for client connections. Default: plaintext.
     pub client_tls: Option<ClientTlsFiles>,
-    /// What a client is told that is one too many, in the words of its protocol.
+    /// The reply sent to a plaintext client that is refused because of [`Limits::connections`],
+    /// encoded in the client protocol. Default: empty.
     pub client_farewell: &'static [u8],
 }
 
 impl EngineConfig {
-    /// How long a lease lasts; 0 without leases. A follower keeps still for an election timeout
-    /// after it heard the leader. One that had stood still passes over one tick more than a lease
-    /// then: what is left is two leases, for clocks that do not run at one speed.
+    /// Returns the lease length, or 0 without leases. A follower grants no vote for an election
+    /// timeout after it hears from the leader. After a stall, up to one lease plus one tick of that
+    /// passes at once. At least two leases remain, which covers clock drift.
     pub(crate) fn lease_ticks(&self) -> u64 {
         if self.read_leases { (self.election_timeout_ticks - 1) / 3 } else { 0 }
     }
 
-    /// The usual settings: one shard, no groups yet.
+    /// Returns the default configuration: one shard and no groups.
     #[must_use]
     pub fn new(node: NodeId, nodes: Vec<NodeSpec>, data: impl Into<PathBuf>) -> Self {
         Self {
@@ -127,8 +132,8 @@ impl EngineConfig {
         }
     }
 
-    /// A cluster of one node that talks to nobody, with this many groups: for embedding and for
-    /// trying things.
+    /// Returns the configuration of a single-node cluster with `groups` groups, for embedding and
+    /// experiments.
     #[must_use]
     pub fn single(data: impl Into<PathBuf>, groups: u64) -> Self {
         let node = NodeId(1);
@@ -142,17 +147,17 @@ impl EngineConfig {
         }
     }
 
-    /// Whether a node can have these settings. It is asked at every start as well.
+    /// Checks the configuration. Every start runs this check too.
     ///
     /// # Errors
-    /// [`StartError::Config`].
+    /// [`StartError::Config`], with the first invalid setting.
     pub fn validate(&self) -> Result<(), StartError> {
         let bad = |what| Err(StartError::Config(what));
         if self.node == NodeId(0) || self.nodes.iter().all(|n| n.id != self.node) {
-            return bad("the node's own id must be among the nodes, and not zero");
+            return bad("the node ID must be nonzero and listed among the cluster's nodes");
         }
         if self.nodes.windows(2).any(|pair| pair[0].id >= pair[1].id) {
-            return bad("the nodes must be listed in ascending order of id, each once");
+            return bad("nodes must be listed in ascending order of ID, without duplicates");
         }
         if self.shards == 0 || self.shards > 1024 {
             return bad("shards must be between 1 and 1024");
@@ -165,7 +170,7 @@ impl EngineConfig {
             return bad("snapshot_log_bytes and snapshot_bytes_per_second must be at least 1");
         }
         if self.tick < Duration::from_millis(1) {
-            return bad("a tick must be at least one millisecond");
+            return bad("tick must be at least 1 ms");
         }
         for (place, group) in self.groups.iter().enumerate() {
             if group.id != GroupId(place as u64 + 1) {

@@ -1,135 +1,139 @@
-//! Why a node does not start: each variant one sentence that says what is wrong and what to do.
+//! Startup errors.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why a node does not start. Nothing was served; what was already durable is untouched.
+/// The reason a node failed to start. No request was served, and durable data is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The settings contradict each other.
-    #[error("configuration: {0}")]
+    /// The configuration is invalid.
+    #[error("invalid configuration: {0}")]
     Config(&'static str),
-    /// The data folder cannot be used.
+    /// The data directory cannot be read or written.
     #[error(
-        "the data folder {path} cannot be used: {error}; choose a folder this user can write to"
+        "data directory {path} cannot be used: {error}; choose a directory that this user can \
+         write to"
     )]
     Folder {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         error: io::Error,
     },
-    /// The data folder belongs to another node, cluster or layout.
+    /// The data directory belongs to another node, cluster or layout.
     #[error(
-        "the data folder {path} belongs to {found}, but this is {expected}; \
-         start with the right folder or an empty one"
+        "data directory {path} belongs to {found}, but this is {expected}; use this node's \
+         directory or an empty one"
     )]
     Foreign {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The identity stored in the directory.
         found: String,
-        /// Who asked.
+        /// The identity in the configuration.
         expected: String,
     },
-    /// The node would look for logs that are not there, or pass over some.
+    /// The shard count differs from the one that the data directory was created with.
     #[error(
-        "the data folder {path} has a log for each of {found} cores, but the settings say \
-         {expected}; a folder keeps its number: set it to {found}"
+        "data directory {path} was created with {found} cores, but the configuration has \
+         {expected}; the number of cores cannot change: set it to {found}"
     )]
     Shards {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// How many it was begun with.
+        /// The stored shard count.
         found: usize,
-        /// How many the settings say.
+        /// The configured shard count.
         expected: usize,
     },
-    /// Keys would be looked for where they are not.
+    /// The number of key groups differs from the one that the data directory was created with.
     #[error(
-        "the data folder {path} has its keys in {found} groups, but the settings say {expected}; \
-         the number of groups can never change: set it to {found}"
+        "data directory {path} was created with {found} groups, but the configuration has \
+         {expected}; the number of groups cannot change: set it to {found}"
     )]
     KeyGroups {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// The number it was begun with.
+        /// The stored group count.
         found: u32,
-        /// The number in the settings.
+        /// The configured group count.
         expected: u32,
     },
-    /// A port cannot be had.
+    /// A listening socket could not be bound.
     #[error(transparent)]
     Bind(#[from] net::BindError),
-    /// The files for TLS cannot be used.
-    #[error("TLS cannot be used: {0}")]
+    /// The TLS files are unreadable or invalid.
+    #[error("invalid TLS configuration: {0}")]
     Tls(#[from] net::TlsError),
-    /// Too little memory may be locked for the rings.
+    /// `RLIMIT_MEMLOCK` is too low for the io_uring instances.
     #[error(
-        "only {have_kib} KiB of memory may be locked but {shards} shards need {need_kib} KiB; \
-         raise it with `ulimit -l {need_kib}` or LimitMEMLOCK= in the unit file"
+        "the locked memory limit is {have_kib} KiB, but {shards} shards need {need_kib} KiB; \
+         raise it with `ulimit -l {need_kib}` or LimitMEMLOCK= in the systemd unit"
     )]
     Memlock {
-        /// What the limit allows, in KiB.
+        /// The current limit, in KiB.
         have_kib: u64,
-        /// What is needed, in KiB.
+        /// The required limit, in KiB.
         need_kib: u64,
-        /// How many shards want it.
+        /// The shard count.
         shards: usize,
     },
-    /// The kernel refuses io_uring.
+    /// io_uring is unavailable.
     #[error(
-        "io_uring is not available ({0}); Linux 6.1 or later is needed, with \
-         kernel.io_uring_disabled = 0 and no seccomp filter against it"
+        "io_uring is not available ({0}); it requires Linux 6.1 or later, \
+         kernel.io_uring_disabled = 0 and no seccomp filter that blocks it"
     )]
     Uring(io::Error),
-    /// A thread of the engine could not be made.
-    #[error("the thread of a shard could not be started: {0}")]
+    /// A thread could not be started.
+    #[error("failed to start a shard thread: {0}")]
     Thread(String),
     /// The write-ahead log of a shard cannot be opened.
-    #[error("the log of shard {shard} cannot be opened: {error}")]
+    #[error("failed to open the WAL of shard {shard}: {error}")]
     Wal {
         /// The shard.
         shard: usize,
-        /// Why.
+        /// The cause.
         error: wal::OpenError,
     },
-    /// The data folder's disk cannot be measured.
-    #[error("the disk under {path} cannot be used: {error}")]
+    /// The write probe of the data directory's disk failed.
+    #[error("the disk of {path} cannot be used: {error}")]
     Disk {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: wal::ProbeError,
     },
-    /// The catalogue of a shard holds what this version cannot read.
-    #[error("the catalogue of shard {shard} cannot be read; a later version may have written it")]
+    /// The replica catalogue of a shard cannot be read or decoded.
+    #[error(
+        "failed to read the replica catalogue of shard {shard}; a newer version may have written \
+         it"
+    )]
     Catalogue {
         /// The shard.
         shard: usize,
     },
-    /// The log of a shard takes no records.
-    #[error("the log of shard {shard} takes nothing: {error}")]
+    /// An append to the WAL of a shard failed.
+    #[error("failed to append to the WAL of shard {shard}: {error}")]
     Append {
         /// The shard.
         shard: usize,
-        /// Why.
+        /// The cause.
         error: wal::AppendError,
     },
-    /// A replica is on record that was destroyed.
-    #[error("group {group} cannot start: {error}")]
+    /// The catalogue lists a replica that has a tombstone.
+    #[error("failed to start group {group}: {error}")]
     Buried {
         /// The group.
         group: raft_core::GroupId,
-        /// Why.
+        /// The cause.
         error: multi_raft::CreateError,
     },
-    /// The log of a group contradicts itself.
-    #[error("group {group} cannot start from its log: {error}")]
+    /// The Raft log of a group is inconsistent.
+    #[error("failed to recover group {group} from its log: {error}")]
     Group {
         /// The group.
         group: raft_core::GroupId,
-        /// Why.
+        /// The cause.
         error: raft_core::BootError,
     },
 }

@@ -1,68 +1,76 @@
-//! The budgets of a node, all in one place: what may be under way, and what happens beyond.
+//! Resource limits of a node.
 //!
-//! Nothing grows without one of these bounds and nothing waits for room. A request beyond a budget
-//! is refused as busy, or left in its client's socket; a message beyond one is dropped and counted,
-//! as Raft repeats what matters.
+//! Every queue and buffer is bounded, and nothing blocks on a full one. A request over a limit is
+//! refused as busy or left unread in its socket. A peer message over a limit is dropped and
+//! counted; Raft retransmits as needed.
 
 use super::error::StartError;
 
-/// The budgets of a node. Per shard where nothing else is said.
+/// Resource limits. Each applies per shard unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Client connections per node; more are closed at once.
+    /// Client connections per node. Further connections are closed immediately. Default: 10,000.
     pub connections: usize,
-    /// Requests under way per client connection; more are left in its socket. What others ask next
-    /// waits until these are in the log; eight times as many while no other client of the shard has
-    /// any, or had any of late.
+    /// Requests in flight per client connection; further requests stay in the socket. This bounds
+    /// how long one client delays the others. It is multiplied by 8 while no other client of the
+    /// shard is or was recently active. Default: 128.
     pub connection_requests: usize,
-    /// Bytes of these requests; the one that passes it still goes. What one client sends at once
-    /// stands before what others send next: in the log, and on the way to other nodes. Eight times
-    /// as many while no other client of the shard has any under way.
+    /// Request bytes in flight per client connection; the request that crosses the limit is still
+    /// accepted. This bounds the data that one client queues ahead of others in the WAL and on peer
+    /// connections. Multiplied by 8 like `connection_requests`. Default: 64 KiB.
     pub connection_bytes: usize,
-    /// What is taken from all connections together that are more than 1 MiB of commands ahead of
-    /// their answers, while other clients of the node ask for little; 0 for no limit. A write
-    /// counts 384 bytes more than it has, a read 64, an answer an eighth.
+    /// The rate shared by throttled connections, in bytes per second: at least 1 MiB, or 0 for no
+    /// throttling. A connection is throttled if it has over 1 MiB of commands queued while
+    /// interactive clients use the node. A write costs its size plus 384 bytes, a read its size
+    /// plus 64, and a reply an eighth of its size. Default: 16 MiB/s.
     pub flood_bytes_per_second: u64,
-    /// Requests under way of all client connections together; more are left in their sockets. Only
-    /// who has none under way always gets one in.
+    /// Requests in flight over all client connections; further requests stay in their sockets. A
+    /// connection with none in flight may still submit one. Default: 4096.
     pub door_requests: usize,
-    /// Bytes of these requests; the one that passes it still goes.
+    /// Request bytes in flight over all client connections; the request that crosses the limit is
+    /// still accepted. Default: 2 MiB.
     pub door_bytes: usize,
-    /// Bytes of commands that have come in part only. Who adds to them beyond is cut off.
+    /// Bytes of partially received commands over all client connections. Above it, a client that
+    /// adds to a partial command of over 64 KiB is disconnected. Default: 64 MiB.
     pub door_input_bytes: usize,
-    /// Bytes that one client has not taken, beyond which nothing more is read from it.
+    /// Unsent reply bytes of one client above which its input is no longer read. Default: 1 MiB.
     pub connection_output_bytes: usize,
-    /// Bytes that one client has not taken, beyond which it is cut off: answers to what it had
-    /// asked before may be as many.
+    /// Unsent reply bytes of one client above which it is disconnected. Replies to requests that
+    /// were already accepted can reach this limit. Default: 64 MiB.
     pub connection_output_bytes_max: usize,
-    /// Bytes that no client of the shard has taken. Beyond, who has not taken more than
-    /// `connection_output_bytes` of them is spared, and others are cut off.
+    /// Unsent reply bytes over all client connections. Above it, clients that exceed
+    /// `connection_output_bytes` are disconnected. Default: 512 MiB.
     pub door_output_bytes: usize,
-    /// Answers to reads that a shard gives in one turn, in bytes; reads beyond are refused as busy.
+    /// Bytes of read replies per event loop iteration; further reads are refused as busy. Default:
+    /// 256 MiB.
     pub answer_bytes: usize,
-    /// Requests under way for groups of the shard, from whoever; more are refused as busy.
+    /// Requests in flight for the shard's groups, from all sources. Writes are refused as busy
+    /// above this limit, and reads above twice the limit. Default: 65,536.
     pub requests: usize,
-    /// Bytes of requests that wait for a leader; more are refused as busy.
+    /// Bytes of requests waiting for a leader; further ones are refused as busy. Default: 16 MiB.
     pub parked_bytes: usize,
-    /// Parcels that wait for a shard from other shards and threads; more are refused as busy.
+    /// Messages queued for a shard by other shards and threads; further requests are refused as
+    /// busy. Default: 4096.
     pub mesh_parcels: usize,
-    /// Bytes of requests from other threads that wait for a shard; more are refused as busy.
+    /// Request bytes queued for a shard by non-shard threads; further requests are refused as busy.
+    /// Default: 16 MiB.
     pub mesh_bytes: usize,
-    /// Payload of a group that is proposed and not committed, in bytes; writes beyond are refused
-    /// as busy.
+    /// Uncommitted payload bytes per group; further writes are refused as busy. Default: 4 MiB.
     pub group_uncommitted_bytes: usize,
-    /// Payload that a group applies at once, in bytes, before the others have their turn.
+    /// Payload bytes that a group applies in one batch before other groups run. Default: 1 MiB.
     pub group_apply_bytes: usize,
-    /// Bytes that were handed to the log and are not durable. Beyond, writes are refused as busy;
-    /// beyond twice as much, entries from leaders are dropped.
+    /// Bytes appended to the WAL and not yet durable. Above it, writes are refused as busy; above
+    /// twice the limit, entries from leaders are dropped. Default: 8 MiB.
     pub log_fill_bytes: usize,
-    /// Bytes for one peer that wait for its lane; entries beyond are dropped.
+    /// Bytes queued per peer connection; further entries are dropped. Default: 5 MiB.
     pub peer_bytes: usize,
-    /// Beyond that for votes, heartbeats and answers, in bytes: who is slow is not deposed.
+    /// Bytes reserved above `peer_bytes` for votes, heartbeats and replies, so that a slow
+    /// connection does not cause an election. Default: 1 MiB.
     pub peer_reserve_bytes: usize,
-    /// Bytes on a lane that the kernel has not taken, beyond which messages wait for it.
+    /// Bytes per peer connection that the kernel has not accepted yet. Above it, messages stay
+    /// queued. Default: 4 MiB.
     pub peer_unsent_bytes: usize,
-    /// The longest file of a snapshot that is taken from a peer, in bytes.
+    /// The largest snapshot file accepted from a peer, in bytes. Default: 256 GiB.
     pub snapshot_file_bytes: u64,
 }
 
@@ -95,11 +103,11 @@ impl Default for Limits {
     }
 }
 
-/// How many times its share a client may have under way while nobody waits for it.
+/// Multiplies the per-connection limits of the only active client of a shard.
 const ALONE: usize = 8;
 
 impl Limits {
-    /// The requests and bytes that a client connection may have under way.
+    /// Returns the requests and bytes that a client connection may have in flight.
     pub(crate) fn of_connection(&self, alone: bool) -> (usize, usize) {
         let times = if alone { ALONE } else { 1 };
         (
@@ -132,7 +140,9 @@ impl Limits {
             return Err(StartError::Config("limits on bytes must be at least 4096"));
         }
         if (1..1 << 20).contains(&self.flood_bytes_per_second) {
-            return Err(StartError::Config("flood_bytes_per_second must be 0 or at least 1 MiB"));
+            return Err(StartError::Config(
+                "throttle_bytes_per_second (flood_bytes_per_second) must be 0 or at least 1 MiB",
+            ));
         }
         Ok(())
     }

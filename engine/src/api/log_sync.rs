@@ -1,29 +1,29 @@
 //! The setting that selects how WAL writes become durable.
 
-/// How the logs of a node become durable.
+/// The method that makes WAL writes durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogSync {
-    /// What a measurement at the first start has shown to suit the disk.
+    /// Uses the method chosen by a disk benchmark on the first start.
     #[default]
     Auto,
-    /// Each write by itself.
+    /// Makes each write durable individually.
     Dsync,
-    /// One flush for several writes.
+    /// Issues one flush for several writes.
     Flush,
-    /// Written and flushed by the shard's own thread, which waits for it: for file systems without
-    /// direct I/O. The others fall back to this there.
+    /// Writes and flushes synchronously on the shard's thread. The other methods fall back to this
+    /// one on file systems without direct I/O.
     Blocking,
 }
 
 impl LogSync {
-    /// The one of this name: `auto`, `dsync`, `flush` or `blocking`.
+    /// Parses `auto`, `dsync`, `flush` or `blocking`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         let all = [Self::Auto, Self::Dsync, Self::Flush, Self::Blocking];
         all.into_iter().find(|sync| sync.name() == name)
     }
 
-    /// Its name.
+    /// Returns the name that [`LogSync::from_name`] accepts.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -34,7 +34,7 @@ impl LogSync {
         }
     }
 
-    /// As a metric: 0 for each write by itself, 1 for flushes, 2 for a thread that waits.
+    /// Returns the value of the `wal_sync` metric: 0 for dsync, 1 for flush, 2 for blocking.
     pub(crate) const fn number(self) -> u64 {
         match self {
             Self::Auto | Self::Dsync => 0,
@@ -43,7 +43,7 @@ impl LogSync {
         }
     }
 
-    /// The name for such a metric.
+    /// Returns the name for a value of the `wal_sync` metric.
     #[must_use]
     pub const fn name_of(number: u64) -> &'static str {
         match number {

@@ -1,6 +1,5 @@
-//! Which nodes the cluster has, and where: a table that every node keeps, and that nodes merge
-//! whenever they meet. The newer record of a node wins; of two that are equally new the one that
-//! says that the node is removed.
+//! The table of cluster nodes and their addresses. Every node stores a copy, and peers merge their
+//! copies when they connect. The higher version of a record wins; on a tie, a removal wins.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +9,14 @@ use raft_core::NodeId;
 use super::codec::{put_addr, take_addr, take_bool};
 use super::view::NodeSpec;
 
-/// What is known of a node. Records of the configuration have version zero.
+/// An entry of the node table. Records that come from the configuration have version 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
     /// The node and its addresses.
     pub spec: NodeSpec,
-    /// The higher one of two is true.
+    /// The record with the higher version wins.
     pub version: u64,
-    /// It is not of the cluster any more.
+    /// Whether the node was removed from the cluster.
     pub removed: bool,
 }
 
@@ -39,7 +38,7 @@ impl NodeRecord {
         (id != NodeId(0)).then_some(Self { spec, version, removed })
     }
 
-    /// What decides between two records of one node.
+    /// The sort key that resolves conflicts between records of one node.
     fn rank(&self) -> (u64, bool, String) {
         (self.version, self.removed, format!("{:?}", self.spec))
     }
@@ -50,14 +49,14 @@ impl NodeRecord {
 pub(crate) struct NodeTable(BTreeMap<NodeId, NodeRecord>);
 
 impl NodeTable {
-    /// The nodes of a configuration.
+    /// Builds the table from the configured nodes.
     pub(crate) fn of_config(nodes: &[NodeSpec]) -> Self {
         let record =
             |spec: &NodeSpec| NodeRecord { spec: spec.clone(), version: 0, removed: false };
         Self(nodes.iter().map(|spec| (spec.id, record(spec))).collect())
     }
 
-    /// Takes in a record. Whether it said anything new.
+    /// Merges a record. Returns whether the table changed.
     pub(crate) fn merge(&mut self, new: NodeRecord) -> bool {
         match self.0.get_mut(&new.spec.id) {
             Some(known) if known.rank() >= new.rank() => false,
@@ -81,13 +80,12 @@ impl NodeTable {
         self.0.values()
     }
 
-    /// What others may not know: all that is not of the configuration.
+    /// Returns the records that peers may lack: all that do not come from the configuration.
     pub(crate) fn updates(&self) -> Vec<NodeRecord> {
         self.records().filter(|record| record.version > 0).cloned().collect()
     }
 
-    /// The nodes of the cluster, in ascending order. `own` is one of them to itself, whatever the
-    /// others say.
+    /// Returns the cluster's nodes in ascending order, including `own` even if it was removed.
     pub(crate) fn specs(&self, own: NodeId) -> Vec<NodeSpec> {
         let present = |r: &&NodeRecord| !r.removed || r.spec.id == own;
         self.records().filter(present).map(|record| record.spec.clone()).collect()

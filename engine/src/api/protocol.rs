@@ -1,8 +1,7 @@
-//! Client protocols as pure transformations: bytes in, requests and bytes out.
+//! The interface for client protocols, which perform no I/O.
 //!
-//! The engine owns the sockets; a protocol never sees one. It is called on the shard that holds the
-//! connection, parses, submits requests to groups (which may live on other shards) and writes
-//! answers.
+//! The engine owns the sockets. A protocol runs on the shard that holds the connection. It parses
+//! input, submits requests to groups on any shard, and writes replies.
 
 use bytes::BytesMut;
 use raft_core::GroupId;
@@ -10,42 +9,43 @@ use raft_core::GroupId;
 use super::request::{Op, Outcome};
 use super::view::NodeView;
 
-/// The protocol's own name of a request, given back with its outcome.
+/// A request ID chosen by the protocol and returned with the outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
 impl Ticket {
-    /// Of requests whose outcome nobody waits for: what the connection asks next may pass them.
+    /// Marks a request that the client does not wait for. Later requests of the connection may
+    /// overtake it.
     pub const NOBODY: Self = Self(u64::MAX);
 }
 
-/// One client connection's protocol.
+/// The protocol state of one client connection.
 pub trait Protocol: 'static {
-    /// Bytes came in. Consumes what it can from the front of `input` and leaves an unfinished rest
-    /// there.
+    /// Consumes complete commands from the front of `input` and leaves the remainder in place.
     ///
-    /// Called again with more bytes; also with none, after outcomes have made room, if it stopped
-    /// early because [`ProtocolContext::is_full`].
+    /// Called when bytes arrive. If it stopped early because of [`ProtocolContext::is_full`], it is
+    /// called again once there is capacity, even without new bytes.
     fn on_bytes(&mut self, input: &mut BytesMut, context: &mut ProtocolContext<'_>);
 
-    /// A submitted request has its outcome: exactly one per [`ProtocolContext::submit`], in any order.
+    /// Receives the outcome of a request. Called exactly once per [`ProtocolContext::submit`] while
+    /// the connection is open, in any order.
     fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>);
 
-    /// Bytes of answers that it keeps until the client has taken what is in the output. If there
-    /// are any, [`Protocol::on_bytes`] is called when that was sent. They count as output that the
-    /// client has not taken.
+    /// Returns the reply bytes that the protocol buffers until the current output is sent. If this
+    /// is nonzero, [`Protocol::on_bytes`] is called after that send. The bytes count toward the
+    /// output limits.
     fn kept_bytes(&self) -> usize {
         0
     }
 }
 
-/// Makes the protocol of a new client connection; called on the shard that will hold it.
+/// Creates the protocol state of a new client connection, on the shard that will hold it.
 pub type ProtocolFactory = dyn Fn(ConnectionInfo) -> Box<dyn Protocol> + Send + Sync;
 
-/// What is known of a connection when it is accepted.
+/// Describes an accepted client connection.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionInfo {
-    /// A number unique in this process.
+    /// The connection ID, unique on this node until it restarts.
     pub id: u64,
     /// The client's address.
     pub peer: std::net::SocketAddr,
@@ -53,16 +53,16 @@ pub struct ConnectionInfo {
     pub shard: usize,
 }
 
-/// What a protocol may do with the engine.
+/// A protocol's access to the engine during one callback.
 #[derive(Debug)]
 pub struct ProtocolContext<'a> {
     pub(crate) output: &'a mut Vec<u8>,
     pub(crate) requests: &'a mut Vec<(GroupId, Op, Ticket)>,
     pub(crate) outstanding: usize,
     pub(crate) outstanding_max: usize,
-    /// Bytes that this connection may still have under way.
+    /// The request bytes that this connection may still submit.
     pub(crate) bytes_left: usize,
-    /// Requests and bytes that the shard still takes.
+    /// The shard's remaining capacity, as requests and bytes.
     pub(crate) room: (usize, usize),
     /// Bytes submitted in this call.
     pub(crate) submitted_bytes: usize,
@@ -74,7 +74,7 @@ pub struct ProtocolContext<'a> {
 }
 
 impl<'a> ProtocolContext<'a> {
-    /// A door for a protocol under test: what is submitted and written lands in the given places.
+    /// Creates a context for testing a protocol. Output and requests go to the given buffers.
     pub fn new(
         output: &'a mut Vec<u8>,
         requests: &'a mut Vec<(GroupId, Op, Ticket)>,
@@ -105,20 +105,19 @@ impl<'a> ProtocolContext<'a> {
         self.requests.push((group, op, ticket));
     }
 
-    /// The bytes for the client; append to it.
+    /// Returns the client's output buffer. Only append to it.
     pub fn output(&mut self) -> &mut Vec<u8> {
         self.output
     }
 
-    /// Takes no more from the client for now, for reasons of the protocol's own.
-    /// [`Protocol::on_bytes`] is called again after an outcome or when output was sent; in the next
-    /// turn if it has taken bytes and no outcome is to come. To be said in each call for which it
-    /// holds.
+    /// Pauses input from the client. [`Protocol::on_bytes`] is called again after an outcome or a
+    /// send, or in the next loop iteration if it consumed input and no request is in flight. Repeat
+    /// this call in every `on_bytes` that should stay paused.
     pub fn hold(&mut self) {
         self.held = true;
     }
 
-    /// Whether the protocol said [`ProtocolContext::hold`].
+    /// Returns whether [`ProtocolContext::hold`] was called on this context.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.held
@@ -129,16 +128,15 @@ impl<'a> ProtocolContext<'a> {
         *self.closing = true;
     }
 
-    /// Closes the connection of a client that has broken the protocol, a moment after the output.
-    /// It has time to read what is wrong, which a reset for its unread bytes could overtake, and
-    /// does not come back thousands of times a second.
+    /// Closes the connection after a protocol error, with a short delay. The delay lets the client
+    /// read the error before its unread input causes a TCP reset, and limits its reconnect rate.
     pub fn dismiss(&mut self) {
         self.close();
         self.dismissed = true;
     }
 
-    /// Whether this connection, or all of the shard, have as many requests under way as they may
-    /// have; stop parsing until [`Protocol::on_bytes`] is called again.
+    /// Returns whether the connection or the shard has reached its limit of requests in flight. If
+    /// so, stop parsing until [`Protocol::on_bytes`] is called again.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.outstanding + self.requests.len() >= self.outstanding_max
@@ -146,24 +144,24 @@ impl<'a> ProtocolContext<'a> {
             || !self.has_room()
     }
 
-    /// Whether the shard takes more.
+    /// Whether the shard has capacity for another request.
     pub(crate) fn has_room(&self) -> bool {
         self.requests.len() < self.room.0 && self.submitted_bytes < self.room.1
     }
 
-    /// What this node knows of itself, of the cluster and of the leaders.
+    /// Returns this node's view of the cluster.
     #[must_use]
     pub fn view(&self) -> &'a NodeView {
         self.view
     }
 
-    /// The wall clock in milliseconds since 1970, read once per turn.
+    /// Returns the Unix time in milliseconds, sampled once per loop iteration.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
         self.unix_micros / 1000
     }
 
-    /// The same in microseconds.
+    /// Returns the Unix time in microseconds, sampled once per loop iteration.
     #[must_use]
     pub fn unix_micros(&self) -> u64 {
         self.unix_micros

@@ -7,7 +7,7 @@ use raft_core::GroupId;
 use super::protocol::Ticket;
 use super::request::{Op, Outcome};
 
-/// A request on its way to the shard that owns its group.
+/// A request, with its group and reply address.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) group: GroupId,
@@ -18,20 +18,20 @@ pub(crate) struct Request {
 /// Where the outcome of a request goes.
 #[derive(Debug)]
 pub(crate) enum ReplyTo {
-    /// A caller that lives on a shard of this node.
+    /// A caller on a shard of this node.
     Shard { shard: usize, caller: Caller },
-    /// A caller on a thread of its own.
+    /// A caller on a non-shard thread.
     Client(ClientReply),
 }
 
-/// A caller that lives on a shard.
+/// A caller on a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// A client connection and its protocol's name of the request.
+    /// A client connection, with the protocol's ticket for the request.
     Connection {
         key: u64,
         ticket: Ticket,
-        /// The size of the request.
+        /// The size of the request, in bytes.
         bytes: u32,
         follows: bool,
     },
@@ -40,7 +40,7 @@ pub(crate) enum Caller {
 }
 
 impl ReplyTo {
-    /// The client connection that waits for the outcome, if it is one: its shard and its key there.
+    /// Returns the shard and key of the client connection that waits for the outcome, if any.
     pub(crate) fn connection(&self) -> Option<(usize, u64)> {
         match self {
             Self::Shard { shard, caller: Caller::Connection { key, ticket, .. } }
@@ -52,7 +52,7 @@ impl ReplyTo {
         }
     }
 
-    /// Whether the caller may have writes under way that a read of it must not overtake.
+    /// Whether the caller may have writes in flight that its reads must not overtake.
     pub(crate) fn follows_writes(&self) -> bool {
         match self {
             Self::Shard { caller: Caller::Connection { follows, .. }, .. }
@@ -62,13 +62,13 @@ impl ReplyTo {
     }
 }
 
-/// The waiting end of a caller on a thread of its own.
+/// The reply channel of a caller on a non-shard thread.
 #[derive(Debug)]
 pub(crate) struct ClientReply {
     sender: oneshot::Sender<Outcome>,
-    /// It waits for a write.
+    /// Counts this request as a write in flight until it is dropped.
     _write: Option<Arc<()>>,
-    /// It had writes under way when it asked.
+    /// The client had writes in flight when it submitted this request.
     follows: bool,
 }
 
@@ -80,7 +80,7 @@ impl ClientReply {
     }
 
     pub(crate) fn send(self, outcome: Outcome) {
-        // The caller may have stopped waiting: then nobody wants to know.
+        // Fails only if the caller has stopped waiting.
         let _ = self.sender.send(outcome);
     }
 }

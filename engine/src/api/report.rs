@@ -1,54 +1,54 @@
-//! How a replica is, as a line of words that people and programs can read.
+//! Replica status, and its text form: one line of `key=value` pairs.
 
 use std::fmt;
 
 use multi_raft::MultiRaft;
 use raft_core::{ConfState, GroupId, Index, NodeId, PeerState, Role, Storage, Term};
 
-/// How a replica is.
+/// The status of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {
     /// The group.
     pub group: GroupId,
-    /// Whether the replica here leads.
+    /// Whether this replica is the leader.
     pub leads: bool,
-    /// Who leads, as far as is known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// Whether the leader has committed in its term: only then it changes members.
+    /// Whether the leader has committed an entry in its term, which membership changes require.
     pub established: bool,
-    /// The replica has stopped for good.
+    /// Whether the replica has stopped.
     pub stopped: bool,
-    /// The term.
+    /// The current term.
     pub term: Term,
     /// The highest index known to be committed.
     pub commit: Index,
-    /// The last index applied here.
+    /// The last applied index.
     pub applied: Index,
-    /// The last index of the log here.
+    /// The last index of the local log.
     pub last: Index,
-    /// The entry of the newest configuration.
+    /// The index of the latest configuration.
     pub epoch: Index,
-    /// The newest configuration; of it only the lists.
+    /// The latest configuration.
     pub conf: ConfState,
-    /// What the leader knows of the others; empty elsewhere.
+    /// The replication progress of the other members. Empty unless this replica is the leader.
     pub peers: Vec<PeerReport>,
 }
 
-/// What a leader knows of another member.
+/// The replication progress of a member, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerReport {
     /// The member.
     pub node: NodeId,
     /// The highest index known to be in its log.
     pub matched: Index,
-    /// It was heard within an election timeout.
+    /// Whether the member has responded within an election timeout.
     pub active: bool,
-    /// It gets entries as they come.
+    /// Whether entries are streamed to it, as opposed to probing or sending a snapshot.
     pub replicates: bool,
 }
 
 impl GroupReport {
-    /// How this replica is, if there is one.
+    /// Returns the report of the local replica, if there is one.
     pub(crate) fn of<S: Storage>(
         raft: &MultiRaft<S>,
         group: GroupId,
@@ -77,7 +77,7 @@ impl GroupReport {
         })
     }
 
-    /// How a replica is that does not run here: nothing is known of it but its term and who leads.
+    /// Returns the report of an inactive replica. Only its term and leader are known.
     pub(crate) fn inactive(group: GroupId, term: Term, leader: Option<NodeId>) -> Self {
         Self {
             group,
@@ -95,7 +95,7 @@ impl GroupReport {
         }
     }
 
-    /// Reads the line; `None` if it is none.
+    /// Parses the `Display` form. Returns `None` if the line is malformed.
     #[must_use]
     pub fn parse(line: &str) -> Option<Self> {
         let mut words = line.split(' ').map(|word| word.split_once('='));
@@ -133,7 +133,7 @@ impl GroupReport {
         })
     }
 
-    /// What the leader knows of a member.
+    /// Returns the replication progress of `node`.
     #[must_use]
     pub fn peer(&self, node: NodeId) -> Option<&PeerReport> {
         self.peers.iter().find(|peer| peer.node == node)
@@ -148,7 +148,7 @@ fn nodes(text: &str) -> Option<Vec<NodeId>> {
     list(text, |item| item.parse().ok().map(NodeId))
 }
 
-/// Items with commas between them.
+/// Displays a comma-separated list.
 struct List<'a, T>(&'a [T]);
 
 impl<T: fmt::Display> fmt::Display for List<'_, T> {

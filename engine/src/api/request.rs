@@ -1,4 +1,4 @@
-//! A request to a group and what can become of it.
+//! Requests and their outcomes.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use raft_core::{GroupId, LogId, NodeId};
 
 use super::admin::{AdminError, AdminOp};
 
-/// What a client wants of a group.
+/// An operation on a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// Replicate this command and answer with the state machine's reply.
+    /// Replicates and applies a command, and returns the state machine's reply.
     Write(Bytes),
-    /// Answer this query linearizably.
+    /// Runs a linearizable query.
     Read(Bytes),
-    /// Answer this query from the replica that is here, whoever leads and however old its state is:
-    /// whether that is good enough only the state machine can tell.
+    /// A stale read: runs a query on the local replica, regardless of its role and lag. The state
+    /// machine must decide whether its state is recent enough.
     ReadHere(Bytes),
-    /// Take a step that an operator asks for; the answer is text.
+    /// Runs an administrative operation.
     Admin(Box<AdminOp>),
 }
 
@@ -32,54 +32,53 @@ impl Op {
     }
 }
 
-/// The answer to a request.
+/// The reply to a request, or the reason it failed.
 pub type Outcome = Result<Bytes, RequestError>;
 
-/// Why a request got no answer, and whether it can have had an effect.
+/// The reason a request failed. Only after [`RequestError::Uncertain`] can a write have been
+/// applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// Another node leads the group. Certainly not applied.
-    #[error("node {leader} leads this group; ask there")]
+    /// Another node leads the group. Not applied.
+    #[error("not the leader; send the request to node {leader}")]
     NotLeader {
         /// The leader.
         leader: NodeId,
     },
-    /// The group had no leader for as long as a request may wait. Certainly not applied.
-    #[error("the group has no leader at the moment; try again")]
+    /// No leader was elected in time, or a leader change aborted the request. Not applied.
+    #[error("the group has no leader; retry later")]
     NoLeader,
-    /// The leader was replaying the group's log for as long as a request may wait. Certainly not
-    /// applied.
-    #[error("the group's log is being replayed; try again")]
+    /// The request timed out while the leader was replaying its log. Not applied.
+    #[error("the group is replaying its log; retry later")]
     Replaying,
-    /// This node has no replica of the group. Certainly not applied.
+    /// This node has no replica of the group. Not applied.
     #[error("this node has no replica of group {0}")]
     UnknownGroup(GroupId),
-    /// Too much is under way. Certainly not applied.
-    #[error("overloaded; try again in {} ms", retry_after.as_millis())]
+    /// A resource limit was reached, or the disk is full. Not applied.
+    #[error("overloaded; retry in {} ms", retry_after.as_millis())]
     Busy {
-        /// When to try again.
+        /// The suggested delay before a retry.
         retry_after: Duration,
     },
-    /// An operator's step was not taken. State unchanged.
+    /// An administrative operation was refused. The state is unchanged.
     #[error(transparent)]
     Refused(AdminError),
-    /// The command is larger than an entry may be. Certainly not applied.
-    #[error("the command is larger than an entry may be")]
+    /// The command exceeds the maximum entry size. Not applied.
+    #[error("the command exceeds the maximum entry size")]
     TooLarge,
-    /// A node with a replica of the group is of an earlier version, which does not understand the
-    /// command. Certainly not applied.
-    #[error("node {node} does not understand this command yet; upgrade it first")]
+    /// A member of the group runs an older version that does not support the command. Not applied.
+    #[error("node {node} does not support this command; upgrade it first")]
     TooNew {
-        /// The node.
+        /// The outdated node.
         node: NodeId,
     },
-    /// The replica or the node has stopped. Certainly not applied.
-    #[error("the replica has stopped; see the log of the node")]
+    /// The replica or the node has stopped. Not applied.
+    #[error("the replica has stopped; see the node's log output")]
     Stopped,
-    /// The command entered the log, but its fate could not be learned. **May have been applied.**
-    #[error("the fate of entry {id} could not be learned; it may have been applied")]
+    /// The command was appended to the log, but its outcome is unknown. **May have been applied.**
+    #[error("the outcome of entry {id} is unknown; it may have been applied")]
     Uncertain {
-        /// The entry.
+        /// The ID of the entry.
         id: LogId,
     },
 }

@@ -1,115 +1,114 @@
-//! What an embedder replicates: the state machine contract.
+//! The state machine interface that embedders implement.
 
 use bytes::Bytes;
 use raft_core::{Entry, GroupId, LogId};
 
-/// What a state machine is asked for at once, and what is read to be sent, in bytes. With a piece
-/// everybody has well below a millisecond of work, however slow fresh memory is.
+/// The size of a snapshot chunk, in bytes. Processing one takes well under a millisecond, even with
+/// page faults.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
-/// Makes the state machine of a group; called on the shard that will own it.
+/// Creates the state machine of a group, on the shard that will own it.
 pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send + Sync;
 
-/// A replicated state machine: one instance per group and node, living on one shard for its whole
-/// life.
+/// A replicated state machine. Each replica has one instance, which stays on one shard.
 ///
-/// It need not be `Send`: the shard's thread makes it, calls it and drops it.
+/// It need not be `Send`: the shard's thread creates, calls and drops it.
 ///
 /// # Determinism
-/// `apply` sees the same entries in the same order on every replica and must come to the same state
-/// and the same replies everywhere. It reads no clock and no random source; what it needs of the
-/// outside world must be in the entry. `read` must not change what later `apply` calls do.
+/// `apply` receives the same entries in the same order on every replica and must produce the same
+/// state and replies. It must not read a clock or a random source: put such inputs in the entry.
+/// `read` must not affect later `apply` calls.
 pub trait StateMachine: 'static {
-    /// Applies committed entries in order and gives one reply each, by calling `batch.next_entry()`
-    /// until it is exhausted.
+    /// Applies committed entries in order. Call [`ApplyBatch::next_entry`] until it returns `None`,
+    /// and append one reply per entry.
     fn apply(&mut self, batch: &mut ApplyBatch<'_>);
 
-    /// Since which version of its commands this state machine understands this one; `u8::MAX` if it
-    /// is of a later version than the program. Replicas come to the same state only if all of them
-    /// understand the same, also while nodes are upgraded one after the other. So what a command
-    /// does never changes: a new way is a new command, of a new version, which the program names in
-    /// [`EngineConfig::command_version`](crate::EngineConfig::command_version). A leader refuses it
-    /// while it knows of a member that does not understand it, and a replica that meets one in its
-    /// log stops there until its node is upgraded. Called for every command, so it should be quick.
+    /// Returns the command version that introduced `command`, or `u8::MAX` if the command is newer
+    /// than this program. Called for every command, so it should be fast.
+    ///
+    /// Replicas must interpret commands identically, even during a rolling upgrade. Never change
+    /// the effect of a command: add a new command with a new version, and raise
+    /// [`EngineConfig::command_version`](crate::EngineConfig::command_version). A leader refuses a
+    /// command that a member is known not to support. A replica that finds an unsupported command
+    /// in its log stops there until its node is upgraded.
     fn command_version(&self, command: &[u8]) -> u8 {
         let _ = command;
         0
     }
 
-    /// Answers a query from the current state by appending to `reply`. Called when the answer is
-    /// linearizable: leadership was confirmed after the query came in.
+    /// Runs a query on the current state and appends the result to `reply`. For
+    /// [`Op::Read`](crate::Op::Read), the engine first confirms leadership, so the result is
+    /// linearizable.
     fn read(&mut self, query: &[u8], reply: &mut Vec<u8>);
 
-    /// How [`StateMachine::read`] is called. A state machine that keeps the answer as it is may
-    /// hand out that memory instead of a copy, and append nothing.
+    /// The engine's entry point for queries; calls [`StateMachine::read`] by default. To avoid a
+    /// copy, return the reply as shared memory and append nothing.
     fn read_shared(&mut self, query: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
         self.read(query, reply);
         None
     }
 
-    /// These queries are next, in this order, as far as it is known: a state machine that lies in
-    /// memory may have the processor fetch what they will need.
+    /// A prefetch hint: these queries are likely to run next, in this order.
     fn expect(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
         let _ = queries;
     }
 
-    /// Whether an answer of `read` holds although something that was proposed before the query may
-    /// still be applied. If not, it is asked for again once all of that is. Called with each answer
-    /// that comes early, so it should be quick.
+    /// Returns whether a read reply is valid although entries proposed before the query are still
+    /// unapplied. If not, the query runs again after they are applied. Called for every such reply,
+    /// so it should be fast.
     fn is_final(&self, answer: &[u8]) -> bool {
         let _ = answer;
         true
     }
 
-    /// A checksum of the whole state: equal on all replicas at equal log positions.
+    /// Returns a checksum of the whole state, equal on all replicas at the same log index.
     fn digest(&self) -> u64;
 
-    /// Begins a snapshot of the state as it is now; one that was begun before is given up. What is
-    /// applied from here on must not show in it. False if this state machine takes none: then its
-    /// log is kept from the first entry on, and replayed at every start.
+    /// Starts a snapshot of the current state and abandons any snapshot in progress. Entries
+    /// applied later must not appear in it. Must be fast: pin the state or use copy-on-write.
     ///
-    /// Must be quick: pin the state, or copy a part of it before that part is changed.
+    /// Returns `false`, the default, if snapshots are unsupported. The whole log is then retained
+    /// and replayed at every start.
     fn begin_snapshot(&mut self) -> bool {
         false
     }
 
-    /// Appends the next piece of the snapshot begun last, about so many bytes of it and at most 64
-    /// MiB. Whether there is more. Called once per turn, with other calls in between, until there
-    /// is no more.
+    /// Appends the next chunk of the snapshot to `piece`: about `bytes` bytes, and at most 64 MiB.
+    /// Returns whether more chunks follow. Calls are interleaved with `apply` and `read`.
     fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
         let _ = (bytes, piece);
         false
     }
 
-    /// Takes in the next piece of a snapshot, on a state machine that was just made: pieces come as
-    /// they were given, all of them, in order, before anything else. One that fails is dropped, so
-    /// the state that was there before is never half replaced.
+    /// Restores the next chunk of a snapshot into a newly created state machine. All chunks arrive
+    /// unchanged, in order and before any other call. On an error this instance is dropped, so the
+    /// previous state is never partially replaced.
     ///
     /// # Errors
-    /// [`RestoreError`] when the piece is not one of this state machine's.
+    /// [`RestoreError`] if the chunk is invalid.
     fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
         let _ = piece;
-        Err(RestoreError("this state machine takes no snapshots"))
+        Err(RestoreError("this state machine does not support snapshots"))
     }
 
-    /// What was restored is the group's state from now on: the place to publish what others see.
+    /// Called when the restored state becomes the group's state. Publish shared data here.
     fn installed(&mut self) {}
 
-    /// This state machine is wanted no more: frees a part of it that takes well below a
-    /// millisecond. Whether there is more. Called once per turn until there is not, then it is
+    /// Frees part of a retired state machine, in well under a millisecond. Returns whether more
+    /// remains. Called once per loop iteration until it returns `false`; then the instance is
     /// dropped.
     fn free_piece(&mut self) -> bool {
         false
     }
 }
 
-/// Why a snapshot cannot be restored. The state machine is of no further use; the state that was
-/// there before is untouched.
+/// The reason a snapshot could not be restored. The new state machine is discarded, and the
+/// previous state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the snapshot cannot be restored: {0}")]
+#[error("failed to restore the snapshot: {0}")]
 pub struct RestoreError(pub &'static str);
 
-/// The entries of one `apply` call, and the place for their replies.
+/// The entries of one `apply` call, and the buffer for their replies.
 #[derive(Debug)]
 pub struct ApplyBatch<'a> {
     entries: &'a [Entry],
@@ -117,13 +116,13 @@ pub struct ApplyBatch<'a> {
     replies: &'a mut Replies,
 }
 
-/// When the replies of a batch are longer than this, in bytes, they leave before more are made:
-/// replicas make them too, where nobody waits for them.
+/// A batch ends once its replies exceed this many bytes. This also bounds memory on followers,
+/// which produce replies that no client reads.
 const BYTES_MAX: usize = 16 << 20;
-/// Memory kept for the replies to come, in bytes.
+/// Capacity retained between batches, in bytes.
 const BYTES_KEPT: usize = 1 << 20;
 
-/// The replies of one `apply` call, back to back in one buffer that is used again.
+/// The replies of one `apply` call, stored contiguously in a reusable buffer.
 #[derive(Debug, Default)]
 pub struct Replies {
     bytes: Vec<u8>,
@@ -131,14 +130,14 @@ pub struct Replies {
 }
 
 impl Replies {
-    /// Forgets the content and keeps the memory, unless it is a lot.
+    /// Removes all replies and retains up to 1 MiB of capacity.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(BYTES_KEPT);
         self.ends.clear();
     }
 
-    /// The reply to the entry at this place in the batch; empty if the state machine gave none.
+    /// Returns the reply to the entry at position `place` of the batch; empty if there is none.
     #[must_use]
     pub fn reply(&self, place: usize) -> &[u8] {
         let start = match place.checked_sub(1) {
@@ -151,32 +150,33 @@ impl Replies {
 }
 
 impl<'a> ApplyBatch<'a> {
-    /// A batch over these entries, whose replies go to `replies` (cleared first).
+    /// Creates a batch over `entries`. Clears `replies` and collects the replies in it.
     pub fn new(entries: &'a [Entry], replies: &'a mut Replies) -> Self {
         replies.clear();
         Self { entries, next: 0, replies }
     }
 
-    /// How many entries are left.
+    /// Returns the number of entries left.
     #[must_use]
     pub fn remaining(&self) -> usize {
         self.entries.len() - self.next
     }
 
-    /// How many entries were taken: at least one if there were any, as there is always room for
-    /// the first reply.
+    /// Returns the number of entries consumed. The size limit never blocks the first entry.
     pub(crate) fn taken(&self) -> usize {
         self.next
     }
 
-    /// The entries that are left, for a state machine that gains from knowing what comes.
+    /// Returns the remaining commands without consuming them, for prefetching.
     pub fn upcoming(&self) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         self.entries[self.next..].iter().map(|entry| &entry.data)
     }
 
-    /// The next entry, and the buffer to append its reply to. The reply ends when `next_entry` is
-    /// called again. None when all are done, or the replies have become long: then the rest comes
-    /// in another batch.
+    /// Returns the next entry and the buffer to append its reply to. The reply ends at the next
+    /// call.
+    ///
+    /// Returns `None` after the last entry, or once the replies exceed 16 MiB. Remaining entries
+    /// then arrive in another batch.
     pub fn next_entry(&mut self) -> Option<(LogId, &'a Bytes, &mut Vec<u8>)> {
         if self.next > 0 && self.replies.ends.len() < self.next {
             self.replies.ends.push(self.replies.bytes.len());

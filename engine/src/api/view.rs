@@ -1,9 +1,9 @@
-//! What a node knows of the cluster: nodes, groups, leaders. Read by anyone, written by the owning
-//! shard. Nodes and groups come and go rarely: they are behind locks, and the way of a request that
-//! is led here takes none.
+//! A node's view of the cluster: nodes, groups and leaders. Any thread may read it; the owning
+//! shard writes it. Nodes and groups change rarely and are behind locks, which a request to a local
+//! leader never takes.
 //!
-//! Leaders are hints: one atomic word per group, stored by the shard that owns the replica. A stale
-//! hint costs a redirect, never a wrong answer.
+//! Leaders are hints, stored as one atomic word per group. A stale hint causes a redirect, never a
+//! wrong reply.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,14 +16,14 @@ use raft_core::{GroupId, NodeId};
 use crate::telemetry::events::EventBus;
 use crate::telemetry::metrics::ShardMetrics;
 
-/// A node of the cluster and where it is reached.
+/// A cluster node and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeSpec {
-    /// The node.
+    /// The node ID.
     pub id: NodeId,
-    /// Where its peers reach it.
+    /// The address for peer connections.
     pub peer_addr: SocketAddr,
-    /// Where its clients reach it, if it serves any.
+    /// The address for client connections, if the node serves clients.
     pub client_addr: Option<SocketAddr>,
 }
 
@@ -32,31 +32,30 @@ pub struct NodeSpec {
 pub struct GroupSpec {
     /// The group; groups are numbered from 1.
     pub id: GroupId,
-    /// The nodes whose replica votes. Of a group that a node starts with the first one campaigns
-    /// first.
+    /// The voters. In an initial group, the first voter campaigns first.
     pub replicas: Vec<NodeId>,
 }
 
-/// Leader hints of one part of the group numbers.
+/// The leader hints for one chunk of group numbers.
 type Leaders = [AtomicU64; CHUNK];
-/// Group numbers per part.
+/// Group numbers per chunk.
 const CHUNK: usize = 1024;
-/// Parts: the largest group number that can be used is their product.
+/// The number of chunks.
 const CHUNKS: usize = 1024;
 
-/// The largest number that a group may have.
+/// The highest valid group number.
 pub const GROUP_NUMBER_MAX: u64 = (CHUNK * CHUNKS) as u64;
 
-/// The nodes of the cluster, and which of them can be reached.
+/// The cluster's nodes and their connection state.
 #[derive(Debug)]
 struct Nodes {
     specs: Arc<Vec<NodeSpec>>,
     connected: Vec<NodeId>,
-    /// Which version of commands each other node understood when it was met last.
+    /// The command version of each peer, from its last handshake.
     command_versions: BTreeMap<NodeId, u8>,
 }
 
-/// What a node knows of itself and of the cluster.
+/// A node's view of the cluster, and its metrics. Readable from any thread.
 #[derive(Debug)]
 pub struct NodeView {
     node: NodeId,
@@ -64,10 +63,10 @@ pub struct NodeView {
     peer_addr: Option<SocketAddr>,
     nodes: RwLock<Nodes>,
     groups: RwLock<Arc<Vec<GroupSpec>>>,
-    /// By group number, from 1; made as numbers come to be used.
+    /// Indexed by group number, starting at 1. Chunks are allocated on first use.
     leaders: Vec<OnceLock<Box<Leaders>>>,
     shards: Vec<Arc<ShardMetrics>>,
-    /// Clients reach each shard on a port of its own.
+    /// Each shard has its own client port.
     port_per_shard: bool,
     fsync: Option<Duration>,
     started: Instant,
@@ -75,7 +74,7 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    /// A view in which no leader is known yet. `fsync` is the measured time of one durable 4 KiB
+    /// Creates a view with no known leaders. `fsync` is the measured latency of a durable 4 KiB
     /// write.
     #[must_use]
     pub fn new(
@@ -105,70 +104,71 @@ impl NodeView {
         }
     }
 
-    /// The same, if clients reach each shard on a port of its own.
+    /// Sets whether each shard has its own client port.
     #[must_use]
     pub fn with_port_per_shard(self, port_per_shard: bool) -> Self {
         Self { port_per_shard, ..self }
     }
 
-    /// Whether clients reach each shard on a port of its own: the node's for shard 0, and for each
-    /// further one the next.
+    /// Returns whether each shard has its own client port: the node's port plus the shard index.
     #[must_use]
     pub fn has_port_per_shard(&self) -> bool {
         self.port_per_shard
     }
 
-    /// Where events are told and heard.
+    /// The node's event bus.
     pub(crate) fn events(&self) -> &EventBus {
         &self.events
     }
 
-    /// This node.
+    /// Returns the ID of this node.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// The identity of the cluster.
+    /// Returns the cluster ID.
     #[must_use]
     pub fn cluster_id(&self) -> u128 {
         self.cluster_id
     }
 
-    /// Where this node listens for its peers. What the cluster knows may be older.
+    /// Returns the address on which this node listens for peers. The node table may still hold an
+    /// older one.
     #[must_use]
     pub fn peer_addr(&self) -> Option<SocketAddr> {
         self.peer_addr
     }
 
-    /// All nodes, in ascending order of id, as they are now.
+    /// Returns the current nodes, in ascending order of ID.
     #[must_use]
     pub fn nodes(&self) -> Arc<Vec<NodeSpec>> {
         Arc::clone(&read(&self.nodes).specs)
     }
 
-    /// Takes these for the nodes of the cluster (called by shard 0, and by tests).
+    /// Replaces the node list. Called by shard 0 and by tests.
     pub fn note_nodes(&self, nodes: Vec<NodeSpec>) {
         let mut all = write(&self.nodes);
         all.connected.retain(|id| nodes.iter().any(|node| node.id == *id));
         all.specs = Arc::new(nodes);
     }
 
-    /// All groups that are known here, in ascending order of number, as they are now: those with a
-    /// replica here, and those of which others have told.
+    /// Returns the known groups in ascending order of number: those with a local replica and those
+    /// announced by peers.
     #[must_use]
     pub fn groups(&self) -> Arc<Vec<GroupSpec>> {
         Arc::clone(&read(&self.groups))
     }
 
-    /// Looks at the group of a number, whatever its life.
+    /// Calls `look` with the group that has this number, in any generation. Returns `None` if there
+    /// is none.
     pub fn with_group<R>(&self, group: GroupId, look: impl FnOnce(&GroupSpec) -> R) -> Option<R> {
         let groups = read(&self.groups);
         let place = groups.binary_search_by_key(&group.number(), |spec| spec.id.number()).ok()?;
         Some(look(&groups[place]))
     }
 
-    /// Notes the members of a group. Called by the shard that owns its number (and by tests).
+    /// Records the voters of a group. Called by the owning shard and by tests.
     pub fn note_group(&self, new: GroupSpec) {
         let mut groups = write(&self.groups);
         match groups.binary_search_by_key(&new.id.number(), |spec| spec.id.number()) {
@@ -178,7 +178,7 @@ impl NodeView {
         }
     }
 
-    /// Notes that a group is gone, unless its number has a later life already.
+    /// Removes a destroyed group, unless its number already has a later generation.
     pub fn note_gone(&self, group: GroupId) {
         let mut groups = write(&self.groups);
         let found = groups.binary_search_by_key(&group.number(), |spec| spec.id.number());
@@ -187,13 +187,13 @@ impl NodeView {
         }
     }
 
-    /// The node with this id.
+    /// Returns the addresses of a node, if it is in the cluster.
     #[must_use]
     pub fn node_spec(&self, id: NodeId) -> Option<NodeSpec> {
         read(&self.nodes).specs.iter().find(|n| n.id == id).cloned()
     }
 
-    /// The leader of a group, as far as this node knows.
+    /// Returns the last known leader of a group. The hint may be stale.
     #[must_use]
     pub fn leader(&self, group: GroupId) -> Option<NodeId> {
         let (chunk, place) = place(group)?;
@@ -201,7 +201,7 @@ impl NodeView {
         (word != 0).then_some(NodeId(word))
     }
 
-    /// Notes the leader of a group. Called by the shard that owns the replica (and by tests).
+    /// Records the leader of a group. Called by the owning shard and by tests.
     pub fn note_leader(&self, group: GroupId, leader: Option<NodeId>) {
         let Some((chunk, place)) = place(group) else { return };
         if let Some(chunk) = self.leaders.get(chunk) {
@@ -210,14 +210,14 @@ impl NodeView {
         }
     }
 
-    /// Whether a lane to the node is up; true for this node itself.
+    /// Returns whether the peer connection to a node is up. Always true for this node.
     #[must_use]
     pub fn is_connected(&self, id: NodeId) -> bool {
         read(&self.nodes).connected.contains(&id)
     }
 
-    /// Notes whether a lane to the node is up (called by shard 0, whose lane stands for the node,
-    /// and by tests).
+    /// Records whether a node is connected. Called by shard 0, whose connection represents the
+    /// node, and by tests.
     pub fn note_connected(&self, id: NodeId, up: bool) {
         let mut nodes = write(&self.nodes);
         let known = nodes.specs.iter().any(|node| node.id == id);
@@ -227,57 +227,58 @@ impl NodeView {
         }
     }
 
-    /// Notes which version of commands a node understands.
+    /// Records the highest command version that a node supports.
     pub fn note_command_version(&self, id: NodeId, version: u8) {
         write(&self.nodes).command_versions.insert(id, version);
     }
 
-    /// Which version of commands another node understood when it was met last; none if it was not
-    /// met since this one started.
+    /// Returns the command version from a peer's last handshake, or `None` if the peer has not
+    /// connected since this node started.
     #[must_use]
     pub fn command_version(&self, id: NodeId) -> Option<u8> {
         read(&self.nodes).command_versions.get(&id).copied()
     }
 
-    /// The counters of each shard.
+    /// Returns the metrics of each shard.
     #[must_use]
     pub fn shards(&self) -> &[Arc<ShardMetrics>] {
         &self.shards
     }
 
-    /// The shard of this node that owns a group.
+    /// Returns the index of the shard that owns a group.
     #[must_use]
     pub fn shard_of(&self, group: GroupId) -> usize {
         shard_of(group, self.shards.len())
     }
 
-    /// The measured time of one durable 4 KiB write to the data folder; `None` if it was full.
+    /// Returns the latency of a durable 4 KiB write to the data directory, measured at startup, or
+    /// `None` if the disk was full.
     #[must_use]
     pub fn fsync(&self) -> Option<Duration> {
         self.fsync
     }
 
-    /// How long the node has been up.
+    /// Returns the time since the node started.
     #[must_use]
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
 }
 
-/// The shard that owns a group on a node with this many shards: the same on every node, so that
-/// lane `i` joins shard `i` with shard `i`.
+/// Returns the index of the shard that owns a group. It is the same on every node, so shard `i`
+/// only connects to shard `i` of its peers.
 #[must_use]
 pub fn shard_of(group: GroupId, shards: usize) -> usize {
     (group.number() % shards.max(1) as u64) as usize
 }
 
-/// The part and the place in it of a group's leader hint.
+/// Returns the chunk and offset of a group's leader hint.
 fn place(group: GroupId) -> Option<(usize, usize)> {
     let place = usize::try_from(group.number().checked_sub(1)?).ok()?;
     Some((place / CHUNK, place % CHUNK))
 }
 
-/// A thread that panicked with the lock has left it whole: each change is one assignment.
+/// Ignores poisoning: each update is one assignment, so a panic leaves the data consistent.
 fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
     lock.read().unwrap_or_else(PoisonError::into_inner)
 }

@@ -227,7 +227,7 @@ mod tests {
         assert!(matches!(open(&other), Err(StartError::Foreign { .. })));
         let other = EngineConfig { shards: 2, ..config.clone() };
         let error = open(&other).unwrap_err().to_string();
-        assert!(error.contains("a log for each of 1") && error.contains("say 2"), "{error}");
+        assert!(error.contains("with 1 cores") && error.contains("has 2"), "{error}");
         assert_eq!((shards_of(dir.path()), shards_of(&dir.path().join("new"))), (Some(1), None));
         fs::write(dir.path().join(FILE), "scribble").unwrap();
         assert!(open(&config).unwrap_err().to_string().contains("damaged"));

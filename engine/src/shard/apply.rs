@@ -1,4 +1,4 @@
-//! Applying committed entries, in batches per group, and answering who waited for them.
+//! Applies committed entries in per-group batches and replies to their callers.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use super::replica::Replica;
 use super::{Effects, Shard};
 use crate::api::state_machine::ApplyBatch;
 
-/// A write that is timed for longer was lost on the way.
+/// A commit latency sample is abandoned after this time: its write was lost.
 const TIMED_MAX: Duration = Duration::from_secs(10);
 
 impl<S: Storage> Shard<S> {
-    /// [`Shard::apply`], and how long that took.
+    /// Runs [`Shard::apply`] and records its duration.
     pub(super) fn apply_timed(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         if ready.committed_entries.is_empty() {
             return;
@@ -25,14 +25,14 @@ impl<S: Storage> Shard<S> {
         self.metrics.stages.apply.record(io.clock().saturating_sub(begun));
     }
 
-    /// A write was proposed: the time until it is committed is taken, one at a time.
+    /// Starts a commit latency sample for this write, unless one is in progress.
     pub(super) fn time_commit(&mut self, group: GroupId, id: LogId, io: &mut impl Effects) {
         if self.timed.is_none() {
             self.timed = Some((group, id, io.clock()));
         }
     }
 
-    /// A group's entries up to this one are committed.
+    /// Ends the commit latency sample if its write is committed with `last`.
     fn note_commit(&mut self, group: GroupId, last: LogId, io: &mut impl Effects) {
         let Some((of, id, since)) = self.timed else { return };
         let took = io.clock().saturating_sub(since);
@@ -44,7 +44,8 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Applies all committed entries of a poll: they come in parts, those of a group together.
+    /// Applies the committed entries of a poll. They come in parts, and a group's parts are
+    /// adjacent.
     fn apply(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         let mut committed = ready.committed_entries.drain(..).peekable();
         while let Some((group, part)) = committed.next() {
@@ -54,7 +55,7 @@ impl<S: Storage> Shard<S> {
                 self.note_commit(group, last, io);
                 self.apply_part(group, known, io);
                 let bytes = weight(known) as u64;
-                // What nobody looks at any more the group's log may use again.
+                // Releasing the entries lets the group's log reuse their memory.
                 drop(part);
                 self.finish_part(group, last, bytes, io);
             }
@@ -70,7 +71,7 @@ impl<S: Storage> Shard<S> {
             let Entry { id, kind, .. } = run[0];
             match kind {
                 EntryKind::Normal => self.apply_commands(group, run, io),
-                // It concerns the replica alone.
+                // No-op entries do not reach the state machine.
                 EntryKind::NoOp => {}
                 EntryKind::ConfChange => {
                     self.announce_leader(group, None);
@@ -82,9 +83,9 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Everything up to `last` is applied, which took so many more bytes of the log.
+    /// Records that `bytes` more bytes of log, up to `last`, are applied.
     fn finish_part(&mut self, group: GroupId, last: LogId, bytes: u64, io: &mut impl Effects) {
-        // Whoever still waits for a place up to here lost it, to an empty entry for instance.
+        // Writes still pending at or below this index were replaced, for example by a no-op.
         let claimed = self.claim(group, last, io);
         debug_assert!(claimed.is_none(), "an applied entry was claimed twice");
         let is_replaying = |replica: &mut Replica| replica.is_replaying();
@@ -92,15 +93,14 @@ impl<S: Storage> Shard<S> {
         self.note_applied(group, last, bytes);
         self.serve_reads(group, last.index, None, io);
         if self.raft.applied(group, Applied(last.index)).is_err() {
-            tracing::error!(%group, "applied entries of a group that is not here");
+            tracing::error!(%group, "applied entries of an unknown group");
         }
         if was_replaying && !self.replica(group).is_some_and(is_replaying) {
             self.unpark(group, io);
         }
     }
 
-    /// Applies commands to one group. Reads have their turn in between, where they stood when they
-    /// came.
+    /// Applies commands to one group, and serves pending reads at their positions in between.
     fn apply_commands(&mut self, group: GroupId, mut rest: &[Entry], io: &mut impl Effects) {
         let mut replies = std::mem::take(&mut self.replies);
         self.metrics.entries_applied.add(rest.len() as u64);
@@ -118,7 +118,7 @@ impl<S: Storage> Shard<S> {
             if replica.writes.is_empty() {
                 continue;
             }
-            // Most writes are told the same as the one before: they share it.
+            // Consecutive writes usually have equal replies, which share one allocation.
             let mut reply = Bytes::new();
             for (place, entry) in now.iter().enumerate() {
                 if let Some(reply_to) = self.claim(group, entry.id, io) {

@@ -1,7 +1,7 @@
-//! A shard without a ring: the real turn, for whoever makes up the world around it.
+//! The shard without I/O, for simulators.
 //!
-//! The host gives a shard a ring, a log and sockets. A simulator gives it [`ShardIo`] instead
-//! and drives the same code: the same requests, proposals, reads, persistence and apply.
+//! In a node, the host connects a shard to io_uring, the WAL and sockets. A simulator implements
+//! [`ShardIo`] instead and runs the same code for requests, reads, persistence and apply.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -31,17 +31,17 @@ pub use super::snapshot::jobs::{Arrived, SnapshotEvent, SnapshotJob};
 #[doc(no_inline)]
 pub use self::{ControlMessage as Note, ShardIo as Surroundings, SnapshotEvent as SnapshotNews};
 
-/// Where the effects of a turn of a [`BareShard`] go.
+/// The I/O that a [`BareShard`] requests from its driver.
 pub trait ShardIo {
-    /// Sends a message to the same group on another node. May be lost.
+    /// Sends a Raft message to the group's replica on node `to`. It may be lost.
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message);
 
-    /// Says something to another node for all groups at once. May be lost; a newer message of its
-    /// kind takes the place of one that has not left.
+    /// Sends a coalesced heartbeat or its reply. It may be lost, and it replaces an unsent message
+    /// of the same kind.
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage);
 
-    /// Adds one atomic unit to the log. With `restart` the group's log first becomes the empty one
-    /// after that entry, which a snapshot includes.
+    /// Appends one atomic unit to the WAL. With `restart`, the group's log is first reset to start
+    /// after that entry, which a snapshot covers.
     fn persist(
         &mut self,
         group: GroupId,
@@ -50,52 +50,53 @@ pub trait ShardIo {
         entries: &[Entry],
     ) -> Persisted;
 
-    /// Answers the request with this ticket, exactly once.
+    /// Delivers the outcome of the request with this ticket. Called exactly once per request.
     fn reply(&mut self, ticket: u64, outcome: Outcome);
 
-    /// Takes over work on snapshot files.
+    /// Queues a job on snapshot files.
     fn snapshot(&mut self, job: SnapshotJob);
 
-    /// This durable snapshot is now a group's newest: its core is to be told so when it asks.
+    /// Records a group's latest durable snapshot. Its `Storage` must report it from now on.
     fn keep_snapshot(&mut self, group: GroupId, meta: &SnapshotMeta);
 
-    /// The log of a group is wanted no more up to this index.
+    /// Allows the log of a group to be discarded up to and including `through`.
     fn compact(&mut self, group: GroupId, through: Index);
 
-    /// Deletes a group from the log, with all it has there.
+    /// Deletes all data of a group from the WAL.
     fn delete(&mut self, group: GroupId) -> Persisted;
 
-    /// No snapshot of this group is to be told of any more.
+    /// Forgets a group's snapshot. Its `Storage` must no longer report it.
     fn drop_snapshot(&mut self, group: GroupId);
 
-    /// Tells the same shard of another node something: over there it is [`BareShard::noted`]. May
-    /// be lost.
+    /// Sends a control message, to be passed to [`BareShard::noted`] on the same shard of node
+    /// `to`. It may be lost.
     fn note(&mut self, to: NodeId, note: &ControlMessage);
 }
 
-/// The groups of one core without the core: one call per thing that can happen to them.
+/// A shard driven by the caller, with one method per input. Call [`BareShard::turn`] after inputs
+/// to produce their effects.
 pub struct BareShard<S: Storage> {
     shard: Shard<S>,
 }
 
 impl<S: Storage> BareShard<S> {
-    /// The shard of this number, with the limits of these settings and no groups yet.
+    /// Creates shard `index`, without groups and with the limits of `config`.
     #[must_use]
     pub fn new(index: usize, config: &EngineConfig, view: Arc<NodeView>) -> Self {
         Self { shard: Shard::new(index, limits(config), view) }
     }
 
-    /// Lets the groups, which are created after, share heartbeats with other nodes; `incarnation`
-    /// grows with every run of the node.
+    /// Enables coalesced heartbeats for groups created after this call. `incarnation` must increase
+    /// with every restart of the node.
     pub fn share_beats(&mut self, config: &EngineConfig, incarnation: u64) {
         self.shard.coalesce_heartbeats(config, incarnation);
     }
 
-    /// Adds this node's replica of a group, with the settings a node would give it. The replicas
-    /// of the group are those that it began with: its log may know of later members.
+    /// Adds the local replica of a group, configured as on a real node. `group` lists the initial
+    /// voters; the log may hold a later configuration.
     ///
     /// # Errors
-    /// [`StartError::Group`] when its log contradicts itself. State unchanged.
+    /// [`StartError::Group`] if the log is inconsistent. The state is unchanged.
     pub fn create(
         &mut self,
         group: &GroupSpec,
@@ -109,62 +110,63 @@ impl<S: Storage> BareShard<S> {
         Ok(())
     }
 
-    /// Moves time on; deadlines that passed fire.
+    /// Advances Raft time and fires expired timers.
     pub fn advance_to(&mut self, now: Tick) {
         self.shard.advance_to(now);
     }
 
-    /// The time.
+    /// Returns the current Raft time.
     #[must_use]
     pub fn now(&self) -> Tick {
         self.shard.now()
     }
 
-    /// When something is due next, if nothing else happens.
+    /// Returns the time of the next timer.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Tick> {
         self.shard.next_deadline()
     }
 
-    /// A message from the same group on another node.
+    /// Processes a Raft message from a peer.
     pub fn step(&mut self, group: GroupId, from: NodeId, message: Message) {
         self.shard.step(group, from, message);
     }
 
-    /// What another node says for all groups at once.
+    /// Processes a coalesced heartbeat or its reply.
     pub fn step_node(&mut self, from: NodeId, message: NodeMessage) {
         self.shard.step_node(from, message);
     }
 
-    /// A connection to a node stands; `speaks` says whether the node understands beats.
+    /// Reports that a peer has connected. `speaks` is whether it supports coalesced heartbeats.
     pub fn peer_up(&mut self, node: NodeId, speaks: bool) {
         self.shard.peer_up(node, speaks);
     }
 
-    /// A request; its outcome comes with this ticket. A read may overtake writes that have no
-    /// outcome yet.
+    /// Submits a request; [`ShardIo::reply`] receives its outcome with `ticket`. A read may
+    /// overtake writes in flight.
     pub fn request(&mut self, group: GroupId, op: Op, ticket: u64, io: &mut impl ShardIo) {
         let caller = Caller::Handle { key: ticket, follows: false };
         let reply_to = ReplyTo::Shard { shard: 0, caller };
         self.shard.request(Request { group, op, reply_to }, &mut Bridge(io));
     }
 
-    /// Everything up to this mark of the log is durable.
+    /// Reports that the WAL is durable up to position `mark`.
     pub fn durable(&mut self, mark: u64) {
         self.shard.durable(mark);
     }
 
-    /// What became of work on snapshot files.
+    /// Processes the result of a snapshot job.
     pub fn snapshot_news(&mut self, event: SnapshotEvent, io: &mut impl ShardIo) {
         self.shard.snapshot_news(event, &mut Bridge(io));
     }
 
-    /// Makes the state machines of snapshots that arrive with this; without it none is installed.
+    /// Sets the constructor of state machines. Without it, no received snapshot is installed.
     pub fn set_machines(&mut self, machines: Rc<dyn Fn(GroupId) -> Box<dyn StateMachine>>) {
         self.shard.set_machines(machines);
     }
 
-    /// Makes the settings and the logs of replicas that come to be with this; without it none does.
+    /// Sets the constructor of storage for new replicas. Without it, no replica is created at run
+    /// time.
     pub fn set_founder(
         &mut self,
         replica_factory: impl Fn(GroupId, HardState, ConfState) -> S + 'static,
@@ -177,65 +179,66 @@ impl<S: Storage> BareShard<S> {
         self.shard.set_replica_factory(Rc::new(found));
     }
 
-    /// Takes over what the records of an earlier run say, or of a first one what the configuration
-    /// says: the caller creates the replicas of [`Catalogue::origins`], which begin as they say.
+    /// Loads the catalogue at startup. The caller then creates the replicas listed by
+    /// [`Catalogue::origins`].
     pub fn remember(&mut self, catalogue: &Catalogue) {
         self.shard.remember(catalogue);
     }
 
-    /// Another node has said something: a [`ShardIo::note`] of its shard.
+    /// Processes a control message that a peer sent with [`ShardIo::note`].
     pub fn noted(&mut self, from: NodeId, note: ControlMessage, io: &mut impl ShardIo) {
         self.shard.noted(from, note, &mut Bridge(io));
     }
 
-    /// The way to the same shard of a node is up.
+    /// Queues this shard's load and leader announcements for a peer. Call it when the peer
+    /// connects.
     pub fn greet(&mut self, node: NodeId) {
         self.shard.greet(node);
     }
 
-    /// The way to the same shard of a node is down.
+    /// Reports that a peer has disconnected.
     pub fn lost(&mut self, node: NodeId) {
         self.shard.peer_down(node);
     }
 
-    /// One turn: writes all that is due to `io`. True if more is due at once.
+    /// Runs one turn and passes its effects to `io`. Returns whether more work is ready.
     pub fn turn(&mut self, io: &mut impl ShardIo) -> bool {
         self.shard.turn(&mut Bridge(io))
     }
 
-    /// The log has failed for good: whoever waits learns what can be known.
+    /// Stops all replicas after a permanent WAL failure, and fails their pending requests.
     pub fn fail(&mut self, io: &mut impl ShardIo) {
         self.shard.fail(&mut Bridge(io));
     }
 
-    /// Whether the log has failed: nothing is promised any more.
+    /// Returns whether the WAL has failed. A failed shard acknowledges nothing.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.shard.has_failed()
     }
 
-    /// Campaigns for the groups that this node should lead at first and that have no leader.
+    /// Campaigns in the leaderless groups that prefer this node and have a connected quorum.
     pub fn campaign_where_preferred(&mut self, connected: impl Fn(NodeId) -> bool) {
         self.shard.campaign_where_preferred(connected);
     }
 
-    /// The replicas underneath, to look at.
+    /// Returns the Raft replicas, for inspection.
     #[must_use]
     pub fn raft(&self) -> &MultiRaft<S> {
         &self.shard.raft
     }
 
-    /// The replicas underneath, to force elections and transfers.
+    /// Returns the Raft replicas, to force elections and transfers.
     pub fn raft_mut(&mut self) -> &mut MultiRaft<S> {
         &mut self.shard.raft
     }
 
-    /// The state machine of a group, to look at.
+    /// Returns the state machine of a group, for inspection.
     pub fn machine(&mut self, group: GroupId) -> Option<&mut dyn StateMachine> {
         self.shard.replica(group).map(|replica| &mut *replica.machine)
     }
 
-    /// Whether this node's replica of a group has stopped for good.
+    /// Returns whether the local replica of a group has stopped.
     #[must_use]
     pub fn has_stopped(&self, group: GroupId) -> bool {
         self.shard.replicas().any(|replica| replica.id == group && replica.stopped)
@@ -297,7 +300,7 @@ impl<W: ShardIo> Effects for Bridge<'_, W> {
     fn reply(&mut self, to: ReplyTo, outcome: Outcome) {
         match to {
             ReplyTo::Shard { caller: Caller::Handle { key, .. }, .. } => self.0.reply(key, outcome),
-            // No other caller is ever made here.
+            // `BareShard::request` creates no other kind of caller.
             ReplyTo::Shard { .. } => {}
             ReplyTo::Client(reply) => reply.send(outcome),
         }

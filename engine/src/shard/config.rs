@@ -1,4 +1,4 @@
-//! What each part of a node gets of its settings.
+//! Derives the shard and Raft settings from the node configuration.
 
 use std::time::Duration;
 
@@ -7,29 +7,29 @@ use raft_core::GroupId;
 
 use crate::api::config::EngineConfig;
 
-/// Elections that a shard has under way at once.
+/// Maximum concurrent elections per shard.
 const ELECTIONS_MAX: u64 = 256;
 
-/// The limits of a shard, in ticks and numbers.
+/// The limits of a shard, with times in ticks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShardLimits {
     /// How long a request waits for a leader.
     pub(super) leaderless_wait_ticks: u64,
-    /// How long the fate of a proposal is looked for after leadership was lost.
+    /// How long a proposal waits for its outcome after leadership is lost.
     pub(super) outcome_timeout_ticks: u64,
-    /// Requests under way.
+    /// Requests in flight.
     pub(super) requests_max: usize,
     /// Bytes of requests that wait for a leader.
     pub(super) parked_bytes_max: usize,
     /// Bytes that are not durable yet.
     pub(super) log_fill_bytes_max: usize,
-    /// Answers to reads in one turn, in bytes; the one that passes it is still given.
+    /// Bytes of read replies per turn. The reply that crosses the limit is still sent.
     pub(super) answer_bytes_max: usize,
-    /// One unit of the log, in bytes.
+    /// The size of one atomic WAL unit, in bytes.
     pub(super) unit_bytes_max: usize,
-    /// A log longer than this since the last snapshot is due for the next, in bytes.
+    /// Bytes of applied log that trigger a snapshot.
     pub(super) snapshot_log_bytes: u64,
-    /// The newest version of commands that is understood here.
+    /// The highest supported command version.
     pub(super) command_version: u8,
 }
 
@@ -70,23 +70,25 @@ pub(crate) fn beat_config(config: &EngineConfig, incarnation: u64) -> BeatConfig
     }
 }
 
-/// Time that passes for Raft in one turn at most, in ticks: after a stall the frames that wait are
-/// read before their senders are found dead.
+/// Maximum ticks per turn, so that after a stall queued frames are read before their senders time
+/// out.
 const TICKS_PER_TURN_MAX: u64 = 20;
 
-/// The same with leases of so many ticks, or without: none may outlast time that is passed over.
+/// Returns the maximum ticks by which Raft time advances in one turn. `lease_ticks` is 0 without
+/// leases.
 ///
-/// Nor may more pass than that. What a leader said is heard before time moves on, so a follower's
-/// promise to keep still is shorter by what passes then: see `EngineConfig::lease_ticks`.
+/// The step must exceed a lease, so that no lease survives a stall. It must be no larger than that:
+/// messages are processed before time advances, so the step shortens a follower's promise not to
+/// vote. See `EngineConfig::lease_ticks`.
 #[must_use]
 pub const fn ticks_per_turn(lease_ticks: u64) -> u64 {
     if lease_ticks > 0 { lease_ticks + 1 } else { TICKS_PER_TURN_MAX }
 }
 
-/// How long a shard that waits for Raft's time sleeps at most, in ticks: after a longer sleep not
-/// all of it would pass, and a dead leader would be missed late.
+/// Returns the maximum ticks that a shard sleeps while a Raft timer is set. A longer sleep would be
+/// cut to [`ticks_per_turn`], which would delay the detection of a failed leader.
 #[must_use]
 pub const fn ticks_asleep(lease_ticks: u64) -> u64 {
-    // It may wake a little late.
+    // Leave a margin for a late wakeup.
     ticks_per_turn(lease_ticks).div_ceil(2)
 }

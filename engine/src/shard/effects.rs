@@ -1,4 +1,4 @@
-//! What a turn of a shard does to the world around it.
+//! The interface through which a shard performs I/O.
 
 use std::time::Duration;
 
@@ -11,28 +11,28 @@ use super::snapshot::jobs::SnapshotJob;
 use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
 
-/// What the log says to a unit.
+/// The result of a WAL append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Persisted {
-    /// It is durable when the log is durable up to this mark.
+    /// The unit is durable once the WAL is durable up to this position.
     At(u64),
-    /// There is no room at the moment. State unchanged.
+    /// The WAL has no space; retry later. Nothing was appended.
     Later,
-    /// The log has failed for good.
+    /// The WAL has failed permanently.
     Failed,
 }
 
-/// Where the effects of a turn go.
+/// The I/O that a shard requests from its host.
 pub(crate) trait Effects {
-    /// Sends a message to the same group on another node. May be lost.
+    /// Sends a Raft message to the group's replica on node `to`. It may be lost.
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message);
 
-    /// Says something to another node for all groups at once. May be lost; a newer message of its
-    /// kind takes the place of one that has not left.
+    /// Sends a coalesced heartbeat or its reply. It may be lost, and it replaces an unsent message
+    /// of the same kind.
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage);
 
-    /// Adds one atomic unit to the log. With `restart` the group's log first becomes the empty one
-    /// after that entry, which a snapshot includes.
+    /// Appends one atomic unit to the WAL. With `restart`, the group's log is first reset to start
+    /// after that entry, which a snapshot covers.
     fn persist(
         &mut self,
         group: GroupId,
@@ -41,43 +41,41 @@ pub(crate) trait Effects {
         entries: &[Entry],
     ) -> Persisted;
 
-    /// Answers a request, exactly once.
+    /// Delivers the outcome of a request. Called exactly once per request.
     fn reply(&mut self, to: ReplyTo, outcome: Outcome);
 
-    /// How long the shard has run, to time its work; decides nothing. Without a clock it stands
-    /// still.
+    /// Returns the shard's uptime, used only to time its work. Constant without a clock.
     fn clock(&mut self) -> Duration {
         Duration::ZERO
     }
 
-    /// Hands over work on snapshot files.
+    /// Queues a job on snapshot files.
     fn snapshot(&mut self, job: SnapshotJob);
 
-    /// This durable snapshot is now a group's newest: its core is to be told so when it asks.
+    /// Records a group's latest durable snapshot. Its `Storage` must report it from now on.
     fn keep_snapshot(&mut self, group: GroupId, meta: &SnapshotMeta);
 
-    /// The log of a group is wanted no more up to this index.
+    /// Allows the log of a group to be discarded up to and including `through`.
     fn compact(&mut self, group: GroupId, through: Index);
 
-    /// Brings entries that the core could not read into memory; the shard is told by
-    /// [`super::Shard::fetched`]. False when they are there already: those of a log in memory
-    /// always are.
+    /// Starts loading entries that the core could not read; [`super::Shard::fetched`] reports
+    /// completion. Returns false if they are already in memory.
     fn fetch(&mut self, _group: GroupId, _from: Index, _to: Index) -> bool {
         false
     }
 
-    /// The same for a follower that is behind: it can wait while others need the disk.
+    /// Like `fetch`, at low priority, for a lagging follower.
     fn fetch_for_follower(&mut self, group: GroupId, from: Index, to: Index) -> bool {
         self.fetch(group, from, to)
     }
 
-    /// Deletes a group from the log, with all it has there.
+    /// Deletes all data of a group from the WAL.
     fn delete(&mut self, group: GroupId) -> Persisted;
 
-    /// No snapshot of this group is to be told of any more.
+    /// Forgets a group's snapshot. Its `Storage` must no longer report it.
     fn drop_snapshot(&mut self, group: GroupId);
 
-    /// Tells the same shard of another node something. May be lost; false if there is no room now,
-    /// and it is to be tried again.
+    /// Sends a control message to the same shard of a peer. It may be lost. Returns false if the
+    /// queue is full and the caller should retry.
     fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool;
 }

@@ -1,10 +1,10 @@
-//! One shard: the groups of one core, their state machines and the requests that wait for them.
+//! A shard: the Raft groups of one core, their state machines and their pending requests.
 //!
-//! Pure: it is told the time, fed with messages, requests and durability, and writes its effects to
-//! an [`Effects`]. The host gives it a ring; the simulator gives it a made-up world.
+//! This layer performs no I/O. Its inputs are time, messages, requests and WAL progress, and its
+//! outputs go to an [`Effects`], backed by io_uring in the host or by a simulator.
 //!
-//! A turn: ask for reads, then until nothing moves: send, persist, apply, look at events, answer
-//! reads.
+//! A *turn* ([`Shard::turn`]) requests read indexes, then repeatedly polls Raft to send, persist,
+//! apply, handle events and serve reads.
 
 mod apply;
 pub mod bare;
@@ -53,11 +53,10 @@ use crate::api::state_machine::{Replies, StateMachine};
 use crate::api::view::NodeView;
 use crate::telemetry::metrics::ShardMetrics;
 
-/// Polls of the raft per turn: applying releases reads, reads may come from applying; no more than
-/// this.
+/// Maximum Raft polls per turn. One poll can make more work ready: applying releases reads.
 const POLLS_PER_TURN: usize = 4;
 
-/// Preferred groups that campaign as soon as they can.
+/// Maximum preferred groups that campaign immediately.
 const CAMPAIGNS_AT_ONCE: usize = 64;
 
 /// The groups of one core.
@@ -66,38 +65,38 @@ pub(crate) struct Shard<S: Storage> {
     node: NodeId,
     raft: MultiRaft<S>,
     ready: MultiReady,
-    /// By group number divided by the number of shards.
+    /// Indexed by group number divided by the shard count.
     replicas: Vec<Option<Replica>>,
     shards: u64,
     limits: ShardLimits,
     now: Tick,
     requests: usize,
     next_read: u64,
-    /// Bytes of answers to reads in this turn.
+    /// Bytes of read replies in this turn.
     answer_bytes: usize,
-    /// Where a state machine writes the answer to a query.
+    /// A reusable buffer for read replies.
     answer_scratch: Vec<u8>,
-    /// Groups with reads that came in this turn.
+    /// Groups that received reads in this turn.
     reads_open: Vec<GroupId>,
-    /// Until when requests of a group are parked.
+    /// The deadlines of parked requests.
     parked: BTreeSet<(Tick, GroupId)>,
     /// Bytes of all parked requests.
     parked_bytes: usize,
-    /// Until when the fate of a group's writes up to a term is looked for, in order of time.
+    /// Deadlines, in time order, at which a group's pending writes up to a term become `Uncertain`.
     outcome_deadlines: VecDeque<(Tick, GroupId, raft_core::Term)>,
     persistence: Persistence,
     replays: Replays,
     snapshots: Snapshots,
     membership: Membership<S>,
     balance: Balance,
-    /// A write of which the time until it is committed is taken, and since when.
+    /// The write sampled for commit latency, and its start time.
     timed: Option<(GroupId, LogId, Duration)>,
-    /// Groups led here.
+    /// The number of groups that this shard leads.
     led: u64,
     view: Arc<NodeView>,
     metrics: Arc<ShardMetrics>,
     replies: Replies,
-    /// The log has failed: nothing is promised any more.
+    /// The WAL has failed, so nothing more is acknowledged.
     failed: bool,
 }
 
@@ -126,7 +125,7 @@ impl<S: Storage> Shard<S> {
             replays: Replays::default(),
             snapshots: Snapshots::new(limits.snapshot_log_bytes),
             membership: Membership::new(),
-            // Twice the time a fate is looked for is the time of an election.
+            // Half the outcome timeout is one election timeout.
             balance: Balance::new(limits.outcome_timeout_ticks / 2),
             timed: None,
             led: 0,
@@ -155,7 +154,7 @@ impl<S: Storage> Shard<S> {
         })?;
         self.add(group, members.first() == Some(&self.node), applied, machine);
         if !self.apply_mark(group) {
-            tracing::error!(%group, "the replica does not run: it contradicts its group");
+            tracing::error!(%group, "replica not started: log conflicts with committed entries");
             self.note_fault(group);
             if let Some(replica) = self.replica(group) {
                 replica.stopped = true;
@@ -195,13 +194,13 @@ impl<S: Storage> Shard<S> {
         self.metrics.groups.add(1);
     }
 
-    /// This node's replica of a group, if it lives on this shard.
+    /// Returns the replica of a group, if this shard has one.
     pub(crate) fn replica(&mut self, group: GroupId) -> Option<&mut Replica> {
         let place = usize::try_from(group.number() / self.shards).ok()?;
         self.replicas.get_mut(place)?.as_mut().filter(|r| r.id == group)
     }
 
-    /// Who votes in a group as of the newest configuration here; nobody if none is known.
+    /// Returns the voters of the latest local configuration; empty if there is none.
     pub(crate) fn voters(&self, group: GroupId) -> &[NodeId] {
         self.raft.replica(group).map_or(&[], |core| &core.conf().voters)
     }
@@ -231,7 +230,7 @@ impl<S: Storage> Shard<S> {
         self.requests
     }
 
-    /// Moves time on; deadlines that passed fire.
+    /// Advances Raft time and fires expired timers.
     pub(crate) fn advance_to(&mut self, now: Tick) {
         if now > self.now {
             self.now = now;
@@ -239,7 +238,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// When something is due next, if nothing else happens.
+    /// Returns the time of the next timer.
     pub(crate) fn next_deadline(&self) -> Option<Tick> {
         let parked = self.parked.first().map(|(at, _)| *at);
         let outcome_deadlines = self.outcome_deadlines.front().map(|(at, _, _)| *at);
@@ -251,8 +250,8 @@ impl<S: Storage> Shard<S> {
             .min()
     }
 
-    /// Installs the snapshots that the cores want. A replica whose snapshot is not here stops: what
-    /// belongs to it is not persisted without it, and the core never hears that it was.
+    /// Installs the snapshots that the cores accepted. If one is not staged, its replica stops: the
+    /// state that depends on it is neither persisted nor reported as persisted.
     fn install_snapshots(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, snapshot) in ready.snapshots.drain(..) {
             if self.install_snapshot(group, &snapshot, io) {
@@ -260,9 +259,9 @@ impl<S: Storage> Shard<S> {
                 continue;
             }
             let last = snapshot.last;
-            tracing::error!(%group, %last, "the replica stops: a snapshot is not here");
+            tracing::error!(%group, %last, "replica stopped: the snapshot to install is missing");
             if self.raft.stop(group).is_err() {
-                tracing::error!(%group, "a snapshot for a group that is not here");
+                tracing::error!(%group, "cannot install a snapshot for an unknown group");
             }
             self.note_fault(group);
             self.stop_replica(group, io);
@@ -271,9 +270,8 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Campaigns for the groups that this node should lead at first and that have no leader, now
-    /// that a quorum of each can be reached. Nobody who hears a leader grants a pre-vote: it cannot
-    /// disturb.
+    /// Campaigns in the leaderless groups that prefer this node and have a connected quorum. This
+    /// cannot disrupt a leader, because its followers reject the pre-vote.
     pub(crate) fn campaign_where_preferred(&mut self, connected: impl Fn(NodeId) -> bool) {
         let quorum_up = |r: &Replica| {
             let voters = self.voters(r.id);
@@ -284,18 +282,18 @@ impl<S: Storage> Shard<S> {
             .filter(|r| r.preferred && r.leader.is_none() && !r.stopped && quorum_up(r))
             .map(|r| r.id)
             .collect();
-        // The groups were just found here; they cannot be unknown.
+        // These calls cannot fail: the groups exist.
         for (place, group) in wanted.into_iter().enumerate() {
             if place < CAMPAIGNS_AT_ONCE {
                 let _ = self.raft.campaign(group);
             } else {
-                // When it is their turn: the rest of a herd would only be in each other's way.
+                // Schedule the rest, to avoid a thundering herd of elections.
                 let _ = self.raft.campaign_at(group, Tick(self.now.0 + 1));
             }
         }
     }
 
-    /// One turn: writes all that is due to `io`. True if more is due at once.
+    /// Runs one turn and passes its effects to `io`. Returns whether more work is ready.
     pub(crate) fn turn(&mut self, io: &mut impl Effects) -> bool {
         if self.failed {
             return false;
@@ -351,24 +349,24 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// This node led a group, or did not, and leads it now, or does not.
+    /// Updates the leader count, given whether this node led a group before and leads it now.
     fn count_led(&mut self, before: bool, now: bool) {
         self.led = self.led + u64::from(now) - u64::from(before);
         self.metrics.groups_led.set(self.led);
     }
 
-    /// Gives a request its outcome.
+    /// Completes a request.
     pub(crate) fn reply(&mut self, to: ReplyTo, outcome: Outcome, io: &mut impl Effects) {
         self.requests = self.requests.saturating_sub(1);
         io.reply(to, outcome);
     }
 
-    /// A request for a group of this shard.
+    /// Accepts a request for a group of this shard.
     pub(crate) fn request(&mut self, request: Request, io: &mut impl Effects) {
         self.metrics.requests.add(1);
         self.requests += 1;
-        // Writes may wait for as long as a quorum has no room for them. Reads go on, and so does
-        // the operator who makes room.
+        // Writes can stay pending for as long as a quorum has full disks. Reads must continue, and
+        // so must the administrative operations that free space.
         let requests_max = match request.op {
             Op::Write(_) => self.limits.requests_max,
             Op::Read(_) | Op::ReadHere(_) => 2 * self.limits.requests_max,

@@ -5,7 +5,7 @@ use raft_core::{GroupId, Message, NodeId, NodeMessage, SnapshotStatus, Storage, 
 use super::Shard;
 
 impl<S: Storage> Shard<S> {
-    /// A message from the same group on another node.
+    /// Processes a Raft message from a peer.
     pub(crate) fn step(&mut self, group: GroupId, from: NodeId, message: Message) {
         self.metrics.messages_received.add(1);
         if self.replica(group).is_none() {
@@ -15,7 +15,7 @@ impl<S: Storage> Shard<S> {
             self.check_membership(group, from);
         }
         if let Some(replica) = self.replica(group).filter(|r| r.stopped) {
-            // It takes no part any more, but it can say where to go.
+            // A stopped replica only tracks the leader, for redirects and repair.
             if matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_)) {
                 replica.leader = Some(from);
                 self.view.note_leader(group, Some(from));
@@ -24,23 +24,24 @@ impl<S: Storage> Shard<S> {
             return;
         }
         if matches!(message, Message::InstallSnapshot(_)) {
-            // Only with its content, which comes another way and makes the message itself.
+            // Snapshots arrive as chunks, and this message is rebuilt locally from the complete
+            // file.
             self.metrics.peers_refused.add(1);
-            return tracing::debug!(%group, %from, "a snapshot without its content is refused");
+            return tracing::debug!(%group, %from, "rejected InstallSnapshot without snapshot data");
         }
         if self.persistence.bytes() > 2 * self.limits.log_fill_bytes_max
             && matches!(&message, Message::AppendEntries(m) if !m.entries.is_empty())
         {
-            // The disk cannot keep up: the leader sends them again when it hears from here next.
+            // The disk is behind. The leader resends the entries after this node's next reply.
             return self.metrics.entries_deferred.add(1);
         }
         if let Err(error) = self.raft.step(group, from, message) {
             self.metrics.peers_refused.add(1);
-            tracing::debug!(%group, %from, %error, "message refused");
+            tracing::debug!(%group, %from, %error, "Raft message rejected");
         }
     }
 
-    /// What another node says for all groups at once.
+    /// Processes a coalesced heartbeat or its reply.
     pub(crate) fn step_node(&mut self, from: NodeId, message: NodeMessage) {
         self.metrics.beats_received.add(1);
         self.raft.step_node(from, message);
@@ -69,13 +70,13 @@ impl<S: Storage> Shard<S> {
         let _ = self.raft.snapshot_status(group, node, status);
     }
 
-    /// Whether a group has a replica here that takes snapshots. Members change, and this replica
-    /// may not know of it: any node of the cluster may lead.
+    /// Whether the local replica accepts snapshots. The sender is not checked: the local
+    /// configuration may be stale, so any node may be the leader.
     pub(crate) fn takes_snapshots(&mut self, group: GroupId) -> bool {
         self.replica(group).is_some_and(|r| !r.stopped) || self.needs_snapshot(group)
     }
 
-    /// Whether a term of a group is over, as far as this node knows: then its leader is none.
+    /// Whether the local replica has seen a term later than `term`.
     pub(crate) fn is_stale_term(&self, group: GroupId, term: Term) -> bool {
         self.raft.status(group).is_some_and(|status| status.hard.term > term)
     }

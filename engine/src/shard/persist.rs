@@ -1,8 +1,8 @@
-//! What goes to the log, in order, and what happens when it is durable.
+//! Orders WAL appends and tracks their durability.
 //!
-//! A full disk is no failure: units wait here, in order, until the log takes them again. Their
-//! receipts wait with them, so nothing that depends on them leaves; heartbeats and reads go on.
-//! Records and deletions go before them: they make room.
+//! A full disk is not a failure: units queue here, in order, until the WAL has space. Their
+//! receipts wait too, so no dependent message is sent, while heartbeats and reads continue.
+//! Catalogue records and deletions go first, because they free space.
 
 use std::collections::VecDeque;
 use std::slice;
@@ -16,23 +16,23 @@ use super::membership::catalogue::CATALOGUE;
 use super::{Effects, Shard};
 use crate::telemetry::events::Event;
 
-/// One unit of the log at most, in bytes. Larger runs of entries become several units: a prefix of
-/// them is as good a log as any.
+/// Maximum size of an atomic WAL unit, in bytes. Longer runs of entries are split, which is safe
+/// because any prefix is a valid log.
 const UNIT_BYTES_MAX: usize = 1 << 20;
-/// What an entry takes beside its payload, in bytes, rounded up.
+/// Bytes per entry in addition to the payload, rounded up.
 pub(crate) const ENTRY_OVERHEAD: usize = 64;
 
-/// One unit at most, in a log of such segments: it must fit into the room of any of them.
+/// Returns a maximum unit size that fits into any segment of this size.
 pub(crate) fn unit_bytes_max(segment_bytes: u64) -> usize {
     UNIT_BYTES_MAX.min(segment_bytes as usize / 2)
 }
 
-/// What entries take in the log, in bytes.
+/// Estimates the WAL size of `entries`, in bytes.
 pub(crate) fn weight(entries: &[Entry]) -> usize {
     entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum()
 }
 
-/// How many of the entries go into a unit of so many bytes; the first does in any case.
+/// Returns how many entries fit into `bytes_max`. The first entry always fits.
 fn fitting(entries: &[Entry], bytes_max: usize) -> usize {
     let mut bytes = 0;
     let overflows = |entry| {
@@ -42,12 +42,12 @@ fn fitting(entries: &[Entry], bytes_max: usize) -> usize {
     entries.iter().position(overflows).map_or(entries.len(), |place| place.max(1))
 }
 
-/// Ticks between tries while the log takes nothing.
+/// Ticks between retries while the WAL has no space.
 const RETRY_TICKS: u64 = 10;
-/// Ticks after which a log that takes nothing has a full disk.
+/// Ticks without WAL space after which the disk counts as full.
 const FULL_TICKS: u64 = 5 * RETRY_TICKS;
 
-/// A unit that waits for room, and how many batches are complete with it.
+/// A unit waiting for WAL space. `batches` counts the batches that it completes.
 #[derive(Debug)]
 struct Unit {
     group: GroupId,
@@ -57,70 +57,70 @@ struct Unit {
     batches: usize,
 }
 
-/// What the log takes before any unit that waits.
+/// A WAL operation that takes priority over waiting units.
 #[derive(Debug)]
 enum Step {
     Record(HardState, Entry),
     Delete(GroupId),
 }
 
-/// A batch on its way to the log.
+/// A batch that is not durable yet.
 #[derive(Debug)]
 struct Batch {
-    /// The mark at which it is durable; none yet while a unit of it waits for room.
+    /// The WAL position of its end; `None` while one of its units waits for space.
     at: Option<u64>,
     receipt: Receipt,
-    /// Its payload.
+    /// Its size in bytes.
     bytes: usize,
 }
 
-/// Batches and records on their way to the log.
+/// The batches and catalogue records that are not durable yet.
 #[derive(Debug, Default)]
 pub(crate) struct Persistence {
     in_flight: VecDeque<Batch>,
-    /// The payload of these batches, in bytes.
+    /// The total size of `in_flight`, in bytes.
     bytes: usize,
-    /// The mark at which each record is durable, none yet while it waits for room, and what is to
-    /// be done then.
+    /// The WAL position of each record (`None` while it waits for space), and the actions to run
+    /// once it is durable.
     records: VecDeque<(Option<u64>, Vec<Ack>)>,
-    /// In order: a group without a log and without a tombstone would begin anew.
+    /// Kept in order: a group whose log was deleted before its tombstone would restart empty.
     steps: VecDeque<Step>,
-    /// Since when there is no room, as was told.
+    /// When the lack of space was reported.
     stuck_since: Option<Tick>,
     backlog: VecDeque<Unit>,
-    /// Logs that give way to a snapshot with the batch that comes next, in ascending order.
+    /// Logs to reset to a snapshot in the next batch, in ascending order of group.
     restarts: VecDeque<(GroupId, LogId)>,
 }
 
 impl Persistence {
-    /// The log of a group begins anew after this entry, with the batch that is persisted next.
+    /// Makes the next batch reset the group's log to start after `after`.
     pub(crate) fn restart(&mut self, group: GroupId, after: LogId) {
         self.restarts.push_back((group, after));
     }
 
-    /// After which entry the log of this group, which is next in order, begins anew, if it does.
+    /// Takes the pending reset of `group`, if any. Call it in ascending order of group.
     fn take_restart(&mut self, group: GroupId) -> Option<LogId> {
         let (_, after) = *self.restarts.front().filter(|(next, _)| *next == group)?;
         self.restarts.pop_front();
         Some(after)
     }
 
-    /// Whether the log takes nothing at the moment: then no write is let in.
+    /// Whether appends are waiting for WAL space. New writes are refused meanwhile.
     pub(super) fn is_stuck(&self) -> bool {
         !self.backlog.is_empty() || !self.steps.is_empty()
     }
 
-    /// Whether that has lasted: a log may also wait a moment for its next segment.
+    /// Whether the wait is too long to be just the allocation of the next segment.
     pub(crate) fn is_full(&self, now: Tick) -> bool {
         self.stuck_since.is_some_and(|since| now.0 >= since.0 + FULL_TICKS)
     }
 
-    /// Payload on its way to the disk, in bytes.
+    /// Returns the bytes that are not durable yet.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether nothing is on its way.
+    /// Whether everything is durable.
     #[cfg(test)]
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && self.records.is_empty()
@@ -130,7 +130,7 @@ impl Persistence {
         self.is_stuck().then_some(Tick(now.0 + RETRY_TICKS))
     }
 
-    /// Adds one unit. False if the log has failed.
+    /// Appends or queues a unit. Returns false if the WAL has failed.
     fn add(
         &mut self,
         group: GroupId,
@@ -155,7 +155,7 @@ impl Persistence {
         true
     }
 
-    /// Adds a record. False if the log has failed.
+    /// Appends or queues a catalogue record. Returns false if the WAL has failed.
     pub(super) fn append_record(
         &mut self,
         hard_state: HardState,
@@ -168,13 +168,13 @@ impl Persistence {
         self.take_steps(io)
     }
 
-    /// Deletes a group from the log. False if the log has failed.
+    /// Deletes a group from the WAL. Returns false if the WAL has failed.
     pub(crate) fn delete(&mut self, group: GroupId, io: &mut impl Effects) -> bool {
         self.steps.push_back(Step::Delete(group));
         self.take_steps(io)
     }
 
-    /// Offers the log records and deletions. False if it has failed.
+    /// Appends queued records and deletions. Returns false if the WAL has failed.
     fn take_steps(&mut self, io: &mut impl Effects) -> bool {
         while let Some(step) = self.steps.front() {
             let taken = match step {
@@ -197,8 +197,8 @@ impl Persistence {
         true
     }
 
-    /// What waits of a group that was deleted is not written any more. Batches that waited for
-    /// nothing else are complete with this mark.
+    /// Discards the queued units of a deleted group. Batches that waited only for them complete at
+    /// `mark`.
     fn give_up(&mut self, group: GroupId, mark: u64) {
         let mut complete = 0;
         let mut kept: VecDeque<Unit> = VecDeque::with_capacity(self.backlog.len());
@@ -214,13 +214,13 @@ impl Persistence {
         self.complete(complete, mark);
     }
 
-    /// The log took all of the oldest batches that waited for room, up to this mark.
+    /// Assigns position `mark` to the oldest `batches` batches that waited for space.
     fn complete(&mut self, batches: usize, mark: u64) {
         let waiting = self.in_flight.iter_mut().filter(|batch| batch.at.is_none());
         waiting.take(batches).for_each(|batch| batch.at = Some(mark));
     }
 
-    /// Does this when every record that was added before is durable; gives it back if all are.
+    /// Defers `ack` until all earlier records are durable, or returns it if they already are.
     pub(super) fn behind_records(&mut self, ack: Ack) -> Option<Ack> {
         match self.records.back_mut() {
             Some((_, acks)) => acks.push(ack),
@@ -229,19 +229,19 @@ impl Persistence {
         None
     }
 
-    /// What waits for a record to become durable.
+    /// Returns the actions that wait for a record to become durable.
     pub(super) fn acks(&self) -> impl Iterator<Item = &Ack> {
         self.records.iter().flat_map(|(_, acks)| acks)
     }
 
-    /// What waited for a record to become durable.
+    /// Takes the actions that wait for a record to become durable.
     pub(super) fn take_acks(&mut self) -> impl Iterator<Item = Ack> {
         std::mem::take(&mut self.records).into_iter().flat_map(|(_, acks)| acks)
     }
 }
 
 impl<S: Storage> Shard<S> {
-    /// Everything up to this mark of the log is durable.
+    /// Reports that the WAL is durable up to position `mark`.
     pub(crate) fn durable(&mut self, mark: u64) {
         let is_durable = |at: Option<u64>| at.is_some_and(|at| at <= mark);
         let log = &mut self.persistence;
@@ -258,12 +258,13 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Hands everything to persist to the log, as atomic units. False if the log has failed.
+    /// Appends the state in `ready` to the WAL as atomic units. Returns false if the WAL has
+    /// failed.
     pub(super) fn persist(&mut self, ready: &mut MultiReady, io: &mut impl Effects) -> bool {
         let Some(receipt) = ready.receipt.take() else { return true };
         let unit_bytes_max = self.limits.unit_bytes_max;
         let log = &mut self.persistence;
-        // What nothing is added for is durable with what was added before.
+        // A batch that appends nothing is durable with the previous batch.
         let mut mark = log.in_flight.back().and_then(|batch| batch.at).unwrap_or(0);
         let mut states = ready.hard_states.drain(..).peekable();
         let mut entries = ready.entries_to_persist.drain(..).peekable();
@@ -280,7 +281,7 @@ impl<S: Storage> Shard<S> {
             };
             let mut restart = log.take_restart(group);
             let mut state = states.next_if(|(g, _)| *g == group).map(|(_, state)| state);
-            // Further parts of the group come with the next rounds, in units of their own.
+            // Later iterations append the group's other parts as separate units.
             let part = entries.next_if(|(g, _)| *g == group).unwrap_or_default().1;
             bytes_in_all += weight(&part);
             let mut rest = &part[..];
@@ -307,7 +308,7 @@ impl<S: Storage> Shard<S> {
         true
     }
 
-    /// Says when the log has no room, and when it has again.
+    /// Reports when the WAL runs out of space and when it recovers.
     pub(super) fn report_disk_space(&mut self) {
         let stuck = self.persistence.is_stuck();
         if self.persistence.stuck_since.is_some() == stuck {
@@ -317,11 +318,11 @@ impl<S: Storage> Shard<S> {
         let shard = self.index;
         let event = if stuck { Event::DiskFull { shard } } else { Event::DiskHasRoom { shard } };
         self.metrics.disk_full.set(u64::from(stuck));
-        tracing::warn!(shard, full = stuck, "the disk under the log");
+        tracing::warn!(shard, full = stuck, "WAL disk-full state changed");
         self.view.events().publish(event);
     }
 
-    /// Offers the log what it had no room for. False if it has failed.
+    /// Retries the appends that waited for space. Returns false if the WAL has failed.
     pub(super) fn persist_backlog(&mut self, io: &mut impl Effects) -> bool {
         let log = &mut self.persistence;
         if !log.take_steps(io) {

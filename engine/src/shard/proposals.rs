@@ -1,9 +1,8 @@
-//! Requests on their way into a group, and the fate of writes (who leads, who waits, who gave up).
+//! Routes requests and tracks the outcomes of writes.
 //!
-//! A write whose entry is in a log is answered with the truth when its fate is learned: its own
-//! entry was applied, or **another entry was committed at its place**. That its entry was cut off
-//! here proves nothing: another replica may still hold it and be elected. What cannot be learned in
-//! time is `Uncertain`.
+//! A proposed write has a definite outcome once its entry is applied, or **another entry is
+//! committed at its index**. Local truncation proves nothing: another replica may still hold the
+//! entry and be elected. A write whose outcome is not known in time fails with `Uncertain`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,14 +14,14 @@ use super::{Effects, Shard};
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 
-/// Until when a proposer that was refused for too many uncommitted bytes should wait.
+/// The retry delay for a request refused because of a byte limit.
 const BUSY_RETRY: Duration = Duration::from_millis(5);
-/// The same while the disk is full.
+/// The retry delay while the disk is full.
 const LOG_RETRY: Duration = Duration::from_millis(100);
 
 impl<S: Storage> Shard<S> {
-    /// Brings a request to the leader, if that is here; refuses it if it is elsewhere; lets it wait
-    /// if there is none, at most until `until` if it has waited before.
+    /// Submits a request if this node leads, redirects it if another node does, and parks it
+    /// otherwise. `until` is the deadline of a request that was parked before.
     pub(super) fn route(
         &mut self,
         group: GroupId,
@@ -55,13 +54,13 @@ impl<S: Storage> Shard<S> {
         }
         match (leading, leader) {
             (true, _) if replica.is_replaying() => self.park(group, op, to, until, io),
-            // What its caller wrote before may wait there.
+            // Preserve order: an earlier write of this caller may be parked.
             (true, _) if !replica.parked.is_empty() && to.follows_writes() => {
                 self.park(group, op, to, until, io);
             }
             (true, _) => self.submit(group, op, to, until, io),
-            // A leader that cannot be reached is about to be replaced: better to wait than to send
-            // the client to a dead node.
+            // An unreachable leader is about to be replaced, so park the request rather than
+            // redirect the client to it.
             (false, Some(leader)) if leader != node && self.view.is_connected(leader) => {
                 self.reply(to, Err(RequestError::NotLeader { leader }), io);
             }
@@ -93,7 +92,7 @@ impl<S: Storage> Shard<S> {
                     self.reads_open.push(group);
                 }
             }
-            // Neither comes this way.
+            // Unreachable: both are handled before this point.
             Op::Admin(_) | Op::ReadHere(_) => self.refuse(to, BUSY_RETRY, io),
             Op::Write(_) if self.persistence.is_stuck() => self.refuse(to, LOG_RETRY, io),
             Op::Write(_) if self.persistence.bytes() > self.limits.log_fill_bytes_max => {
@@ -108,11 +107,11 @@ impl<S: Storage> Shard<S> {
                     self.reply(to, Err(RequestError::UnknownGroup(group)), io);
                 }
                 Err(multi_raft::ProposeError::Refused(refused)) => match refused {
-                    // Leadership was lost in this very turn: the event that says so is on its way.
+                    // Leadership was lost in this turn, and the event is not processed yet.
                     ProposeError::NotLeader { leader: Some(leader) } if leader != self.node => {
                         self.reply(to, Err(RequestError::NotLeader { leader }), io);
                     }
-                    // A transfer ends soon, one way or the other.
+                    // A transfer soon completes or aborts.
                     ProposeError::NotLeader { .. } | ProposeError::Transferring { .. } => {
                         self.park(group, Op::Write(data), to, until, io);
                     }
@@ -129,13 +128,13 @@ impl<S: Storage> Shard<S> {
         self.reply(to, Err(RequestError::Busy { retry_after }), io);
     }
 
-    /// The write is in the log: its caller waits for what becomes of it.
+    /// Registers the caller of a proposed entry.
     pub(super) fn await_outcome(&mut self, group: GroupId, id: LogId, reply_to: ReplyTo) {
         self.metrics.proposals.add(1);
         let Some(replica) = self.replica(group) else { return };
         replica.newest = id;
-        // Nearly always the last place; not after leading, losing leadership with a shortened log,
-        // and leading again.
+        // The write goes last, unless this node lost leadership, had its log truncated and was
+        // elected again.
         let key = |id: LogId| (id.index, id.term);
         let is_before = |write: &WaitingWrite| key(write.id) < key(id);
         if replica.writes.back().is_none_or(is_before) {
@@ -145,7 +144,7 @@ impl<S: Storage> Shard<S> {
         replica.writes.insert(place, WaitingWrite { id, reply_to });
     }
 
-    /// Lets a request wait for a leader, or until the leader has replayed its log.
+    /// Parks a request until a leader is known and has replayed its log.
     pub(super) fn park(
         &mut self,
         group: GroupId,
@@ -165,7 +164,7 @@ impl<S: Storage> Shard<S> {
         self.parked.insert((until, group));
     }
 
-    /// A leader is known and has replayed its log: the requests that waited for that go on.
+    /// Routes the parked requests of a group again.
     pub(super) fn unpark(&mut self, group: GroupId, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         for parked in std::mem::take(&mut replica.parked) {
@@ -174,7 +173,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Answers what has waited long enough.
+    /// Fails the parked requests and pending writes that have timed out.
     pub(super) fn expire(&mut self, io: &mut impl Effects) {
         while let Some((at, group)) = self.parked.first().copied() {
             if at > self.now {
@@ -206,7 +205,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// The fate of the writes up to `term` could not be learned in time.
+    /// Fails the pending writes of terms up to `term` with `Uncertain`.
     fn give_up(&mut self, group: GroupId, term: raft_core::Term, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         let writes = std::mem::take(&mut replica.writes);
@@ -218,7 +217,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Whether the entry of this write was committed cannot be told any more.
+    /// Fails a write whose outcome can no longer be determined.
     pub(super) fn reply_uncertain(&mut self, group: GroupId, id: LogId, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         let place = replica.writes.iter().position(|w| w.id == id);
@@ -227,8 +226,8 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// The caller of the entry that was just applied, if one waits; callers of entries that lost
-    /// their place to it are told so: theirs is certainly not applied, now or later.
+    /// Returns the caller of the applied entry, if any. Fails the other pending writes up to its
+    /// index: their entries were replaced and can never be applied.
     pub(super) fn claim(
         &mut self,
         group: GroupId,

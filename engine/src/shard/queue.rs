@@ -1,21 +1,20 @@
-//! A queue that costs a replica next to nothing while it is empty: most replicas have nobody
-//! waiting.
+//! A queue that takes one word until it is used. Most replicas have no pending requests.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 
-/// A queue that takes a place of its own when something comes to wait in it.
+/// A lazily allocated `VecDeque`.
 #[derive(Debug)]
 #[expect(clippy::box_collection, reason = "the box is what keeps an empty queue small")]
 pub(crate) struct Queue<T>(Option<Box<VecDeque<T>>>);
 
 impl<T> Queue<T> {
-    /// The first item and the right to change it.
+    /// Returns the first item, without allocating.
     pub(super) fn front_mut(&mut self) -> Option<&mut T> {
         self.0.as_mut()?.front_mut()
     }
 
-    /// Takes the first item.
+    /// Removes the first item, without allocating.
     pub(super) fn pop_front(&mut self) -> Option<T> {
         self.0.as_mut()?.pop_front()
     }

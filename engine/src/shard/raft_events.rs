@@ -1,4 +1,4 @@
-//! What the cores have to say becomes log lines, counters, leader hints and decisions.
+//! Handles events of the Raft cores: role changes, faults, membership changes and fetches.
 
 use multi_raft::MultiReady;
 use raft_core::{Event, Fault, GroupId, Index, LogId, NodeId, Role, Storage, Term, Tick};
@@ -8,7 +8,7 @@ use super::{Effects, Shard};
 use crate::telemetry::events;
 
 impl<S: Storage> Shard<S> {
-    /// Looks at everything that happened since the last poll.
+    /// Handles the events of one poll.
     pub(super) fn observe(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, event) in ready.events.drain(..) {
             match event {
@@ -16,40 +16,40 @@ impl<S: Storage> Shard<S> {
                     self.changed(group, role, term, leader, io)
                 }
                 Event::Established { term } => {
-                    tracing::debug!(%group, %term, "leader is established");
+                    tracing::debug!(%group, %term, "leader established");
                     self.announce_leader(group, None);
                 }
                 Event::Fault(fault) => {
-                    tracing::error!(%group, ?fault, "the replica stops: it cannot be trusted");
+                    tracing::error!(%group, ?fault, "replica stopped after a fault");
                     self.note_fault(group);
                     self.stop_replica(group, io);
                     match fault {
                         Fault::CommitBeyondLog { last: Index(0), .. } => self.drop_lost(group, io),
-                        // The next start must not make a voter of it again.
+                        // The replica must not vote after a restart either.
                         Fault::CommitBeyondLog { .. } | Fault::CommittedConflict { .. } => {
                             self.mark(group, Mark::Stopped, io);
                         }
                         _ => {}
                     }
                 }
-                // Cut off here is not lost for good: the fate of a write is decided at its place in
-                // the log.
+                // A truncated entry may still commit elsewhere. Its outcome is decided when its
+                // index is applied.
                 Event::Lost { .. } => {}
                 Event::Uncertain { id } => self.reply_uncertain(group, id, io),
                 Event::ConfChanged { index } => {
-                    tracing::debug!(%group, %index, "the members of the group change");
+                    tracing::debug!(%group, %index, "membership changed");
                     self.view.events().publish(events::Event::Members { group, index });
                     self.members_changed(group);
                 }
                 Event::TransferAborted { to } => {
-                    tracing::info!(%group, %to, "leads on: the other node did not take over");
+                    tracing::info!(%group, %to, "leadership transfer aborted");
                     self.finish_transfer(group, Some(to), io);
                     self.unpark(group, io);
                 }
-                // On record already: see `mark_successors`.
+                // Already recorded by `mark_successors`.
                 Event::Succeeds { .. } => {}
                 Event::Fetch { from, to } => {
-                    // What is applied here only a follower can still want.
+                    // Only a follower can need entries that are already applied here.
                     let behind = self.replica(group).is_some_and(|r| from <= r.applied.index);
                     let begun = match behind {
                         true => io.fetch_for_follower(group, from, to),
@@ -63,24 +63,24 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// The leader counts on a replica that had entries, and here is none: it was on a disk that is
-    /// lost. What begins anew in its place must not vote, also not after the next start.
+    /// Destroys an empty replica that the leader knows to have had entries: its disk was lost. The
+    /// empty replacement must not vote, even after a restart.
     fn drop_lost(&mut self, group: GroupId, io: &mut impl Effects) {
         tracing::error!(
             %group,
-            "the disk of this replica was lost: the node holds none until it is added again; start \
-             a node that lost its disk with --join"
+            "replica dropped because its data was lost; add the node to the group again, and use \
+             --join to start a node that lost its disk"
         );
         self.destroy_replica(group, false, Vec::new(), io);
     }
 
-    /// Entries that had to be fetched are there: the core reads them with the next turn.
+    /// Reports that fetched entries are in memory. The core reads them in the next turn.
     pub(crate) fn fetched(&mut self, group: GroupId) {
-        // A group that is gone meanwhile wants them no more.
+        // Fails only if the group has been removed since.
         let _ = self.raft.fetched(group);
     }
 
-    /// The replica of a group does not run here any more, or never did.
+    /// Counts and publishes that a replica has stopped or could not start.
     pub(super) fn note_fault(&self, group: GroupId) {
         self.metrics.groups_faulted.add(1);
         self.view.events().publish(events::Event::Faulted { group });
@@ -102,7 +102,7 @@ impl<S: Storage> Shard<S> {
         replica.leader = leader;
         let leading = replica.leading;
         if leading {
-            // Nothing was proposed yet: what is in the log is older than any read to come.
+            // Nothing is proposed yet, so the whole log precedes every future read.
             replica.newest = LogId::new(term, last.unwrap_or_default().index);
         }
         let newest_write = replica.writes.iter().map(|w| w.id.term).max();
@@ -117,7 +117,7 @@ impl<S: Storage> Shard<S> {
         self.count_led(led, leading);
         if leading && !led {
             self.metrics.elections_won.add(1);
-            tracing::info!(%group, %term, "leads");
+            tracing::info!(%group, %term, "became leader");
         }
         if leading || leader.is_some_and(|l| l != self.node) {
             self.unpark(group, io);

@@ -1,11 +1,11 @@
-//! Linearizable reads: all reads of a group that come in one turn share one confirmation (thesis
-//! 6.4).
+//! Linearizable reads. The reads that a group receives in one turn share one ReadIndex round (Raft
+//! thesis, section 6.4).
 //!
-//! A read is answered before anything is applied that was proposed after it, and, if its caller has
-//! writes under way, after everything that was proposed before it. So a caller that sends a write
-//! and a read without waiting sees its own write, and the other way round does not; and nobody
-//! waits for the writes of others. When an entry proposed after a read is committed, a quorum has
-//! followed this leader since the read came: that confirms the read as well.
+//! A read is served before any entry proposed after it is applied. If its caller has writes in
+//! flight, it is also served after all entries proposed before it. A pipelining caller thus sees
+//! its earlier writes and not its later ones, and other callers do not wait for those writes. The
+//! commit of an entry proposed after a read also confirms the read: a quorum has followed this
+//! leader since the read arrived.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,13 +18,13 @@ use super::replica::{ReadBatch, WaitingRead};
 use super::{Effects, Shard};
 use crate::api::request::{Op, RequestError};
 
-/// Until when a reader should wait that was refused for the length of others' answers.
+/// The retry delay for a read refused as busy.
 const ANSWERS_RETRY: Duration = Duration::from_millis(10);
 /// Later than any entry.
 const LATEST: LogId = LogId::new(Term(u64::MAX), Index(u64::MAX));
-/// Of so many reads the state machine hears before they are answered.
+/// Reads per prefetch hint to the state machine.
 const PREFETCH_READS: usize = 32;
-/// Room for an answer that is kept for the next one, in bytes.
+/// Capacity retained in the reply buffer, in bytes.
 const SCRATCH_MAX: usize = 1 << 20;
 
 impl<S: Storage> Shard<S> {
@@ -33,7 +33,7 @@ impl<S: Storage> Shard<S> {
         ReadId(self.next_read)
     }
 
-    /// Asks for one confirmation per group with reads that came in this turn.
+    /// Starts one ReadIndex round per group that received reads in this turn.
     pub(super) fn request_read_indexes(&mut self, io: &mut impl Effects) {
         for group in std::mem::take(&mut self.reads_open) {
             let id = self.new_read();
@@ -50,7 +50,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Leadership was lost before these reads could be answered: nothing was read, they start over.
+    /// Redirects or parks reads that were not served before leadership was lost.
     pub(super) fn reroute(
         &mut self,
         group: GroupId,
@@ -63,13 +63,13 @@ impl<S: Storage> Shard<S> {
                 self.reply(reply_to, Err(RequestError::NotLeader { leader }), io);
             }
         } else if reads.peek().is_some() {
-            // The event that says who leads, or that nobody does, is on its way.
+            // The event that names the next leader, if any, is still to come.
             let wrote = self.last_writes(group);
             for WaitingRead { query, reply_to, floor } in reads {
                 let own = reply_to.connection().and_then(|connection| wrote.get(&connection));
                 if own.is_some_and(|write| *write > floor) {
-                    // What its caller wrote after it may be applied by the time that somebody
-                    // leads: then the read would see it.
+                    // A later write of this caller may be applied by the time there is a leader,
+                    // and the read must not see it.
                     self.reply(reply_to, Err(RequestError::NoLeader), io);
                 } else {
                     self.park(group, Op::Read(query), reply_to, None, io);
@@ -78,12 +78,12 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// The last write of each client connection that waits for one.
+    /// Returns the last pending write of each client connection.
     fn last_writes(&mut self, group: GroupId) -> BTreeMap<(usize, u64), LogId> {
         let mut last = BTreeMap::new();
         let Some(replica) = self.replica(group) else { return last };
         let logged = replica.writes.iter().map(|write| (&write.reply_to, write.id));
-        // What waits for a leader came after all that was asked of the last one.
+        // Parked writes arrived after all requests submitted to the previous leader.
         let parked = replica.parked.iter().filter(|parked| matches!(parked.op, Op::Write(_)));
         for (reply_to, id) in logged.chain(parked.map(|parked| (&parked.reply_to, LATEST))) {
             if let Some(connection) = reply_to.connection() {
@@ -94,13 +94,13 @@ impl<S: Storage> Shard<S> {
         last
     }
 
-    /// Answers the reads that became safe, and starts those over that lost their leader.
+    /// Serves confirmed reads, and reroutes those whose confirmation failed.
     pub(super) fn settle_reads(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, id, outcome) in ready.reads.drain(..) {
             self.finish_membership_check(group, id, outcome);
             let Some(replica) = self.replica(group) else { continue };
-            // A batch that is not there was answered when a later entry was committed, or started
-            // over when leadership was lost.
+            // A missing batch was served when a later entry committed, or rerouted when leadership
+            // was lost.
             let Some(place) = replica.reads_asked.iter().position(|b| b.id == id) else { continue };
             match outcome {
                 ReadOutcome::Ready { .. } => self.serve_confirmed(group, place, io),
@@ -112,7 +112,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// A batch of reads is confirmed: answers those that need not wait for writes of their callers.
+    /// Serves the reads of a confirmed batch, except those that wait for their callers' writes.
     fn serve_confirmed(&mut self, group: GroupId, place: usize, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         let applied = replica.applied.index;
@@ -137,7 +137,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Tells the state machine which of these reads are next.
+    /// Passes the next reads to the state machine as a prefetch hint.
     fn prefetch(&mut self, group: GroupId, reads: &VecDeque<WaitingRead>) {
         if let Some(replica) = self.replica(group).filter(|_| reads.len() > 1) {
             replica
@@ -146,8 +146,8 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Answers a read from the state as it is. One that is asked `early`, before everything is
-    /// applied that was proposed before it, is given back if its answer would hold only then.
+    /// Serves a read from the current state. `early` means that entries proposed before it are
+    /// still unapplied; the read is then returned unserved if its reply is not final.
     fn serve_read(
         &mut self,
         group: GroupId,
@@ -155,7 +155,7 @@ impl<S: Storage> Shard<S> {
         early: bool,
         io: &mut impl Effects,
     ) -> Option<WaitingRead> {
-        // All answers are in memory until the turn ends.
+        // All replies stay in memory until the turn ends.
         if self.answer_bytes > self.limits.answer_bytes_max {
             self.refuse(read.reply_to, ANSWERS_RETRY, io);
             return None;
@@ -165,7 +165,7 @@ impl<S: Storage> Shard<S> {
         let shared = replica.machine.read_shared(&read.query, &mut answer);
         let waits = early && !replica.machine.is_final(shared.as_deref().unwrap_or(&answer));
         let read = if waits && self.persistence.is_stuck() {
-            // What it waits for may take hours.
+            // With a full disk, the wait could last for hours.
             self.refuse(read.reply_to, ANSWERS_RETRY, io);
             None
         } else if waits {
@@ -183,15 +183,16 @@ impl<S: Storage> Shard<S> {
         read
     }
 
-    /// Leadership is lost: reads wait for entries that may never come, confirmed or not.
+    /// Reroutes all read batches after leadership is lost. Even confirmed ones wait for entries
+    /// that may never commit.
     pub(super) fn reroute_all(&mut self, group: GroupId, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         let asked = std::mem::take(&mut replica.reads_asked);
         self.reroute(group, asked.into_iter().flat_map(|b| b.reads), io);
     }
 
-    /// Answers the reads whose place in the log is reached, in order: `applied` is, and `next`, if
-    /// given, is about to be.
+    /// Serves, in order, the reads whose log position is reached. `next` is the entry about to be
+    /// applied, if any.
     pub(super) fn serve_reads(
         &mut self,
         group: GroupId,
@@ -215,7 +216,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// How many of these entries may be applied before a read has its turn.
+    /// Returns how many of `entries` may be applied before the next read must be served.
     pub(super) fn entries_before_reads(&mut self, group: GroupId, entries: &[Entry]) -> usize {
         let waiting = self.replica(group).and_then(|replica| {
             let reads = replica.reads_asked.iter().flat_map(|b| b.reads.front());
@@ -226,7 +227,7 @@ impl<S: Storage> Shard<S> {
     }
 }
 
-/// Whether an entry was proposed by the same leadership after everything up to `floor`.
+/// Whether `entry` was proposed after `floor` in the same term.
 fn is_behind(floor: LogId, entry: LogId) -> bool {
     entry.term == floor.term && entry.index > floor.index
 }

@@ -1,4 +1,4 @@
-//! Replaying the log after a start: how much there is to apply again, and how far that has come.
+//! Tracks the progress of log replay after a start.
 
 use std::collections::BTreeMap;
 
@@ -7,33 +7,33 @@ use raft_core::{GroupId, Index, LogId, Storage, Tick};
 use super::Shard;
 use super::persist::ENTRY_OVERHEAD;
 
-/// Fewer entries than this are applied sooner than anybody notices.
+/// A replay of up to this many entries is too short to report.
 pub(crate) const REPLAY_ENTRIES: u64 = 4096;
-/// A group that has no leader after so many election timeouts waits for other nodes, not for its
-/// log.
+/// Election timeouts after which a leaderless group no longer counts as replaying: it is waiting
+/// for peers.
 const ELECTIONS: u64 = 5;
 
-/// The groups that have yet to apply what their log held at the start.
+/// The groups that have not yet applied the log they started with.
 #[derive(Debug, Default)]
 pub(crate) struct Replays {
     by_group: BTreeMap<GroupId, Replay>,
-    /// When the last of them was begun.
+    /// When the latest replay began.
     begun: Tick,
-    /// When they were counted last.
+    /// When the `groups_replaying` metric was last updated.
     counted: Tick,
 }
 
 #[derive(Debug)]
 struct Replay {
-    /// The last entry that the log held.
+    /// The last entry of the log at startup.
     end: LogId,
-    /// Bytes of log that are left.
+    /// Bytes left to apply.
     bytes: u64,
 }
 
 impl<S: Storage> Shard<S> {
-    /// A replica was just created. `log` says what its last entry is and how much payload, in
-    /// bytes, there is behind an index.
+    /// Starts tracking the replay of a new replica. `log` returns the last entry and the payload
+    /// bytes after an index.
     pub(crate) fn begin_replay(&mut self, group: GroupId, log: impl FnOnce(Index) -> (LogId, u64)) {
         let Some(replica) = self.replica(group).filter(|replica| !replica.stopped) else { return };
         let applied = replica.applied.index;
@@ -48,14 +48,14 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// A group has applied its log up to this entry, so many more bytes of it.
+    /// Records that `bytes` more bytes of log, up to `last`, are applied.
     pub(super) fn note_replayed(&mut self, group: GroupId, last: LogId, bytes: u64) {
-        // Every batch comes by here, for as long as the node runs.
+        // Fast path: this runs for every applied batch.
         if self.replays.by_group.is_empty() {
             return;
         }
         let Some(replay) = self.replays.by_group.get_mut(&group) else { return };
-        // A later term began behind all that is left of what there was.
+        // An entry of a later term follows all that survives of the original log.
         if last >= replay.end {
             return self.end_replay(group);
         }
@@ -64,7 +64,7 @@ impl<S: Storage> Shard<S> {
         self.metrics.replayed_bytes.add(bytes);
     }
 
-    /// A group has nothing to replay any more.
+    /// Marks the replay of a group as complete.
     pub(super) fn end_replay(&mut self, group: GroupId) {
         if let Some(replay) = self.replays.by_group.remove(&group) {
             self.metrics.replayed_bytes.add(replay.bytes);
@@ -72,7 +72,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Counts them again if time has passed: some may wait for a leader in vain.
+    /// Recounts the replaying groups once per tick, because leaderless ones time out.
     pub(super) fn watch_replays(&mut self) {
         if !self.replays.by_group.is_empty() && self.replays.counted != self.now {
             self.count_replays();
@@ -81,7 +81,7 @@ impl<S: Storage> Shard<S> {
 
     fn count_replays(&mut self) {
         self.replays.counted = self.now;
-        // The fate of a write is looked for during two election timeouts.
+        // The outcome timeout is two election timeouts.
         let timeout = self.limits.outcome_timeout_ticks / 2 * ELECTIONS;
         let early = self.now.0 < self.replays.begun.0 + timeout;
         let goes_on = |group: &&GroupId| early || self.view.leader(**group).is_some();

@@ -1,4 +1,4 @@
-//! This node's replica of a group, and who waits for it.
+//! The local replica of a group and its pending requests.
 
 use std::collections::VecDeque;
 
@@ -11,20 +11,20 @@ use crate::api::reply::ReplyTo;
 use crate::api::request::Op;
 use crate::api::state_machine::StateMachine;
 
-/// A write in the log whose outcome somebody waits for.
+/// A proposed write that waits for its outcome.
 #[derive(Debug)]
 pub(crate) struct WaitingWrite {
     pub(super) id: LogId,
     pub(super) reply_to: ReplyTo,
 }
 
-/// A read that somebody waits for.
+/// A pending read.
 #[derive(Debug)]
 pub(crate) struct WaitingRead {
     pub(super) query: Bytes,
     pub(super) reply_to: ReplyTo,
-    /// The newest entry of this leadership when the read came: the read is answered before anything
-    /// later is applied, and after this one if its caller may have written it.
+    /// The leader's last entry when the read arrived. The read is served before any later entry is
+    /// applied, and after this one if its caller may have written it.
     pub(super) floor: LogId,
 }
 
@@ -53,31 +53,31 @@ pub(crate) struct Replica {
     pub(super) stopped: bool,
     /// Campaigns first when the cluster starts.
     pub(super) preferred: bool,
-    /// The newest entry of this leadership.
+    /// The last entry proposed in this node's term as leader.
     pub(super) newest: LogId,
     pub(super) applied: LogId,
     /// The last index of the newest snapshot.
     pub(super) snapshot: Index,
-    /// Payload applied since that was begun, in bytes.
+    /// Bytes of log applied since the last snapshot began.
     pub(super) log_bytes: u64,
-    /// In order of index, then term: several leaderships of this node may wait at one place.
+    /// Sorted by index, then term: writes from several terms may wait at one index.
     pub(super) writes: Queue<WaitingWrite>,
-    /// Reads that came in this turn: they share one confirmation.
+    /// The reads received in this turn, which share one confirmation.
     pub(super) reads_open: VecDeque<WaitingRead>,
     pub(super) reads_asked: Queue<ReadBatch>,
     pub(super) parked: Queue<Parked>,
-    /// Who waits for leadership to be handed over.
+    /// The targets and callers of pending leadership transfers.
     pub(super) transfer_waiters: Queue<(NodeId, ReplyTo)>,
 }
 
 impl Replica {
-    /// Whether it leads and is far from having applied what its log held when it was elected, as
-    /// after a start. Nothing can be answered until then.
+    /// Whether this replica leads but still has many entries of earlier terms to apply, as after a
+    /// start. It cannot serve requests until they are applied.
     pub(super) fn is_replaying(&self) -> bool {
         let left = self.newest.index.0.saturating_sub(self.applied.index.0);
         self.leading && self.applied.term < self.newest.term && left > REPLAY_ENTRIES
     }
 }
 
-// A shard may have a hundred thousand of them that nobody asks for anything.
+// A shard may hold 100,000 idle replicas.
 const _: () = assert!(size_of::<Replica>() <= 160, "an idle replica is small");

@@ -7,20 +7,20 @@ use super::{Effects, Shard};
 use crate::api::request::RequestError;
 
 impl<S: Storage> Shard<S> {
-    /// The log has failed for good: whoever waits learns what can be known.
+    /// Stops all replicas after a permanent WAL failure, and fails their pending requests.
     pub(crate) fn fail(&mut self, io: &mut impl Effects) {
         self.failed = true;
-        tracing::error!("the log of this shard has failed; its groups stop here");
+        tracing::error!("WAL failed; stopping all replicas of this shard");
         self.end(io);
     }
 
-    /// The node ends: whoever still waits learns what can be known.
+    /// Stops all replicas and fails their pending requests.
     pub(crate) fn end(&mut self, io: &mut impl Effects) {
         let groups: Vec<GroupId> = self.replicas().map(|r| r.id).collect();
         for group in groups {
             self.stop_replica(group, io);
         }
-        // What is not durable yet may be found at the next start or not.
+        // A record that is not durable yet may or may not survive the restart.
         let unknown = LogId::default();
         let acks = self.persistence.take_acks();
         for ack in acks.chain(self.membership.take_acked()).collect::<Vec<_>>() {
@@ -34,7 +34,7 @@ impl<S: Storage> Shard<S> {
         self.reads_open.clear();
     }
 
-    /// Stops one replica: nothing is read or promised any more, and every caller is told.
+    /// Stops one replica. Proposed writes fail with `Uncertain`, other requests with `Stopped`.
     pub(super) fn stop_replica(&mut self, group: GroupId, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else {
             return;

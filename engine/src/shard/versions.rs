@@ -1,5 +1,4 @@
-//! Commands of a later version: what may be proposed while nodes are upgraded one after the other,
-//! and what becomes of a replica that meets a command it does not understand.
+//! Command versions: keeps replicas from diverging during a rolling upgrade.
 
 use raft_core::{ConfState, Entry, EntryKind, GroupId, LogId, NodeId, Storage};
 
@@ -7,9 +6,9 @@ use super::replica::Replica;
 use super::{Effects, Shard};
 
 impl<S: Storage> Shard<S> {
-    /// A member of the group that is known not to understand this command. One that was not met
-    /// since this node started is not waited for: it may be gone for good, and if it comes back its
-    /// replica stops rather than guess.
+    /// Returns a member that is known not to support `command`. Members that have not connected
+    /// since this node started are ignored: they may never return, and if they do, their replicas
+    /// stop at the command.
     pub(super) fn outdated_member(&mut self, group: GroupId, command: &[u8]) -> Option<NodeId> {
         let version = self.replica(group)?.machine.command_version(command);
         if version == 0 {
@@ -25,7 +24,7 @@ impl<S: Storage> Shard<S> {
         lists.into_iter().flatten().copied().find(lags)
     }
 
-    /// How many of these entries a replica can apply.
+    /// Returns the number of leading entries that this version can apply.
     pub(super) fn supported_prefix(&mut self, group: GroupId, entries: &[Entry]) -> usize {
         let known = self.limits.command_version;
         let Some(Replica { machine, .. }) = self.replica(group) else { return entries.len() };
@@ -34,17 +33,17 @@ impl<S: Storage> Shard<S> {
         entries.iter().position(is_later).unwrap_or(entries.len())
     }
 
-    /// The next entry of a group is not understood: whatever this replica made of it, it would
-    /// differ from the others from then on. It takes part in nothing until the node is upgraded.
+    /// Stops a replica at an unsupported entry until the node is upgraded. Applying the entry would
+    /// make it diverge.
     pub(super) fn stop_outdated(&mut self, group: GroupId, next: LogId, io: &mut impl Effects) {
         tracing::error!(
             %group, entry = %next,
-            "the replica stops: its log holds a command of a later version. Upgrade this node, and \
-             it goes on from there"
+            "replica stopped: its log contains a command from a newer version; upgrade this node \
+             to resume"
         );
         self.note_fault(group);
         self.stop_replica(group, io);
-        // It is here: it was about to apply something.
+        // Cannot fail: the group exists.
         let _ = self.raft.stop(group);
     }
 }

@@ -1,4 +1,4 @@
-//! Carrying out what an operator asks of a shard.
+//! Executes administrative operations.
 
 use std::collections::VecDeque;
 
@@ -20,13 +20,13 @@ fn text(words: impl ToString) -> Outcome {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Whether the members of a group led here are not those of this entry.
+    /// Whether this node leads the group and its latest configuration is not at index `epoch`.
     fn has_changed(&self, group: GroupId, epoch: Index) -> bool {
         let replica = self.raft.replica(group).filter(|replica| replica.role() == Role::Leader);
         replica.is_some_and(|replica| replica.conf_index() != epoch)
     }
 
-    /// Takes a step that an operator asks for.
+    /// Executes an administrative operation.
     pub(crate) fn admin(
         &mut self,
         group: GroupId,
@@ -70,7 +70,7 @@ impl<S: Storage> Shard<S> {
             },
             AdminOp::Life => {
                 let there = self.replica_of_number(group).map_or(group, |replica| replica.id);
-                // After the last life there is none: the number is refused when it is used.
+                // The last generation has no successor; creating it again is refused.
                 let next = |t: multi_raft::Tombstone| {
                     if t.gone { t.group.reborn().unwrap_or(t.group) } else { t.group }
                 };
@@ -112,7 +112,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Who is to be asked instead.
+    /// Returns the error that redirects a caller to `leader`.
     fn led_by(&self, leader: Option<NodeId>) -> RequestError {
         match leader.filter(|leader| *leader != self.node) {
             Some(leader) => RequestError::NotLeader { leader },
@@ -135,7 +135,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         if self.balance.is_draining(node) {
-            // It would give the group away at once, and the others would have had an election.
+            // The target would transfer the group again at once, wasting an election.
             return self.refuse_admin(to, AdminError::Unwilling(node), io);
         }
         let error = match self.raft.transfer_leader(group, node) {
@@ -160,8 +160,8 @@ impl<S: Storage> Shard<S> {
         self.reply(to, Err(error), io);
     }
 
-    /// A handing over has ended: well, or not because this node did not take over. Another one, to
-    /// another node, may have taken its place.
+    /// Replies to the callers of a finished leadership transfer. `failed` is the target of an
+    /// aborted transfer; callers of a newer transfer to another node keep waiting.
     pub(in crate::shard) fn finish_transfer(
         &mut self,
         group: GroupId,
@@ -217,7 +217,7 @@ impl<S: Storage> Shard<S> {
         let there = self.replica_of_number(group).map(|r| r.id);
         if let Some(there) = there.filter(|there| *there >= group) {
             if there == group {
-                // Again: what it began with is behind it by now, or is still its term.
+                // A retry. The current term is at least the initial term.
                 let term = self.raft.replica(group).map_or(Term(0), |core| core.term());
                 return self.reply_when_durable(to, text(term), io);
             }
@@ -235,8 +235,8 @@ impl<S: Storage> Shard<S> {
         self.reply_on_error(created, io);
     }
 
-    /// Answers a step that was taken before. Its record may still be on the way to the disk, and a
-    /// crash would undo the step: the answer waits for it.
+    /// Replies to a repeated operation once all earlier records are durable. Until then, a crash
+    /// could undo the operation.
     fn reply_when_durable(&mut self, to: ReplyTo, outcome: Outcome, io: &mut impl Effects) {
         let ack = Ack::Reply(to, outcome);
         if let Some(Ack::Reply(to, outcome)) = self.persistence.behind_records(ack) {
@@ -272,7 +272,8 @@ impl<S: Storage> Shard<S> {
         let tombstone = self.raft.tombstone(group);
         let there = self.replica(group).is_some();
         let is_over = tombstone.is_some_and(|t| t.group > group || t.group == group && t.gone);
-        // That a life is over ends all earlier ones as well: it may be a mistyped number.
+        // Destroying a generation destroys all earlier ones, so ignore an unknown one: the ID may
+        // be mistyped.
         let is_known =
             tombstone.is_some() || group.life() == 0 || self.current_generation(group).is_some();
         if !there && (!gone || is_over || !is_known) {
@@ -284,8 +285,7 @@ impl<S: Storage> Shard<S> {
         self.destroy_replica(group, gone, vec![Ack::Reply(to, text("ok"))], io);
     }
 
-    /// Whether this node is a member of a group as far as is known here, and that is newer than
-    /// the configuration of this entry.
+    /// Whether a locally known configuration at or after index `epoch` may include this node.
     pub(super) fn is_member_after(&self, group: GroupId, epoch: Index) -> bool {
         match (self.raft.replica(group), self.membership.inactive.get(&group)) {
             (Some(core), _) => core.may_be_member_since(epoch),
@@ -308,7 +308,7 @@ impl<S: Storage> Shard<S> {
     pub(super) fn learn_node(&mut self, record: NodeRecord, acks: Vec<Ack>, io: &mut impl Effects) {
         let spec = &record.spec;
         let (node, addr, removed) = (spec.id, spec.peer_addr, record.removed);
-        tracing::info!(%node, %addr, removed, "a node of the cluster is known");
+        tracing::info!(%node, %addr, removed, "node record updated");
         self.membership.nodes.merge(record.clone());
         self.membership.nodes_changed = true;
         self.record(&Record::Node(record), acks, io);

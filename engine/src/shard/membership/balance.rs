@@ -1,10 +1,9 @@
-//! Leaders spread over the nodes: a shard that leads at least two groups more than the same shard
-//! of another node, and a 64th more, hands some over, a few at a time and not at once. One that is
-//! to lead nothing, or can write nothing as its disk is full, hands all over.
+//! Leader balancing. A shard transfers a few groups at a time to a peer whose leader count is lower
+//! by at least 2 and by at least 1/64. A shard that is draining or has a full disk transfers all
+//! its groups.
 //!
-//! It counts what the others say they lead. Who was not up for a while, who lags behind and who
-//! wants to lead nothing is given nothing; a difference of one is none, so nothing goes back and
-//! forth, and one of a few among thousands is not worth the elections.
+//! The counts are those that peers report. Peers that connected recently, lag or are draining
+//! receive no groups. The thresholds prevent oscillation and elections of little benefit.
 
 use std::collections::BTreeMap;
 
@@ -13,44 +12,43 @@ use raft_core::{GroupId, NodeId, RaftCore, Storage, Tick};
 use super::control::ControlMessage;
 use crate::shard::Shard;
 
-/// Entries that a successor may lack: it gets them before it is asked to lead.
+/// Maximum lag of a transfer target, in entries. It catches up before it takes over.
 const LAG_MAX: u64 = 256;
-/// Groups that are handed over at once to even things out, or a 128th of what is led if that is
-/// more, and to be rid of them.
+/// Transfers per round when balancing (or 1/128 of the groups led, if more) and when draining.
 const TRANSFERS_MAX: u64 = 16;
 const DRAIN_TRANSFERS_MAX: u64 = 512;
-/// Ticks between looks while all is to be handed over, and between words about the load.
+/// Ticks between rounds while draining, and between load reports.
 const SHORT_TICKS: u64 = 5;
 
-/// What the same shard of another node said of itself.
+/// The load reported by the same shard of a peer.
 #[derive(Clone, Copy, Debug)]
 struct Load {
     led: u64,
     draining: bool,
-    /// Since when it is up.
+    /// When the peer became available.
     since: Tick,
 }
 
-/// What a shard knows of the load of others.
+/// The state of the leader balancer.
 #[derive(Debug)]
 pub(crate) struct Balance {
     peers: BTreeMap<NodeId, Load>,
     now: Tick,
-    /// When to look again.
+    /// The time of the next round.
     next: Tick,
-    /// What the others know of this shard.
+    /// The leader count and draining flag last sent to peers.
     reported: (u64, bool),
     reported_at: Tick,
     interval: u64,
 }
 
-/// From which difference on it is worth something to even things out, of one who leads so many.
+/// Returns the smallest imbalance worth correcting for a shard that leads `led` groups.
 fn uneven_from(led: u64) -> u64 {
     (led / 64).max(2)
 }
 
 impl Balance {
-    /// Nothing is known yet; a look each so many ticks.
+    /// Creates a balancer that runs every `interval` ticks.
     pub(crate) fn new(interval: u64) -> Self {
         Self {
             peers: BTreeMap::new(),
@@ -63,28 +61,28 @@ impl Balance {
     }
 
     pub(in crate::shard) fn heard(&mut self, from: NodeId, led: u64, draining: bool) {
-        // Whoever wants to lead again has just come back.
+        // A peer that stops draining counts as newly connected.
         let known = self.peers.get(&from).filter(|load| draining || !load.draining);
         let since = known.map_or(self.now, |load| load.since);
         self.peers.insert(from, Load { led, draining, since });
     }
 
-    /// Whether a node said last that it wants to lead nothing.
+    /// Whether the node's last report said that it is draining.
     pub(super) fn is_draining(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|load| load.draining)
     }
 
-    /// The lane to a node is down.
+    /// Forgets the load of a disconnected peer.
     pub(crate) fn lost(&mut self, node: NodeId) {
         self.peers.remove(&node);
     }
 
-    /// Whether a node was up long enough to be given something.
+    /// Whether a peer has been available long enough to receive groups.
     fn is_settled(&self, load: &Load) -> bool {
         self.now.0 >= load.since.0 + 4 * self.interval
     }
 
-    /// Who leads so much less that it should be given groups, and how many.
+    /// Returns the peer that should receive groups, and how many.
     fn least_loaded(&self, led: u64) -> Option<(NodeId, u64)> {
         let takers = self.peers.iter().filter(|(_, l)| !l.draining && self.is_settled(l));
         let (node, load) = takers.min_by_key(|(node, load)| (load.led, **node))?;
@@ -92,7 +90,7 @@ impl Balance {
         Some((*node, (more / 2).clamp(1, TRANSFERS_MAX.max(led / 128))))
     }
 
-    /// When there may be something to do, if the shard leads so many.
+    /// Returns the time of the next load report or round, if one is needed.
     fn next_check(&self, led: u64, draining: bool) -> Option<Tick> {
         let untold = (led, draining) != self.reported;
         let uneven = self.peers.values().any(|l| !l.draining && led >= l.led + uneven_from(led));
@@ -103,20 +101,20 @@ impl Balance {
 }
 
 impl<S: Storage> Shard<S> {
-    /// When leaders should be looked at next.
+    /// Returns the balancer's next deadline.
     pub(in crate::shard) fn next_balance(&self) -> Option<Tick> {
         self.balance.next_check(self.led, self.avoids_leading())
     }
 
-    /// Whether this shard should lead nothing.
+    /// Whether this shard is draining or its disk is full.
     pub(super) fn avoids_leading(&self) -> bool {
         self.membership.draining || self.persistence.is_full(self.now)
     }
 
-    /// A lane is up: its node learns what this shard leads.
+    /// Sends this shard's load and leader announcements to a newly connected peer.
     pub(crate) fn greet(&mut self, node: NodeId) {
         self.balance.lost(node);
-        // What the node asked before may concern a replica of before.
+        // The peer's earlier membership checks may concern a previous replica.
         self.membership.asked.retain(|(_, from), _| *from != node);
         let (led, draining) = (self.led, self.avoids_leading());
         self.membership.send(node, ControlMessage::Load { led, draining });
@@ -126,7 +124,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Tells the others how much this shard leads, and hands groups over if it is too much.
+    /// Reports this shard's load to peers, and transfers groups if it leads too many.
     pub(in crate::shard) fn balance_leaders(&mut self) {
         let now = self.now;
         self.balance.now = now;
@@ -150,22 +148,22 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Hands some groups over to a node that leads fewer.
+    /// Transfers the leadership of up to `count` groups to `node`.
     fn transfer_to(&mut self, node: NodeId, count: u64) {
         let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
-        let mut given = 0;
+        let mut transferred = 0;
         for group in led {
-            let free = given < count && !self.is_transferring(group);
+            let free = transferred < count && !self.is_transferring(group);
             if free && self.successors(group).any(|id| id == node) {
-                given += u64::from(self.raft.transfer_leader(group, node).is_ok());
+                transferred += u64::from(self.raft.transfer_leader(group, node).is_ok());
             }
         }
-        if given > 0 {
-            tracing::debug!(%node, given, "leaders are handed over to even things out");
+        if transferred > 0 {
+            tracing::debug!(%node, transferred, "transferring leaders to balance the load");
         }
         if let Some(load) = self.balance.peers.get_mut(&node) {
-            // Until it says so itself.
-            load.led += given;
+            // An estimate until the peer's next report.
+            load.led += transferred;
         }
     }
 
@@ -173,12 +171,12 @@ impl<S: Storage> Shard<S> {
         self.raft.status(group).is_some_and(|status| status.transfer.is_some())
     }
 
-    /// Hands everything over to whoever takes it.
+    /// Transfers each group to its least loaded eligible voter.
     fn transfer_all(&mut self) {
         let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
-        let mut given = 0;
+        let mut transferred = 0;
         for group in led {
-            if given == DRAIN_TRANSFERS_MAX {
+            if transferred == DRAIN_TRANSFERS_MAX {
                 return;
             }
             if self.is_transferring(group)
@@ -189,7 +187,7 @@ impl<S: Storage> Shard<S> {
             let load = |id: &NodeId| self.balance.peers.get(id).map_or(u64::MAX, |l| l.led);
             let Some(node) = self.successors(group).min_by_key(load) else { continue };
             if self.raft.transfer_leader(group, node).is_ok() {
-                given += 1;
+                transferred += 1;
                 if let Some(load) = self.balance.peers.get_mut(&node) {
                     load.led += 1;
                 }
@@ -197,7 +195,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Who could lead a group that is led here, as far as is known.
+    /// Returns the eligible transfer targets of a group that this node leads.
     fn successors(&self, group: GroupId) -> impl Iterator<Item = NodeId> + '_ {
         let core = self.raft.replica(group).filter(|core| core.status().established);
         let last = core.map_or(0, |core| core.status().last.index.0);
@@ -207,13 +205,13 @@ impl<S: Storage> Shard<S> {
         ids.filter(|id| self.balance.peers.contains_key(id) && !self.balance.is_draining(*id))
     }
 
-    /// Whether the others can elect a leader without the vote of this node, which cannot write it
-    /// down. If they cannot, the group keeps the leader it has, who can still answer reads.
+    /// Whether the peers can elect a leader without this node, which cannot persist a vote on a
+    /// full disk. If not, it stays leader and can still serve reads.
     fn can_elect_alone(&self, group: GroupId) -> bool {
         self.successors(group).count() > self.voters(group).len() / 2
     }
 
-    /// Whether anything led here can be handed over.
+    /// Whether any group that this shard leads has an eligible transfer target.
     pub(crate) fn can_transfer_leaders(&self) -> bool {
         self.replicas().any(|r| r.leading && self.successors(r.id).next().is_some())
     }

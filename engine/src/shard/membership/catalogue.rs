@@ -1,9 +1,9 @@
-//! Which groups a shard has replicas of, and which it had: records in the shard's own log, under a
-//! group number that no group has. So a record is in the order of everything else in that log, and
-//! durable by the same write.
+//! The catalogue of a shard's replicas and tombstones. Its records are stored in the shard's WAL
+//! under a reserved group ID, so they are ordered with all other WAL data and become durable in the
+//! same writes.
 //!
-//! A replica's record is appended before anything of the replica, a tombstone before its log is
-//! deleted: whatever a crash leaves of the log says the same.
+//! A replica's record precedes its data, and a tombstone precedes the deletion of its log, so every
+//! prefix that survives a crash is consistent.
 
 use std::collections::BTreeMap;
 
@@ -15,35 +15,35 @@ use crate::api::codec::{put_nodes, take_bool, take_nodes};
 use crate::api::nodes::{NodeRecord, NodeTable};
 use crate::api::view::GroupSpec;
 
-/// The number under which the records are: they are given up before long.
+/// The reserved group ID of the catalogue. Its entries are regularly rewritten and purged.
 pub const CATALOGUE: GroupId = wal::NOTES;
-/// The term of its entries: nobody else writes them.
+/// The term of all catalogue entries; there is only one writer.
 const TERM: Term = Term(1);
 
-/// One record.
+/// A catalogue record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
-    /// The configuration was taken over; from here on the records alone say what there is.
+    /// The configured groups were imported. From here on, only the catalogue defines the replicas.
     Begun,
-    /// A replica of a group that began with these voters.
+    /// A replica of a new group, with its initial voters.
     Created { group: GroupId, voters: Vec<NodeId> },
-    /// A replica that learns of its group from the others; it began in this term.
+    /// A replica that joined an existing group, with its initial term.
     Joined { group: GroupId, term: Term },
-    /// The end of a replica.
+    /// A destroyed replica.
     Buried(Tombstone),
     /// A node of the cluster.
     Node(NodeRecord),
-    /// A replica has promised more than its log says.
+    /// A restriction on a replica that its log does not record.
     Marked { group: GroupId, mark: Mark },
 }
 
-/// What a replica has promised beyond what its log says. It lasts as long as the replica.
+/// A restriction that a replica's log does not record. It lasts as long as the replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
-    /// Another one was here before, up to this term, and may be lost with its disk. Zero if there
-    /// certainly was none.
+    /// A predecessor on this node may have been active up to this term before its disk was lost.
+    /// Zero if there certainly was none.
     Succeeds(Term),
-    /// Its log contradicts what its group has committed: it takes part in nothing.
+    /// The log conflicts with the group's committed entries, so the replica must not participate.
     Stopped,
 }
 
@@ -98,7 +98,7 @@ impl Record {
             4 => {
                 let (group, left) = (group(&mut rest)?, term(&mut rest)?);
                 let mut tombstone = Tombstone::of_term(group, left, take_bool(&mut rest)?);
-                // Earlier versions knew the term alone.
+                // Older versions stored only the term.
                 if !rest.is_empty() {
                     let term = term(&mut rest)?;
                     tombstone.last = LogId::new(term, Index(rest.try_get_u64_le().ok()?));
@@ -116,7 +116,7 @@ impl Record {
         rest.is_empty().then_some(record)
     }
 
-    /// The entry that holds the record at this place, and the hard state that goes with it.
+    /// Returns the hard state and entry that store this record at `index`.
     pub(in crate::shard) fn entry(&self, index: Index) -> (HardState, Entry) {
         let id = LogId::new(TERM, index);
         let hard = HardState { term: TERM, vote: None, commit: index };
@@ -124,21 +124,21 @@ impl Record {
     }
 }
 
-/// A replica as the records describe it.
+/// The initial state of a replica, as recorded in the catalogue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// The group.
     pub group: GroupId,
-    /// The configuration it began with; empty if it learns of it from others.
+    /// The initial configuration; empty if the replica joined an existing group.
     pub conf: ConfState,
-    /// The term it began in.
+    /// The initial term.
     pub term: Term,
 }
 
 impl Origin {
-    /// What the replica goes on with after a start, given what its log has. A log notes a term when
-    /// the replica comes to it: not the one it began in, which is only here, and in which it has
-    /// not voted then.
+    /// Returns the hard state to start with, given the one `found` in the WAL. The WAL records only
+    /// term changes. If its term is below the initial term, the replica starts in the initial term,
+    /// in which it has not voted.
     #[must_use]
     pub fn hard_state(&self, found: Option<HardState>) -> HardState {
         let found = found.unwrap_or_default();
@@ -146,36 +146,35 @@ impl Origin {
         if found.term < self.term { began } else { found }
     }
 
-    /// Whether this is the replica that the tombstone stands for, or an earlier one. One of the
-    /// same group that began later is not: its tombstone may be written again behind its record.
+    /// Whether the tombstone covers this replica. It does not cover a later replica of the same
+    /// group: renewal may rewrite an old tombstone after that replica's record.
     fn ends_with(&self, tombstone: &Tombstone) -> bool {
         let later = self.group == tombstone.group && self.term > tombstone.term;
         self.group <= tombstone.group && (tombstone.gone || !later)
     }
 }
 
-/// What the records of a shard say.
+/// The replicas, tombstones and node records of a shard, rebuilt from its WAL.
 #[derive(Clone, Debug, Default)]
 pub struct Catalogue {
     pub(crate) begun: bool,
-    /// By number.
+    /// Keyed by group number.
     origins: BTreeMap<u64, Origin>,
     tombstones: BTreeMap<u64, Tombstone>,
     pub(crate) marks: BTreeMap<GroupId, Mark>,
     pub(crate) nodes: NodeTable,
-    /// Where the next record goes.
+    /// The index of the next record.
     pub(crate) next: Index,
 }
 
 impl Catalogue {
-    /// No records yet.
+    /// Creates an empty catalogue.
     #[must_use]
     pub fn new() -> Self {
         Self { next: Index(1), ..Self::default() }
     }
 
-    /// Takes in the entries of [`CATALOGUE`], in order. `None` if one is no record of this version:
-    /// nothing of it may be used.
+    /// Replays the entries of [`CATALOGUE`] in order. Returns `None` if any cannot be decoded.
     #[must_use]
     pub fn read<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Option<Self> {
         let mut catalogue = Self::new();
@@ -186,27 +185,28 @@ impl Catalogue {
         Some(catalogue)
     }
 
-    /// The replicas there are, in ascending order of number.
+    /// Returns the existing replicas, in ascending order of group number.
     pub fn origins(&self) -> impl Iterator<Item = &Origin> {
         self.origins.values()
     }
 
-    /// What was destroyed, one per number.
+    /// Returns the tombstones, one per group number.
     pub fn tombstones(&self) -> impl Iterator<Item = Tombstone> + '_ {
         self.tombstones.values().copied()
     }
 
-    /// Whether what a log or a folder still holds of a group belongs to a replica that has ended: a
-    /// crash may have come between its tombstone and its deletion.
+    /// Returns whether WAL data or snapshots of `group` belong to a destroyed replica. A crash
+    /// between the tombstone and the deletion leaves such data behind.
     #[must_use]
     pub fn is_dead(&self, group: GroupId) -> bool {
         let buried = self.tombstones.get(&group.number()).is_some_and(|t| t.group >= group);
-        // Whatever they say, the records themselves have no end.
+        // No tombstone applies to the catalogue itself.
         buried && self.origin(group).is_none() && group != CATALOGUE
     }
 
-    /// Takes the groups of a configuration over, if none was before: the entries to append to
-    /// [`CATALOGUE`], in order, before anything of the replicas, each with its hard state.
+    /// Imports the configured groups on the first start. Returns the entries, with their hard
+    /// states, that the caller must append to [`CATALOGUE`] in order and before any replica data.
+    /// Returns none on later starts.
     pub fn begin<'a>(
         &mut self,
         here: impl IntoIterator<Item = &'a GroupSpec>,
@@ -219,7 +219,7 @@ impl Catalogue {
         self.append(records)
     }
 
-    /// The entries that hold these records behind those there are.
+    /// Applies `records` and returns the entries that store them.
     pub(crate) fn append(&mut self, records: Vec<Record>) -> Vec<(HardState, Entry)> {
         let entries = records.into_iter().map(|record| {
             let entry = record.entry(self.next);

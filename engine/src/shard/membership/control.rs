@@ -1,5 +1,5 @@
-//! What nodes tell each other beside Raft: who is of the cluster, who leads what, what is gone.
-//! Notes may be lost; what matters is told again when a lane comes up.
+//! Control messages about nodes, leaders and removed replicas. They may be lost; the necessary
+//! state is sent again when a peer reconnects.
 
 use bytes::{Buf, BufMut, Bytes};
 use raft_core::{GroupId, Index, NodeId, Term};
@@ -7,25 +7,24 @@ use raft_core::{GroupId, Index, NodeId, Term};
 use crate::api::codec::{put_nodes, take_bool, take_nodes};
 use crate::api::nodes::NodeRecord;
 
-/// Records per note at most.
+/// Maximum node records per message.
 const RECORDS_MAX: u64 = 4096;
 
-/// Something to know.
+/// A message between shards of different nodes, outside the Raft protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControlMessage {
-    /// Nodes of the cluster.
+    /// Updates to the node table.
     Nodes(Vec<NodeRecord>),
-    /// The receiver is no member of the group, unless by this entry or a later one; or the group is
-    /// gone altogether.
+    /// The receiver was removed from the group, or the group was destroyed.
     Gone {
         /// The group.
         group: GroupId,
-        /// That entry.
+        /// A configuration at or after this index that includes the receiver overrides the removal.
         epoch: Index,
         /// The group itself was destroyed.
         gone: bool,
     },
-    /// The sender leads a group of which the receiver is no voter.
+    /// The sender leads a group in which the receiver is not a voter.
     Led {
         /// The group.
         group: GroupId,
@@ -34,22 +33,22 @@ pub enum ControlMessage {
         /// The voters.
         voters: Vec<NodeId>,
     },
-    /// How many groups the sending shard leads, and whether it wants to lead none.
+    /// The load of the sending shard, for leader balancing.
     Load {
-        /// The number.
+        /// The number of groups that it leads.
         led: u64,
-        /// It gives its groups away.
+        /// Whether it is giving up leadership.
         draining: bool,
     },
-    /// The receiver leads a group of which the sender lacks everything up to this entry.
+    /// Asks the leader for a snapshot to replace one that the sender has lost.
     Lacks {
         /// The group.
         group: GroupId,
-        /// The entry.
+        /// The index that the snapshot must cover.
         through: Index,
     },
-    /// The receiver leads a group of which the sender has a replica, and no vote: it wants to be
-    /// told if it is no member any more.
+    /// Asks the receiver to reply with `Gone` if the sender was removed from the group or the group
+    /// was destroyed.
     Holds {
         /// The group.
         group: GroupId,
@@ -57,7 +56,7 @@ pub enum ControlMessage {
 }
 
 impl ControlMessage {
-    /// The bytes of the note.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
@@ -97,7 +96,7 @@ impl ControlMessage {
         out.into()
     }
 
-    /// Reads what [`ControlMessage::encode`] wrote; `None` for anything else.
+    /// Decodes the output of [`ControlMessage::encode`]. Returns `None` for malformed input.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;

@@ -1,4 +1,4 @@
-//! What other nodes tell a shard, and what it tells them of groups and members.
+//! Handles and sends control messages.
 
 use raft_core::{GroupId, Index, Message, NodeId, ReadId, ReadOutcome, Role, Storage, Term};
 
@@ -7,11 +7,11 @@ use super::control::ControlMessage;
 use crate::api::view::GroupSpec;
 use crate::shard::{Effects, Shard};
 
-/// Notes that wait for lanes, at most: a few for each group of a large shard.
+/// Maximum queued control messages: a few per group of a large shard.
 const NOTES_MAX: usize = 1 << 18;
 
 impl<S: Storage> Shard<S> {
-    /// Another node has something to say.
+    /// Processes a control message from a peer.
     pub(crate) fn noted(&mut self, from: NodeId, note: ControlMessage, io: &mut impl Effects) {
         match note {
             ControlMessage::Nodes(records) => {
@@ -24,13 +24,14 @@ impl<S: Storage> Shard<S> {
             }
             ControlMessage::Gone { group, epoch, gone } => {
                 let leads = self.replica(group).is_some_and(|replica| replica.leading);
-                // Who leads knows its members better, but not that the group was destroyed.
+                // A leader knows the membership better than the sender, but may not know that the
+                // group was destroyed.
                 let ends = match gone {
                     true => self.current_generation(group) == Some(group),
                     false => !leads && self.was_removed(group, epoch),
                 };
                 if ends {
-                    tracing::info!(%group, %from, gone, "this node is no member any more");
+                    tracing::info!(%group, %from, destroyed = gone, "removed from the group");
                     self.destroy_replica(group, gone, Vec::new(), io);
                 }
             }
@@ -58,7 +59,7 @@ impl<S: Storage> Shard<S> {
         }
         self.query_previous_generation(group);
         if self.was_added(group) {
-            // Who has no vote never asks for others, and would not be told by them.
+            // A non-voter never requests votes, so it would not otherwise learn of its removal.
             self.membership.send(leader, ControlMessage::Holds { group });
         }
         if votes_here {
@@ -69,12 +70,13 @@ impl<S: Storage> Shard<S> {
         self.view.note_leader(group, Some(leader));
     }
 
-    /// A message for a group that has no replica here: its sender may be what is left of it.
+    /// Handles a message for a group without a local replica. The sender may be a leftover replica
+    /// of a destroyed group.
     ///
-    /// A leader may count on a replica here, and gets none all the same. This node may have had one
-    /// and lost it with its disk: an empty one would vote a second time in a term, and for a leader
-    /// that lacks what the lost one acknowledged. Only who changes the members knows that there was
-    /// none, and says so with [`AdminOp::Join`]. Until then callers are sent to that leader.
+    /// No replica is created, even if a leader expects one. This node may have lost a replica with
+    /// its disk, and an empty one could vote twice in a term, or for a candidate that lacks
+    /// acknowledged entries. Only the operator who changes the membership can rule that out, with
+    /// [`AdminOp::Join`]. Until then, callers are redirected to the leader.
     pub(in crate::shard) fn step_unknown(
         &mut self,
         group: GroupId,
@@ -87,7 +89,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Tells who speaks of a group that was destroyed that it was. Whether it was.
+    /// If the group was destroyed, notifies `to` and returns true.
     fn notify_destroyed(&mut self, group: GroupId, to: NodeId) -> bool {
         let tombstone = self.raft.tombstone(group);
         let gone = tombstone.is_some_and(|t| t.group > group || t.group == group && t.gone);
@@ -97,20 +99,17 @@ impl<S: Storage> Shard<S> {
         gone
     }
 
-    /// Whether it is too early for a step towards this life of a group: an earlier one is not known
-    /// to be over, or nobody has told of one that `exists`. Whoever wants the step may have
-    /// mistyped the number, and that must not end a healthy group: what is known of a later life
-    /// ends all earlier ones.
+    /// Whether an operation on this generation must be refused: an earlier generation is not known
+    /// to be destroyed, or `exists` is set and no peer has announced the group. A later generation
+    /// supersedes all earlier ones, so a mistyped ID could destroy a healthy group.
     pub(super) fn is_unknown_generation(&mut self, group: GroupId, exists: bool) -> bool {
         self.query_previous_generation(group);
-        self.current_generation(group)
-            .map_or(exists && group.life() > 0, |current_generation| current_generation < group)
+        self.current_generation(group).map_or(exists && group.life() > 0, |current| current < group)
     }
 
-    /// Asks the others whether an earlier life of a group is over, if that is not known.
+    /// Asks all peers whether an earlier generation that is still live here was destroyed.
     fn query_previous_generation(&mut self, group: GroupId) {
-        let Some(earlier) =
-            self.current_generation(group).filter(|current_generation| *current_generation < group)
+        let Some(earlier) = self.current_generation(group).filter(|current| *current < group)
         else {
             return;
         };
@@ -119,42 +118,41 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Which life of a number is not over, as far as is known here: that of the replica, or the
-    /// newest of those that had one or are led elsewhere.
+    /// Returns the generation of a group number that is not known to be destroyed: that of the
+    /// local replica, or else the latest from a removed replica or a leader hint.
     pub(super) fn current_generation(&self, group: GroupId) -> Option<GroupId> {
         let there = self.replica_of_number(group).map(|replica| replica.id);
         let left = self.raft.tombstone(group).filter(|tombstone| !tombstone.gone);
-        let led =
-            self.membership.leader_hints.get(&group.number()).map(|leader_hint| leader_hint.group);
+        let led = self.membership.leader_hints.get(&group.number()).map(|hint| hint.group);
         there.or(led.max(left.map(|tombstone| tombstone.group)))
     }
 
-    /// Whether there is a later life of the number. Who was away when this one was destroyed may
+    /// Whether a later generation exists. A node that was down when this one was destroyed may
     /// still lead it.
     pub(super) fn is_superseded(&self, group: GroupId) -> bool {
-        self.current_generation(group).is_some_and(|current_generation| current_generation > group)
+        self.current_generation(group).is_some_and(|current| current > group)
     }
 
-    /// Whether a leader has spoken to the replica here. Before that it knows no members, and waits
-    /// to be added.
+    /// Whether a leader has contacted the local replica. Until then, a joining replica has no
+    /// configuration and waits to be added.
     fn was_added(&self, group: GroupId) -> bool {
         let core = self.raft.replica(group);
         let knows_members = core.is_some_and(|core| !core.conf().voters.is_empty());
         knows_members || self.membership.inactive.contains_key(&group)
     }
 
-    /// Whether a leader is right that the replica here is no member, as of all that was committed
-    /// before this entry. The replica may have been added again since: by an entry that it has, or
-    /// by a leader that knew as much and counts on it.
+    /// Whether to accept a leader's notice that the entries committed before `epoch` exclude the
+    /// local replica. It may have been added again since: by an entry in its log, or by a leader
+    /// that knew those entries and replicates to it.
     fn was_removed(&self, group: GroupId, epoch: Index) -> bool {
         let core = self.raft.replica(group);
         let is_back = core.is_some_and(|core| core.is_counted_on_since(epoch.prev()));
         self.was_added(group) && !is_back && !self.is_member_after(group, epoch)
     }
 
-    /// A node with a replica wants to know whether it is a member. Only who leads can say that it
-    /// is none. Who was deposed may not know of it, and the next leader may have added the replica
-    /// again: so first a quorum confirms who leads, as for a read.
+    /// Starts checking whether `from` was removed. Only the leader can decide that. A deposed
+    /// leader may not know that its successor has added the replica again, so leadership is first
+    /// confirmed with ReadIndex.
     pub(in crate::shard) fn check_membership(&mut self, group: GroupId, from: NodeId) {
         let core = self.raft.replica(group);
         if core.is_none_or(|core| core.role() != Role::Leader || core.conf().contains(from)) {
@@ -166,7 +164,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Answers who asked whether it is a member, if this was the read for it.
+    /// Completes the membership check that waited for read `id`, if any.
     pub(in crate::shard) fn finish_membership_check(
         &mut self,
         group: GroupId,
@@ -182,20 +180,19 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Tells a node with a replica that it was removed, if a committed configuration does not name
-    /// it.
+    /// Notifies `from` of its removal if the latest configuration is committed and excludes it.
     fn notify_removed(&mut self, group: GroupId, from: NodeId) {
         let Some(core) = self.raft.replica(group) else { return };
         let stands = core.role() == Role::Leader && core.conf_index() <= core.commit();
         if stands && !core.conf().contains(from) {
-            // What it has up to here and is not in this log was never committed.
+            // Any of its entries up to the commit index that this log lacks were never committed.
             let epoch = core.commit().next();
             self.membership.send(from, ControlMessage::Gone { group, epoch, gone: false });
         }
     }
 
-    /// Hands what is to be told to the lanes. A node that comes back may have to hear of more
-    /// groups than its lane takes at once: the rest follows with the next turns.
+    /// Sends queued control messages. A reconnecting peer may need more than its connection can
+    /// queue; the rest is sent in later turns.
     pub(in crate::shard) fn flush_control(&mut self, io: &mut impl Effects) {
         self.membership.notes.retain(|(node, note)| !io.note(*node, note));
         self.membership.notes.truncate(NOTES_MAX);

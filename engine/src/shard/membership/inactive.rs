@@ -1,9 +1,9 @@
-//! Replicas that do not run here: they have promised to hold what is not here any more. They take
-//! part in nothing, so they break no promise, and say where to go.
+//! Inactive replicas, which have lost acknowledged data. They neither vote nor acknowledge entries,
+//! and only redirect callers to the leader.
 //!
-//! One that lacks nothing but the snapshot before its log gets well by itself: it asks whoever
-//! leads its group for one. What a snapshot holds is committed, and with the log behind it, the
-//! term and the vote untouched, the replica has all that it ever promised to hold.
+//! A replica that lacks only the snapshot before its log recovers by requesting one from the
+//! leader. A snapshot holds only committed state, so together with the intact log, term and vote it
+//! restores everything that the replica acknowledged.
 
 use raft_core::{
     ConfState, Entry, GroupId, HardState, Index, InstallSnapshot, LogId, Message, NodeId, Storage,
@@ -15,27 +15,27 @@ use crate::api::state_machine::StateMachine;
 use crate::shard::snapshot::jobs::{Arrived, SnapshotJob};
 use crate::shard::{Effects, Shard};
 
-/// Ticks between two questions for a snapshot, if nothing comes.
+/// Ticks between snapshot requests while no chunk arrives.
 const ASK_TICKS: u64 = 500;
 
 /// A replica that does not run.
 #[derive(Clone, Debug)]
 pub(crate) struct InactiveReplica {
-    /// Its term, vote and commit, as they are in the log.
+    /// The term, vote and commit index from the WAL.
     pub(crate) hard: HardState,
-    /// The members it began with, as they are on record.
+    /// The initial configuration from the catalogue.
     pub(crate) origin: ConfState,
-    /// The entry of the newest configuration that it may know and that names this node, or may.
+    /// The index of the latest configuration that may include this node.
     pub(in crate::shard) epoch: Index,
-    /// There is one.
+    /// Whether such a configuration exists.
     pub(in crate::shard) is_member: bool,
-    /// A snapshot up to this entry, or a later one, is all it lacks.
+    /// If set, any snapshot that covers this index repairs the replica.
     pub(in crate::shard) lacks: Option<Index>,
     pub(in crate::shard) ask_at: Tick,
 }
 
 impl InactiveReplica {
-    /// One with this log. Unless it is damaged all it lacks is what came before.
+    /// Describes the replica with this log. A snapshot can repair it unless the log is corrupt.
     pub(crate) fn new(
         node: NodeId,
         (hard, origin): (HardState, ConfState),
@@ -52,15 +52,15 @@ impl InactiveReplica {
         Self { hard, origin, epoch, is_member, lacks, ask_at: Tick(0) }
     }
 
-    /// Whether it may know of a configuration that names this node and is as new as this one.
+    /// Whether a configuration at or after index `epoch` may include this node.
     pub(super) fn is_member_after(&self, epoch: Index) -> bool {
         self.is_member && self.epoch >= epoch
     }
 }
 
-/// The entry of the newest configuration that names a node, or may, of those that stand in a log:
-/// the newest committed one, and what comes after. One that does not name it, and is not committed,
-/// may never come to be. Of what came `before` the log nothing is known.
+/// Returns the index of the latest configuration that may include `node`, and whether there is one.
+/// Considers the last committed configuration and all later ones, because an uncommitted removal
+/// may never commit. Configurations up to `before`, where the log starts, are unknown.
 fn newest_membership(
     node: NodeId,
     (commit, before): (Index, Index),
@@ -77,8 +77,7 @@ fn newest_membership(
 }
 
 impl<S: Storage> Shard<S> {
-    /// Notes a group whose replica cannot run here; whoever asks for it is told that it has
-    /// stopped.
+    /// Adds a replica that cannot run. Its requests are redirected or fail with `Stopped`.
     pub(crate) fn add_inactive(
         &mut self,
         group: GroupId,
@@ -93,17 +92,17 @@ impl<S: Storage> Shard<S> {
         self.note_fault(group);
     }
 
-    /// The term of a replica that does not run.
+    /// Returns the term of an inactive replica.
     pub(super) fn inactive_term(&self, group: GroupId) -> Term {
         self.membership.inactive.get(&group).map_or(Term(0), |inactive| inactive.hard.term)
     }
 
-    /// Whether a snapshot would make a replica run again that does not.
+    /// Whether the replica is inactive and a snapshot would repair it.
     pub(in crate::shard) fn needs_snapshot(&self, group: GroupId) -> bool {
         self.membership.inactive.get(&group).is_some_and(|inactive| inactive.lacks.is_some())
     }
 
-    /// A leader speaks to a replica that does not run: it may have what is missing here.
+    /// Asks the leader for a repair snapshot, unless one was requested recently or has arrived.
     pub(in crate::shard) fn request_snapshot(&mut self, group: GroupId, leader: NodeId) {
         let now = self.now;
         let on_its_way = self.pending_snapshots().any(|arrived| arrived.group == group);
@@ -115,7 +114,7 @@ impl<S: Storage> Shard<S> {
         self.membership.send(leader, ControlMessage::Lacks { group, through });
     }
 
-    /// A piece of a snapshot for such a replica has come: no need to ask for another.
+    /// Postpones the next snapshot request. Called when a chunk arrives.
     pub(crate) fn defer_snapshot_request(&mut self, group: GroupId) {
         let ask_at = Tick(self.now.0 + ASK_TICKS);
         if let Some(inactive) = self.membership.inactive.get_mut(&group) {
@@ -123,8 +122,8 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// A member lacks what came before its log: it is sent the newest snapshot, or the next one if
-    /// that is too old.
+    /// Sends the latest snapshot to a member that lost its own. If it is too old, schedules a new
+    /// snapshot for the member's next request.
     pub(super) fn send_repair_snapshot(
         &mut self,
         to: NodeId,
@@ -142,11 +141,11 @@ impl<S: Storage> Shard<S> {
         if snapshot.last.index < through.max(Index(1)) {
             return self.want_snapshot(group);
         }
-        tracing::info!(%group, %to, last = %snapshot.last, "a snapshot for who has lost its own");
+        tracing::info!(%group, %to, last = %snapshot.last, "sending a repair snapshot");
         io.send(to, group, &Message::InstallSnapshot(InstallSnapshot { term, snapshot }));
     }
 
-    /// The state before the log of a replica that did not run is here: now it runs.
+    /// Restarts an inactive replica from a restored snapshot.
     pub(in crate::shard) fn reactivate(
         &mut self,
         arrived: &Arrived,
@@ -162,10 +161,10 @@ impl<S: Storage> Shard<S> {
         self.remove_replica(group);
         let members = inactive.origin.voters.clone();
         if let Err(error) = self.create(group, members, config, storage, machine) {
-            tracing::error!(%group, %last, %error, "a snapshot does not fit the log it is for");
+            tracing::error!(%group, %last, %error, "repair snapshot does not match the log");
             io.drop_snapshot(group);
             if let Some(machines) = self.snapshots.machines.clone() {
-                // Another one would fit no better.
+                // Another snapshot would fail too, so request none.
                 self.add_inactive(
                     group,
                     InactiveReplica { lacks: None, ..inactive },
@@ -174,7 +173,7 @@ impl<S: Storage> Shard<S> {
             }
             return;
         }
-        tracing::info!(%group, %last, "the replica runs again, from a snapshot of its leader");
+        tracing::info!(%group, %last, "replica repaired with a snapshot from the leader");
         self.metrics.snapshots_installed.add(1);
         io.snapshot(SnapshotJob::Installed { group, index: last.index });
         self.members_changed(group);

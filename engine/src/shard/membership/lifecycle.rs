@@ -1,4 +1,4 @@
-//! Replicas that come to be and end while the shard runs.
+//! Creates and destroys replicas at run time.
 
 use multi_raft::Tombstone;
 use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage};
@@ -13,7 +13,7 @@ use crate::shard::snapshot::jobs::SnapshotJob;
 use crate::shard::{Effects, Shard};
 
 impl<S: Storage> Shard<S> {
-    /// Forgets this node's replica of a group, which has stopped. Its state goes bit by bit.
+    /// Removes a stopped replica. Its state machine is freed incrementally.
     pub(in crate::shard) fn remove_replica(&mut self, group: GroupId) {
         let place = (group.number() / self.shards) as usize;
         let there = self.replicas.get_mut(place);
@@ -23,21 +23,21 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// This node's replica of the group of a number, in whatever life.
+    /// Returns the local replica with this group number, in any generation.
     pub(super) fn replica_of_number(&self, group: GroupId) -> Option<&Replica> {
         let place = usize::try_from(group.number() / self.shards).ok()?;
         let there = self.replicas.get(place)?.as_ref();
         there.filter(|r| r.id.number() == group.number())
     }
 
-    /// Which group is meant by one in its first life: the one that has its number now.
+    /// Maps an ID of generation 0 to the local replica that currently has its number.
     pub(in crate::shard) fn resolve(&self, group: GroupId) -> GroupId {
         let there = self.replica_of_number(group).filter(|_| group.life() == 0);
         there.map_or(group, |replica| replica.id)
     }
 
-    /// Takes over what the records of an earlier run say: what was destroyed, which nodes there
-    /// are, and where the next record goes. The replicas are made by the caller.
+    /// Loads the tombstones, marks, node records and next index of the catalogue. The caller
+    /// creates the replicas.
     pub(crate) fn remember(&mut self, catalogue: &Catalogue) {
         for tombstone in catalogue.tombstones() {
             self.raft.bury(tombstone);
@@ -50,18 +50,18 @@ impl<S: Storage> Shard<S> {
         for record in catalogue.nodes.records() {
             self.membership.nodes.merge(record.clone());
         }
-        // The host knows only what the configuration says.
+        // The host starts with only the configured nodes.
         self.membership.nodes_changed = !self.membership.nodes.updates().is_empty();
     }
 
-    /// Whether there can be a group of this number, and its replica here is on this shard. Under
-    /// others there are the records themselves, or nothing ever.
+    /// Whether the group number belongs to this shard and is in range, which excludes the
+    /// catalogue's reserved ID.
     pub(super) fn may_hold(&self, group: GroupId) -> bool {
         let here = shard_of(group, self.shards as usize) == self.index;
         here && (1..=GROUP_NUMBER_MAX).contains(&group.number())
     }
 
-    /// Makes a replica that begins with this configuration, empty if it is to learn it.
+    /// Creates a replica with the initial configuration `conf`, which is empty when joining.
     pub(super) fn create_replica(
         &mut self,
         group: GroupId,
@@ -82,26 +82,26 @@ impl<S: Storage> Shard<S> {
         };
         let voters = conf.voters.clone();
         let (config, storage) = replica_factory(group, hard, conf);
-        // What is to go with the old replica would take the new one's snapshots along.
+        // A pending deletion of the old replica's snapshots would also delete the new replica's.
         let forgets = |ack: &Ack| matches!(ack, Ack::Forget(of) if *of == group);
         let forgets = self.persistence.acks().chain(&self.membership.acked).any(forgets);
         if forgets || storage.first_index() > Index(1) || storage.last_index() > Index(0) {
             return Err((AdminError::Deleting, acks));
         }
-        // The replica is made first: one that cannot be must not be on record.
+        // Create the replica first, so that a failure leaves no record.
         if let Err(error) = self.create(group, voters, config, storage, machines(group)) {
-            tracing::warn!(%group, %error, "a replica cannot be made");
+            tracing::warn!(%group, %error, "failed to create a replica");
             let destroyed = self.raft.tombstone(group).is_some_and(|t| t.group >= group);
             let why = if destroyed { AdminError::Destroyed } else { AdminError::NotMade };
             return Err((why, acks));
         }
         self.record(record, acks, io);
-        tracing::info!(%group, "a replica comes to be");
+        tracing::info!(%group, "replica created");
         Ok(())
     }
 
-    /// Ends the replica of a group here, or notes that there is to be none. With `gone` the group
-    /// itself is destroyed. What is given is done when the tombstone is durable.
+    /// Destroys the local replica, if any, and records a tombstone. With `gone`, the group itself
+    /// is destroyed. `acks` run once the tombstone is durable.
     pub(in crate::shard) fn destroy_replica(
         &mut self,
         group: GroupId,
@@ -112,8 +112,8 @@ impl<S: Storage> Shard<S> {
         let node = self.node;
         let followed = self.replica(group).and_then(|r| r.leader).filter(|l| *l != node);
         let leader_hint = self.membership.leader_hints.get(&group.number()).copied();
-        let leader_hint = leader_hint.filter(|leader_hint| leader_hint.group == group);
-        let leader = followed.or(leader_hint.map(|leader_hint| leader_hint.leader));
+        let leader_hint = leader_hint.filter(|hint| hint.group == group);
+        let leader = followed.or(leader_hint.map(|hint| hint.leader));
         let was_here = self.replica(group).is_some();
         let tombstone = if was_here {
             self.abort_snapshot(group, io);
@@ -124,18 +124,18 @@ impl<S: Storage> Shard<S> {
         } else {
             None
         };
-        // One that did not run may have spoken in its term all the same.
+        // An inactive replica may have sent messages in its term before it stopped.
         let term = self.inactive_term(group);
         self.membership.inactive.remove(&group);
         self.membership.marks.remove(&group);
         let tombstone = tombstone.unwrap_or(Tombstone::of_term(group, term, gone));
         self.raft.bury(tombstone);
-        // What an earlier tombstone says of the same life still holds.
+        // Record the result of merging with any earlier tombstone of this generation.
         let known = self.raft.tombstone(group).unwrap_or(tombstone);
         acks.push(Ack::Forget(group));
         self.record(&Record::Buried(known), acks, io);
         if was_here && !self.failed {
-            tracing::info!(%group, gone, "the replica is destroyed");
+            tracing::info!(%group, destroyed = gone, "replica destroyed");
             if !self.persistence.delete(group, io) {
                 self.fail(io);
             }
@@ -150,12 +150,12 @@ impl<S: Storage> Shard<S> {
                 self.view.note_leader(group, None);
             }
         } else {
-            // Others may be asked for it still.
+            // The group still exists, so keep redirecting its callers.
             self.view.note_leader(group, leader);
         }
     }
 
-    /// Does what waited for something that is durable now.
+    /// Runs the actions whose records have become durable.
     pub(in crate::shard) fn settle_acks(&mut self, io: &mut impl Effects) {
         for ack in std::mem::take(&mut self.membership.acked) {
             match ack {
@@ -166,7 +166,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// The members of a group as of its newest configuration changed.
+    /// Publishes the voters of the group's latest configuration to the view.
     pub(crate) fn members_changed(&mut self, group: GroupId) {
         let replicas = self.voters(group).to_vec();
         if !replicas.is_empty() {
@@ -174,11 +174,11 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Tells the nodes that have no vote in a group who leads it: they send their clients here, and
-    /// ask whether they are members if they have a replica. Only this node, if one is named.
+    /// Announces this leader to all non-voters, or to `only`. They redirect clients here, and check
+    /// their membership if they have a replica.
     pub(in crate::shard) fn announce_leader(&mut self, group: GroupId, only: Option<NodeId>) {
         let core = self.raft.replica(group);
-        // `Replica::leading` is of the last turn: by now the term may be another's.
+        // `Replica::leading` dates from the last turn; another node may lead the current term.
         let Some(core) = core.filter(|core| core.role() == Role::Leader) else { return };
         let (term, voters) = (core.term(), core.conf().voters.clone());
         for node in self.view.nodes().iter().map(|node| node.id) {

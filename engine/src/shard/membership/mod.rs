@@ -33,22 +33,22 @@ use crate::api::view::NodeSpec;
 /// Maximum node records in one control message.
 const RECORDS_PER_MESSAGE: usize = 512;
 
-/// Makes the settings and the empty log of a replica that comes to be, from the hard state and the
-/// configuration it begins with.
+/// Creates the Raft settings and storage of a replica from its initial hard state and
+/// configuration.
 pub(crate) type ReplicaFactory<S> = dyn Fn(GroupId, HardState, ConfState) -> (Config, S);
 
-/// What is to be done when something is durable.
+/// An action to run once a catalogue record is durable.
 #[derive(Debug)]
 pub(crate) enum Ack {
-    /// Somebody waits to hear so.
+    /// Replies to a caller.
     Reply(ReplyTo, Outcome),
-    /// The snapshots of a group that is gone from here can go.
+    /// Deletes the snapshots of a destroyed replica.
     Forget(GroupId),
-    /// The records up to this one can go: later ones say the same.
+    /// Purges the records up to this index, which later records supersede.
     GiveUp(Index),
 }
 
-/// Who says that it leads a group.
+/// A peer's announcement that it leads a group.
 #[derive(Clone, Copy, Debug)]
 struct LeaderHint {
     group: GroupId,
@@ -56,31 +56,30 @@ struct LeaderHint {
     leader: NodeId,
 }
 
-/// What a shard knows of its membership beside the replicas.
+/// The membership state of a shard.
 pub(crate) struct Membership<S> {
-    /// Without it no replica comes to be at run time.
+    /// Required to create replicas at run time.
     pub(super) replica_factory: Option<Rc<ReplicaFactory<S>>>,
-    /// Where the next record goes.
+    /// The index of the next catalogue record.
     pub(super) next: Index,
     renewal: Renewal,
-    /// What became durable since the last turn.
+    /// Actions whose records have become durable since the last turn.
     acked: Vec<Ack>,
-    /// What is to be told to others.
+    /// Outgoing control messages.
     notes: Vec<(NodeId, ControlMessage)>,
     /// The nodes of the cluster; kept by shard 0.
     pub(super) nodes: NodeTable,
-    /// Whether the nodes changed since the host asked.
+    /// Whether the node table has changed since the host last checked.
     pub(super) nodes_changed: bool,
-    /// The newest leaders that told of groups without a vote here, by number.
+    /// The latest announced leaders of groups in which this node does not vote, by group number.
     leader_hints: BTreeMap<u64, LeaderHint>,
-    /// The nodes that asked whether they are members of a group led here, and the read by which
-    /// that is confirmed.
+    /// Pending membership checks, with the read that confirms leadership for each.
     asked: BTreeMap<(GroupId, NodeId), ReadId>,
     /// The replicas that do not run.
     pub(super) inactive: BTreeMap<GroupId, InactiveReplica>,
-    /// What replicas have promised beyond what their logs say.
+    /// Restrictions on replicas that their logs do not record.
     pub(super) marks: BTreeMap<GroupId, Mark>,
-    /// Leads nothing from now on.
+    /// The shard is giving up all leadership.
     pub(super) draining: bool,
 }
 
@@ -102,7 +101,7 @@ impl<S> Membership<S> {
         }
     }
 
-    /// What became durable and nobody was told yet.
+    /// Takes the actions that are ready to run.
     pub(super) fn take_acked(&mut self) -> Vec<Ack> {
         std::mem::take(&mut self.acked)
     }

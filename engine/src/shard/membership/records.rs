@@ -1,8 +1,8 @@
-//! Records that are appended while the shard runs, and given up when others say the same.
+//! Appends catalogue records and compacts the catalogue incrementally.
 //!
-//! With every new one a few of those that hold are written again, in order of number. When all
-//! were, whatever is older is of no use: the records stay in proportion to what there is, and
-//! nobody ever has to write them all at once.
+//! Each new record also rewrites a few live records, in order of group number. After a full round,
+//! all older records are purged. The catalogue thus stays proportional to the live state without
+//! ever being rewritten at once.
 
 use multi_raft::MultiReady;
 use raft_core::{ConfState, Event, GroupId, HardState, Index, LogId, Storage, Term};
@@ -11,20 +11,20 @@ use super::Ack;
 use super::catalogue::{Mark, Record};
 use crate::shard::{Effects, Shard};
 
-/// Group numbers whose records are written again with each new one.
+/// Group numbers whose records are rewritten with each new record.
 const RENEWED_AT_ONCE: usize = 4;
 
-/// How far the records that hold have been written again.
+/// The progress of the current round of rewriting.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Renewal {
-    /// Where this round began.
+    /// The first index of this round.
     since: Index,
-    /// The place of the next number, as in the list of replicas.
+    /// The next position in the replica list.
     place: usize,
 }
 
 impl<S: Storage> Shard<S> {
-    /// Appends a record; what is given with it is done when the record is durable.
+    /// Appends a record. `acks` run once it is durable.
     pub(super) fn record(&mut self, record: &Record, mut acks: Vec<Ack>, io: &mut impl Effects) {
         if let Some(through) = self.renew_records(io) {
             acks.push(Ack::GiveUp(through));
@@ -41,8 +41,8 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Writes a few records again. Once that is durable those up to this one can go, if it was the
-    /// end of a round.
+    /// Rewrites a few live records. At the end of a round, returns the index up to which records
+    /// can be purged once the rewrite is durable.
     fn renew_records(&mut self, io: &mut impl Effects) -> Option<Index> {
         let Renewal { since, place } = self.membership.renewal;
         let (mut since, mut records) = (since, Vec::new());
@@ -72,7 +72,7 @@ impl<S: Storage> Shard<S> {
         over.then(|| since.prev())
     }
 
-    /// The record of the replica at this place of the list.
+    /// Returns the record of the replica at this position in the replica list.
     fn record_of(&self, place: usize) -> Option<Record> {
         let group = self.replicas.get(place)?.as_ref()?.id;
         let (hard, conf) = match self.membership.inactive.get(&group) {
@@ -93,9 +93,8 @@ impl<S: Storage> Shard<S> {
         Some(Record::Marked { group, mark })
     }
 
-    /// Puts on record what a replica has promised beyond what its log says, before anything that is
-    /// persisted from here on. Renews no other records: very many replicas may learn of their past
-    /// at once.
+    /// Records a mark, ahead of everything persisted later. Rewrites no other records, because many
+    /// replicas may be marked at once.
     pub(in crate::shard) fn mark(&mut self, group: GroupId, mark: Mark, io: &mut impl Effects) {
         self.membership.marks.insert(group, mark);
         if !self.failed {
@@ -103,14 +102,14 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Puts on record which replicas learned what was here before them.
+    /// Records the predecessor terms that replicas have learned.
     pub(in crate::shard) fn mark_successors(&mut self, ready: &MultiReady, io: &mut impl Effects) {
         for (group, event) in &ready.events {
             if let Event::Succeeds { predecessor } = event {
                 if *predecessor > Term(0) {
                     tracing::info!(
                         %group, term = %predecessor,
-                        "the group is older than this replica, which votes when it has caught up"
+                        "replica is newer than its group and will vote once it has caught up"
                     );
                 }
                 self.mark(*group, Mark::Succeeds(*predecessor), io);
@@ -118,14 +117,14 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// What is known of the promises of a replica that was just made. Whether it takes part.
+    /// Applies the recorded mark to a new replica. Returns whether the replica may participate.
     pub(in crate::shard) fn apply_mark(&mut self, group: GroupId) -> bool {
         let known = match self.membership.marks.get(&group) {
             Some(Mark::Stopped) => return self.raft.stop(group).is_err(),
             Some(Mark::Succeeds(term)) => Some(LogId::end_of(*term)),
             None => None,
         };
-        // It was just made: it cannot be unknown.
+        // Cannot fail: the replica was just created.
         let _ = self.raft.succeed(group, known);
         true
     }

@@ -1,4 +1,4 @@
-//! Taking snapshots: when one is due, and piece by piece out of the state machine.
+//! Schedules snapshots and reads them from the state machine in chunks.
 
 use raft_core::{GroupId, Index, LogId, PeerState, RaftCore, SnapshotMeta, Storage};
 
@@ -7,31 +7,31 @@ use crate::api::state_machine::CHUNK_BYTES;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
 
-/// Pieces on their way to the file at most.
+/// Maximum chunks in flight to the snapshot worker.
 const CHUNKS_MAX: u32 = 2;
-/// After a failure the log grows by one part in so many of the usual before the next snapshot.
+/// A failed snapshot is retried after the log grows by the threshold divided by this number.
 const RETRY_PART: u64 = 16;
 
 /// A snapshot being taken.
 pub(super) struct Creating {
     group: GroupId,
-    /// Its last index.
+    /// The last index of the snapshot.
     index: Index,
-    /// Pieces on their way to the file.
+    /// Chunks in flight to the snapshot worker.
     chunks: u32,
-    /// The state machine has given all.
+    /// The state machine has produced its last chunk.
     over: bool,
 }
 
 impl Creating {
-    /// Whether it is of this group and holds what this entry did.
+    /// Whether this is a snapshot of `group` that includes index `through`.
     pub(super) fn covers(&self, group: GroupId, through: Index) -> bool {
         self.group == group && self.index >= through
     }
 }
 
 impl<S: Storage> Shard<S> {
-    /// A group has applied its log up to this entry, so many more bytes of it.
+    /// Records that `bytes` more bytes of log, up to `last`, are applied.
     pub(in crate::shard) fn note_applied(&mut self, group: GroupId, last: LogId, bytes: u64) {
         let log_bytes_max = self.snapshots.log_bytes_max;
         if let Some(replica) = self.replica(group) {
@@ -45,15 +45,15 @@ impl<S: Storage> Shard<S> {
         self.note_replayed(group, last, bytes);
     }
 
-    /// The log would like this group to take a snapshot and give up what it stands for.
+    /// Schedules a snapshot of the group, regardless of its log size.
     pub(crate) fn want_snapshot(&mut self, group: GroupId) {
         if !self.snapshots.due.contains(&group) {
             self.snapshots.due.push_back(group);
         }
     }
 
-    /// Goes on with the snapshot being taken, or begins one that is due. One at a time: a shard has
-    /// one disk. True if there is more to be done at once.
+    /// Advances the snapshot in progress, or starts the next one. Only one runs at a time, because
+    /// a shard has one disk. Returns whether more work is ready.
     pub(in crate::shard) fn take_snapshots(&mut self, io: &mut impl Effects) -> bool {
         while self.snapshots.creating.is_none() {
             let Some(group) = self.snapshots.due.pop_front() else {
@@ -91,7 +91,7 @@ impl<S: Storage> Shard<S> {
         if last.index <= replica.snapshot {
             return;
         }
-        // From here on the log grows anew: what is counted goes into the next one.
+        // Bytes applied from here on count toward the next snapshot.
         replica.log_bytes = 0;
         if !replica.machine.begin_snapshot() {
             replica.log_bytes = u64::MAX;
@@ -99,38 +99,38 @@ impl<S: Storage> Shard<S> {
         }
         let core = self.raft.replica(group);
         let Some(conf) = core.and_then(|core| core.conf_at(last.index)).cloned() else {
-            tracing::error!(%group, %last, "the members at an applied entry are not known");
+            tracing::error!(%group, %last, "snapshot skipped: configuration not found");
             return;
         };
-        tracing::debug!(%group, %last, "a snapshot is taken");
+        tracing::debug!(%group, %last, "snapshot started");
         io.snapshot(SnapshotJob::Begin { group, meta: SnapshotMeta { last, conf } });
         self.snapshots.creating =
             Some(Creating { group, index: last.index, chunks: 0, over: false });
     }
 
-    /// Gives up the snapshot being taken, if it is this group's.
+    /// Aborts the snapshot in progress if it belongs to `group`.
     pub(in crate::shard) fn abort_snapshot(&mut self, group: GroupId, io: &mut impl Effects) {
         if self.snapshots.creating.take_if(|creating| creating.group == group).is_some() {
             io.snapshot(SnapshotJob::Abort);
         }
     }
 
-    /// Whether this is the snapshot being taken, which is over now. News of one that was given up
-    /// may still come: another snapshot took its place, and another may be in the works.
+    /// Ends the snapshot in progress if it matches, and returns whether it did. Events of an
+    /// aborted snapshot may arrive after another has started.
     fn finish_creating(&mut self, group: GroupId, index: Index) -> bool {
         let ends = |creating: &mut Creating| (creating.group, creating.index) == (group, index);
         self.snapshots.creating.take_if(ends).is_some()
     }
 
-    /// A piece is in the file.
+    /// Records that the worker has written a chunk.
     pub(super) fn snapshot_wrote(&mut self) {
         if let Some(creating) = &mut self.snapshots.creating {
             creating.chunks = creating.chunks.saturating_sub(1);
         }
     }
 
-    /// The snapshot is durable: the log need go back no further than to the one before it. So the
-    /// newest may turn out to be damaged, and a follower that is only a little behind needs none.
+    /// Handles a durable snapshot. The log is compacted only up to the previous snapshot, so that
+    /// the replica survives corruption of the new one and a slightly lagging follower needs none.
     pub(super) fn snapshot_taken(
         &mut self,
         group: GroupId,
@@ -149,28 +149,28 @@ impl<S: Storage> Shard<S> {
         replica.snapshot = meta.last.index;
         let through = self.compaction_limit(group, older);
         io.keep_snapshot(group, meta);
-        tracing::debug!(%group, last = %meta.last, %through, "a snapshot is durable");
+        tracing::debug!(%group, last = %meta.last, %through, "snapshot saved");
         if through > Index(0) {
             io.compact(group, through);
-            // The group was just found here; it cannot be unknown.
+            // Cannot fail: the group exists.
             let _ = self.raft.compacted(group, through);
         }
     }
 
-    /// The last index up to which nobody needs the log, and not beyond `older`. Who is being sent a
-    /// snapshot goes on behind it: without those entries it would need the next one, and then the
-    /// next. The core bounds how long: it gives up on a snapshot that takes too long.
+    /// Returns the index up to which the log can be compacted, at most `older`. A follower that is
+    /// receiving a snapshot needs the entries after it, or it would need one snapshot after
+    /// another. The core bounds the delay by timing out the transfer.
     fn compaction_limit(&self, group: GroupId, older: Index) -> Index {
         let peers = self.raft.replica(group).into_iter().flat_map(RaftCore::peers);
         let sent = peers.filter(|peer| peer.state == PeerState::Snapshot);
         sent.map(|peer| peer.next.prev()).fold(older, Index::min)
     }
 
-    /// The snapshot could not be written; another is tried when the log has grown by a part of what
-    /// usually makes one due. On a full disk nothing else may ever make room.
+    /// Handles a failed snapshot and arranges an early retry: on a full disk, a snapshot may be the
+    /// only way to free space.
     pub(super) fn snapshot_not_taken(&mut self, group: GroupId, index: Index) {
         if self.finish_creating(group, index) {
-            tracing::warn!(%group, "no snapshot could be written: the log goes on growing");
+            tracing::warn!(%group, "failed to write a snapshot; the log keeps growing");
             let most = self.snapshots.log_bytes_max;
             if let Some(replica) = self.replica(group) {
                 replica.log_bytes = replica.log_bytes.max(most - most / RETRY_PART);

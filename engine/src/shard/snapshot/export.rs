@@ -1,4 +1,4 @@
-//! Snapshots that leave the cluster: an operator has one taken and reads its file part by part.
+//! Snapshot export: an operator requests a snapshot and reads its file in chunks.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
 use crate::shard::{Effects, Shard};
 
-/// Operators who may wait for a part. Each takes memory, and the thread that reads for them is the
-/// one that writes snapshots.
+/// Maximum pending export reads. Each uses memory and delays the worker, which also writes
+/// snapshots.
 const READERS_MAX: usize = 32;
-/// When the others may ask again.
+/// The retry delay for reads over that limit.
 const READ_RETRY: Duration = Duration::from_millis(50);
 
 impl<S: Storage> Shard<S> {
-    /// The last index of the newest snapshot of a group; one that covers this entry is taken if
-    /// that does not. Nothing if no replica runs here.
+    /// Returns the last index of the latest snapshot, and schedules a new one unless it covers
+    /// `through`. Returns `None` if no replica runs here.
     pub(in crate::shard) fn snapshot_through(
         &mut self,
         group: GroupId,
@@ -35,7 +35,7 @@ impl<S: Storage> Shard<S> {
         Some(newest)
     }
 
-    /// Has a part of a snapshot's file read for who asks.
+    /// Queues the read of a snapshot chunk for an operator.
     pub(in crate::shard) fn read_snapshot(
         &mut self,
         group: GroupId,
@@ -51,7 +51,7 @@ impl<S: Storage> Shard<S> {
         io.snapshot(SnapshotJob::Read { to: OPERATOR, group, index, offset });
     }
 
-    /// Gives a part to who has waited longest: files are read in the order asked.
+    /// Replies to the oldest pending export read. The worker completes reads in order.
     pub(super) fn give_part(&mut self, data: Option<Bytes>, io: &mut impl Effects) {
         if let Some(to) = self.snapshots.readers.pop_front() {
             let gone = RequestError::Refused(AdminError::NoSnapshot);

@@ -1,5 +1,5 @@
-//! Installing snapshots: a state machine of its own is built aside, and takes the place of the old
-//! one when the core says so. All of it or nothing.
+//! Installs received snapshots atomically: a separate state machine is restored, and replaces the
+//! old one when the core accepts the snapshot.
 
 use std::time::Duration;
 
@@ -10,21 +10,21 @@ use crate::api::state_machine::StateMachine;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
 
-/// A state machine being built from a snapshot that arrived.
+/// A state machine being restored from a received snapshot.
 pub(super) struct Staging {
     arrived: Arrived,
     machine: Box<dyn StateMachine>,
-    /// It has all pieces, and the core was told.
+    /// All chunks are restored, and the snapshot was offered to the core.
     complete: bool,
 }
 
 impl Staging {
-    /// What it is built from, while it is not whole.
+    /// Returns the snapshot while its restore is incomplete.
     pub(super) fn unfinished(&self) -> Option<&Arrived> {
         Some(&self.arrived).filter(|_| !self.complete)
     }
 
-    /// Whether it waits for a piece of this snapshot; news may come late, of one given up.
+    /// Whether a chunk of this snapshot is expected. Events of an aborted restore may arrive late.
     fn waits_for(&self, group: GroupId, index: Index) -> bool {
         let Arrived { group: own, meta, .. } = &self.arrived;
         !self.complete && (*own, meta.last.index) == (group, index)
@@ -32,7 +32,7 @@ impl Staging {
 }
 
 impl<S: Storage> Shard<S> {
-    /// What became of work on files.
+    /// Processes the result of a snapshot job.
     pub(crate) fn snapshot_news(&mut self, event: SnapshotEvent, io: &mut impl Effects) {
         match event {
             SnapshotEvent::Wrote => self.snapshot_wrote(),
@@ -53,8 +53,8 @@ impl<S: Storage> Shard<S> {
                         Err(error) => {
                             tracing::error!(
                                 %group, %index, from = %staging.arrived.from, %error,
-                                "a snapshot of another node cannot be restored and is removed; \
-                                 the group goes on with the state it has"
+                                "failed to restore a received snapshot; deleting it and keeping \
+                                 the current state"
                             );
                             io.snapshot(SnapshotJob::Reject { group, index });
                             self.unstage(io);
@@ -73,12 +73,12 @@ impl<S: Storage> Shard<S> {
                 self.stage_next(io);
             }
             SnapshotEvent::ToSend { to: OPERATOR, data, .. } => self.give_part(data, io),
-            // The host's own business.
+            // The host handles these.
             SnapshotEvent::ToSend { .. } | SnapshotEvent::Kept { .. } => {}
         }
     }
 
-    /// Begins to build the state machine of the next snapshot that arrived.
+    /// Starts restoring the next received snapshot.
     fn stage_next(&mut self, io: &mut impl Effects) {
         while self.snapshots.staging.is_none() {
             let Some(arrived) = self.snapshots.arrived.pop_front() else {
@@ -90,7 +90,7 @@ impl<S: Storage> Shard<S> {
                 continue;
             };
             if index <= replica.applied.index {
-                // Nothing to install, but the leader waits for the answer.
+                // There is nothing to install, but the leader needs a reply.
                 self.offer_snapshot(&arrived);
             } else if let Some(machines) = &self.snapshots.machines {
                 let machine = machines(group);
@@ -101,7 +101,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// The state machine has all pieces: the core decides whether it is still wanted.
+    /// Offers a fully restored snapshot to the core, or repairs an inactive replica with it.
     fn staged(&mut self, io: &mut impl Effects) {
         if let Some(mut staging) = self.snapshots.staging.take() {
             if self.needs_snapshot(staging.arrived.group) {
@@ -117,11 +117,11 @@ impl<S: Storage> Shard<S> {
         let Arrived { from, term, group, meta, .. } = arrived;
         let message = InstallSnapshot { term: *term, snapshot: Box::new(meta.clone()) };
         if let Err(error) = self.raft.step(*group, *from, Message::InstallSnapshot(message)) {
-            tracing::debug!(%group, %from, %error, "a snapshot is refused");
+            tracing::debug!(%group, %from, %error, "snapshot rejected");
         }
     }
 
-    /// Lets go of what is being built and what has come of a group that ends here.
+    /// Discards the staged and queued snapshots of a replica that is being destroyed.
     pub(in crate::shard) fn unstage_group(&mut self, group: GroupId, io: &mut impl Effects) {
         self.snapshots.arrived.retain(|arrived| arrived.group != group);
         if let Some(ended) = self.snapshots.staging.take_if(|s| s.arrived.group == group) {
@@ -130,7 +130,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Lets go of what is being built, of which nothing can come, and goes on with the next.
+    /// Discards a failed restore and starts the next one.
     fn unstage(&mut self, io: &mut impl Effects) {
         if let Some(Staging { arrived, machine, .. }) = self.snapshots.staging.take() {
             self.snapshots.refused.push(arrived);
@@ -139,16 +139,16 @@ impl<S: Storage> Shard<S> {
         self.stage_next(io);
     }
 
-    /// The end of a turn: a state machine that the core did not want is of no use any more, and the
-    /// next can be built.
+    /// At the end of a turn, discards a restored state machine that the core did not accept, and
+    /// starts the next restore.
     pub(in crate::shard) fn drop_unwanted(&mut self, io: &mut impl Effects) {
         let unwanted = self.snapshots.staging.take_if(|staging| staging.complete);
         self.snapshots.retired.extend(unwanted.map(|staging| staging.machine));
         self.stage_next(io);
     }
 
-    /// Puts a snapshot in place of a group's state and log, as the core wants. False if there is no
-    /// state machine of it here: then the replica must stop.
+    /// Replaces a group's state with the snapshot that the core accepted. Returns false if it is
+    /// not staged; the replica must then stop.
     pub(in crate::shard) fn install_snapshot(
         &mut self,
         group: GroupId,
@@ -164,8 +164,8 @@ impl<S: Storage> Shard<S> {
         };
         let old = match staged {
             Some(staging) => Some(std::mem::replace(&mut replica.machine, staging.machine)),
-            // The state machine was made of this very snapshot at the start, and only the log is
-            // still the old one.
+            // The state machine was restored from this snapshot at startup; only the log still
+            // needs the reset.
             None if replica.applied == meta.last => None,
             None => return false,
         };
@@ -176,7 +176,7 @@ impl<S: Storage> Shard<S> {
         self.note_replayed(group, meta.last, 0);
         self.metrics.snapshots_installed.add(1);
         self.view.events().publish(Event::SnapshotInstalled { group, last: meta.last });
-        tracing::info!(%group, last = %meta.last, "a snapshot is installed");
+        tracing::info!(%group, last = %meta.last, "snapshot installed");
         self.snapshots.retired.extend(old);
         self.abort_snapshot(group, io);
         io.keep_snapshot(group, meta);

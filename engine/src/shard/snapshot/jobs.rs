@@ -6,102 +6,101 @@ use bytes::Bytes;
 use net::Piece;
 use raft_core::{GroupId, Index, LogId, NodeId, SnapshotMeta, Term};
 
-/// Stands for an operator where a node is meant that a file is read for.
+/// The node ID that marks a read as an operator's export.
 pub(crate) const OPERATOR: NodeId = NodeId(0);
 
-/// Work on files, done in order.
+/// An operation on snapshot files. Jobs must run in order.
 #[derive(Debug)]
 pub enum SnapshotJob {
-    /// Begin the file of a snapshot of this group. One at a time.
+    /// Starts a snapshot file. Only one is written at a time.
     Begin {
         /// The group.
         group: GroupId,
-        /// What it stands for.
+        /// The snapshot's last entry and configuration.
         meta: SnapshotMeta,
     },
-    /// Its next piece; answered by [`SnapshotEvent::Wrote`].
+    /// Appends a chunk. Completes with [`SnapshotEvent::Wrote`].
     Piece(Vec<u8>),
-    /// It is whole: make it durable and give it its name.
+    /// Syncs the complete file and renames it into place.
     End,
-    /// It is not wanted any more.
+    /// Discards the file being written.
     Abort,
-    /// Read the next piece of a snapshot for its state machine, from the first one on.
+    /// Reads the next chunk of a snapshot for a restore.
     Load {
         /// The group.
         group: GroupId,
-        /// Its last index.
+        /// The last index of the snapshot.
         index: Index,
-        /// Begin with the first piece.
+        /// Whether to start at the first chunk.
         first: bool,
-        /// How long the state machine worked on the piece before.
+        /// The time spent restoring the previous chunk, for throttling.
         took: Duration,
     },
-    /// Read a part of a snapshot's file to be sent.
+    /// Reads a chunk of a snapshot file for sending.
     Read {
-        /// For this node; node 0 is an operator.
+        /// The recipient, or node 0 for an operator.
         to: NodeId,
         /// The group.
         group: GroupId,
-        /// Its last index.
+        /// The last index of the snapshot.
         index: Index,
-        /// Where in the file.
+        /// The byte offset in the file.
         offset: u64,
     },
-    /// Remove everything of a group that is gone from here.
+    /// Deletes all snapshots of a destroyed replica.
     Forget {
         /// The group.
         group: GroupId,
     },
-    /// Keep a part of a snapshot's file that came from this node.
+    /// Stores a chunk received from a peer.
     Keep {
         /// The sender.
         from: NodeId,
-        /// The part.
+        /// The chunk.
         piece: Piece,
     },
-    /// A snapshot that arrived is the group's state now: drop what is kept no more.
+    /// Deletes the files that an installed snapshot makes obsolete.
     Installed {
         /// The group.
         group: GroupId,
-        /// Its last index.
+        /// The last index of the snapshot.
         index: Index,
     },
-    /// A snapshot that arrived cannot be restored: remove it, so that it never stands for the
-    /// group's state.
+    /// Deletes a received snapshot that failed to restore, so that it is never used.
     Reject {
         /// The group.
         group: GroupId,
-        /// Its last index.
+        /// The last index of the snapshot.
         index: Index,
     },
 }
 
-/// What became of a job.
+/// The result of a [`SnapshotJob`].
 #[derive(Debug)]
 pub enum SnapshotEvent {
-    /// A piece of the snapshot being taken is in its file.
+    /// A chunk of the local snapshot was written.
     Wrote,
-    /// The snapshot that was taken is durable.
+    /// The local snapshot is durable.
     Taken {
         /// The group.
         group: GroupId,
-        /// What it stands for.
+        /// The snapshot's last entry and configuration.
         meta: SnapshotMeta,
     },
-    /// It could not be written.
+    /// The local snapshot could not be written.
     NotTaken {
         /// The group.
         group: GroupId,
-        /// Its last index.
+        /// The last index of the snapshot.
         index: Index,
     },
-    /// The next piece for a state machine; `None` after the last one.
+    /// A chunk was read for a restore.
     Loaded {
         /// The group.
         group: GroupId,
         /// The last index of the snapshot.
         index: Index,
-        /// The piece.
+        /// The chunk, or `None` after the last one.
         piece: Option<Vec<u8>>,
     },
     /// The snapshot cannot be read.
@@ -111,9 +110,9 @@ pub enum SnapshotEvent {
         /// The last index of the snapshot.
         index: Index,
     },
-    /// A part of a file to be sent.
+    /// A chunk was read for sending.
     ToSend {
-        /// To this node; node 0 is an operator.
+        /// The recipient, or node 0 for an operator.
         to: NodeId,
         /// The group.
         group: GroupId,
@@ -121,12 +120,12 @@ pub enum SnapshotEvent {
         index: Index,
         /// The length of the whole file, in bytes.
         file_bytes: u64,
-        /// Where in the file.
+        /// The byte offset in the file.
         offset: u64,
-        /// The part; `None` if it cannot be read.
+        /// The chunk, or `None` if the read failed.
         data: Option<Bytes>,
     },
-    /// A part from another node was kept: it may go on from `next`, or give up.
+    /// A chunk from a peer was processed.
     Kept {
         /// The sender.
         from: NodeId,
@@ -134,14 +133,14 @@ pub enum SnapshotEvent {
         group: GroupId,
         /// The last entry of the snapshot.
         last: LogId,
-        /// From where in the file.
+        /// The offset at which the sender continues, or `None` to abort the transfer.
         next: Option<u64>,
     },
-    /// A snapshot from another node is whole and durable.
+    /// A received snapshot is complete and durable.
     Arrived(Arrived),
 }
 
-/// A snapshot from another node, whole and durable here.
+/// A complete and durable snapshot received from a peer.
 #[derive(Clone, Debug)]
 pub struct Arrived {
     /// The sender.
@@ -150,7 +149,7 @@ pub struct Arrived {
     pub term: Term,
     /// The group.
     pub group: GroupId,
-    /// What it stands for.
+    /// The snapshot's last entry and configuration.
     pub meta: SnapshotMeta,
     /// The length of its file, in bytes.
     pub file_bytes: u64,

@@ -1,11 +1,9 @@
-//! Snapshots: the state of a group in a file, so that its log need not go back to the beginning.
+//! Snapshots, which allow a group's log to be compacted.
 //!
-//! Who does what: [`creating`] decides when one is due and draws it from the state machine a piece
-//! per turn; [`staging`] builds a state machine from one that arrived and swaps it in;
-//! [`transfers`] sends them to followers whose log starts too late, [`export`] gives them to an
-//! operator. All file work is done by the
-//! [`worker`], a thread per shard: jobs go there, news come back as parcels of the mesh, and the
-//! shard never waits for a disk.
+//! [`create`] schedules snapshots and reads one chunk per turn from the state machine. [`install`]
+//! restores received snapshots and swaps them in. [`export`] serves snapshot files to operators.
+//! All file I/O runs as [`jobs`] on a worker thread per shard, so the shard never blocks on it.
+//! `transport::snapshots` sends snapshots to followers.
 
 mod create;
 mod export;
@@ -24,25 +22,25 @@ use super::Shard;
 use crate::api::reply::ReplyTo;
 use crate::api::state_machine::StateMachine;
 
-/// The same on the shard itself, which need not be shared with others.
+/// A state machine constructor that stays on one shard and need not be `Send`.
 pub(crate) type LocalFactory = dyn Fn(GroupId) -> Box<dyn StateMachine>;
 
-/// What a shard knows of its snapshots.
+/// The snapshot state of a shard.
 pub(crate) struct Snapshots {
-    /// A log longer than this since the last snapshot is due for the next, in bytes.
+    /// Bytes of applied log that trigger a snapshot.
     pub(super) log_bytes_max: u64,
-    /// Makes the state machines of snapshots that arrive; without it none is installed.
+    /// Creates state machines. Required to install snapshots.
     pub(super) machines: Option<Rc<LocalFactory>>,
-    /// Groups whose log is due.
+    /// Groups that are due for a snapshot.
     due: VecDeque<GroupId>,
     creating: Option<Creating>,
     arrived: VecDeque<Arrived>,
     staging: Option<Staging>,
-    /// Snapshots that arrived and cannot be restored; their senders are to know.
+    /// Received snapshots that failed to restore, to be reported to their senders.
     refused: Vec<Arrived>,
-    /// State machines that gave way, freed a part per turn.
+    /// Replaced state machines, freed incrementally.
     retired: VecDeque<Box<dyn StateMachine>>,
-    /// Who waits for parts of files, in the order in which they are read.
+    /// The callers of pending export reads, in order.
     readers: VecDeque<ReplyTo>,
 }
 
@@ -61,12 +59,12 @@ impl Snapshots {
         }
     }
 
-    /// Nobody wants this state machine any more.
+    /// Queues a state machine to be freed incrementally.
     pub(super) fn retire(&mut self, machine: Box<dyn StateMachine>) {
         self.retired.push_back(machine);
     }
 
-    /// Frees a part of what gave way. Whether there is more.
+    /// Frees part of a retired state machine. Returns whether more remains.
     pub(super) fn free_retired(&mut self) -> bool {
         if self.retired.front_mut().is_some_and(|machine| !machine.free_piece()) {
             self.retired.pop_front();
