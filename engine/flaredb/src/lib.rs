@@ -1,54 +1,97 @@
-//! FlareDB: a sharded, replicated key-value server speaking the Redis protocol with Redis Cluster
-//! routing.
+//! FlareDB: a sharded, replicated key-value server that speaks the Redis protocol with Redis
+//! Cluster routing.
 //!
-//! It is an embedder of [`engine`], which replicates and runs what this crate defines: [`kv::Kv`],
-//! the state machine of a group, and [`Connection`], the protocol of a client. Both are pure: bytes
-//! in, bytes out, no socket, no clock, no thread.
+//! The crate plugs two components into the Multi-Raft [`engine`]: [`kv::Kv`], the state machine of
+//! a Raft group, and [`Connection`], the client protocol. Neither owns a socket or a thread, so
+//! both also run in the simulator. [`node::Node`] assembles them into a running server.
 //!
-//! # The life of a command
-//! [`resp`] finds the command in a client's bytes; the command table says what it is; [`slots`]
-//! says which group has its keys; the command becomes a [`kv::Write`] or a [`kv::Query`], which the
-//! engine replicates or answers; the answer comes back to the connection, which writes the reply in
-//! its turn.
+//! # Request path
+//! [`resp`] parses a command, the command table validates it, and [`slots`] maps its keys to a
+//! group. The command is encoded as a [`kv::Write`], which the engine replicates, or as a
+//! [`kv::Query`], which it reads. The connection renders the result as a RESP reply.
 //!
 //! # Invariants
-//! Replies come in the order asked. A key dies by the log, never by a local clock. A write whose
-//! fate is unknown is answered with `-UNCERTAIN`, never with an error that clients silently retry.
+//! - Replies are sent in request order.
+//! - Keys expire by the timestamps in the Raft log, never by a replica's local clock.
+//! - A write with an unknown outcome gets `-UNCERTAIN`, never an error that clients silently retry.
 //!
-//! Start reading at [`connection`], then [`kv`].
+//! # Source layout
+//! Each layer imports only the layers below it.
+//!
+//! | layer | contents |
+//! |---|---|
+//! | `cli` | the command line and the operator tools |
+//! | `server` | node startup, client connections, the HTTP port |
+//! | `command` | the command table, command handlers, per-client session state |
+//! | `state` | state shared by all connections: client list, statistics, topology |
+//! | `config` | the configuration file and runtime parameters |
+//! | `resp` | the RESP2 and RESP3 codec |
+//! | `kv` | the replicated state machine |
+//! | `rdb` | the RDB file format |
+//! | `slots` | hash slots and their assignment to groups |
 
-pub mod admin;
-pub mod backup;
 pub mod cli;
 mod command;
 pub mod config;
-pub mod connection;
-pub mod console;
-pub mod dev;
-pub mod dial;
-mod errors;
-mod gather;
-pub mod generate;
-mod http;
-mod idle;
-mod info;
-mod inspect;
 pub mod kv;
-pub mod load;
-mod loading;
-pub mod node;
-mod process;
 pub mod rdb;
 pub mod resp;
-pub mod selftest;
 pub mod server;
-mod session;
 pub mod slots;
-mod slow;
-mod times;
-mod topology;
-mod totals;
-mod tuning;
+mod state;
 
-pub use connection::Connection;
+pub use server::connection::Connection;
 pub use server::{Server, Settings};
+
+// The public paths below are independent of the source layout. Code in this crate does not use
+// them: it names the layer, so that the direction of every import is visible.
+
+/// `flaredb admin`: manages cluster membership and replica placement.
+pub mod admin {
+    pub use crate::cli::admin::*;
+}
+
+/// `flaredb backup`, `restore` and `salvage`: copy keys to and from RDB files.
+pub mod backup {
+    pub use crate::cli::backup::*;
+}
+
+/// The Redis protocol state machine of a client connection.
+pub mod connection {
+    pub use crate::server::connection::*;
+}
+
+/// `flaredb status` and `flaredb top`: show cluster health and activity.
+pub mod console {
+    pub use crate::cli::console::*;
+}
+
+/// `flaredb dev`: runs a whole cluster in one process, on loopback.
+pub mod dev {
+    pub use crate::cli::dev::*;
+}
+
+/// Blocking client connections for the command-line tools, with TLS and authentication.
+pub mod dial {
+    pub use crate::cli::dial::*;
+}
+
+/// `flaredb generate`: prints a systemd unit, dashboard, alert rules or shell completions.
+pub mod generate {
+    pub use crate::cli::generate::*;
+}
+
+/// The load generator behind `flaredb dev --load`.
+pub mod load {
+    pub use crate::cli::load::*;
+}
+
+/// Starts and stops a FlareDB node.
+pub mod node {
+    pub use crate::server::node::*;
+}
+
+/// `flaredb selftest`: measures the disk and network of this machine.
+pub mod selftest {
+    pub use crate::cli::selftest::*;
+}

@@ -3,7 +3,7 @@
 use super::connection::checked_name;
 use super::{Action, Call, Executed, Refusal, Sub};
 use crate::kv::number::parse_i64;
-use crate::server::ClientEntry;
+use crate::state::ClientEntry;
 
 pub(super) fn rename(call: &mut Call<'_>, name: &[u8]) {
     call.session.name = name.to_vec();

@@ -11,7 +11,7 @@ use crate::kv::Query;
 use crate::kv::query::Only;
 use crate::resp::Writer;
 use crate::slots::{SLOTS, slot_of};
-use crate::topology::{Endpoint, Health, Owned, elsewhere, owners, serving};
+use crate::state::topology::{Endpoint, Health, Owned, elsewhere, owners, serving};
 
 /// The gap between a client port and the bus port that Redis would have.
 const BUS_PORT_GAP: u16 = 10_000;

@@ -2,8 +2,8 @@
 //! others are in the configuration file.
 
 use super::{Action, Call, Executed, Refusal, Sub};
+use crate::config::tuning::Tuning;
 use crate::kv::glob::matches;
-use crate::tuning::Tuning;
 
 pub(super) static CONFIG: [Sub; 3] = [
     Sub { name: "get", arity: -3, run: get },

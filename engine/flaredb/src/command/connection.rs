@@ -1,8 +1,8 @@
 //! Commands about the connection itself.
 
 use super::{Action, Call, Executed, Refusal, clients};
-use crate::info::REDIS_VERSION;
 use crate::kv::number::parse_i64;
+use crate::rdb::REDIS_VERSION;
 use crate::resp::Version;
 
 pub(super) fn ok(call: &mut Call<'_>) -> Executed {

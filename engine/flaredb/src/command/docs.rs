@@ -1,6 +1,6 @@
 //! COMMAND DOCS and HELP: what commands take and do, from how people write it.
 
-use super::find::{find, find_sub};
+use super::lookup::{find, find_sub};
 use super::spec::{Spec, Topic};
 use super::syntax::{COMMANDS, SUBCOMMANDS};
 use super::table::SPECS;

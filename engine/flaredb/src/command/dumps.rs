@@ -3,13 +3,13 @@
 use engine::Op;
 
 use super::{Action, Call, Executed, Refusal, Retold};
+use crate::command::session::Transaction;
 use crate::kv::entry::{
     ExpireIf, FieldAnswer, HashSet, Life, Presence, SetAnswer, Step, delete, hash_expire, hash_set,
     transaction,
 };
 use crate::kv::{ABSENT, Query, Write};
 use crate::rdb::{Value, parse_payload};
-use crate::session::Transaction;
 
 pub(super) fn dump(call: &mut Call<'_>) -> Executed {
     call.read(&Query::Dump(call.args.at(1)))

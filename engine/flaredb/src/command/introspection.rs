@@ -1,6 +1,6 @@
 //! COMMAND: the table of commands, for clients that read it.
 
-use super::find::{find, find_sub};
+use super::lookup::{find, find_sub};
 use super::spec::{FLAG_NAMES, Spec, arity_allows};
 use super::table::SPECS;
 use super::{Action, Call, Executed, Refusal, Sub, dispatch, docs, hints};

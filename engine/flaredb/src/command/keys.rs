@@ -7,7 +7,7 @@ use crate::kv::entry::{ExpireIf, Life, delete};
 use crate::kv::number::parse_u64;
 use crate::kv::query::{KeyKind, LifeUnit, Only, count};
 use crate::kv::{PLACE_BITS, Query, Write, hash};
-use crate::topology::may_answer;
+use crate::state::topology::may_answer;
 
 /// So many databases a Redis has if nothing else is said; all but the first are refused.
 const DATABASES: i64 = 16;

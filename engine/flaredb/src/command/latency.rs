@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use engine::Durations;
 
-use super::find::find;
+use super::lookup::find;
 use super::table::SPECS;
 use super::{Action, Call, Executed, Refusal, Sub};
 

@@ -1,7 +1,7 @@
 //! Commands about the server.
 
 use super::{Action, Call, Executed, Refusal, Sub};
-use crate::info;
+use crate::command::info;
 
 pub(super) static MODULE: [Sub; 1] = [Sub { name: "list", arity: 2, run: modules }];
 

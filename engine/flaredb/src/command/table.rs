@@ -10,6 +10,7 @@ use super::{
     Call, Executed, Sub, admin, clients, cluster, config, connection, dispatch, dumps, fields,
     hashes, introspection, keys, latency, objects, once, server, strings, transactions,
 };
+use crate::state::command_stats::COMMAND_COUNT;
 
 /// Where the keys are: first, last, step.
 type Keys = (usize, isize, usize);
@@ -110,7 +111,7 @@ const fn numbered<const N: usize>(mut specs: [Spec; N]) -> [Spec; N] {
 
 use Topic::{Cluster, Connection, Server, Transactions};
 
-pub(crate) static SPECS: [Spec; 108] = numbered([
+pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
     string("get", 2, READ | FAST, ONE, "Gives a value.", strings::get),
     string(
         "set",

@@ -3,10 +3,10 @@
 use engine::Op;
 
 use super::{Action, Call, Executed, Refusal, Spec};
+use crate::command::session::{Queued, Transaction, Watched};
 use crate::kv::entry::{Step, transaction};
 use crate::kv::query::versions;
 use crate::resp::{Args, Writer};
-use crate::session::{Queued, Transaction, Watched};
 use crate::slots::slot_of;
 
 /// Watched keys go into the entry of the transaction: they may take so many bytes.

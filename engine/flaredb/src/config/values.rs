@@ -7,7 +7,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
 use super::{ConfigError, NodeEntry, NumberOrWord};
-use crate::tuning::{Tunable, Tuning};
+use crate::config::tuning::{Tunable, Tuning};
 
 pub(super) fn number<T: std::str::FromStr>(
     key: &'static str,

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use super::mortals::Mortals;
 use super::record::Record;
 use super::table::Table;
+use super::ttl_index::Mortals;
 
 /// Bytes of a hash's number before a field's name.
 const NUMBER_BYTES: usize = 8;

@@ -12,25 +12,25 @@
 //! Every key in the table with a deadline is in the deadline index, and nothing else is. What apply
 //! does depends on the entries alone, never on how they were batched.
 
-mod add;
 mod answer;
 mod apply;
 mod codec;
-mod contents;
 mod cursor;
 pub mod entry;
-mod facts;
+mod export;
 mod fields;
 mod float;
 pub mod glob;
 mod hash;
 mod hashes;
-mod mortals;
+mod increment;
 pub mod number;
+mod object_info;
 pub mod query;
 mod random;
 mod read;
 mod record;
+mod rename;
 mod search;
 mod segment;
 mod sessions;
@@ -40,7 +40,7 @@ mod table;
 mod tests;
 mod time;
 mod transaction;
-mod transfer;
+mod ttl_index;
 mod versions;
 
 use std::collections::BTreeSet;
@@ -54,8 +54,8 @@ pub(crate) use answer::names_of;
 pub use answer::{Answer, Items};
 pub(crate) use apply::LONG_STRING;
 pub use codec::List;
-pub use contents::Held;
 pub use entry::Write;
+pub use export::Held;
 pub(crate) use hash::PLACE_BITS;
 pub(crate) use hash::hash;
 pub use query::Query;
@@ -68,13 +68,13 @@ pub use versions::COMMAND_VERSION;
 use crate::slots::{SlotRange, slot_of};
 use apply::LOOK_AHEAD;
 use fields::Fields;
-use mortals::Mortals;
 use record::{Head, Record};
 use segment::Segment;
 use sessions::{Sessions, sum_of};
 use snapshot::{Drawing, Restoring};
 use table::Table;
 use time::GroupClock;
+use ttl_index::Mortals;
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 

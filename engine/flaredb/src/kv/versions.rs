@@ -69,9 +69,9 @@ fn of_query(bytes: &[u8]) -> u8 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::entry::{Life, hash_set_for, transaction};
-    use super::super::{Query, Write};
     use super::*;
+    use crate::kv::entry::{Life, hash_set_for, transaction};
+    use crate::kv::{Query, Write};
 
     #[test]
     fn an_entry_is_as_new_as_the_newest_that_it_holds() {

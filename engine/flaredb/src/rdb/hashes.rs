@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 
 use super::input::Input;
-use super::{Field, RdbError, code, packed};
+use super::{Field, RdbError, opcode, packed};
 
 /// Names that many hashes share, by the number that the file gives them: Redis 8.10 writes them
 /// once, and then only the values of each hash.
@@ -20,7 +20,7 @@ pub(super) fn read<R: Read>(
     let at = input.position();
     let damaged = RdbError::Damaged { at, what: "the items of a hash do not fit together" };
     let fields = match (code, is_valkey) {
-        (code::HASH, _) => Some(plain(input)?),
+        (opcode::HASH, _) => Some(plain(input)?),
         (9, _) => pairs(packed::zipmap(&input.string()?)),
         (13, _) => pairs(packed::ziplist(&input.string()?)),
         (16, _) => pairs(packed::listpack(&input.string()?)),
@@ -28,7 +28,7 @@ pub(super) fn read<R: Read>(
         // Release candidates of Redis 7.4 wrote 22 and 23. Since then the earliest deadline stands
         // before the fields, and in the first form theirs count from it; 1 is the earliest of all.
         (22, false) => Some(with_deadlines_first(input, 1)?),
-        (code::FADING_HASH, false) => {
+        (opcode::FADING_HASH, false) => {
             let earliest = u64::from_le_bytes(input.array()?);
             Some(with_deadlines_first(input, earliest)?)
         }

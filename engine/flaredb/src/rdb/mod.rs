@@ -16,15 +16,15 @@
 //! believes no length in it: memory grows with what really arrives.
 
 mod checksum;
-mod code;
 mod error;
 mod hashes;
 mod input;
 mod lzf;
-mod others;
+mod opcode;
 mod packed;
 mod payload;
 mod reader;
+mod skip;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -33,6 +33,9 @@ pub use error::RdbError;
 pub use payload::{parse_payload, payload};
 pub use reader::Reader;
 pub use writer::Writer;
+
+/// The Redis version that FlareDB is compatible with, as reported in RDB files, INFO and HELLO.
+pub(crate) const REDIS_VERSION: &str = "7.0.15";
 
 /// The longest string that is read, in bytes: what Redis takes unless it is told otherwise.
 pub const STRING_BYTES_MAX: u64 = 512 << 20;

@@ -5,7 +5,7 @@ use std::io;
 
 use super::reader::Reader;
 use super::writer::Writer;
-use super::{Value, checksum, code};
+use super::{Value, checksum, opcode};
 
 /// The checksum and the version.
 const END_BYTES: usize = 10;
@@ -30,7 +30,7 @@ pub fn payload(write: impl FnOnce(&mut Writer<Vec<u8>>) -> io::Result<()>) -> io
     let mut payload = writer.into_inner()?;
     // The length of the key stands behind the type.
     payload.remove(1);
-    let version = if payload[0] == code::FADING_HASH { FADING_VERSION } else { VERSION };
+    let version = if payload[0] == opcode::FADING_HASH { FADING_VERSION } else { VERSION };
     payload.extend_from_slice(&version.to_le_bytes());
     payload.extend_from_slice(&checksum_of(&payload).to_le_bytes());
     Ok(payload)

@@ -4,7 +4,7 @@ use std::io::Read;
 
 use super::hashes::{self, Templates};
 use super::input::Input;
-use super::{Entry, RdbError, Value, code, others};
+use super::{Entry, RdbError, Value, opcode, skip};
 
 /// Reads a dump, one key after the other, in the order of the file. It needs memory for one key.
 ///
@@ -60,18 +60,18 @@ impl<R: Read> Reader<R> {
         loop {
             let at = self.input.position();
             match self.input.byte()? {
-                code::END => return self.end().map(|()| None),
-                code::DATABASE => self.db = self.input.length()?,
+                opcode::END => return self.end().map(|()| None),
+                opcode::DATABASE => self.db = self.input.length()?,
                 // What was over before 1970 is over.
-                code::DEADLINE_SECONDS => {
+                opcode::DEADLINE_SECONDS => {
                     let seconds = i32::from_le_bytes(self.input.array()?);
                     deadline = Some(u64::from(seconds.max(0).unsigned_abs()) * 1000);
                 }
-                code::DEADLINE_MS => {
+                opcode::DEADLINE_MS => {
                     let ms = i64::from_le_bytes(self.input.array()?);
                     deadline = Some(ms.max(0).unsigned_abs());
                 }
-                code if code > code::TYPE_MAX => self.aside(at, code)?,
+                code if code > opcode::TYPE_MAX => self.aside(at, code)?,
                 code => {
                     let surplus = self.input.surplus;
                     let key = self.input.string()?;
@@ -88,13 +88,13 @@ impl<R: Read> Reader<R> {
 
     pub(super) fn value(&mut self, at: u64, code: u8) -> Result<Value, RdbError> {
         let (input, is_valkey) = (&mut self.input, self.is_valkey);
-        if code == code::STRING {
+        if code == opcode::STRING {
             return input.string().map(Value::String);
         }
         if let Some(fields) = hashes::read(input, code, is_valkey, &self.templates)? {
             return Ok(Value::Hash(fields));
         }
-        let name = others::skip(input, code, is_valkey)?;
+        let name = skip::skip(input, code, is_valkey)?;
         name.map(Value::Other).ok_or(RdbError::Unknown { at, code, version: self.version })
     }
 
@@ -102,27 +102,27 @@ impl<R: Read> Reader<R> {
     fn aside(&mut self, at: u64, code: u8) -> Result<(), RdbError> {
         let input = &mut self.input;
         match code {
-            code::IDLE => input.skip_lengths(1)?,
-            code::FREQUENCY => input.skip(1)?,
-            code::ABOUT => input.skip_strings(2)?,
-            code::SIZE => input.skip_lengths(2)?,
-            code::SLOT_INFO => input.skip_lengths(3)?,
-            code::FUNCTIONS => {
+            opcode::IDLE => input.skip_lengths(1)?,
+            opcode::FREQUENCY => input.skip(1)?,
+            opcode::ABOUT => input.skip_strings(2)?,
+            opcode::SIZE => input.skip_lengths(2)?,
+            opcode::SLOT_INFO => input.skip_lengths(3)?,
+            opcode::FUNCTIONS => {
                 input.skip_string()?;
                 self.functions += 1;
             }
-            code::MODULE_DATA => {
+            opcode::MODULE_DATA => {
                 input.length()?;
-                others::skip_module_parts(input)?;
+                skip::skip_module_parts(input)?;
             }
-            code::SLOT_IMPORT if self.is_valkey => return Err(RdbError::SlotImport { at }),
-            code::KEY_METADATA => {
+            opcode::SLOT_IMPORT if self.is_valkey => return Err(RdbError::SlotImport { at }),
+            opcode::KEY_METADATA => {
                 for _ in 0..input.length()? {
                     input.skip(4)?;
-                    others::skip_module_parts(input)?;
+                    skip::skip_module_parts(input)?;
                 }
             }
-            code::HASH_TEMPLATE if !self.is_valkey => {
+            opcode::HASH_TEMPLATE if !self.is_valkey => {
                 hashes::read_template(input, &mut self.templates)?;
             }
             _ => return Err(RdbError::Unknown { at, code, version: self.version }),

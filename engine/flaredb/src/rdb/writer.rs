@@ -3,8 +3,8 @@
 use std::io::{self, ErrorKind, Write};
 
 use super::checksum::{self, Checksum};
-use super::code;
-use crate::info::REDIS_VERSION;
+use super::opcode;
+use crate::rdb::REDIS_VERSION;
 
 /// That of Redis 5. Strings and plain hashes never changed, but before this version deadlines were
 /// in the byte order of whoever wrote them.
@@ -51,12 +51,12 @@ impl<W: Write> Writer<W> {
             ("flaredb-ver", env!("CARGO_PKG_VERSION")),
         ];
         for (name, value) in about {
-            writer.put(&[code::ABOUT])?;
+            writer.put(&[opcode::ABOUT])?;
             writer.put_string(name.as_bytes())?;
             writer.put_string(value.as_bytes())?;
         }
         // Cluster nodes have no other.
-        writer.put(&[code::DATABASE, 0])?;
+        writer.put(&[opcode::DATABASE, 0])?;
         Ok(writer)
     }
 
@@ -65,7 +65,7 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// What writing says.
     pub fn string(&mut self, key: &[u8], value: &[u8], deadline: Option<u64>) -> io::Result<()> {
-        self.put_key(code::STRING, key, deadline)?;
+        self.put_key(opcode::STRING, key, deadline)?;
         self.put_string(value)
     }
 
@@ -82,7 +82,7 @@ impl<W: Write> Writer<W> {
         deadline: Option<u64>,
     ) -> io::Result<()> {
         if fields > 0 {
-            self.put_key(code::HASH, key, deadline)?;
+            self.put_key(opcode::HASH, key, deadline)?;
             self.put_length(fields)?;
         }
         let what = "a hash has more or fewer fields than announced";
@@ -112,7 +112,7 @@ impl<W: Write> Writer<W> {
             let pairs = fields.iter().map(|(name, value, _)| (name, value));
             return self.hash(key, count, pairs, deadline);
         };
-        self.put_key(code::FADING_HASH, key, deadline)?;
+        self.put_key(opcode::FADING_HASH, key, deadline)?;
         self.put(&earliest.to_le_bytes())?;
         self.put_length(count)?;
         for (name, value, dies) in fields {
@@ -128,7 +128,7 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// What writing says.
     pub fn finish(mut self) -> io::Result<W> {
-        self.put(&[code::END])?;
+        self.put(&[opcode::END])?;
         self.flush()?;
         self.out.write_all(&self.checksum.finalize().to_le_bytes())?;
         Ok(self.out)
@@ -136,7 +136,7 @@ impl<W: Write> Writer<W> {
 
     fn put_key(&mut self, code: u8, key: &[u8], deadline: Option<u64>) -> io::Result<()> {
         if let Some(deadline) = deadline {
-            self.put(&[code::DEADLINE_MS])?;
+            self.put(&[opcode::DEADLINE_MS])?;
             // Signed on the other side.
             self.put(&deadline.min(i64::MAX as u64).to_le_bytes())?;
         }

@@ -1,0 +1,420 @@
+//! What each command does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use engine::{GroupId, NodeId, NodeRecord, NodeSpec};
+
+use super::error::AdminError;
+use super::goals::{GoalError, Goals, changed, chosen, drained};
+use super::plan::Seen;
+use super::remote::{AskError, Cluster, Me};
+use super::run::reach;
+use super::{GroupVerb, NodeVerb};
+use crate::cli::dial::Dialer;
+
+/// Between looks at what leads.
+const LOOK: Duration = Duration::from_millis(100);
+
+type Done = Result<(), AdminError>;
+
+/// A command under way.
+pub(super) struct Work {
+    cluster: Cluster,
+    me: Me,
+    patience: Duration,
+}
+
+impl Work {
+    pub(super) fn begin(
+        at: SocketAddr,
+        dialer: Dialer,
+        patience: Duration,
+    ) -> Result<Self, AdminError> {
+        let cluster = Cluster::find(at, dialer)?;
+        let me = cluster.who(at)?;
+        Ok(Self { cluster, me, patience })
+    }
+
+    pub(super) fn status(&mut self) -> Done {
+        let seen = self.cluster.look();
+        self.list(&seen);
+        println!("\n{:<10} {:>6} {:>8} {:>10}  members", "group", "leader", "term", "commit");
+        for group in chosen(&seen, None)? {
+            let Some(seen) = seen.get(&group) else { continue };
+            let Some((leader, report)) = seen.leader() else {
+                let there: Vec<String> = seen.reports.keys().map(NodeId::to_string).collect();
+                println!(
+                    "{:<10} {:>6} {:>8} {:>10}  {}",
+                    name(group),
+                    "-",
+                    "-",
+                    "-",
+                    there.join(",")
+                );
+                continue;
+            };
+            let conf = &report.conf;
+            let voters: Vec<String> = conf.voters.iter().map(NodeId::to_string).collect();
+            let learners: Vec<String> = conf.learners.iter().map(|id| format!("+{id}")).collect();
+            let joint = if conf.is_joint() { " (joint)" } else { "" };
+            let members = [voters, learners].concat().join(",");
+            println!(
+                "{:<10} {leader:>6} {:>8} {:>10}  {members}{joint}",
+                name(group),
+                report.term,
+                report.commit
+            );
+        }
+        for group in self.unseen(&seen) {
+            println!(
+                "{group:<10} {:>6} {:>8} {:>10}  no node that answers holds it",
+                "-", "-", "-"
+            );
+        }
+        Ok(())
+    }
+
+    /// The groups with keys that no node that answers holds.
+    fn unseen(&self, seen: &BTreeMap<GroupId, Seen>) -> Vec<GroupId> {
+        let there: BTreeSet<u64> = seen.keys().map(|group| group.number()).collect();
+        (1..=self.me.groups).filter(|group| !there.contains(group)).map(GroupId).collect()
+    }
+
+    /// Fails if a node that does not answer may hold the last replica of a group.
+    fn check_last(&self, seen: &BTreeMap<GroupId, Seen>, node: NodeId) -> Done {
+        let answers = seen.values().any(|seen| seen.reachable.contains(&node));
+        match self.unseen(seen).first() {
+            Some(&group) if !answers => Err(AdminError::Last { node, group }),
+            _ => Ok(()),
+        }
+    }
+
+    fn list(&self, seen: &BTreeMap<GroupId, Seen>) {
+        println!(
+            "{:<6} {:<22} {:<22} {:<8} {:>8} {:>6}",
+            "node", "peers", "clients", "state", "replicas", "leads"
+        );
+        for record in self.cluster.records().values() {
+            let NodeRecord { spec, removed, .. } = record;
+            let reports = || seen.values().filter_map(|seen| seen.reports.get(&spec.id));
+            let answers = seen.values().any(|seen| seen.reachable.contains(&spec.id));
+            let state = match (removed, answers || spec.id == self.me.node) {
+                (true, _) => "removed",
+                (false, true) => "up",
+                (false, false) => "silent",
+            };
+            let client = spec.client_addr.map_or_else(|| "-".to_owned(), |addr| addr.to_string());
+            println!(
+                "{:<6} {:<22} {client:<22} {state:<8} {:>8} {:>6}",
+                spec.id,
+                spec.peer_addr.to_string(),
+                reports().count(),
+                reports().filter(|report| report.leads).count()
+            );
+        }
+    }
+
+    pub(super) fn group(&mut self, verb: &GroupVerb) -> Done {
+        match verb {
+            GroupVerb::AddReplica { group, node } => {
+                let node = self.known(*node)?;
+                let (seen, groups) = self.named(group)?;
+                self.reach(changed(&seen, &groups, Some(node), None)?)
+            }
+            GroupVerb::RemoveReplica { group, node } => {
+                let (seen, groups) = self.named(group)?;
+                self.reach(changed(&seen, &groups, None, Some(NodeId(*node)))?)
+            }
+            GroupVerb::Transfer { group, node } => {
+                let node = self.known(*node)?;
+                let (_, groups) = self.named(group)?;
+                groups.into_iter().try_for_each(|group| self.transfer(group, node))
+            }
+            GroupVerb::Create { group, on } => self.create(GroupId(*group), on),
+            GroupVerb::Destroy { group, yes: false } => Err(AdminError::Sure(*group)),
+            GroupVerb::Destroy { group, yes: true } => self.destroy(GroupId(*group)),
+        }
+    }
+
+    pub(super) fn node(&mut self, verb: &NodeVerb) -> Done {
+        match verb {
+            NodeVerb::List => {
+                let seen = self.cluster.look();
+                self.list(&seen);
+                Ok(())
+            }
+            NodeVerb::Add { node, peer, client } => self.add(NodeId(*node), *peer, *client),
+            NodeVerb::Drain { node, undo: true, .. } => self.draining(self.known(*node)?, "OFF"),
+            NodeVerb::Drain { node, leaders_only, shrink, .. } => {
+                self.drain(self.known(*node)?, *leaders_only, *shrink)
+            }
+            NodeVerb::Replace { old, new, shrink } => {
+                let new = self.known(*new)?;
+                let goals = self.drained(NodeId(*old), Some(new), *shrink)?;
+                self.leave(NodeId(*old), goals)
+            }
+            NodeVerb::Remove { node, lost } => self.remove(NodeId(*node), *lost),
+        }
+    }
+
+    fn known(&self, node: u64) -> Result<NodeId, AdminError> {
+        let known = self.cluster.records().get(&NodeId(node)).filter(|record| !record.removed);
+        known.map(|record| record.spec.id).ok_or(AdminError::NoNode(NodeId(node)))
+    }
+
+    fn named(&mut self, word: &str) -> Result<(BTreeMap<GroupId, Seen>, Vec<GroupId>), AdminError> {
+        let number = match word {
+            "all" => None,
+            word => Some(word.parse().map_err(|_| AdminError::Group(word.to_owned()))?),
+        };
+        let seen = self.cluster.look();
+        let groups = chosen(&seen, number)?;
+        Ok((seen, groups))
+    }
+
+    fn reach(&mut self, goals: Goals) -> Done {
+        let done = reach(&mut self.cluster, goals, self.patience)?;
+        println!("{done} groups are as wanted");
+        Ok(())
+    }
+
+    fn transfer(&mut self, group: GroupId, node: NodeId) -> Done {
+        let until = Instant::now() + self.patience;
+        loop {
+            let seen = self.cluster.look();
+            if seen.get(&group).is_some_and(|seen| seen.draining.contains(&node)) {
+                return Err(AdminError::Unwilling(node));
+            }
+            let leader = seen.get(&group).and_then(Seen::leader).map(|(leader, _)| leader);
+            let leader = leader.ok_or(GoalError::NoLeader(group));
+            match leader {
+                Ok(leader) if leader == node => {
+                    println!("group {}: node {node} leads", name(group));
+                    return Ok(());
+                }
+                Ok(leader) => {
+                    let words = ["TRANSFER", &group.to_string(), &node.to_string()];
+                    match self.cluster.ask(leader, &words) {
+                        Err(error @ AskError::Refused(_)) if Instant::now() > until => {
+                            return Err(error.into());
+                        }
+                        _ => {}
+                    }
+                }
+                Err(error) if Instant::now() > until => return Err(error.into()),
+                Err(_) => {}
+            }
+            std::thread::sleep(LOOK);
+        }
+    }
+
+    fn create(&mut self, number: GroupId, on: &[u64]) -> Done {
+        let voters: Vec<NodeId> = on.iter().map(|id| self.known(*id)).collect::<Result<_, _>>()?;
+        let seen = self.cluster.look();
+        let wanted: BTreeSet<NodeId> = voters.iter().copied().collect();
+        // A number lives on in the tombstones of every node: each must answer.
+        let mut group = number;
+        for node in self.cluster.nodes() {
+            let life = match self.cluster.ask(node, &["LIFE", &number.to_string()]) {
+                Ok(text) => text.trim().parse().map(GroupId).unwrap_or(number),
+                Err(AskError::Unreachable { .. }) => return Err(AdminError::Silent(node)),
+                Err(error) => return Err(error.into()),
+            };
+            group = group.max(life);
+        }
+        let there = seen.keys().filter(|there| there.number() == number.number()).max().copied();
+        if let Some(there) = there {
+            let begun = seen[&there].reports.values().all(|report| {
+                report.conf.voters.iter().copied().collect::<BTreeSet<_>>() == wanted
+            });
+            if !begun || there != group {
+                return Err(AdminError::There(there));
+            }
+        }
+        let id = group.to_string();
+        let mut words = vec!["CREATE".to_owned(), id.clone()];
+        words.extend(voters.iter().map(NodeId::to_string));
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        for node in &voters {
+            self.cluster.ask(*node, &words)?;
+            println!("group {}: node {node} has its replica", name(group));
+        }
+        if let Some(first) = voters.first() {
+            self.cluster.ask(*first, &["CAMPAIGN", &id])?;
+            println!("group {} is there; node {first} campaigns", name(group));
+        }
+        Ok(())
+    }
+
+    fn destroy(&mut self, number: GroupId) -> Done {
+        let seen = self.cluster.look();
+        let group = chosen(&seen, Some(number.number()))?.into_iter().next().unwrap_or(number);
+        let holders: BTreeSet<NodeId> =
+            seen.get(&group).map(|seen| seen.reports.keys().copied().collect()).unwrap_or_default();
+        // Those that hold nothing are told as well: they must not take it for alive.
+        let others = self.cluster.nodes().into_iter().filter(|node| !holders.contains(node));
+        let mut silent = None;
+        for node in holders.iter().copied().chain(others.collect::<Vec<_>>()) {
+            match self.cluster.ask(node, &["DESTROY", &group.to_string()]) {
+                Ok(_) => println!("group {}: node {node} has destroyed it", name(group)),
+                Err(error) => silent = silent.or(Some(error)),
+            }
+        }
+        match silent {
+            None => Ok(()),
+            Some(error) => {
+                println!("the nodes that did not answer learn it when they meet the others");
+                Err(error.into())
+            }
+        }
+    }
+
+    fn add(&mut self, node: NodeId, peer: SocketAddr, client: SocketAddr) -> Done {
+        let found = self.cluster.who(client)?;
+        if (found.node, &found.cluster, found.cores) != (node, &self.me.cluster, self.me.cores) {
+            let Me { node: found, cluster, cores, .. } = found;
+            return Err(AdminError::Other { at: client, found, cluster, cores });
+        }
+        // Nodes of earlier versions do not say.
+        let (groups, wanted) = (found.groups, self.me.groups);
+        if groups > 0 && wanted > 0 && groups != wanted {
+            return Err(AdminError::Groups { node, found: groups, wanted });
+        }
+        // One that listens everywhere does not know where others reach it.
+        let elsewhere = |found: &SocketAddr| !found.ip().is_unspecified() && *found != peer;
+        if let Some(found) = found.peer.filter(elsewhere) {
+            return Err(AdminError::Peer { node, found, given: peer });
+        }
+        let spec = NodeSpec { id: node, peer_addr: peer, client_addr: Some(client) };
+        let known = self.cluster.records().get(&node).cloned();
+        let record = match known {
+            Some(known) if known.spec == spec && !known.removed && known.version > 0 => known,
+            known => {
+                let version = known.map_or(0, |known| known.version) + 1;
+                NodeRecord { spec, version, removed: false }
+            }
+        };
+        // The new one hears of all, also of those that are known by configuration only.
+        let mut records: Vec<NodeRecord> = self.cluster.records().values().cloned().collect();
+        records.retain(|known| known.spec.id != node);
+        records.iter_mut().for_each(|record| record.version = record.version.max(1));
+        records.push(record);
+        for record in records {
+            let taken = self.cluster.declare(&record)?;
+            if record.spec.id == node {
+                println!("node {node} is known to {taken} nodes");
+            }
+        }
+        Ok(())
+    }
+
+    fn draining(&mut self, node: NodeId, word: &str) -> Done {
+        self.cluster.ask(node, &["DRAIN", word])?;
+        println!("node {node}: draining is {}", word.to_lowercase());
+        Ok(())
+    }
+
+    fn drain(&mut self, node: NodeId, leaders_only: bool, shrink: bool) -> Done {
+        // What cannot be is refused before anything is done.
+        if !leaders_only {
+            self.drained(node, None, shrink)?;
+        }
+        let up = self.draining(node, "ON");
+        if up.is_ok() {
+            self.wait_until_led_elsewhere(node)?;
+        } else if leaders_only {
+            return up;
+        }
+        if leaders_only {
+            return Ok(());
+        }
+        // By now everybody can see that it drains. Others may have begun to do so as well.
+        let goals = self.drained(node, None, shrink).inspect_err(|_| {
+            println!("node {node} leads nothing until `flaredb admin node drain {node} --undo`");
+        })?;
+        self.leave(node, goals)
+    }
+
+    /// Moves what a node holds away, and says if there may be more that nobody can move.
+    fn leave(&mut self, node: NodeId, goals: Goals) -> Done {
+        self.reach(goals)?;
+        let seen = self.cluster.look();
+        self.check_last(&seen, node)
+    }
+
+    /// Where the replicas of a node are to go. An election is waited for.
+    fn drained(
+        &mut self,
+        node: NodeId,
+        heir: Option<NodeId>,
+        shrink: bool,
+    ) -> Result<Goals, AdminError> {
+        let until = Instant::now() + self.patience;
+        loop {
+            let (seen, groups) = self.named("all")?;
+            let up = seen.values().flat_map(|seen| seen.reachable.difference(&seen.draining));
+            let takers = up.copied().filter(|other| *other != node).collect();
+            match drained(&seen, &groups, node, heir, &takers, shrink) {
+                Err(GoalError::NoLeader(_)) if Instant::now() < until => std::thread::sleep(LOOK),
+                goals => return Ok(goals?),
+            }
+        }
+    }
+
+    fn wait_until_led_elsewhere(&mut self, node: NodeId) -> Done {
+        let until = Instant::now() + self.patience;
+        loop {
+            let seen = self.cluster.look();
+            let leads = |seen: &&Seen| {
+                let alone = |r: &engine::GroupReport| r.conf.voters == [node];
+                seen.reports.get(&node).is_some_and(|report| report.leads && !alone(report))
+            };
+            match seen.values().filter(leads).count() {
+                0 => {
+                    println!("node {node} leads nothing that others can lead");
+                    return Ok(());
+                }
+                left if Instant::now() > until => {
+                    let patience = self.patience;
+                    return Err(AdminError::Leads { node, left, patience });
+                }
+                _ => std::thread::sleep(LOOK),
+            }
+        }
+    }
+
+    fn remove(&mut self, node: NodeId, lost: bool) -> Done {
+        let known = self.cluster.records().get(&node).cloned();
+        let known = known.ok_or(AdminError::NoNode(node))?;
+        if known.removed {
+            println!("node {node} is removed already");
+            return Ok(());
+        }
+        let seen = self.cluster.look();
+        if !lost {
+            self.check_last(&seen, node)?;
+        }
+        let member = |seen: &&Seen| match seen.leader() {
+            Some((_, report)) => report.conf.contains(node),
+            None => seen.reports.values().any(|report| report.conf.contains(node)),
+        };
+        let groups = seen.values().filter(member).count();
+        if groups > 0 {
+            return Err(AdminError::Holds { node, groups });
+        }
+        let record = NodeRecord { version: known.version + 1, removed: true, ..known };
+        let taken = self.cluster.declare(&record)?;
+        println!("node {node} is unknown to {taken} nodes from now on; stop it");
+        Ok(())
+    }
+}
+
+/// A group as people call it: its number, and its life if it is not the first.
+fn name(group: GroupId) -> String {
+    match group.life() {
+        0 => group.number().to_string(),
+        life => format!("{}.{life}", group.number()),
+    }
+}

@@ -1,0 +1,193 @@
+//! Many groups on their way to what is wanted: some at a time, and one at a time from a leader's
+//! node to the node that state is moved to.
+
+use std::collections::BTreeMap;
+
+use engine::{ConfStep, GroupId, NodeId, Term};
+
+use super::goals::Goals;
+use super::plan::{Seen, Step};
+
+/// Groups that may be moving state at the same time.
+const MOVING_MAX: usize = 4;
+/// Groups that are looked after at the same time.
+const ACTIVE_MAX: usize = 16;
+
+/// Groups on their way.
+#[derive(Debug, Default)]
+pub struct Conductor {
+    /// What is wanted of each group.
+    wanted: Goals,
+    /// The terms in which replicas began that were made here.
+    joined: BTreeMap<GroupId, BTreeMap<NodeId, Term>>,
+    done: usize,
+}
+
+/// What one round has come to.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Round {
+    /// What to do, each for a group.
+    pub steps: Vec<(GroupId, Step)>,
+    /// What is waited for.
+    pub waiting: Vec<(GroupId, String)>,
+    /// What cannot be done.
+    pub blocked: Vec<(GroupId, String)>,
+}
+
+impl Conductor {
+    /// Nobody has got anywhere yet.
+    #[must_use]
+    pub fn new(wanted: Goals) -> Self {
+        Self { wanted, ..Self::default() }
+    }
+
+    /// Groups that are as they should be.
+    #[must_use]
+    pub fn done(&self) -> usize {
+        self.done
+    }
+
+    /// Groups that are not yet.
+    #[must_use]
+    pub fn left(&self) -> usize {
+        self.wanted.len()
+    }
+
+    /// A node has made a replica, which began in this term.
+    pub fn note_joined(&mut self, group: GroupId, node: NodeId, began: Term) {
+        self.joined.entry(group).or_default().insert(node, began);
+    }
+
+    /// Decides what to do next for each group. `seen` is what all groups look like now.
+    pub fn round(&mut self, seen: &BTreeMap<GroupId, Seen>) -> Round {
+        let mut round = Round::default();
+        let mut moving: Vec<(NodeId, NodeId)> = seen.values().flat_map(Seen::catching_up).collect();
+        let mut finished = Vec::new();
+        let mut active = 0;
+        for (group, wanted) in &self.wanted {
+            if active == ACTIVE_MAX {
+                break;
+            }
+            let mut now = seen.get(group).cloned().unwrap_or_default();
+            now.joined = self.joined.get(group).cloned().unwrap_or_default();
+            let step = now.towards(wanted);
+            active += usize::from(!matches!(step, Step::Done | Step::Blocked(_)));
+            match step {
+                Step::Done => finished.push(*group),
+                Step::Wait(why) => round.waiting.push((*group, why)),
+                Step::Blocked(why) => round.blocked.push((*group, why)),
+                step => {
+                    let begins = begun_by(&step, &now);
+                    let same = moving.iter().find(|pair| begins.contains(pair));
+                    let full = !begins.is_empty() && moving.len() >= MOVING_MAX;
+                    if let Some((from, to)) = same.or(moving.first().filter(|_| full)) {
+                        let why = format!("state moves from node {from} to node {to} first");
+                        round.waiting.push((*group, why));
+                        continue;
+                    }
+                    moving.extend(begins);
+                    round.steps.push((*group, step));
+                }
+            }
+        }
+        for group in finished {
+            self.wanted.remove(&group);
+            self.done += 1;
+        }
+        round
+    }
+}
+
+/// From where to where a step makes state move.
+fn begun_by(step: &Step, seen: &Seen) -> Vec<(NodeId, NodeId)> {
+    match step {
+        Step::Join(node) => seen.leader().map(|(leader, _)| (leader, *node)).into_iter().collect(),
+        Step::Change(leader, _, steps) => {
+            let learners = steps.iter().filter(|step| matches!(step, ConfStep::AddLearner(_)));
+            learners.map(|step| (*leader, step.node())).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::admin::goals::Goal;
+    use engine::{ConfState, GroupReport, Index, PeerReport};
+
+    /// A group led by one of three voters, with a learner that lags if one is given.
+    fn group(id: u64, leader: u64, learner: Option<u64>) -> (GroupId, Seen) {
+        let nodes = |list: &[u64]| list.iter().copied().map(NodeId).collect::<Vec<_>>();
+        let learners: Vec<NodeId> = learner.into_iter().map(NodeId).collect();
+        let conf = ConfState { learners, ..ConfState::of_voters(nodes(&[1, 2, 3])) };
+        let peer = |node| PeerReport {
+            node: NodeId(node),
+            matched: Index(if node > 3 { 0 } else { 500 }),
+            active: true,
+            replicates: true,
+        };
+        let report = |node| GroupReport {
+            group: GroupId(id),
+            leads: node == leader,
+            leader: Some(NodeId(leader)),
+            established: true,
+            stopped: false,
+            term: Term(1),
+            commit: Index(500),
+            applied: Index(500),
+            last: Index(500),
+            epoch: Index(1),
+            conf: conf.clone(),
+            peers: (1..=5).filter(|id| node == leader && *id != node).map(peer).collect(),
+        };
+        let reports = (1..=3).map(|node| (NodeId(node), report(node))).collect();
+        let reachable = (1..=9).map(NodeId).collect();
+        (GroupId(id), Seen { reports, reachable, ..Seen::default() })
+    }
+
+    fn wanted(groups: u64, voters: &[u64]) -> Conductor {
+        let with = voters.iter().copied().map(NodeId).collect();
+        let goal = Goal { with, ..Goal::default() };
+        Conductor::new((1..=groups).map(|id| (GroupId(id), goal.clone())).collect())
+    }
+
+    #[test]
+    fn one_group_at_a_time_moves_from_a_node_to_another() {
+        let seen = (1..=6).map(|id| group(id, 1 + id % 3, None)).collect();
+        let mut conductor = wanted(6, &[1, 2, 3, 4]);
+        let begun: Vec<u64> =
+            conductor.round(&seen).steps.iter().map(|(group, _)| group.0).collect();
+        assert_eq!(begun, [1, 2, 3], "one per leader");
+        // What others have begun counts as well.
+        let mut seen = seen;
+        seen.extend([group(9, 2, Some(4))]);
+        let round = conductor.round(&seen);
+        let begun: Vec<u64> = round.steps.iter().map(|(group, _)| group.0).collect();
+        assert_eq!((begun, round.waiting.len()), (vec![2, 3], 4));
+    }
+
+    #[test]
+    fn what_is_as_wanted_is_done_and_what_is_blocked_holds_nobody_up() {
+        let mut seen: BTreeMap<_, _> = (1..=3).map(|id| group(id, 1, None)).collect();
+        let mut conductor = wanted(3, &[1, 2, 3]);
+        assert_eq!(conductor.round(&seen), Round::default());
+        assert_eq!((conductor.done(), conductor.left()), (3, 0));
+        let mut conductor = wanted(2, &[1, 2, 3, 4]);
+        if let Some(seen) = seen.get_mut(&GroupId(1)) {
+            seen.reachable.remove(&NodeId(4));
+        }
+        let round = conductor.round(&seen);
+        assert_eq!((round.blocked.len(), round.steps.len()), (1, 1));
+        // Its replica is there; what it began with it has forgotten since.
+        let began = Term(1);
+        if let Some(seen) = seen.get_mut(&GroupId(2)) {
+            let copy = seen.reports[&NodeId(2)].clone();
+            let conf = ConfState::default();
+            seen.reports.insert(NodeId(4), GroupReport { term: Term(9), conf, ..copy });
+        }
+        conductor.note_joined(GroupId(2), NodeId(4), began);
+        let round = conductor.round(&seen);
+        assert!(matches!(round.steps[..], [(GroupId(2), Step::Change(..))]), "{round:?}");
+    }
+}

@@ -1,0 +1,310 @@
+//! The nodes of a cluster, asked one step at a time over their client ports.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use engine::{DRAINING, GroupId, GroupReport, NodeId, NodeRecord, NodeSpec};
+
+use super::plan::Seen;
+use crate::cli::dial::{DialError, Dialed, Dialer};
+use crate::resp::reply::Reply;
+
+/// How long a node that did not answer is left alone.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Why a node did not do what it was asked.
+#[derive(Debug, thiserror::Error)]
+pub enum AskError {
+    /// Nodes cannot be spoken to as they should be. State unchanged.
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    /// It cannot be reached, or its answer was lost. The step may have been taken.
+    #[error("node {addr} does not answer: {error}")]
+    Unreachable {
+        /// Where it should be.
+        addr: SocketAddr,
+        /// What the system said.
+        error: io::Error,
+    },
+    /// Nobody is told anything without the password. State unchanged.
+    #[error("the nodes ask for a password: set FLAREDB_PASSWORD to it")]
+    Password,
+    /// It refused. State unchanged, unless it says UNCERTAIN.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// A connection to a node, made when it is needed.
+#[derive(Debug)]
+pub struct Remote {
+    addr: SocketAddr,
+    dialer: Dialer,
+    dialed: Option<Dialed>,
+    /// It did not answer: until then it is not asked.
+    again: Option<Instant>,
+}
+
+impl Remote {
+    /// The node whose clients connect to this address.
+    #[must_use]
+    pub fn new(addr: SocketAddr, dialer: Dialer) -> Self {
+        Self { addr, dialer, dialed: None, again: None }
+    }
+
+    /// Asks for a step.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub fn ask(&mut self, words: &[&str]) -> Result<String, AskError> {
+        let words: Vec<&[u8]> = std::iter::once(&b"FLARE.ADMIN"[..])
+            .chain(words.iter().map(|w| w.as_bytes()))
+            .collect();
+        let reply = self.command(&words)?;
+        Ok(lossy(reply.as_bytes().unwrap_or_default()))
+    }
+
+    /// Does a command.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub fn command(&mut self, words: &[&[u8]]) -> Result<Reply, AskError> {
+        if self.again.is_some_and(|again| Instant::now() < again) {
+            let error = io::Error::other("it did not answer a moment ago");
+            return Err(AskError::Unreachable { addr: self.addr, error });
+        }
+        let reply = self.exchange(words).map_err(|error| {
+            self.again = Some(Instant::now() + PAUSE);
+            AskError::Unreachable { addr: self.addr, error }
+        })?;
+        match reply {
+            Reply::Error(text) if text.starts_with(b"NOAUTH") => Err(AskError::Password),
+            Reply::Error(text) => Err(AskError::Refused(lossy(&text))),
+            reply => Ok(reply),
+        }
+    }
+
+    fn exchange(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
+        // Taken out: one that failed is not used again.
+        let mut dialed = match self.dialed.take() {
+            Some(dialed) => dialed,
+            None => self.dialer.dial(self.addr)?,
+        };
+        let reply = dialed.ask(words)?;
+        self.dialed = Some(dialed);
+        Ok(reply)
+    }
+}
+
+fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// What a node says of itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Me {
+    /// Its number.
+    pub node: NodeId,
+    /// Its cluster, in hexadecimal digits.
+    pub cluster: String,
+    /// Its cores.
+    pub cores: u64,
+    /// Over how many groups its cluster spreads keys; zero if it does not say.
+    pub groups: u64,
+    /// Where it believes that peers reach it.
+    pub peer: Option<SocketAddr>,
+}
+
+/// All nodes of a cluster that can be found from one of them.
+#[derive(Debug)]
+pub struct Cluster {
+    remotes: BTreeMap<NodeId, Remote>,
+    records: BTreeMap<NodeId, NodeRecord>,
+    dialer: Dialer,
+}
+
+impl Cluster {
+    /// Finds the nodes from the one at this address.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub fn find(at: SocketAddr, dialer: Dialer) -> Result<Self, AskError> {
+        let mut first = Remote::new(at, dialer.clone());
+        let mut cluster = Self { remotes: BTreeMap::new(), records: BTreeMap::new(), dialer };
+        for record in first.ask(&["NODES"])?.lines().filter_map(parse_node) {
+            cluster.know(record);
+        }
+        // Others may know of more.
+        cluster.refresh();
+        Ok(cluster)
+    }
+
+    /// Learns what the nodes know of nodes.
+    pub fn refresh(&mut self) {
+        for node in self.remotes.keys().copied().collect::<Vec<_>>() {
+            let text = self.ask(node, &["NODES"]).unwrap_or_else(|error| {
+                // What follows does without it, and says no more than that it is silent.
+                eprintln!("flaredb: {error}");
+                String::new()
+            });
+            text.lines().filter_map(parse_node).for_each(|record| self.know(record));
+        }
+    }
+
+    fn know(&mut self, record: NodeRecord) {
+        let id = record.spec.id;
+        if self.records.get(&id).is_some_and(|known| known.version >= record.version) {
+            return;
+        }
+        match record.spec.client_addr.filter(|_| !record.removed) {
+            Some(addr) => {
+                if self.remotes.get(&id).is_none_or(|remote| remote.addr != addr) {
+                    self.remotes.insert(id, Remote::new(addr, self.dialer.clone()));
+                }
+            }
+            None => drop(self.remotes.remove(&id)),
+        }
+        self.records.insert(id, record);
+    }
+
+    /// Everything that is known of nodes, removed ones included.
+    #[must_use]
+    pub fn records(&self) -> &BTreeMap<NodeId, NodeRecord> {
+        &self.records
+    }
+
+    /// The nodes that may answer.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<NodeId> {
+        self.remotes.keys().copied().collect()
+    }
+
+    /// Asks a node for a step.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub fn ask(&mut self, node: NodeId, words: &[&str]) -> Result<String, AskError> {
+        self.remote(node)?.ask(words)
+    }
+
+    /// Has a node do a command.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub fn command(&mut self, node: NodeId, words: &[&[u8]]) -> Result<Reply, AskError> {
+        self.remote(node)?.command(words)
+    }
+
+    fn remote(&mut self, node: NodeId) -> Result<&mut Remote, AskError> {
+        let unknown = || AskError::Refused(format!("node {node} is not of the cluster"));
+        self.remotes.get_mut(&node).ok_or_else(unknown)
+    }
+
+    /// Who is at an address.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub fn who(&self, at: SocketAddr) -> Result<Me, AskError> {
+        let text = Remote::new(at, self.dialer.clone()).ask(&["ME"])?;
+        let bad = || AskError::Refused(format!("{at} is no node of FlareDB"));
+        parse_me(&text).ok_or_else(bad)
+    }
+
+    /// Tells all nodes what is true of one from now on. Returns how many keep it by now; the others
+    /// learn it when they meet one of them.
+    ///
+    /// # Errors
+    /// No node took it; the first refusal.
+    pub fn declare(&mut self, record: &NodeRecord) -> Result<usize, AskError> {
+        let NodeRecord { spec, version, removed } = record;
+        let [id, version] = [spec.id.to_string(), version.to_string()];
+        let peer = spec.peer_addr.to_string();
+        let client = spec.client_addr.map_or_else(|| "-".to_owned(), |addr| addr.to_string());
+        let mut words = vec!["NODE", &id, &version, &peer, &client];
+        words.extend(removed.then_some("REMOVED"));
+        self.know(record.clone());
+        let (mut taken, mut failed) = (0, None);
+        for node in self.nodes().into_iter().filter(|node| !removed || *node != spec.id) {
+            match self.ask(node, &words) {
+                Ok(_) => taken += 1,
+                Err(error) => failed = failed.or(Some(error)),
+            }
+        }
+        match failed {
+            Some(error) if taken == 0 => Err(error),
+            _ => Ok(taken),
+        }
+    }
+
+    /// What all groups look like now.
+    pub fn look(&mut self) -> BTreeMap<GroupId, Seen> {
+        let mut answers = Vec::new();
+        for node in self.nodes() {
+            if let Ok(text) = self.ask(node, &["GROUPS"]) {
+                answers.push((node, text));
+            }
+        }
+        let reachable = answers.iter().map(|(node, _)| *node).collect();
+        let drains = |(_, text): &&(NodeId, String)| text.lines().any(|line| line == DRAINING);
+        let draining = answers.iter().filter(drains).map(|(node, _)| *node).collect();
+        let blank = Seen { reachable, draining, ..Seen::default() };
+        let mut all: BTreeMap<GroupId, Seen> = BTreeMap::new();
+        for (node, text) in answers {
+            for report in text.lines().filter_map(GroupReport::parse) {
+                let seen = all.entry(report.group).or_insert_with(|| blank.clone());
+                seen.reports.insert(node, report);
+            }
+        }
+        all
+    }
+}
+
+/// Words of the form `name=value`.
+fn words(line: &str) -> BTreeMap<&str, &str> {
+    line.split_whitespace().filter_map(|word| word.split_once('=')).collect()
+}
+
+fn parse_me(text: &str) -> Option<Me> {
+    let words = words(text.lines().next()?);
+    Some(Me {
+        node: NodeId(words.get("node")?.parse().ok()?),
+        cluster: (*words.get("cluster")?).to_owned(),
+        cores: words.get("cores")?.parse().ok()?,
+        groups: words.get("groups").and_then(|groups| groups.parse().ok()).unwrap_or(0),
+        peer: words.get("peer").and_then(|addr| addr.parse().ok()),
+    })
+}
+
+fn parse_node(line: &str) -> Option<NodeRecord> {
+    let words = words(line);
+    let spec = NodeSpec {
+        id: NodeId(words.get("node")?.parse().ok()?),
+        peer_addr: words.get("peer")?.parse().ok()?,
+        client_addr: words.get("client").and_then(|addr| addr.parse().ok()),
+    };
+    let version = words.get("version")?.parse().ok()?;
+    Some(NodeRecord { spec, version, removed: *words.get("removed")? == "1" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_of_nodes_are_read() {
+        let line = "node=4 peer=127.0.0.1:7 client=[::1]:8 version=3 removed=1";
+        let spec = NodeSpec {
+            id: NodeId(4),
+            peer_addr: "127.0.0.1:7".parse().unwrap(),
+            client_addr: "[::1]:8".parse().ok(),
+        };
+        assert_eq!(parse_node(line), Some(NodeRecord { spec, version: 3, removed: true }));
+        let none = parse_node("node=4 peer=127.0.0.1:7 client= version=0 removed=0").unwrap();
+        assert_eq!((none.spec.client_addr, none.removed), (None, false));
+        assert_eq!(parse_node("node=4 peer=nowhere client= version=0 removed=0"), None);
+        let me = parse_me("node=2 cluster=0a cores=4 groups=6 peer=[::1]:8\n").unwrap();
+        let (cluster, peer) = ("0a".into(), "[::1]:8".parse().ok());
+        assert_eq!(me, Me { node: NodeId(2), cluster, cores: 4, groups: 6, peer });
+    }
+}

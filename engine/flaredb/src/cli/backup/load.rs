@@ -1,0 +1,318 @@
+//! From a file to the groups of a cluster: each key is written like any client would, many at once.
+//!
+//! The commands of one key can be repeated as a whole without harm. So whatever becomes of a node
+//! meanwhile, they are sent again until they are done.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::thread;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use engine::GroupId;
+
+use super::{BackupError, Progress, Restored};
+use crate::cli::dial::{Dialed, Dialer};
+use crate::rdb::{Field, Reader, Value};
+use crate::resp::reply::{Reply, put_command};
+use crate::slots::{SlotMap, slot_of};
+
+/// Keys are gathered until their commands take so much, in bytes.
+const BATCH_BYTES: usize = 1 << 20;
+/// Fields are set until their command takes so much, in bytes.
+const COMMAND_BYTES: usize = 64 << 10;
+/// So many fields get their deadline at once.
+const FIELDS_AT_ONCE: usize = 256;
+/// Before keys are sent again that were not taken.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// What a node says that may do the same later, or that knows who does it.
+const PASSING: [&[u8]; 6] =
+    [b"MOVED ", b"CLUSTERDOWN ", b"TRYAGAIN ", b"LOADING ", b"OVERLOADED ", b"UNCERTAIN "];
+
+/// The commands that make one key.
+struct Unit {
+    key: Vec<u8>,
+    commands: Vec<u8>,
+    count: usize,
+}
+
+impl Unit {
+    fn new(key: &[u8]) -> Self {
+        Self { key: key.to_vec(), commands: Vec::new(), count: 0 }
+    }
+
+    fn add(&mut self, words: &[&[u8]]) {
+        put_command(&mut self.commands, words);
+        self.count += 1;
+    }
+
+    fn string(key: &[u8], value: &[u8], deadline: Option<&[u8]>) -> Self {
+        let mut unit = Self::new(key);
+        match deadline {
+            Some(at) => unit.add(&[b"SET", key, value, b"PXAT", at]),
+            None => unit.add(&[b"SET", key, value]),
+        }
+        unit
+    }
+
+    /// What the key held before goes only if it is replaced.
+    fn hash(key: &[u8], fields: &[Field], deadline: Option<&[u8]>, replace: bool) -> Self {
+        let mut unit = Self::new(key);
+        if replace {
+            unit.add(&[b"DEL", key]);
+        }
+        let mut rest = fields;
+        while !rest.is_empty() {
+            let (mut bytes, mut words) = (0, vec![&b"HSET"[..], key]);
+            let fits = |field: &&Field| {
+                bytes += field.name.len() + field.value.len();
+                bytes <= COMMAND_BYTES
+            };
+            let count = rest.iter().take_while(fits).count().max(1);
+            let (now, later) = rest.split_at(count);
+            words.extend(now.iter().flat_map(|field| [&field.name[..], &field.value]));
+            unit.add(&words);
+            rest = later;
+        }
+        deadline.iter().for_each(|at| unit.add(&[b"PEXPIREAT", key, at]));
+        let mut dying: BTreeMap<u64, Vec<&[u8]>> = BTreeMap::new();
+        for field in fields {
+            field.deadline.iter().for_each(|at| dying.entry(*at).or_default().push(&field.name));
+        }
+        for (at, names) in dying {
+            for names in names.chunks(FIELDS_AT_ONCE) {
+                let (at, count) = (at.to_string(), names.len().to_string());
+                let head = [b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", count.as_bytes()];
+                unit.add(&[&head, names].concat());
+            }
+        }
+        unit
+    }
+}
+
+/// Who leads what, as far as it has been said, and the connections there.
+pub(super) struct Loader {
+    dialer: Dialer,
+    slots: SlotMap,
+    nodes: Vec<SocketAddr>,
+    leaders: BTreeMap<GroupId, SocketAddr>,
+    connections: BTreeMap<SocketAddr, Dialed>,
+    patience: Duration,
+    replace: bool,
+    /// The longest value that is taken. Who sends a longer one is cut off with all that follows it.
+    value_bytes_max: usize,
+    restored: Restored,
+}
+
+impl Loader {
+    pub(super) fn new(
+        dialer: Dialer,
+        slots: SlotMap,
+        nodes: Vec<SocketAddr>,
+        patience: Duration,
+        replace: bool,
+        value_bytes_max: usize,
+    ) -> Self {
+        let (leaders, connections) = (BTreeMap::new(), BTreeMap::new());
+        let restored = Restored::default();
+        Self {
+            dialer,
+            slots,
+            nodes,
+            leaders,
+            connections,
+            patience,
+            replace,
+            value_bytes_max,
+            restored,
+        }
+    }
+
+    /// Writes the keys of one database in the file.
+    pub(super) fn load(mut self, input: impl Read, database: u64) -> Result<Restored, BackupError> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut progress = Progress::new();
+        for entry in Reader::new(input)? {
+            let entry = entry?;
+            if entry.db != database {
+                self.restored.elsewhere += 1;
+                continue;
+            }
+            let is_over = |deadline: Option<u64>| deadline.is_some_and(|at| u128::from(at) < now);
+            if is_over(entry.deadline) {
+                self.restored.expired += 1;
+                continue;
+            }
+            if entry.value.longest().max(entry.key.len()) > self.value_bytes_max {
+                self.restored.refuse(&entry.key, "it is longer than value_bytes_max of the nodes");
+                continue;
+            }
+            let deadline = entry.deadline.map(|at| at.to_string().into_bytes());
+            let unit = match entry.value {
+                Value::String(value) => Unit::string(&entry.key, &value, deadline.as_deref()),
+                Value::Hash(mut fields) => {
+                    fields.retain(|field| !is_over(field.deadline));
+                    if fields.is_empty() {
+                        self.restored.expired += 1;
+                        continue;
+                    }
+                    Unit::hash(&entry.key, &fields, deadline.as_deref(), self.replace)
+                }
+                Value::Other(kind) => {
+                    *self.restored.others.entry(kind).or_default() += 1;
+                    continue;
+                }
+            };
+            bytes += unit.commands.len();
+            batch.push(unit);
+            if bytes >= BATCH_BYTES {
+                self.write(std::mem::take(&mut batch))?;
+                bytes = 0;
+                progress.say(|| format!("{} keys", self.restored.keys));
+            }
+        }
+        self.write(batch)?;
+        Ok(self.restored)
+    }
+
+    /// Writes these keys, however often nodes have to be asked.
+    fn write(&mut self, mut units: Vec<Unit>) -> Result<(), BackupError> {
+        let mut until = Instant::now() + self.patience;
+        let mut progress = Progress::new();
+        while !units.is_empty() {
+            let before = units.len();
+            let (left, why) = self.send(units);
+            units = left;
+            if units.len() < before {
+                until = Instant::now() + self.patience;
+            } else if Instant::now() > until {
+                return Err(BackupError::Stuck { patience: self.patience, why });
+            }
+            if !units.is_empty() {
+                progress.say(|| format!("{} keys are sent again: {why}", units.len()));
+                thread::sleep(PAUSE);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends everybody what is theirs, then hears what they say. Gives the keys that were not
+    /// taken, and what was said of one of them.
+    fn send(&mut self, units: Vec<Unit>) -> (Vec<Unit>, String) {
+        let mut shares: BTreeMap<SocketAddr, Vec<Unit>> = BTreeMap::new();
+        for unit in units {
+            let node = self.leaders.get(&self.group_of(&unit)).copied().unwrap_or(self.nodes[0]);
+            shares.entry(node).or_default().push(unit);
+        }
+        let (mut left, mut why) = (Vec::new(), String::new());
+        let sent: Vec<_> = shares
+            .into_iter()
+            .map(|(node, units)| (node, self.tell(node, &units), VecDeque::from(units)))
+            .collect();
+        for (node, told, mut units) in sent {
+            let heard = told.and_then(|dialed| self.hear(dialed, &mut units, &mut left, &mut why));
+            match heard {
+                Ok(dialed) => drop(self.connections.insert(node, dialed)),
+                Err(error) => {
+                    why = format!("node {node} does not answer: {error}");
+                    self.leaders.retain(|_, leader| *leader != node);
+                    self.nodes.rotate_left(1);
+                }
+            }
+            left.extend(units);
+        }
+        (left, why)
+    }
+
+    fn group_of(&self, unit: &Unit) -> GroupId {
+        self.slots.group_of(slot_of(&unit.key))
+    }
+
+    fn tell(&mut self, node: SocketAddr, units: &[Unit]) -> io::Result<Dialed> {
+        let known = self.connections.remove(&node);
+        let mut dialed = known.map_or_else(|| self.dialer.dial(node), Ok)?;
+        units.iter().try_for_each(|unit| dialed.send(&unit.commands))?;
+        Ok(dialed)
+    }
+
+    /// Hears what became of each key. Those that were not taken go to `left`; when the connection
+    /// fails `units` are those that nothing is known of.
+    fn hear(
+        &mut self,
+        mut dialed: Dialed,
+        units: &mut VecDeque<Unit>,
+        left: &mut Vec<Unit>,
+        why: &mut String,
+    ) -> io::Result<Dialed> {
+        while let Some(unit) = units.front() {
+            let mut refusal = None;
+            for _ in 0..unit.count {
+                if let Reply::Error(text) = dialed.hear()? {
+                    refusal = refusal.or(Some(text));
+                }
+            }
+            let Some(unit) = units.pop_front() else { break };
+            match refusal {
+                None => self.restored.keys += 1,
+                Some(text) if PASSING.iter().any(|passing| text.starts_with(passing)) => {
+                    let text = String::from_utf8_lossy(&text).into_owned();
+                    match leader_in(&text) {
+                        Some(leader) => self.leaders.insert(self.group_of(&unit), leader),
+                        None => self.leaders.remove(&self.group_of(&unit)),
+                    };
+                    *why = text;
+                    left.push(unit);
+                }
+                Some(text) => {
+                    self.restored.refuse(&unit.key, &String::from_utf8_lossy(&text));
+                }
+            }
+        }
+        Ok(dialed)
+    }
+}
+
+/// Where to go, as `MOVED 3999 10.0.0.1:7000` says it. IPv6 addresses have no brackets there.
+fn leader_in(refusal: &str) -> Option<SocketAddr> {
+    let (_, addr) = refusal.strip_prefix("MOVED ")?.split_once(' ')?;
+    let (ip, port) = addr.rsplit_once(':')?;
+    Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_hash_is_set_in_several_commands_and_each_field_once() {
+        let field = |n: u32, bytes| Field {
+            name: n.to_string().into_bytes(),
+            value: vec![b'v'; bytes],
+            deadline: None,
+        };
+        let fields: Vec<_> = (0..10).map(|n| field(n, 20_000)).collect();
+        let unit = Unit::hash(b"key", &fields, Some(b"9"), true);
+        let (mut rest, mut words) = (&unit.commands[..], Vec::new());
+        while let Some((Reply::Array(command), length)) = Reply::parse(rest).unwrap() {
+            rest = &rest[length..];
+            words.push(command);
+        }
+        assert_eq!((rest.len(), words.len()), (0, unit.count));
+        let sets = words.iter().filter(|c| c[0] == Reply::Bulk(b"HSET".to_vec()));
+        assert_eq!(sets.clone().count(), 4);
+        assert_eq!(sets.map(|c| (c.len() - 2) / 2).sum::<usize>(), fields.len());
+        let long = [field(1, 2 * COMMAND_BYTES)];
+        assert_eq!(Unit::hash(b"key", &long, None, false).count, 1, "a field is not divided");
+    }
+
+    #[test]
+    fn leaders_are_understood_on_either_kind_of_network() {
+        for addr in ["10.0.0.1:7000", "[::1]:7000"] {
+            let plain = addr.replace(['[', ']'], "");
+            assert_eq!(leader_in(&format!("MOVED 3999 {plain}")), addr.parse().ok());
+        }
+        assert_eq!(leader_in("CLUSTERDOWN The cluster is down"), None);
+    }
+}

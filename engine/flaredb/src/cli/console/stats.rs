@@ -1,0 +1,238 @@
+//! What two looks at a cluster tell of the time between them.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::poll::Look;
+use crate::server::http::state::{GroupState, NodeState, StageState};
+
+/// A cluster: what it does, per second, and how it is.
+#[derive(Debug, Serialize)]
+pub(super) struct Overview {
+    pub(super) nodes: Vec<NodeFigures>,
+    pub(super) groups: Vec<GroupFigures>,
+    /// Addresses that do not answer, and why.
+    pub(super) silent: BTreeMap<String, String>,
+    /// Nodes of the cluster that were not asked or do not answer, and where clients reach them.
+    pub(super) missing: BTreeMap<u64, Option<String>>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct NodeFigures {
+    pub(super) node: u64,
+    pub(super) version: String,
+    pub(super) client_addr: Option<String>,
+    pub(super) uptime_seconds: u64,
+    /// It sees a reachable leader for every slot.
+    pub(super) ok: bool,
+    /// What a durable write took when it started.
+    pub(super) fsync_micros: Option<u64>,
+    /// Below so much were 99 of 100 writes to the log lately.
+    pub(super) log_p99_micros: u64,
+    /// The same, from proposal to commit.
+    pub(super) commit_p99_micros: u64,
+    pub(super) groups_led: u64,
+    /// Of the groups it leads.
+    pub(super) keys: u64,
+    /// Of all replicas it has.
+    pub(super) bytes: u64,
+    pub(super) cores: Vec<CoreFigures>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct CoreFigures {
+    pub(super) core: usize,
+    pub(super) groups_led: u64,
+    pub(super) clients: u64,
+    pub(super) commands_per_second: u64,
+    pub(super) writes_per_second: u64,
+    pub(super) reads_per_second: u64,
+    pub(super) log_writes_per_second: u64,
+    pub(super) log_bytes_per_second: u64,
+    pub(super) entries_per_log_write: f64,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct GroupFigures {
+    pub(super) group: u64,
+    pub(super) first_slot: u16,
+    pub(super) last_slot: u16,
+    pub(super) leader: Option<u64>,
+    pub(super) core: usize,
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+    /// By how many entries the other members are behind, by node; none if its leader is silent.
+    pub(super) lag: Option<BTreeMap<u64, u64>>,
+}
+
+impl Overview {
+    pub(super) fn between(before: &Look, now: &Look) -> Self {
+        let seconds = now.at.saturating_duration_since(before.at).as_secs_f64();
+        let (mut nodes, mut silent) = (Vec::new(), BTreeMap::new());
+        for (addr, state) in &now.nodes {
+            match state {
+                Ok(state) => {
+                    let earlier = before.nodes.iter().filter_map(|(_, state)| state.as_ref().ok());
+                    // A node that started meanwhile counts from zero.
+                    let same = |earlier: &&NodeState| {
+                        earlier.node == state.node && earlier.uptime_seconds <= state.uptime_seconds
+                    };
+                    nodes.push(node(earlier.clone().find(same).unwrap_or(state), state, seconds));
+                }
+                Err(why) => drop(silent.insert(addr.to_string(), why.clone())),
+            }
+        }
+        nodes.sort_by_key(|node| node.node);
+        let missing = missing(now);
+        Self { nodes, groups: groups(now), silent, missing }
+    }
+
+    /// How many nodes there should be: as many as the nodes know of, or were asked.
+    pub(super) fn nodes_expected(&self) -> usize {
+        self.nodes.len() + self.missing.len().max(self.silent.len())
+    }
+
+    /// Whether every node of the cluster answers and every group has a leader.
+    pub(super) fn is_well(&self) -> bool {
+        self.nodes_expected() == self.nodes.len()
+            && self.nodes.iter().all(|node| node.ok)
+            && !self.nodes.is_empty()
+    }
+
+    pub(super) fn cores(&self) -> impl Iterator<Item = (&NodeFigures, &CoreFigures)> {
+        self.nodes.iter().flat_map(|node| node.cores.iter().map(move |core| (node, core)))
+    }
+
+    /// Commands per second of all clients.
+    pub(super) fn commands(&self) -> u64 {
+        self.cores().map(|(_, core)| core.commands_per_second).sum()
+    }
+}
+
+fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeFigures {
+    let led = |group: &&GroupState| group.leader == Some(now.node);
+    let own = now.nodes.iter().find(|node| node.id == now.node);
+    let recent = |stage: &str| recent_p99(before.stages.get(stage), now.stages.get(stage));
+    let idle = BTreeMap::new();
+    let core = |(core, counters): (usize, &BTreeMap<String, u64>)| {
+        self::core(core, before.cores.get(core).unwrap_or(&idle), counters, seconds)
+    };
+    NodeFigures {
+        node: now.node,
+        version: now.version.clone(),
+        client_addr: own.and_then(|node| node.client_addr.clone()),
+        uptime_seconds: now.uptime_seconds,
+        ok: now.ok,
+        fsync_micros: now.fsync_micros,
+        log_p99_micros: recent("wal"),
+        commit_p99_micros: recent("commit"),
+        groups_led: now.groups.iter().filter(led).count() as u64,
+        keys: now.groups.iter().filter(led).map(|group| group.keys).sum(),
+        bytes: now.groups.iter().filter(|group| group.here).map(|group| group.bytes).sum(),
+        cores: now.cores.iter().enumerate().map(core).collect(),
+    }
+}
+
+fn core(
+    core: usize,
+    before: &BTreeMap<String, u64>,
+    now: &BTreeMap<String, u64>,
+    seconds: f64,
+) -> CoreFigures {
+    let value = |name: &str| now.get(name).copied().unwrap_or(0);
+    let grown = |name| value(name).saturating_sub(before.get(name).copied().unwrap_or(0));
+    let rate = |name| if seconds > 0.0 { (grown(name) as f64 / seconds) as u64 } else { 0 };
+    CoreFigures {
+        core,
+        groups_led: value("groups_led"),
+        clients: value("connections"),
+        commands_per_second: rate("commands"),
+        writes_per_second: rate("proposals"),
+        reads_per_second: rate("reads"),
+        log_writes_per_second: rate("wal_writes"),
+        log_bytes_per_second: rate("wal_bytes"),
+        entries_per_log_write: grown("wal_entries") as f64 / grown("wal_writes").max(1) as f64,
+    }
+}
+
+/// The power of two below which 99 of 100 lie that came between two looks, in microseconds; 0 if
+/// none came.
+fn recent_p99(before: Option<&StageState>, now: Option<&StageState>) -> u64 {
+    let Some(now) = now else { return 0 };
+    let earlier = |power: usize| before.and_then(|stage| stage.below.get(power)).copied();
+    let count = now.count.saturating_sub(before.map_or(0, |stage| stage.count));
+    let enough = |(power, below): &(usize, &u64)| {
+        below.saturating_sub(earlier(*power).unwrap_or(0)) * 100 >= count * 99
+    };
+    if count == 0 {
+        return 0;
+    }
+    let found = now.below.iter().enumerate().find(enough);
+    1 << found.map_or(now.below.len(), |(power, _)| power)
+}
+
+/// The nodes that others know of and that say nothing themselves.
+fn missing(now: &Look) -> BTreeMap<u64, Option<String>> {
+    let states = || now.nodes.iter().filter_map(|(_, state)| state.as_ref().ok());
+    let known = states().flat_map(|state| &state.nodes);
+    let is_silent = |id| states().all(|state| state.node != id);
+    let missing = known.filter(|node| is_silent(node.id));
+    missing.map(|node| (node.id, node.client_addr.clone())).collect()
+}
+
+/// Every group, as its leader sees it if that answers.
+fn groups(now: &Look) -> Vec<GroupFigures> {
+    let mut all: BTreeMap<u64, GroupFigures> = BTreeMap::new();
+    let states = now.nodes.iter().filter_map(|(_, state)| state.as_ref().ok());
+    for (state, group) in states.flat_map(|state| state.groups.iter().map(move |g| (state, g))) {
+        let leads = group.leader == Some(state.node);
+        if leads || !all.contains_key(&group.id) {
+            let figures = GroupFigures {
+                group: group.id,
+                first_slot: group.first_slot,
+                last_slot: group.last_slot,
+                leader: group.leader,
+                core: group.core,
+                keys: group.keys,
+                bytes: group.bytes,
+                lag: group.lag.clone().filter(|_| leads),
+            };
+            all.insert(group.id, figures);
+        }
+    }
+    all.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stage(below: &[u64], count: u64) -> StageState {
+        StageState { count, p50_micros: 0, p99_micros: 0, below: below.to_vec() }
+    }
+
+    #[test]
+    fn quantiles_are_of_the_time_between() {
+        let before = stage(&[0, 100, 100, 100], 100);
+        let now = stage(&[0, 100, 150, 300], 300);
+        assert_eq!(recent_p99(Some(&before), Some(&now)), 8);
+        assert_eq!(recent_p99(None, Some(&before)), 2);
+        assert_eq!(recent_p99(Some(&now), Some(&now)), 0);
+        assert_eq!(recent_p99(None, Some(&stage(&[0, 1], 100))), 4);
+    }
+
+    #[test]
+    fn rates_are_growth_and_a_quiet_core_divides_by_nothing() {
+        let of = |commands, wal_entries, wal_writes| {
+            let named = [("commands", commands), ("wal_entries", wal_entries)];
+            let named = named.into_iter().chain([("wal_writes", wal_writes)]);
+            named.map(|(name, value)| (name.to_owned(), value)).collect::<BTreeMap<_, _>>()
+        };
+        let busy = core(0, &of(100, 0, 0), &of(1100, 50, 10), 2.0);
+        assert_eq!((busy.commands_per_second, busy.log_writes_per_second), (500, 5));
+        assert!((busy.entries_per_log_write - 5.0).abs() < 1e-9);
+        let quiet = core(0, &of(100, 9, 9), &of(100, 9, 9), 0.0);
+        assert_eq!((quiet.commands_per_second, quiet.entries_per_log_write), (0, 0.0));
+    }
+}

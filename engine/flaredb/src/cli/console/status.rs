@@ -1,0 +1,66 @@
+//! `flaredb status`: how the cluster is, on a few lines.
+
+use std::fmt::Write as _;
+
+use super::format::{age, bytes, count, micros};
+use super::stats::{GroupFigures, NodeFigures, Overview};
+
+/// Groups with trouble that are named.
+const GROUPS_NAMED: usize = 10;
+
+/// The whole text.
+pub(super) fn text(overview: &Overview) -> String {
+    let Overview { nodes, groups, silent, missing } = overview;
+    let (up, all) = (nodes.len(), overview.nodes_expected());
+    let led = groups.iter().filter(|group| group.leader.is_some()).count();
+    let mut text = String::new();
+    // Writing to a string cannot fail.
+    let _ = writeln!(
+        text,
+        "{up} of {all} nodes answer, {led} of {} groups have a leader",
+        groups.len()
+    );
+    if !nodes.is_empty() {
+        let _ = writeln!(
+            text,
+            "\n{:<5} {:<21} {:>8} {:>6} {:>8} {:>10} {:>8} {:>9}",
+            "node", "clients connect to", "up for", "leads", "keys", "memory", "clients", "fsync"
+        );
+    }
+    for node in nodes {
+        let NodeFigures { client_addr, fsync_micros, .. } = node;
+        let clients: u64 = node.cores.iter().map(|core| core.clients).sum();
+        let _ = writeln!(
+            text,
+            "{:<5} {:<21} {:>8} {:>6} {:>8} {:>10} {:>8} {:>9}",
+            node.node,
+            client_addr.as_deref().unwrap_or("-"),
+            age(node.uptime_seconds),
+            node.groups_led,
+            count(node.keys),
+            bytes(node.bytes),
+            clients,
+            micros(fsync_micros.unwrap_or(0)),
+        );
+    }
+    for (addr, why) in silent {
+        let _ = writeln!(text, "\nno answer from {addr}: {why}");
+    }
+    if !missing.is_empty() {
+        let names: Vec<String> = missing.keys().map(u64::to_string).collect();
+        let _ = writeln!(text, "\nmissing nodes: {}", names.join(", "));
+    }
+    if missing.len() > silent.len() {
+        text += "not all were asked: name the http port of each with --at\n";
+    }
+    let trouble: Vec<&GroupFigures> =
+        groups.iter().filter(|group| group.leader.is_none()).collect();
+    for group in trouble.iter().take(GROUPS_NAMED) {
+        let GroupFigures { group, first_slot, last_slot, .. } = group;
+        let _ = writeln!(text, "\ngroup {group} (slots {first_slot}-{last_slot}) has no leader");
+    }
+    if trouble.len() > GROUPS_NAMED {
+        let _ = writeln!(text, "and {} more groups", trouble.len() - GROUPS_NAMED);
+    }
+    text
+}

@@ -1,0 +1,290 @@
+//! `flaredb top`: what the cluster does, drawn on a terminal.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use ratatui::Frame;
+use ratatui::Terminal;
+use ratatui::backend::TestBackend;
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::{Color, Modifier, Style, Stylize};
+use ratatui::text::{Line, Span};
+use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
+
+use super::ConsoleError;
+use super::format::{age, bytes, count, micros};
+use super::poll::Look;
+use super::stats::{GroupFigures, Overview};
+
+/// Looks whose throughput is drawn.
+const HISTORY: usize = 400;
+/// Cells between two columns of a table.
+const GAP: u16 = 2;
+
+/// Draws until somebody wants to leave.
+pub(super) fn run(nodes: &[SocketAddr], every: Duration) -> Result<(), ConsoleError> {
+    let mut terminal = ratatui::try_init()?;
+    let drawn = draw(&mut terminal, nodes, every);
+    ratatui::try_restore()?;
+    Ok(drawn?)
+}
+
+fn draw(
+    terminal: &mut ratatui::DefaultTerminal,
+    nodes: &[SocketAddr],
+    every: Duration,
+) -> std::io::Result<()> {
+    let mut history = VecDeque::new();
+    let mut before = Look::at(nodes);
+    loop {
+        if leaves(every)? {
+            return Ok(());
+        }
+        let now = Look::at(nodes);
+        let overview = Overview::between(&before, &now);
+        before = now;
+        history.push_front(overview.commands());
+        history.truncate(HISTORY);
+        terminal.draw(|frame| screen(frame, &overview, &history))?;
+    }
+}
+
+/// Waits for a key; whether it is one of those that end this.
+fn leaves(patience: Duration) -> std::io::Result<bool> {
+    let until = Instant::now() + patience;
+    while event::poll(until.saturating_duration_since(Instant::now()))? {
+        if let Event::Key(key) = event::read()? {
+            let interrupt =
+                key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
+            let end = matches!(key.code, KeyCode::Char('q') | KeyCode::Esc) || interrupt;
+            if end && key.kind == KeyEventKind::Press {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// The same as text of so many columns, for those without a terminal.
+pub(super) fn text(overview: &Overview, columns: u16) -> Result<String, std::io::Error> {
+    let cores = overview.cores().count();
+    let lines = 8 + overview.nodes_expected() + cores + overview.groups.len();
+    let height = u16::try_from(lines).unwrap_or(u16::MAX).min(u16::MAX / columns);
+    let mut terminal = Terminal::new(TestBackend::new(columns, height))?;
+    let drawn = terminal.draw(|frame| screen(frame, overview, &VecDeque::new()))?;
+    let cells = drawn.buffer.content().chunks(usize::from(columns));
+    let line = |cells: &[ratatui::buffer::Cell]| {
+        let line: String = cells.iter().map(ratatui::buffer::Cell::symbol).collect();
+        line.trim_end().to_owned() + "\n"
+    };
+    Ok(cells.map(line).collect())
+}
+
+fn screen(frame: &mut Frame<'_>, overview: &Overview, history: &VecDeque<u64>) {
+    let height = |rows: usize| Constraint::Length(u16::try_from(rows).unwrap_or(u16::MAX));
+    let chart = if history.is_empty() { 0 } else { 3 };
+    let [title, load, _, by_node, _, by_core, _, by_group] = Layout::vertical([
+        height(1),
+        height(chart),
+        height(1),
+        height(overview.nodes_expected() + 1),
+        height(1),
+        height(overview.cores().count() + 1),
+        height(1),
+        Constraint::Fill(1),
+    ])
+    .areas(frame.area());
+    frame.render_widget(headline(overview, !history.is_empty()), title);
+    let recent: Vec<u64> = history.iter().take(usize::from(load.width)).rev().copied().collect();
+    let chart = Sparkline::default().data(&recent).style(Style::new().fg(Color::Cyan));
+    frame.render_widget(chart, load);
+    frame.render_widget(node_table(overview, by_node.width), by_node);
+    frame.render_widget(core_table(overview, by_core.width), by_core);
+    group_table(frame, overview, by_group);
+}
+
+fn headline(overview: &Overview, has_keys: bool) -> Paragraph<'_> {
+    let led = overview.groups.iter().filter(|group| group.leader.is_some()).count();
+    let health = format!(
+        "{} of {} nodes, {led} of {} groups led",
+        overview.nodes.len(),
+        overview.nodes_expected(),
+        overview.groups.len()
+    );
+    let colour = if overview.is_well() { Color::Green } else { Color::Red };
+    Paragraph::new(Line::from(vec![
+        Span::from("FlareDB  ").bold(),
+        Span::from(health).fg(colour),
+        Span::from(format!("  {} commands/s", count(overview.commands()))).bold(),
+        Span::from(if has_keys { "  (q quits)" } else { "" }).dim(),
+    ]))
+}
+
+/// A table whose names are to the left and whose numbers are to the right. Where there is no room
+/// for all columns the last ones are left out: a number without its beginning is a wrong one.
+fn table<'t, const N: usize>(
+    room: u16,
+    head: [&'t str; N],
+    widths: [u16; N],
+    rows: impl Iterator<Item = (Style, [String; N])>,
+) -> Table<'t> {
+    let end = |column: usize| widths[..=column].iter().map(|width| width + GAP).sum::<u16>() - GAP;
+    let shown = (0..N).take_while(|column| end(*column) <= room).count();
+    let cell = |column: usize, text: String| {
+        let line = Line::from(text);
+        let is_name = column == 0 || head[column] == "address";
+        Cell::from(if is_name { line } else { line.right_aligned() })
+    };
+    let cells = |texts: [String; N]| {
+        let texts = texts.into_iter().enumerate().take(shown);
+        Row::new(texts.map(|(column, text)| cell(column, text)).collect::<Vec<_>>())
+    };
+    let heading = Style::new().add_modifier(Modifier::BOLD | Modifier::UNDERLINED);
+    let rows: Vec<Row<'_>> = rows.map(|(style, texts)| cells(texts).style(style)).collect();
+    Table::new(rows, widths.into_iter().take(shown).map(Constraint::Length))
+        .header(cells(head.map(str::to_owned)).style(heading))
+        .column_spacing(GAP)
+}
+
+fn node_table(overview: &Overview, room: u16) -> Table<'static> {
+    let head =
+        ["node", "address", "up for", "leads", "keys", "memory", "commit p99", "log p99", "fsync"];
+    let answering = overview.nodes.iter().map(|node| {
+        let style = if node.ok { Style::new() } else { Style::new().fg(Color::Yellow) };
+        let texts = [
+            node.node.to_string(),
+            node.client_addr.clone().unwrap_or_default(),
+            age(node.uptime_seconds),
+            node.groups_led.to_string(),
+            count(node.keys),
+            bytes(node.bytes),
+            micros(node.commit_p99_micros),
+            micros(node.log_p99_micros),
+            micros(node.fsync_micros.unwrap_or(0)),
+        ];
+        (style, texts)
+    });
+    // Who knows the cluster tells who is missing; else there are only the addresses asked.
+    let missing = overview.missing.iter().map(|(id, addr)| (id.to_string(), addr.clone()));
+    let asked = overview.silent.keys().map(|addr| ("?".to_owned(), Some(addr.clone())));
+    let absent = missing.chain(asked.skip(overview.missing.len())).map(|(node, addr)| {
+        let mut texts = [const { String::new() }; 9];
+        (texts[0], texts[1], texts[2]) = (node, addr.unwrap_or_default(), "missing".into());
+        (Style::new().fg(Color::Red), texts)
+    });
+    let rows: Vec<_> = answering.chain(absent).collect();
+    let addresses = rows.iter().map(|(_, texts)| texts[1].len()).max().unwrap_or(0);
+    let address = u16::try_from(addresses).unwrap_or(u16::MAX).clamp(7, 47);
+    table(room, head, [4, address, 8, 5, 7, 10, 10, 8, 8], rows.into_iter())
+}
+
+fn core_table(overview: &Overview, room: u16) -> Table<'static> {
+    let head = [
+        "node.core",
+        "commands/s",
+        "writes/s",
+        "reads/s",
+        "clients",
+        "log writes/s",
+        "per write",
+        "log bytes/s",
+        "leads",
+    ];
+    let rows = overview.cores().map(|(node, core)| {
+        let texts = [
+            format!("{}.{}", node.node, core.core),
+            count(core.commands_per_second),
+            count(core.writes_per_second),
+            count(core.reads_per_second),
+            core.clients.to_string(),
+            count(core.log_writes_per_second),
+            format!("{:.1}", core.entries_per_log_write),
+            bytes(core.log_bytes_per_second),
+            core.groups_led.to_string(),
+        ];
+        (Style::new(), texts)
+    });
+    table(room, head, [9, 10, 8, 7, 7, 12, 9, 11, 5], rows)
+}
+
+/// The groups that need a look first; then the others, as far as there is room.
+fn group_table(frame: &mut Frame<'_>, overview: &Overview, area: Rect) {
+    let lag = |group: &GroupFigures| group.lag.iter().flat_map(|lag| lag.values()).max().copied();
+    let mut groups: Vec<&GroupFigures> = overview.groups.iter().collect();
+    groups.sort_by_key(|group| (group.leader.is_some(), group.group));
+    let rows = groups.into_iter().map(|group| {
+        let style = match group.leader {
+            None => Style::new().fg(Color::Red),
+            Some(_) => Style::new(),
+        };
+        let texts = [
+            group.group.to_string(),
+            format!("{}-{}", group.first_slot, group.last_slot),
+            group.leader.map_or("none".into(), |node| format!("{node}.{}", group.core)),
+            count(group.keys),
+            bytes(group.bytes),
+            lag(group).map_or("?".into(), |entries| format!("{} entries", count(entries))),
+        ];
+        (style, texts)
+    });
+    let head = ["group", "slots", "leader", "keys", "memory", "slowest replica behind"];
+    frame.render_widget(table(area.width, head, [5, 13, 6, 7, 10, 22], rows), area);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::cli::console::stats::{CoreFigures, NodeFigures};
+
+    fn overview() -> Overview {
+        let core = CoreFigures {
+            core: 0,
+            groups_led: 2,
+            clients: 50,
+            commands_per_second: 123_456,
+            writes_per_second: 23_456,
+            reads_per_second: 100_000,
+            log_writes_per_second: 1_234,
+            log_bytes_per_second: 123 << 20,
+            entries_per_log_write: 19.0,
+        };
+        let node = NodeFigures {
+            node: 1,
+            version: String::new(),
+            client_addr: Some("10.20.30.41:7000".into()),
+            uptime_seconds: 1_000_000,
+            ok: true,
+            fsync_micros: Some(250),
+            log_p99_micros: 8_192,
+            commit_p99_micros: 131_072,
+            groups_led: 2,
+            keys: 1_234_567,
+            bytes: 1_000 << 20,
+            cores: vec![core],
+        };
+        let missing = BTreeMap::from([(2, Some("10.20.30.42:7000".into()))]);
+        Overview { nodes: vec![node], groups: Vec::new(), silent: BTreeMap::new(), missing }
+    }
+
+    #[test]
+    fn a_narrow_terminal_shows_less_but_nothing_in_part() {
+        let wide = text(&overview(), 200).unwrap();
+        let words: Vec<&str> =
+            wide.lines().flat_map(|line| line.split("  ")).map(str::trim).collect();
+        for columns in [20, 40, 60, 80, 100] {
+            let text = text(&overview(), columns).unwrap();
+            for word in text.lines().skip(1).flat_map(|line| line.split("  ")).map(str::trim) {
+                assert!(words.contains(&word), "{word} at {columns} columns:\n{text}");
+            }
+        }
+        assert!(!overview().is_well());
+        let usual = text(&overview(), 80).unwrap();
+        for word in ["1 of 2 nodes", "10.20.30.41:7000", "131.1 ms", "10.20.30.42:7000   missing"] {
+            assert!(usual.contains(word), "{word}:\n{usual}");
+        }
+    }
+}

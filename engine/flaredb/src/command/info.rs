@@ -1,0 +1,357 @@
+//! INFO: how the node is, for people and for tools that know Redis's fields.
+
+use std::fmt::{Display, Write as _};
+
+use engine::{Counter, Durations, LogSync, NodeView, ShardMetrics};
+
+use crate::command::SPECS;
+use crate::config::tuning::Tunable;
+use crate::rdb::REDIS_VERSION;
+use crate::state::Server;
+use crate::state::error_stats;
+use crate::state::loading::Loading;
+use crate::state::process::{
+    cpu_seconds, machine_bytes, resident_bytes, resident_peak_bytes, used_bytes,
+};
+use crate::state::topology::{Endpoint, Health};
+
+/// Sections that are shown only if they are asked for, or all.
+const DETAILS: [&str; 2] = ["commandstats", "latencystats"];
+
+const SECTIONS: [&str; 17] = [
+    "server",
+    "clients",
+    "memory",
+    "persistence",
+    "stats",
+    "replication",
+    "cpu",
+    "modules",
+    "errorstats",
+    "raft",
+    "groups",
+    "cores",
+    "stages",
+    "cluster",
+    "keyspace",
+    "commandstats",
+    "latencystats",
+];
+
+/// The sections asked for, or all: each a heading and lines of `field:value`.
+pub(crate) fn text(server: &Server, view: &NodeView, unix_ms: u64, sections: &[Vec<u8>]) -> String {
+    let asked = |name: &str| sections.iter().any(|wanted| wanted == name.as_bytes());
+    let everything = asked("all") || asked("everything");
+    let usual = everything || sections.is_empty() || asked("default");
+    let mut page = Page { text: String::new(), server, view, unix_ms };
+    for name in SECTIONS {
+        if asked(name) || if DETAILS.contains(&name) { everything } else { usual } {
+            page.section(name);
+        }
+    }
+    page.text
+}
+
+struct Page<'a> {
+    text: String,
+    server: &'a Server,
+    view: &'a NodeView,
+    unix_ms: u64,
+}
+
+impl Page<'_> {
+    fn section(&mut self, name: &str) {
+        if !self.text.is_empty() {
+            self.text.push_str("\r\n");
+        }
+        let (first, rest) = name.split_at(if name == "cpu" { 3 } else { 1 });
+        let _ = write!(self.text, "# {}{rest}\r\n", first.to_ascii_uppercase());
+        match name {
+            "server" => self.server(),
+            "clients" => self.clients(),
+            "memory" => self.memory(),
+            "persistence" => self.persistence(),
+            "replication" => self.replication(),
+            "stats" => self.stats(),
+            "cpu" => self.cpu(),
+            "modules" => {}
+            "errorstats" => self.errors(),
+            "raft" => self.raft(),
+            "groups" => self.groups(),
+            "cores" => self.cores(),
+            "stages" => self.stages(),
+            "cluster" => self.cluster(),
+            "commandstats" => self.command_calls(),
+            "latencystats" => self.command_latencies(),
+            _ => self.keyspace(),
+        }
+    }
+
+    fn line(&mut self, name: &str, value: impl Display) {
+        // Writing to a string cannot fail.
+        let _ = write!(self.text, "{name}:{value}\r\n");
+    }
+
+    fn sum(&self, counter: impl Fn(&ShardMetrics) -> &Counter) -> u64 {
+        self.view.shards().iter().map(|shard| counter(shard).read()).sum()
+    }
+
+    /// Keys, keys with a deadline and buried keys, of the groups led here.
+    fn keys_led(&self) -> [u64; 3] {
+        let mut sums = [0; 3];
+        for gauges in self.server.led(self.view).filter_map(|group| self.server.gauges(group)) {
+            let each = [&gauges.keys, &gauges.keys_with_deadline, &gauges.keys_expired];
+            for (sum, gauge) in sums.iter_mut().zip(each) {
+                *sum += gauge.read();
+            }
+        }
+        sums
+    }
+
+    fn name(&self) -> String {
+        Endpoint { node: self.view.node(), core: 0 }.name(self.view)
+    }
+
+    fn server(&mut self) {
+        let uptime = self.view.uptime().as_secs();
+        let port = self
+            .view
+            .node_spec(self.view.node())
+            .and_then(|node| node.client_addr)
+            .map_or(0, |addr| addr.port());
+        self.line("redis_version", REDIS_VERSION);
+        self.line("flaredb_version", env!("CARGO_PKG_VERSION"));
+        self.line("redis_mode", "cluster");
+        self.line("os", std::env::consts::OS);
+        self.line("arch_bits", usize::BITS);
+        self.line("process_id", std::process::id());
+        let name = self.name();
+        self.line("run_id", name);
+        self.line("node_id", self.view.node());
+        self.line("tcp_port", port);
+        self.line("uptime_in_seconds", uptime);
+        self.line("uptime_in_days", uptime / 86_400);
+        self.line("fsync_micros", self.view.fsync().map_or(0, |time| time.as_micros()));
+    }
+
+    fn clients(&mut self) {
+        let connected = self.server.clients().len();
+        self.line("connected_clients", connected);
+        self.line("cluster_connections", 0);
+        self.line("maxclients", self.server.settings().clients_max);
+        self.line("blocked_clients", 0);
+    }
+
+    fn memory(&mut self) {
+        // As in Redis it is the memory of the process; that of the keys is less.
+        let (used, resident) = (used_bytes(), resident_bytes());
+        self.line("used_memory", used);
+        self.line("used_memory_human", format_args!("{:.2}M", mebibytes(used)));
+        self.line("used_memory_dataset", self.server.memory(self.view));
+        let (peak, machine) = (resident_peak_bytes(), machine_bytes());
+        self.line("used_memory_peak", peak);
+        self.line("used_memory_peak_human", format_args!("{:.2}M", mebibytes(peak)));
+        self.line("total_system_memory", machine);
+        self.line("total_system_memory_human", format_args!("{:.2}M", mebibytes(machine)));
+        self.line("used_memory_rss", resident);
+        self.line("used_memory_rss_human", format_args!("{:.2}M", mebibytes(resident)));
+        self.line("maxmemory", self.server.tuning().get(Tunable::MemoryBytes));
+        self.line("maxmemory_policy", "noeviction");
+    }
+
+    /// What clients look at before they send anything.
+    fn persistence(&mut self) {
+        let loading = Loading::of(self.view);
+        self.line("loading", u8::from(loading.is_some()));
+        self.line("async_loading", 0);
+        if let Some(loading) = loading {
+            let elapsed = self.view.uptime();
+            self.line(
+                "loading_start_time",
+                (self.unix_ms / 1000).saturating_sub(elapsed.as_secs()),
+            );
+            self.line("loading_total_bytes", loading.total);
+            self.line("loading_loaded_bytes", loading.loaded);
+            self.line("loading_loaded_perc", format_args!("{:.2}", loading.percent()));
+            self.line("loading_eta_seconds", loading.seconds_left(elapsed));
+        }
+        // Whatever was answered is durable: it is as if everything were saved all the time.
+        self.line("rdb_changes_since_last_save", 0);
+        self.line("rdb_bgsave_in_progress", 0);
+        self.line("rdb_last_save_time", self.unix_ms / 1000);
+        self.line("aof_enabled", 1);
+        let stuck = self.sum(|m| &m.disk_full) + self.sum(|m| &m.failed) > 0;
+        self.line("aof_last_write_status", if stuck { "err" } else { "ok" });
+        let by = self.view.shards().first().map_or(0, |shard| shard.wal_sync.read());
+        self.line("wal_sync", LogSync::name_of(by));
+    }
+
+    /// Nobody is called a replica: every node leads some groups and follows in others.
+    fn replication(&mut self) {
+        self.line("role", "master");
+        self.line("connected_slaves", 0);
+        let name = self.name();
+        self.line("master_replid", name);
+        self.line("master_repl_offset", 0);
+    }
+
+    fn stats(&mut self) {
+        let rates = self.server.rates(self.server.totals(self.view));
+        let totals = self.server.totals_since_reset(self.view);
+        let [_, _, expired] = self.keys_led();
+        self.line("total_connections_received", totals.connections);
+        self.line("total_commands_processed", totals.commands);
+        self.line("instantaneous_ops_per_sec", rates.commands);
+        self.line("total_net_input_bytes", totals.bytes_in);
+        self.line("total_net_output_bytes", totals.bytes_out);
+        let kibibytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
+        self.line("instantaneous_input_kbps", kibibytes(rates.bytes_in));
+        self.line("instantaneous_output_kbps", kibibytes(rates.bytes_out));
+        self.line("rejected_connections", self.sum(|m| &m.connections_refused));
+        self.line("total_error_replies", totals.errors.iter().sum::<u64>());
+        self.line("redirects", totals.redirects);
+        self.line("protocol_errors", totals.protocol_errors);
+        self.line("expired_keys", expired);
+        self.line("evicted_keys", 0);
+        self.line("keyspace_hits", totals.hits);
+        self.line("keyspace_misses", totals.misses);
+        self.line("wal_writes", totals.wal_writes);
+        self.line("wal_writes_per_sec", rates.wal_writes);
+        self.line("wal_entries", totals.wal_entries);
+        self.line("wal_entries_per_sec", rates.wal_entries);
+        let mean = totals.wal_entries as f64 / totals.wal_writes.max(1) as f64;
+        self.line("wal_entries_per_write", format_args!("{mean:.2}"));
+        self.line("wal_bytes", self.sum(|m| &m.wal_bytes));
+        self.line("wal_flushes", self.sum(|m| &m.wal_flushes));
+        self.line("wal_segments", self.sum(|m| &m.wal_segments));
+        self.line("wal_spares", self.sum(|m| &m.wal_spares));
+        self.line("wal_live_bytes", self.sum(|m| &m.wal_live_bytes));
+        self.line("wal_refused", self.sum(|m| &m.wal_refused));
+    }
+
+    fn cpu(&mut self) {
+        let [user, kernel] = cpu_seconds();
+        self.line("used_cpu_sys", format_args!("{kernel:.2}"));
+        self.line("used_cpu_user", format_args!("{user:.2}"));
+    }
+
+    /// How many error replies had which code.
+    fn errors(&mut self) {
+        let totals = self.server.totals_since_reset(self.view);
+        let all = error_stats::by_code(totals.errors).chain([("MOVED", totals.redirects)]);
+        for (code, count) in all.filter(|(_, count)| *count > 0) {
+            self.line(&format!("errorstat_{code}"), format_args!("count={count}"));
+        }
+    }
+
+    fn raft(&mut self) {
+        self.line("proposals", self.sum(|m| &m.proposals));
+        self.line("reads", self.sum(|m| &m.reads));
+        self.line("entries_applied", self.sum(|m| &m.entries_applied));
+        self.line("elections_won", self.sum(|m| &m.elections_won));
+        self.line("messages_sent", self.sum(|m| &m.messages_sent));
+        self.line("messages_received", self.sum(|m| &m.messages_received));
+        self.line("messages_dropped", self.sum(|m| &m.messages_dropped));
+        self.line("frames_sent", self.sum(|m| &m.frames_sent));
+        self.line("snapshots_taken", self.sum(|m| &m.snapshots_taken));
+        self.line("snapshots_installed", self.sum(|m| &m.snapshots_installed));
+        self.line("snapshot_bytes_sent", self.sum(|m| &m.snapshot_bytes_sent));
+        self.line("requests_refused", self.sum(|m| &m.requests_refused));
+    }
+
+    fn groups(&mut self) {
+        let led = self.server.led(self.view).count();
+        self.line("groups", self.view.groups().len());
+        self.line("groups_led", led);
+        for group in self.view.groups().iter() {
+            let leader = self.view.leader(group.id).map_or(0, |node| node.0);
+            let Some(range) = self.server.slots().range_of(group.id) else {
+                continue;
+            };
+            let keys = self.server.gauges(group.id).map_or(0, |gauges| gauges.keys.read());
+            let shard = self.view.shard_of(group.id);
+            self.line(
+                &format!("group{}", group.id),
+                format_args!(
+                    "slots={}-{},leader={leader},core={shard},keys={keys}",
+                    range.first, range.last
+                ),
+            );
+        }
+    }
+
+    fn cores(&mut self) {
+        self.line("cores", self.view.shards().len());
+        for (number, shard) in self.view.shards().iter().enumerate() {
+            let fields: Vec<String> = [("commands", self.server.door(number).commands.read())]
+                .into_iter()
+                .chain(shard.each())
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect();
+            self.line(&format!("core{number}"), fields.join(","));
+        }
+    }
+
+    /// How long requests stay in each stage, all cores together, in microseconds.
+    fn stages(&mut self) {
+        let shards = self.view.shards();
+        let names: Vec<_> = shards.iter().take(1).flat_map(|s| s.stages.each()).collect();
+        for (place, (name, _)) in names.into_iter().enumerate() {
+            let mut sum = Durations::default();
+            for (_, histogram) in shards.iter().filter_map(|s| s.stages.each().nth(place)) {
+                histogram.add_to(&mut sum);
+            }
+            let [half, most, max] = [0.5, 0.99, 1.0].map(|part| sum.quantile(part).as_micros());
+            let count = sum.count();
+            self.line(
+                &format!("stage_{name}"),
+                format_args!("count={count},p50={half},p99={most},max={max}"),
+            );
+        }
+    }
+
+    /// How often each command came, and how long its clients waited in all.
+    fn command_calls(&mut self) {
+        for (spec, times) in SPECS.iter().zip(self.server.times()) {
+            let (calls, micros) = (times.count(), times.sum().as_micros());
+            if calls > 0 {
+                let each = micros as f64 / calls as f64;
+                self.line(
+                    &format!("cmdstat_{}", spec.name),
+                    format_args!("calls={calls},usec={micros},usec_per_call={each:.2}"),
+                );
+            }
+        }
+    }
+
+    fn command_latencies(&mut self) {
+        for (spec, times) in SPECS.iter().zip(self.server.times()) {
+            if times.count() > 0 {
+                let at = |part| times.quantile(part).as_micros();
+                let [half, most, nearly] = [0.5, 0.99, 0.999].map(at);
+                self.line(
+                    &format!("latency_percentiles_usec_{}", spec.name),
+                    format_args!("p50={half},p99={most},p99.9={nearly}"),
+                );
+            }
+        }
+    }
+
+    fn cluster(&mut self) {
+        let health = Health::of(self.view, self.server.slots());
+        self.line("cluster_enabled", 1);
+        self.line("cluster_state", if health.is_ok() { "ok" } else { "fail" });
+        self.line("cluster_slots_ok", health.reachable);
+    }
+
+    fn keyspace(&mut self) {
+        let [keys, mortal, _] = self.keys_led();
+        if keys > 0 {
+            self.line("db0", format_args!("keys={keys},expires={mortal},avg_ttl=0"));
+        }
+    }
+}
+
+fn mebibytes(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}

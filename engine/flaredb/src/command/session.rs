@@ -1,0 +1,190 @@
+//! What a connection remembers about its client.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Instant;
+
+use engine::ConnectionInfo;
+
+use crate::command::Spec;
+use crate::resp::{KeptArgs, Version};
+use crate::slots::slot_of;
+use crate::state::{ClientEntry, Server};
+
+/// A client's state.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) id: u64,
+    pub(crate) addr: SocketAddr,
+    /// The core that holds the connection.
+    pub(crate) shard: usize,
+    /// When the client last sent anything, in seconds since 1970.
+    pub(crate) active: Arc<AtomicU64>,
+    pub(crate) version: Version,
+    pub(crate) authenticated: bool,
+    pub(crate) name: Vec<u8>,
+    /// Reads may be answered by a replica that does not lead.
+    pub(crate) read_only: bool,
+    /// What was queued since MULTI.
+    pub(crate) transaction: Option<Transaction>,
+    /// Keys that the next transaction depends on, and their versions.
+    pub(crate) watched: Watched,
+    server: Arc<Server>,
+}
+
+/// Keys of one slot and what was there when each was watched first.
+#[derive(Debug, Default)]
+pub(crate) struct Watched {
+    pub(crate) versions: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// What they take in an entry, in bytes, about.
+    pub(crate) bytes: usize,
+}
+
+impl Watched {
+    /// What a key takes beside its own bytes.
+    pub(crate) const KEY_OVERHEAD: usize = 16;
+
+    pub(crate) fn add(&mut self, key: Vec<u8>, version: Vec<u8>) {
+        let bytes = key.len() + Self::KEY_OVERHEAD;
+        if let Entry::Vacant(place) = self.versions.entry(key) {
+            place.insert(version);
+            self.bytes += bytes;
+        }
+    }
+
+    /// The slot of all of them, if there are any.
+    pub(crate) fn slot(&self) -> Option<u16> {
+        self.versions.first_key_value().map(|(key, _)| slot_of(key))
+    }
+}
+
+/// An open transaction.
+#[derive(Debug, Default)]
+pub(crate) struct Transaction {
+    /// The slot of all its keys, once there is one.
+    pub(crate) slot: Option<u16>,
+    pub(crate) steps: Vec<Queued>,
+    /// How many bytes the steps have.
+    pub(crate) bytes: usize,
+    /// Whether a command was refused, so that EXEC does nothing.
+    pub(crate) failed: bool,
+    /// Whether its keys are of more than one slot.
+    pub(crate) crossed: bool,
+    /// Whether one of its steps may need more memory.
+    pub(crate) grows: bool,
+}
+
+impl Transaction {
+    /// It may have so many bytes, as the entry that it becomes.
+    pub(crate) const BYTES_MAX: usize = 4 << 20;
+}
+
+/// What is queued in a transaction.
+#[derive(Debug)]
+pub(crate) enum Queued {
+    /// A step for the group of its keys, see [`crate::kv::entry::Step`].
+    Step(Vec<u8>),
+    /// A command about the connection or the server. It is executed with the transaction: what it
+    /// tells is of then, and if the transaction is given up it has done nothing.
+    Command(&'static Spec, KeptArgs),
+}
+
+impl Session {
+    /// A new client, which is put on the list of clients until it is dropped.
+    pub(crate) fn new(info: ConnectionInfo, server: Arc<Server>) -> Self {
+        let ConnectionInfo { id, peer: addr, shard } = info;
+        let active = Arc::new(AtomicU64::new(0));
+        let entry = ClientEntry {
+            addr,
+            name: String::new(),
+            lib_name: String::new(),
+            lib_ver: String::new(),
+            resp: 2,
+            since: Instant::now(),
+            active: Arc::clone(&active),
+            // Whoever is refused never gets to log in.
+            known: server.settings().password.is_none() && is_local(addr),
+        };
+        server.clients().insert(id, entry);
+        Self {
+            id,
+            addr,
+            shard,
+            active,
+            version: Version::Two,
+            authenticated: server.settings().password.is_none(),
+            name: Vec::new(),
+            read_only: false,
+            transaction: None,
+            watched: Watched::default(),
+            server,
+        }
+    }
+
+    /// What the connections of this node share.
+    pub(crate) fn server(&self) -> &Server {
+        &self.server
+    }
+
+    /// Changes the client's line in the list of clients.
+    pub(crate) fn note(&self, change: impl FnOnce(&mut ClientEntry)) {
+        if let Some(entry) = self.server.clients().get_mut(&self.id) {
+            change(entry);
+        }
+    }
+
+    /// Changes the version of the protocol.
+    pub(crate) fn speak(&mut self, version: Version) {
+        self.version = version;
+        self.note(|entry| entry.resp = version.number());
+    }
+
+    /// Checks credentials; lets the client in if they are right.
+    pub(crate) fn authenticate(&mut self, user: &[u8], password: &[u8]) -> bool {
+        let right = match &self.server.settings().password {
+            Some(expected) => user == b"default" && same(expected.as_bytes(), password),
+            None => user == b"default",
+        };
+        if right && !self.authenticated {
+            self.authenticated = true;
+            self.note(|entry| entry.known = true);
+        }
+        right
+    }
+
+    /// Forgets everything, as RESET does.
+    pub(crate) fn reset(&mut self) {
+        self.name.clear();
+        self.read_only = false;
+        self.transaction = None;
+        self.watched = Watched::default();
+        self.note(|entry| entry.name.clear());
+        self.speak(Version::Two);
+        self.authenticated = self.server.settings().password.is_none();
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.server.clients().remove(&self.id);
+    }
+}
+
+/// Whether two secrets are the same, in a time that tells nothing of where they differ.
+fn same(expected: &[u8], given: &[u8]) -> bool {
+    let differing = expected.iter().zip(given).fold(0u8, |all, (a, b)| all | (a ^ b));
+    expected.len() == given.len() && differing == 0
+}
+
+/// Whether the address is on this machine.
+pub(crate) fn is_local(addr: SocketAddr) -> bool {
+    match addr.ip() {
+        IpAddr::V4(ip) => ip.is_loopback(),
+        IpAddr::V6(ip) => {
+            ip.is_loopback() || ip.to_ipv4_mapped().is_some_and(|ip| ip.is_loopback())
+        }
+    }
+}

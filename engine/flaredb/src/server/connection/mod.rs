@@ -1,0 +1,458 @@
+//! A client's connection: commands in, requests to groups, replies out in the order asked.
+//!
+//! A reply that is ready while nothing before it is outstanding goes straight to the output.
+//! Otherwise it takes its place in a queue, whose front is always a request still outstanding.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use engine::{
+    ConnectionInfo, Door, GroupId, NodeView, Op, Outcome, Protocol, RequestError, Ticket,
+};
+
+use crate::command::session::{Session, is_local};
+use crate::command::{self, Action, Call, Merge, Once, Refusal, Topic};
+use crate::kv::later;
+use crate::kv::query::Only;
+use crate::resp::{Limits, Parser, ProtocolError, Version, Writer};
+use crate::server::fan_out::Gather;
+use crate::slots::SlotMap;
+use crate::state::topology::{elsewhere, may_answer};
+use crate::state::{DoorCounters, Server};
+use budget::Budget;
+use clock::Advance;
+use reply_queue::{LONG_BYTES_MIN, is_behind};
+use timing::Asked;
+use transaction::Watching;
+
+mod budget;
+mod clock;
+mod render;
+mod reply_queue;
+mod stale;
+mod timing;
+mod transaction;
+
+/// Parsing pauses while this many bytes of replies wait for an earlier one, or in the output.
+const WAITING_BYTES_MAX: usize = 1 << 20;
+/// Commands that are taken in one go: those that ask no group would meet no other limit.
+const COMMANDS_MAX: u64 = 1024;
+/// How often the dead of a group are buried for want of memory.
+const BURY_EVERY_MS: u64 = 100;
+/// A ticket is the number of the request in its connection, then the group's place in so many bits.
+const GROUP_BITS: u32 = 16;
+
+/// The protocol of one connection.
+#[derive(Debug)]
+pub struct Connection {
+    server: Arc<Server>,
+    session: Session,
+    parser: Parser,
+    shard: usize,
+    /// Replies that cannot be sent yet.
+    queue: VecDeque<Pending>,
+    /// The number of the request at the front of the queue.
+    front: u64,
+    /// Reads that wait for the group clock to be advanced.
+    advancing: Vec<Advance>,
+    /// A WATCH that has no answer yet.
+    watching: Option<Watching>,
+    /// The latest clock that a request was stamped with: a clock set back a little must not
+    /// reorder requests.
+    now: u64,
+    budget: Budget,
+    /// The command that was taken in last.
+    asked: Asked,
+    /// Bytes of finished replies in the queue.
+    waiting_bytes: usize,
+    scratch: Vec<u8>,
+    /// Whether the client may not connect from where it is.
+    denied: bool,
+    /// Whether it has said what is no command.
+    garbled: bool,
+    closing: bool,
+}
+
+#[derive(Debug)]
+struct Pending {
+    asked: Asked,
+    slot: u16,
+    version: Version,
+    /// Keys it asks about.
+    keys: u32,
+    /// Whether it may change what later requests read.
+    writes: bool,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    /// A group has not answered yet.
+    Outstanding,
+    /// Not all groups have answered yet.
+    Gathering(Box<Gather>),
+    /// The outcome is known, but an earlier one is not.
+    Known(Outcome),
+    /// The reply itself is known, but an earlier one is not.
+    Written(Vec<u8>),
+    /// The rest of a byte string whose beginning has left.
+    Leaving(Bytes),
+}
+
+impl Connection {
+    /// The protocol of a new connection: what the engine's builder asks for.
+    #[must_use]
+    pub fn new(info: ConnectionInfo, server: Arc<Server>) -> Self {
+        let denied = server.settings().password.is_none() && !is_local(info.peer);
+        Self {
+            session: Session::new(info, Arc::clone(&server)),
+            server,
+            parser: Parser::default(),
+            shard: info.shard,
+            queue: VecDeque::new(),
+            front: 0,
+            advancing: Vec::new(),
+            watching: None,
+            now: 0,
+            budget: Budget::default(),
+            asked: Asked::default(),
+            waiting_bytes: 0,
+            scratch: Vec::new(),
+            denied,
+            garbled: false,
+            closing: false,
+        }
+    }
+
+    /// Executes the command that the parser has found.
+    fn execute(&mut self, input: &[u8], door: &mut Door<'_>) {
+        let mut args = self.parser.args(input);
+        if args.is_empty() {
+            return;
+        }
+        self.now = later(self.now, door.unix_ms());
+        let (view, now) = (door.view(), self.now);
+        let once = match Once::strip(&mut args) {
+            Ok(once) => once,
+            Err(refusal) => return self.reject(&refusal, door),
+        };
+        let Some(spec) = command::find(args.at(0)) else {
+            let refusal = Refusal::unknown_command(args.at(0), args.from(1));
+            // What a browser sends first: somebody is made to talk to us who does not know it.
+            self.closing |=
+                [&b"post"[..], b"host:"].iter().any(|word| args.at(0).eq_ignore_ascii_case(word));
+            return self.reject(&refusal, door);
+        };
+        if !spec.allows(args.len()) {
+            return self.miscounted(spec, door);
+        }
+        if !self.session.authenticated && spec.flags & command::NO_AUTH == 0 {
+            return self.reject(&Refusal::NO_AUTH, door);
+        }
+        let slot = match command::slot(spec, &args) {
+            Ok(slot) => slot.or_else(|| self.slot_of_exec(spec)),
+            Err(refusal) => return self.reject(&refusal, door),
+        };
+        let micros = door.unix_micros();
+        self.asked = Asked::new(spec, &args, micros);
+        let group = self.server.slots().group_of(slot.unwrap_or(0));
+        let mut here = false;
+        if let Some(slot) = slot {
+            let leader = elsewhere(view, group);
+            here = leader.is_some() && self.may_read_here(spec, view, group);
+            if let Some(leader) = leader.filter(|_| !here) {
+                let error = RequestError::NotLeader { leader };
+                match spec.name {
+                    "exec" => self.end_transaction(),
+                    _ => self.fail_transaction(),
+                }
+                return self.reply(door, |writer, counters, slots| {
+                    render::error(&error, slot, slots, view, writer, counters);
+                });
+            }
+        }
+        if spec.flags & command::MEMORY != 0 && self.server.is_full(view, now) {
+            // What is dead goes with entries, and there may be no others.
+            self.move_clock(group, BURY_EVERY_MS, door);
+            return self.reject(&Refusal::FULL, door);
+        }
+        if self.session.transaction.is_some() && spec.flags & command::AT_ONCE == 0 {
+            if once.is_some() {
+                return self.reject(&Refusal::NOT_ONCE, door);
+            }
+            if slot.is_none() && spec.topic != Topic::Generic {
+                return self.postpone(spec, args.keep(), door);
+            }
+            let mut out = Vec::new();
+            let mut call =
+                Call { args, spec, now, micros, view, session: &mut self.session, out: &mut out };
+            let executed = (spec.run)(&mut call);
+            return self.enqueue(slot, executed, out, door);
+        }
+        // Those of a transaction that is taken now.
+        let steps = self.session.transaction.as_ref().map_or(0, |open| open.steps.len());
+        let direct = self.queue.is_empty();
+        let out = if direct { door.output() } else { &mut self.scratch };
+        let mut call = Call { args, spec, now, micros, view, session: &mut self.session, out };
+        let executed = (spec.run)(&mut call).and_then(|action| match once {
+            Some(once) => once.wrap(action, now),
+            None => Ok(action),
+        });
+        self.asked.retold = match executed {
+            Ok(Action::Retold(_, retold)) => Some(retold),
+            _ => None,
+        };
+        match executed {
+            Ok(Action::Keyed(mut op) | Action::Retold(mut op, _)) => {
+                let values = spec.values(args.len());
+                if let Op::Read(query) = &op {
+                    if here {
+                        op = self.read_here(query);
+                    } else if self.session.read_only {
+                        // So other replicas know that they are up to date.
+                        self.move_clock(group, self.staleness_max() / 2, door);
+                    }
+                }
+                self.ask(slot.unwrap_or(0), group, values, op, door);
+            }
+            Ok(Action::Slot(slot, op)) => {
+                let group = self.server.slots().group_of(slot);
+                self.ask(slot, group, steps, op, door);
+            }
+            Ok(Action::Watch(keys, op)) => self.watch(slot.unwrap_or(0), keys, op, door),
+            Ok(Action::Page { cursor, group, op }) => {
+                self.submit_all(Gather::new(Merge::Page { cursor }, 1), &[group], &op, door);
+            }
+            Ok(Action::Admin(groups, op)) => {
+                self.submit_all(Gather::new(Merge::Text, groups.len()), &groups, &op, door);
+            }
+            Ok(Action::Gather(merge, op)) => {
+                let groups = answering(door.view());
+                self.submit_all(Gather::new(merge, groups.len()), &groups, &op, door);
+            }
+            Ok(Action::Walk(walk)) => {
+                let groups = match walk.only {
+                    Only::Slot(slot) => vec![self.server.slots().group_of(slot)],
+                    _ => answering(door.view()),
+                };
+                let first = walk.page(0);
+                self.submit_all(Gather::of_keys(walk, groups.len()), &groups, &first, door);
+            }
+            Ok(Action::Replied) => {
+                self.server.door(self.shard).times.record(spec.number, 0);
+                self.queue_scratch(direct);
+            }
+            Ok(Action::Close) => {
+                self.queue_scratch(direct);
+                self.closing = true;
+            }
+            Err(refusal) => self.refuse(&refusal, door),
+        }
+    }
+
+    /// Asks the group of a slot.
+    fn ask(&mut self, slot: u16, group: GroupId, keys: usize, op: Op, door: &mut Door<'_>) {
+        let ticket = self.ticket(group);
+        let writes = matches!(op, Op::Write(_));
+        self.push(slot, keys, writes, State::Outstanding);
+        door.submit(group, op, ticket);
+    }
+
+    /// Asks groups for what becomes one reply.
+    fn submit_all(&mut self, gather: Gather, groups: &[GroupId], op: &Op, door: &mut Door<'_>) {
+        if groups.is_empty() {
+            let view = door.view();
+            return self.reply(door, |writer, counters, slots| {
+                render::gathered(&gather, view, slots, writer, counters);
+            });
+        }
+        for group in groups {
+            door.submit(*group, op.clone(), self.ticket(*group));
+        }
+        let writes = matches!(op, Op::Write(_));
+        self.push(0, 0, writes, State::Gathering(Box::new(gather)));
+    }
+
+    /// The ticket of the next request, to this group.
+    fn ticket(&self, group: GroupId) -> Ticket {
+        let number = self.front + self.queue.len() as u64;
+        Ticket(number << GROUP_BITS | place_of(group))
+    }
+
+    /// Where in the queue the request with this ticket is.
+    fn place_of(&self, ticket: Ticket) -> usize {
+        let number = (ticket.0 >> GROUP_BITS).wrapping_sub(self.front);
+        usize::try_from(number).unwrap_or(usize::MAX)
+    }
+
+    fn push(&mut self, slot: u16, keys: usize, writes: bool, state: State) {
+        let (version, keys) = (self.session.version, u32::try_from(keys).unwrap_or(u32::MAX));
+        self.budget.add(keys);
+        let asked = self.asked;
+        self.queue.push_back(Pending { asked, slot, version, keys, writes, state });
+    }
+
+    /// Writes a reply in its turn.
+    fn reply(
+        &mut self,
+        door: &mut Door<'_>,
+        write: impl FnOnce(&mut Writer<'_>, &DoorCounters, SlotMap),
+    ) {
+        let direct = self.queue.is_empty();
+        let out = if direct { door.output() } else { &mut self.scratch };
+        let mut writer = Writer::new(out, self.session.version);
+        write(&mut writer, self.server.door(self.shard), self.server.slots());
+        self.queue_scratch(direct);
+    }
+
+    /// Queues what was written to the scratch buffer, unless it was written to the output.
+    fn queue_scratch(&mut self, direct: bool) {
+        if direct || self.scratch.is_empty() {
+            return;
+        }
+        self.waiting_bytes += self.scratch.len();
+        if let Some(Pending { state: State::Written(bytes), .. }) = self.queue.back_mut() {
+            bytes.append(&mut self.scratch);
+            return;
+        }
+        let bytes = std::mem::take(&mut self.scratch);
+        self.push(0, 0, false, State::Written(bytes));
+    }
+
+    fn refuse(&mut self, refusal: &Refusal, door: &mut Door<'_>) {
+        self.reply(door, |writer, counters, _| {
+            render::fail(refusal.text(), writer, counters);
+        });
+    }
+
+    fn fail(&mut self, error: ProtocolError, door: &mut Door<'_>) {
+        self.reply(door, |writer, counters, _| {
+            counters.protocol_errors.add(1);
+            writer.error(&format!("ERR Protocol error: {error}"));
+        });
+        self.garbled = true;
+        self.closing = true;
+    }
+
+    fn limits(&self) -> &Limits {
+        if self.session.authenticated { self.server.limits() } else { &Limits::STRANGER }
+    }
+
+    /// Whether no more commands may be taken for now.
+    fn is_full(&self, door: &mut Door<'_>) -> bool {
+        door.is_full()
+            || self.watching.is_some()
+            || self.is_walking()
+            || self.waiting_bytes > WAITING_BYTES_MAX
+            || self.budget.is_spent()
+            || door.output().len() > WAITING_BYTES_MAX
+    }
+
+    /// Whether keys are being gathered: what came after would be seen by some of the groups.
+    fn is_walking(&self) -> bool {
+        let last = self.queue.back().map(|pending| &pending.state);
+        matches!(last, Some(State::Gathering(gather)) if gather.is_walk())
+    }
+}
+
+/// The groups that may be asked here.
+fn answering(view: &NodeView) -> Vec<GroupId> {
+    view.groups().iter().filter(|group| may_answer(view, group)).map(|group| group.id).collect()
+}
+
+/// The place that a ticket has room for; there are no more slots than that.
+fn place_of(group: GroupId) -> u64 {
+    group.number().saturating_sub(1) & ((1 << GROUP_BITS) - 1)
+}
+
+fn group_of(ticket: Ticket) -> GroupId {
+    GroupId((ticket.0 & ((1 << GROUP_BITS) - 1)) + 1)
+}
+
+impl Protocol for Connection {
+    fn on_bytes(&mut self, input: &mut BytesMut, door: &mut Door<'_>) {
+        if self.denied && !self.closing {
+            self.refuse(&Refusal::DENIED, door);
+            self.closing = true;
+        }
+        self.flush(door);
+        let mut taken = 0;
+        let mut commands = 0;
+        while !self.closing && commands < COMMANDS_MAX && !self.is_full(door) {
+            let limits = *self.limits();
+            match self.parser.next(&input[taken..], &limits) {
+                Ok(Some(length)) => {
+                    commands += 1;
+                    self.execute(&input[taken..], door);
+                    taken += length;
+                }
+                Ok(None) => break,
+                Err(error) => self.fail(error, door),
+            }
+        }
+        if commands > 0 {
+            self.active(door);
+        }
+        self.server.door(self.shard).commands.add(commands);
+        self.server.sample(door.view(), door.unix_ms());
+        if self.closing {
+            input.clear();
+            self.flush(door);
+        } else {
+            input.advance(taken);
+            if !input.is_empty() && (commands == COMMANDS_MAX || self.is_full(door)) {
+                door.hold();
+            }
+        }
+    }
+
+    fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, door: &mut Door<'_>) {
+        let Some(outcome) = self.settle_clock(ticket, outcome, door) else {
+            return;
+        };
+        let outcome = self.settle_watch(ticket, outcome);
+        let number = self.place_of(ticket);
+        let Some(pending) = self.queue.get_mut(number) else {
+            return;
+        };
+        if let State::Gathering(gather) = &mut pending.state {
+            let group = group_of(ticket);
+            if let Some(next) = gather.add(group, outcome) {
+                return door.submit(group, next, ticket);
+            }
+            if gather.is_complete() {
+                self.budget.done(pending.keys, 0);
+                let asked = pending.asked;
+                self.answered(&asked, door);
+            }
+            return self.flush(door);
+        }
+        let asked = pending.asked;
+        let outcome = match asked.retold {
+            Some(retold) => outcome.map(|answer| retold.tell(answer)),
+            None => outcome,
+        };
+        let length = outcome.as_ref().map_or(0, Bytes::len);
+        self.budget.done(pending.keys, length);
+        if number == 0 && length <= LONG_BYTES_MIN && !is_behind(door) {
+            // The fast path: nothing waits before it.
+            let counters = self.server.door(self.shard);
+            let view = door.view();
+            let mut writer = Writer::new(door.output(), pending.version);
+            let slots = self.server.slots();
+            render::outcome(&outcome, pending.slot, slots, view, &mut writer, counters);
+            self.queue.pop_front();
+            self.front += 1;
+        } else {
+            self.waiting_bytes += length;
+            pending.state = State::Known(outcome);
+        }
+        self.answered(&asked, door);
+        self.flush(door);
+    }
+
+    fn kept_bytes(&self) -> usize {
+        self.held_back_bytes()
+    }
+}

@@ -1,0 +1,48 @@
+//! Reads of clients that said READONLY: a replica answers them that need not lead, if its state is
+//! not too old.
+//!
+//! How old it is tells the group clock: everything answered before the time that it shows was
+//! applied. That is as exact as the clocks of the nodes agree. Where nothing is written the clock
+//! stands still; the leader moves it on as long as such clients come to it.
+
+use bytes::Bytes;
+use engine::{Door, GroupId, NodeView, Op, Outcome, RequestError, Ticket};
+
+use super::Connection;
+use crate::command::{READ, Spec};
+use crate::config::tuning::Tunable;
+use crate::kv::{Query, Write};
+use crate::state::topology::elsewhere;
+
+impl Connection {
+    /// Whether a command may be answered here although another node leads its group.
+    pub(super) fn may_read_here(&self, spec: &Spec, view: &NodeView, group: GroupId) -> bool {
+        let Self { session, .. } = self;
+        let reads = session.read_only && session.transaction.is_none() && spec.flags & READ != 0;
+        let has_replica = |of: &engine::GroupSpec| of.replicas.contains(&view.node());
+        reads && view.with_group(group, has_replica) == Some(true)
+    }
+
+    pub(super) fn staleness_max(&self) -> u64 {
+        self.server.tuning().get(Tunable::StaleMillis).unsigned_abs()
+    }
+
+    /// Lets the replica that is here answer a query.
+    pub(super) fn read_here(&self, query: &Bytes) -> Op {
+        let oldest = self.now.saturating_sub(self.staleness_max());
+        Op::ReadHere(Query::Recent(query).encode(oldest))
+    }
+
+    /// Moves the clock of a group on if nothing else has done so for a while.
+    pub(super) fn move_clock(&self, group: GroupId, still_ms: u64, door: &mut Door<'_>) {
+        if self.server.refreshes(group, self.now, still_ms) {
+            door.submit(group, Op::Write(Write::AdvanceClock.encode(self.now)), Ticket::NOBODY);
+        }
+    }
+
+    /// The state here was too old: sends the client to the leader.
+    pub(super) fn too_old(group: GroupId, view: &NodeView) -> Outcome {
+        let leader = elsewhere(view, group);
+        Err(leader.map_or(RequestError::NoLeader, |leader| RequestError::NotLeader { leader }))
+    }
+}

@@ -1,0 +1,109 @@
+//! What a command was and when it came, for those who want to know what takes long.
+
+use std::sync::atomic::Ordering;
+
+use engine::Door;
+
+use super::Connection;
+use crate::command::session::Session;
+use crate::command::{MEMORY, Retold, SPECS, Spec};
+use crate::config::tuning::Tunable;
+use crate::resp::Args;
+use crate::state::Server;
+use crate::state::slowlog::SlowCommand;
+
+/// Of a command's first key, this beginning is kept.
+const KEY_BYTES: usize = 32;
+
+/// A command that was taken in.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Asked {
+    micros: u64,
+    words: u32,
+    key_length: u32,
+    key: [u8; KEY_BYTES],
+    /// Its number in the table.
+    command: u8,
+    /// What the client is told in place of the answer.
+    pub(super) retold: Option<Retold>,
+}
+
+impl Asked {
+    pub(super) fn new(spec: &Spec, args: &Args<'_>, micros: u64) -> Self {
+        let key = spec.key_range(args.len()).map_or(&b""[..], |(first, _)| args.at(first));
+        let mut asked = Self {
+            micros,
+            words: args.len() as u32,
+            key_length: key.len() as u32,
+            key: [0; KEY_BYTES],
+            command: spec.number,
+            retold: None,
+        };
+        let kept = key.len().min(KEY_BYTES);
+        asked.key[..kept].copy_from_slice(&key[..kept]);
+        asked
+    }
+
+    /// Whether the command may need more memory.
+    pub(super) fn grows(&self) -> bool {
+        let spec = SPECS.get(usize::from(self.command));
+        spec.is_some_and(|spec| spec.flags & MEMORY != 0)
+    }
+
+    /// The words that are known: the name, the beginning of the first key, and how much more there
+    /// was.
+    fn words(&self) -> Vec<Vec<u8>> {
+        let spec = SPECS.get(usize::from(self.command));
+        let mut words = vec![spec.map_or("", |spec| spec.name).as_bytes().to_vec()];
+        let length = self.key_length as usize;
+        if length > 0 {
+            let mut key = self.key[..length.min(KEY_BYTES)].to_vec();
+            if length > KEY_BYTES {
+                key.extend(format!("... ({} more bytes)", length - KEY_BYTES).into_bytes());
+            }
+            words.push(key);
+        }
+        let more = (self.words as usize).saturating_sub(words.len());
+        if more > 0 {
+            words.push(format!("... ({more} more arguments)").into_bytes());
+        }
+        words
+    }
+}
+
+impl Connection {
+    /// A command has its answer.
+    pub(super) fn answered(&self, asked: &Asked, door: &Door<'_>) {
+        let (now, counters) = (door.unix_micros(), self.server.door(self.shard));
+        let took = now.saturating_sub(asked.micros);
+        counters.times.record(asked.command, took);
+        // Of many that were slow at the same time one tells enough.
+        if took >= SLOW_MICROS_MIN && counters.slow_ms.read() != now / 1000 {
+            counters.slow_ms.set(now / 1000);
+            note_slow(&self.server, &self.session, asked, now, took);
+        }
+    }
+
+    /// The client is there.
+    pub(super) fn active(&self, door: &Door<'_>) {
+        self.session.active.store(door.unix_ms() / 1000, Ordering::Relaxed);
+    }
+}
+
+/// Nothing shorter is looked at, whatever is set.
+const SLOW_MICROS_MIN: u64 = 1000;
+
+fn note_slow(server: &Server, session: &Session, asked: &Asked, now: u64, took: u64) {
+    let (at, tuning) = (now / 1_000_000, server.tuning());
+    let limit = |tunable| u64::try_from(tuning.get(tunable)).ok();
+    if limit(Tunable::SlowMicros).is_some_and(|limit| took >= limit) {
+        let length = usize::try_from(tuning.get(Tunable::SlowCommands)).unwrap_or(0);
+        let (client, client_name) = (session.addr, session.name.clone());
+        let words = asked.words();
+        let slow = SlowCommand { id: 0, at, micros: took, words, client, client_name };
+        server.slow().note(slow, length);
+    }
+    if limit(Tunable::SpikeMillis).is_some_and(|limit| limit > 0 && took / 1000 >= limit) {
+        server.slow().spike(at, took / 1000);
+    }
+}

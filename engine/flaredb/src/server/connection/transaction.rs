@@ -1,0 +1,138 @@
+//! What becomes of commands between MULTI and EXEC, and of WATCH.
+
+use bytes::Bytes;
+use engine::{Door, Op, Outcome, Ticket};
+
+use super::{Connection, State};
+use crate::command::session::{Queued, Transaction, Watched};
+use crate::command::{Action, Executed, Refusal, Spec};
+use crate::kv::Answer;
+use crate::kv::entry::Step;
+use crate::resp::{KeptArgs, Writer};
+
+/// The reply to a command that is executed later is taken to have so many bytes. So there are not
+/// more of them than can be executed in one go.
+const REPLY_BYTES: usize = 1 << 10;
+/// How the state machine says OK.
+const OK: &[u8] = b"+OK";
+
+/// Keys whose versions are being asked for.
+#[derive(Debug)]
+pub(super) struct Watching {
+    ticket: Ticket,
+    keys: Vec<Vec<u8>>,
+}
+
+impl Connection {
+    /// Makes a command a step of the open transaction. `replied` is what it wrote, if anything.
+    pub(super) fn enqueue(
+        &mut self,
+        slot: Option<u16>,
+        executed: Executed,
+        mut replied: Vec<u8>,
+        door: &mut Door<'_>,
+    ) {
+        let step = match &executed {
+            Ok(Action::Keyed(Op::Write(entry))) => Step::Write(entry),
+            Ok(Action::Keyed(Op::Read(query))) => Step::Read(query),
+            Ok(Action::Replied) => Step::Known(&replied),
+            Err(refusal) if refusal.is_unknown => return self.reject(refusal, door),
+            // What is wrong with its arguments is told by EXEC, and hinders no other step.
+            Err(refusal) => {
+                Writer::new(&mut replied, self.session.version).error_bytes(refusal.text());
+                Step::Known(&replied)
+            }
+            Ok(_) => return self.reject(&Refusal::NO_STEP, door),
+        };
+        let grows = matches!(step, Step::Write(_)) && self.asked.grows();
+        let Some(transaction) = &mut self.session.transaction else {
+            return;
+        };
+        transaction.crossed |=
+            slot.is_some() && transaction.slot.is_some() && slot != transaction.slot;
+        transaction.slot = transaction.slot.or(slot);
+        transaction.grows |= grows;
+        let step = step.encode();
+        let bytes = step.len();
+        self.queue_up(Queued::Step(step), bytes, door);
+    }
+
+    /// Keeps a command that is about the connection or the server for EXEC.
+    pub(super) fn postpone(&mut self, spec: &'static Spec, args: KeptArgs, door: &mut Door<'_>) {
+        if let Err(refusal) = spec.sub(&args.args()) {
+            return self.reject(&refusal, door);
+        }
+        let bytes = args.size() + REPLY_BYTES;
+        self.queue_up(Queued::Command(spec, args), bytes, door);
+    }
+
+    fn queue_up(&mut self, step: Queued, bytes: usize, door: &mut Door<'_>) {
+        let Some(transaction) = &mut self.session.transaction else {
+            return;
+        };
+        transaction.bytes += bytes;
+        if transaction.bytes > Transaction::BYTES_MAX {
+            transaction.steps.clear();
+            return self.reject(&Refusal::LONG_TRANSACTION, door);
+        }
+        transaction.steps.push(step);
+        self.reply(door, |writer, _, _| writer.status("QUEUED"));
+    }
+
+    /// Refuses a command that has too few words or too many. If it is EXEC the transaction is over.
+    pub(super) fn miscounted(&mut self, spec: &Spec, door: &mut Door<'_>) {
+        if spec.name != "exec" {
+            return self.reject(&Refusal::arity(spec.name), door);
+        }
+        self.end_transaction();
+        self.refuse(&Refusal::EXEC_ARITY, door);
+    }
+
+    /// The transaction is over and has done nothing.
+    pub(super) fn end_transaction(&mut self) {
+        self.session.transaction = None;
+        self.session.watched = Watched::default();
+    }
+
+    /// The slot in which EXEC does what was queued, if this is EXEC. Who leads it elsewhere is told
+    /// before anything is done.
+    pub(super) fn slot_of_exec(&self, spec: &Spec) -> Option<u16> {
+        self.session.transaction.as_ref().filter(|_| spec.name == "exec")?.slot
+    }
+
+    /// Refuses a command that could not even become a step: an open transaction has failed.
+    pub(super) fn reject(&mut self, refusal: &Refusal, door: &mut Door<'_>) {
+        self.fail_transaction();
+        self.refuse(refusal, door);
+    }
+
+    pub(super) fn fail_transaction(&mut self) {
+        if let Some(transaction) = &mut self.session.transaction {
+            transaction.failed = true;
+        }
+    }
+
+    /// Asks for the versions of keys. Nothing more is taken from the client until they are known.
+    pub(super) fn watch(&mut self, slot: u16, keys: Vec<Vec<u8>>, op: Op, door: &mut Door<'_>) {
+        let group = self.server.slots().group_of(slot);
+        let ticket = self.ticket(group);
+        self.watching = Some(Watching { ticket, keys });
+        self.push(slot, 0, false, State::Outstanding);
+        door.submit(group, op, ticket);
+    }
+
+    /// Notes the versions of watched keys if that is what the outcome is about.
+    pub(super) fn settle_watch(&mut self, ticket: Ticket, outcome: Outcome) -> Outcome {
+        let Some(Watching { keys, .. }) = self.watching.take_if(|w| w.ticket == ticket) else {
+            return outcome;
+        };
+        let answer = outcome?;
+        let Some(Answer::Array(versions)) = Answer::decode(&answer) else {
+            return Ok(answer);
+        };
+        for (key, version) in keys.into_iter().zip(versions.iter()) {
+            self.session.watched.add(key, version.unwrap_or_default().to_vec());
+        }
+        Ok(Bytes::from_static(OK))
+    }
+}

@@ -1,0 +1,183 @@
+//! The http port: health, metrics, the state of the node as JSON, and a page that draws it.
+//!
+//! It runs on a thread of its own and only reads, so the cores do not notice who looks. It shows
+//! no keys and no values, and asks for no password: let only those reach it who may see the shape
+//! of the cluster.
+
+pub(crate) mod state;
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::get;
+use engine::{Client, Metrics, NodeView};
+use tokio::sync::oneshot;
+
+use crate::state::Server;
+use crate::state::loading::Loading;
+use crate::state::topology::Health;
+
+const PAGE: &str = include_str!("page.html");
+
+/// What the answers are made of.
+#[derive(Clone, Debug)]
+pub(crate) struct Source {
+    pub(crate) view: Arc<NodeView>,
+    pub(crate) server: Arc<Server>,
+    pub(crate) metrics: Metrics,
+    /// Asks the cores how their groups are.
+    pub(crate) client: Client,
+}
+
+/// The http port of a running node. Dropping it closes the port.
+#[derive(Debug)]
+pub(crate) struct Http {
+    addr: SocketAddr,
+    stop: Option<oneshot::Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Http {
+    /// Serves on a socket that listens already.
+    ///
+    /// # Errors
+    /// The system refuses a thread or what an event loop needs. Nothing is served.
+    pub(crate) fn start(listener: TcpListener, source: Source) -> std::io::Result<Self> {
+        let addr = listener.local_addr()?;
+        listener.set_nonblocking(true)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (stop, stopped) = oneshot::channel::<()>();
+        let serve = async move {
+            let listener = tokio::net::TcpListener::from_std(listener)?;
+            let service = axum::serve(listener, routes(source));
+            // An error means that the node let go of its end: it stops as well.
+            tokio::select! {
+                served = service => served,
+                _ = stopped => Ok(()),
+            }
+        };
+        let run = move || {
+            if let Err(error) = runtime.block_on(serve) {
+                tracing::error!(%error, "the http port has failed; the node goes on without it");
+            }
+        };
+        let thread = std::thread::Builder::new().name("http".into()).spawn(run)?;
+        Ok(Self { addr, stop: Some(stop), thread: Some(thread) })
+    }
+
+    /// Where it listens.
+    pub(crate) fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+}
+
+impl Drop for Http {
+    fn drop(&mut self) {
+        drop(self.stop.take());
+        if let Some(thread) = self.thread.take() {
+            // If it panicked that has been said on standard error.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn routes(source: Source) -> Router {
+    Router::new()
+        .route("/", get(page))
+        .route("/livez", get(async || "ok\n"))
+        .route("/readyz", get(readiness))
+        .route("/metrics", get(metrics))
+        .route("/v1/state", get(state))
+        .with_state(source)
+}
+
+/// The page loads nothing from elsewhere, and a browser need not trust that.
+async fn page() -> impl IntoResponse {
+    let policy = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
+                  connect-src 'self'; frame-ancestors 'none'";
+    ([(header::CONTENT_SECURITY_POLICY, policy)], Html(PAGE))
+}
+
+/// Ready is who sees a reachable leader for every slot and has replayed its log.
+async fn readiness(State(source): State<Source>) -> impl IntoResponse {
+    readiness_of(Health::of(&source.view, source.server.slots()), Loading::of(&source.view))
+}
+
+fn readiness_of(health: Health, loading: Option<Loading>) -> (StatusCode, String) {
+    let is_ready = health.is_ok() && loading.is_none();
+    let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let mut text = format!("{} of {} slots have a leader\n", health.reachable, crate::slots::SLOTS);
+    if let Some(Loading { total, loaded }) = loading {
+        text += &format!("{loaded} of {total} bytes of the log are replayed\n");
+    }
+    (status, text)
+}
+
+async fn metrics(State(source): State<Source>) -> impl IntoResponse {
+    let text = source.metrics.render() + &state::server_metrics(&source);
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
+}
+
+async fn state(State(source): State<Source>, headers: HeaderMap) -> Response {
+    if !is_asked_by_friends(&headers) {
+        let text = "the state of the node is not shown under a name with dots, as pages of \
+                    strangers could read it then: ask for it by the node's IP address\n";
+        return (StatusCode::FORBIDDEN, text).into_response();
+    }
+    let seen = state::NodeState::of(&source).await;
+    match serde_json::to_string(&seen) {
+        Ok(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+/// Whether a request names the node as no stranger can.
+///
+/// Whoever owns a name on the internet can let it lead here. A browser then takes the node for a
+/// part of that site, and lets the site's pages read the answers.
+fn is_asked_by_friends(headers: &HeaderMap) -> bool {
+    // Browsers always say whom they ask.
+    let Some(host) = headers.get(header::HOST) else { return true };
+    let authority = Authority::try_from(host.as_bytes());
+    // What has no dot is an address of IPv6, localhost or a name of the network's own.
+    let is_ours = |host: &str| !host.contains('.') || host.parse::<Ipv4Addr>().is_ok();
+    authority.is_ok_and(|authority| is_ours(authority.host()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slots::SLOTS;
+
+    #[test]
+    fn ready_is_who_has_leaders_and_has_replayed_its_log() {
+        let health = |reachable| Health { assigned: SLOTS, reachable, leaders: 1 };
+        let loading = Loading { total: 20, loaded: 7 };
+        assert_eq!(readiness_of(health(SLOTS), None).0, StatusCode::OK);
+        assert_eq!(readiness_of(health(1), None).0, StatusCode::SERVICE_UNAVAILABLE);
+        let (status, text) = readiness_of(health(SLOTS), Some(loading));
+        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+        assert!(text.ends_with("\n7 of 20 bytes of the log are replayed\n"), "{text}");
+    }
+
+    #[test]
+    fn names_that_strangers_can_own_are_told_apart() {
+        let asks = |host: &str| {
+            let headers = [(header::HOST, host.parse().unwrap())].into_iter().collect();
+            is_asked_by_friends(&headers)
+        };
+        for host in ["10.0.0.1:9700", "10.0.0.1", "[::1]:9700", "localhost:9700", "node-1"] {
+            assert!(asks(host), "{host}");
+        }
+        for host in ["example.org:9700", "localhost.example.org", "10.0.0.1.example.org", ""] {
+            assert!(!asks(host), "{host}");
+        }
+        assert!(is_asked_by_friends(&HeaderMap::new()));
+    }
+}

@@ -1,0 +1,182 @@
+//! What `/v1/state` tells: the cluster as this node sees it.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use engine::{AdminOp, Durations, GroupId, GroupReport};
+use serde::{Deserialize, Serialize};
+
+use super::Source;
+use crate::state::DoorCounters;
+use crate::state::process::resident_bytes;
+use crate::state::topology::Health;
+
+/// Durations are counted below 2^n microseconds, for n from 0 to this.
+const POWERS: u32 = 24;
+
+/// A node and what it sees.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct NodeState {
+    pub(crate) version: String,
+    pub(crate) node: u64,
+    pub(crate) uptime_seconds: u64,
+    /// One durable write to the data folder, measured at the start.
+    pub(crate) fsync_micros: Option<u64>,
+    /// Every slot has a leader that can be reached.
+    pub(crate) ok: bool,
+    pub(crate) nodes: Vec<PeerState>,
+    pub(crate) groups: Vec<GroupState>,
+    /// Counters and gauges by name, for each core.
+    pub(crate) cores: Vec<BTreeMap<String, u64>>,
+    /// How long requests stay in each stage, all cores together.
+    pub(crate) stages: BTreeMap<String, StageState>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct PeerState {
+    pub(crate) id: u64,
+    pub(crate) peer_addr: String,
+    pub(crate) client_addr: Option<String>,
+    pub(crate) connected: bool,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct GroupState {
+    pub(crate) id: u64,
+    pub(crate) first_slot: u16,
+    pub(crate) last_slot: u16,
+    pub(crate) leader: Option<u64>,
+    /// The core that has it, the same on every node.
+    pub(crate) core: usize,
+    /// Whether a replica is here; only then the rest is known.
+    pub(crate) here: bool,
+    pub(crate) keys: u64,
+    pub(crate) bytes: u64,
+    pub(crate) applied: Option<u64>,
+    /// If it is led here: by how many entries the other members are behind, by node.
+    pub(crate) lag: Option<BTreeMap<u64, u64>>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct StageState {
+    pub(crate) count: u64,
+    pub(crate) p50_micros: u64,
+    pub(crate) p99_micros: u64,
+    /// How many took less than 1, 2, 4, ... microseconds.
+    pub(crate) below: Vec<u64>,
+}
+
+impl NodeState {
+    pub(super) async fn of(source: &Source) -> Self {
+        let (view, server) = (&source.view, &source.server);
+        let reports = reports(source).await;
+        let group = |spec: &engine::GroupSpec| {
+            let range = server.slots().range_of(spec.id)?;
+            let gauges = server.gauges(spec.id);
+            let report = reports.get(&spec.id.number());
+            let lag = |report: &GroupReport| {
+                let behind = |peer: &engine::PeerReport| {
+                    (peer.node.0, report.last.0.saturating_sub(peer.matched.0))
+                };
+                report.peers.iter().map(behind).collect()
+            };
+            Some(GroupState {
+                id: spec.id.number(),
+                first_slot: range.first,
+                last_slot: range.last,
+                leader: view.leader(spec.id).map(|node| node.0),
+                core: view.shard_of(spec.id),
+                here: report.is_some(),
+                keys: gauges.map_or(0, |gauges| gauges.keys.read()),
+                bytes: gauges.map_or(0, |gauges| gauges.bytes.read()),
+                applied: report.map(|report| report.applied.0),
+                lag: report.filter(|report| report.leads).map(lag),
+            })
+        };
+        let node = |spec: &engine::NodeSpec| PeerState {
+            id: spec.id.0,
+            peer_addr: spec.peer_addr.to_string(),
+            client_addr: spec.client_addr.map(|addr| addr.to_string()),
+            connected: view.is_connected(spec.id),
+        };
+        let core = |(number, shard): (usize, &std::sync::Arc<engine::ShardMetrics>)| {
+            let commands = ("commands", server.door(number).commands.read());
+            let all = std::iter::once(commands).chain(shard.each());
+            all.map(|(name, value)| (name.to_owned(), value)).collect()
+        };
+        Self {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            node: view.node().0,
+            uptime_seconds: view.uptime().as_secs(),
+            fsync_micros: view.fsync().map(|time| time.as_micros() as u64),
+            ok: Health::of(view, server.slots()).is_ok(),
+            nodes: view.nodes().iter().map(node).collect(),
+            groups: view.groups().iter().filter_map(group).collect(),
+            cores: view.shards().iter().enumerate().map(core).collect(),
+            stages: stages(source),
+        }
+    }
+}
+
+/// How the replicas here are, by the number of their group.
+async fn reports(source: &Source) -> BTreeMap<u64, GroupReport> {
+    let mut reports = BTreeMap::new();
+    // Group `n` is on core `n` modulo the number of cores: these ask each core once.
+    for core in 1..=source.view.shards().len() as u64 {
+        let Ok(text) = source.client.admin(GroupId(core), AdminOp::Groups).await else {
+            continue;
+        };
+        let text = String::from_utf8_lossy(&text);
+        reports.extend(text.lines().filter_map(GroupReport::parse).map(|r| (r.group.number(), r)));
+    }
+    reports
+}
+
+fn stages(source: &Source) -> BTreeMap<String, StageState> {
+    let shards = source.view.shards();
+    let names = shards.iter().take(1).flat_map(|shard| shard.stages.each()).map(|(name, _)| name);
+    let stage = |name| {
+        let sum = source.metrics.stage(name).unwrap_or_default();
+        let at = |part| Durations::quantile(&sum, part).as_micros() as u64;
+        let below = (0..=POWERS).map(|n| sum.below(Duration::from_micros(1 << n))).collect();
+        let state =
+            StageState { count: sum.count(), p50_micros: at(0.5), p99_micros: at(0.99), below };
+        (name.to_owned(), state)
+    };
+    names.map(stage).collect()
+}
+
+/// What the engine does not count: the Redis door, and memory.
+pub(super) fn server_metrics(Source { view, server, .. }: &Source) -> String {
+    type Read = fn(&DoorCounters) -> u64;
+    let all: [(&str, &str, Read); 4] = [
+        ("commands", "Commands taken from clients.", |door| door.commands.read()),
+        ("error_replies", "Error replies given.", |door| door.errors.read()),
+        ("redirects", "Commands redirected to another node.", |door| door.redirects.read()),
+        ("protocol_errors", "Connections that sent no RESP.", |door| door.protocol_errors.read()),
+    ];
+    let mut text = String::new();
+    for (name, help, read) in all {
+        // Writing to a string cannot fail.
+        let _ = write!(
+            text,
+            "# HELP flaredb_{name}_total {help}\n# TYPE flaredb_{name}_total counter\n"
+        );
+        for (core, door) in server.doors().iter().enumerate() {
+            let _ = writeln!(text, "flaredb_{name}_total{{core=\"{core}\"}} {}", read(door));
+        }
+    }
+    let served = Health::of(view, server.slots()).reachable;
+    for (name, help, value) in [
+        ("slots_served", "Slots whose leader this node can reach.", u64::from(served)),
+        ("memory_bytes", "Memory that keys take.", server.memory(view)),
+        ("resident_bytes", "Memory of the process that is resident.", resident_bytes()),
+    ] {
+        let _ = write!(
+            text,
+            "# HELP flaredb_{name} {help}\n# TYPE flaredb_{name} gauge\nflaredb_{name} {value}\n"
+        );
+    }
+    text
+}

@@ -1,0 +1,104 @@
+//! Cuts off clients that are of no use: who says nothing for longer than the setting `timeout`, who
+//! has been asked for a password and does not give it, and who may not connect from where it is. A
+//! thread looks for them once a second.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread::JoinHandle;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::config::tuning::Tunable;
+use crate::state::{ClientEntry, Server};
+
+const LOOK: Duration = Duration::from_secs(1);
+/// So long a client may take to log in.
+const LOGIN_SECONDS: u64 = 5;
+
+/// The thread. Dropping this ends it.
+#[derive(Debug)]
+pub(crate) struct IdleWatch {
+    stop: Option<Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl IdleWatch {
+    /// Begins to look.
+    ///
+    /// # Errors
+    /// The system refuses a thread.
+    pub(crate) fn start(server: Arc<Server>) -> std::io::Result<Self> {
+        let (stop, stopped) = mpsc::channel();
+        let run = move || {
+            while stopped.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
+                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                let idle = idle(&server, now.as_secs());
+                idle.into_iter().for_each(|id| server.disconnect(id));
+            }
+        };
+        let thread = std::thread::Builder::new().name("idle".into()).spawn(run)?;
+        Ok(Self { stop: Some(stop), thread: Some(thread) })
+    }
+}
+
+impl Drop for IdleWatch {
+    fn drop(&mut self) {
+        drop(self.stop.take());
+        if let Some(thread) = self.thread.take() {
+            // If it panicked that has been said on standard error.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// The clients to be cut off at this second since 1970.
+fn idle(server: &Server, now: u64) -> Vec<u64> {
+    let limit = server.tuning().get(Tunable::IdleSeconds).unsigned_abs();
+    let useless = |entry: &ClientEntry| {
+        limit > 0 && entry.idle(now) > limit
+            || !entry.known && entry.since.elapsed().as_secs() > LOGIN_SECONDS
+    };
+    let clients = server.clients();
+    clients.iter().filter(|(_, entry)| useless(entry)).map(|(id, _)| *id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::time::Instant;
+
+    use engine::ConnectionInfo;
+
+    use super::*;
+    use crate::command::session::Session;
+    use crate::config::settings::Settings;
+
+    /// Who of these is cut off that connected some seconds ago and said nothing since.
+    fn cut_off(password: Option<&str>, peers: &[&str]) -> Vec<u64> {
+        let server = Server::new(Settings {
+            clients_max: 10,
+            password: password.map(str::to_owned),
+            value_bytes_max: 1 << 20,
+            memory_bytes_max: None,
+            groups: 1,
+            replicas: 1,
+            shards: 1,
+            tuning: BTreeMap::new(),
+        });
+        let connect = |(peer, id): (&&str, u64)| {
+            let info = ConnectionInfo { id, peer: peer.parse().unwrap(), shard: 0 };
+            let session = Session::new(info, Arc::clone(&server));
+            let long_ago = Instant::now().checked_sub(Duration::from_secs(LOGIN_SECONDS + 1));
+            session.note(|entry| entry.since = long_ago.unwrap());
+            session
+        };
+        let _sessions: Vec<Session> = peers.iter().zip(1..).map(connect).collect();
+        idle(&server, 0)
+    }
+
+    #[test]
+    fn who_cannot_be_served_is_not_kept() {
+        let peers = ["127.0.0.1:1", "10.0.0.7:1", "[::1]:1", "[fd00::7]:1"];
+        assert_eq!(cut_off(None, &peers), [2, 4]);
+        assert_eq!(cut_off(Some("secret"), &peers), [1, 2, 3, 4]);
+    }
+}

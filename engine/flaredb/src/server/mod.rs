@@ -1,0 +1,12 @@
+//! The network-facing layer: node startup, client connections and the HTTP port.
+//!
+//! [`Server`] is the state that all connections of a node share, created from [`Settings`].
+
+pub(crate) mod connection;
+mod fan_out;
+pub(crate) mod http;
+mod idle;
+pub(crate) mod node;
+
+pub use crate::config::settings::Settings;
+pub use crate::state::{DoorCounters, Server};

@@ -1,0 +1,43 @@
+//! How long each command took: from when it was taken in to its answer, as its client waits.
+
+use std::sync::OnceLock;
+
+use engine::{Durations, Histogram};
+
+/// Number of commands. It is the array length of the command table, so the compiler checks it.
+pub(crate) const COMMAND_COUNT: usize = 108;
+
+/// The commands of one shard's clients. Written by the shard's thread only.
+#[derive(Debug)]
+pub struct CommandTimes(Box<[OnceLock<Histogram>]>);
+
+impl Default for CommandTimes {
+    fn default() -> Self {
+        Self((0..COMMAND_COUNT).map(|_| OnceLock::new()).collect())
+    }
+}
+
+impl CommandTimes {
+    /// Counts one command, by its number in the table.
+    pub(crate) fn record(&self, command: u8, micros: u64) {
+        if let Some(place) = self.0.get(usize::from(command)) {
+            let took = std::time::Duration::from_micros(micros);
+            place.get_or_init(Histogram::default).record(took);
+        }
+    }
+
+    fn add_to(&self, sums: &mut [Durations]) {
+        for (sum, times) in sums.iter_mut().zip(&self.0) {
+            if let Some(times) = times.get() {
+                times.add_to(sum);
+            }
+        }
+    }
+}
+
+/// The times of all commands, by their numbers in the table, of all these shards together.
+pub(crate) fn of_all<'t>(shards: impl Iterator<Item = &'t CommandTimes>) -> Vec<Durations> {
+    let mut sums = vec![Durations::default(); COMMAND_COUNT];
+    shards.for_each(|times| times.add_to(&mut sums));
+    sums
+}

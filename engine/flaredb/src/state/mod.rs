@@ -1,0 +1,337 @@
+//! What the connections of a node share: its settings, its counters, the list of its clients.
+
+pub(crate) mod command_stats;
+pub(crate) mod error_stats;
+pub(crate) mod loading;
+pub(crate) mod process;
+pub(crate) mod slowlog;
+pub(crate) mod topology;
+pub(crate) mod totals;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Instant;
+
+use engine::{Client, Counter, Durations, GroupId, NodeId, NodeView};
+
+use self::command_stats::CommandTimes;
+use self::error_stats::ErrorCounts;
+use self::slowlog::SlowLog;
+use self::totals::{Rates, Totals};
+use crate::config::settings::Settings;
+use crate::config::tuning::{Tunable, Tuning};
+use crate::kv::{Kv, KvGauges, session_number};
+use crate::resp::Limits;
+use crate::slots::SlotMap;
+
+/// So many bits of a session's number are the node's.
+const SESSION_NODE_BITS: u32 = 8;
+/// While commands come, the memory of keys is added up this often.
+const WEIGH_EVERY_MS: u64 = 100;
+/// While commands come, totals are noted this often, for rates.
+const SAMPLE_EVERY_MS: u64 = 1000;
+
+/// What each shard counts about its connections. Written by the shard's thread only.
+#[derive(Debug, Default)]
+pub struct DoorCounters {
+    /// Commands taken from clients.
+    pub commands: Counter,
+    /// Error replies given.
+    pub errors: ErrorCounts,
+    /// Commands redirected to another node.
+    pub redirects: Counter,
+    /// Connections closed because what they sent was not RESP.
+    pub protocol_errors: Counter,
+    /// How long each command took.
+    pub times: CommandTimes,
+    /// When a slow one was noted last, in milliseconds since 1970.
+    pub slow_ms: Counter,
+}
+
+/// A client in the list of clients.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientEntry {
+    pub(crate) addr: std::net::SocketAddr,
+    pub(crate) name: String,
+    pub(crate) lib_name: String,
+    pub(crate) lib_ver: String,
+    pub(crate) resp: i64,
+    pub(crate) since: Instant,
+    /// When it last sent anything, in seconds since 1970.
+    pub(crate) active: Arc<AtomicU64>,
+    /// Whether it has logged in, or need not.
+    pub(crate) known: bool,
+}
+
+impl ClientEntry {
+    /// For how many seconds it has sent nothing, at this second since 1970.
+    pub(crate) fn idle(&self, now: u64) -> u64 {
+        match self.active.load(Ordering::Relaxed) {
+            0 => self.since.elapsed().as_secs(),
+            active => now.saturating_sub(active),
+        }
+    }
+}
+
+/// What was counted when CONFIG RESETSTAT was called last.
+#[derive(Debug, Default)]
+struct Baseline {
+    totals: Totals,
+    times: Vec<Durations>,
+}
+
+/// What the connections of a node share.
+#[derive(Debug)]
+pub struct Server {
+    settings: Settings,
+    slots: SlotMap,
+    limits: Limits,
+    doors: Vec<DoorCounters>,
+    gauges: Vec<Arc<KvGauges>>,
+    /// For each group, when its clock was moved on last because nobody wrote, in milliseconds since
+    /// 1970.
+    refreshed: Vec<AtomicU64>,
+    clients: Mutex<BTreeMap<u64, ClientEntry>>,
+    rates: Mutex<Rates>,
+    tuning: Tuning,
+    slow: Mutex<SlowLog>,
+    baseline: Mutex<Baseline>,
+    /// Reaches the shards that hold connections, once they run.
+    client: OnceLock<Client>,
+    /// When totals were noted last, in milliseconds since 1970.
+    sampled: AtomicU64,
+    /// When the memory of keys was added up last, likewise.
+    weighed: AtomicU64,
+    /// How many sessions were opened here.
+    sessions: AtomicU64,
+    /// Whether it was more than allowed.
+    is_full: AtomicBool,
+}
+
+impl Server {
+    /// The shared part of a node with these settings.
+    #[must_use]
+    pub fn new(settings: Settings) -> Arc<Self> {
+        let slots = SlotMap::new(settings.groups);
+        Arc::new(Self {
+            slots,
+            limits: Limits::for_values(settings.value_bytes_max),
+            doors: (0..settings.shards.max(1)).map(|_| DoorCounters::default()).collect(),
+            gauges: (0..slots.groups()).map(|_| Arc::default()).collect(),
+            refreshed: (0..slots.groups()).map(|_| AtomicU64::new(0)).collect(),
+            clients: Mutex::default(),
+            rates: Mutex::new(Rates::new(Instant::now())),
+            tuning: Tuning::new(settings.memory_bytes_max, &settings.tuning),
+            slow: Mutex::default(),
+            baseline: Mutex::default(),
+            client: OnceLock::new(),
+            sampled: AtomicU64::new(0),
+            weighed: AtomicU64::new(0),
+            sessions: AtomicU64::new(0),
+            is_full: AtomicBool::new(false),
+            settings,
+        })
+    }
+
+    /// The settings.
+    #[must_use]
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Which group has which slot.
+    #[must_use]
+    pub fn slots(&self) -> SlotMap {
+        self.slots
+    }
+
+    /// What an authenticated client may send.
+    #[must_use]
+    pub fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// The counters of a shard's connections.
+    #[must_use]
+    pub fn door(&self, shard: usize) -> &DoorCounters {
+        &self.doors[shard % self.doors.len()]
+    }
+
+    /// The counters of all shards' connections.
+    #[must_use]
+    pub fn doors(&self) -> &[DoorCounters] {
+        &self.doors
+    }
+
+    /// What a group's state machine tells about itself; none if there is no such group.
+    #[must_use]
+    pub fn gauges(&self, group: GroupId) -> Option<&Arc<KvGauges>> {
+        self.gauges.get(place_of(group)?)
+    }
+
+    /// Whether the clock of a group should be moved on now, having stood still for so long: true
+    /// once in that time, however many ask.
+    pub(crate) fn refreshes(&self, group: GroupId, unix_ms: u64, still_ms: u64) -> bool {
+        let clock = self.gauges(group).map_or(u64::MAX, |gauges| gauges.clock.read());
+        if still_ms == 0 || clock.saturating_add(still_ms) >= unix_ms {
+            return false;
+        }
+        let last = place_of(group).and_then(|place| self.refreshed.get(place));
+        last.is_some_and(|last| is_due(last, unix_ms, still_ms))
+    }
+
+    /// The state machine of a group: what the engine's builder asks for.
+    #[must_use]
+    pub fn state_machine(&self, group: GroupId, cluster_id: u128) -> Kv {
+        let range = self.slots.range_of(group).unwrap_or(crate::slots::SlotRange::ALL);
+        let seed = crate::kv::hash(group.0, &cluster_id.to_le_bytes());
+        let gauges = self.gauges(group).cloned().unwrap_or_default();
+        Kv::new(range, seed, gauges)
+    }
+
+    /// The groups that this node leads, as far as it knows, in ascending order.
+    pub(crate) fn led<'v>(&self, view: &'v NodeView) -> impl Iterator<Item = GroupId> + 'v {
+        let node: NodeId = view.node();
+        let all: Vec<GroupId> = view.groups().iter().map(|g| g.id).collect();
+        all.into_iter().filter(move |g| view.leader(*g) == Some(node))
+    }
+
+    /// The list of clients.
+    pub(crate) fn clients(&self) -> MutexGuard<'_, BTreeMap<u64, ClientEntry>> {
+        lock(&self.clients)
+    }
+
+    /// The settings that are changed while the node runs.
+    pub(crate) fn tuning(&self) -> &Tuning {
+        &self.tuning
+    }
+
+    /// Makes a changed setting count at once.
+    pub(crate) fn tune(&self, tunable: Tunable, value: i64) {
+        self.tuning.set(tunable, value);
+        self.weighed.store(0, Ordering::Relaxed);
+    }
+
+    /// What was slow.
+    pub(crate) fn slow(&self) -> MutexGuard<'_, SlowLog> {
+        lock(&self.slow)
+    }
+
+    /// The shards run, and can be reached like this.
+    pub(crate) fn running(&self, client: Client) {
+        let _ = self.client.set(client);
+    }
+
+    /// Ends the connection of a client.
+    pub(crate) fn disconnect(&self, id: u64) {
+        if let Some(client) = self.client.get() {
+            client.disconnect(id);
+        }
+    }
+
+    /// How long commands took since the statistics were reset, by their numbers in the table.
+    pub(crate) fn times(&self) -> Vec<Durations> {
+        let times = command_stats::of_all(self.doors.iter().map(|door| &door.times));
+        let baseline = lock(&self.baseline);
+        let mut before = baseline.times.iter();
+        let since = |times: Durations| match before.next() {
+            Some(before) => times.since(before),
+            None => times,
+        };
+        times.into_iter().map(since).collect()
+    }
+
+    /// The totals since the statistics were reset.
+    pub(crate) fn totals_since_reset(&self, view: &NodeView) -> Totals {
+        self.totals(view).since(lock(&self.baseline).totals)
+    }
+
+    /// Counts from zero again, for people.
+    pub(crate) fn reset_statistics(&self, view: &NodeView) {
+        let times = command_stats::of_all(self.doors.iter().map(|door| &door.times));
+        *lock(&self.baseline) = Baseline { totals: self.totals(view), times };
+    }
+
+    /// The totals of all shards.
+    pub(crate) fn totals(&self, view: &NodeView) -> Totals {
+        let mut totals = Totals::default();
+        for door in &self.doors {
+            totals.commands += door.commands.read();
+            door.errors.add_to(&mut totals.errors);
+            totals.redirects += door.redirects.read();
+            totals.protocol_errors += door.protocol_errors.read();
+        }
+        for shard in view.shards() {
+            totals.wal_writes += shard.wal_writes.read();
+            totals.wal_entries += shard.wal_entries.read();
+            totals.bytes_in += shard.client_bytes_in.read();
+            totals.bytes_out += shard.client_bytes_out.read();
+            totals.connections += shard.connections_accepted.read();
+        }
+        for gauges in &self.gauges {
+            totals.hits += gauges.hits.read();
+            totals.misses += gauges.misses.read();
+        }
+        totals
+    }
+
+    /// The number of a new session: the time, then what tells those of one millisecond apart.
+    pub(crate) fn new_session(&self, unix_ms: u64, node: NodeId) -> u64 {
+        let here = self.sessions.fetch_add(1, Ordering::Relaxed);
+        let low = here << SESSION_NODE_BITS | node.0 & ((1 << SESSION_NODE_BITS) - 1);
+        session_number(unix_ms, low)
+    }
+
+    /// What the keys of all groups with a replica here take in memory, in bytes.
+    pub(crate) fn memory(&self, view: &NodeView) -> u64 {
+        let groups = view.groups();
+        let here = groups.iter().filter(|group| group.replicas.contains(&view.node()));
+        here.filter_map(|group| self.gauges(group.id)).map(|gauges| gauges.bytes.read()).sum()
+    }
+
+    /// Whether no command may be taken that needs more memory. Up to a tenth of a second late.
+    pub(crate) fn is_full(&self, view: &NodeView, unix_ms: u64) -> bool {
+        let limit = self.tuning.get(Tunable::MemoryBytes).unsigned_abs();
+        if limit == 0 {
+            return false;
+        }
+        if is_due(&self.weighed, unix_ms, WEIGH_EVERY_MS) {
+            self.is_full.store(self.memory(view) > limit, Ordering::Relaxed);
+        }
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Notes the totals if that has not been done for a while. Called as commands come.
+    pub(crate) fn sample(&self, view: &NodeView, unix_ms: u64) {
+        if is_due(&self.sampled, unix_ms, SAMPLE_EVERY_MS) {
+            let mut rates = lock(&self.rates);
+            rates.note(self.totals(view), Instant::now());
+        }
+    }
+
+    /// How much these totals grew per second of late.
+    pub(crate) fn rates(&self, totals: Totals) -> Totals {
+        let rates = lock(&self.rates);
+        rates.until(totals, Instant::now())
+    }
+}
+
+/// The place of a group in lists of all groups.
+fn place_of(group: GroupId) -> Option<usize> {
+    usize::try_from(group.number().checked_sub(1)?).ok()
+}
+
+/// Whether something was done last so long ago or longer. It counts as done now for whoever asks
+/// next.
+fn is_due(last_ms: &AtomicU64, unix_ms: u64, every_ms: u64) -> bool {
+    let last = last_ms.load(Ordering::Relaxed);
+    let (order, failed) = (Ordering::Relaxed, Ordering::Relaxed);
+    unix_ms.abs_diff(last) >= every_ms
+        && last_ms.compare_exchange(last, unix_ms, order, failed).is_ok()
+}
+
+/// What a thread held that panicked is still whole: each change of it is a single step.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
