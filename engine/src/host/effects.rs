@@ -1,4 +1,4 @@
-//! Where the effects of a shard's turn go: the log, the lanes, callers here and on other shards.
+//! The host's implementation of [`Effects`]: WAL appends, peer messages and replies.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use crate::telemetry::metrics::ShardMetrics;
 use crate::transport::peer::PeerConnections;
 use crate::transport::snapshots::Transfers;
 
-/// What goes to another shard at the end of the turn.
+/// Requests and replies to send to another shard at the end of the turn.
 #[derive(Default)]
 pub(crate) struct Outgoing {
     pub(super) requests: Vec<Request>,
@@ -32,7 +32,7 @@ impl Outgoing {
     }
 }
 
-/// Where the effects of the shard's turn go.
+/// The parts of the host that carry out the shard's effects.
 pub(crate) struct HostEffects<'a> {
     pub(super) index: usize,
     pub(super) wal: &'a mut Wal,
@@ -45,9 +45,9 @@ pub(crate) struct HostEffects<'a> {
     pub(super) catchup: &'a mut CatchUp,
     pub(super) snapshots: &'a SnapshotTable,
     pub(super) now: Instant,
-    /// When the shard began to run.
+    /// When the shard started.
     pub(super) begun: Instant,
-    /// Up to where the log was appended to.
+    /// The WAL position after the last append.
     pub(super) appended: &'a mut u64,
 }
 
@@ -60,7 +60,7 @@ impl Effects for HostEffects<'_> {
 
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message) {
         if let Message::InstallSnapshot(message) = message {
-            // It travels with its content, and is made anew from that over there.
+            // The snapshot is sent in chunks, and the receiver rebuilds the message from them.
             self.transfers.begin(to, group, message, self.now);
         } else if !self.peers.push(to, group, message) {
             self.metrics.messages_dropped.add(1);
@@ -87,7 +87,7 @@ impl Effects for HostEffects<'_> {
                 Persisted::Later
             }
             Err(error) => {
-                tracing::error!(%group, %error, "the log refuses an append");
+                tracing::error!(%group, %error, "WAL append failed");
                 Persisted::Failed
             }
         }
@@ -99,7 +99,7 @@ impl Effects for HostEffects<'_> {
 
     fn snapshot(&mut self, job: SnapshotJob) {
         if !self.worker.send(job) {
-            tracing::error!("the snapshot thread has ended: no snapshot is taken or sent any more");
+            tracing::error!("snapshot worker has stopped; cannot create or send snapshots");
         }
     }
 
@@ -109,9 +109,9 @@ impl Effects for HostEffects<'_> {
     }
 
     fn compact(&mut self, group: GroupId, through: Index) {
-        // It is a saving, not a promise: a log that has failed says so where it matters.
+        // A purge only saves space. A failed WAL is detected on the write path.
         if let Err(error) = self.wal.purge(group, through) {
-            tracing::warn!(%group, %through, %error, "the log keeps what is wanted no more");
+            tracing::warn!(%group, %through, %error, "WAL purge failed");
         }
     }
 
@@ -129,7 +129,7 @@ impl Effects for HostEffects<'_> {
         match self.wal.delete(group) {
             Ok(mark) => Persisted::At(mark.0),
             Err(error) => {
-                tracing::error!(%group, %error, "the log refuses to delete a group");
+                tracing::error!(%group, %error, "failed to delete a group from the WAL");
                 Persisted::Failed
             }
         }
@@ -143,7 +143,7 @@ impl Effects for HostEffects<'_> {
         if self.peers.is_full(to) {
             return false;
         }
-        // A lane that is down tells what matters when it comes up.
+        // If the connection is down, the necessary state is sent again on reconnect.
         self.peers.push_bulk(to, &net::Bulk::Note(note.encode()));
         true
     }
@@ -164,7 +164,7 @@ impl Effects for HostEffects<'_> {
 }
 
 impl Host {
-    /// Sends what goes to other shards. True if some could not be sent yet.
+    /// Sends queued requests and replies to other shards. Returns whether work remains.
     pub(super) fn flush_mesh(&mut self) -> bool {
         let mut kept = false;
         for (shard, outgoing) in self.work.outgoing.iter_mut().enumerate() {

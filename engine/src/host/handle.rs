@@ -1,4 +1,4 @@
-//! Requests from code that runs on a shard: no hop, no lock, no atomic.
+//! Requests from code that runs on a shard, without a thread hop, lock or atomic operation.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,19 +13,21 @@ use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
 use crate::api::view::NodeView;
 
-/// What to do with an outcome, on the shard that asked.
+/// Receives an outcome on the shard that submitted the request.
 type Callback = Box<dyn FnOnce(Outcome)>;
 
-/// Something to run on a shard.
+/// A closure to run on a shard.
 pub(crate) struct ShardTask(pub(crate) Box<dyn FnOnce(&ShardHandle) + Send>);
 
-/// A shard, seen by code that runs on it. Requests to groups of the same shard do not leave the
-/// core; others take the mesh. Cheap to clone; keep it in a callback to go on from there.
+/// Submits requests from a shard's own thread; see [`Engine::run_on`](crate::Engine::run_on).
+///
+/// Requests to the shard's own groups stay on its core, and others are forwarded. Cloning is cheap:
+/// move a clone into a callback to submit further requests.
 #[derive(Clone)]
 pub struct ShardHandle(Rc<Inner>);
 
-/// What all handles of a shard share. The view is counted once here and not by every handle: its
-/// count is written by all shards, and each write takes it from the others.
+/// The state shared by the handles of a shard. It holds a single reference to the view, because all
+/// shards would contend on the view's reference count.
 struct Inner {
     shard: usize,
     view: Arc<NodeView>,
@@ -37,7 +39,7 @@ struct Queue {
     next: u64,
     requests: Vec<Request>,
     callbacks: BTreeMap<u64, Callback>,
-    /// Something was written since nothing was under way.
+    /// A write was submitted since the handle last had no request in flight.
     wrote: bool,
 }
 
@@ -46,13 +48,13 @@ impl ShardHandle {
         Self(Rc::new(Inner { shard, view, queue: RefCell::default() }))
     }
 
-    /// The number of this shard on its node, from zero.
+    /// Returns the index of this shard, starting at 0.
     #[must_use]
     pub fn shard(&self) -> usize {
         self.0.shard
     }
 
-    /// What the node knows of itself, the cluster and the leaders.
+    /// Returns this node's view of the cluster.
     #[must_use]
     pub fn view(&self) -> &NodeView {
         &self.0.view
@@ -68,7 +70,7 @@ impl ShardHandle {
         self.submit(group, Op::Write(command.into()), Box::new(then));
     }
 
-    /// Answers a query linearizably; `then` runs on this shard with the answer.
+    /// Runs a linearizable query; `then` runs on this shard with the reply.
     pub fn read(
         &self,
         group: GroupId,
@@ -78,8 +80,8 @@ impl ShardHandle {
         self.submit(group, Op::Read(query.into()), Box::new(then));
     }
 
-    /// Takes a step of an operator, as [`crate::Client::admin`] does; `then` runs on this shard
-    /// with the answer.
+    /// Runs an administrative operation like [`crate::Client::admin`]; `then` runs on this shard
+    /// with the reply.
     pub fn admin(&self, group: GroupId, step: AdminOp, then: impl FnOnce(Outcome) + 'static) {
         self.submit(group, Op::Admin(Box::new(step)), Box::new(then));
     }
@@ -95,22 +97,22 @@ impl ShardHandle {
         queue.requests.push(Request { group, op, reply_to });
     }
 
-    /// Requests made and not yet answered.
+    /// Returns the number of requests in flight.
     pub(super) fn outstanding(&self) -> usize {
         self.0.queue.borrow().callbacks.len()
     }
 
-    /// Whether requests were made since they were last taken.
+    /// Whether requests are waiting to be taken.
     pub(super) fn has_requests(&self) -> bool {
         !self.0.queue.borrow().requests.is_empty()
     }
 
-    /// The requests made since the last call.
+    /// Takes the requests submitted since the last call.
     pub(super) fn take_requests(&self) -> Vec<Request> {
         std::mem::take(&mut self.0.queue.borrow_mut().requests)
     }
 
-    /// Runs the callback of a request. It may make new requests.
+    /// Runs the callback of a request, which may submit new requests.
     pub(super) fn complete(&self, key: u64, outcome: Outcome) {
         let then = self.0.queue.borrow_mut().callbacks.remove(&key);
         if let Some(then) = then {

@@ -1,4 +1,4 @@
-//! What arrives on the sockets of a shard: peers, clients, and those that have yet to say which.
+//! Dispatches socket events to peer connections, pending handshakes and clients.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ use crate::telemetry::events::Event;
 use crate::transport::peer::PeerEvent;
 use crate::transport::peer::handshake::HandshakeEvent;
 
-/// Clients taken in per turn.
+/// Maximum new clients per turn.
 const ACCEPTS_PER_TURN: usize = 16;
 
 impl Host {
@@ -38,7 +38,7 @@ impl Host {
             }
             SocketEvent::Released { id, fd, input, secure } => {
                 if let Some((shard, hello)) = self.handshakes.released(id) {
-                    // A full mesh drops the connection; the peer dials again.
+                    // If the mesh queue is full, the connection is dropped and the peer redials.
                     let _ = self
                         .mesh
                         .send(shard, ShardMessage::PeerConnection { fd, hello, input, secure });
@@ -48,8 +48,8 @@ impl Host {
         }
     }
 
-    /// Takes in clients that were accepted, a few per turn: thousands may come at once, and each
-    /// costs system calls and memory. True if there are more.
+    /// Registers accepted clients, a few per turn: thousands may connect at once, and each costs
+    /// system calls and memory. Returns whether more are waiting.
     pub(super) fn adopt_accepted(&mut self) -> bool {
         for _ in 0..ACCEPTS_PER_TURN {
             let Some((fd, peer)) = self.work.arrived.pop_front() else {
@@ -135,7 +135,7 @@ impl Host {
     }
 
     fn peer_connected(&mut self, peer: NodeId) {
-        // It may have taken the place of one that nobody saw end.
+        // This connection may replace one whose failure went unnoticed.
         self.report_lost_messages(peer);
         self.shard.peer_up(peer, self.peers.speaks_beats(peer));
         self.view.note_command_version(peer, self.peers.command_version(peer));
@@ -148,7 +148,7 @@ impl Host {
         self.greet(peer);
     }
 
-    /// A lane that was up is up no more.
+    /// Handles the loss of an established peer connection.
     pub(super) fn peer_disconnected(&mut self, peer: NodeId) {
         if self.index == 0 {
             self.view.note_connected(peer, false);
@@ -158,7 +158,7 @@ impl Host {
         self.report_lost_messages(peer);
     }
 
-    /// What was on its way to a node is probably lost: those whom it concerns find out.
+    /// Tells the affected groups that entries and snapshots in flight to `peer` may be lost.
     fn report_lost_messages(&mut self, peer: NodeId) {
         self.transfers.lost(peer);
         for group in self.peers.take_recent_appends(peer) {
@@ -168,7 +168,7 @@ impl Host {
 
     fn closed(&mut self, id: SocketId, error: Option<&std::io::Error>, now: Instant) {
         if let Some(error) = error {
-            tracing::debug!(?id, %error, "a connection ended");
+            tracing::debug!(?id, %error, "connection closed");
         }
         let refused = error.filter(|e| e.get_ref().is_some_and(|e| e.is::<net::TlsError>()));
         self.metrics.peers_refused.add(u64::from(refused.is_some()));
@@ -187,12 +187,13 @@ impl Host {
         }
     }
 
-    /// A client came: the shards take turns, unless it has chosen one by its port.
+    /// Assigns a new client to a shard: round-robin, or by port if each shard has its own.
     fn place_client(&mut self, fd: OwnedFd, peer: std::net::SocketAddr) {
         let total: u64 = self.view.shards().iter().map(|s| s.connections.read()).sum();
         if total >= self.connections_max as u64 {
             self.metrics.connections_refused.add(1);
-            // Into the empty buffer of a new socket; who speaks TLS would not understand it.
+            // The new socket's send buffer is empty, so this does not block. A TLS client could not
+            // read it.
             if !self.connections.is_secure() {
                 let _ = TcpStream::from(fd).write(self.max_clients_reply);
             }
@@ -206,7 +207,7 @@ impl Host {
         if shard == self.index {
             self.adopt_client(fd, peer);
         } else {
-            // A full mesh drops the connection: the shard has too much to do already.
+            // If the mesh queue is full, the shard is overloaded and the connection is dropped.
             let _ = self.mesh.send(shard, ShardMessage::Connection { fd, peer });
         }
     }

@@ -1,4 +1,4 @@
-//! Where membership meets the lanes and the mesh of a host, and how a host takes its leave.
+//! Receives control messages, and distributes the node table to peers and to the other shards.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::api::view::NodeSpec;
 use crate::shard::ControlMessage;
 
 impl Host {
-    /// A lane is up: its node learns what it may have missed.
+    /// Sends a newly connected peer the state that it may have missed.
     pub(super) fn greet(&mut self, peer: NodeId) {
         if self.index == 0 {
             self.shard.send_node_updates(peer);
@@ -18,19 +18,19 @@ impl Host {
         self.shard.greet(peer);
     }
 
-    /// A peer says something beside Raft.
+    /// Decodes and processes a control message.
     pub(super) fn receive_control(&mut self, from: NodeId, bytes: &[u8]) {
         let for_shard_0 = |note: &ControlMessage| matches!(note, ControlMessage::Nodes(_));
         match ControlMessage::decode(bytes).filter(|note| self.index == 0 || !for_shard_0(note)) {
             Some(note) => self.with_shard(|shard, io| shard.noted(from, note, io)),
             None => {
                 self.metrics.peers_refused.add(1);
-                tracing::debug!(%from, "a note that means nothing is refused");
+                tracing::debug!(%from, "invalid control message rejected");
             }
         }
     }
 
-    /// Tells everybody when the nodes of the cluster have changed. Shard 0 alone hears of it.
+    /// Sends a changed node table to the other shards and to all peers. Only shard 0 sees changes.
     pub(super) fn broadcast_nodes(&mut self) {
         let retry = std::mem::take(&mut self.work.resend_nodes);
         if !self.shard.take_nodes_changed() && !retry {
@@ -39,12 +39,12 @@ impl Host {
         let nodes = Arc::new(self.shard.nodes());
         self.view.note_nodes(nodes.to_vec());
         for shard in 1..self.mesh.shards() {
-            // Told again in the next turn: it is a matter of moments.
+            // A full queue drains quickly, so retry in the next turn.
             let message = ShardMessage::Nodes(Arc::clone(&nodes));
             let full = matches!(self.mesh.send(shard, message), Err(SendError::Full(_)));
             self.work.resend_nodes |= full;
         }
-        // Who is removed hears of it with the others, as long as it is there.
+        // Send before closing connections, so that a removed node learns of its removal.
         let updates = self.shard.node_updates();
         for peer in self.peers.up() {
             for update in &updates {
@@ -55,9 +55,9 @@ impl Host {
         self.take_nodes(&nodes);
     }
 
-    /// Talks to these nodes from now on.
+    /// Updates the peer connections to match `nodes`.
     pub(super) fn take_nodes(&mut self, nodes: &[NodeSpec]) {
-        // As long as its lane is there it can say what is lost with it.
+        // Report lost messages first: the record of them is dropped with the connection.
         for peer in self.peers.unwanted(nodes) {
             self.peer_disconnected(peer);
         }

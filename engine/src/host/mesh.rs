@@ -1,8 +1,8 @@
-//! The mesh: how shards of a node reach each other, and how foreign threads reach a shard.
+//! The mesh: the queues through which other shards and threads reach a shard.
 //!
-//! One bounded queue per shard, and one eventfd that is written only when the shard sleeps. The
-//! sender pushes, fences, then looks at the sleeper's flag; the sleeper sets the flag, fences, then
-//! looks at its queue once more: one of the two always sees the other.
+//! Each shard has one bounded queue, and one eventfd that is written only while it sleeps. A sender
+//! pushes, fences, then reads the `sleeping` flag. The shard sets the flag, fences, then checks its
+//! queue again. At least one of them sees the other's write, so no wakeup is lost.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -22,33 +22,33 @@ use crate::api::request::Outcome;
 use crate::api::view::NodeSpec;
 use crate::shard::SnapshotEvent;
 
-/// What is sent to a shard.
+/// A message to a shard.
 pub(crate) enum ShardMessage {
     /// Requests for groups it owns, and when they were sent.
     Requests(Vec<Request>, Instant),
     /// One request, from a thread outside the shards, and when it was sent.
     Request(Request, Instant),
-    /// Outcomes for callers that live there.
+    /// Outcomes for its callers.
     Replies(Vec<(Caller, Outcome)>),
-    /// A peer's connection, with the hello that says it belongs there and the bytes read after it.
+    /// A peer connection for this shard, with its hello and the bytes read after it.
     PeerConnection { fd: OwnedFd, hello: Hello, input: BytesMut, secure: Option<Box<Secure>> },
     /// A client's connection.
     Connection { fd: OwnedFd, peer: std::net::SocketAddr },
-    /// The end of the client connection with this key.
+    /// Closes the client connection with this key.
     Disconnect(u64),
-    /// What became of work on snapshot files.
+    /// The result of a snapshot job.
     Snapshot(Box<SnapshotEvent>),
     /// The nodes of the cluster, from shard 0.
     Nodes(Arc<Vec<NodeSpec>>),
-    /// Something to run there.
+    /// A closure to run.
     Task(ShardTask),
-    /// End of work.
+    /// Starts the graceful shutdown.
     Shutdown,
 }
 
 impl ShardMessage {
-    /// What a request of another thread weighs, in bytes; what shards send each other is bounded by
-    /// what they let in.
+    /// Returns the bytes that count against `Limits::mesh_bytes`. Traffic between shards is already
+    /// bounded by their admission limits.
     fn request_bytes(&self) -> usize {
         match self {
             Self::Request(request, _) => request.op.bytes(),
@@ -58,7 +58,7 @@ impl ShardMessage {
 }
 
 impl QueuedBytes {
-    /// Adds bytes and says how many there were before.
+    /// Adds `bytes` and returns the previous total, or 0 if `bytes` is 0.
     fn add(&self, bytes: usize) -> usize {
         if bytes == 0 { 0 } else { self.bytes.fetch_add(bytes, Ordering::Relaxed) }
     }
@@ -74,9 +74,9 @@ impl QueuedBytes {
 #[derive(Clone)]
 pub(crate) struct Mesh {
     endpoints: Arc<[Endpoint]>,
-    /// Shards that have nothing under way any more, at the end of the node.
+    /// The number of shards that have drained their requests during shutdown.
     drained: Arc<AtomicUsize>,
-    /// Shards that lead nothing any more, at the end of the node.
+    /// The number of shards that have finished their leadership transfers during shutdown.
     transferred: Arc<AtomicUsize>,
 }
 
@@ -86,7 +86,7 @@ struct Endpoint {
     queued: Arc<QueuedBytes>,
 }
 
-/// The bytes of the requests of other threads that wait for a shard.
+/// The request bytes queued for a shard by non-shard threads.
 struct QueuedBytes {
     bytes: AtomicUsize,
     bytes_max: usize,
@@ -106,7 +106,7 @@ struct Waker {
 }
 
 impl Mesh {
-    /// A mesh between this many shards, with the receiving end of each.
+    /// Creates the mesh and one receiver per shard.
     pub(crate) fn new(shards: usize, limits: &Limits) -> io::Result<(Self, Vec<MeshReceiver>)> {
         let mut endpoints = Vec::with_capacity(shards);
         let mut receivers = Vec::with_capacity(shards);
@@ -130,15 +130,15 @@ impl Mesh {
         ))
     }
 
-    /// Sends a parcel and wakes the shard if it sleeps. A full queue or an ended shard gives it
-    /// back.
+    /// Queues a message and wakes the shard. Returns the message if the queue is full or the shard
+    /// has stopped.
     pub(crate) fn send(&self, shard: usize, message: ShardMessage) -> Result<(), SendError> {
         let Some(endpoint) = self.endpoints.get(shard) else {
             return Err(SendError::Ended(message));
         };
         let bytes = message.request_bytes();
         let before = endpoint.queued.add(bytes);
-        // One always passes: what is larger than all the room waits for nobody.
+        // Always admit the first request, even if it alone exceeds the limit.
         if before > 0 && before.saturating_add(bytes) > endpoint.queued.bytes_max {
             endpoint.queued.take(bytes);
             return Err(SendError::Full(message));
@@ -155,7 +155,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// A shard has nothing under way any more. It goes on for the others until all say so.
+    /// Records that a shard has drained. It keeps running until all shards have.
     pub(super) fn note_drained(&self) {
         self.drained.fetch_add(1, Ordering::SeqCst);
     }
@@ -164,7 +164,7 @@ impl Mesh {
         self.drained.load(Ordering::SeqCst) >= self.endpoints.len()
     }
 
-    /// A shard leads nothing any more that another node could lead.
+    /// Records that a shard has finished its leadership transfers.
     pub(super) fn note_transferred(&self) {
         self.transferred.fetch_add(1, Ordering::SeqCst);
     }
@@ -178,23 +178,24 @@ impl Mesh {
     }
 }
 
-/// A parcel that could not be delivered.
+/// A message that could not be queued.
 pub(crate) enum SendError {
-    /// The shard has too much to do; it may be tried again.
+    /// The queue is full; the sender may retry.
     Full(ShardMessage),
-    /// The shard has ended.
+    /// The shard has stopped.
     Ended(ShardMessage),
 }
 
 impl MeshReceiver {
-    /// The next parcel, if any.
+    /// Takes the next message, if any.
     pub(crate) fn take(&self) -> Option<ShardMessage> {
         let message = self.queue.try_recv().ok()?;
         self.queued.take(message.request_bytes());
         Some(message)
     }
 
-    /// Announces sleep. False if there is work after all: then do not sleep.
+    /// Sets the `sleeping` flag. Returns false if a message is queued; the shard must then not
+    /// sleep.
     pub(super) fn prepare_sleep(&self) -> bool {
         self.waker.sleeping.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
@@ -205,7 +206,7 @@ impl MeshReceiver {
         false
     }
 
-    /// Says that the shard is awake: senders need not wake it.
+    /// Clears the `sleeping` flag.
     pub(super) fn woke(&self) {
         self.waker.sleeping.store(false, Ordering::Relaxed);
     }
@@ -224,15 +225,15 @@ impl Waker {
         if fd < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: the descriptor was just made and nobody else owns it.
+        // SAFETY: the descriptor was just created and has no other owner.
         let eventfd = unsafe { File::from_raw_fd(fd) };
         Ok(Self { sleeping: AtomicBool::new(false), eventfd })
     }
 
     fn wake(&self) {
         if self.sleeping.load(Ordering::Relaxed) && self.sleeping.swap(false, Ordering::Relaxed) {
-            // Never blocks: the counter is read long before it could fill up. An error has no
-            // remedy here, and the shard still wakes at its next deadline.
+            // This never blocks: the counter is read long before it could overflow. After an error,
+            // the shard still wakes at its next deadline.
             let _ = (&self.eventfd).write(&1u64.to_ne_bytes());
         }
     }

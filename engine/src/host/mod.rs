@@ -1,7 +1,8 @@
-//! The host of a shard: its ring, log, sockets, lanes and clients, and the loop that turns them.
+//! The event loop of a shard, which owns its ring, WAL, peer connections and clients.
 //!
-//! One turn, in order: reap completions, release what became durable, take in frames, parcels and
-//! clients, move time on, turn the shard, then log before sends, and one entry into the kernel.
+//! One iteration, or *turn*, reaps completions, reports durable writes, receives frames, clients
+//! and mesh messages, advances time, and runs the shard. It then queues WAL writes ahead of sends
+//! and enters the kernel once.
 
 mod effects;
 pub(crate) mod handle;
@@ -46,9 +47,9 @@ use crate::transport::peer::PeerConnections;
 use crate::transport::peer::handshake::Handshakes;
 use crate::transport::snapshots::Transfers;
 
-/// Parcels taken per turn, so that a busy mesh does not starve the rest.
+/// Maximum mesh messages per turn, so that the mesh cannot starve other work.
 const MESSAGES_PER_TURN: usize = 1024;
-/// Rounds of outcomes that cause requests that cause outcomes, per turn.
+/// Maximum rounds per turn of delivering outcomes and running the requests that they trigger.
 const ROUNDS_PER_TURN: usize = 4;
 
 /// Everything a shard's thread owns.
@@ -72,10 +73,10 @@ pub(crate) struct Host {
     view: Arc<NodeView>,
     metrics: Arc<ShardMetrics>,
     tick: Duration,
-    /// How long a leader serves reads without asking again; 0 for never.
+    /// The length of a read lease; 0 without leases.
     lease_ticks: u64,
     connections_max: usize,
-    /// What a client is told that is one too many.
+    /// The reply to a client over the connection limit.
     max_clients_reply: &'static [u8],
     /// None if the shard is pinned.
     yielding: Option<YieldPolicy>,
@@ -83,7 +84,7 @@ pub(crate) struct Host {
     work: Work,
 }
 
-/// The lists and clocks of the loop, kept between turns.
+/// The buffers and clocks of the event loop, reused across turns.
 struct Work {
     completions: Vec<Completion>,
     events: Vec<SocketEvent>,
@@ -95,15 +96,15 @@ struct Work {
     suspended: time::SuspendClock,
     /// When the turn began.
     now: Instant,
-    /// The wall clock in microseconds since 1970, read once per turn.
+    /// The Unix time in microseconds, sampled once per turn.
     unix_micros: u64,
-    /// Clients that were accepted and are not taken in yet.
+    /// Clients that were accepted but are not registered yet.
     arrived: VecDeque<(OwnedFd, SocketAddr)>,
     next_client_shard: usize,
     /// A full mesh queue refused the node list; it is sent again in the next turn.
     resend_nodes: bool,
     client_listener: Option<SocketId>,
-    /// When the senders of snapshots that are being restored hear of them again.
+    /// When to send the next keepalive to the senders of snapshots being restored.
     remind_at: Option<Instant>,
     timings: Timings,
 }
@@ -132,18 +133,19 @@ impl Work {
 }
 
 impl Host {
-    /// The sockets of a shard.
+    /// Creates the socket set of a shard.
     fn sockets(ring: &Ring) -> io::Result<Sockets> {
         Sockets::new(TAG_NET, SocketLimits::default(), &ring.submitter())
     }
 
-    /// Accepts peers and clients here: shard 0 does for all, unless clients come to each.
+    /// Starts accepting peers and clients. Only shard 0 listens, unless each shard has its own
+    /// client port.
     fn listen(&mut self, peers: Option<TcpListener>, clients: Option<TcpListener>) {
         peers.map(|peers| self.sockets.listen(peers));
         self.work.client_listener = clients.map(|clients| self.sockets.listen(clients));
     }
 
-    /// Turns until shut down.
+    /// Runs the event loop until shutdown or failure.
     pub(crate) fn run(&mut self) {
         self.work.ticked = Instant::now();
         self.shard.campaign_where_preferred(|node| node == self.view.node());
@@ -158,7 +160,7 @@ impl Host {
             let asleep = wait != Some(Duration::ZERO) && self.receiver.prepare_sleep();
             let wait = if asleep { wait } else { Some(Duration::ZERO) };
             if let Err(error) = self.ring.enter(wait) {
-                tracing::error!(%error, "the ring of this shard has failed");
+                tracing::error!(%error, "io_uring failed; stopping the shard");
                 break;
             }
             if asleep {
@@ -168,13 +170,14 @@ impl Host {
         self.close();
     }
 
-    /// One turn. True if there is more to do at once.
+    /// Runs one turn. Returns whether more work is ready.
     fn turn(&mut self, now: Instant) -> bool {
         self.work.unix_micros = time::unix_micros();
         self.work.now = now;
         self.reap(now);
         let mut busy = self.adopt_accepted() | self.receive_messages(now);
-        // Read after what came in was: a lease must not serve who asked when it was over.
+        // Read the clock after the input, so that a lease never serves a read that arrived after it
+        // expired.
         self.move_time(Instant::now());
         self.with_connections(Connections::resume);
         let mut more = false;
@@ -202,7 +205,8 @@ impl Host {
         busy | self.ring.is_full() | self.sockets.has_starved()
     }
 
-    /// Submits what is due: the log before the sends. True if the log has written already.
+    /// Queues WAL writes, then socket operations. Returns true if a blocking WAL has written or
+    /// failed.
     fn submit(&mut self, now: Instant) -> bool {
         let log_bytes = self.metrics.wal_payload_bytes.read();
         let wal = &mut self.wal;
@@ -247,7 +251,7 @@ impl Host {
             self.shard.fetched(group);
         }
         if let Some(error) = self.wal.poisoned().filter(|_| !self.shard.has_failed()) {
-            tracing::error!(%error, "a write to the log failed; it is never tried again");
+            tracing::error!(%error, "WAL write failed and will not be retried");
             self.with_shard(|shard, io| shard.fail(io));
         }
         let mut events = std::mem::take(&mut self.work.events);
@@ -257,7 +261,7 @@ impl Host {
         self.work.events = events;
     }
 
-    /// Lets `act` work with the shard and the outlet of this host.
+    /// Calls `act` with the shard and this host's effects.
     fn with_shard<R>(
         &mut self,
         act: impl FnOnce(&mut Shard<GroupLog>, &mut HostEffects<'_>) -> R,
@@ -280,7 +284,7 @@ impl Host {
         act(&mut self.shard, &mut io)
     }
 
-    /// Lets `act` work with the client connections and what they need of this host.
+    /// Calls `act` with the client connections and their I/O context.
     fn with_connections(&mut self, act: impl FnOnce(&mut Connections, &mut ClientIo<'_>)) {
         let mut io = ClientIo {
             sockets: &mut self.sockets,
@@ -302,11 +306,11 @@ impl Host {
         self.with_shard(|shard, io| shard.turn(io))
     }
 
-    /// Brings a request to the shard that owns its group.
+    /// Routes a request to the shard that owns its group.
     fn dispatch(&mut self, request: Request) {
         let owner = self.view.shard_of(request.group);
         if self.shutdown.refuses_requests() {
-            // Who leads the group by now can do what this node will not.
+            // Redirect the caller to the new leader, if there is one.
             let leader = self
                 .view
                 .leader(request.group)
@@ -322,7 +326,7 @@ impl Host {
         }
     }
 
-    /// Hands outcomes to the callers that live here. They may make new requests.
+    /// Delivers outcomes to this shard's callers, which may submit new requests.
     fn deliver(&mut self) {
         let mut outcomes = std::mem::take(&mut self.work.outcomes);
         if !outcomes.is_empty() {
@@ -334,7 +338,7 @@ impl Host {
             match caller {
                 Caller::Connection { key, ticket, bytes, .. } => {
                     done.push((ticket, bytes as usize, outcome));
-                    // Those of one connection mostly come together, and are handed over together.
+                    // Deliver consecutive outcomes of one connection as a batch.
                     let next = rest.peek().map(|(caller, _)| caller);
                     if !matches!(next, Some(Caller::Connection { key: next, .. }) if *next == key) {
                         self.with_connections(|c, io| c.complete(key, &mut done, io));

@@ -35,11 +35,10 @@ use crate::transport::peer::PeerConnections;
 use crate::transport::peer::handshake::Handshakes;
 use crate::transport::snapshots::Transfers;
 
-/// Configurations that are looked for to be shared: a cluster has few that are the same in many
-/// groups.
+/// Maximum distinct configurations to deduplicate. A cluster has few, each used by many groups.
 const CONFS_SHARED_MAX: usize = 64;
 
-/// What a shard's thread starts from.
+/// The inputs of a shard's thread.
 pub(crate) struct ShardInit {
     pub(crate) index: usize,
     pub(crate) config: Arc<EngineConfig>,
@@ -49,13 +48,13 @@ pub(crate) struct ShardInit {
     pub(crate) receiver: MeshReceiver,
     pub(crate) machines: Arc<MachineFactory>,
     pub(crate) protocol: Option<Arc<ProtocolFactory>>,
-    /// Its own, for peers and for clients.
+    /// This shard's listeners for peers and for clients.
     pub(crate) listeners: (Option<TcpListener>, Option<TcpListener>),
     pub(crate) tls: Option<Tls>,
     pub(crate) client_tls: Option<ClientTls>,
 }
 
-/// Recovers the log of a shard and puts its parts together.
+/// Recovers the WAL and replicas of a shard, and builds its host.
 pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
     let ShardInit {
         index,
@@ -85,7 +84,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         groups = recovered.groups.len(),
         bytes = recovered.bytes,
         millis = now.elapsed().as_millis() as u64,
-        "log recovered"
+        "WAL recovered"
     );
     let mut wal = wal;
     let catalogue = load_catalogue(index, &config, &mut wal, &recovered)?;
@@ -114,8 +113,9 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
             shard.add_inactive(group, inactive(true), machines(group));
             continue;
         }
-        // A file that was being installed when the node ended, on a disk that had nothing before:
-        // the log does not know of it, nor do the promises that a lost disk had made.
+        // With an empty log and several initial voters, a snapshot file comes from an interrupted
+        // installation on an empty disk. Ignore it: neither the log nor the record of a lost
+        // predecessor accounts for it.
         let begun = conf.voters.len() < 2 || wal.reader().last_index(group) > Index(0);
         let known = found.get(&group).filter(|_| begun).map(Vec::as_slice).unwrap_or_default();
         let machine = match restore(&dir, group, known, &*machines) {
@@ -126,7 +126,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
             None => machines(group),
         };
         let mut members = conf.voters.clone();
-        // The one that the configuration names first campaigns first.
+        // The voter listed first in the configuration campaigns first.
         let place = usize::try_from(group.number()).unwrap_or(usize::MAX).wrapping_sub(1);
         let named = config.groups.get(place).filter(|spec| spec.id == group);
         if let Some(first) = named.and_then(|spec| spec.replicas.first()) {
@@ -139,12 +139,12 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
                 error: BootError::SnapshotGap { snapshot, first },
             }) => {
                 tracing::error!(
-                    group = %id, %snapshot, log_begins_at = %first, dir = %dir,
-                    "the replica of this group does not run: its log begins behind the newest \
-                     snapshot that can be read, and nothing here holds what came before. The other \
-                     groups run. It runs again when its leader has sent it a snapshot; without a \
-                     leader, stop this node, copy the newest file of this group from the same \
-                     folder of another node into this one, and start again"
+                    group = %id, %snapshot, first_index = %first, dir = %dir,
+                    "replica not started: entries are missing between its latest readable \
+                     snapshot and its log. Other groups are unaffected. It recovers when its \
+                     leader sends a snapshot; if there is no leader, stop this node, copy the \
+                     group's latest snapshot file from another node into this directory, and \
+                     restart"
                 );
                 shard.add_inactive(group, inactive(false), machines(group));
             }
@@ -201,7 +201,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
     Ok(host)
 }
 
-/// The one copy of a configuration, if it is among the first that there were.
+/// Returns a shared copy of `conf`, for the first [`CONFS_SHARED_MAX`] distinct configurations.
 fn shared(known: &mut Vec<Rc<ConfState>>, conf: ConfState) -> Rc<ConfState> {
     if let Some(known) = known.iter().find(|known| ***known == conf) {
         return Rc::clone(known);
@@ -213,7 +213,7 @@ fn shared(known: &mut Vec<Rc<ConfState>>, conf: ConfState) -> Rc<ConfState> {
     conf
 }
 
-/// Starts the thread that works on the snapshot files of a shard; its news come as parcels.
+/// Starts the snapshot worker of a shard. Its results arrive through the mesh.
 fn start_worker(
     index: usize,
     config: &EngineConfig,

@@ -1,4 +1,4 @@
-//! What a shard remembers of its replicas, at the start of a node.
+//! Recovers a shard's catalogue at startup.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,8 +14,7 @@ use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::storage::{GroupLog, SnapshotTable};
 use crate::shard::{CATALOGUE, Catalogue, ReplicaFactory, core_config};
 
-/// What the records of a shard say of its replicas. The first start takes over what the
-/// configuration says, and later ones go by the records alone.
+/// Reads the catalogue from the WAL. Only the first start imports the configured groups.
 pub(crate) fn load_catalogue(
     index: usize,
     config: &EngineConfig,
@@ -52,7 +51,7 @@ pub(crate) fn load_catalogue(
     Ok(catalogue)
 }
 
-/// A crash may have come between a tombstone and what it stands for.
+/// Deletes the data of destroyed replicas, which a crash after the tombstone leaves behind.
 pub(crate) fn delete_destroyed(
     index: usize,
     catalogue: &Catalogue,
@@ -67,19 +66,19 @@ pub(crate) fn delete_destroyed(
     }
     for group in snapshots.keys().filter(|group| catalogue.is_dead(**group)) {
         if let Err(error) = dir.remove_group(*group) {
-            tracing::warn!(%group, %error, "snapshots of a destroyed group stay");
+            tracing::warn!(%group, %error, "failed to delete the snapshots of a destroyed replica");
         }
     }
     Ok(())
 }
 
-/// Makes replicas at run time.
+/// Returns the constructor of replicas created at run time.
 pub(crate) fn replica_factory(
     config: &EngineConfig,
     wal: &Wal,
     snapshots: &SnapshotTable,
 ) -> Rc<ReplicaFactory<GroupLog>> {
-    // Not the settings of the node themselves: they name every group it began with.
+    // Avoid capturing the whole `EngineConfig`, which lists every initial group.
     let core = core_config(config, GroupId(0));
     let reader = wal.reader();
     let snapshots = SnapshotTable::clone(snapshots);

@@ -94,7 +94,7 @@ impl Host {
         }
     }
 
-    /// Nothing is under way here: no request of a caller that lives here, nothing for others.
+    /// Whether no request, reply or WAL write is in flight on this shard.
     fn is_quiet(&self) -> bool {
         let answered = self.connections.outstanding() == 0 && self.handle.outstanding() == 0;
         let sent =
@@ -104,8 +104,7 @@ impl Host {
         done && !self.connections.is_sending_replies(self.work.now)
     }
 
-    /// Ends: tells who still waits, closes the log and every socket, and leaves nothing to the
-    /// kernel.
+    /// Fails pending requests, closes the WAL and all sockets, and waits for their I/O to complete.
     pub(super) fn close(&mut self) {
         self.with_shard(|shard, io| shard.end(io));
         self.deliver();
@@ -122,12 +121,12 @@ impl Host {
         }
     }
 
-    /// Enters the kernel until the log and the sockets need it no more.
+    /// Drives the ring until the WAL and the sockets are closed, for at most two seconds.
     fn finish(&mut self) {
         let started = Instant::now();
         let mut flushing = true;
         while started.elapsed() < Duration::from_secs(2) {
-            // Whoever does not take its last answers by now will not.
+            // Stop waiting for clients that do not read their last replies.
             if flushing && started.elapsed() > Duration::from_millis(500) {
                 flushing = false;
                 self.close_sockets(false);

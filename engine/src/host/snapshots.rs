@@ -1,4 +1,4 @@
-//! Where snapshots meet the lanes and the worker of a host.
+//! Connects snapshot transfers to the peer connections and the snapshot worker.
 
 use std::time::{Duration, Instant};
 
@@ -9,12 +9,12 @@ use super::Host;
 use crate::shard::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
 use crate::transport::snapshots::Action;
 
-/// How often the sender of a snapshot hears that it is being restored; it gives up on one that it
-/// has heard nothing of for much longer.
+/// The interval between keepalives to the sender of a snapshot being restored. The sender's timeout
+/// is much longer.
 const REMIND_EVERY: Duration = Duration::from_secs(5);
 
 impl Host {
-    /// What became of work on snapshot files.
+    /// Processes the result of a snapshot job.
     pub(super) fn snapshot_news(&mut self, event: SnapshotEvent) {
         let now = self.work.now;
         match event {
@@ -24,14 +24,14 @@ impl Host {
                 self.transfers.read(to, (group, index), file_bytes, offset, data, now);
             }
             SnapshotEvent::Kept { from, group, last, next } => {
-                // If the lane is gone the sender knows.
+                // If the connection is down, the sender notices that itself.
                 self.peers.push_bulk(from, &Bulk::Answer(Answer { group, last, next }));
             }
             event => self.with_shard(|shard, io| shard.snapshot_news(event, io)),
         }
     }
 
-    /// What bulk frames of a node have brought.
+    /// Processes the bulk frames received from a peer.
     pub(super) fn take_bulk(&mut self, from: NodeId) {
         while let Some(bulk) = self.peers.next_bulk(from) {
             match bulk {
@@ -42,22 +42,23 @@ impl Host {
                     self.shard.defer_snapshot_request(group);
                     if !self.shard.takes_snapshots(group) {
                         self.metrics.peers_refused.add(1);
-                        tracing::debug!(%group, %from, "a piece of a snapshot is refused");
+                        tracing::debug!(%group, %from, "snapshot chunk rejected");
                     } else if self.shard.is_stale_term(group, piece.term) {
-                        // Two who send at once would each undo what the other one did.
+                        // Reject a deposed leader: two concurrent senders would keep resetting each
+                        // other's transfer.
                         let last = piece.snapshot.last;
                         let answer = Bulk::Answer(Answer { group, last, next: None });
                         self.peers.push_bulk(from, &answer);
                     } else if !self.worker.send(SnapshotJob::Keep { from, piece }) {
-                        // The sender waits for the answer in vain and begins again.
-                        tracing::warn!(%group, %from, "a piece of a snapshot is dropped");
+                        // The sender times out and starts again.
+                        tracing::warn!(%group, %from, "snapshot chunk dropped: worker unavailable");
                     }
                 }
             }
         }
     }
 
-    /// Moves the snapshots on that are on their way to others. True if that woke a group.
+    /// Advances outgoing snapshot transfers. Returns whether a group was notified.
     pub(super) fn advance_transfers(&mut self, now: Instant) -> bool {
         self.report_restores(now);
         self.transfers.advance_to(now);
@@ -77,9 +78,9 @@ impl Host {
     fn run_action(&mut self, action: Action) {
         match action {
             Action::Job(job) => {
-                // What is not read now is given up when its time is over.
+                // Without this read, the transfer times out.
                 if !self.worker.send(job) {
-                    tracing::error!("the snapshot thread has ended: nothing is sent");
+                    tracing::error!("snapshot worker has stopped; cannot send snapshots");
                 }
             }
             Action::Send(to, bulk) => {
@@ -96,7 +97,7 @@ impl Host {
         }
     }
 
-    /// Tells senders which snapshots cannot be restored and, now and then, which still are.
+    /// Reports failed restores to their senders, and sends keepalives for those in progress.
     fn report_restores(&mut self, now: Instant) {
         let refused = self.shard.take_rejected_snapshots();
         for Arrived { from, group, meta, .. } in refused {

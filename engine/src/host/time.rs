@@ -1,4 +1,4 @@
-//! How time passes for a shard.
+//! Converts clock time to Raft ticks, and computes how long a shard may sleep.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -10,12 +10,12 @@ use super::shutdown::Shutdown;
 use crate::shard::{ticks_asleep, ticks_per_turn};
 
 impl Host {
-    /// Raft's time follows the clock, but after a stall only in steps.
+    /// Advances Raft time with the monotonic clock. A stall counts as one bounded step.
     pub(super) fn move_time(&mut self, now: Instant) {
         let nanos = self.tick.as_nanos().max(1);
         let passed = now.saturating_duration_since(self.work.ticked).as_nanos() / nanos;
         let passed = u64::try_from(passed).unwrap_or(u64::MAX);
-        // Nor may a lease outlast a sleep in which this clock stood still.
+        // The monotonic clock stops during a system suspend, which a lease must not survive either.
         let woke = self.lease_ticks > 0 && self.work.suspended.has_grown(suspended(), self.tick);
         let passed = if woke { u64::MAX } else { passed };
         let step = passed.min(ticks_per_turn(self.lease_ticks));
@@ -33,7 +33,7 @@ impl Host {
     }
 
     pub(super) fn time_to_sleep(&self, now: Instant) -> Option<Duration> {
-        // A node that is alone misses nobody.
+        // A node without peers has no failures to detect.
         let alone = !self.peers.has_peers();
         let longest = if alone { 1_000_000 } else { ticks_asleep(self.lease_ticks) };
         let raft = self.shard.next_deadline().map(|at| {
@@ -50,14 +50,14 @@ impl Host {
             self.work.remind_at,
             self.connections.next_deadline(),
         ];
-        // While the node ends its shards look at each other often.
+        // During shutdown, the shards poll each other's progress.
         let draining = (self.shutdown != Shutdown::Running).then(|| now + Duration::from_millis(2));
         let due = deadlines.into_iter().chain([draining]).flatten().min()?;
         Some(due.saturating_duration_since(now))
     }
 }
 
-/// How long the machine had slept when somebody looked last.
+/// The total time in system suspend, as of the last check.
 #[derive(Debug)]
 pub(super) struct SuspendClock(Duration);
 
@@ -66,8 +66,8 @@ impl SuspendClock {
         Self(suspended())
     }
 
-    /// Whether it has slept since. What is shorter than `least` may be the time between two looks
-    /// at clocks.
+    /// Whether the system was suspended since the last check. Growth of up to `least` is ignored as
+    /// the delay between two clock reads.
     fn has_grown(&mut self, now: Duration, least: Duration) -> bool {
         let grown = now > self.0 + least;
         self.0 = self.0.max(now);
@@ -75,10 +75,10 @@ impl SuspendClock {
     }
 }
 
-/// How long the machine has slept since its start: meanwhile one of two clocks stands still.
+/// Returns the time in system suspend since boot: `CLOCK_BOOTTIME` minus `CLOCK_MONOTONIC`.
 fn suspended() -> Duration {
     let read = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
-    // In this order it is never found to be longer than it was.
+    // Reading the clocks in this order never overestimates it.
     let all = read(ClockId::Boottime);
     all.saturating_sub(read(ClockId::Monotonic))
 }

@@ -1,23 +1,23 @@
-//! A shard without a processor of its own lets others run when it has sent something.
+//! An unpinned shard yields its CPU after it submits I/O.
 //!
-//! Those are often whom it has sent it to. If it went on at once it would find one more request,
-//! and spend a turn and a frame for each peer on it; afterwards it finds many. Where nobody else
-//! wants the processor this costs two system calls.
+//! The threads waiting for the CPU are often the recipients. Without yielding, the shard would
+//! spend a turn, and a frame per peer, on each single request; after yielding it finds a batch. On
+//! an uncontended CPU this costs two system calls.
 
 use std::time::{Duration, Instant};
 
 use super::Host;
 
-/// With fewer requests under way there is nothing to gather.
+/// With fewer requests in flight, there is nothing to batch.
 const REQUESTS_MIN: usize = 4;
-/// Who keeps the processor for so long does work of its own, and would after every turn.
+/// A longer yield indicates unrelated work, which would take the CPU after every turn.
 const AWAY_MAX: Duration = Duration::from_millis(2);
-/// Then the shard does not give way for so many times as long,
+/// After a long yield, yielding is suspended for this multiple of its duration.
 const PAUSE_TIMES: u32 = 20;
-/// but no longer than this: the whole machine may have stood still.
+/// The cap on that pause, because the whole machine may have stalled.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// When a shard gives way.
+/// Decides when a shard yields.
 #[derive(Debug)]
 pub(crate) struct YieldPolicy {
     not_before: Instant,
@@ -28,12 +28,12 @@ impl YieldPolicy {
         Self { not_before: now }
     }
 
-    /// Whether to give way, with so many requests of clients under way.
+    /// Whether to yield with `requests` client requests in flight.
     fn is_due(&self, requests: usize, now: Instant) -> bool {
         requests >= REQUESTS_MIN && now >= self.not_before
     }
 
-    /// It gave way, and for so long.
+    /// Records a yield that began at `left` and lasted `away`.
     fn note(&mut self, left: Instant, away: Duration) {
         if away > AWAY_MAX {
             self.not_before = left + away + (away * PAUSE_TIMES).min(PAUSE_MAX);
@@ -42,8 +42,7 @@ impl YieldPolicy {
 }
 
 impl Host {
-    /// At the end of a turn: submits what that has queued, and lets run who waits for this
-    /// processor.
+    /// At the end of a turn, submits queued I/O and yields the CPU if the policy allows it.
     pub(super) fn yield_cpu(&mut self, now: Instant) {
         let Some(yielding) = &mut self.yielding else { return };
         if yielding.is_due(self.connections.outstanding(), now) && self.ring.submit() {

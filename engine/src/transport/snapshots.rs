@@ -1,5 +1,5 @@
-//! Sending snapshots to followers whose log starts too late: one at a time to each node, one piece
-//! under way, paced so that everything else on the lane has its turn.
+//! Sends snapshots to followers that need compacted entries. Each peer has one transfer and one
+//! chunk in flight at a time, rate-limited to leave bandwidth for other traffic.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -12,22 +12,22 @@ use raft_core::{
 
 use crate::shard::SnapshotJob;
 
-/// How long the answer to a piece may take.
+/// The timeout for reading a chunk, and for its acknowledgement.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
-/// How long a snapshot that was refused waits before it is sent again; doubled every time.
+/// The delay before a rejected snapshot is sent again. It doubles with each rejection.
 const RETRY_FIRST: Duration = Duration::from_secs(2);
-/// The longest such wait.
+/// The maximum retry delay.
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
-/// How far the snapshot that is first in line has come.
+/// The state of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// The next part is read when its time has come.
+    /// The next chunk will be read at `at`.
     Due { offset: u64, at: Instant },
-    /// The next part is being read.
+    /// The worker is reading the next chunk.
     Reading { offset: u64, until: Instant },
-    /// A piece is on its way.
+    /// A chunk is in flight.
     Sent { until: Instant },
 }
 
@@ -41,46 +41,46 @@ struct Transfer {
     step: Step,
 }
 
-/// The snapshots for one node, the first of them on its way.
+/// The transfers to one peer. Only the first is active.
 #[derive(Debug)]
 struct PeerQueue {
     to: NodeId,
     transfers: VecDeque<Transfer>,
 }
 
-/// A group whose snapshots a node refuses, or that cannot be read here.
+/// The backoff of a group whose snapshot was rejected by a peer or could not be read.
 #[derive(Clone, Copy, Debug)]
 struct RetryState {
     times: u32,
     until: Instant,
 }
 
-/// What is to be done for the transfers.
+/// An action that the host performs for a transfer.
 #[derive(Debug)]
 pub(crate) enum Action {
-    /// Work on files.
+    /// Queues a job for the snapshot worker.
     Job(SnapshotJob),
-    /// Put this on the lane to a node.
+    /// Sends a bulk frame to a peer.
     Send(NodeId, Bulk),
-    /// The core is to know how a snapshot is doing.
+    /// Reports the transfer's status to the core.
     Report(GroupId, NodeId, SnapshotStatus),
 }
 
-/// All snapshots on their way from a shard.
+/// The outgoing snapshot transfers of a shard.
 #[derive(Debug)]
 pub(crate) struct Transfers {
     queues: Vec<PeerQueue>,
     bytes_per_second: u64,
-    /// When the next byte may leave.
+    /// When the rate limit allows the next chunk.
     free_at: Option<Instant>,
-    /// Files that have arrived whole, whose installation is awaited.
+    /// Snapshots that were fully delivered and are being installed.
     delivered: BTreeMap<(NodeId, GroupId), LogId>,
     refused: BTreeMap<(NodeId, GroupId), RetryState>,
     actions: Vec<Action>,
 }
 
 impl Transfers {
-    /// None yet; together they send no more than this.
+    /// Creates an empty set of transfers that share `bytes_per_second`.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         let bytes_per_second = bytes_per_second.max(1);
         Self {
@@ -93,7 +93,7 @@ impl Transfers {
         }
     }
 
-    /// The core wants a snapshot sent.
+    /// Queues a snapshot that the core wants to send.
     pub(crate) fn begin(
         &mut self,
         to: NodeId,
@@ -104,7 +104,7 @@ impl Transfers {
         self.delivered.remove(&(to, group));
         if let Some(refused) = self.refused.get(&(to, group)) {
             if now < refused.until {
-                // The core asks again and again, whenever the follower shows that it is alive.
+                // The core retries whenever the follower responds.
                 return self.actions.push(Action::Report(group, to, SnapshotStatus::Failed));
             }
             if now > refused.until + 2 * RETRY_MAX {
@@ -120,15 +120,15 @@ impl Transfers {
         };
         let transfers = &mut self.queues[place].transfers;
         let snapshot = (*message.snapshot).clone();
-        // Asked for again after a time-out: the old one is as good as lost.
+        // A repeated request means that the earlier transfer timed out.
         transfers.retain(|t| t.group != group);
         let at = self.free_at.map_or(now, |free_at| free_at.max(now));
         let step = Step::Due { offset: 0, at };
         transfers.push_back(Transfer { group, term: message.term, snapshot, file_bytes: 0, step });
     }
 
-    /// A newer snapshot is there: those that wait in line for their turn send it instead. The old
-    /// one may be gone by then.
+    /// Switches transfers that have not started to a newer snapshot. The old file may be deleted
+    /// before they start.
     pub(crate) fn renew(&mut self, group: GroupId, newest: &SnapshotMeta) {
         let waiting = self.queues.iter_mut().flat_map(|queue| &mut queue.transfers);
         for transfer in waiting.filter(|t| t.group == group) {
@@ -138,7 +138,7 @@ impl Transfers {
         }
     }
 
-    /// A part was read.
+    /// Sends a chunk that the worker has read.
     pub(crate) fn read(
         &mut self,
         to: NodeId,
@@ -168,7 +168,7 @@ impl Transfers {
         self.actions.push(Action::Send(to, Bulk::Piece(piece)));
     }
 
-    /// A follower has answered a piece.
+    /// Processes a follower's acknowledgement of a chunk.
     pub(crate) fn answered(&mut self, from: NodeId, answer: &Answer, now: Instant) {
         let free_at = self.free_at.unwrap_or(now);
         let fits = |t: &&mut Transfer| {
@@ -185,7 +185,7 @@ impl Transfers {
                 transfer.step = Step::Due { offset, at: free_at };
                 self.actions.push(Action::Report(group, from, SnapshotStatus::Moving));
             }
-            // That it was installed the follower's core says itself.
+            // The follower's core reports the installation separately.
             Some(_) => {
                 self.pop_first(from);
                 self.delivered.insert((from, group), answer.last);
@@ -198,7 +198,7 @@ impl Transfers {
         }
     }
 
-    /// A follower speaks of a file that it has whole: it is still restoring it, or cannot.
+    /// Processes a keepalive or a restore failure for a fully delivered snapshot.
     fn answered_late(&mut self, from: NodeId, answer: &Answer, now: Instant) {
         let group = answer.group;
         if self.delivered.get(&(from, group)) != Some(&answer.last) {
@@ -215,7 +215,7 @@ impl Transfers {
         self.actions.push(Action::Report(group, from, status));
     }
 
-    /// What was sent is of no use there, or cannot be sent: the same again would be no better.
+    /// Backs off after a rejection or a read error, because an immediate retry would fail too.
     fn note_refusal(&mut self, to: NodeId, group: GroupId, now: Instant) {
         let refused =
             self.refused.entry((to, group)).or_insert(RetryState { times: 0, until: now });
@@ -223,14 +223,14 @@ impl Transfers {
         refused.times = refused.times.saturating_add(1);
         refused.until = now + wait;
         tracing::warn!(
-            %group, %to, times = refused.times, retry_seconds = wait.as_secs(),
-            "a snapshot is refused by this node or cannot be read here; the log of one of the two \
-             says why"
+            %group, %to, failures = refused.times, retry_seconds = wait.as_secs(),
+            "snapshot rejected by the peer or unreadable locally; see the log output of both \
+             nodes"
         );
     }
 
-    /// The lane to a node is gone, or never knew of snapshots. Its next life may take what this one
-    /// refused.
+    /// Fails all transfers to a peer that is disconnected or does not support snapshots. Resets the
+    /// backoff, because a restarted peer may accept them.
     pub(crate) fn lost(&mut self, to: NodeId) {
         self.delivered.retain(|(node, _), _| *node != to);
         self.refused.retain(|(node, _), _| *node != to);
@@ -239,7 +239,7 @@ impl Transfers {
         }
     }
 
-    /// Time goes on: begins what is due and gives up who does not answer.
+    /// Starts the reads that are due, and fails transfers that have timed out.
     pub(crate) fn advance_to(&mut self, now: Instant) {
         for place in 0..self.queues.len() {
             let PeerQueue { to, transfers } = &mut self.queues[place];
@@ -260,7 +260,7 @@ impl Transfers {
         }
     }
 
-    /// When something is due next.
+    /// Returns the next read or timeout.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let firsts = self.queues.iter().filter_map(|queue| queue.transfers.front());
         let deadlines = firsts.map(|t| match t.step {
@@ -270,7 +270,7 @@ impl Transfers {
         deadlines.min()
     }
 
-    /// What is to be done, in order.
+    /// Takes the pending actions, in order.
     pub(crate) fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
@@ -285,7 +285,7 @@ impl Transfers {
 
     fn fail_first(&mut self, to: NodeId) {
         if let Some(transfer) = self.pop_first(to) {
-            tracing::warn!(group = %transfer.group, %to, "a snapshot does not arrive");
+            tracing::warn!(group = %transfer.group, %to, "snapshot transfer failed");
             self.actions.push(Action::Report(transfer.group, to, SnapshotStatus::Failed));
         }
     }

@@ -1,11 +1,11 @@
-//! Whether a client has the shard to itself.
+//! Detects whether a client is the only active one on its shard.
 
 use std::time::{Duration, Instant};
 
-/// Who has asked for nothing for so long is not there: others need not leave it room.
+/// A client without requests for this long counts as idle.
 const IDLE_AFTER: Duration = Duration::from_millis(100);
 
-/// When a connection has last asked for something, and when any other has.
+/// The last request times of the most recently active connection and of all others.
 #[derive(Debug)]
 pub(super) struct Activity {
     latest: u64,
@@ -18,7 +18,7 @@ impl Activity {
         Self { latest: 0, latest_at: now, others_at: now }
     }
 
-    /// A connection asks for something.
+    /// Records a request from a connection.
     pub(super) fn note(&mut self, key: u64, now: Instant) {
         if key != self.latest {
             self.others_at = self.latest_at;
@@ -27,7 +27,7 @@ impl Activity {
         self.latest_at = now;
     }
 
-    /// Whether no other connection has asked for anything of late.
+    /// Whether all other connections are idle.
     pub(super) fn is_alone(&self, key: u64, now: Instant) -> bool {
         let others_at = if key == self.latest { self.others_at } else { self.latest_at };
         now.saturating_duration_since(others_at) > IDLE_AFTER

@@ -1,4 +1,4 @@
-//! One connection, one call of its protocol, and what becomes of it afterwards.
+//! One client connection: protocol callbacks, flow control and eviction.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -14,12 +14,11 @@ use crate::api::protocol::{Protocol, ProtocolContext, Ticket};
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::Op;
 
-/// Unread bytes of one client beyond which it is cut off: nothing a protocol waits for is that
-/// long.
+/// A client is disconnected when an incomplete command reaches this many bytes.
 const INPUT_BYTES_MAX: usize = 8 << 20;
-/// Who holds no more than this of a command that has come in part is never cut off for it.
+/// An incomplete command of up to this many bytes never causes an eviction.
 const INPUT_BYTES_FREE: usize = 64 << 10;
-/// How long the connection of who was dismissed stays open.
+/// How long a connection stays open after a protocol error.
 const LINGER: Duration = Duration::from_millis(100);
 
 /// The connection of one client.
@@ -29,43 +28,43 @@ pub(super) struct Connection {
     peer: SocketAddr,
     protocol: Box<dyn Protocol>,
     outstanding: usize,
-    /// Bytes of these requests.
+    /// Bytes of the requests in flight.
     bytes: usize,
-    /// It wrote something since nothing was under way.
+    /// A write was submitted since the connection last had no request in flight.
     wrote: bool,
-    /// Bytes of input that the protocol left unread: it waits for the rest of them, or for room.
+    /// Input bytes that the protocol has not consumed: it needs more input or more capacity.
     unread: usize,
-    /// The most of them that its buffer has held.
+    /// The peak of `unread` for the current buffer.
     unread_peak: usize,
-    /// Bytes of output that it has not taken, as far as was looked.
+    /// Unsent reply bytes, as last measured.
     output_bytes: usize,
-    /// Bytes of answers that the protocol keeps until the output is sent.
+    /// Reply bytes that the protocol buffers until the output is sent.
     kept: usize,
-    /// In the queue for room on the shard.
+    /// Queued in `Shared::waiting`.
     pub(super) waiting: bool,
-    /// In the queue of those that are fed again.
+    /// Queued in `Shared::resume`.
     pub(super) resuming: bool,
-    /// Nothing is taken from it until its time has come.
+    /// Input is paused until a deadline in `Shared::paused`.
     paused: bool,
-    /// The protocol stopped early, or may not be fed, until outcomes, sends or time make room.
+    /// Input is blocked until an outcome, a send or a deadline frees capacity.
     held: bool,
-    /// The protocol said that it takes no more when it was last fed.
+    /// The protocol called `hold` when it was last fed.
     asked_hold: bool,
-    /// It is received from even if it is held, to see how far ahead it is.
+    /// The socket is read even while held, to measure the client's backlog.
     reads_ahead: bool,
     closing: bool,
     slow_sender: SlowSenderGuard,
     demand: Demand,
 }
 
-/// How a call of a protocol ended.
+/// The result of a protocol callback.
 #[derive(Clone, Copy)]
 struct Call {
-    /// It was given bytes, not an outcome.
+    /// The callback received input rather than outcomes.
     feeding: bool,
-    /// It may submit no more.
+    /// The connection may submit no more requests.
     full: bool,
-    /// It may not because of others.
+    /// The shard's shared capacity is exhausted.
     shard_full: bool,
     closing: bool,
 }
@@ -105,7 +104,7 @@ impl Connection {
         self.kept > 0
     }
 
-    /// Gives back what it had of the shard's budgets.
+    /// Returns the connection's share of the shard's budgets.
     pub(super) fn release(self, shared: &mut Shared) {
         shared.outstanding -= self.outstanding;
         shared.bytes -= self.bytes;
@@ -120,7 +119,7 @@ impl Connection {
     }
 
     pub(super) fn received(&mut self, shared: &mut Shared, io: &mut ClientIo<'_>) {
-        // What was left unread before is there again.
+        // The buffer still includes the bytes left unconsumed earlier.
         let there = io.sockets.input(self.socket).map_or(0, |input| input.len());
         let bytes = there.saturating_sub(self.unread);
         shared.metrics.client_bytes_in.add(bytes as u64);
@@ -143,7 +142,7 @@ impl Connection {
         }
     }
 
-    /// It was put off, and its time has come.
+    /// Resumes the connection, or closes it, when its pause ends.
     pub(super) fn unpause(&mut self, shared: &mut Shared, sockets: &mut Sockets) {
         self.paused = false;
         if self.closing {
@@ -155,12 +154,13 @@ impl Connection {
         }
     }
 
-    /// Hands the protocol what has come in.
+    /// Passes buffered input to the protocol.
     pub(super) fn feed(&mut self, shared: &mut Shared, io: &mut ClientIo<'_>) {
         let is_coming = self.reads_ahead && !self.closing && io.sockets.has_more(self.socket);
         let can_wait = !self.has_buffered_replies() && !shared.serving;
         if is_coming && can_wait && shared.may_read_ahead(self.unread) {
-            // That first: who is served as fast as it is read would never be seen to be ahead.
+            // Read ahead first: a client that is served as fast as it is read never shows a
+            // backlog.
             self.held = true;
             io.sockets.pause(self.socket, false);
             return io.sockets.hold(self.socket, true);
@@ -168,7 +168,7 @@ impl Connection {
         self.call(&mut Vec::new(), shared, io);
     }
 
-    /// Hands outcomes to the protocol or, without any, what has come in.
+    /// Passes `outcomes` to the protocol, or buffered input if there are none.
     pub(super) fn call(
         &mut self,
         outcomes: &mut Vec<Done>,
@@ -234,13 +234,13 @@ impl Connection {
         let call = Call { feeding, full, shard_full, closing };
         self.settle(call, input, shared, io.sockets);
         if self.asked_hold && bytes_in > 0 && self.outstanding == 0 {
-            // It has done enough for one turn, and no outcome is to come.
+            // The protocol yielded for this turn, and no outcome will wake it.
             self.feed_soon(shared);
         }
     }
 
-    /// Puts it off if it floods the node while others ask, or notes that it is one of those.
-    /// Whether to read on.
+    /// Records an interactive request, or throttles a bulk client while interactive clients are
+    /// active. Returns whether to read ahead.
     fn throttle(
         &mut self,
         weight: u64,
@@ -264,7 +264,7 @@ impl Connection {
         shared.may_read_ahead(backlog.bytes)
     }
 
-    /// Sends off what the protocol has submitted.
+    /// Forwards the requests that the protocol submitted.
     fn submit_requests(&mut self, shared: &mut Shared, io: &mut ClientIo<'_>) {
         if shared.submitted.is_empty() {
             return;
@@ -274,7 +274,7 @@ impl Connection {
         self.outstanding += shared.submitted.len();
         shared.outstanding += shared.submitted.len();
         for (group, op, ticket) in shared.submitted.drain(..) {
-            // A request is far from 4 GiB: an entry has at most 4 MiB.
+            // The size fits into 32 bits: an entry is at most 4 MiB.
             let bytes = op.bytes() as u32;
             self.bytes += bytes as usize;
             shared.bytes += bytes as usize;
@@ -285,7 +285,7 @@ impl Connection {
         }
     }
 
-    /// Decides whether it is read from after a call, waits, or ends.
+    /// Decides after a callback whether the connection continues, waits or closes.
     fn settle(
         &mut self,
         call: Call,
@@ -297,8 +297,8 @@ impl Connection {
         self.note_output(sockets.pending_output(self.socket), shared);
         let limits = &shared.limits;
         let behind = self.output_bytes > limits.connection_output_bytes;
-        // What a protocol leaves unread it waits for the rest of; more than the ring keeps never
-        // comes.
+        // Unconsumed input is then an incomplete command. One that exceeds the socket's input
+        // buffer can never complete.
         let partial = feeding && !full && !behind && !self.asked_hold;
         let too_long = partial && input.len() >= INPUT_BYTES_MAX;
         let unread = shared.unread - self.unread + input.len();
@@ -308,19 +308,15 @@ impl Connection {
             || behind && shared.output_bytes > limits.door_output_bytes;
         if (input_exceeded || output_exceeded) && !self.closing {
             shared.metrics.clients_cut_off.add(1);
-            let what = if output_exceeded {
-                "answers that it does not take"
-            } else {
-                "a part of a command"
-            };
-            tracing::warn!(peer = %self.peer, what, "a client takes too much memory");
+            let reason = if output_exceeded { "unsent replies" } else { "incomplete command" };
+            tracing::warn!(peer = %self.peer, reason, "client evicted: buffer limit exceeded");
         }
         let closing = closing || too_long || input_exceeded || output_exceeded;
         if closing {
             input.clear();
         }
         if self.unread_peak > INPUT_BYTES_FREE && input.len() < self.unread_peak / 4 {
-            // The budget counts what is unread: one byte must not keep the room of a million.
+            // The budget counts unconsumed bytes, so a small remainder must not pin a large buffer.
             (input, self.unread_peak) = (BytesMut::from(&input[..]), 0);
         }
         self.note_unread(input.len(), shared);
@@ -337,13 +333,13 @@ impl Connection {
             self.feed_soon(shared);
         }
         sockets.pause(self.socket, self.held && !self.reads_ahead);
-        // A client that has said all it wants and closed its half still gets all its answers.
+        // A client that half-closes its connection still receives all its replies.
         let owed =
             self.held || self.resuming || self.outstanding > 0 || self.has_buffered_replies();
         sockets.hold(self.socket, owed && !closing);
         self.closing = closing;
         if output_exceeded || closing && !self.paused {
-            // Who does not take its answers would not take the end of them either.
+            // Do not flush to a client that is not reading.
             sockets.close(self.socket, !output_exceeded);
         }
     }
@@ -354,7 +350,7 @@ impl Connection {
         self.unread_peak = self.unread_peak.max(unread);
     }
 
-    /// So many bytes of its output are not sent.
+    /// Updates the output accounting, given the socket's unsent bytes.
     fn note_output(&mut self, unsent: usize, shared: &mut Shared) {
         shared.output_bytes = shared.output_bytes - self.output_bytes + unsent + self.kept;
         self.output_bytes = unsent + self.kept;
@@ -366,7 +362,7 @@ impl Connection {
         }
     }
 
-    /// False if it is put off already.
+    /// Pauses input until the deadline. Returns false if it is already paused.
     fn pause_until(&mut self, until: Instant, shared: &mut Shared) -> bool {
         !std::mem::replace(&mut self.paused, true) && shared.paused.insert((until, self.key))
     }

@@ -1,7 +1,7 @@
-//! Client connections: bytes to the protocol, requests from it, outcomes back to it.
+//! Client connections, which pass input to a protocol and outcomes back to it.
 //!
-//! Here is who they are and whose turn it is; `call` is one turn of one of them, `shared` what they
-//! share. `slow_sender` and `throttled` find those that are put off for the sake of the others.
+//! This module tracks and schedules the connections. `connection` drives one of them, and `shared`
+//! holds their budgets. `slow_sender` and `throttle` detect clients that must be slowed down.
 
 mod activity;
 mod connection;
@@ -25,22 +25,22 @@ use crate::api::request::Outcome;
 use crate::api::view::NodeView;
 use crate::telemetry::metrics::ShardMetrics;
 
-/// A client that has taken nothing for so long is not waited for when the node ends.
+/// Shutdown does not wait for a client that has read nothing for this long.
 const STALLED_AFTER: Duration = Duration::from_millis(200);
-/// Connections that were put off and are listened to again in one turn.
+/// Maximum paused connections to resume per turn.
 const UNPAUSES_PER_TURN: usize = 16;
 
-/// The low bits of a connection's number are its shard's.
+/// The number of low bits in a connection ID that hold the shard index.
 const SHARD_BITS: u32 = 10;
 
-/// The shard of a connection, and its key there.
+/// Splits a connection ID into its shard and key.
 pub(crate) const fn split_connection_id(id: u64) -> (usize, u64) {
     ((id & ((1 << SHARD_BITS) - 1)) as usize, id >> SHARD_BITS)
 }
 
-/// The client connections of one shard, by a key that is never used again.
+/// The client connections of a shard. Keys are never reused.
 pub(crate) struct Connections {
-    /// What clients speak TLS with, if they do.
+    /// The TLS configuration for clients, if enabled.
     tls: Option<ClientTls>,
     next: u64,
     by_key: BTreeMap<u64, Connection>,
@@ -48,18 +48,18 @@ pub(crate) struct Connections {
     shared: Shared,
 }
 
-/// The outcome of a request: its ticket, its size in bytes, and what came of it.
+/// A completed request: its ticket, its size in bytes and its outcome.
 pub(crate) type Done = (Ticket, usize, Outcome);
 
-/// What a protocol call needs of the shard around it.
+/// The parts of the host that a protocol callback needs.
 pub(crate) struct ClientIo<'a> {
     pub(crate) sockets: &'a mut Sockets,
     pub(crate) view: &'a NodeView,
     /// When the turn began.
     pub(crate) now: Instant,
-    /// The wall clock in microseconds since 1970.
+    /// The Unix time in microseconds.
     pub(crate) unix_micros: u64,
-    /// Where the requests go that the protocol submits.
+    /// Collects the requests that the protocol submits.
     pub(crate) requests: &'a mut Vec<Request>,
 }
 
@@ -79,33 +79,33 @@ impl Connections {
         self.keys.get(&socket).copied()
     }
 
-    /// Requests under way of all connections.
+    /// Returns the requests in flight over all connections.
     pub(crate) fn outstanding(&self) -> usize {
         self.shared.outstanding
     }
 
-    /// Whether a protocol keeps answers whose client takes them.
+    /// Whether buffered replies are still being streamed to a client that reads them.
     pub(crate) fn is_sending_replies(&self, now: Instant) -> bool {
         let taking = now.saturating_duration_since(self.shared.sent_at) < STALLED_AFTER;
         taking && self.by_key.values().any(Connection::has_buffered_replies)
     }
 
-    /// How many there are.
+    /// Returns the number of connections.
     pub(crate) fn len(&self) -> usize {
         self.by_key.len()
     }
 
-    /// Whether clients speak TLS.
+    /// Whether clients use TLS.
     pub(crate) fn is_secure(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// What secures a new connection, if clients speak TLS.
+    /// Creates the TLS session of a new connection, if TLS is enabled.
     pub(crate) fn secure(&self) -> Result<Option<Secure>, TlsError> {
         self.tls.as_ref().map(ClientTls::accept).transpose()
     }
 
-    /// Takes in a connection.
+    /// Registers a connection.
     pub(crate) fn add(&mut self, socket: SocketId, peer: SocketAddr, make: &ProtocolFactory) {
         self.next += 1;
         let (key, shard) = (self.next, self.shared.shard);
@@ -114,7 +114,7 @@ impl Connections {
         self.keys.insert(socket, key);
     }
 
-    /// The connection is gone. Outcomes that still come for it are dropped.
+    /// Removes a closed connection. Its later outcomes are dropped.
     pub(crate) fn remove(&mut self, key: u64) {
         if let Some(connection) = self.by_key.remove(&key) {
             self.keys.remove(&connection.socket);
@@ -122,21 +122,21 @@ impl Connections {
         }
     }
 
-    /// Ends a connection at once; answers that it has not taken are lost.
+    /// Closes a connection immediately and discards its unsent replies.
     pub(crate) fn disconnect(&mut self, key: u64, sockets: &mut Sockets) {
         if let Some(connection) = self.by_key.get_mut(&key) {
             connection.disconnect(sockets);
         }
     }
 
-    /// Bytes came in.
+    /// Processes received bytes.
     pub(crate) fn received(&mut self, key: u64, io: &mut ClientIo<'_>) {
         if let Some(connection) = self.by_key.get_mut(&key) {
             connection.received(&mut self.shared, io);
         }
     }
 
-    /// Requests of a connection have their outcomes. Takes them out of the list.
+    /// Delivers the outcomes in `done` to a connection and clears the list.
     pub(crate) fn complete(&mut self, key: u64, done: &mut Vec<Done>, io: &mut ClientIo<'_>) {
         if let Some(connection) = self.by_key.get_mut(&key) {
             connection.call(done, &mut self.shared, io);
@@ -144,14 +144,14 @@ impl Connections {
         done.clear();
     }
 
-    /// Output was sent, and so much is left: a connection that waits for room may go on.
+    /// Handles a completed send with `left` bytes remaining, which may unblock the connection.
     pub(crate) fn sent(&mut self, key: u64, left: usize, now: Instant) {
         if let Some(connection) = self.by_key.get_mut(&key) {
             connection.sent(left, now, &mut self.shared);
         }
     }
 
-    /// Feeds the connections that have room again, or whose time has come.
+    /// Feeds the connections that have capacity again or whose pause has ended.
     pub(crate) fn resume(&mut self, io: &mut ClientIo<'_>) {
         let shared = &mut self.shared;
         for _ in 0..UNPAUSES_PER_TURN {
@@ -167,8 +167,7 @@ impl Connections {
                 connection.feed(shared, io);
             }
         }
-        // Everybody who waited gets a turn before anybody gets two: who is not done by then goes to
-        // the end of the queue.
+        // Round-robin: a connection that still has input afterwards rejoins the end of the queue.
         for _ in 0..shared.waiting.len() {
             if !shared.has_room() {
                 return;
@@ -183,13 +182,13 @@ impl Connections {
         }
     }
 
-    /// Whether a connection waits to be fed again and may be.
+    /// Whether a connection is ready to be fed again.
     pub(crate) fn has_resumable(&self) -> bool {
         let shared = &self.shared;
         !shared.resume.is_empty() || !shared.waiting.is_empty() && shared.has_room()
     }
 
-    /// When a connection that was put off is to be listened to again.
+    /// Returns the time at which the next pause ends.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.shared.paused.first().map(|(until, _)| *until)
     }

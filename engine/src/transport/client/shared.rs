@@ -1,4 +1,4 @@
-//! What the client connections of a shard have in common: its budgets, and the queues they wait in.
+//! The budgets and wait queues shared by the client connections of a shard.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -15,34 +15,34 @@ use crate::api::request::Op;
 use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::metrics::ShardMetrics;
 
-/// What all connections use together. In the queues they stand by their keys.
+/// State shared by all connections. The queues hold connection keys.
 pub(super) struct Shared {
     pub(super) shard: usize,
     pub(super) limits: Limits,
     pub(super) metrics: Arc<ShardMetrics>,
-    /// Requests under way of all connections that are still there.
+    /// Requests in flight over all open connections.
     pub(super) outstanding: usize,
-    /// Bytes of these requests.
+    /// Bytes of the requests in flight.
     pub(super) bytes: usize,
-    /// Bytes of input that connections left unread.
+    /// Unconsumed input bytes.
     pub(super) unread: usize,
-    /// Bytes of output that connections have not taken.
+    /// Unsent reply bytes.
     pub(super) output_bytes: usize,
-    /// When a client last took output that was in the way of more.
+    /// The time of the last send to a client with buffered replies.
     pub(super) sent_at: Instant,
-    /// Who has asked for something of late.
+    /// Recent client activity.
     pub(super) activity: Activity,
     pub(super) throttle: RateLimiter,
     log_limiter: LogLimiter<IpAddr>,
-    /// Who waits for room on the shard, the longest waiting first.
+    /// Connections waiting for shard capacity, oldest first.
     pub(super) waiting: VecDeque<u64>,
-    /// The connection being fed is one of them.
+    /// The connection being fed was taken from `waiting`.
     pub(super) serving: bool,
-    /// Who was held and may go on.
+    /// Held connections that may continue.
     pub(super) resume: VecDeque<u64>,
-    /// Who is not listened to, and until when.
+    /// Paused connections, by deadline.
     pub(super) paused: BTreeSet<(Instant, u64)>,
-    /// What the protocol that is being called has submitted.
+    /// The requests submitted by the current callback.
     pub(super) submitted: Vec<(GroupId, Op, Ticket)>,
 }
 
@@ -68,14 +68,14 @@ impl Shared {
         }
     }
 
-    /// Whether the shard takes more from clients.
+    /// Whether the shard has capacity for more client requests.
     pub(super) fn has_room(&self) -> bool {
         self.outstanding < self.limits.door_requests && self.bytes < self.limits.door_bytes
     }
 
-    /// How many more requests and bytes the shard takes from a connection that has so many under
-    /// way. Behind those who wait it gets none, but one if it has none: who asks one thing at a
-    /// time is not held up by those who ask for thousands.
+    /// Returns the requests and bytes that a connection may submit. It gets no capacity while
+    /// others are waiting, except for one request if it has none in flight, so that deep pipelines
+    /// do not delay a client that sends one request at a time.
     pub(super) fn room(&self, in_flight: usize) -> (usize, usize) {
         let limits = &self.limits;
         let behind = !self.serving && !self.waiting.is_empty();
@@ -89,22 +89,22 @@ impl Shared {
         (requests.max(least), bytes.max(least))
     }
 
-    /// Whether a connection with so many unread bytes may get more before it needs them.
+    /// Whether to read ahead on a connection with `unread` unconsumed bytes.
     pub(super) fn may_read_ahead(&self, unread: usize) -> bool {
         unread < AHEAD_BYTES_MAX && self.unread < self.limits.door_input_bytes / 4
     }
 
-    /// A client that floods was put off.
+    /// Counts and logs the throttling of a client.
     pub(super) fn note_throttled(&mut self, peer: SocketAddr, now: Instant) {
-        const MESSAGE: &str = "a client is far ahead of its answers and is slowed down for the sake \
-                            of others; limits.flood_bytes_per_second says how much";
+        const MESSAGE: &str = "throttling a client with a large command backlog to protect \
+                               other clients; see limits.throttle_bytes_per_second";
         self.metrics.flood_pauses.add(1);
         if self.log_limiter.allow(peer.ip(), MESSAGE, now) {
             tracing::warn!(%peer, "{MESSAGE}");
         }
     }
 
-    /// A connection that was put off and whose time has come.
+    /// Takes a connection whose pause has ended.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<u64> {
         self.paused.first().filter(|(until, _)| *until <= now)?;
         self.paused.pop_first().map(|(_, key)| key)

@@ -1,23 +1,23 @@
-//! Who says a command a few bytes at a time is listened to now and then: to take in a byte costs as
-//! much as a whole command, and others wait while thousands do that.
+//! Pauses clients that send a command a few bytes at a time. Receiving one byte costs as much as
+//! receiving a command, so thousands of such clients would delay the others.
 
 use std::time::Duration;
 
-/// Fewer bytes than this that do not complete a command are a crumb.
+/// A smaller read that leaves a command incomplete is a fragment.
 const FRAGMENT_BYTES: usize = 64;
-/// After so many in a row a connection is put off. Who writes a command in several parts has fewer.
+/// Consecutive fragments that cause a pause. A client that merely splits its writes sends fewer.
 const FRAGMENTS_MAX: u8 = 8;
-/// For how long: what comes meanwhile is taken in together.
+/// The length of the pause. Bytes that arrive meanwhile are read together.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
-/// The crumbs of a connection since it last said more.
+/// Counts the consecutive fragments of a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SlowSenderGuard {
     count: u8,
 }
 
 impl SlowSenderGuard {
-    /// So many bytes came, and left a command in part or not. Whether that was one crumb too many.
+    /// Records a read; `partial` means that it left a command incomplete. Returns whether to pause.
     pub(super) fn add(&mut self, bytes: usize, partial: bool) -> bool {
         let is_fragment = partial && bytes < FRAGMENT_BYTES;
         self.count = if is_fragment { (self.count + 1).min(FRAGMENTS_MAX) } else { 0 };

@@ -1,38 +1,38 @@
-//! Connections that are far ahead of their answers are paced while others ask for little.
+//! Throttles clients with a large command backlog while interactive clients are active.
 //!
-//! However little they have under way at a time, they would keep processors, lanes and disks busy,
-//! and every request of another client would wait at each of them. How far one is ahead shows only
-//! by reading on: that is done for who has had more to say for long.
+//! Even with few requests in flight, such clients keep the CPU, network and disk busy, and other
+//! requests queue at each. A backlog is only visible by reading ahead, which is done for clients
+//! that send continuously.
 
 use std::time::{Duration, Instant};
 
 use crate::api::request::Op;
 use crate::api::view::NodeView;
 
-/// What a write weighs beside its bytes: every replica logs and applies it.
+/// The weight of a write in addition to its bytes: every replica logs and applies it.
 const WRITE_WEIGHT: u64 = 384;
-/// What any other request does.
+/// The weight of any other request in addition to its bytes.
 const READ_WEIGHT: u64 = 64;
-/// So many bytes of answers weigh as one that is said: they pass no lane and no disk.
+/// Reply bytes per unit of weight. Replies are neither replicated nor persisted.
 const REPLY_BYTES_PER_WEIGHT: u64 = 8;
-/// Who does no more than this in one go is modest; who does more may be far ahead.
+/// The maximum weight of a burst from an interactive client.
 const INTERACTIVE_WEIGHT_MAX: u64 = 64 << 10;
-/// So many bytes of commands that wait for their turn are a flood, until half of them is all.
+/// The backlog, in bytes, at which throttling starts. It stops at half this size.
 pub(super) const AHEAD_BYTES_MAX: usize = 1 << 20;
-/// Fewer are one if there is no room to read on, but not as few as these.
+/// The backlog above which throttling starts when the read-ahead budget is exhausted.
 pub(super) const AHEAD_BYTES_MIN: usize = 128 << 10;
-/// The most weight that a connection earns while it keeps up. One that carries all the work of a
-/// program is far ahead after a stall, and has to catch up at full speed.
+/// The maximum credit that a connection earns while it has no backlog. It lets a connection that
+/// carries a whole application's load catch up at full speed after a stall.
 const CREDIT_MAX: u64 = 1 << 30;
-/// For so long a shard saves what floods do not use: for such a connection that is new.
+/// How long unused rate accumulates, as a burst allowance for new connections without credit.
 const BURST_MAX: Duration = Duration::from_secs(4);
-/// The longest pause: nobody is taken for idle because of one.
+/// The longest pause, short enough not to trigger an idle timeout.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// For so long after a modest request room is made for the next, in microseconds. Who looks in once
-/// a second costs a flood next to nothing.
+/// How long throttling lasts after an interactive request, in microseconds. A client that polls
+/// once per second barely slows a bulk client.
 const EXPECTED_MICROS: u64 = 20_000;
 
-/// What it weighs to take in so many bytes, to serve these requests, and to tell so many bytes.
+/// Returns the weight of the given input bytes, requests and reply bytes.
 pub(super) fn weight<'o>(
     bytes_in: usize,
     ops: impl Iterator<Item = &'o Op>,
@@ -42,45 +42,46 @@ pub(super) fn weight<'o>(
     bytes_in as u64 + each.sum::<u64>() + bytes_out as u64 / REPLY_BYTES_PER_WEIGHT
 }
 
-/// Whether a modest client has just asked on any shard: requests go from each to all.
+/// Whether any shard had a recent interactive request. Requests cross shards, so all count.
 pub(super) fn has_interactive_clients(view: &NodeView, unix_micros: u64) -> bool {
     let mut asked = view.shards().iter().map(|shard| shard.modest_micros.read());
     asked.any(|at| at.abs_diff(unix_micros) < EXPECTED_MICROS)
 }
 
-/// What a connection has said and the protocol has not taken.
+/// The input of a connection that the protocol has not consumed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Backlog {
-    /// What was received of it.
+    /// Bytes already received.
     pub(super) bytes: usize,
-    /// The kernel has more.
+    /// The socket has more data.
     pub(super) has_more: bool,
-    /// As much was read ahead as may be, and it waits for its turn, not for the rest of a command.
+    /// The read-ahead limit is reached, and the input waits for capacity rather than for the rest
+    /// of a command.
     pub(super) is_long: bool,
 }
 
-/// How a connection behaves at the moment.
+/// The current traffic class of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Traffic {
-    /// It has asked for little and has nothing more to say.
+    /// A small burst with no backlog.
     Interactive,
-    /// Neither that nor the next.
+    /// Neither interactive nor bulk.
     Moderate,
-    /// It has had more to say for long. So much of what it just did was a flood.
+    /// A sustained backlog. `owed` is the weight to charge to the rate limiter.
     Bulk { owed: u64 },
 }
 
-/// How much one connection asks for.
+/// Classifies the traffic of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Demand {
-    /// The weight of what it has done since it last had nothing more to say.
+    /// The weight since the backlog was last empty.
     weight: u64,
     credit: u64,
     throttled: bool,
 }
 
 impl Demand {
-    /// It has done something of this weight, and has left this.
+    /// Records work of this weight and the remaining backlog, and returns the traffic class.
     pub(super) fn add(&mut self, weight: u64, backlog: Backlog) -> Traffic {
         self.weight += weight;
         let is_little = self.weight <= INTERACTIVE_WEIGHT_MAX;
@@ -106,10 +107,10 @@ impl Demand {
     }
 }
 
-/// The rate that all floods of a shard share.
+/// The rate limit shared by the throttled clients of a shard.
 #[derive(Debug)]
 pub(super) struct RateLimiter {
-    /// Up to when it is used.
+    /// The time up to which the rate is consumed.
     used_until: Instant,
 }
 
@@ -118,8 +119,7 @@ impl RateLimiter {
         Self { used_until: now }
     }
 
-    /// Counts a part of a flood against a weight per second. Until when the next part has to wait,
-    /// if it has to.
+    /// Charges `weight` against `rate` per second. Returns the end of the required pause, if any.
     pub(super) fn charge(&mut self, weight: u64, rate: u64, now: Instant) -> Option<Instant> {
         let price = Duration::from_nanos(weight.saturating_mul(1_000_000_000).checked_div(rate)?);
         let forfeit = now.saturating_duration_since(self.used_until).saturating_sub(BURST_MAX);

@@ -1,4 +1,4 @@
-//! One lane: how far its connection has come, and what waits to leave on it.
+//! One peer connection: its state and send queues.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,19 +11,19 @@ use super::recent_appends::RecentAppends;
 use crate::api::view::NodeSpec;
 use crate::telemetry::metrics::{PeerMetrics, ShardMetrics};
 
-/// How long a peer may leave what it was sent without any word before its lane is made anew: the
-/// way there or back is lost, whatever TCP still hopes.
+/// A connection is closed if a request gets no response for this long. The path is assumed broken
+/// even if TCP is still retransmitting.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// How far a lane has come.
+/// The state of a peer connection.
 pub(super) enum State {
-    /// Not connected; the dialling side tries again at this time.
+    /// Not connected. The dialing side retries at `again`.
     Down { again: Option<Instant> },
-    /// The connection is being made.
+    /// The TCP connection is being opened.
     Dialing { socket: SocketId, until: Instant },
-    /// Our hello is out, theirs is awaited.
+    /// The local hello was sent, and the peer's is pending.
     Handshaking { socket: SocketId, session: Session, until: Instant },
-    /// Frames flow.
+    /// Established.
     Up { socket: SocketId },
 }
 
@@ -35,26 +35,27 @@ pub(super) struct PeerConnection {
     pub(super) backoff: Backoff,
     pub(super) outbox: Outbox,
     pub(super) inbox: Inbox,
-    /// The newest of each, if it has not left: they leave before the messages.
+    /// The latest unsent coalesced heartbeat and reply. They are sent before Raft messages.
     pub(super) beat: Option<Beat>,
     pub(super) beat_reply: Option<BeatReply>,
-    /// Pieces of snapshots and answers to them: they leave behind the messages.
+    /// Encoded snapshot chunks, their acknowledgements and control messages. They are sent after
+    /// Raft messages.
     pub(super) bulk: Vec<u8>,
-    /// Who was sent entries lately.
+    /// The groups that recently sent entries.
     pub(super) recent_appends: RecentAppends,
     pub(super) metrics: Arc<PeerMetrics>,
-    /// What the peer takes beside messages: its features.
+    /// The feature flags from the peer's hello.
     pub(super) features: u32,
-    /// The newest version of commands that it understands.
+    /// The highest command version that the peer supports.
     pub(super) command_version: u8,
-    /// Something in the outbox wants an answer.
+    /// A queued message expects a reply.
     pub(super) asking: bool,
-    /// When the first question left after which nothing was received.
+    /// When the first request since the last received data was sent.
     pub(super) unheard_since: Option<Instant>,
 }
 
 impl PeerConnection {
-    /// Whether it leads to one of these nodes, and where that is.
+    /// Whether `nodes` contains this peer at the same address.
     pub(super) fn is_wanted(&self, nodes: &[NodeSpec]) -> bool {
         nodes.iter().any(|node| (node.id, node.peer_addr) == (self.peer, self.addr))
     }
@@ -100,10 +101,10 @@ impl PeerConnection {
         reply.iter().chain(&beat).for_each(|m| net::seal_node_message(m, output));
     }
 
-    /// Puts a message into the outbox. False if it was dropped.
+    /// Queues a message. Returns false if it was dropped.
     pub(super) fn push(&mut self, group: GroupId, message: &Message) -> bool {
         if matches!(message, Message::AppendEntries(m) if !m.entries.is_empty()) {
-            // Also on a lane that is down: when it is up again they are known to be missing.
+            // Record it even while disconnected, so that the loss is reported on reconnect.
             self.recent_appends.note(group);
         }
         if !matches!(self.state, State::Up { .. }) {
@@ -118,7 +119,7 @@ impl PeerConnection {
     }
 
     pub(super) fn up(&mut self, socket: SocketId, hello: &Hello) {
-        tracing::info!(peer = %self.peer, "lane is up");
+        tracing::info!(peer = %self.peer, "peer connected");
         self.state = State::Up { socket };
         self.metrics.ups.add(1);
         self.metrics.up.set(1);
@@ -133,7 +134,7 @@ impl PeerConnection {
 
     pub(super) fn down(&mut self, own: NodeId, now: Instant) {
         if matches!(self.state, State::Up { .. }) {
-            tracing::info!(peer = %self.peer, "lane is down");
+            tracing::info!(peer = %self.peer, "peer disconnected");
         }
         self.metrics.up.set(0);
         self.outbox.clear();

@@ -1,7 +1,7 @@
-//! Connections to the peer port that have not yet said who they are.
+//! Inbound connections on the peer port that have not completed the handshake.
 //!
-//! They may send one hello within five seconds and nothing else. Then they are a lane of this
-//! shard, or are handed to the shard that the hello names, or are refused.
+//! Each must send one hello, and nothing else, within five seconds. It then becomes a peer
+//! connection of this shard, moves to the shard that the hello names, or is rejected.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,40 +11,40 @@ use net::{HANDSHAKE_TIMEOUT, Hello, Peers, Refusal, SocketId, Sockets, Tls};
 
 use crate::telemetry::log_limiter::LogLimiter;
 
-/// How many may be unknown at a time; more are closed at once.
+/// Maximum pending handshakes. Above it, the oldest are closed.
 const PENDING_MAX: usize = 256;
 
 struct PendingHandshake {
     peer: SocketAddr,
     until: Instant,
-    /// Set when the connection is on its way to another shard.
+    /// Set while the connection is moving to another shard.
     leaving: Option<(usize, Hello)>,
 }
 
-/// The connections that have not yet said who they are.
+/// The pending inbound handshakes.
 pub(crate) struct Handshakes {
     by_socket: BTreeMap<SocketId, PendingHandshake>,
     tls: Option<Tls>,
     log_limiter: LogLimiter<IpAddr>,
 }
 
-/// What became of a stranger's bytes.
+/// The result of processing handshake input.
 pub(crate) enum HandshakeEvent {
-    /// Nothing yet, or it is on its way to another shard.
+    /// The hello is incomplete, or the connection is moving to another shard.
     None,
-    /// It was refused and its connection is being closed.
+    /// The connection was rejected and is being closed.
     Refused,
-    /// It is a lane of this shard.
+    /// The connection belongs to this shard.
     Ours(Hello),
 }
 
 impl Handshakes {
-    /// Nobody yet.
+    /// Creates an empty set.
     pub(crate) fn new(tls: Option<Tls>) -> Self {
         Self { by_socket: BTreeMap::new(), tls, log_limiter: LogLimiter::new() }
     }
 
-    /// A connection was accepted.
+    /// Starts the handshake of an accepted connection.
     pub(crate) fn add(
         &mut self,
         id: SocketId,
@@ -56,7 +56,7 @@ impl Handshakes {
             Ok(Some(secure)) => sockets.secure(id, Box::new(secure)),
             Ok(None) => {}
             Err(error) => {
-                tracing::error!(from = %peer, %error, "a connection cannot be accepted");
+                tracing::error!(from = %peer, %error, "failed to start TLS for an inbound peer");
                 sockets.close(id, false);
             }
         }
@@ -64,19 +64,19 @@ impl Handshakes {
             .insert(id, PendingHandshake { peer, until: now + HANDSHAKE_TIMEOUT, leaving: None });
     }
 
-    /// Says what was wrong with a stranger, once of those from the same place.
+    /// Logs a rejected handshake, rate-limited per IP address and reason.
     pub(crate) fn log_refusal(
         &mut self,
         from: SocketAddr,
-        what: &dyn std::fmt::Display,
+        reason: &dyn std::fmt::Display,
         now: Instant,
     ) {
-        if self.log_limiter.allow(from.ip(), &what.to_string(), now) {
-            tracing::warn!(%from, "a stranger is refused: {what}");
+        if self.log_limiter.allow(from.ip(), &reason.to_string(), now) {
+            tracing::warn!(%from, "peer handshake rejected: {reason}");
         }
     }
 
-    /// Bytes came in.
+    /// Processes received bytes.
     pub(crate) fn received(
         &mut self,
         id: SocketId,
@@ -122,17 +122,17 @@ impl Handshakes {
         }
     }
 
-    /// A connection left the ring; to which shard it goes, with its hello.
+    /// Returns the target shard and hello of a connection that was released from the ring.
     pub(crate) fn released(&mut self, id: SocketId) -> Option<(usize, Hello)> {
         self.by_socket.remove(&id)?.leaving
     }
 
-    /// A connection ended before it had said who it is: where it came from.
+    /// Removes a connection that closed during its handshake, and returns its address.
     pub(crate) fn closed(&mut self, id: SocketId) -> Option<SocketAddr> {
         self.by_socket.remove(&id).map(|pending| pending.peer)
     }
 
-    /// Closes those that took too long, and the oldest where there are too many.
+    /// Closes handshakes that have timed out, and the oldest ones above [`PENDING_MAX`].
     pub(crate) fn advance_to(&mut self, now: Instant, sockets: &mut Sockets) {
         while self.by_socket.len() > PENDING_MAX || self.next_deadline().is_some_and(|at| at <= now)
         {
@@ -143,7 +143,7 @@ impl Handshakes {
         }
     }
 
-    /// When the next one has taken too long.
+    /// Returns the next handshake timeout.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.by_socket.values().map(|s| s.until).min()
     }

@@ -1,7 +1,7 @@
-//! The lanes of a shard: one connection to the same shard of every other node.
+//! The peer connections of a shard: one to the same shard of every other node.
 //!
-//! The node with the lower id dials. Messages of a turn leave as one frame per lane. A lane that is
-//! down drops messages (Raft repeats what matters) and comes back with a growing pause.
+//! The node with the lower ID dials. The messages of a turn are sent as one frame per peer. While a
+//! connection is down, its messages are dropped (Raft retransmits) and it is redialed with backoff.
 
 mod connection;
 pub(crate) mod handshake;
@@ -22,36 +22,35 @@ use crate::api::view::NodeSpec;
 use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::metrics::ShardMetrics;
 
-/// How long a peer may take to accept a connection.
+/// The connect timeout.
 const DIAL_WAIT: Duration = Duration::from_secs(1);
-/// Pieces of snapshots, answers and notes that wait for a lane, in bytes; there is one piece at a
-/// time.
+/// Maximum queued bytes of bulk frames per peer. Only one snapshot chunk is in flight at a time.
 const BULK_BYTES_MAX: usize = 1 << 20;
 
-/// The lanes of one shard.
+/// The peer connections of one shard.
 pub(crate) struct PeerConnections {
     own: Hello,
-    /// The nodes that may talk to us, with the newest run of each that was seen.
+    /// The nodes allowed to connect, with the latest incarnation seen of each.
     peers: Peers,
     connections: Vec<PeerConnection>,
     hello: Vec<u8>,
     outbox: OutboxLimits,
-    /// Bytes for one peer that the kernel has not taken: beyond it messages wait in the outbox,
-    /// then drop.
+    /// Maximum bytes per peer that the kernel has not accepted. Above it, messages wait in the
+    /// outbox, and are dropped once that is full.
     unsent_bytes_max: usize,
     tls: Option<Tls>,
     log_limiter: LogLimiter<NodeId>,
-    /// Lanes that were up and were given up here; see [`PeerConnections::take_lost`].
+    /// Peers whose established connections timed out; see [`PeerConnections::take_lost`].
     lost: Vec<NodeId>,
 }
 
-/// What became of bytes from a lane.
+/// The result of processing input from a peer.
 pub(crate) enum PeerEvent {
-    /// Nothing that concerns anybody else.
+    /// No action is needed.
     None,
-    /// The lane is up now.
+    /// The handshake has completed.
     Up(NodeId),
-    /// Messages, from this node.
+    /// Messages from this peer are ready.
     Messages(NodeId),
 }
 
@@ -69,7 +68,7 @@ impl PeerConnections {
         let others = nodes.iter().filter(|n| n.id != own.node);
         let connections = others.map(|node| PeerConnection::new(&own, node, outbox, metrics, now));
         let connections: Vec<PeerConnection> = connections.collect();
-        let peers = Peers::new(connections.iter().map(|l| l.peer));
+        let peers = Peers::new(connections.iter().map(|c| c.peer));
         let unsent_bytes_max = limits.peer_unsent_bytes;
         Self {
             own,
@@ -84,13 +83,13 @@ impl PeerConnections {
         }
     }
 
-    /// Whose lanes are up and will be given up by [`PeerConnections::set_nodes`].
+    /// Returns the connected peers that [`PeerConnections::set_nodes`] would disconnect.
     pub(crate) fn unwanted(&self, nodes: &[NodeSpec]) -> Vec<NodeId> {
-        let up = self.connections.iter().filter(|l| matches!(l.state, State::Up { .. }));
-        up.filter(|l| !l.is_wanted(nodes)).map(|l| l.peer).collect()
+        let up = self.connections.iter().filter(|c| matches!(c.state, State::Up { .. }));
+        up.filter(|c| !c.is_wanted(nodes)).map(|c| c.peer).collect()
     }
 
-    /// Talks to these nodes from now on and to no others.
+    /// Adds and removes connections to match `nodes`.
     pub(crate) fn set_nodes(
         &mut self,
         nodes: &[NodeSpec],
@@ -102,7 +101,10 @@ impl PeerConnections {
         self.connections.retain(|connection| {
             let kept = connection.is_wanted(nodes);
             if !kept {
-                tracing::info!(peer = %connection.peer, addr = %connection.addr, "the lane is given up");
+                tracing::info!(
+                    peer = %connection.peer, addr = %connection.addr,
+                    "peer connection removed"
+                );
                 connection.socket().into_iter().for_each(|socket| sockets.close(socket, false));
                 self.peers.expel(connection.peer);
             }
@@ -116,19 +118,19 @@ impl PeerConnections {
         }
     }
 
-    /// Who we say we are.
+    /// Returns this shard's hello.
     pub(crate) fn own(&self) -> &Hello {
         &self.own
     }
 
-    /// The nodes that may talk to us.
+    /// Returns the nodes allowed to connect.
     pub(crate) fn peers(&self) -> &Peers {
         &self.peers
     }
 
-    /// Whether the lane to a node is up.
+    /// Whether the connection to `node` is established.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
-        self.connections.iter().any(|l| l.peer == node && matches!(l.state, State::Up { .. }))
+        self.connections.iter().any(|c| c.peer == node && matches!(c.state, State::Up { .. }))
     }
 
     /// Whether there is any other node.
@@ -136,20 +138,20 @@ impl PeerConnections {
         !self.connections.is_empty()
     }
 
-    /// The nodes whose lanes are up.
+    /// Returns the connected peers.
     pub(crate) fn up(&self) -> Vec<NodeId> {
-        let up = self.connections.iter().filter(|l| matches!(l.state, State::Up { .. }));
-        up.map(|l| l.peer).collect()
+        let up = self.connections.iter().filter(|c| matches!(c.state, State::Up { .. }));
+        up.map(|c| c.peer).collect()
     }
 
     fn established(&mut self, to: NodeId) -> Option<&mut PeerConnection> {
-        let up = |l: &&mut PeerConnection| l.peer == to && matches!(l.state, State::Up { .. });
+        let up = |c: &&mut PeerConnection| c.peer == to && matches!(c.state, State::Up { .. });
         self.connections.iter_mut().find(up)
     }
 
-    /// Puts a message on its lane. False if it was dropped.
+    /// Queues a Raft message. Returns false if it was dropped.
     pub(crate) fn push(&mut self, to: NodeId, group: GroupId, message: &Message) -> bool {
-        let Some(connection) = self.connections.iter_mut().find(|l| l.peer == to) else {
+        let Some(connection) = self.connections.iter_mut().find(|c| c.peer == to) else {
             return false;
         };
         let pushed = connection.push(group, message);
@@ -160,19 +162,19 @@ impl PeerConnections {
     /// The groups whose entries may have been lost with the last connection to a node, in ascending
     /// order, each once.
     pub(crate) fn take_recent_appends(&mut self, to: NodeId) -> Vec<GroupId> {
-        let connection = self.connections.iter_mut().find(|l| l.peer == to);
-        connection.map(|l| l.recent_appends.take()).unwrap_or_default()
+        let connection = self.connections.iter_mut().find(|c| c.peer == to);
+        connection.map(|c| c.recent_appends.take()).unwrap_or_default()
     }
 
-    /// A lane that was up and that this side gave up since the last call.
+    /// Takes a peer whose established connection has timed out.
     pub(crate) fn take_lost(&mut self) -> Option<NodeId> {
         self.lost.pop()
     }
 
-    /// Puts what is said for all groups on its lane, in the place of what was said before and has
-    /// not left. False if it was dropped.
+    /// Queues a coalesced heartbeat or reply, replacing an unsent one. Returns false if it was
+    /// dropped.
     pub(crate) fn push_to_node(&mut self, to: NodeId, message: NodeMessage) -> bool {
-        let Some(connection) = self.established(to).filter(|l| l.features & FEATURE_BEATS != 0)
+        let Some(connection) = self.established(to).filter(|c| c.features & FEATURE_BEATS != 0)
         else {
             return false;
         };
@@ -186,38 +188,39 @@ impl PeerConnections {
         true
     }
 
-    /// Whether the node at the other end of a lane understands beats.
+    /// Whether a peer supports coalesced heartbeats.
     pub(crate) fn speaks_beats(&self, node: NodeId) -> bool {
-        self.connections.iter().any(|l| l.peer == node && l.features & FEATURE_BEATS != 0)
+        self.connections.iter().any(|c| c.peer == node && c.features & FEATURE_BEATS != 0)
     }
 
-    /// Which version of commands the node at the other end of a lane understands.
+    /// Returns the highest command version that a peer supports.
     pub(crate) fn command_version(&self, node: NodeId) -> u8 {
-        self.connections.iter().find(|l| l.peer == node).map_or(0, |l| l.command_version)
+        self.connections.iter().find(|c| c.peer == node).map_or(0, |c| c.command_version)
     }
 
-    /// What a node said for all groups, behind its messages.
+    /// Takes the next coalesced heartbeat or reply. Call it after draining the Raft messages.
     pub(crate) fn next_node_message(&mut self, from: NodeId) -> Option<NodeMessage> {
-        self.connections.iter_mut().find(|l| l.peer == from)?.inbox.take_node_message()
+        self.connections.iter_mut().find(|c| c.peer == from)?.inbox.take_node_message()
     }
 
-    /// Whether pieces of snapshots, answers and notes for a node have to wait.
+    /// Whether the queue of bulk frames for a peer is full.
     pub(crate) fn is_full(&mut self, to: NodeId) -> bool {
         self.established(to).is_some_and(|connection| connection.bulk.len() > BULK_BYTES_MAX)
     }
 
-    /// Puts a piece of a snapshot, or the answer to one, on its lane. False if it cannot go there.
+    /// Queues a bulk frame. Returns false if the peer is disconnected, lacks the feature or has a
+    /// full queue.
     pub(crate) fn push_bulk(&mut self, to: NodeId, bulk: &Bulk) -> bool {
         let needed = match bulk {
             Bulk::Note(_) => FEATURE_NOTES,
             Bulk::Piece(_) | Bulk::Answer(_) => FEATURE_SNAPSHOTS,
         };
-        let Some(connection) = self.established(to).filter(|l| l.features & needed != 0) else {
+        let Some(connection) = self.established(to).filter(|c| c.features & needed != 0) else {
             return false;
         };
         if connection.bulk.len() > BULK_BYTES_MAX {
-            // A peer that sends and never reads: what it is owed does not pile up. What matters is
-            // told again.
+            // Bound the queue of a peer that sends but never reads. Necessary frames are sent
+            // again.
             connection.metrics.messages_dropped.add(1);
             return false;
         }
@@ -225,12 +228,12 @@ impl PeerConnections {
         true
     }
 
-    /// What bulk frames of a node have brought, behind its messages.
+    /// Takes the next bulk frame. Call it after draining the Raft messages.
     pub(crate) fn next_bulk(&mut self, from: NodeId) -> Option<Bulk> {
-        self.connections.iter_mut().find(|l| l.peer == from)?.inbox.take_bulk()
+        self.connections.iter_mut().find(|c| c.peer == from)?.inbox.take_bulk()
     }
 
-    /// Hands everything on the lanes to their sockets, one frame per lane.
+    /// Moves queued messages to the sockets, one frame per peer.
     pub(crate) fn flush(&mut self, now: Instant, sockets: &mut Sockets, metrics: &ShardMetrics) {
         for connection in &mut self.connections {
             let State::Up { socket } = connection.state else {
@@ -260,7 +263,7 @@ impl PeerConnections {
         }
     }
 
-    /// Dials what is due, and gives up on who does not answer.
+    /// Dials the peers that are due, and closes connections that have timed out.
     pub(crate) fn advance_to(&mut self, now: Instant, sockets: &mut Sockets) {
         for connection in &mut self.connections {
             connection.recent_appends.forget(now);
@@ -276,7 +279,7 @@ impl PeerConnections {
                     connection.down(self.own.node, now);
                 }
                 State::Up { socket } if connection.is_silent(now) => {
-                    tracing::warn!(peer = %connection.peer, "the lane is silent");
+                    tracing::warn!(peer = %connection.peer, "peer connection timed out");
                     sockets.close(*socket, false);
                     connection.down(self.own.node, now);
                     self.lost.push(connection.peer);
@@ -286,20 +289,21 @@ impl PeerConnections {
         }
     }
 
-    /// When something is due next.
+    /// Returns the next dial or timeout.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let deadlines = self.connections.iter().filter_map(|l| match &l.state {
+        let deadlines = self.connections.iter().filter_map(|c| match &c.state {
             State::Down { again } => *again,
             State::Dialing { until, .. } | State::Handshaking { until, .. } => Some(*until),
-            State::Up { .. } => l.unheard_since.map(|since| since + SILENCE_MAX),
+            State::Up { .. } => c.unheard_since.map(|since| since + SILENCE_MAX),
         });
         deadlines.min()
     }
 
-    /// A dialled connection stands: say hello.
+    /// Sends the hello on a newly opened outbound connection.
     pub(crate) fn connected(&mut self, id: SocketId, now: Instant, sockets: &mut Sockets) {
-        let dialing = |l: &&mut PeerConnection| matches!(l.state, State::Dialing { socket, .. } if socket == id);
-        let Some(connection) = self.connections.iter_mut().find(dialing) else {
+        let dialing =
+            |state: &State| matches!(state, State::Dialing { socket, .. } if *socket == id);
+        let Some(connection) = self.connections.iter_mut().find(|c| dialing(&c.state)) else {
             return;
         };
         match self.tls.as_ref().map(|tls| tls.dial(connection.peer)).transpose() {
@@ -309,14 +313,14 @@ impl PeerConnections {
                 }
             }
             Err(error) => {
-                tracing::error!(peer = %connection.peer, %error, "a node cannot be dialed");
+                tracing::error!(peer = %connection.peer, %error, "failed to start TLS to a peer");
                 return sockets.close(id, false);
             }
         }
         let known = self.peers.incarnation(connection.peer).unwrap_or(0);
         let mut session = Session::dial(self.own, connection.peer).not_before(known);
         self.hello.clear();
-        // Without input a dialling session has nothing to refuse: it writes its hello.
+        // Cannot fail without input: the session only writes its hello.
         let _ = session.on_bytes(&mut BytesMut::new(), &mut self.hello);
         if let Some(output) = sockets.output(id) {
             output.extend_from_slice(&self.hello);
@@ -325,8 +329,8 @@ impl PeerConnections {
             State::Handshaking { socket: id, session, until: now + HANDSHAKE_TIMEOUT };
     }
 
-    /// A peer dialled us and its hello was found good: answer, and the lane is up. An older
-    /// connection of the same peer gives way.
+    /// Accepts an inbound peer and replies to its hello. Replaces any older connection to that
+    /// peer.
     pub(crate) fn accept(
         &mut self,
         hello: &Hello,
@@ -335,11 +339,11 @@ impl PeerConnections {
         sockets: &mut Sockets,
     ) -> Result<NodeId, Refusal> {
         if !rest.is_empty() {
-            // Who sends on before it is answered does not keep to the protocol.
+            // Sending data before the hello is acknowledged violates the protocol.
             return Err(Refusal::NotOurs);
         }
         net::validate(hello, &self.own, &self.peers)?;
-        let Some(connection) = self.connections.iter_mut().find(|l| l.peer == hello.node) else {
+        let Some(connection) = self.connections.iter_mut().find(|c| c.peer == hello.node) else {
             return Err(Refusal::UnknownNode { node: hello.node });
         };
         if let Some(old) = connection.socket() {
@@ -353,7 +357,7 @@ impl PeerConnections {
         Ok(connection.peer)
     }
 
-    /// Bytes came in on a lane. Messages are then taken with [`PeerConnections::next_message`].
+    /// Processes received bytes. Then take the messages with [`PeerConnections::next_message`].
     pub(crate) fn received(
         &mut self,
         id: SocketId,
@@ -361,7 +365,7 @@ impl PeerConnections {
         now: Instant,
         metrics: &ShardMetrics,
     ) -> Result<PeerEvent, (NodeId, Refusal)> {
-        let Some(connection) = self.connections.iter_mut().find(|l| l.socket() == Some(id)) else {
+        let Some(connection) = self.connections.iter_mut().find(|c| c.socket() == Some(id)) else {
             return Ok(PeerEvent::None);
         };
         if let Some(since) = connection.unheard_since.take() {
@@ -389,12 +393,12 @@ impl PeerConnections {
         Ok(event)
     }
 
-    /// The next message that came in on a lane.
+    /// Takes the next Raft message received from a peer.
     pub(crate) fn next_message(
         &mut self,
         from: NodeId,
     ) -> Result<Option<(GroupId, Message)>, net::FrameError> {
-        match self.connections.iter_mut().find(|l| l.peer == from) {
+        match self.connections.iter_mut().find(|c| c.peer == from) {
             Some(connection) => {
                 let next = connection.inbox.next()?;
                 connection.metrics.messages_received.add(u64::from(next.is_some()));
@@ -404,32 +408,37 @@ impl PeerConnections {
         }
     }
 
-    /// The connection of a lane has ended. The peer, if its lane was up.
+    /// Handles a closed socket. Returns the peer if the connection was established.
     pub(crate) fn closed(&mut self, id: SocketId, now: Instant) -> Option<NodeId> {
         let own = self.own.node;
-        let connection = self.connections.iter_mut().find(|l| l.socket() == Some(id))?;
+        let connection = self.connections.iter_mut().find(|c| c.socket() == Some(id))?;
         let was_up = matches!(connection.state, State::Up { .. });
         connection.down(own, now);
         was_up.then_some(connection.peer)
     }
 
-    /// Says what was wrong with a peer, once.
-    pub(crate) fn log_refusal(&mut self, peer: NodeId, what: &dyn std::fmt::Display, now: Instant) {
-        if let Some(connection) = self.connections.iter().find(|l| l.peer == peer) {
+    /// Counts a rejected connection and logs it, rate-limited per peer and reason.
+    pub(crate) fn log_refusal(
+        &mut self,
+        peer: NodeId,
+        reason: &dyn std::fmt::Display,
+        now: Instant,
+    ) {
+        if let Some(connection) = self.connections.iter().find(|c| c.peer == peer) {
             connection.metrics.refused.add(1);
         }
-        if self.log_limiter.allow(peer, &what.to_string(), now) {
-            tracing::warn!(%peer, "the lane is closed: {what}");
+        if self.log_limiter.allow(peer, &reason.to_string(), now) {
+            tracing::warn!(%peer, "peer connection rejected: {reason}");
         }
     }
 
-    /// The peer that a lane's socket leads to.
+    /// Returns the peer of a socket.
     pub(crate) fn peer_of(&self, id: SocketId) -> Option<NodeId> {
-        self.connections.iter().find(|l| l.socket() == Some(id)).map(|l| l.peer)
+        self.connections.iter().find(|c| c.socket() == Some(id)).map(|c| c.peer)
     }
 
-    /// Whether a socket is a lane's.
+    /// Whether a socket belongs to a peer connection.
     pub(crate) fn owns(&self, id: SocketId) -> bool {
-        self.connections.iter().any(|l| l.socket() == Some(id))
+        self.connections.iter().any(|c| c.socket() == Some(id))
     }
 }

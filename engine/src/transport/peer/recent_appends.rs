@@ -1,31 +1,31 @@
-//! Which groups were sent entries lately, so that only they are looked at when a lane breaks.
+//! Tracks the groups that recently sent entries to a peer, so that a disconnect notifies only them.
 //!
-//! What a broken connection lost is not known. Whoever was sent entries within the time after which
-//! a silent lane is given up may miss some; whoever was not has had time to answer, or to be asked
-//! again. So the cost of a break goes with the groups that were busy, not with all there are.
+//! Entries sent within the connection's silence timeout may be lost. Older ones have had time to be
+//! acknowledged or retransmitted. The cost of a disconnect thus scales with the active groups
+//! rather than with all groups.
 
 use std::time::{Duration, Instant};
 
 use raft_core::GroupId;
 
-/// How long entries count as on their way: a lane that is silent that long is given up.
+/// How long entries count as in flight. Equal to the silence timeout of a connection.
 const KEPT: Duration = Duration::from_secs(4);
-/// Names gathered before the same ones are merged, at first.
+/// The list length at which group IDs are first deduplicated.
 const NAMES: usize = 1024;
 
-/// The groups that were sent entries over one lane within the last [`KEPT`], at least.
+/// At least the groups that sent entries to one peer within the last [`KEPT`].
 #[derive(Debug, Default)]
 pub(crate) struct RecentAppends {
     groups: Vec<GroupId>,
-    /// Those before, until the others have become as old.
+    /// The groups of the previous period.
     older: Vec<GroupId>,
     since: Option<Instant>,
-    /// Names are merged when there are so many.
+    /// The list length that triggers the next deduplication.
     merge_at: usize,
 }
 
 impl RecentAppends {
-    /// A group is sent entries.
+    /// Records that a group sent entries.
     pub(crate) fn note(&mut self, group: GroupId) {
         if self.groups.last() == Some(&group) {
             return;
@@ -38,7 +38,7 @@ impl RecentAppends {
         self.groups.push(group);
     }
 
-    /// Time goes on.
+    /// Starts a new period every [`KEPT`] and drops the oldest one.
     pub(crate) fn forget(&mut self, now: Instant) {
         if self.groups.is_empty() && self.older.is_empty() {
             self.since = None;
@@ -49,7 +49,7 @@ impl RecentAppends {
         }
     }
 
-    /// All of them, in ascending order, each once; none is left.
+    /// Takes all groups, sorted and deduplicated.
     pub(crate) fn take(&mut self) -> Vec<GroupId> {
         let mut all = std::mem::take(&mut self.groups);
         all.append(&mut self.older);
