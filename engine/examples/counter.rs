@@ -1,8 +1,8 @@
-//! A durable, linearizable counter: one node, four groups, from any thread.
+//! A durable, linearizable counter on a single node with four groups.
 
 use engine::{ApplyBatch, Engine, EngineConfig, GroupId, StateMachine};
 
-/// Adds up the numbers it is sent.
+/// Sums the bytes of all commands.
 #[derive(Default)]
 struct Counter(u64);
 
@@ -22,16 +22,16 @@ impl StateMachine for Counter {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let folder = tempfile::tempdir()?;
-    let engine = Engine::builder(EngineConfig::single(folder.path(), 4))
+    let dir = tempfile::tempdir()?;
+    let engine = Engine::builder(EngineConfig::single(dir.path(), 4))
         .state_machine(|_group| Box::<Counter>::default())
         .start()?;
     let client = engine.client();
     client.write(GroupId(1), vec![40u8]).wait()?;
     client.write(GroupId(1), vec![2u8]).wait()?;
-    let answer = client.read(GroupId(1), vec![]).wait()?;
-    assert_eq!(answer.as_ref(), 42u64.to_be_bytes());
-    println!("durable on disk and read back: {}", u64::from_be_bytes(answer.as_ref().try_into()?));
+    let reply = client.read(GroupId(1), vec![]).wait()?;
+    assert_eq!(reply.as_ref(), 42u64.to_be_bytes());
+    println!("counter: {}", u64::from_be_bytes(reply.as_ref().try_into()?));
     engine.shutdown();
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The counter on three nodes: who asks one that does not lead is told whom to ask.
+//! A counter replicated on three nodes, with a client that follows redirects to the leader.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -7,7 +7,7 @@ use engine::{
     RequestError, StateMachine,
 };
 
-/// Adds up the numbers it is sent.
+/// Sums the bytes of all commands.
 #[derive(Default)]
 struct Counter(u64);
 
@@ -26,8 +26,8 @@ impl StateMachine for Counter {
     }
 }
 
-/// Adds a number at whichever node leads the group. Only what was certainly not applied is sent
-/// again.
+/// Adds a number on the group's leader. Retries only after errors that guarantee that the write was
+/// not applied.
 fn add(clients: &[Client], group: GroupId, number: u8) -> Outcome {
     let mut node = NodeId(1);
     loop {
@@ -41,15 +41,15 @@ fn add(clients: &[Client], group: GroupId, number: u8) -> Outcome {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let ids = [1, 2, 3].map(NodeId);
-    // In earnest each runs in a process and on a machine of its own, with the same lists.
+    // In production, each node runs on its own machine with the same node and group lists.
     let peer_addr = |id: NodeId| SocketAddr::from((Ipv4Addr::LOCALHOST, 17_600 + id.0 as u16));
     let nodes = ids.map(|id| NodeSpec { id, peer_addr: peer_addr(id), client_addr: None });
     let groups = [1, 2, 3].map(|id| GroupSpec { id: GroupId(id), replicas: ids.to_vec() });
     let mut engines = Vec::new();
     for id in ids {
-        let data = folder.path().join(id.to_string());
+        let data = dir.path().join(id.to_string());
         let config = EngineConfig {
             groups: groups.to_vec(),
             pin: false,
@@ -61,9 +61,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     for group in groups {
         add(&clients, group.id, 40)?;
-        let answer = add(&clients, group.id, 2)?;
-        assert_eq!(answer.as_ref(), 42u64.to_be_bytes());
-        println!("group {}: 42, durable on two nodes or more", group.id);
+        let reply = add(&clients, group.id, 2)?;
+        assert_eq!(reply.as_ref(), 42u64.to_be_bytes());
+        println!("group {}: 42, durable on at least two nodes", group.id);
     }
     engines.into_iter().for_each(Engine::shutdown);
     Ok(())

@@ -1,4 +1,5 @@
-//! How many durable writes one node takes, asked on its own shards: no client, no network.
+//! Measures the durable write throughput of one node. Writes are submitted on the shards
+//! themselves, without clients or a network.
 //!
 //! `cargo run --release -p engine --example throughput -- [shards] [outstanding] [seconds]`
 
@@ -27,7 +28,7 @@ impl StateMachine for Counter {
     }
 }
 
-/// Writes one command after the other: the next one when the last is answered.
+/// Submits writes in a closed loop: each reply triggers the next write.
 fn keep_writing(handle: ShardHandle, group: GroupId, done: Arc<AtomicU64>, stop: Arc<AtomicBool>) {
     let next = handle.clone();
     handle.write(group, &[7u8; 128][..], move |outcome| {
@@ -45,8 +46,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let shards = numbers.next().transpose()?.unwrap_or(1) as usize;
     let outstanding = numbers.next().transpose()?.unwrap_or(1024);
     let seconds = numbers.next().transpose()?.unwrap_or(5);
-    let folder = tempfile::tempdir_in(".")?;
-    let config = EngineConfig { shards, ..EngineConfig::single(folder.path(), 2 * shards as u64) };
+    let dir = tempfile::tempdir_in(".")?;
+    let config = EngineConfig { shards, ..EngineConfig::single(dir.path(), 2 * shards as u64) };
     let engine = Engine::builder(config).state_machine(|_| Box::<Counter>::default()).start()?;
     let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     for shard in 0..shards {

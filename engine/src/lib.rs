@@ -1,20 +1,33 @@
-//! The thread-per-core host of Raft groups: one shard per pinned core, one ring per shard.
+//! A thread-per-core Multi-Raft engine on io_uring.
 //!
-//! A node runs a fixed number of shards. A shard owns its groups, their state machines, its own
-//! log, its lanes to the same shard of other nodes and its share of the clients; nothing on the
-//! data path is shared or locked. All a shard does happens in turns of one loop that sleeps in its
-//! io_uring.
+//! A node runs a fixed number of *shards*, one thread each. A shard owns its Raft groups, their
+//! state machines, a write-ahead log (WAL), a connection to the same shard of every peer, and some
+//! of the clients. It runs one event loop and takes no lock on the data path.
 //!
-//! This is the library that FlareDB embeds. It is not a database: what is replicated is yours, as a
-//! [`StateMachine`]; how clients speak is yours, as a [`Protocol`]; or embed it and use a
-//! [`Client`] from any thread or a [`ShardHandle`] on the core itself.
+//! To embed the engine, as FlareDB does, implement [`StateMachine`] and pass an [`EngineConfig`] to
+//! [`Engine::builder`]. Submit requests with a [`Client`] from any thread, with a [`ShardHandle`]
+//! on a shard's own thread, or over TCP by implementing [`Protocol`].
 //!
 //! ```
 #![doc = include_str!("../examples/counter.rs")]
 //! ```
 //!
-//! Where to start reading: `shard.rs` (one turn, pure), `host.rs` (the loop around it),
-//! `builder.rs`.
+//! # Source layout
+//!
+//! Each layer imports only the layers below it.
+//!
+//! | Layer | Responsibility |
+//! |---|---|
+//! | `node` | Startup, [`Client`], Prometheus output, offline recovery |
+//! | `host` | The event loop of a shard, queues between shards, shutdown |
+//! | `transport` | Peer connections, client connections, snapshot transfers |
+//! | `io` | io_uring, the WAL, snapshot files, threads |
+//! | `shard` | Proposals, reads, apply, snapshots and membership, without I/O |
+//! | `api` | Configuration, requests, errors and traits |
+//! | `telemetry` | Metrics and events |
+//!
+//! Start with `Shard::turn` in `shard/mod.rs`. Then read the loop around it, `Host::turn` in
+//! `host/mod.rs`, and startup in `node/engine.rs`. A *turn* is one iteration of that loop.
 
 mod api;
 mod host;

@@ -1,29 +1,26 @@
-//! Followers that need entries the log holds on the disk alone: little is read at a time, and a
-//! pause follows, so that whoever catches up is in nobody's way.
+//! Throttles WAL reads for lagging followers: small reads, each followed by a pause.
 //!
-//! Without it a node that was away for a few hundred megabytes gets them as fast as the disks can
-//! read and write, and every other write waits behind that.
+//! Otherwise a follower that is hundreds of megabytes behind would saturate the disks and delay all
+//! other writes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, Index};
 
-/// What is read at once, in bytes, unless single entries are larger: the followers write it in one
-/// go.
+/// Bytes per round of reads, unless a single entry is larger. Followers write them as one batch.
 const READ_BYTES_MAX: u64 = 256 << 10;
-/// So many followers share it, if as many wait: a node that was away is behind in many groups.
+/// Maximum ranges that share a round. A node that was down lags in many groups.
 const READS_MAX: usize = 16;
-/// The pause is so many times as long as the reads before it: a busy disk takes longer, and is left
-/// alone for longer.
+/// The pause as a multiple of the read time, so that a busy disk gets longer pauses.
 const REST: u32 = 8;
 /// The longest pause.
 const REST_MAX: Duration = Duration::from_millis(50);
-/// There is none when the log has grown by so many bytes since the reads before: it would grow
-/// faster than the followers that are behind get it, and they would stay so.
+/// The pause is skipped once the WAL has grown by this many bytes since the last round. Otherwise
+/// followers might never catch up.
 const GROWTH_MAX: u64 = READ_BYTES_MAX / 4;
 
-/// Entries of a group, the first and the last.
+/// A range of a group's entries, inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FetchRange {
     pub(crate) group: GroupId,
@@ -31,27 +28,27 @@ pub(crate) struct FetchRange {
     pub(crate) to: Index,
 }
 
-/// Where a follower's log ends.
+/// A group and the first index that a follower needs.
 type End = (GroupId, Index);
 
-/// What followers wait for.
+/// The pending reads for lagging followers.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUp {
-    /// The last entry wanted, by the first one.
+    /// The last index of each requested range, keyed by its start.
     waiting: BTreeMap<End, Index>,
-    /// The groups have their turns in order, from this one on.
+    /// The next group in round-robin order.
     next: GroupId,
-    /// Whose entries are being read.
+    /// The groups with a read in flight.
     reading: Vec<GroupId>,
-    /// When that began.
+    /// When the current round began.
     since: Option<Instant>,
     rests_until: Option<Instant>,
-    /// The length of the log then, in bytes.
+    /// The bytes appended to the WAL by then.
     log_bytes: u64,
 }
 
 impl CatchUp {
-    /// A leader needs entries for a follower. It asks again for the same when others have come.
+    /// Queues a range. A repeated request with the same start replaces the earlier one.
     pub(crate) fn want(&mut self, wanted: FetchRange) {
         self.waiting.insert((wanted.group, wanted.from), wanted.to);
     }
@@ -64,8 +61,8 @@ impl CatchUp {
         Some(FetchRange { group: end.0, from: end.1, to })
     }
 
-    /// Has the next entries read, so many bytes of each group, when their time has come.
-    /// `log_bytes` is what was ever appended.
+    /// Starts the next round if it is due, calling `read` with each range and its byte limit.
+    /// `log_bytes` is the total appended to the WAL.
     pub(crate) fn poll(
         &mut self,
         now: Instant,
@@ -86,7 +83,7 @@ impl CatchUp {
         (self.since, self.log_bytes) = (Some(now), log_bytes);
     }
 
-    /// Entries of a group were read.
+    /// Records a completed read.
     pub(crate) fn read(&mut self, group: GroupId, now: Instant) {
         let Some(place) = self.reading.iter().position(|reading| *reading == group) else { return };
         self.reading.swap_remove(place);
@@ -96,7 +93,7 @@ impl CatchUp {
         }
     }
 
-    /// When [`CatchUp::poll`] has something to do, if no read ends before.
+    /// Returns the end of the pause, if ranges are waiting for it.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.rests_until.filter(|_| self.reading.is_empty() && !self.waiting.is_empty())
     }

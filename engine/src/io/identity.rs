@@ -1,7 +1,7 @@
-//! Whose a data folder is: written at the first start, checked at every other.
+//! The identity of a data directory, written on the first start and checked on later ones.
 //!
-//! A folder of another node or cluster must never be taken for one's own: its votes and entries
-//! would be those of a stranger.
+//! A node must never use the directory of another node or cluster: it would adopt votes and entries
+//! that are not its own.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -14,21 +14,21 @@ use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 
 const FILE: &str = "NODE";
-/// Over how many groups keys are spread.
+/// The file that stores the number of key groups.
 const KEY_GROUPS: &str = "GROUPS";
-/// Where the next text is written before it takes the place of the old one.
+/// The temporary file for replacing [`FILE`].
 const SPARE: &str = "NODE.new";
 
-/// The identity of a data folder and of this run.
+/// The identity of a data directory and of this run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
-    /// The identity of the store, drawn at the first start.
+    /// The store ID, chosen at random on the first start.
     pub(crate) store: u128,
-    /// The number of this run: higher than that of every earlier one.
+    /// Increases with every start.
     pub(crate) incarnation: u64,
 }
 
-/// What the file says, one `name value` per line.
+/// The contents of the `NODE` file, one `name value` pair per line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) cluster: u128,
@@ -70,20 +70,20 @@ impl Record {
     }
 }
 
-/// How many shards a data folder was begun with, if it was: each has a log there, so the number
-/// stays.
+/// Returns the shard count that a data directory was created with, or `None` if it has no valid
+/// identity. The count cannot change, because each shard has its own WAL.
 #[must_use]
 pub fn shards_of(data: &Path) -> Option<usize> {
     of(data).map(|record| record.shards)
 }
 
-/// Whose a folder is, if it is anybody's.
+/// Reads the identity of a data directory, if it has a valid one.
 pub(crate) fn of(data: &Path) -> Option<Record> {
     Record::parse(&fs::read_to_string(data.join(FILE)).ok()?)
 }
 
-/// Over how many groups a data folder spreads keys: see [`EngineConfig::key_groups`]. Zero if it
-/// was begun and does not say so, none if it was not.
+/// Returns the [`EngineConfig::key_groups`] stored in a data directory: 0 if it stores none, and
+/// `None` if the directory is not initialized.
 #[must_use]
 pub fn key_groups_of(data: &Path) -> Option<u32> {
     match fs::read_to_string(data.join(KEY_GROUPS)) {
@@ -92,14 +92,14 @@ pub fn key_groups_of(data: &Path) -> Option<u32> {
     }
 }
 
-/// Remembers over how many groups keys are spread, or finds that it is another number now.
+/// Stores the number of key groups, or checks it against the stored one.
 fn keep_key_groups(config: &EngineConfig) -> Result<(), StartError> {
     let (path, expected) = (config.data.clone(), config.key_groups);
     match key_groups_of(&path).unwrap_or(0) {
         0 if expected > 0 => {
             let kept = write_in_place(&path.join(KEY_GROUPS), &format!("{expected}\n"));
             match kept.and_then(|()| File::open(&path)?.sync_all()) {
-                // A node starts on a full disk. The next start tries again.
+                // A node must start on a full disk. The next start retries.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
                 kept => kept.map_err(|error| StartError::Folder { path, error }),
             }
@@ -109,7 +109,7 @@ fn keep_key_groups(config: &EngineConfig) -> Result<(), StartError> {
     }
 }
 
-/// Opens the data folder, making it if it is not there, and notes this run in it.
+/// Creates or validates the data directory, and records a new incarnation.
 pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
     let failed = |error| StartError::Folder { path: config.data.clone(), error };
     fs::create_dir_all(&config.data).map_err(failed)?;
@@ -128,8 +128,8 @@ pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
             let found = Record::parse(&text);
             let same = |f: &Record| (f.cluster, f.node) == (record.cluster, record.node);
             let Some(before) = found.as_ref().filter(|f| same(f)) else {
-                let found =
-                    found.map_or_else(|| format!("nobody ({FILE} is damaged)"), |f| f.owner());
+                let found = found
+                    .map_or_else(|| format!("an unknown node ({FILE} is corrupt)"), |f| f.owner());
                 let path = config.data.clone();
                 return Err(StartError::Foreign { path, found, expected: record.owner() });
             };
@@ -144,28 +144,28 @@ pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => {}
         Err(e) => return Err(failed(e)),
     }
-    // Before the file by which a folder counts as begun.
+    // This comes first, because the `NODE` file marks the directory as initialized.
     keep_key_groups(config)?;
     replace_atomically(&config.data, &record.format()).map_err(failed)?;
     Ok(Identity { store: record.store, incarnation: record.incarnation })
 }
 
-/// Replaces the file so that a crash leaves either the old one or the new one.
+/// Replaces the `NODE` file so that a crash leaves either the old or the new contents.
 ///
-/// The two change places, so that there is always a second file that already has its space: a node
-/// must start on a full disk.
+/// The two files are exchanged, so that a spare with allocated space always exists and the node can
+/// start on a full disk.
 fn replace_atomically(dir: &Path, text: &str) -> io::Result<()> {
     let (whole, aside) = (dir.join(FILE), dir.join(SPARE));
     write_in_place(&aside, text)?;
     if renameat_with(CWD, &aside, CWD, &whole, RenameFlags::EXCHANGE).is_err() {
-        // There is none yet, or the file system cannot do that.
+        // The file does not exist yet, or the file system lacks `RENAME_EXCHANGE`.
         fs::rename(&aside, &whole)?;
         write_in_place(&aside, text)?;
     }
     File::open(dir)?.sync_all()
 }
 
-/// Writes a text over what the file holds, which keeps its space.
+/// Overwrites a file without releasing its allocated space.
 fn write_in_place(path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
     file.write_all(text.as_bytes())?;
@@ -230,6 +230,6 @@ mod tests {
         assert!(error.contains("with 1 cores") && error.contains("has 2"), "{error}");
         assert_eq!((shards_of(dir.path()), shards_of(&dir.path().join("new"))), (Some(1), None));
         fs::write(dir.path().join(FILE), "scribble").unwrap();
-        assert!(open(&config).unwrap_err().to_string().contains("damaged"));
+        assert!(open(&config).unwrap_err().to_string().contains("corrupt"));
     }
 }

@@ -1,4 +1,4 @@
-//! The log of a shard: on the shard's ring, or, where that cannot be, through plain files.
+//! The WAL of a shard, written through io_uring or, as a fallback, with blocking file I/O.
 
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
@@ -12,7 +12,7 @@ use super::runtime::MEMLOCK_KIB;
 use crate::api::error::StartError;
 use crate::api::log_sync::LogSync;
 
-/// What [`LogSync::Auto`] means for the disk under `data`.
+/// Resolves [`LogSync::Auto`] for the disk that holds `data`.
 pub(crate) fn resolve_sync(sync: LogSync, data: &Path) -> Result<LogSync, StartError> {
     if sync != LogSync::Auto {
         return Ok(sync);
@@ -28,7 +28,7 @@ pub(crate) fn resolve_sync(sync: LogSync, data: &Path) -> Result<LogSync, StartE
                 dsync_per_second = dsync.per_second,
                 flush_micros = flush.lone.as_micros() as u64,
                 flush_per_second = flush.per_second,
-                "how the log becomes durable"
+                "WAL sync method selected"
             );
             Ok(match choice.method {
                 SyncMethod::Dsync => LogSync::Dsync,
@@ -37,38 +37,38 @@ pub(crate) fn resolve_sync(sync: LogSync, data: &Path) -> Result<LogSync, StartE
         }
         Err(ProbeError::NoDirectIo { .. }) => Ok(LogSync::Blocking),
         Err(error @ ProbeError::Full { .. }) => {
-            tracing::warn!(%error, "each write of the log is synced by itsync");
+            tracing::warn!(%error, "disk too full to benchmark WAL sync methods; using dsync");
             Ok(LogSync::Dsync)
         }
         Err(error) => Err(failed(error)),
     }
 }
 
-/// Warns of what is known to lose direct writes whatever a program does.
+/// Warns about kernels and file system options that are known to lose direct writes.
 pub(crate) fn warn_of_known_faults(data: &Path) {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     if is_faulty_kernel(&release) {
         tracing::warn!(
             kernel = release.trim(),
-            "this kernel is known to corrupt direct writes to ext4 files: install another one"
+            "this kernel is known to corrupt direct writes on ext4; upgrade it"
         );
     }
     if options_of(data).is_some_and(|options| options.lines().any(|line| line == "fast_commit")) {
         tracing::warn!(
             dir = %data.display(),
-            "this ext4 file system has fast commits, which are known to lose what was flushed: \
-             turn them off with `tune2fs -O ^fast_commit`"
+            "ext4 fast_commit is enabled and is known to lose synced data; disable it with \
+             `tune2fs -O ^fast_commit`"
         );
     }
 }
 
-/// Linux 6.1.64 and 6.1.65 wrote direct and synchronous writes of ext4 to the wrong place.
+/// Linux 6.1.64 and 6.1.65 put synchronous direct writes on ext4 at the wrong offset.
 fn is_faulty_kernel(release: &str) -> bool {
     let number = release.trim().split('-').next().unwrap_or_default();
     matches!(number, "6.1.64" | "6.1.65")
 }
 
-/// What the ext4 file system of a folder was mounted with, if it is one.
+/// Returns the options of the file system that holds `data`, if it is ext4.
 fn options_of(data: &Path) -> Option<String> {
     use std::os::unix::fs::MetadataExt;
     let device = std::fs::metadata(data).ok()?.dev();
@@ -78,21 +78,21 @@ fn options_of(data: &Path) -> Option<String> {
     std::fs::read_to_string(options).ok()
 }
 
-/// The groups that have lost what they acknowledged, and must not run; each loss is named.
+/// Logs each corrupt acknowledged entry, and returns the affected groups, which must not run.
 pub(crate) fn lost_groups(recovered: &Recovered) -> BTreeSet<GroupId> {
     for lost in &recovered.lost {
         let (group, index) = (lost.group, lost.index);
         tracing::error!(
             %group, %index, segment = %lost.segment, offset = lost.offset,
-            "an entry that was acknowledged is damaged: this replica neither votes nor answers; \
-             the other replicas of the group go on without it; {}",
+            "an acknowledged entry is corrupt; this replica will not vote or serve requests, and \
+             the other replicas continue without it; {}",
             wal::REJOIN
         );
     }
     wal::isolate::groups_of(&recovered.lost)
 }
 
-/// How much memory may be locked, in KiB, if the system says.
+/// Returns `RLIMIT_MEMLOCK` in KiB, if it can be read.
 pub(crate) fn memlock_kib() -> Option<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer is to a live value of the type that the call fills.
@@ -100,8 +100,8 @@ pub(crate) fn memlock_kib() -> Option<u64> {
     answered.then_some(limit.rlim_cur / 1024)
 }
 
-/// How much the log of each shard may lock: half of what the rings leave, so that other programs
-/// of this user can start as well.
+/// Returns each shard's budget of locked WAL memory. Together they use half of what the rings
+/// leave, so that other processes of this user can still start.
 fn lockable_bytes(shards: usize) -> usize {
     let rings_kib = MEMLOCK_KIB * shards as u64;
     let left_kib = memlock_kib().unwrap_or(0).saturating_sub(rings_kib);
@@ -109,7 +109,7 @@ fn lockable_bytes(shards: usize) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
-/// The log of a shard.
+/// The WAL of a shard.
 pub(crate) enum ShardLog {
     /// Its writes go to the shard's ring.
     Ring(Wal),
@@ -118,7 +118,7 @@ pub(crate) enum ShardLog {
 }
 
 impl ShardLog {
-    /// Opens it so, or through plain files where the file system wants that.
+    /// Opens the WAL with this sync method. Falls back to blocking I/O without direct I/O support.
     pub(crate) fn open(config: WalConfig, sync: LogSync) -> Result<(Self, Recovered), OpenError> {
         let method = match sync {
             LogSync::Auto | LogSync::Dsync => Some(SyncMethod::Dsync),
@@ -134,15 +134,15 @@ impl ShardLog {
         }
         tracing::warn!(
             dir = %config.dir.display(),
-            "the log is written through the page cache, and its shard waits for every flush: that \
-             is slow, and on a file system in memory nothing survives the machine; put the data \
-             folder on ext4 or xfs on a local disk"
+            "WAL uses blocking buffered I/O, which is slow, and not durable on an in-memory file \
+             system; put the data directory on a local ext4 or XFS disk"
         );
         let (files, recovered) = blocking::Driver::open(config)?;
         Ok((Self::Files(files), recovered))
     }
 
-    /// Makes the ring know its files and memory beforehand, as far as that may be; how many bytes.
+    /// Registers the WAL's files and buffers with the ring where possible. Returns the bytes
+    /// registered.
     pub(crate) fn register(&mut self, ring: &Ring, shards: usize) -> usize {
         let Self::Ring(wal) = self else { return 0 };
         let took = wal.register(&ring.submitter(), lockable_bytes(shards));
@@ -150,12 +150,13 @@ impl ShardLog {
             files = took.files,
             bytes = took.buffer_bytes,
             os_error = took.os_error,
-            "what the ring knows of the log beforehand; all of it would save some processor time"
+            "WAL registration with io_uring finished; unregistered files or buffers cost some \
+             CPU time"
         );
         took.buffer_bytes
     }
 
-    /// How it becomes durable, as a metric.
+    /// Returns the value of the `wal_sync` metric.
     pub(crate) fn sync_number(&self) -> u64 {
         match self {
             Self::Files(_) => LogSync::Blocking.number(),
@@ -164,8 +165,8 @@ impl ShardLog {
         }
     }
 
-    /// Writes what may be written now, where the ring does not: it is durable on return. True if
-    /// something was, or if the log has stopped; the shard has to hear of either.
+    /// With blocking I/O, writes and syncs pending data. Returns true if it wrote or failed; both
+    /// need another turn.
     pub(crate) fn write(&mut self) -> bool {
         match self {
             Self::Ring(_) => false,

@@ -1,7 +1,7 @@
-//! The shard's ring: the one place where a shard enters the kernel, and where it sleeps.
+//! The io_uring instance of a shard, through which it submits I/O and sleeps.
 //!
-//! WAL writes, sockets and wake-ups share it. What a completion belongs to is the top byte of its
-//! `user_data`; the owner of that byte digests it.
+//! WAL writes, sockets and wakeups share it. The top byte of a completion's `user_data` identifies
+//! its owner.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -33,18 +33,18 @@ impl Completion {
     }
 }
 
-/// The ring of one shard, made and used on the shard's thread.
+/// The ring of one shard, created and used on the shard's thread.
 pub(crate) struct Ring {
     uring: IoUring,
     wake: RawFd,
-    /// Where the kernel puts the count of wake-ups. Leaked (8 bytes a ring): the kernel ends a
-    /// ring's operations some time after the ring is closed.
+    /// The buffer of the eventfd read. Its 8 bytes are leaked, because the kernel cancels
+    /// operations asynchronously after the ring is closed.
     wake_count: *mut u64,
     wake_armed: bool,
 }
 
 impl Ring {
-    /// A ring that also listens to the eventfd `wake`, which must outlive it.
+    /// Creates a ring that also waits on the eventfd `wake`, which must outlive it.
     pub(crate) fn new(wake: &impl AsRawFd) -> io::Result<Self> {
         let uring = IoUring::builder()
             .setup_single_issuer()
@@ -60,7 +60,7 @@ impl Ring {
         })
     }
 
-    /// The ring, to register files and memory with.
+    /// Returns the submitter, for registering files and buffers.
     pub(crate) fn submitter(&self) -> Submitter<'_> {
         self.uring.submitter()
     }
@@ -86,21 +86,20 @@ impl Ring {
         fill(&mut self.uring.submission())
     }
 
-    /// Whether the submission queue had no room left, so that more submissions wait for the next
-    /// enter.
+    /// Whether the submission queue is full, so that more submissions may be waiting.
     pub(crate) fn is_full(&mut self) -> bool {
         self.uring.submission().is_full()
     }
 
-    /// Submits, and does not look for completions. Whether anything was taken: what goes wrong,
-    /// [`Ring::enter`] meets again.
+    /// Submits without waiting. Returns whether anything was submitted. Errors are left for
+    /// [`Ring::enter`] to report.
     pub(crate) fn submit(&mut self) -> bool {
         let is_empty = self.uring.submission().is_empty();
         !is_empty && self.uring.submit().is_ok()
     }
 
-    /// Enters the kernel: submits, and waits for a completion for at most `wait` (zero: not at all,
-    /// but the deferred work that makes completions appear is run; `None`: as long as it takes).
+    /// Submits, and waits up to `wait` for a completion, or indefinitely for `None`. A zero wait
+    /// still runs the deferred task work that posts completions.
     pub(crate) fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
         self.arm_wake();
         let result = match wait {
@@ -126,7 +125,7 @@ impl Ring {
         let entry = opcode::Read::new(Fd(self.wake), self.wake_count.cast(), 8)
             .build()
             .user_data(u64::from(TAG_WAKE) << 56);
-        // SAFETY: the buffer is a leaked word, valid for ever, and nobody else reads or writes it.
+        // SAFETY: the buffer is a leaked word, so it stays valid, and nothing else accesses it.
         self.wake_armed = unsafe { self.uring.submission().push(&entry) }.is_ok();
     }
 }

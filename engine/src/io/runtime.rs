@@ -1,27 +1,26 @@
-//! The one place that knows glommio: processors, placement and pinned executors.
+//! CPU topology and pinned shard threads. This is the only file that uses glommio.
 //!
-//! A shard is one root future that never awaits: its turn loop blocks in the shard's own ring and
-//! never in glommio's parker, so a wake-up cannot be lost between two schedulers and a turn costs
-//! one system call. To host the shards on anything else, edit this file alone.
+//! A shard is one root future that never awaits. Its loop blocks in its own ring, never in
+//! glommio's parker, so no wakeup is lost between two schedulers and a turn costs one system call.
 
 use glommio::{CpuSet, ExecutorJoinHandle, LocalExecutorBuilder, Placement};
 
 use crate::api::error::StartError;
 
-/// The registered memory glommio needs per executor, in KiB: below it the executor does not start.
+/// The locked memory that glommio needs to start an executor, in KiB.
 pub(crate) const MEMLOCK_KIB: u64 = 512;
 
 /// A running shard thread.
 pub(crate) struct ShardThread(ExecutorJoinHandle<()>);
 
 impl ShardThread {
-    /// Waits until the shard has ended.
+    /// Waits for the thread to exit.
     pub(crate) fn join(self) -> Result<(), StartError> {
         self.0.join().map_err(|e| StartError::Thread(e.to_string()))
     }
 }
 
-/// The processors this process may use, one per physical core first.
+/// Returns the usable CPUs: one per physical core first, then their SMT siblings.
 pub(crate) fn processors() -> Vec<usize> {
     let Ok(online) = CpuSet::online() else {
         return Vec::new();

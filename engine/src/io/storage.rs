@@ -1,4 +1,4 @@
-//! A group's view of its shard's log: what the core reads of the past.
+//! Implements Raft's `Storage` for one group on the shard's WAL.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,24 +10,23 @@ use raft_core::{
 };
 use wal::LogReader;
 
-/// The newest snapshot of every group of a shard; what a group's log tells its core.
+/// The latest snapshot of each group of a shard, as reported to the cores.
 pub(crate) type SnapshotTable = Rc<RefCell<BTreeMap<GroupId, SnapshotMeta>>>;
 
-/// The durable log of one group, in the WAL of its shard. What is not in memory is pending: nobody
-/// waits for the disk here.
+/// The durable log of one group. Reading entries that are not in memory reports them as pending
+/// instead of blocking.
 #[derive(Debug)]
 pub(crate) struct GroupLog {
     reader: LogReader,
     group: GroupId,
     hard: HardState,
-    /// The first members, the same for many groups.
+    /// The initial configuration, shared between groups.
     conf: Rc<ConfState>,
     snapshots: SnapshotTable,
 }
 
 impl GroupLog {
-    /// The log of `group`, which was found with this hard state when the WAL was opened; `conf` are
-    /// its first members. Its snapshot is looked up in `snapshots`.
+    /// Creates the storage of `group` with its recovered hard state and initial configuration.
     pub(crate) fn new(
         reader: LogReader,
         group: GroupId,

@@ -18,38 +18,41 @@ use crate::transport::client::split_connection_id;
 
 /// Sends requests to the groups of a node from any thread, sync or async. Cheap to clone.
 ///
-/// A read that follows a write of this client or of one cloned from it sees that write.
+/// A read submitted after a write of this client, or of a clone, sees that write.
 ///
-/// A node that does not lead a group answers [`RequestError::NotLeader`] and names who does: with
-/// several nodes the embedder sends the request there himself, as `examples/three_nodes.rs` does.
+/// Requests are not forwarded between nodes. A follower replies with [`RequestError::NotLeader`],
+/// and the caller retries on the leader; see `examples/three_nodes.rs`.
 #[derive(Clone)]
 pub struct Client {
     mesh: Mesh,
     view: Arc<NodeView>,
-    /// Shared with the clones; what is inside also with every write under way.
-    #[expect(clippy::redundant_allocation, reason = "each of the two counts something else")]
+    /// The outer `Arc` is shared by the clones; the inner one counts their writes in flight.
+    #[expect(clippy::redundant_allocation, reason = "the two reference counts differ")]
     writes: Arc<Arc<()>>,
 }
 
-/// An outcome that is on its way: wait for it with [`Pending::wait`], or `.await` it.
+/// A request in flight. Get its outcome with [`Pending::wait`] or `.await`. Dropping it does not
+/// cancel the request.
 #[derive(Debug)]
 #[must_use = "the outcome says whether the request had an effect"]
 pub struct Pending(oneshot::Receiver<Outcome>);
 
-/// A node that ends without an answer leaves the fate of the request open.
+/// The outcome of a request whose node stopped without replying.
 const UNKNOWN: RequestError =
     RequestError::Uncertain { id: LogId::new(raft_core::Term(0), raft_core::Index(0)) };
 
 impl Pending {
-    /// Blocks until the outcome is there.
+    /// Blocks until the request completes.
     ///
     /// # Errors
-    /// As [`RequestError`] says; `Uncertain` with entry `0/0` if the node ended meanwhile.
+    /// A [`RequestError`], which tells whether a write may have been applied. If the node stops
+    /// without replying, the error is `Uncertain` with entry `0/0`.
     pub fn wait(self) -> Outcome {
         self.0.recv().unwrap_or(Err(UNKNOWN))
     }
 
-    /// Blocks until the outcome is there, at most this long; `None` if it is not.
+    /// Like [`Pending::wait`], but returns `None` after `timeout`. The request then stays in flight
+    /// and may still be applied.
     #[must_use]
     pub fn wait_timeout(&self, timeout: Duration) -> Option<Outcome> {
         match self.0.recv_timeout(timeout) {
@@ -73,31 +76,32 @@ impl Client {
         Self { mesh, view, writes: Arc::default() }
     }
 
-    /// Replicates a command and answers with the state machine's reply.
+    /// Replicates a command. Completes with the state machine's reply once the command is committed
+    /// and applied.
     pub fn write(&self, group: GroupId, command: impl Into<Bytes>) -> Pending {
         self.submit(group, Op::Write(command.into()))
     }
 
-    /// Answers a query linearizably.
+    /// Runs a linearizable query. Completes with the state machine's reply.
     pub fn read(&self, group: GroupId, query: impl Into<Bytes>) -> Pending {
         self.submit(group, Op::Read(query.into()))
     }
 
-    /// Takes a step of an operator, on the shard of this group; the answer is text. A group in its
-    /// first life stands for whichever life its number has, where a replica is looked at or led.
+    /// Runs an administrative operation on the shard that owns `group`. Except when a replica is
+    /// created, joined or dropped, an ID of generation 0 refers to the current generation.
     pub fn admin(&self, group: GroupId, step: AdminOp) -> Pending {
         self.submit(group, Op::Admin(Box::new(step)))
     }
 
-    /// Ends a client's connection, by [`crate::ConnectionInfo::id`]; what was submitted goes on.
-    /// False if its shard has too much to do to be told.
+    /// Closes the client connection with this [`crate::ConnectionInfo::id`]. Its submitted requests
+    /// continue. Returns `false` if its shard is unknown, stopped or has a full queue.
     pub fn disconnect(&self, connection: u64) -> bool {
         let (shard, key) = split_connection_id(connection);
         shard < self.view.shards().len()
             && self.mesh.send(shard, ShardMessage::Disconnect(key)).is_ok()
     }
 
-    /// What the node knows of itself, the cluster and the leaders.
+    /// Returns this node's view of the cluster.
     #[must_use]
     pub fn view(&self) -> &NodeView {
         &self.view

@@ -1,4 +1,4 @@
-//! Starting and ending a node.
+//! Node startup and shutdown.
 
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ pub struct Engine {
     threads: Vec<ShardThread>,
 }
 
-/// A node about to be started: see [`Engine::builder`].
+/// Configures and starts a node. Created by [`Engine::builder`].
 pub struct EngineBuilder {
     config: EngineConfig,
     machines: Option<Arc<MachineFactory>>,
@@ -38,7 +38,8 @@ pub struct EngineBuilder {
 }
 
 impl EngineBuilder {
-    /// How the state machine of a group is made. Required.
+    /// Sets the constructor of state machines. Required. It runs on the group's shard, for each
+    /// replica and for each snapshot restore.
     #[must_use]
     pub fn state_machine<F>(mut self, make: F) -> Self
     where
@@ -48,7 +49,8 @@ impl EngineBuilder {
         self
     }
 
-    /// How the protocol of a client connection is made. Without it clients are not served over TCP.
+    /// Sets the constructor of the protocol for each client connection. Without it, the node opens
+    /// no client port.
     #[must_use]
     pub fn protocol<F>(mut self, make: F) -> Self
     where
@@ -58,17 +60,18 @@ impl EngineBuilder {
         self
     }
 
-    /// Starts the node: returns when all its shards have recovered their logs and run.
+    /// Starts the node. Returns once every shard has recovered its WAL; elections and log replay
+    /// continue in the background.
     ///
     /// # Errors
-    /// [`StartError`], one sentence that says what is wrong and what to do. Nothing runs then.
+    /// A [`StartError`] with the cause. No shard is left running.
     pub fn start(self) -> Result<Engine, StartError> {
         let Self { config, machines, protocol } = self;
         config.validate()?;
         let machines = machines.ok_or(StartError::Config("a state machine is required"))?;
         check_memlock(config.shards)?;
         ring::probe().map_err(StartError::Uring)?;
-        // First: a port that is taken leaves an empty folder empty.
+        // Bind first, so that a port conflict leaves the data directory untouched.
         let listeners = Listeners::bind(&config, protocol.is_some())?;
         let identity = identity::open(&config)?;
         log::warn_of_known_faults(&config.data);
@@ -76,7 +79,7 @@ impl EngineBuilder {
         let config = EngineConfig { log_sync, ..config };
         let fsync = match wal::probe_fsync(&config.data) {
             Ok(time) => Some(time),
-            // A node starts on a full disk: it has reads to serve, and others to vote for.
+            // A node must start on a full disk, to serve reads and take part in elections.
             Err(wal::ProbeError::Full { .. }) => None,
             Err(error) => return Err(StartError::Disk { path: config.data.clone(), error }),
         };
@@ -98,43 +101,44 @@ impl EngineBuilder {
 }
 
 impl Engine {
-    /// Starts to build a node with these settings.
+    /// Returns a builder for a node with this configuration.
     #[must_use]
     pub fn builder(config: EngineConfig) -> EngineBuilder {
         EngineBuilder { config, machines: None, protocol: None }
     }
 
-    /// What the node knows of itself, the cluster and the leaders.
+    /// Returns this node's view of the cluster.
     #[must_use]
     pub fn view(&self) -> Arc<NodeView> {
         Arc::clone(&self.view)
     }
 
-    /// Counters, gauges and timings, also as text for Prometheus.
+    /// Returns the node's metrics, which can also be rendered for Prometheus.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         Metrics::new(Arc::clone(&self.view))
     }
 
-    /// What happens on the node from now on.
+    /// Subscribes to the events that occur from now on.
     #[must_use]
     pub fn events(&self) -> Events {
         self.view.events().subscribe()
     }
 
-    /// A way to send requests from any thread.
+    /// Returns a client that submits requests from any thread.
     #[must_use]
     pub fn client(&self) -> Client {
         Client::new(self.mesh.clone(), Arc::clone(&self.view))
     }
 
-    /// Runs something on a shard, with the shard's own handle. False if the shard has ended or is
-    /// full.
+    /// Queues `task` to run on a shard's thread. The task must not block. Returns `false` if the
+    /// shard is unknown, stopped or has a full queue.
     pub fn run_on(&self, shard: usize, task: impl FnOnce(&ShardHandle) + Send + 'static) -> bool {
         self.mesh.send(shard, ShardMessage::Task(ShardTask(Box::new(task)))).is_ok()
     }
 
-    /// Waits until every group with a replica here knows its leader; false if that takes longer.
+    /// Blocks until every group in which this node votes has a known leader. Returns `false` on
+    /// timeout.
     #[must_use]
     pub fn wait_for_leaders(&self, timeout: Duration) -> bool {
         let until = Instant::now() + timeout;
@@ -151,14 +155,15 @@ impl Engine {
         }
     }
 
-    /// Whether all shards still run: one ends by itself only when its ring has failed.
+    /// Returns `false` once any shard has stopped because of a WAL failure, an io_uring failure or
+    /// a panic.
     #[must_use]
     pub fn is_running(&self) -> bool {
         !self.view.shards().iter().any(|s| s.failed.read() != 0)
     }
 
-    /// Ends the node: what is under way is finished or answered, the logs are closed. Blocks until
-    /// done.
+    /// Shuts down gracefully: transfers leadership, completes or fails the requests in flight, and
+    /// closes the WALs. Blocks until all shards have stopped.
     pub fn shutdown(mut self) {
         self.end();
     }
@@ -171,7 +176,7 @@ impl Engine {
         }
         for thread in self.threads.drain(..) {
             if let Err(error) = thread.join() {
-                tracing::error!(%error, "a shard ended badly");
+                tracing::error!(%error, "shard thread exited abnormally");
             }
         }
     }
@@ -212,7 +217,7 @@ impl Engine {
         }
         drop(started);
         for _ in 0..self.threads.len() {
-            reports.recv().map_err(|_| StartError::Thread("it ended at once".into()))??;
+            reports.recv().map_err(|_| StartError::Thread("it exited early".into()))??;
         }
         Ok(())
     }
@@ -236,7 +241,7 @@ impl std::fmt::Debug for EngineBuilder {
     }
 }
 
-/// Says that a shard has ended by itself, unless it is told otherwise: also when it panicked.
+/// Sets the `failed` metric when a shard stops without a shutdown request, including by a panic.
 struct EndGuard {
     metrics: Arc<ShardMetrics>,
     as_asked: bool,
@@ -248,7 +253,7 @@ impl Drop for EndGuard {
     }
 }
 
-/// The life of a shard's thread.
+/// The main function of a shard's thread.
 fn run_shard(seed: ShardInit, report: mpsc::Sender<Result<(), StartError>>) {
     let metrics = Arc::clone(&seed.view.shards()[seed.index]);
     let mut guard = EndGuard { metrics, as_asked: false };
@@ -257,7 +262,7 @@ fn run_shard(seed: ShardInit, report: mpsc::Sender<Result<(), StartError>>) {
         Ok(host) => (Ok(()), Some(host)),
         Err(error) => (Err(error), None),
     };
-    // The starter waits for this; if it is gone nobody wants the shard, and it is told to end.
+    // Fails only if startup was abandoned, in which case a shutdown message follows.
     let _ = report.send(result);
     drop(report);
     if let Some(mut host) = host {

@@ -6,18 +6,18 @@ use std::net::{SocketAddr, TcpListener};
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 
-/// What the shards listen on: the first for peers, it or all of them for clients.
+/// The listening sockets. Shard 0 accepts peers; shard 0 or every shard accepts clients.
 pub(super) struct Listeners {
     peers: Option<TcpListener>,
     clients: VecDeque<TcpListener>,
 }
 
 impl Listeners {
-    /// Binds them, those for clients if the node serves any. A node that is alone and serves nobody
-    /// listens for no peers.
+    /// Binds the peer port and, with `serve`, the client ports. A single node without clients binds
+    /// nothing.
     pub(super) fn bind(config: &EngineConfig, serve: bool) -> Result<Self, StartError> {
         let Some(own) = config.nodes.iter().find(|n| n.id == config.node) else {
-            return Err(StartError::Config("the node's own id must be among the nodes"));
+            return Err(StartError::Config("the node ID must be listed among the cluster's nodes"));
         };
         let ports = if config.client_port_per_shard { config.shards as u16 } else { 1 };
         let mut clients = VecDeque::new();
@@ -33,7 +33,7 @@ impl Listeners {
         Ok(Self { peers, clients })
     }
 
-    /// What the next shard listens on, for peers and for clients.
+    /// Takes the peer and client listeners of the next shard.
     pub(super) fn of_next_shard(&mut self) -> (Option<TcpListener>, Option<TcpListener>) {
         (self.peers.take(), self.clients.pop_front())
     }

@@ -1,5 +1,4 @@
-//! What the folders of stopped nodes hold, read without a node: for the day on which too few are
-//! left to run.
+//! Reads the data directories of stopped nodes, for recovery after a quorum is lost.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,15 +14,15 @@ use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::snapshot::restore::restore_one;
 use crate::shard::{CATALOGUE, Catalogue, Mark, Origin};
 
-/// So many bytes of entries are applied together, about.
+/// The approximate size of an apply batch, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// The data folder of a stopped node. Nothing in it is changed.
+/// Read-only access to the data directory of a stopped node.
 pub struct OfflineNode {
     path: PathBuf,
     cluster: u128,
     cores: Vec<Core>,
-    /// Of cores whose logs cannot be read.
+    /// The errors of shards whose WAL cannot be read.
     failures: Vec<OfflineError>,
 }
 
@@ -31,69 +30,74 @@ struct Core {
     path: PathBuf,
     log: Export<Files>,
     snapshots: SnapshotDir,
-    /// By group number.
+    /// Keyed by group number.
     replicas: BTreeMap<u64, OfflineReplica>,
 }
 
-/// What is left of a replica. Of several of one group the greatest came furthest: it has everything
-/// that any majority of them acknowledged.
+/// A replica found on disk. Among the replicas of a group, the greatest by `Ord` is the most up to
+/// date: it has every entry that a majority of them acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OfflineReplica {
-    /// It had not stopped because it contradicted its group.
+    /// `false` if the replica had stopped because its log conflicts with committed entries.
     pub trusted: bool,
-    /// The group, of whatever life.
+    /// The group ID, including its generation.
     pub group: GroupId,
-    /// The last entry of its log, or of a snapshot that was about to replace that.
+    /// The last entry of its log, or of a snapshot that was about to replace the log.
     pub last: LogId,
 }
 
-/// A state that was made of what is left.
+/// The result of [`OfflineNode::replay`].
 #[derive(Debug)]
 pub struct Replayed<M> {
-    /// The state.
+    /// The rebuilt state machine.
     pub machine: M,
-    /// Up to which entry.
+    /// The last applied entry.
     pub last: LogId,
-    /// Why the log was not applied up to its end, if it was not.
+    /// Set if the replay stopped before the end of the log, or the replica is not trusted.
     pub error: Option<OfflineError>,
 }
 
-/// Why something cannot be had from a folder.
+/// The reason data could not be recovered from a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
-    /// It is no data folder of a node.
-    #[error("{0} is no data folder: it has no file NODE; give what the node's `data` setting says")]
+    /// The path is not a data directory.
+    #[error(
+        "{0} is not a data directory: it has no valid NODE file; pass the path from the node's \
+         `data` setting"
+    )]
     NoNode(PathBuf),
-    /// A log cannot be read.
+    /// A WAL cannot be read.
     #[error("{path}: {error}")]
     Log {
-        /// Where it lies.
+        /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: InspectError,
     },
-    /// The records of replicas are of a later version, or none.
-    #[error("{0}: what it says of its replicas is not understood; is the program older than it?")]
+    /// The replica catalogue is invalid or was written by a newer version.
+    #[error("{0}: cannot decode the replica catalogue; a newer version may have written it")]
     Catalogue(PathBuf),
-    /// The replica never had anything, or its log begins behind entries that no readable snapshot
-    /// holds.
-    #[error("{path}: nothing can be made of what is left of group {group}")]
+    /// The replica is missing or empty, or no readable snapshot covers the entries before its log.
+    #[error("{path}: cannot recover group {group}: no usable snapshot or complete log")]
     NoBeginning {
-        /// Where it lies.
+        /// The directory.
         path: PathBuf,
         /// The group.
         group: GroupId,
     },
-    /// The replica had stopped: its log contradicts what its group has committed.
-    #[error("{path}: the replica of group {group} had stopped, as it contradicted its group")]
+    /// The replica had stopped because its log conflicts with committed entries.
+    #[error(
+        "{path}: the replica of group {group} had stopped because its log conflicts with \
+         committed entries"
+    )]
     Contradicts {
-        /// Where it lies.
+        /// The directory.
         path: PathBuf,
         /// The group.
         group: GroupId,
     },
-    /// Its log holds what this program does not understand.
-    #[error("group {group} holds a command of a later version at {entry}; use the newer program")]
+    /// The log contains a command that this version does not support.
+    #[error("group {group} has a command from a newer version at entry {entry}; use that version")]
     Later {
         /// The group.
         group: GroupId,
@@ -110,11 +114,11 @@ impl OfflineError {
 }
 
 impl OfflineNode {
-    /// Reads and proves the logs in a data folder. Those that cannot be read are passed over, see
+    /// Opens a data directory and verifies its WALs. Unreadable ones are skipped and listed by
     /// [`OfflineNode::failures`].
     ///
     /// # Errors
-    /// [`OfflineError`]: it is no such folder, or its node runs.
+    /// [`OfflineError`] if the path is not a data directory or its node is running.
     pub fn open(path: &Path) -> Result<Self, OfflineError> {
         let record = identity::of(path).ok_or_else(|| OfflineError::NoNode(path.to_owned()))?;
         let (mut cores, mut failures) = (Vec::new(), Vec::new());
@@ -128,43 +132,42 @@ impl OfflineNode {
         Ok(Self { path: path.to_owned(), cluster: record.cluster, cores, failures })
     }
 
-    /// The folder.
+    /// Returns the path of the data directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The identity of the cluster.
+    /// Returns the cluster ID.
     #[must_use]
     pub fn cluster(&self) -> u128 {
         self.cluster
     }
 
-    /// Over how many groups keys are spread; zero if the folder does not say. See
-    /// [`key_groups_of`].
+    /// Returns the stored number of key groups, or 0 if there is none. See [`key_groups_of`].
     #[must_use]
     pub fn key_groups(&self) -> u32 {
         key_groups_of(&self.path).unwrap_or(0)
     }
 
-    /// What is wrong with cores of which nothing can be had.
+    /// Returns the errors of the shards that could not be read.
     #[must_use]
     pub fn failures(&self) -> &[OfflineError] {
         &self.failures
     }
 
-    /// The replica of a group of this number, whatever its life.
+    /// Returns the replica with this group number, in any generation.
     #[must_use]
     pub fn replica(&self, number: u64) -> Option<OfflineReplica> {
         self.cores.iter().find_map(|core| core.replicas.get(&number).copied())
     }
 
-    /// The state of a group after the last entry of its log that can be read, whether that was
-    /// committed or not: `machine` makes an empty state machine that understands commands of this
-    /// version.
+    /// Rebuilds the state of a group up to its last readable entry, **including uncommitted
+    /// entries**. `machine` creates an empty state machine that supports `command_version`.
     ///
     /// # Errors
-    /// [`OfflineError`]: there is no state at all.
+    /// [`OfflineError`] if no state can be rebuilt. A partial replay sets [`Replayed::error`]
+    /// instead.
     pub fn replay<M: StateMachine>(
         &mut self,
         group: GroupId,
@@ -207,7 +210,8 @@ impl Core {
         Ok(Self { path, log, snapshots, replicas })
     }
 
-    /// The newest snapshot from which the log goes on, or nothing yet if it goes back so far.
+    /// Returns the state to replay from: the latest readable snapshot that the log continues, or an
+    /// empty state if the log is complete.
     fn begin<M: StateMachine>(
         &self,
         group: GroupId,
@@ -223,7 +227,7 @@ impl Core {
         if let Some((machine, meta)) = restored.next() {
             return Ok(Replayed { machine: *machine, last: meta.last, error: None });
         }
-        // One that was added and has had nothing yet says nothing of its group.
+        // An empty log does not imply an empty group: the replica may have just joined.
         if first > Index(1) || end == Index(0) {
             return Err(OfflineError::NoBeginning { path: self.path.clone(), group });
         }

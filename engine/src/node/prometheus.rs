@@ -1,7 +1,7 @@
-//! The metrics of a node as text that Prometheus reads (exposition format 0.0.4).
+//! Renders metrics in the Prometheus text format, version 0.0.4.
 //!
-//! One prefix, `flaredb_`; one label for the shard, `core`; never one for a group, of which there
-//! may be a hundred thousand.
+//! Names have the prefix `flaredb_`, and the `core` label identifies the shard. There is no label
+//! for groups, because a node may have 100,000 of them.
 
 use std::fmt::{Display, Write as _};
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use crate::api::view::NodeView;
 use crate::telemetry::histogram::Durations;
 use crate::telemetry::metrics::{MetricInfo, PeerMetrics, ShardMetrics};
 
-/// The limits of the buckets that are shown: 2^n microseconds.
+/// The exported bucket bounds, as `n` in 2^n microseconds.
 const SHOWN_BUCKETS: std::ops::Range<u32> = 0..24;
 
-/// The metrics of a node, to be looked at at any time from any thread.
+/// The live metrics of a node. Readable from any thread.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     view: Arc<NodeView>,
@@ -29,14 +29,15 @@ impl Metrics {
         Self { view }
     }
 
-    /// A counter or gauge by its name, all shards together; `None` if there is none of that name.
+    /// Returns the sum over all shards of the [`ShardMetrics`] field `name`, or `None` if there is
+    /// no such metric.
     #[must_use]
     pub fn total(&self, name: &str) -> Option<u64> {
         let of = |shard: &Arc<ShardMetrics>| shard.each().find(|(n, _)| *n == name).map(|(_, v)| v);
         self.view.shards().iter().map(of).sum()
     }
 
-    /// The durations of a stage, all shards together; `None` if there is no such stage.
+    /// Returns the latencies of a stage over all shards, or `None` if there is no such stage.
     #[must_use]
     pub fn stage(&self, name: &str) -> Option<Durations> {
         let mut sum = Durations::default();
@@ -46,7 +47,7 @@ impl Metrics {
         Some(sum)
     }
 
-    /// All of them as a page of text.
+    /// Renders all metrics in the Prometheus text format.
     #[must_use]
     pub fn render(&self) -> String {
         let mut page = Page::default();
@@ -61,8 +62,8 @@ impl Metrics {
         for (place, info) in PeerMetrics::infos().enumerate() {
             let name = page.begin("lane_", &info);
             for (core, shard) in shards.iter().enumerate() {
-                for (peer, lane) in shard.lanes.all() {
-                    let value = lane.each().nth(place).map_or(0, |(_, value)| value);
+                for (peer, metrics) in shard.lanes.all() {
+                    let value = metrics.each().nth(place).map_or(0, |(_, value)| value);
                     page.sample(&name, format_args!("core=\"{core}\",peer=\"{peer}\""), value);
                 }
             }
@@ -78,7 +79,7 @@ impl Page {
         let _ = writeln!(self.0, "{line}");
     }
 
-    /// Begins a metric; gives its whole name.
+    /// Writes the HELP and TYPE lines of a metric, and returns its exported name.
     fn begin(&mut self, prefix: &str, info: &MetricInfo) -> String {
         let (kind, ending) = if info.is_gauge() { ("gauge", "") } else { ("counter", "_total") };
         let name = format!("flaredb_{prefix}{}{ending}", info.name);
@@ -93,7 +94,7 @@ impl Page {
 
     fn stages(&mut self, shards: &[Arc<ShardMetrics>]) {
         let name = "flaredb_stage_seconds";
-        self.line(format_args!("# HELP {name} How long requests stay in each stage."));
+        self.line(format_args!("# HELP {name} Sampled request latency by stage, in seconds."));
         self.line(format_args!("# TYPE {name} histogram"));
         for (core, shard) in shards.iter().enumerate() {
             for (stage, histogram) in shard.stages.each() {

@@ -1,7 +1,7 @@
-//! What happens on a node, for whoever wants to know: leaders, members, snapshots, disks, peers.
+//! Node events: changes of leaders, membership, snapshots, disk space and peers.
 //!
-//! Nobody waits for a listener. Each has a bounded queue of its own; what does not fit is lost to
-//! it and counted.
+//! Publishing never waits for a subscriber. Each has its own bounded queue, and events that
+//! overflow it are dropped and counted.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,70 +10,70 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use raft_core::{GroupId, Index, LogId, NodeId, Term};
 
-/// How many events wait for a listener.
+/// The queue capacity per subscriber.
 const QUEUE_EVENTS: usize = 4096;
 
-/// Something that happened on this node.
+/// An event on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A group has another leader, or none that is known, as far as its replica here knows.
+    /// The local replica has observed a leader change.
     Leader {
         /// The group.
         group: GroupId,
-        /// The leader.
+        /// The new leader, or `None` if it is unknown.
         leader: Option<NodeId>,
         /// The term.
         term: Term,
     },
-    /// The members of a group are others from this entry on.
+    /// The membership of a group has changed.
     Members {
         /// The group.
         group: GroupId,
-        /// The entry.
+        /// The index of the new configuration.
         index: Index,
     },
-    /// A snapshot of a group was taken here and is durable.
+    /// A local snapshot was taken and is durable.
     SnapshotTaken {
         /// The group.
         group: GroupId,
-        /// The last entry in it.
+        /// The last entry that it covers.
         last: LogId,
     },
-    /// A snapshot of another node took the place of a group's state here.
+    /// A snapshot from a peer has replaced the local state of a group.
     SnapshotInstalled {
         /// The group.
         group: GroupId,
-        /// The last entry in it.
+        /// The last entry that it covers.
         last: LogId,
     },
-    /// The replica of a group has stopped for good here, or does not run.
+    /// The local replica has stopped after a fault, or could not start.
     Faulted {
         /// The group.
         group: GroupId,
     },
-    /// The log of a shard has no room: writes are refused, reads go on.
+    /// The WAL of a shard is out of space. Writes are refused; reads continue.
     DiskFull {
         /// The shard.
         shard: usize,
     },
-    /// It has room again.
+    /// The WAL of a shard has space again.
     DiskHasRoom {
         /// The shard.
         shard: usize,
     },
-    /// A node can be reached.
+    /// A peer has connected.
     PeerUp {
         /// The node.
         node: NodeId,
     },
-    /// A node cannot be reached.
+    /// A peer has disconnected.
     PeerDown {
         /// The node.
         node: NodeId,
     },
 }
 
-/// Hands events to those who listen. Costs a look at a flag while nobody does.
+/// Delivers events to subscribers. Without any, publishing costs one atomic load.
 #[derive(Debug, Default)]
 pub(crate) struct EventBus {
     has_subscribers: AtomicBool,
@@ -81,7 +81,7 @@ pub(crate) struct EventBus {
 }
 
 impl EventBus {
-    /// Something happened.
+    /// Sends an event to all subscribers.
     pub(crate) fn publish(&self, event: Event) {
         if !self.has_subscribers.load(Ordering::Relaxed) {
             return;
@@ -98,7 +98,7 @@ impl EventBus {
         self.has_subscribers.store(!subscribers.is_empty(), Ordering::Relaxed);
     }
 
-    /// Everything that happens from now on.
+    /// Subscribes to future events.
     pub(crate) fn subscribe(&self) -> Events {
         let (sender, queue) = bounded(QUEUE_EVENTS);
         let lost = Arc::new(AtomicU64::new(0));
@@ -109,8 +109,8 @@ impl EventBus {
     }
 }
 
-/// The events of a node, in the order in which each shard saw them; see
-/// [`Engine::events`](crate::Engine::events). Dropping it ends the listening.
+/// A subscription from [`Engine::events`](crate::Engine::events). The events of each shard arrive
+/// in order, and up to 4096 are queued. Drop it to unsubscribe.
 #[derive(Debug)]
 pub struct Events {
     queue: Receiver<Event>,
@@ -118,19 +118,19 @@ pub struct Events {
 }
 
 impl Events {
-    /// The next event, if there is one already.
+    /// Returns the next event without blocking, or `None` if there is none.
     #[must_use]
     pub fn take(&self) -> Option<Event> {
         self.queue.try_recv().ok()
     }
 
-    /// Waits for the next event, at most this long.
+    /// Blocks until the next event. Returns `None` on timeout.
     #[must_use]
     pub fn wait(&self, timeout: Duration) -> Option<Event> {
         self.queue.recv_timeout(timeout).ok()
     }
 
-    /// How many events did not fit into the queue.
+    /// Returns the number of events dropped because the queue was full.
     #[must_use]
     pub fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)

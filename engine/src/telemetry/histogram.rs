@@ -1,19 +1,18 @@
-//! Histograms of durations that one thread writes and anyone reads, without a lock.
+//! Lock-free latency histograms with a single writer.
 //!
-//! Buckets as in HDR histograms: each power of two is cut into sixteen, so a value is known to
-//! about 6 %. Recording is an increment; histograms of several shards are added up when somebody
-//! asks.
+//! As in an HDR histogram, each power of two has 16 buckets, for a precision of about 6%. Recording
+//! is an increment, and the histograms of several shards are merged on read.
 
 use std::time::Duration;
 
 use super::counter::Counter;
 
-/// Each power of two is cut into so many buckets, as a power of two.
+/// The base-2 logarithm of the buckets per power of two.
 const CUT: u32 = 4;
-/// Beyond about an hour everything is in the last bucket: 2^42 ns.
+/// Covers 2^42 ns, about 73 minutes. Larger values go into the last bucket.
 const BUCKETS: usize = (42 - CUT as usize + 1) << CUT;
 
-/// Durations counted by bucket.
+/// A histogram of durations. The owning shard writes it, and any thread may read it.
 #[derive(Debug)]
 pub struct Histogram {
     counts: Box<[Counter]>,
@@ -35,21 +34,21 @@ fn bucket(nanos: u64) -> usize {
     (place as usize).min(BUCKETS - 1)
 }
 
-/// The smallest number that lies beyond a bucket.
+/// Returns the exclusive upper bound of a bucket.
 fn end(bucket: usize) -> u64 {
     let (high, low) = (bucket >> CUT, bucket as u64 & ((1 << CUT) - 1));
     if high == 0 { low + 1 } else { ((1 << CUT) + low + 1) << (high - 1) }
 }
 
 impl Histogram {
-    /// Counts a duration. Only the owning shard calls it.
+    /// Records a duration. Only the owning shard may call it.
     pub fn record(&self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         self.counts[bucket(nanos)].add(1);
         self.nanos.add(nanos);
     }
 
-    /// Adds what was counted so far to a sum of several.
+    /// Adds the current counts to `sum`.
     pub fn add_to(&self, sum: &mut Durations) {
         sum.counts.resize(BUCKETS, 0);
         for (count, counter) in sum.counts.iter_mut().zip(&self.counts) {
@@ -59,7 +58,7 @@ impl Histogram {
     }
 }
 
-/// What one or several histograms held when they were looked at.
+/// A point-in-time copy of one or more merged histograms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Durations {
     counts: Vec<u64>,
@@ -67,7 +66,7 @@ pub struct Durations {
 }
 
 impl Durations {
-    /// What was counted since `earlier`, which was an earlier look at the same.
+    /// Returns the samples recorded since `earlier`, an older copy of the same histograms.
     #[must_use]
     pub fn since(mut self, earlier: &Self) -> Self {
         for (count, before) in self.counts.iter_mut().zip(&earlier.counts) {
@@ -77,19 +76,19 @@ impl Durations {
         self
     }
 
-    /// How many were counted.
+    /// Returns the number of samples.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// Their sum.
+    /// Returns the sum of the samples.
     #[must_use]
     pub const fn sum(&self) -> Duration {
         Duration::from_nanos(self.nanos)
     }
 
-    /// How many were shorter than this, to the exactness of the buckets.
+    /// Returns the number of samples below `limit`, to bucket precision.
     #[must_use]
     pub fn below(&self, limit: Duration) -> u64 {
         let limit = u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX);
@@ -97,7 +96,7 @@ impl Durations {
         within.map(|(_, count)| count).sum()
     }
 
-    /// What this part of them, from 0 to 1, did not exceed; zero if none was counted.
+    /// Returns the quantile `part`, from 0 to 1, or zero if there are no samples.
     #[must_use]
     pub fn quantile(&self, part: f64) -> Duration {
         let wanted = ((self.count() as f64 * part).ceil() as u64).max(1);

@@ -1,28 +1,26 @@
-//! Saying once what is wrong with others: whoever does the same thing again and again is counted
-//! every time, but does not fill the log.
+//! Suppresses repeated log messages, so that a misbehaving peer or client cannot fill the log.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The same complaint is made again after so long.
+/// The minimum interval between identical messages.
 const REPEAT_AFTER: Duration = Duration::from_secs(600);
-/// How many complaints are remembered; then all are forgotten, so that a flood of different ones is
-/// bounded as well.
+/// Maximum messages remembered. At the limit all are forgotten, which bounds memory.
 const MESSAGES_MAX: usize = 256;
 
-/// What was said lately, of whom.
+/// Recently logged messages, by source.
 #[derive(Debug)]
 pub(crate) struct LogLimiter<K> {
     logged: BTreeMap<(K, String), Instant>,
 }
 
 impl<K: Ord> LogLimiter<K> {
-    /// Nothing was said yet.
+    /// Creates an empty limiter.
     pub(crate) const fn new() -> Self {
         Self { logged: BTreeMap::new() }
     }
 
-    /// Whether this is to be said now.
+    /// Returns whether to log this message now, and records it if so.
     pub(crate) fn allow(&mut self, source: K, message: &str, now: Instant) -> bool {
         let key = (source, message.to_owned());
         if self.logged.get(&key).is_some_and(|logged| now < *logged + REPEAT_AFTER) {

@@ -1,4 +1,4 @@
-//! Counters of a shard. A metric exists once and feeds INFO, scrapes and tests alike.
+//! Shard and peer metrics. One declaration serves `INFO`, Prometheus and tests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,17 +8,17 @@ use raft_core::NodeId;
 use super::counter::Counter;
 use super::histogram::Histogram;
 
-/// What is known of a metric but its value.
+/// The name and description of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MetricInfo {
-    /// Its name, without prefix and ending.
+    /// The name, without the Prometheus prefix and suffix.
     pub name: &'static str,
-    /// What it means.
+    /// The help text.
     pub help: &'static str,
 }
 
 impl MetricInfo {
-    /// Whether it goes up and down; other metrics only grow.
+    /// Returns whether the metric is a gauge rather than a counter.
     #[must_use]
     pub fn is_gauge(&self) -> bool {
         let mut declared = ShardMetrics::KINDS.iter().chain(PeerMetrics::KINDS);
@@ -36,7 +36,8 @@ enum Kind {
 /// Declares a struct of metrics as `name: Kind`. Each doc comment is also the help text.
 macro_rules! metrics {
     (
-        $(#[$outer:meta])* $type:ident { $($(#[doc = $doc:literal])* $name:ident: $kind:ident),+ $(,)? }
+        $(#[$outer:meta])* $type:ident
+        { $($(#[doc = $doc:literal])* $name:ident: $kind:ident),+ $(,)? }
         and { $($(#[$more_doc:meta])* $more:ident: $more_type:ty),* $(,)? }
     ) => {
         $(#[$outer])*
@@ -49,12 +50,12 @@ macro_rules! metrics {
         impl $type {
             const KINDS: &[(&str, Kind)] = &[$((stringify!($name), Kind::$kind),)+];
 
-            /// Every metric with its name, in the order of declaration.
+            /// Returns the name and value of each metric, in declaration order.
             pub fn each(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
                 [$((stringify!($name), self.$name.read()),)+].into_iter()
             }
 
-            /// What each metric means, in the same order.
+            /// Returns the description of each metric, in declaration order.
             pub fn infos() -> impl Iterator<Item = MetricInfo> {
                 [$(MetricInfo { name: stringify!($name), help: concat!($($doc),*) },)+].into_iter()
             }
@@ -65,114 +66,111 @@ macro_rules! metrics {
 metrics! {
     /// The counters, gauges and timings of one shard.
     ShardMetrics {
-        /// Turns of the loop.
+        /// Iterations of the shard's event loop.
         turns: Counter,
-        /// Requests that came in, reads and writes, from connections and from the library.
+        /// Requests received from client connections and the library API.
         requests: Counter,
-        /// Writes proposed to a group led here.
+        /// Entries proposed as leader.
         proposals: Counter,
-        /// Linearizable reads answered here.
+        /// Reads served, both linearizable and stale.
         reads: Counter,
         /// Entries applied to state machines, as leader or follower.
         entries_applied: Counter,
-        /// Durable writes of the WAL: one may carry the entries of many groups and requests.
+        /// Durable WAL writes. One write may batch entries of many groups.
         wal_writes: Counter,
-        /// Bytes of those writes, padding included.
+        /// Bytes written to the WAL, including headers and padding.
         wal_bytes: Counter,
-        /// Bytes of the records in them.
+        /// Bytes of records written to the WAL, excluding batch headers and padding.
         wal_payload_bytes: Counter,
-        /// Log entries in those writes.
+        /// Log entries written to the WAL.
         wal_entries: Counter,
-        /// Reads of entries that were not in memory and were fetched, each for one group.
+        /// WAL reads of a group's entries that were not in memory.
         wal_fetches: Counter,
-        /// Flushes beside them: none where each write is durable by itself.
+        /// Separate WAL flushes. Zero with the dsync method.
         wal_flushes: Counter,
-        /// How the log becomes durable: 0 each write by itself, 1 one flush for several, 2 the
-        /// shard writes through the page cache and waits.
+        /// WAL sync method: 0 for dsync, 1 for flush, 2 for blocking.
         wal_sync: Gauge,
-        /// Bytes of the memory it writes from that the ring knows beforehand.
+        /// Bytes of WAL buffers registered with io_uring.
         wal_registered_bytes: Gauge,
-        /// Microseconds from the submission of a write to the turn that found it durable, summed
-        /// up.
+        /// Total latency of WAL writes from submission to observed durability, in microseconds.
         wal_micros: Counter,
-        /// The longest of them.
+        /// Highest latency of a WAL write, in microseconds.
         wal_micros_max: Gauge,
-        /// Segments of the log, the one in use among them.
+        /// WAL segments in use, including the active one.
         wal_segments: Gauge,
-        /// Segments that are ready.
+        /// Preallocated spare WAL segments.
         wal_spares: Gauge,
-        /// Entries in the log that are still wanted; each takes eight bytes of memory.
+        /// Live entries in the WAL. Each uses eight bytes of index memory.
         wal_live_entries: Gauge,
-        /// Bytes of their records: what else the segments hold is dead.
+        /// Bytes of live entries in the WAL.
         wal_live_bytes: Gauge,
-        /// How often a write had to wait because the next segment was not ready.
+        /// WAL writes that waited because no spare segment was ready.
         wal_spare_misses: Counter,
-        /// How often no segment could be made, for want of space as a rule.
+        /// Failed WAL segment allocations, usually caused by a full disk.
         wal_full: Counter,
-        /// Units refused because the disk is full; they are tried again.
+        /// WAL appends refused because the disk was full. They are retried.
         wal_refused: Counter,
-        /// Logs of groups that gave up a prefix.
+        /// Purges of a group's log prefix from the WAL.
         wal_purges: Counter,
-        /// Checkpoints of the log.
+        /// WAL checkpoints completed.
         wal_checkpoints: Counter,
-        /// Segments that were freed.
+        /// WAL segments freed.
         wal_freed: Counter,
-        /// Living entries copied out of mostly dead segments.
+        /// Live entries rewritten by WAL compaction.
         wal_relocated: Counter,
-        /// Bytes of these.
+        /// Bytes of live entries rewritten by WAL compaction.
         wal_relocated_bytes: Counter,
-        /// Groups asked to take a snapshot because too much of them would have to be copied.
+        /// Snapshots requested by WAL compaction to avoid rewriting a group's entries.
         wal_compactions: Counter,
         /// Raft messages sent to peers.
         messages_sent: Counter,
         /// Raft messages received from peers.
         messages_received: Counter,
-        /// Beats, each for all idle groups shared with a node, and answers to them, sent.
+        /// Coalesced heartbeats and heartbeat replies sent to peers.
         beats_sent: Counter,
-        /// The same, received.
+        /// Coalesced heartbeats and heartbeat replies received from peers.
         beats_received: Counter,
         /// Frames sent to peers.
         frames_sent: Counter,
-        /// Raft messages dropped because the lane was down or full; Raft repeats what matters.
+        /// Raft messages dropped because a peer connection was down or full. Raft retransmits.
         messages_dropped: Counter,
-        /// Messages with entries of leaders dropped because the disk cannot keep up; they come
-        /// again.
+        /// AppendEntries messages dropped because of WAL backpressure. The leader resends them.
         entries_deferred: Counter,
-        /// Connections and frames refused because they were not what they should be.
+        /// Peer connections, frames and messages rejected as invalid.
         peers_refused: Counter,
-        /// Requests handed to another shard of this node.
+        /// Requests forwarded to another shard of this node.
         mesh_requests: Counter,
-        /// Requests refused because too much was under way.
+        /// Requests refused because of a resource limit or a full disk.
         requests_refused: Counter,
-        /// Clients cut off because what they sent in part, or did not take, was too much.
+        /// Clients disconnected for exceeding an input or output buffer limit.
         clients_cut_off: Counter,
-        /// Times that a client who is far ahead of its answers had to wait for the sake of others.
+        /// Pauses imposed on throttled clients.
         flood_pauses: Counter,
-        /// 1 while the log has no room: writes are refused.
+        /// 1 while the WAL is out of space and writes are refused, otherwise 0.
         disk_full: Gauge,
-        /// Client connections now.
+        /// Open client connections.
         connections: Gauge,
-        /// Client connections since the start.
+        /// Client connections accepted.
         connections_accepted: Counter,
-        /// Clients turned away because there were as many as there may be.
+        /// Client connections refused because of the connection limit.
         connections_refused: Counter,
-        /// Groups with a replica here.
+        /// Groups with a replica on this shard.
         groups: Gauge,
-        /// Groups whose replica here has stopped for good, or never ran.
+        /// Replicas that stopped after a fault or could not start, since the node started.
         groups_faulted: Gauge,
-        /// Groups that have yet to apply what their log held at the start.
+        /// Groups still replaying their log after startup.
         groups_replaying: Gauge,
-        /// Bytes of log that were to be applied again after the start.
+        /// Total bytes of log to replay after startup.
         replay_bytes: Gauge,
-        /// Bytes of these that have been, or need not be.
+        /// Bytes of log replayed or skipped since startup.
         replayed_bytes: Gauge,
-        /// Groups led here.
+        /// Groups led by this shard.
         groups_led: Gauge,
-        /// Elections won here.
+        /// Elections won.
         elections_won: Counter,
-        /// Snapshots taken here.
+        /// Snapshots created locally.
         snapshots_taken: Counter,
-        /// Snapshots of other nodes installed here.
+        /// Snapshots received from peers and installed.
         snapshots_installed: Counter,
         /// Bytes of snapshots sent to peers.
         snapshot_bytes_sent: Counter,
@@ -180,62 +178,62 @@ metrics! {
         client_bytes_in: Counter,
         /// Bytes sent to clients.
         client_bytes_out: Counter,
-        /// 1 once the shard has ended by itself: its log or its ring has failed.
+        /// 1 if the shard has stopped after a WAL failure, an io_uring failure or a panic.
         failed: Gauge,
     } and {
-        /// How long requests stay in each stage.
+        /// Request latency by stage.
         stages: Stages,
-        /// The lane to each other node.
+        /// The metrics of each peer connection.
         lanes: PeerMetricsTable,
-        /// When a client that asks for little has last asked here, in microseconds since 1970.
+        /// The Unix time of the last request from an interactive client, in microseconds.
         modest_micros: Counter,
     }
 }
 
 metrics! {
-    /// The counters of the lane between a shard and the same shard of another node.
+    /// The metrics of one shard's connection to a peer, exported as `flaredb_lane_*`.
     PeerMetrics {
-        /// How often the lane came up.
+        /// Times the peer connection was established.
         ups: Counter,
-        /// 1 while the lane is up.
+        /// 1 while the peer connection is established, otherwise 0.
         up: Gauge,
-        /// Frames sent.
+        /// Frames sent to the peer.
         frames_sent: Counter,
-        /// Bytes sent in frames.
+        /// Bytes of frames sent to the peer.
         bytes_sent: Counter,
-        /// Bytes received.
+        /// Bytes received from the peer.
         bytes_received: Counter,
-        /// Messages received.
+        /// Raft messages received from the peer.
         messages_received: Counter,
-        /// Messages dropped because the lane was down or full.
+        /// Messages dropped because the peer connection was down or full.
         messages_dropped: Counter,
-        /// Connections ended because of what came on them, or of who was at their other end.
+        /// Peer connections closed because of invalid data or a rejected handshake.
         refused: Counter,
     } and {}
 }
 
-/// How long requests stay in each stage, sampled so that it costs little: by turn, batch and lane,
-/// not by request.
+/// Request latency by stage. To keep the cost low, it is sampled per loop iteration, batch or peer
+/// rather than per request.
 #[derive(Debug, Default)]
 pub struct Stages {
-    /// From one shard to another: how long requests wait to be taken in.
+    /// The wait in a shard's queue, for requests from other shards and threads.
     pub queue: Histogram,
-    /// From the beginning of a turn until what it gathered goes to the log.
+    /// From the start of a loop iteration until its entries are submitted to the WAL.
     pub batch: Histogram,
-    /// From there until it is durable.
+    /// From WAL submission until durability.
     pub wal: Histogram,
-    /// From the first unanswered question to a peer until its next word.
+    /// From the first unacknowledged message to a peer until the next data from it.
     pub replicate: Histogram,
-    /// From a proposal until it is committed and may be applied; one at a time per group.
+    /// From proposal until commit, sampled for one write per shard at a time.
     pub commit: Histogram,
-    /// Applying what a turn has to apply.
+    /// The time to apply a batch of committed entries.
     pub apply: Histogram,
-    /// From having applied until the answers are handed to the sockets.
+    /// From the end of apply until the replies are submitted to the sockets.
     pub reply: Histogram,
 }
 
 impl Stages {
-    /// Every stage with its name, in the order in which a write passes them.
+    /// Returns the name and histogram of each stage, in the order of a write's path.
     pub fn each(&self) -> impl Iterator<Item = (&'static str, &Histogram)> + '_ {
         let Self { queue, batch, wal, replicate, commit, apply, reply } = self;
         let named = [
@@ -251,22 +249,22 @@ impl Stages {
     }
 }
 
-/// The counters of lanes, by node.
+/// The metrics of a shard's peer connections, by node.
 #[derive(Debug, Default)]
 pub struct PeerMetricsTable(Mutex<BTreeMap<NodeId, Arc<PeerMetrics>>>);
 
 impl PeerMetricsTable {
-    /// The counters of the lane to a node; the same every time.
+    /// Returns the metrics of a peer, creating them on first use.
     pub(crate) fn of(&self, node: NodeId) -> Arc<PeerMetrics> {
-        let mut lanes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(lanes.entry(node).or_default())
+        let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(peers.entry(node).or_default())
     }
 
-    /// All lanes there have been, in ascending order of node.
+    /// Returns the metrics of all current and former peers, in ascending order of ID.
     #[must_use]
     pub fn all(&self) -> Vec<(NodeId, Arc<PeerMetrics>)> {
-        let lanes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        lanes.iter().map(|(node, lane)| (*node, Arc::clone(lane))).collect()
+        let peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        peers.iter().map(|(node, metrics)| (*node, Arc::clone(metrics))).collect()
     }
 }
 

@@ -1,21 +1,21 @@
-//! How long the stages of a turn take, with a few looks at the clock per turn.
+//! Measures stage latencies with a few clock reads per turn.
 
 use std::time::Instant;
 
 use super::metrics::Stages;
 
-/// What is being timed in a turn, and from turn to turn.
+/// The latency samples in progress.
 #[derive(Debug)]
 pub(crate) struct Timings {
-    /// When the shard began to run.
+    /// When the shard started.
     pub(crate) begun: Instant,
-    /// Up to where the log was appended to.
+    /// The WAL position after the last append.
     pub(crate) appended: u64,
-    /// Up to where it was when it was last submitted.
+    /// The WAL position at the last submission.
     submitted: u64,
-    /// A place in the log of which the time until it is durable is taken, and since when.
+    /// The WAL position sampled for write latency, and its submission time.
     writing: Option<(u64, Instant)>,
-    /// Since when there are answers to hand over.
+    /// When the first reply of this turn was ready.
     answering: Option<Instant>,
 }
 
@@ -24,12 +24,12 @@ impl Timings {
         Self { begun, appended: 0, submitted: 0, writing: None, answering: None }
     }
 
-    /// There are answers to hand over.
+    /// Starts the reply stage, unless it has started.
     pub(crate) fn answering(&mut self) {
         self.answering.get_or_insert_with(Instant::now);
     }
 
-    /// What the turn, which began at `turn`, has gathered goes to the log and to the sockets.
+    /// Records that the turn that began at `turn` is submitting its WAL writes and replies.
     pub(crate) fn submitting(&mut self, turn: Instant, stages: &Stages) {
         let appended = self.appended > self.submitted;
         if !appended && self.answering.is_none() {
@@ -46,7 +46,7 @@ impl Timings {
         }
     }
 
-    /// The log is durable up to here.
+    /// Records that the WAL is durable up to `mark`.
     pub(crate) fn durable(&mut self, mark: u64, now: Instant, stages: &Stages) {
         if let Some((_, since)) = self.writing.take_if(|(place, _)| *place <= mark) {
             stages.wal.record(now.saturating_duration_since(since));

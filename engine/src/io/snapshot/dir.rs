@@ -1,17 +1,17 @@
-//! The folder of a shard's snapshots: `core-NNN/snapshots/`, one file per snapshot.
+//! The snapshot directory of a shard, `core-NNN/snapshots/`, with one file per snapshot.
 //!
-//! | name | what |
+//! | Name (16 hex digits per number) | State |
 //! |---|---|
-//! | `<group>-<index>.snap`, numbers of 16 hex digits | a snapshot, whole and durable |
-//! | `<group>-<index>.creating` | one that is being written |
-//! | `<group>-<index>.receiving` | one that is being received |
-//! | `<group>-<index>.gone` | one that is kept no more, removed part by part |
-//! | `<group>-<index>.damaged` | one that could not be read; for people to look at |
+//! | `<group>-<index>.snap` | complete and durable |
+//! | `<group>-<index>.taking` | being created |
+//! | `<group>-<index>.coming` | being received |
+//! | `<group>-<index>.gone` | obsolete, being deleted incrementally |
+//! | `<group>-<index>.damaged` | corrupt, kept for inspection |
 //!
-//! A snapshot is written aside, flushed, renamed and its name flushed: one that has its name is
-//! whole. The two newest of a group are kept, and what is newer than the last one taken: the log
-//! goes back to the older one, so that damage to the newest costs time and no data. Only behind a
-//! snapshot that was installed is there no older one, until the next is taken.
+//! A snapshot is written under a temporary name, synced and renamed, and the directory is synced,
+//! so every `.snap` file is complete. A group keeps its two latest snapshots, plus any newer
+//! received ones. The log reaches back to the older of the two, so corruption of the latest loses
+//! no data. An installed snapshot has no such fallback until the next one is taken.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -23,21 +23,20 @@ use wal::snapshot::{FileError, FileReader};
 
 /// How many snapshots of a group are kept.
 const KEPT: usize = 2;
-/// So much of a file is removed at once, in bytes. Where the disk is told what is free (the mount
-/// option `discard`), it does nothing else meanwhile: a hundred times as much would keep every
-/// write of the log waiting for a hundred milliseconds.
+/// Bytes freed per deletion step. With the `discard` mount option, freeing blocks stalls the disk:
+/// a step 100 times larger would delay WAL writes by about 100 ms.
 const REMOVED_AT_ONCE: u64 = 4 << 20;
 
-/// A folder of snapshots. Cheap to clone; any thread may use it, but only one writes.
+/// A snapshot directory. Cheap to clone. Any thread may read it, but only one writes.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotDir {
     path: PathBuf,
 }
 
-/// What an unfinished file is for.
+/// The purpose of a temporary file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unfinished {
-    /// A snapshot of the state machine here.
+    /// A snapshot of the local state machine.
     Creating,
     /// A snapshot from another node.
     Receiving,
@@ -53,7 +52,7 @@ impl Unfinished {
 }
 
 impl SnapshotDir {
-    /// The folder, made if it is not there, without what earlier runs left unfinished.
+    /// Opens or creates the directory, and deletes temporary files left by earlier runs.
     pub(crate) fn open(path: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&path)?;
         for entry in fs::read_dir(&path)? {
@@ -71,12 +70,12 @@ impl SnapshotDir {
         Ok(dir)
     }
 
-    /// The folder as it is, to be read only.
+    /// Refers to a directory without modifying it, for read-only use.
     pub(crate) fn at(path: PathBuf) -> Self {
         Self { path }
     }
 
-    /// A new file for a snapshot that is not whole yet.
+    /// Creates the temporary file of a snapshot.
     pub(crate) fn create(
         &self,
         group: GroupId,
@@ -87,8 +86,8 @@ impl SnapshotDir {
         OpenOptions::new().create(true).truncate(true).read(true).write(true).open(path)
     }
 
-    /// Makes an unfinished file durable and gives it its name. One that was taken here drives out
-    /// what is kept no more, see [`SnapshotDir::prune`]; one that came does so when it is installed.
+    /// Syncs a temporary file and renames it into place. For a local snapshot, also returns the
+    /// result of [`SnapshotDir::prune`]; a received one prunes when it is installed.
     pub(crate) fn publish(
         &self,
         file: &File,
@@ -102,22 +101,23 @@ impl SnapshotDir {
         if kind == Unfinished::Creating { self.prune(group, index) } else { Ok(Vec::new()) }
     }
 
-    /// Retires the snapshots of a group that are kept no more, now that this one is of use. They
-    /// are to be removed with [`SnapshotDir::remove_part`].
+    /// Retires the snapshots that the one at `index` makes obsolete, and returns them for deletion
+    /// with [`SnapshotDir::remove_part`].
     pub(crate) fn prune(&self, group: GroupId, index: Index) -> io::Result<Vec<Index>> {
-        // Newer ones do not count: they arrived and were not installed, or are of no use now.
+        // Newer files do not count: they were received but not installed, or are currently
+        // unusable.
         let all = self.list()?.remove(&group).unwrap_or_default();
         let old: Vec<Index> = all.into_iter().filter(|i| *i <= index).skip(KEPT).collect();
         old.iter().try_for_each(|old| self.retire(group, *old))?;
         Ok(old)
     }
 
-    /// Takes its name from a snapshot that is to be removed.
+    /// Renames a snapshot to mark it for deletion.
     pub(crate) fn retire(&self, group: GroupId, index: Index) -> io::Result<()> {
         fs::rename(self.named(group, index), self.gone(group, index))
     }
 
-    /// Removes a part of a snapshot that was retired. Whether there is more.
+    /// Deletes part of a retired snapshot. Returns whether more remains.
     pub(crate) fn remove_part(&self, group: GroupId, index: Index) -> io::Result<bool> {
         let path = self.gone(group, index);
         let file = OpenOptions::new().write(true).open(&path)?;
@@ -127,25 +127,25 @@ impl SnapshotDir {
             return Ok(false);
         }
         file.set_len(rest)?;
-        // Else the file system may gather the parts, and free them at once.
+        // Without a sync, the file system may batch the truncations and free all blocks at once.
         file.sync_all()?;
         Ok(true)
     }
 
-    /// How many bytes one more file may have: an eighth of what is free stays so, for the log.
+    /// Returns the maximum size of a new file. An eighth of the free space is left for the WAL.
     pub(crate) fn room(&self) -> io::Result<u64> {
         let free = wal::free_bytes(&File::open(&self.path)?)?;
         Ok(free - free / 8)
     }
 
-    /// Takes its name from a snapshot that cannot be read, so that it stands in nobody's way.
+    /// Renames a corrupt snapshot so that it is no longer used.
     pub(crate) fn quarantine(&self, group: GroupId, index: Index) -> io::Result<()> {
         let named = self.named(group, index);
         fs::rename(&named, named.with_extension("damaged"))?;
         self.sync()
     }
 
-    /// Removes all snapshots of a group at once: at a start, before anybody is served.
+    /// Deletes all snapshots of a group without throttling. Only for use during startup.
     pub(crate) fn remove_group(&self, group: GroupId) -> io::Result<()> {
         let all = self.retire_group(group)?;
         all.into_iter().try_for_each(|index| fs::remove_file(self.gone(group, index)))
@@ -159,9 +159,9 @@ impl SnapshotDir {
         Ok(all)
     }
 
-    /// Forgets an unfinished file.
+    /// Deletes a temporary file.
     pub(crate) fn discard(&self, group: GroupId, index: Index, kind: Unfinished) {
-        // If it cannot be removed now, the next start does.
+        // If this fails, the next start deletes it.
         let _ = fs::remove_file(self.unfinished(group, index, kind));
     }
 
@@ -179,12 +179,12 @@ impl SnapshotDir {
         Ok(found)
     }
 
-    /// A snapshot's file, to be sent as it is.
+    /// Opens a snapshot file for sending as raw bytes.
     pub(crate) fn raw(&self, group: GroupId, index: Index) -> io::Result<File> {
         File::open(self.named(group, index))
     }
 
-    /// A snapshot, to be read piece by piece.
+    /// Opens a snapshot for decoding in chunks.
     pub(crate) fn read(
         &self,
         group: GroupId,
@@ -193,7 +193,7 @@ impl SnapshotDir {
         let file = self.raw(group, index)?;
         let reader = FileReader::new(BufReader::with_capacity(1 << 20, file))?;
         if (reader.group(), reader.meta().last.index) != (group, index) {
-            return Err(FileError::Damaged("it stands for another snapshot than its name says"));
+            return Err(FileError::Damaged("the header does not match the file name"));
         }
         Ok(reader)
     }

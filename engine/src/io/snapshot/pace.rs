@@ -1,27 +1,24 @@
-//! How fast snapshots are worked on: part of the time, so that everything else a node does has the
-//! rest of it.
+//! Throttles snapshot work by pausing in proportion to the time spent.
 //!
-//! Nothing is measured but the work itself. On a busy processor, disk or network every step takes
-//! longer, and so does the pause after it: who is in a hurry is left alone the more.
+//! No load is measured. With a busy CPU, disk or network, each step takes longer, and so does the
+//! pause after it.
 
 use std::time::Duration;
 
-/// The pause is so many times as long as the work before it.
+/// The pause as a multiple of the preceding work.
 const REST: u32 = 2;
-/// The longest pause: however busy the node is, the work comes to an end, and that before the log
-/// has moved on behind it.
+/// The longest pause, so that even on a busy node a snapshot finishes before the log outruns it.
 const REST_MAX: Duration = Duration::from_millis(10);
 
-/// What the thread is for the scheduler beside a shard: a tenth of its weight.
+/// Gives the worker about a tenth of a shard's scheduler weight.
 const NICE: i32 = 10;
 
-/// How long to rest after work that took so long.
+/// Returns the pause after work of this duration.
 pub(super) fn rest_after(work: Duration) -> Duration {
     (work * REST).min(REST_MAX)
 }
 
-/// Has the calling thread give way to the shards where they share a processor, and never interrupt
-/// them when it wakes up.
+/// Lowers the calling thread's priority, and keeps it from preempting shards when it wakes.
 pub(super) fn lower_priority() {
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
@@ -33,10 +30,10 @@ pub(super) fn lower_priority() {
         sched_deadline: 0,
         sched_period: 0,
     };
-    // SAFETY: the kernel reads as many bytes as the structure says it has; 0 is this thread.
+    // SAFETY: the kernel reads `size` bytes, the size of the struct. PID 0 is the calling thread.
     if unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) } != 0 {
         let error = std::io::Error::last_os_error();
-        tracing::info!(%error, "work on snapshots has the priority of everything else");
+        tracing::info!(%error, "failed to lower snapshot thread priority");
     }
 }
 

@@ -6,10 +6,11 @@ use wal::snapshot::FileError;
 use super::dir::SnapshotDir;
 use crate::api::state_machine::{MachineFactory, RestoreError, StateMachine};
 
-/// A state machine as the newest readable snapshot of its group says, and what that stands for.
-/// `known` are the snapshots there are, newest first. For one that is of no use the log goes back
-/// to the one before it. It is set aside if it is damaged; one that cannot be read just now, or by
-/// this version, or with these settings, may yet be the only way to the state: it keeps its name.
+/// Restores the latest usable snapshot in `known`, which is sorted newest first. Falling back is
+/// possible because the log reaches back to the previous snapshot.
+///
+/// A corrupt file is quarantined. A file that fails because of an I/O error, the version or the
+/// settings is kept, since it may be the only copy of the state.
 pub(crate) fn restore(
     dir: &SnapshotDir,
     group: GroupId,
@@ -22,18 +23,18 @@ pub(crate) fn restore(
             Err(error) => error,
         };
         if !matches!(error, RestoreFileError::File(FileError::Damaged(_))) {
-            tracing::error!(%group, %index, %error, "a snapshot cannot be used now");
+            tracing::error!(%group, %index, %error, "failed to restore a snapshot; skipping it");
             continue;
         }
-        tracing::error!(%group, %index, %error, "a snapshot cannot be used and is set aside");
+        tracing::error!(%group, %index, %error, "snapshot is corrupt; quarantining it");
         if let Err(error) = dir.quarantine(group, *index) {
-            tracing::error!(%group, %index, %error, "it keeps its name");
+            tracing::error!(%group, %index, %error, "failed to quarantine the snapshot");
         }
     }
     None
 }
 
-/// What one snapshot holds.
+/// Restores one snapshot file into a new state machine.
 pub(crate) fn restore_one<M: StateMachine + ?Sized>(
     dir: &SnapshotDir,
     group: GroupId,
@@ -49,7 +50,7 @@ pub(crate) fn restore_one<M: StateMachine + ?Sized>(
     Ok((machine, reader.meta().clone()))
 }
 
-/// Why a snapshot is of no use.
+/// The reason a snapshot file could not be restored.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreFileError {
     #[error(transparent)]

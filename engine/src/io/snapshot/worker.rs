@@ -1,4 +1,4 @@
-//! The thread that works on the snapshot files of a shard, job after job.
+//! The snapshot worker: one thread per shard that runs file jobs in order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -20,16 +20,14 @@ use super::writeback::{UNWRITTEN_MAX, WritebackFile};
 use crate::api::state_machine::CHUNK_BYTES;
 use crate::shard::{Arrived, SnapshotEvent, SnapshotJob};
 
-/// How many jobs may wait before what peers send is dropped. The shard's own jobs never are: each
-/// waits for the news of the one before, so they are few, and a snapshot without one of its pieces
-/// would be none.
+/// The queue length at which chunks from peers are dropped. Local jobs are never dropped: a missing
+/// chunk would corrupt the snapshot, and they are few because each waits for an earlier result.
 const QUEUE_JOBS: usize = 256;
 
-/// A file that was not read for so long is not being sent any more: whoever read it, a node or an
-/// operator, has gone without a word.
+/// An outgoing file that is not read for this long counts as abandoned by its peer or operator.
 const READ_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// The way to the worker of a shard. Dropping it ends the worker.
+/// The handle of a snapshot worker. Dropping it stops the thread.
 pub(crate) struct Worker {
     jobs: Option<Sender<SnapshotJob>>,
     ended: Arc<AtomicBool>,
@@ -37,9 +35,8 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Starts a worker on this folder, which takes no file of a peer above `bytes_max`. `report`
-    /// hands news to the shard, or gives them back when it could not; it is asked again until it
-    /// could.
+    /// Starts a worker on `dir` that accepts files of up to `bytes_max` from peers. `report`
+    /// delivers an event to the shard, or returns it to be retried.
     pub(crate) fn start(
         name: String,
         dir: SnapshotDir,
@@ -52,7 +49,7 @@ impl Worker {
         let thread = thread::Builder::new().name(name).spawn(move || {
             pace::lower_priority();
             let mut files = Files::new(dir, bytes_max);
-            // At the end nobody waits for what is still to be done.
+            // Jobs that are still queued at shutdown are discarded.
             while let Some(job) = next_job(&receiver, files.removable().is_some()) {
                 if over.load(Ordering::Relaxed) {
                     break;
@@ -76,7 +73,8 @@ impl Worker {
         Ok(Self { jobs: Some(sender), ended, thread: Some(thread) })
     }
 
-    /// Hands over a job. False if it is a peer's and too many wait, or if the worker has ended.
+    /// Queues a job. Returns false if the worker has stopped, or for a peer's chunk if the queue is
+    /// full.
     pub(crate) fn send(&self, job: SnapshotJob) -> bool {
         let refused =
             |jobs: &Sender<_>| matches!(job, SnapshotJob::Keep { .. }) && jobs.len() >= QUEUE_JOBS;
@@ -90,17 +88,17 @@ impl Drop for Worker {
         self.ended.store(true, Ordering::Relaxed);
         self.jobs = None;
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the snapshot thread of a shard has panicked");
+            tracing::error!("snapshot worker panicked");
         }
     }
 }
 
-/// A snapshot being taken; nothing is written any more once that failed.
+/// A snapshot being written. `writer` is `None` after a failure.
 struct Creating {
     group: GroupId,
     meta: SnapshotMeta,
     writer: Option<FileWriter<BufWriter<WritebackFile>>>,
-    /// How many bytes more it may have.
+    /// The remaining disk budget, in bytes.
     room: u64,
 }
 
@@ -118,13 +116,13 @@ struct Receiving {
     from: NodeId,
     last: LogId,
     file: WritebackFile,
-    /// Looks at every byte as it comes.
+    /// Verifies the data as it arrives.
     check: FileReader<VecDeque<u8>>,
     file_bytes: u64,
 }
 
-/// A file being sent to a node, which gets one at a time. It stays open, so it stays readable when
-/// it is kept no more.
+/// A file being sent, at most one per node. It stays open, so it remains readable after it is
+/// retired.
 struct Sending {
     group: GroupId,
     index: Index,
@@ -134,8 +132,8 @@ struct Sending {
     read: Instant,
 }
 
-/// The next job. None of them, if there is none and the worker has something else to do; nothing at
-/// all, if the shard has ended.
+/// Returns the next job, or `None` once the shard has stopped. If `busy`, returns `Some(None)`
+/// instead of blocking.
 fn next_job(jobs: &Receiver<SnapshotJob>, busy: bool) -> Option<Option<SnapshotJob>> {
     if !busy {
         return jobs.recv().ok().map(Some);
@@ -153,9 +151,9 @@ struct Files {
     loading: Option<(GroupId, Index, FileReader<BufReader<File>>)>,
     sending: BTreeMap<NodeId, Sending>,
     receiving: BTreeMap<GroupId, Receiving>,
-    /// Snapshots that are kept no more, removed part by part.
+    /// Obsolete snapshots, deleted incrementally.
     retired: VecDeque<(GroupId, Index)>,
-    /// The longest file that is received, in bytes.
+    /// The largest file accepted from a peer, in bytes.
     bytes_max: u64,
 }
 
@@ -165,7 +163,7 @@ impl Files {
         Self { dir, creating: None, loading: None, sending, receiving, retired, bytes_max }
     }
 
-    /// A snapshot that is kept no more and is not being sent either.
+    /// Returns the position of a retired snapshot that is not being sent.
     fn removable(&self) -> Option<usize> {
         let sent = |of| {
             let mut of = self.sending.values().filter(|s| (s.group, s.index) == of);
@@ -174,7 +172,7 @@ impl Files {
         self.retired.iter().position(|retired| !sent(*retired))
     }
 
-    /// Removes a part of what is kept no more, if there is anything.
+    /// Deletes part of a retired snapshot, if there is one.
     fn remove_part(&mut self) {
         let Some(place) = self.removable() else { return };
         let (group, index) = self.retired[place];
@@ -188,7 +186,7 @@ impl Files {
         }
     }
 
-    /// What became of snapshots that were to be retired.
+    /// Queues retired snapshots for deletion, or logs the error.
     fn note_retired(&mut self, group: GroupId, retired: io::Result<Vec<Index>>) {
         match retired {
             Ok(indexes) => self.retired.extend(indexes.into_iter().map(|index| (group, index))),
@@ -210,7 +208,7 @@ impl Files {
                     if let Err(error) = creating.piece(&data) {
                         warn(creating.group, &error);
                         creating.writer = None;
-                        // Others need the room, and more pieces may come for a long time.
+                        // Free the space now: chunks may keep arriving for a long time.
                         let index = creating.meta.last.index;
                         self.dir.discard(creating.group, index, Unfinished::Creating);
                     }
@@ -313,7 +311,7 @@ impl Files {
         }
         match &mut self.loading {
             Some((g, i, reader)) if (*g, *i) == (group, index) => reader.next(piece),
-            _ => Err(FileError::Damaged("its first piece was not read")),
+            _ => Err(FileError::Damaged("the restore did not start at the first chunk")),
         }
     }
 
@@ -345,7 +343,8 @@ impl Files {
         Ok((file_bytes, data))
     }
 
-    /// Keeps a part of a file. One that is not the next is not kept; the sender learns which is.
+    /// Stores a received chunk. One that is out of order is ignored, and the sender is told the
+    /// expected offset.
     fn keep(&mut self, from: NodeId, piece: Piece) -> Vec<SnapshotEvent> {
         let (group, last) = (piece.group, piece.snapshot.last);
         let (next, arrived) = match self.keep_next(from, piece) {
@@ -369,22 +368,23 @@ impl Files {
         let last = meta.last;
         let known = |c: &Receiving| (c.from, c.last, c.file_bytes) == (from, last, file_bytes);
         if !self.receiving.get(&group).is_some_and(known) {
-            // It would be believed at the next start, whatever the core says to it now.
+            // Validate before storing: the next start would trust the file even if the core rejects
+            // it now.
             if !meta.is_sound() || last.term > term {
-                return Err(FileError::Damaged("there can be no such snapshot"));
+                return Err(FileError::Damaged("invalid snapshot metadata"));
             }
             if offset != 0 {
                 return Ok((0, None));
             }
-            // What the first part holds says already whether the rest can be of any use.
+            // The first chunk contains the header, so a mismatch is detected early.
             let check = FileReader::new(VecDeque::from(data.to_vec()))?;
             if (check.group(), check.meta()) != (group, &meta) {
-                return Err(FileError::Damaged("it is not the snapshot that was announced"));
+                return Err(FileError::Damaged("the header does not match the announced snapshot"));
             }
             if file_bytes > self.dir.room()?.min(self.bytes_max) {
                 return Err(FileError::TooLarge(file_bytes));
             }
-            // A node sends one at a time: what it began before it has given up.
+            // A peer sends one snapshot at a time, so it has abandoned any earlier transfer.
             let begun = self.receiving.iter().filter(|(g, c)| **g == group || c.from == from);
             for group in begun.map(|(group, _)| *group).collect::<Vec<_>>() {
                 self.forget(group);
@@ -394,19 +394,19 @@ impl Files {
             self.receiving.insert(group, Receiving { from, last, file, check, file_bytes });
         }
         let Some(receiving) = self.receiving.get_mut(&group) else {
-            return Err(FileError::Damaged("it is not being received"));
+            return Err(FileError::Damaged("no transfer is in progress"));
         };
         if offset != receiving.file.bytes() {
             return Ok((receiving.file.bytes(), None));
         }
-        // The first part has been there since the check began.
+        // The verifier was created with the first chunk.
         receiving.check.feed(if offset == 0 { &[] } else { &data })?;
         receiving.file.write_all(&data)?;
         if receiving.file.bytes() < file_bytes {
             return Ok((receiving.file.bytes(), None));
         }
         if !receiving.check.is_over() {
-            return Err(FileError::Damaged("it is cut short"));
+            return Err(FileError::Damaged("the file is truncated"));
         }
         self.dir.publish(receiving.file.file(), group, last.index, Unfinished::Receiving)?;
         self.receiving.remove(&group);
@@ -421,7 +421,7 @@ impl Files {
 }
 
 fn warn(group: GroupId, error: &dyn std::fmt::Display) {
-    tracing::warn!(%group, %error, "work on a snapshot has failed");
+    tracing::warn!(%group, %error, "snapshot file operation failed");
 }
 
 #[cfg(test)]

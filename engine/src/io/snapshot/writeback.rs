@@ -1,21 +1,20 @@
-//! A file that reaches the disk while it grows, so that no flush has much to do.
+//! A file that is written back to disk as it grows, which keeps the final sync short.
 //!
-//! A flush of hundreds of megabytes at once would fill the queue of the disk, and every write of
-//! the log would wait behind it.
+//! Syncing hundreds of megabytes at once would fill the disk's queue and delay WAL writes.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 
-/// So much is in memory only at most, in bytes.
+/// Dirty bytes that trigger a writeback.
 pub(crate) const UNWRITTEN_MAX: u64 = 256 << 10;
 
-/// A new file, written from its beginning to its end.
+/// A new file that is written sequentially.
 #[derive(Debug)]
 pub(crate) struct WritebackFile {
     file: File,
     bytes: u64,
-    /// Up to where it was handed to the disk.
+    /// The offset up to which data was written back.
     written: u64,
 }
 
@@ -24,17 +23,17 @@ impl WritebackFile {
         Self { file, bytes: 0, written: 0 }
     }
 
-    /// The file itself, to be flushed: what is not on its way yet, and what the system knows of it.
+    /// Returns the file, for the final sync of its remaining data and metadata.
     pub(crate) const fn file(&self) -> &File {
         &self.file
     }
 
-    /// How long it is.
+    /// Returns the file's length.
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Has the disk take what it has not, and waits for it.
+    /// Writes back the dirty range and waits for it.
     fn write_out(&mut self) -> io::Result<()> {
         let whole = libc::SYNC_FILE_RANGE_WAIT_BEFORE
             | libc::SYNC_FILE_RANGE_WRITE
@@ -42,7 +41,7 @@ impl WritebackFile {
         let (from, bytes) = (self.written as i64, (self.bytes - self.written) as i64);
         // SAFETY: the descriptor is open as long as the file is borrowed; no memory is involved.
         if unsafe { libc::sync_file_range(self.file.as_raw_fd(), from, bytes, whole) } != 0 {
-            // A write that failed may not be told of again by the flush at the end.
+            // The final sync may not report this error again.
             return Err(io::Error::last_os_error());
         }
         self.written = self.bytes;
