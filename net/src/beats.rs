@@ -54,7 +54,7 @@ pub fn seal_node_message(message: &NodeMessage, out: &mut Vec<u8>) {
             reply.left.iter().for_each(|group| put(out, [group.0]));
         }
     }
-    assert!(out.len() - start <= FRAME_BYTES_MAX, "what is said for all groups is bounded");
+    assert!(out.len() - start <= FRAME_BYTES_MAX, "coalesced heartbeat exceeds the frame limit");
     frame::seal(&mut out[start..], FrameKind::Node, 1);
 }
 

@@ -82,7 +82,10 @@ impl Bulk {
         out.resize(start + FRAME_HEADER_BYTES, 0);
         match self {
             Self::Piece(piece) => {
-                assert!(piece.data.len() <= PIECE_BYTES_MAX, "a piece is bounded");
+                assert!(
+                    piece.data.len() <= PIECE_BYTES_MAX,
+                    "snapshot chunk exceeds the size limit"
+                );
                 let conf = piece.snapshot.conf.encode();
                 let last = piece.snapshot.last;
                 let (conf_bytes, data_bytes) = (conf.len() as u64, piece.data.len() as u64);
@@ -102,7 +105,7 @@ impl Bulk {
                 out.extend_from_slice(&piece.data);
             }
             Self::Note(note) => {
-                assert!(note.len() <= NOTE_BYTES_MAX, "a note is bounded");
+                assert!(note.len() <= NOTE_BYTES_MAX, "control message exceeds the size limit");
                 put(out, &[tag::NOTE, note.len() as u64]);
                 out.extend_from_slice(note);
             }

@@ -143,7 +143,7 @@ pub fn is_encodable(message: &Message) -> bool {
 pub fn encode(group: GroupId, message: &Message, out: &mut Vec<u8>) {
     let bytes = encoded_bytes(message);
     let payload_bytes = bytes - RECORD_HEADER_BYTES;
-    assert!(payload_bytes <= u32::MAX as usize, "a record is bounded");
+    assert!(payload_bytes <= u32::MAX as usize, "record length overflows u32");
     out.reserve(bytes);
     let start = out.len();
     let flag = match message {
@@ -160,7 +160,7 @@ pub fn encode(group: GroupId, message: &Message, out: &mut Vec<u8>) {
         reserved: 0,
     }));
     encode_payload(message, out);
-    debug_assert_eq!(out.len() - start, bytes, "a record has the size foretold");
+    debug_assert_eq!(out.len() - start, bytes, "encoded size differs from the computed size");
 }
 
 fn encode_payload(message: &Message, out: &mut Vec<u8>) {

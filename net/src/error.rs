@@ -12,30 +12,30 @@ pub enum RecordError {
     #[error("a record is longer than the rest of its frame")]
     Truncated,
     /// The record's length does not fit its kind. State unchanged.
-    #[error("the length of a record does not fit its kind {kind}")]
+    #[error("invalid length for a record of kind {kind}")]
     Length {
         /// The kind byte of the record.
         kind: u8,
     },
     /// No message has this kind. State unchanged.
-    #[error("no message has the kind {kind}")]
+    #[error("unknown record kind {kind}")]
     UnknownKind {
         /// The kind byte of the record.
         kind: u8,
     },
     /// A flag, a reserved byte or an entry kind has a value that this version does not know.
     /// State unchanged.
-    #[error("a record of kind {kind} uses a value this version does not know")]
+    #[error("unknown field value in a record of kind {kind}")]
     UnknownValue {
         /// The kind byte of the record.
         kind: u8,
     },
     /// The entries would go beyond the last index that exists. State unchanged.
-    #[error("the entries of a record go beyond the last index")]
+    #[error("entry index overflow in a record")]
     IndexOverflow,
     /// The configuration of a snapshot is cut short, too long, contradicts itself or is not written
     /// the one way it can be. State unchanged.
-    #[error("the configuration in a record is not one")]
+    #[error("invalid membership configuration in a record")]
     Configuration,
 }
 
@@ -44,10 +44,10 @@ pub enum RecordError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The bytes do not begin with a frame. The lane must be closed.
-    #[error("the bytes do not begin with a frame")]
+    #[error("bad frame magic number")]
     BadMagic,
     /// The frame is of another version of the protocol. The lane must be closed.
-    #[error("the frame has version {theirs}, this node speaks {ours}")]
+    #[error("unsupported frame version {theirs}; this node uses version {ours}")]
     BadVersion {
         /// The version the frame names.
         theirs: u16,
@@ -55,19 +55,19 @@ pub enum FrameError {
         ours: u16,
     },
     /// The header's checksum does not match. The lane must be closed.
-    #[error("the checksum of a frame header does not match")]
+    #[error("frame header checksum mismatch")]
     HeaderChecksum,
     /// The body's checksum does not match. The lane must be closed.
-    #[error("the checksum of a frame body does not match")]
+    #[error("frame body checksum mismatch")]
     BodyChecksum,
     /// The frame is larger than [`crate::FRAME_BYTES_MAX`]. The lane must be closed.
-    #[error("a frame of {bytes} bytes is larger than the limit")]
+    #[error("frame of {bytes} bytes exceeds the 8 MiB limit")]
     TooLarge {
         /// Header and body together, in bytes.
         bytes: u64,
     },
     /// The frame's kind or flags are not of this version. The lane must be closed.
-    #[error("no frame has the kind {kind} with the flags {flags:#04x}")]
+    #[error("unknown frame kind {kind} or flags {flags:#04x}")]
     UnknownKind {
         /// The kind byte of the header.
         kind: u8,
@@ -75,10 +75,10 @@ pub enum FrameError {
         flags: u8,
     },
     /// The body holds more or fewer records than the header says. The lane must be closed.
-    #[error("a frame does not hold as many records as it says")]
+    #[error("frame record count does not match its header")]
     RecordCount,
     /// A record of the frame cannot be decoded. The lane must be closed.
-    #[error("a frame holds a bad record: {0}")]
+    #[error("malformed record in frame: {0}")]
     Record(#[from] RecordError),
 }
 
@@ -87,10 +87,10 @@ pub enum FrameError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The bytes are not a hello. State unchanged.
-    #[error("the other side does not speak this protocol; check the address and the port")]
+    #[error("invalid peer handshake; check the peer address and port")]
     NotOurs,
     /// The other side speaks another version of the protocol. State unchanged.
-    #[error("the other side speaks version {theirs} of the protocol and this node {ours}")]
+    #[error("protocol version mismatch: the peer uses version {theirs}, this node {ours}")]
     Version {
         /// The version of the other side.
         theirs: u32,
@@ -98,7 +98,7 @@ pub enum Refusal {
         ours: u32,
     },
     /// The other side belongs to another cluster. State unchanged.
-    #[error("the other side belongs to cluster {theirs:032x} and this node to {ours:032x}")]
+    #[error("cluster ID mismatch: the peer is in cluster {theirs:032x}, this node in {ours:032x}")]
     Cluster {
         /// The cluster of the other side.
         theirs: u128,
@@ -106,7 +106,7 @@ pub enum Refusal {
         ours: u128,
     },
     /// The other side would look for keys in other groups. State unchanged.
-    #[error("the other side spreads keys over {theirs} groups and this node over {ours}")]
+    #[error("key group count mismatch: the peer has {theirs} groups, this node {ours}")]
     KeyGroups {
         /// How many the other side says.
         theirs: u32,
@@ -120,7 +120,7 @@ pub enum Refusal {
         node: NodeId,
     },
     /// Another node than the dialed one answered. State unchanged.
-    #[error("node {theirs} answered at the address of node {expected}")]
+    #[error("node ID mismatch: found node {theirs} at the address of node {expected}")]
     WrongNode {
         /// Who was dialed.
         expected: NodeId,
@@ -134,13 +134,13 @@ pub enum Refusal {
         node: NodeId,
     },
     /// The higher node id dialed; only the lower one of two nodes dials. State unchanged.
-    #[error("node {node} has the higher id and must wait to be dialed")]
+    #[error("unexpected connection from node {node}: only the node with the lower ID dials")]
     Direction {
         /// The node that dialed.
         node: NodeId,
     },
     /// An earlier life of the node than one already met. State unchanged.
-    #[error("node {node} came with incarnation {theirs} after {known} was seen")]
+    #[error("node {node} has stale incarnation {theirs}; incarnation {known} was already seen")]
     OldIncarnation {
         /// The node.
         node: NodeId,
@@ -150,15 +150,16 @@ pub enum Refusal {
         known: u64,
     },
     /// The other side's certificate is another node's. State unchanged.
-    #[error("the certificate of the other side does not speak for node {node}")]
+    #[error("the peer certificate is not valid for node {node}")]
     Certificate {
         /// Who the other side says it is.
         node: NodeId,
     },
     /// The other node runs another number of shards. State unchanged.
     #[error(
-        "the other side runs {theirs} shards and this node {ours}; both must run as many. A node \
-         that holds nothing yet begins anew with an empty folder"
+        "shard count mismatch: the peer runs {theirs} shards, this node {ours}; use the same \
+         count on both. To change it on a node that has no data yet, restart it with an empty \
+         data directory"
     )]
     ShardCount {
         /// The shards of the other side.
@@ -167,7 +168,7 @@ pub enum Refusal {
         ours: u32,
     },
     /// The hello names a shard that does not exist or was not asked for. State unchanged.
-    #[error("the other side named shard {theirs} of {shards}, which is not the lane's shard")]
+    #[error("unexpected shard {theirs} (of {shards}) in the peer handshake")]
     Shard {
         /// The shard in the hello.
         theirs: u32,
@@ -175,7 +176,7 @@ pub enum Refusal {
         shards: u32,
     },
     /// The hellos were not exchanged in time. State unchanged.
-    #[error("the other side did not complete the handshake in time")]
+    #[error("peer handshake timed out")]
     Timeout,
 }
 
@@ -193,7 +194,7 @@ pub enum BindError {
     },
     /// The process may not use this port. Nothing listens.
     #[error(
-        "port {} on {} is not permitted to this user; choose a port from 1024 up or grant \
+        "permission denied for port {} on {}; choose a port from 1024 up or grant \
          CAP_NET_BIND_SERVICE",
         .addr.port(), .addr.ip()
     )]
@@ -203,7 +204,7 @@ pub enum BindError {
     },
     /// No interface of this machine has the address. Nothing listens.
     #[error(
-        "{} is not an address of this machine; choose one of its own or 0.0.0.0",
+        "{} is not an address of this machine; use a local address or 0.0.0.0",
         .addr.ip()
     )]
     NotLocal {
@@ -211,7 +212,7 @@ pub enum BindError {
         addr: SocketAddr,
     },
     /// The process has no descriptor left. Nothing listens.
-    #[error("no descriptor is left to listen on {addr}; raise the limit of open files (ulimit -n)")]
+    #[error("cannot listen on {addr}: too many open files; raise the limit (ulimit -n)")]
     Descriptors {
         /// The address asked for.
         addr: SocketAddr,

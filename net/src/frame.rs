@@ -130,7 +130,7 @@ impl FrameHeader {
 /// # Panics
 /// If `frame` is shorter than a header or longer than [`FRAME_BYTES_MAX`].
 pub fn seal(frame: &mut [u8], kind: FrameKind, records: u32) {
-    assert!(frame.len() <= FRAME_BYTES_MAX, "a frame is bounded");
+    assert!(frame.len() <= FRAME_BYTES_MAX, "frame exceeds the size limit");
     let (front, body) = frame.split_at_mut(FRAME_HEADER_BYTES);
     let mut raw = RawHeader {
         magic: FRAME_MAGIC,

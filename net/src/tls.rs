@@ -32,7 +32,7 @@ use rustls::{
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
-    #[error("the file {path} cannot be read: {error}")]
+    #[error("cannot read {path}: {error}")]
     File {
         /// The file.
         path: PathBuf,
@@ -40,19 +40,19 @@ pub enum TlsError {
         error: io::Error,
     },
     /// A PEM text holds nothing of what it should.
-    #[error("no {0} is found in the PEM text that should hold one")]
+    #[error("no {0} found in the PEM data")]
     Missing(&'static str),
     /// The certificates or the key cannot be used together.
-    #[error("the certificates or the key cannot be used: {0}")]
+    #[error("invalid TLS certificate or key: {0}")]
     Unusable(String),
     /// The domain makes no names.
-    #[error("`node-1.{0}` is no name that a certificate can hold; choose another domain")]
+    #[error("`node-1.{0}` is not a valid certificate name; choose another domain")]
     Domain(String),
     /// A name cannot be that of a node.
-    #[error("`{0}` is no name that a certificate can hold; choose another")]
+    #[error("`{0}` is not a valid TLS server name; use a DNS name or an IP address")]
     Name(String),
     /// The other side does not speak TLS, or shows no certificate that is believed.
-    #[error("no secure connection: {0}")]
+    #[error("TLS connection failed: {0}")]
     Refused(rustls::Error),
 }
 

@@ -11,21 +11,20 @@ use crate::op::SegmentId;
 
 /// What to do about a log that has lost something, in every message that says so. To empty the
 /// folder alone would let a voter forget how it voted and what it has acknowledged.
-pub const REJOIN: &str = "take this node out of the cluster (`flaredb admin node replace`, or \
-                          `node drain` and `node remove`) and only then start it empty, with \
-                          --join";
+pub const REJOIN: &str = "remove this node from the cluster (`flaredb admin node replace`, or `node drain` and `node \
+     remove`) and only then restart it with an empty data directory and --join";
 
 /// Why a log does not open. Nothing on disk was changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// A setting is out of range; the text names it. State unchanged.
-    #[error("the log cannot be opened: {0}; correct the configuration")]
+    #[error("cannot open the WAL: {0}; correct the configuration")]
     Config(&'static str),
     /// A call to the operating system failed. State unchanged.
     #[error(
-        "cannot {action} {}: {source}; check that the folder exists, is writable and its disk \
-         is healthy",
+        "cannot {action} {}: {source}; check that the directory exists and is writable, and that \
+         its disk is healthy",
         path.display()
     )]
     Io {
@@ -38,8 +37,8 @@ pub enum OpenError {
     },
     /// Another process, or another log of this process, has the folder open. State unchanged.
     #[error(
-        "{} is in use by another process: two writers would destroy the log; stop the other \
-         process or choose another folder",
+        "{} is in use by another process: a second writer would corrupt the WAL; stop the other \
+         process or choose another directory",
         dir.display()
     )]
     Locked {
@@ -48,8 +47,8 @@ pub enum OpenError {
     },
     /// The file system cannot write past the page cache. State unchanged.
     #[error(
-        "the file system of {} does not support direct I/O (O_DIRECT), without which a write \
-         cannot be durable at a known cost; put the folder on ext4 or xfs on a local disk",
+        "the file system of {} does not support direct I/O (O_DIRECT), which the WAL needs for \
+         predictable durable writes; move the directory to ext4 or xfs on a local disk",
         dir.display()
     )]
     NoDirectIo {
@@ -58,8 +57,8 @@ pub enum OpenError {
     },
     /// A segment was written by a later version. State unchanged.
     #[error(
-        "segment {segment} has format version {major}, this program reads version {}: it was \
-         written by a newer program; run that one",
+        "segment {segment} has format version {major}, but this release reads version {}; run the \
+         newer release that wrote it",
         crate::segment::FORMAT_MAJOR
     )]
     Version {
@@ -70,8 +69,8 @@ pub enum OpenError {
     },
     /// A segment needs features this version does not have. State unchanged.
     #[error(
-        "segment {segment} uses features {bits:#x} that this program does not know: it was \
-         written by a newer program; run that one"
+        "segment {segment} uses unsupported features {bits:#x}; run the newer release that wrote \
+         it"
     )]
     Features {
         /// The segment.
@@ -81,8 +80,8 @@ pub enum OpenError {
     },
     /// A record is of a kind this version does not know. State unchanged.
     #[error(
-        "segment {segment} has at offset {offset} a record of kind {kind} that this program \
-         does not know: it was written by a newer program; run that one"
+        "segment {segment} has a record of unknown kind {kind} at offset {offset}; run the newer \
+         release that wrote it"
     )]
     UnknownRecord {
         /// The segment.
@@ -95,7 +94,7 @@ pub enum OpenError {
     /// The log belongs to another store. State unchanged.
     #[error(
         "segment {segment} belongs to store {found:032x}, not {expected:032x}: this is the data \
-         of another node; correct the data folder"
+         of another node; check the data directory"
     )]
     WrongStore {
         /// The segment.
@@ -107,8 +106,8 @@ pub enum OpenError {
     },
     /// The log belongs to another core. State unchanged.
     #[error(
-        "segment {segment} belongs to core {found}, not {expected}: folders were swapped; put \
-         them back"
+        "segment {segment} belongs to core {found}, not {expected}: core directories were \
+         swapped; move them back"
     )]
     WrongCore {
         /// The segment.
@@ -120,8 +119,8 @@ pub enum OpenError {
     },
     /// A segment in the middle of the log is gone. State unchanged.
     #[error(
-        "segment {missing} is missing though {needed_by} follows it: acknowledged data may be \
-         lost; put the file back, or {}",
+        "segment {missing} is missing (required by segment {needed_by}): acknowledged data may be \
+         lost; restore the file, or {}",
         REJOIN
     )]
     MissingSegment {
@@ -132,8 +131,8 @@ pub enum OpenError {
     },
     /// A segment is there that no other leads to. State unchanged.
     #[error(
-        "segment {segment} does not belong to the log that ends in {newest}: files of two logs \
-         were mixed; put them back where they were, or {}",
+        "segment {segment} does not belong to the WAL that ends in segment {newest}: files of two \
+         WALs were mixed; move them back, or {}",
         REJOIN
     )]
     StraySegment {
@@ -144,7 +143,7 @@ pub enum OpenError {
     },
     /// The header of a segment that was in use cannot be trusted. State unchanged.
     #[error(
-        "the header of segment {segment} is damaged: acknowledged data may be lost; {}",
+        "the header of segment {segment} is corrupt: acknowledged data may be lost; {}",
         REJOIN
     )]
     DamagedHeader {
@@ -153,8 +152,8 @@ pub enum OpenError {
     },
     /// A segment file is shorter than its header says. State unchanged.
     #[error(
-        "segment {segment} has {bytes} of its {expected} bytes: the file was cut short outside \
-         this program and acknowledged data may be lost; {}",
+        "segment {segment} has {bytes} bytes, expected {expected}: the file was truncated \
+         externally and acknowledged data may be lost; {}",
         REJOIN
     )]
     Truncated {
@@ -170,8 +169,8 @@ pub enum OpenError {
     Corrupt(Damage),
     /// The records of a group do not follow each other. State unchanged.
     #[error(
-        "segment {segment} at offset {offset} continues group {group} at index {found} where \
-         {expected} was due: entries are missing; {}",
+        "segment {segment} at offset {offset} has index {found} of group {group}, expected index \
+         {expected}: entries are missing; {}",
         REJOIN
     )]
     Hole {
@@ -188,8 +187,8 @@ pub enum OpenError {
     },
     /// An entry that a checkpoint counts is in none of the segments. State unchanged.
     #[error(
-        "index {index} of group {group} is nowhere though the newest checkpoint counts it: \
-         acknowledged data is lost; {}",
+        "index {index} of group {group} is listed in the latest checkpoint but found in no \
+         segment: acknowledged data is lost; {}",
         REJOIN
     )]
     LostEntry {
@@ -200,7 +199,7 @@ pub enum OpenError {
     },
     /// A checkpoint that was durable is not there or contradicts itself. State unchanged.
     #[error(
-        "the checkpoint that begins in segment {segment} is not whole though it had been durable: \
+        "the previously durable checkpoint that starts in segment {segment} is incomplete: \
          acknowledged data may be lost; {}",
         REJOIN
     )]
@@ -210,8 +209,8 @@ pub enum OpenError {
     },
     /// The disk does not give some blocks of a file back, and they are needed. State unchanged.
     #[error(
-        "the disk cannot read {} at offset {offset} ({blocks} blocks of 4096 bytes in all){}: \
-         acknowledged data may be lost, `flaredb inspect wal verify` shows which; replace the \
+        "cannot read {} at offset {offset} ({blocks} unreadable 4096-byte blocks in total){}: \
+         acknowledged data may be lost (`flaredb inspect wal verify` shows which); replace the \
          disk: {}",
         path.display(),
         lost.as_ref().map_or_else(String::new, |lost| format!(", so {lost}")),
@@ -228,9 +227,7 @@ pub enum OpenError {
         lost: Option<Box<OpenError>>,
     },
     /// The log has as many segments as the index can name. State unchanged.
-    #[error(
-        "the log has {segments} segments, more than this program can index; use larger segments"
-    )]
+    #[error("the WAL has {segments} segments, more than its index supports; use larger segments")]
     TooManySegments {
         /// How many.
         segments: usize,
@@ -269,7 +266,7 @@ pub struct Damage {
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "segment {} is damaged at offset {}", self.segment, self.offset)?;
+        write!(f, "segment {} is corrupt at offset {}", self.segment, self.offset)?;
         match self.identity {
             Some((group, index)) => write!(f, " (group {group} index {index})"),
             None => write!(f, " (batch {}, contents unreadable)", self.batch_seq),
@@ -282,15 +279,15 @@ impl fmt::Display for Damage {
 #[non_exhaustive]
 pub enum AppendError {
     /// A write failed before. State unchanged.
-    #[error("the log has stopped: {0}")]
+    #[error("the WAL has stopped: {0}")]
     Poisoned(WalError),
     /// The log was closed. State unchanged.
-    #[error("the log is closed; nothing can be appended any more")]
+    #[error("cannot append: the WAL is closed")]
     Closed,
     /// The unit does not fit into a segment. State unchanged.
     #[error(
-        "a unit of {bytes} bytes does not fit into a segment, which holds {bytes_max}; use \
-         larger segments or smaller commands"
+        "an append of {bytes} bytes exceeds the segment capacity of {bytes_max} bytes; use larger \
+         segments or smaller commands"
     )]
     TooLarge {
         /// Length of the unit with its headers, in bytes.
@@ -300,8 +297,7 @@ pub enum AppendError {
     },
     /// The entries do not continue the group's log. State unchanged.
     #[error(
-        "group {group} was given index {found} where {expected} at most was due: entries would \
-         be missing"
+        "index {found} would leave a gap in the log of group {group}; expected at most {expected}"
     )]
     Gap {
         /// The group.
@@ -314,8 +310,8 @@ pub enum AppendError {
     /// The disk is full and too much waits already. State unchanged; appends resume by
     /// themselves.
     #[error(
-        "the disk is full and {pending} bytes wait for space; free some, appends then resume by \
-         themselves"
+        "the disk is full with {pending} bytes pending; free disk space and appends resume \
+         automatically"
     )]
     StorageFull {
         /// Bytes waiting.
@@ -324,8 +320,8 @@ pub enum AppendError {
     /// The next segment is not ready and too much waits already. State unchanged; appends resume by
     /// themselves.
     #[error(
-        "no new segment is ready (error {os_error}) and {pending} bytes wait; check the data \
-         folder and its disk, appends then resume by themselves"
+        "the next WAL segment is not ready (os error {os_error}) with {pending} bytes pending; \
+         check the data directory and its disk; appends resume automatically"
     )]
     NoSegment {
         /// Bytes waiting.
@@ -341,8 +337,8 @@ pub enum AppendError {
 pub enum WalError {
     /// The device refused a write. The log has stopped.
     #[error(
-        "a write to segment {segment} at offset {offset} failed with error {os_error}: the disk \
-         cannot be trusted; check it, then restart the node"
+        "WAL write to segment {segment} at offset {offset} failed (os error {os_error}); check \
+         the disk, then restart the node"
     )]
     Write {
         /// The segment.
@@ -354,8 +350,8 @@ pub enum WalError {
     },
     /// The device wrote less than it was given. The log has stopped.
     #[error(
-        "a write to segment {segment} at offset {offset} ended after {written} of {expected} \
-         bytes: the disk cannot be trusted; check it, then restart the node"
+        "short WAL write to segment {segment} at offset {offset}: {written} of {expected} bytes \
+         written; check the disk, then restart the node"
     )]
     Short {
         /// The segment.
@@ -369,8 +365,8 @@ pub enum WalError {
     },
     /// The device refused a flush. The log has stopped.
     #[error(
-        "a flush of segment {segment} failed with error {os_error}: the disk may have forgotten \
-         what it had taken and cannot be trusted; check it, then restart the node"
+        "WAL flush of segment {segment} failed (os error {os_error}): unflushed writes may be \
+         lost; check the disk, then restart the node"
     )]
     Flush {
         /// The segment.
@@ -379,13 +375,16 @@ pub enum WalError {
         os_error: i32,
     },
     /// The log has as many segments as its index can name. The log has stopped.
-    #[error("the log has used up its {segments} segment numbers; use larger segments: {}", REJOIN)]
+    #[error(
+        "the WAL has reached its limit of {segments} segments; use larger segments: {}",
+        REJOIN
+    )]
     TooManySegments {
         /// How many.
         segments: usize,
     },
     /// The submission queue refused an entry it had room for. The log has stopped.
-    #[error("the submission queue refused a write; restart the node")]
+    #[error("the io_uring submission queue rejected a WAL write; restart the node")]
     Ring,
 }
 
@@ -395,8 +394,8 @@ pub enum WalError {
 pub enum ProbeError {
     /// The file system cannot write past the page cache. State unchanged.
     #[error(
-        "the file system of {} does not support direct I/O (O_DIRECT), without which a write \
-         cannot be durable at a known cost; put the folder on ext4 or xfs on a local disk",
+        "the file system of {} does not support direct I/O (O_DIRECT), which the WAL needs for \
+         predictable durable writes; move the directory to ext4 or xfs on a local disk",
         dir.display()
     )]
     NoDirectIo {
@@ -414,8 +413,8 @@ pub enum ProbeError {
     },
     /// A call to the operating system failed. State unchanged.
     #[error(
-        "cannot measure durable writes in {}: {source}; check that the folder exists, is \
-         writable and has space",
+        "cannot measure durable writes in {}: {source}; check that the directory exists, is \
+         writable and has free space",
         dir.display()
     )]
     Io {

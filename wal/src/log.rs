@@ -287,7 +287,7 @@ impl Log {
             let applied = self.index.apply(batch.slot, batch.offset, bytes);
             assert!(
                 applied.is_ok(),
-                "Log Continuity: what was appended follows the log: {applied:?}"
+                "Log Continuity: appended entries must be contiguous with the log: {applied:?}"
             );
             self.writer.arena_mut().release(batch.span, batch.segment, batch.offset);
         }

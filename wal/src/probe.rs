@@ -119,7 +119,10 @@ fn remember(dir: &Path, path: &Path, choice: &SyncChoice) -> io::Result<()> {
     writeln!(file, "{}", choice.method)?;
     for (name, speed) in [("dsync", dsync), ("flush", flush)] {
         let (micros, rate) = (speed.lone.as_micros(), speed.per_second);
-        writeln!(file, "measured {name}: {micros} us alone, {rate} a second together")?;
+        writeln!(
+            file,
+            "measured {name}: {micros} us with 1 writer, {rate} entries/s with {WRITERS}"
+        )?;
     }
     file.sync_all()?;
     fs::rename(draft, path)?;

@@ -30,19 +30,19 @@ pub const PIECE_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// The system cannot read or write it.
-    #[error("the system says: {0}")]
+    #[error("I/O error: {0}")]
     Io(#[from] io::Error),
     /// It is no snapshot, or damaged.
-    #[error("it is damaged: {0}")]
+    #[error("corrupt snapshot file: {0}")]
     Damaged(&'static str),
     /// A peer's file is longer than may be, or than there is room for.
     #[error(
-        "its file of {0} bytes is larger than snapshot_file_bytes_max, or than the disk has room \
-         for; free space there, or raise the limit"
+        "snapshot file of {0} bytes exceeds snapshot_file_bytes_max or the free disk space; raise \
+         the limit or free disk space"
     )]
     TooLarge(u64),
     /// A later version wrote it.
-    #[error("it has version {0} and this program reads version {VERSION}")]
+    #[error("snapshot file has format version {0}, but this release reads version {VERSION}")]
     Version(u32),
 }
 
@@ -82,7 +82,7 @@ impl<W: Write> FileWriter<W> {
     /// it.
     pub fn piece(&mut self, data: &[u8]) -> io::Result<()> {
         if data.len() > PIECE_BYTES_MAX {
-            let what = "the state machine gave a piece of more than 64 MiB";
+            let what = "the state machine produced a snapshot chunk larger than 64 MiB";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         }
         let crc = piece_crc(self.pieces, data);
@@ -127,7 +127,7 @@ impl<R: Read> FileReader<R> {
         let mut head = [0; HEADER_BYTES];
         read_exact(&mut input, &mut head)?;
         if head[..8] != MAGIC {
-            return Err(FileError::Damaged("it does not begin like a snapshot"));
+            return Err(FileError::Damaged("bad magic number"));
         }
         let version = word32(&head, 8);
         if version != VERSION {
@@ -137,15 +137,15 @@ impl<R: Read> FileReader<R> {
         head[12..16].fill(0);
         let [group, term, index, conf_bytes] = [16, 24, 32, 40].map(|at| word64(&head, at));
         if conf_bytes > CONF_BYTES_MAX {
-            return Err(FileError::Damaged("its configuration is too long"));
+            return Err(FileError::Damaged("membership configuration is too long"));
         }
         let mut conf = vec![0; conf_bytes as usize];
         read_exact(&mut input, &mut conf)?;
         if crc32c::crc32c_append(crc32c::crc32c(&head), &conf) != crc {
-            return Err(FileError::Damaged("the checksum of its header does not match"));
+            return Err(FileError::Damaged("header checksum mismatch"));
         }
         let conf = ConfState::decode(&conf)
-            .ok_or(FileError::Damaged("its configuration contradicts itself"))?;
+            .ok_or(FileError::Damaged("invalid membership configuration"))?;
         let meta = SnapshotMeta { last: LogId::new(Term(term), Index(index)), conf };
         Ok(Self { input, group: GroupId(group), meta, pieces: 0, bytes: 0, over: false })
     }
@@ -178,15 +178,15 @@ impl<R: Read> FileReader<R> {
             return self.end(crc);
         }
         if length as usize > PIECE_BYTES_MAX {
-            return Err(FileError::Damaged("a piece is longer than any may be"));
+            return Err(FileError::Damaged("chunk length exceeds the limit"));
         }
         // As much as there is, not as much as a damaged length promises.
         let got = (&mut self.input).take(u64::from(length)).read_to_end(data)?;
         if got != length as usize {
-            return Err(FileError::Damaged("it is cut short"));
+            return Err(FileError::Damaged("unexpected end of file"));
         }
         if piece_crc(self.pieces, data) != crc {
-            return Err(FileError::Damaged("the checksum of a piece does not match"));
+            return Err(FileError::Damaged("chunk checksum mismatch"));
         }
         self.pieces += 1;
         self.bytes += u64::from(length);
@@ -198,10 +198,10 @@ impl<R: Read> FileReader<R> {
         read_exact(&mut self.input, &mut numbers)?;
         let whole = numbers == end_numbers(self.pieces, self.bytes);
         if !whole || crc32c::crc32c(&numbers) != crc {
-            return Err(FileError::Damaged("its end does not match its pieces"));
+            return Err(FileError::Damaged("trailer does not match the chunks"));
         }
         if self.input.read(&mut [0])? != 0 {
-            return Err(FileError::Damaged("something follows its end"));
+            return Err(FileError::Damaged("unexpected data after the trailer"));
         }
         self.over = true;
         Ok(false)
@@ -216,7 +216,7 @@ impl FileReader<VecDeque<u8>> {
     /// [`FileError`].
     pub fn feed(&mut self, part: &[u8]) -> Result<(), FileError> {
         if self.over && !part.is_empty() {
-            return Err(FileError::Damaged("something follows its end"));
+            return Err(FileError::Damaged("unexpected data after the trailer"));
         }
         self.input.extend(part);
         let mut piece = Vec::new();
@@ -256,7 +256,7 @@ fn end_numbers(pieces: u64, bytes: u64) -> [u8; 16] {
 
 fn read_exact(input: &mut impl Read, bytes: &mut [u8]) -> Result<(), FileError> {
     input.read_exact(bytes).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => FileError::Damaged("it is cut short"),
+        io::ErrorKind::UnexpectedEof => FileError::Damaged("unexpected end of file"),
         _ => FileError::Io(error),
     })
 }
@@ -339,7 +339,10 @@ mod tests {
             assert!(read(&bytes[..length]).is_err(), "{length} bytes");
         }
         let longer = [&bytes[..], b"x"].concat();
-        assert!(matches!(read(&longer), Err(FileError::Damaged("something follows its end"))));
+        assert!(matches!(
+            read(&longer),
+            Err(FileError::Damaged("unexpected data after the trailer"))
+        ));
     }
 
     #[test]

@@ -178,11 +178,11 @@ impl Wal {
                 return Err(OpenError::NoDirectIo { dir: config.dir });
             }
             Some(Err(error)) => {
-                return Err(disk::io_error("make a segment in", &config.dir, error));
+                return Err(disk::io_error("create a segment in", &config.dir, error));
             }
             None => {
-                let error = io::Error::other("the thread that makes segments has ended");
-                return Err(disk::io_error("make a segment in", &config.dir, error));
+                let error = io::Error::other("the segment preallocation thread has stopped");
+                return Err(disk::io_error("create a segment in", &config.dir, error));
             }
         }
         Ok((wal, recovered))

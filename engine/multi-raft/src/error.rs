@@ -78,7 +78,7 @@ pub(crate) enum Untouched {
     Stopped,
 }
 
-const UNKNOWN: &str = "the group has no replica here";
+const UNKNOWN: &str = "the group has no replica on this node";
 
 impl fmt::Display for UnknownGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -89,12 +89,12 @@ impl fmt::Display for UnknownGroup {
 impl fmt::Display for CreateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Exists => f.write_str("the group has a replica here already"),
+            Self::Exists => f.write_str("the group already has a replica on this node"),
             Self::Destroyed => f.write_str("the group was destroyed"),
             Self::TermBehind { buried } => write!(
                 f,
-                "a replica of the group was destroyed here in term {buried}; a new one must begin \
-                 in a later term"
+                "the previous local replica was destroyed in term {buried}; a new replica must \
+                 start in a later term"
             ),
             Self::Boot(error) => error.fmt(f),
         }

@@ -8,7 +8,7 @@ use raft_core::PersistSeq;
 /// says: the hard states, snapshots and entries of this batch **and of every earlier one** are
 /// durable.
 #[derive(Debug, PartialEq, Eq)]
-#[must_use = "messages that wait for this batch leave only after the receipt is handed back"]
+#[must_use = "messages that depend on this batch are held until the receipt is returned"]
 pub struct Receipt(pub(crate) PersistSeq);
 
 impl Receipt {

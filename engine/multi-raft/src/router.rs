@@ -32,7 +32,7 @@ impl Router {
 
     /// Notes the slot of a group. Returns whether the group is new; a known one keeps its slot.
     pub fn insert(&mut self, group: GroupId, slot: u32) -> bool {
-        assert!(slot != FREE, "the last slot number means none");
+        assert!(slot != FREE, "the highest slot number is reserved");
         if (self.sorted.len() + 1) * 4 > self.table.len() * 3 {
             self.grow();
         }

@@ -21,12 +21,12 @@ use script::help::HELP;
 const USAGE: &str = "\
 raft-script [--bare] [--strict] [FILE]
 
-Drives a few replicas of one Raft group by a script, from FILE or standard input, and prints the
+Runs a script from FILE or standard input against the replicas of one Raft group, and prints the
 script with the output of every command below it.
 
   --bare    print the outputs only
-  --strict  exit with 1 if a command was refused or a law of Raft was broken
-  --help    print this and the commands
+  --strict  exit with 1 if a command was rejected or a Raft invariant was violated
+  --help    print this help and the script commands
 ";
 
 #[derive(Default)]
@@ -45,9 +45,9 @@ fn parse(words: impl Iterator<Item = String>) -> Result<Options, String> {
             "--strict" => options.strict = true,
             "--help" | "-h" => options.help = true,
             _ if word.starts_with('-') && word != "-" => {
-                return Err(format!("there is no option {word}; see --help"));
+                return Err(format!("unknown option {word}; see --help"));
             }
-            _ if options.file.is_some() => return Err("only one script at a time".into()),
+            _ if options.file.is_some() => return Err("expected at most one script file".into()),
             _ => options.file = Some(word),
         }
     }
@@ -83,7 +83,7 @@ fn run(options: &Options) -> io::Result<usize> {
         None | Some("-") => Box::new(io::stdin().lock()),
         Some(path) => {
             let file = File::open(path)
-                .map_err(|e| io::Error::new(e.kind(), format!("{path} cannot be read: {e}")))?;
+                .map_err(|e| io::Error::new(e.kind(), format!("cannot read {path}: {e}")))?;
             Box::new(BufReader::new(file))
         }
     };

@@ -89,7 +89,9 @@ impl Config {
         }
         let longest = [self.election_timeout_ticks, self.heartbeat_interval_ticks];
         if longest.into_iter().max() > Some(TICKS_MAX) {
-            return Err(BootError::Config("a timeout is longer than anybody waits"));
+            return Err(BootError::Config(
+                "election_timeout_ticks and heartbeat_interval_ticks must be at most 2^48",
+            ));
         }
         if self.election_timeout_ticks <= 2 * self.heartbeat_interval_ticks {
             return Err(BootError::Config(

@@ -70,7 +70,7 @@ impl<S: Storage> RaftCore<S> {
 
     #[inline(always)]
     fn note_persisted(&mut self, seq: PersistSeq) {
-        assert!(seq <= self.persist.issued(), "a receipt is for a batch that was handed out");
+        assert!(seq <= self.persist.issued(), "receipt for a batch that was never issued");
         if self.stopped {
             return;
         }

@@ -154,7 +154,7 @@ impl<S: Storage> RaftCore<S> {
 
     /// Follows `leader`, or nobody yet, in `term`, which is not below the own one.
     pub(crate) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
-        assert!(term >= self.term, "terms never fall (thesis 3.3)");
+        assert!(term >= self.term, "term must not decrease (thesis 3.3)");
         let was = self.role;
         if was == Role::Leader {
             self.reads.fail_unconfirmed();

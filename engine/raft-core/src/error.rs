@@ -137,7 +137,7 @@ pub enum TransferError {
 impl fmt::Display for BootError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Storage(e) => write!(f, "the log cannot be read: {e}"),
+            Self::Storage(e) => write!(f, "cannot read the Raft log: {e}"),
             Self::CommitBeyondLog { commit, last } => write!(
                 f,
                 "index {commit} was committed but the log ends at {last}: entries are missing"
@@ -158,7 +158,7 @@ impl fmt::Display for StepError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::UnknownPeer(id) => write!(f, "node {id} is not a member of this group"),
-            Self::Malformed => f.write_str("no correct member sends such a message"),
+            Self::Malformed => f.write_str("malformed Raft message"),
             Self::Stopped => f.write_str("the replica has stopped"),
         }
     }
@@ -167,11 +167,11 @@ impl fmt::Display for StepError {
 impl fmt::Display for ProposeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(id) } => write!(f, "node {id} leads this group"),
+            Self::NotLeader { leader: Some(id) } => write!(f, "not the leader; try node {id}"),
             Self::NotLeader { leader: None } => f.write_str("no leader is known"),
-            Self::Busy => f.write_str("too many bytes wait for commit"),
-            Self::Transferring { to } => write!(f, "leadership is on its way to node {to}"),
-            Self::TooLarge => f.write_str("the command is larger than an entry may be"),
+            Self::Busy => f.write_str("too many pending proposals; retry later"),
+            Self::Transferring { to } => write!(f, "leadership transfer to node {to} in progress"),
+            Self::TooLarge => f.write_str("the command exceeds the maximum entry size"),
             Self::Stopped => f.write_str("the replica has stopped"),
         }
     }
@@ -180,17 +180,17 @@ impl fmt::Display for ProposeError {
 impl fmt::Display for ConfChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(id) } => write!(f, "node {id} leads this group"),
+            Self::NotLeader { leader: Some(id) } => write!(f, "not the leader; try node {id}"),
             Self::NotLeader { leader: None } => f.write_str("no leader is known"),
             Self::NotEstablished => f.write_str("the leader has not committed in its term yet"),
             Self::InProgress { index } => write!(f, "the change at index {index} is not committed"),
             Self::Joint => f.write_str("the joint configuration must be left first"),
             Self::NotJoint => f.write_str("there is no joint configuration to leave"),
-            Self::NoVoters => f.write_str("no voter would be left"),
-            Self::Contradiction(id) => write!(f, "node {id} cannot be changed like this"),
-            Self::Unchanged => f.write_str("nothing would change"),
+            Self::NoVoters => f.write_str("the change would remove the last voter"),
+            Self::Contradiction(id) => write!(f, "invalid or conflicting changes for node {id}"),
+            Self::Unchanged => f.write_str("the membership change has no effect"),
             Self::TooManyMembers => f.write_str("the group would have too many members"),
-            Self::Transferring { to } => write!(f, "leadership is on its way to node {to}"),
+            Self::Transferring { to } => write!(f, "leadership transfer to node {to} in progress"),
             Self::Stopped => f.write_str("the replica has stopped"),
         }
     }
@@ -199,9 +199,9 @@ impl fmt::Display for ConfChangeError {
 impl fmt::Display for TransferError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(id) } => write!(f, "node {id} leads this group"),
+            Self::NotLeader { leader: Some(id) } => write!(f, "not the leader; try node {id}"),
             Self::NotLeader { leader: None } => f.write_str("no leader is known"),
-            Self::NotAVoter(id) => write!(f, "node {id} is no other voter of this group"),
+            Self::NotAVoter(id) => write!(f, "node {id} is not a voter or is already the leader"),
             Self::Stopped => f.write_str("the replica has stopped"),
         }
     }
@@ -210,8 +210,8 @@ impl fmt::Display for TransferError {
 impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Busy => f.write_str("too many reads wait"),
-            Self::NotLeader { leader: Some(id) } => write!(f, "node {id} leads this group"),
+            Self::Busy => f.write_str("too many pending reads; retry later"),
+            Self::NotLeader { leader: Some(id) } => write!(f, "not the leader; try node {id}"),
             Self::NotLeader { leader: None } => f.write_str("no leader is known"),
             Self::Stopped => f.write_str("the replica has stopped"),
         }

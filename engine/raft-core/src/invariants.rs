@@ -33,65 +33,65 @@ impl<S: Storage> RaftCore<S> {
 
     fn check_log(&self) {
         let log = &self.log;
-        assert!(log.applied <= log.delivered, "applied only what was handed out");
-        assert!(log.delivered <= log.commit, "applied only what is committed");
-        assert!(log.delivered <= log.durable, "applied only what is durable here");
-        assert!(log.commit <= log.last_index(), "committed only what is in the log");
-        assert!(log.durable <= log.handed, "durable only what was handed out");
-        assert!(log.handed <= log.last_index(), "handed out only what is in the log");
-        assert!(log.last().term <= self.term, "no entry of a term to come");
+        assert!(log.applied <= log.delivered, "applied index exceeds delivered index");
+        assert!(log.delivered <= log.commit, "delivered index exceeds commit index");
+        assert!(log.delivered <= log.durable, "delivered index exceeds durable index");
+        assert!(log.commit <= log.last_index(), "commit index exceeds last index");
+        assert!(log.durable <= log.handed, "durable index exceeds submitted index");
+        assert!(log.handed <= log.last_index(), "submitted index exceeds last index");
+        assert!(log.last().term <= self.term, "last entry's term exceeds current term");
     }
 
     fn check_role(&self) {
         let leads = self.role == Role::Leader;
-        assert!(leads == (self.leader == Some(self.config.id)), "who leads knows that it leads");
-        assert!(leads || self.lead.progress.is_empty(), "only a leader has followers");
+        assert!(leads == (self.leader == Some(self.config.id)), "role and leader ID disagree");
+        assert!(leads || self.lead.progress.is_empty(), "only a leader tracks progress");
         if leads || self.role == Role::Candidate {
             assert!(self.vote == Some(self.config.id), "a candidate votes for itself");
         }
         if self.role == Role::PreCandidate {
-            assert!(!self.is_bound(), "a lease may rest on who keeps still (thesis 6.4.1)");
+            assert!(!self.is_bound(), "campaigning while a lease may be active (thesis 6.4.1)");
         }
-        assert!(leads || !self.quiet.sleeps, "only a leader sleeps");
+        assert!(leads || !self.quiet.sleeps, "only a leader can quiesce");
         if leads {
-            assert!(!self.persist.is_hard_due(), "a leader's term and vote are handed out");
+            assert!(!self.persist.is_hard_due(), "leader's hard state was not submitted");
             for progress in &self.lead.progress {
-                assert!(progress.matched < progress.next, "what matches is not sent again");
-                assert!(progress.next <= self.log.last_index().next(), "nothing to send there");
+                assert!(progress.matched < progress.next, "next index must exceed match index");
+                assert!(
+                    progress.next <= self.log.last_index().next(),
+                    "next index is past the log"
+                );
             }
             let start = self.lead.start;
             let opened = self.log.term_at(start) == Some(self.term);
-            assert!(
-                opened || start < self.log.base().index,
-                "a leader opens its term with an entry"
-            );
+            assert!(opened || start < self.log.base().index, "leader has no entry in its own term");
         } else if self.is_electable() && !self.quiet.hangs {
-            assert!(self.waits_for_leader(), "a voter without a leader campaigns some day");
+            assert!(self.waits_for_leader(), "leaderless voter has no election timer");
         }
     }
 
     fn check_members(&self) {
         let conf = self.conf.newest();
-        assert!(conf.is_sound(), "a configuration makes sense");
+        assert!(conf.is_sound(), "invalid configuration");
         assert!(
             self.conf.newest_index() <= self.log.last_index(),
-            "in force is what is in the log"
+            "active configuration does not match the log"
         );
         let known = |id| conf.contains(id);
-        assert!(self.members.ids().all(known), "the members are those of the configuration");
+        assert!(self.members.ids().all(known), "member table does not match the configuration");
         if self.role == Role::Leader {
-            assert!(self.lead.progress.len() == self.members.len(), "each follower has a progress");
+            assert!(self.lead.progress.len() == self.members.len(), "progress count mismatch");
         }
     }
 
     fn check_change(&mut self) {
         let before = self.watch;
-        assert!(self.term >= before.term, "terms never fall");
+        assert!(self.term >= before.term, "term decreased");
         if self.term == before.term && before.vote.is_some() {
-            assert!(self.vote == before.vote, "one vote per term");
+            assert!(self.vote == before.vote, "vote changed within a term");
         }
-        assert!(self.log.commit >= before.commit, "commit never falls");
-        assert!(self.log.applied >= before.applied, "applied never falls");
+        assert!(self.log.commit >= before.commit, "commit index decreased");
+        assert!(self.log.applied >= before.applied, "applied index decreased");
         if before.led && self.role == Role::Leader && self.term == before.term {
             let last = before.last;
             let kept = self.log.term_at(last.index) == Some(last.term);

@@ -16,7 +16,7 @@ const ROUNDS_MAX: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lease {
     /// Rounds sent and not yet confirmed, with the tick at which each left.
-    #[expect(clippy::box_collection, reason = "nearly always there is none, and it is small")]
+    #[expect(clippy::box_collection, reason = "usually None; boxing keeps the struct small")]
     rounds: Option<Box<VecDeque<(u64, Tick)>>>,
     /// When the newest confirmed round left.
     since: Option<Tick>,

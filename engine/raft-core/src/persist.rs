@@ -42,7 +42,7 @@ pub(crate) struct Persist {
     /// Oldest first; hardly ever more than a few.
     batches: Vec<Batch>,
     /// What waits for the term and the vote, oldest first.
-    #[expect(clippy::box_collection, reason = "nearly always there is none, and it is small")]
+    #[expect(clippy::box_collection, reason = "usually None; boxing keeps the struct small")]
     gates: Option<Box<VecDeque<Gated>>>,
     /// Who leads, and up to where the log equals its own: it hears of what is durable of that. Zero
     /// if it has heard everything.

@@ -170,7 +170,7 @@ impl<S: Storage> RaftCore<S> {
 
     fn raise_commit(&mut self, commit: Index) {
         let old = self.log.commit;
-        assert!(commit <= self.log.last_index(), "only what is in the log can be committed");
+        assert!(commit <= self.log.last_index(), "commit index exceeds last index");
         self.log.commit = commit;
         if self.conf.newest_index() > old {
             self.note_conf_committed();

@@ -86,7 +86,7 @@ pub struct PersistSeq(pub u64);
 /// says: this batch **and every earlier one** is durable. It belongs to the core that made it: who
 /// starts the replica anew drops the receipts of the one before, also of writes under way.
 #[derive(Debug, PartialEq, Eq)]
-#[must_use = "messages that wait for this batch leave only after the receipt is handed back"]
+#[must_use = "messages that depend on this batch are held until the receipt is returned"]
 pub struct Receipt(pub(crate) PersistSeq);
 
 impl Receipt {

@@ -199,8 +199,8 @@ impl<S: Storage> RaftCore<S> {
             return;
         };
         let last = installing.snapshot.last.index;
-        assert!(self.role == Role::Follower, "no campaign on a log that is not there yet");
-        assert!(self.log.last_index() == last, "nothing goes past a snapshot that is pending");
-        assert!(self.log.delivered <= last, "nothing is applied past it");
+        assert!(self.role == Role::Follower, "only a follower can have a pending snapshot");
+        assert!(self.log.last_index() == last, "log must end at the pending snapshot");
+        assert!(self.log.delivered <= last, "entries delivered past the pending snapshot");
     }
 }

@@ -122,9 +122,9 @@ impl fmt::Display for StorageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Compacted => "the entry was compacted into a snapshot",
-            Self::Unavailable => "the entry lies beyond the end of the log",
+            Self::Unavailable => "the entry is past the end of the log",
             Self::Pending => "the entry must first be fetched from disk",
-            Self::Corrupt => "the entry is damaged on disk",
+            Self::Corrupt => "the entry is corrupt on disk",
         })
     }
 }

@@ -140,9 +140,11 @@ impl<T: Send + Sync + 'static> Current<T> {
                 match make() {
                     Ok(renewed) => {
                         *now.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(renewed);
-                        tracing::info!("new connections go by the new certificates");
+                        tracing::info!("TLS certificates reloaded for new connections");
                     }
-                    Err(error) => tracing::warn!(%error, "certificates stay as they were"),
+                    Err(error) => {
+                        tracing::warn!(%error, "TLS reload failed; keeping old certificates")
+                    }
                 }
             }
         };

@@ -131,6 +131,6 @@ fn what_cannot_be_used_is_said() {
     assert!(make("", &own, &ca.pem, "example").contains("certificate"));
     assert!(make(&cert, &cert, &ca.pem, "example").contains("key"));
     assert!(make(&cert, &own, "-----BEGIN", "example").contains("certificate"));
-    assert!(make(&cert, &foreign, &ca.pem, "example").contains("cannot be used"));
+    assert!(make(&cert, &foreign, &ca.pem, "example").contains("invalid TLS certificate or key"));
     assert!(make(&cert, &own, &ca.pem, "not a name").contains("domain"));
 }

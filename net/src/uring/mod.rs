@@ -182,7 +182,7 @@ impl Sockets {
     /// If `limits` leave no room to receive into, or 4 GiB and more.
     pub fn new(tag: u8, limits: SocketLimits, submitter: &Submitter<'_>) -> io::Result<Self> {
         let receivable = (1..=u32::MAX as usize).contains(&limits.recv_bytes);
-        assert!(receivable && limits.input_bytes_max > 0, "a socket has room to receive into");
+        assert!(receivable && limits.input_bytes_max > 0, "invalid socket receive limits");
         let pool = Pool::new(submitter, u16::from(tag), limits.recv_buffers, limits.recv_bytes)?;
         Ok(Self {
             tag,

@@ -15,8 +15,8 @@ pub enum InspectError {
     Open(#[from] OpenError),
     /// There is no segment in the folder. State unchanged.
     #[error(
-        "{} holds no log: there is no segment file in it; give the folder of one core, for \
-         instance data/core-000/wal",
+        "{} contains no WAL segments; pass the WAL directory of one core, for example \
+         data/core-000/wal",
         dir.display()
     )]
     NoLog {
@@ -24,20 +24,20 @@ pub enum InspectError {
         dir: PathBuf,
     },
     /// Nothing was ever written for the group. State unchanged.
-    #[error("the log holds nothing of group {group}; `stat` lists the groups it holds")]
+    #[error("group {group} is not in this WAL; `stat` lists its groups")]
     NoGroup {
         /// The group.
         group: GroupId,
     },
     /// Files of several stores or cores lie in the folder, and which are the right ones nobody here
     /// can know. State unchanged.
-    #[error("{0}; a quarantine cannot tell which files are the right ones")]
+    #[error("{0}; quarantine cannot determine which files belong to this WAL")]
     Mixed(OpenError),
     /// A file could not be moved. What was moved before stays moved, the log is not shorter than
     /// planned, and the same command may be repeated.
     #[error(
-        "cannot {action} {}: {source}; the log still holds all that was to stay: correct the \
-         cause and repeat the command",
+        "cannot {action} {}: {source}; the data to be kept is still in the WAL; fix the cause and \
+         repeat the command",
         path.display()
     )]
     Move {

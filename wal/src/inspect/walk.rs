@@ -111,20 +111,20 @@ impl Gap {
 impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { segment, offset, batch_seq, .. } = self;
-        write!(f, "segment {segment} at offset {offset}: batch {batch_seq} was due, but ")?;
+        write!(f, "segment {segment} at offset {offset}: expected batch {batch_seq}, but ")?;
         match self.fault {
-            Fault::Header => write!(f, "no batch header is there"),
-            Fault::Foreign => write!(f, "another batch is there"),
-            Fault::Length => write!(f, "its lengths are impossible"),
+            Fault::Header => write!(f, "found no valid batch header"),
+            Fault::Foreign => write!(f, "found a different batch"),
+            Fault::Length => write!(f, "its length fields are invalid"),
             Fault::Record { offset, identity: None } => {
                 write!(f, "the record at {} is unreadable", self.offset + offset as u64)
             }
             Fault::Record { offset, identity: Some((group, index)) } => {
                 let at = self.offset + offset as u64;
-                write!(f, "the record at {at} (group {group} index {index}) is damaged")
+                write!(f, "the record at {at} (group {group} index {index}) is corrupt")
             }
-            Fault::Body => write!(f, "its records are not those its header counts"),
-            Fault::Padding => write!(f, "its padding is damaged"),
+            Fault::Body => write!(f, "its records do not match its header"),
+            Fault::Padding => write!(f, "its padding is corrupt"),
         }
     }
 }

@@ -241,7 +241,7 @@ impl Log {
             assert_eq!(
                 self.index.live(slot).entries,
                 0,
-                "Space Safety: no entry lies in a segment that is freed"
+                "Space Safety: a freed segment must contain no live entry"
             );
             self.freed.extend(self.table.free(slot));
             self.stats.freed += 1;

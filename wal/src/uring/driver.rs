@@ -33,7 +33,7 @@ pub enum DriverError {
     #[error(transparent)]
     Wal(#[from] WalError),
     /// The ring failed. State unknown.
-    #[error("the ring failed: {0}; restart the program")]
+    #[error("io_uring failed: {0}; restart the process")]
     Ring(#[from] io::Error),
     /// The log does not open. State unchanged.
     #[error(transparent)]

@@ -106,7 +106,7 @@ impl Leading {
     }
 
     pub(super) fn cover(&mut self, slot: u32, group: GroupId, term: Term) {
-        debug_assert!(!self.is_member(slot), "a group is in the set once");
+        debug_assert!(!self.is_member(slot), "group is already in the heartbeat set");
         if self.since.len() <= slot as usize {
             let length = slot as usize + 1;
             if length > self.since.capacity() {

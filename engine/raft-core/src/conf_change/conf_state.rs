@@ -81,7 +81,7 @@ impl ConfState {
     /// When the configuration is not [sound](Self::is_sound).
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        assert!(self.is_sound(), "only a sound configuration is written");
+        assert!(self.is_sound(), "cannot encode an invalid configuration");
         let nodes: usize = self.lists().iter().map(|list| list.len()).sum();
         let mut out = Vec::with_capacity(5 + 8 * nodes);
         out.put_u8(u8::from(self.auto_leave));

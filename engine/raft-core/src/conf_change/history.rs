@@ -50,7 +50,7 @@ impl ConfHistory {
     }
 
     pub(crate) fn push(&mut self, index: Index, conf: ConfState) {
-        assert!(index > self.newest_index(), "a log has no holes");
+        assert!(index > self.newest_index(), "configuration indexes must increase");
         self.0.push((index, Arc::new(conf)));
     }
 

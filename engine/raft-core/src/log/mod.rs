@@ -141,7 +141,7 @@ impl Log {
     /// Becomes the empty log after a snapshot. What is durable of it no longer counts, beyond what
     /// both share.
     pub(crate) fn install(&mut self, last: LogId) {
-        assert!(last.index > self.commit, "a snapshot never takes back what is committed");
+        assert!(last.index > self.commit, "snapshot must be ahead of the commit index");
         self.terms = TermRuns::new(last);
         self.tail = Tail::new(last.index.next());
         self.durable = self.durable.min(self.commit);

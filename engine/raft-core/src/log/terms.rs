@@ -115,8 +115,8 @@ impl TermRuns {
     /// Notes the next entry.
     #[inline]
     pub(crate) fn push(&mut self, id: LogId) {
-        assert!(id.index == self.last.next(), "a log has no holes");
-        assert!(id.term >= self.newest.term, "terms never fall along a log");
+        assert!(id.index == self.last.next(), "log indexes must be contiguous");
+        assert!(id.term >= self.newest.term, "entry terms must not decrease");
         if id.term > self.newest.term {
             self.begin(id);
         }
@@ -160,7 +160,7 @@ impl TermRuns {
 
     /// Forgets `from` and everything after it; never the base.
     pub(crate) fn truncate(&mut self, from: Index) {
-        assert!(from > self.base().index, "the base of a log stays");
+        assert!(from > self.base().index, "cannot truncate the compacted prefix");
         while self.runs[self.runs.len() - 1].index >= from {
             self.runs.pop();
         }
