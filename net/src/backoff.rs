@@ -7,8 +7,8 @@ pub const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 /// The longest wait of a [`Backoff`].
 pub const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Waits that double from [`BACKOFF_FIRST`] to [`BACKOFF_MAX`], each shortened by a random part
-/// of up to a half so that the lanes of a cluster do not dial in step.
+/// Exponential reconnect backoff from [`BACKOFF_FIRST`] to [`BACKOFF_MAX`]. Jitter shortens each
+/// wait by up to half, so that connections do not retry in lockstep.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     ceiling: Duration,
@@ -31,7 +31,7 @@ impl Backoff {
         half + Duration::from_nanos(jitter)
     }
 
-    /// After a success the next wait is the first again.
+    /// Resets the wait to [`BACKOFF_FIRST`]. Call it after a successful connection.
     pub const fn reset(&mut self) {
         self.ceiling = BACKOFF_FIRST;
     }

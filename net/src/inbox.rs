@@ -11,9 +11,9 @@ use crate::codec;
 use crate::error::FrameError;
 use crate::frame::{self, FrameHeader, FrameKind};
 
-/// The receiving end of a lane.
+/// The receiving end of a peer connection: decodes bytes into messages.
 ///
-/// Holds at most one unfinished frame besides what was fed but not yet asked for.
+/// Buffers at most one incomplete frame, plus any input not yet consumed by [`Inbox::next`].
 #[derive(Debug, Default)]
 pub struct Inbox {
     /// Bytes not yet taken as frames.
@@ -33,13 +33,13 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// An inbox that has seen nothing.
+    /// Creates an empty inbox.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds received bytes, torn anywhere, by copying them.
+    /// Copies in received bytes, which need not end at a frame boundary.
     pub fn feed(&mut self, bytes: &[u8]) {
         if self.error.is_none() {
             self.make_room(bytes.len());
@@ -47,7 +47,7 @@ impl Inbox {
         }
     }
 
-    /// Adds all of `input`, which is empty after; copies only behind an unfinished frame.
+    /// Drains `input` into the inbox. Copies only if earlier bytes are still buffered.
     pub fn feed_from(&mut self, input: &mut BytesMut) {
         if self.error.is_none() && self.bytes.is_empty() {
             self.bytes = input.split();
@@ -58,10 +58,10 @@ impl Inbox {
         }
     }
 
-    /// The next message, or `None` until more bytes are fed.
+    /// Returns the next message, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// Any [`FrameError`], and the same again from then on: the lane must be closed.
+    /// Any [`FrameError`]. Later calls return the same error; close the connection.
     #[expect(clippy::should_implement_trait, reason = "more messages may come after a None")]
     pub fn next(&mut self) -> Result<Option<(GroupId, Message)>, FrameError> {
         if let Some(error) = self.error {
@@ -74,19 +74,17 @@ impl Inbox {
         })
     }
 
-    /// What the bulk frames among those that [`Self::next`] has passed have brought. To be taken
-    /// until there is none, after every run of messages.
+    /// Returns the next bulk record decoded by [`Self::next`]. Drain these after reading messages.
     pub fn take_bulk(&mut self) -> Option<Bulk> {
         self.bulk.pop_front()
     }
 
-    /// What the node frames among those that [`Self::next`] has passed have brought. To be taken
-    /// until there is none, after every run of messages.
+    /// Returns the next node message decoded by [`Self::next`]. Drain these after reading messages.
     pub fn take_node_message(&mut self) -> Option<NodeMessage> {
         self.nodes.pop_front()
     }
 
-    /// The bytes fed and not yet handed out as messages.
+    /// Returns the number of buffered bytes not yet decoded.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.len() + self.body.len()

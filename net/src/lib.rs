@@ -1,22 +1,39 @@
-//! Frames, sessions and sockets between shards.
+//! The transport between shards: framing, handshake, TLS and io_uring sockets.
 //!
-//! Two halves. The pure one turns messages into bytes and back and knows no socket and no clock:
-//! [`codec`] (one message), [`frame`] (what a checksum covers), [`Outbox`] and [`Inbox`] (the two
-//! ends of a lane), [`session`] (who may open one), [`Backoff`] (when to dial again). The other is
-//! [`Sockets`]: TCP for lanes and clients alike, as operations on an io_uring ring that it shares
-//! with the rest of its shard.
+//! The protocol layer has no socket or clock. [`codec`] encodes messages, [`frame`] checksums them,
+//! [`Outbox`] and [`Inbox`] are the two ends of a peer connection (a "lane"), [`session`] runs the
+//! handshake and [`Backoff`] paces reconnects. `PROTOCOL.md` specifies the wire format.
 //!
-//! What it is not: it does not decide whom to connect to, knows no groups beyond their number in
-//! a record, and has no thread, no loop and no log.
+//! [`Sockets`] provides TCP for peers and clients on an io_uring shared with the rest of the shard;
+//! start at [`Sockets::submit`] and [`Sockets::complete`]. The caller runs the event loop and
+//! decides which peers to connect to. Group IDs are opaque to this crate.
 //!
-//! Invariants:
-//! - Bytes from a peer never cause a panic, nor an allocation that their checked length does not
-//!   justify.
-//! - After an error a lane is closed: nothing behind a damaged frame is ever handed out.
-//! - A buffer named in a submission stays where it is, untouched, until its completion.
+//! # Example
 //!
-//! Start reading at [`Outbox::seal_into`] and [`Inbox::next`], then [`Sockets::submit`] and
-//! [`Sockets::complete`]. `PROTOCOL.md` beside this crate has the wire format byte by byte.
+//! ```
+//! use net::{Inbox, Outbox, OutboxLimits};
+//! use raft_core::{GroupId, Message, Term, TimeoutNow};
+//!
+//! let message = Message::TimeoutNow(TimeoutNow { term: Term(3) });
+//! let mut outbox = Outbox::new(OutboxLimits::default());
+//! assert!(outbox.push(GroupId(7), &message));
+//! let mut wire = Vec::new();
+//! outbox.seal_into(&mut wire);
+//!
+//! // Bytes can arrive in chunks of any size.
+//! let mut inbox = Inbox::new();
+//! inbox.feed(&wire[..10]);
+//! assert_eq!(inbox.next()?, None);
+//! inbox.feed(&wire[10..]);
+//! assert_eq!(inbox.next()?, Some((GroupId(7), message)));
+//! # Ok::<(), net::FrameError>(())
+//! ```
+//!
+//! # Invariants
+//!
+//! - Peer input never causes a panic, or an allocation out of proportion to its verified length.
+//! - An error closes the connection: nothing after a corrupt frame is delivered.
+//! - A submitted buffer is neither moved nor modified until its operation completes.
 
 pub mod codec;
 pub mod frame;

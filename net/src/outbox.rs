@@ -10,8 +10,8 @@ use crate::frame::{self, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameKind};
 pub struct OutboxLimits {
     /// Beyond this many unsealed bytes messages are dropped.
     pub bytes_max: usize,
-    /// Votes, heartbeats and their answers, and the request to take over, may go beyond `bytes_max`
-    /// by this many bytes, so that a peer that takes entries slowly does not depose its leader.
+    /// Extra bytes beyond `bytes_max` for votes, heartbeats, their replies and TimeoutNow, so that
+    /// slow replication does not cause an election.
     pub reserve_bytes: usize,
 }
 
@@ -21,11 +21,10 @@ impl Default for OutboxLimits {
     }
 }
 
-/// The messages to one peer since the last seal, already encoded.
+/// The sending end of a peer connection: a bounded buffer of encoded messages.
 ///
-/// Dropping is safe: Raft repeats what is not answered. An outbox bounds only what it holds, so
-/// the owner seals while the socket below has little pending output and lets the outbox fill
-/// otherwise.
+/// Dropping messages is safe because Raft retries. The limit covers only this buffer, so call
+/// [`Outbox::seal_into`] only while the socket has little pending output.
 #[derive(Debug)]
 pub struct Outbox {
     limits: OutboxLimits,
@@ -45,12 +44,10 @@ impl Outbox {
         Self { limits, bytes: Vec::new(), frame_start: 0, frame_records: 0, dropped: 0 }
     }
 
-    /// Adds a message, or drops it if the outbox is full: then `false`, and it counts in
-    /// [`Self::dropped`].
+    /// Queues a message. Returns false, and counts it in [`Self::dropped`], if it was dropped.
     ///
-    /// A message larger than the limit still passes through an empty outbox, so that it is slow
-    /// but not stuck; one larger than a frame never does, nor one that is not
-    /// [encodable](codec::is_encodable).
+    /// An empty outbox accepts a message above its limit, to guarantee progress. A message that
+    /// exceeds a frame or is not [encodable](codec::is_encodable) is always dropped.
     pub fn push(&mut self, group: GroupId, message: &Message) -> bool {
         let record_bytes = codec::encoded_bytes(message);
         let fits_frame = record_bytes <= FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
@@ -106,14 +103,13 @@ impl Outbox {
         self.bytes.len()
     }
 
-    /// How many messages were dropped: the outbox was full, or they could not travel.
+    /// Returns the number of messages that [`Self::push`] has dropped.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.dropped
     }
 
-    /// Forgets what was not sealed, as when a lane is lost. What is forgotten does not count as
-    /// dropped.
+    /// Discards queued messages, as after a disconnect. They do not count as dropped.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.frame_start = 0;

@@ -1,11 +1,11 @@
-//! The handshake that opens a lane.
+//! The handshake that opens a peer connection.
 //!
-//! The lower node id dials and sends its [`Hello`]; the other side checks it and answers with its
-//! own, which the dialer checks. Nothing else is accepted before. Pure: whoever owns the socket
-//! moves the bytes and watches the clock.
+//! The node with the lower ID dials and sends its [`Hello`]. The acceptor validates it and replies
+//! with its own, which the dialer validates. No other data is accepted until then. The caller does
+//! the I/O and enforces the timeout with [`in_time`].
 //!
-//! A node accepts on one shard and hands the connection to the shard its hello names. The
-//! accepting half is therefore also here in pieces: [`read_hello`], [`validate`],
+//! A node accepts on one shard and passes the connection to the shard named in the hello, so the
+//! acceptor's steps are also available separately: [`read_hello`], [`validate`] and
 //! [`encode_hello`].
 
 use std::collections::BTreeMap;
@@ -17,42 +17,41 @@ use raft_core::NodeId;
 
 use crate::error::Refusal;
 
-/// The version of the protocol this code speaks.
+/// The peer protocol version of this release.
 pub const PROTOCOL_VERSION: u32 = 2;
 /// The first eight bytes of a hello.
 pub const HELLO_MAGIC: [u8; 8] = *b"FLRHELLO";
 /// The size of a hello, in bytes.
 pub const HELLO_BYTES: usize = 64;
-/// How long the exchange of hellos may take.
+/// The time limit for the handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Bits that are features, and their mask.
 const FEATURE_BITS: u32 = 24;
 const FEATURES: u32 = (1 << FEATURE_BITS) - 1;
 
-/// What each side of a lane says first.
+/// The handshake message that each side of a peer connection sends first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The protocol spoken; see [`PROTOCOL_VERSION`].
+    /// The sender's [`PROTOCOL_VERSION`].
     pub protocol_version: u32,
-    /// The cluster, chosen at random when it was founded.
+    /// The cluster ID, chosen at bootstrap.
     pub cluster_id: u128,
-    /// The node that speaks.
+    /// The sender's node ID.
     pub node: NodeId,
-    /// The life of that node: grows with every start of its process.
+    /// The sender's incarnation, which increases on every process start.
     pub incarnation: u64,
-    /// The shard the lane joins, on both sides.
+    /// The shard that the connection serves, the same on both sides.
     pub shard: u32,
     /// How many shards the node runs.
     pub shards: u32,
-    /// Optional features, one bit each, as [`FEATURE_NOTES`](crate::FEATURE_NOTES). Unknown bits
-    /// are ignored, and a feature is used when both sides name it. The highest eight bits are not
-    /// of them.
+    /// Feature bits such as [`FEATURE_NOTES`](crate::FEATURE_NOTES). A feature is used if both
+    /// sides set it, and unknown bits are ignored. Only the low 24 bits are sent.
     pub features: u32,
-    /// The newest version of commands that the node's state machines understand. It lies in the
-    /// highest byte of the features, where nodes that know of no versions have a zero.
+    /// The highest command version that the sender's state machines support. Sent in the top byte
+    /// of the features word; zero from nodes without command versioning.
     pub command_version: u8,
-    /// Over how many groups the cluster spreads keys; zero if that does not matter, or is not said.
+    /// The number of groups that keys are partitioned over; zero if unspecified.
     pub key_groups: u32,
 }
 
@@ -101,11 +100,11 @@ pub fn encode_hello(hello: &Hello, out: &mut Vec<u8>) {
     out.extend_from_slice(bytemuck::bytes_of(&raw));
 }
 
-/// Takes the dialer's hello from `input`; `None` if more bytes are needed.
+/// Consumes the dialer's hello from `input`. Returns `None` if more bytes are needed.
 ///
 /// # Errors
-/// [`Refusal::NotOurs`], from the first byte that cannot be right, and if anything follows the
-/// hello before it was answered; [`Refusal::Version`].
+/// [`Refusal::NotOurs`] as soon as the bytes cannot be a hello, or if data follows it before the
+/// reply. [`Refusal::Version`] on a version mismatch.
 pub fn read_hello(input: &mut BytesMut) -> Result<Option<Hello>, Refusal> {
     if input.len() > HELLO_BYTES {
         return Err(Refusal::NotOurs);
@@ -145,35 +144,35 @@ fn take_hello(input: &mut BytesMut) -> Result<Option<Hello>, Refusal> {
     }))
 }
 
-/// The nodes a node may speak to, with the newest life of each that it has met.
+/// The nodes allowed to connect, with the highest incarnation seen for each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peers {
     incarnations: BTreeMap<NodeId, u64>,
 }
 
 impl Peers {
-    /// The given nodes, none of them met yet.
+    /// Allows `nodes`, each with incarnation zero.
     pub fn new(nodes: impl IntoIterator<Item = NodeId>) -> Self {
         Self { incarnations: nodes.into_iter().map(|node| (node, 0)).collect() }
     }
 
-    /// Lets `node` speak from now on; nothing changes if it already may.
+    /// Allows `node` to connect. Does nothing if it is already allowed.
     pub fn admit(&mut self, node: NodeId) {
         self.incarnations.entry(node).or_insert(0);
     }
 
-    /// Forgets `node`.
+    /// Removes `node` and its recorded incarnation.
     pub fn expel(&mut self, node: NodeId) {
         self.incarnations.remove(&node);
     }
 
-    /// The newest life met of `node`, 0 if none; `None` if the node is unknown.
+    /// Returns the highest incarnation seen for `node` (0 if none), or `None` for an unknown node.
     #[must_use]
     pub fn incarnation(&self, node: NodeId) -> Option<u64> {
         self.incarnations.get(&node).copied()
     }
 
-    /// Remembers the life of a node whose hello was accepted: earlier ones are refused from now on.
+    /// Records the incarnation of an accepted hello, so that earlier ones are rejected.
     pub fn observe(&mut self, hello: &Hello) {
         if let Some(known) = self.incarnations.get_mut(&hello.node) {
             *known = hello.incarnation.max(*known);
@@ -181,11 +180,11 @@ impl Peers {
     }
 }
 
-/// Whether the acceptor `own`, which knows `peers`, may answer the dialer's hello. The answer is
-/// `own` with the dialer's shard; see [`Hello::answer_to`].
+/// Validates the dialer's hello against the acceptor's `own` hello and known `peers`. On success,
+/// reply with [`Hello::answer_to`].
 ///
 /// # Errors
-/// Every [`Refusal`] but `NotOurs`, `WrongNode` and `Timeout`.
+/// Any [`Refusal`] except `NotOurs`, `Certificate`, `WrongNode` and `Timeout`.
 pub fn validate(theirs: &Hello, own: &Hello, peers: &Peers) -> Result<(), Refusal> {
     agree(theirs, own)?;
     let node = theirs.node;
@@ -234,29 +233,28 @@ fn not_before(theirs: &Hello, known: u64) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Whether the handshake may still go on, `elapsed` after the connection was made.
+/// Checks the handshake deadline, given the time since the connection was established.
 ///
 /// # Errors
-/// [`Refusal::Timeout`] from [`HANDSHAKE_TIMEOUT`] on.
+/// [`Refusal::Timeout`] once `elapsed` reaches [`HANDSHAKE_TIMEOUT`].
 pub fn in_time(elapsed: Duration) -> Result<(), Refusal> {
     if elapsed < HANDSHAKE_TIMEOUT { Ok(()) } else { Err(Refusal::Timeout) }
 }
 
 impl Hello {
-    /// This node's answer to a dialer: its own hello for the dialer's shard.
+    /// Returns the reply to `dialer`: this hello with the dialer's shard.
     #[must_use]
     pub const fn answer_to(&self, dialer: &Self) -> Self {
         Self { shard: dialer.shard, ..*self }
     }
 }
 
-/// What a step of a [`Session`] led to.
+/// The result of [`Session::on_bytes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionEvent {
-    /// More bytes of the other side are needed.
+    /// More bytes from the peer are needed.
     Waiting,
-    /// Both hellos are exchanged and accepted; this is the other side's. From now on the input is
-    /// frames.
+    /// The handshake is complete. Holds the peer's hello; all further input is frames.
     Established(Hello),
 }
 
@@ -279,13 +277,13 @@ enum State {
 }
 
 impl Session {
-    /// The dialing side, which expects `expect` to answer.
+    /// Creates the dialing side of a handshake with node `expect`.
     #[must_use]
     pub const fn dial(own: Hello, expect: NodeId) -> Self {
         Self { own, state: State::Dialing { expect, known: 0, hello_sent: false } }
     }
 
-    /// Refuses an answer from an earlier life than `incarnation`, for a dialer that has met one.
+    /// Makes a dialer reject a peer older than `incarnation`. Has no effect on an acceptor.
     #[must_use]
     pub fn not_before(mut self, incarnation: u64) -> Self {
         if let State::Dialing { known, .. } = &mut self.state {
@@ -294,17 +292,18 @@ impl Session {
         self
     }
 
-    /// The accepting side. It answers with `own` for whatever shard the dialer names.
+    /// Creates the accepting side, which replies with `own` for the shard that the dialer names.
     #[must_use]
     pub const fn accept(own: Hello, peers: Peers) -> Self {
         Self { own, state: State::Accepting { peers } }
     }
 
-    /// Takes what it can from `input` and appends what is to be sent to `out`. A dialer calls it
-    /// first with no input: that writes its hello.
+    /// Consumes handshake bytes from `input` and appends bytes to send to `out`. Call it whenever
+    /// data arrives. A dialer first calls it with empty input to produce its hello.
     ///
     /// # Errors
-    /// Any [`Refusal`] but `Timeout`, and the same from then on.
+    /// Any [`Refusal`] except `Certificate` and `Timeout`. Later calls return the same error; close
+    /// the connection.
     pub fn on_bytes(
         &mut self,
         input: &mut BytesMut,

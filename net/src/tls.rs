@@ -1,9 +1,8 @@
-//! TLS between socket bytes and frames: bytes in, bytes out, no socket.
+//! TLS as a byte transformation between the socket and the framing layer.
 //!
-//! Both sides show a certificate of the cluster's own authority (mutual TLS 1.3). A certificate
-//! speaks for the node whose name is among its subject alternative names: `node-3.example` is node
-//! 3 of a cluster whose domain is `example`. The dialer insists on the name of the node it dials,
-//! the acceptor on that of the node which the hello then names.
+//! Peers use mutual TLS 1.3 with the cluster's CA. A certificate identifies a node by a subject
+//! alternative name: `node-3.example` is node 3 in the domain `example`. The dialer requires the
+//! name of the node it dials, and the acceptor that of the node in the hello.
 
 mod files;
 
@@ -28,7 +27,7 @@ use rustls::{
     ServerConnection, SignatureScheme, SupportedProtocolVersion,
 };
 
-/// Why there is no TLS: each one sentence. Nothing was sent.
+/// A TLS configuration or connection error.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
@@ -36,22 +35,22 @@ pub enum TlsError {
     File {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         error: io::Error,
     },
-    /// A PEM text holds nothing of what it should.
+    /// The PEM data lacks the named item: a certificate or a key.
     #[error("no {0} found in the PEM data")]
     Missing(&'static str),
-    /// The certificates or the key cannot be used together.
+    /// A certificate or the key is invalid, or they do not match.
     #[error("invalid TLS certificate or key: {0}")]
     Unusable(String),
-    /// The domain makes no names.
+    /// The domain does not form valid DNS names.
     #[error("`node-1.{0}` is not a valid certificate name; choose another domain")]
     Domain(String),
-    /// A name cannot be that of a node.
+    /// A server name is neither a valid DNS name nor an IP address.
     #[error("`{0}` is not a valid TLS server name; use a DNS name or an IP address")]
     Name(String),
-    /// The other side does not speak TLS, or shows no certificate that is believed.
+    /// The remote side violated the TLS protocol or presented no trusted certificate.
     #[error("TLS connection failed: {0}")]
     Refused(rustls::Error),
 }
@@ -62,7 +61,7 @@ static NEWEST: [&SupportedProtocolVersion; 1] = [&rustls::version::TLS13];
 /// The dialing side and the accepting side.
 type Ends = (Arc<ClientConfig>, Arc<ServerConfig>);
 
-/// What a node needs to speak TLS with its peers. Cheap to clone.
+/// A node's mutual TLS configuration for peer connections. Cheap to clone.
 #[derive(Clone)]
 pub struct Tls {
     ends: Current<Ends>,
@@ -70,11 +69,11 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// From PEM texts: this node's certificates, the first of them its own, its key, and the
-    /// authorities that are believed.
+    /// Creates a configuration from PEM data: the node's certificate chain (leaf first), its
+    /// private key and the trusted CAs.
     ///
     /// # Errors
-    /// [`TlsError`], all but `Refused`.
+    /// [`TlsError`] if the PEM data or `domain` is invalid.
     pub fn new(
         certs: &[u8],
         key: &[u8],
@@ -85,10 +84,10 @@ impl Tls {
         Ok(Self { ends, domain: domain.into() })
     }
 
-    /// The dialing side of a connection to this node.
+    /// Returns the TLS state for an outgoing connection to `node`.
     ///
     /// # Errors
-    /// [`TlsError::Refused`] if the system has no randomness.
+    /// [`TlsError::Refused`] if the system random source fails.
     pub fn dial(&self, node: NodeId) -> Result<Secure, TlsError> {
         let domain = || TlsError::Domain(self.domain.to_string());
         let name = name_of(node, &self.domain).ok_or_else(domain)?;
@@ -96,10 +95,11 @@ impl Tls {
         Ok(self.secure(connection.map_err(TlsError::Refused)?.into()))
     }
 
-    /// The accepting side of a connection.
+    /// Returns the TLS state for an incoming connection. After reading the hello, check the peer's
+    /// identity with [`Secure::speaks_for`].
     ///
     /// # Errors
-    /// [`TlsError::Refused`] if the system has no randomness.
+    /// [`TlsError::Refused`] if the system random source fails.
     pub fn accept(&self) -> Result<Secure, TlsError> {
         let connection = ServerConnection::new(self.ends.get().1.clone());
         Ok(self.secure(connection.map_err(TlsError::Refused)?.into()))
@@ -134,17 +134,17 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// What a node needs to speak TLS with its clients. Cheap to clone.
+/// A node's server-side TLS configuration for client connections. Cheap to clone.
 ///
-/// It shows them a certificate. They need to show one only where authorities are given.
+/// Client certificates are required only if a CA is configured.
 #[derive(Clone)]
 pub struct ClientTls(Current<ServerConfig>);
 
 impl ClientTls {
-    /// The accepting side of a client's connection.
+    /// Returns the TLS state for an incoming client connection.
     ///
     /// # Errors
-    /// [`TlsError::Refused`] if the system has no randomness.
+    /// [`TlsError::Refused`] if the system random source fails.
     pub fn accept(&self) -> Result<Secure, TlsError> {
         let connection = ServerConnection::new(self.0.get()).map_err(TlsError::Refused)?;
         Ok(Secure::new(connection.into(), Arc::from("")))
@@ -182,7 +182,7 @@ impl fmt::Debug for ClientTls {
     }
 }
 
-/// What a client needs to speak TLS with nodes. Cheap to clone.
+/// A client's TLS configuration for connecting to nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeTls {
     client: Arc<ClientConfig>,
@@ -190,12 +190,12 @@ pub struct NodeTls {
 }
 
 impl NodeTls {
-    /// From PEM texts: the authorities whose nodes are believed, and the client's certificates, the
-    /// first of them its own, with their key, if it is to show any. Nodes show a certificate that
-    /// has one of these names or, without any, the address they are dialed at.
+    /// Creates a configuration from PEM data: the trusted CAs and, in `own`, an optional client
+    /// certificate chain (leaf first) and key. A node's certificate must match one of `names`, or
+    /// the dialed address if `names` is empty.
     ///
     /// # Errors
-    /// [`TlsError`], all but `Refused`.
+    /// [`TlsError`] if the PEM data or a name is invalid.
     pub fn new(
         authorities: &[u8],
         own: Option<(&[u8], &[u8])>,
@@ -229,10 +229,10 @@ impl NodeTls {
         Ok(Self { client: Arc::new(client), name })
     }
 
-    /// The dialing side of a connection to the node at this address.
+    /// Returns the TLS state for an outgoing connection to `addr`.
     ///
     /// # Errors
-    /// [`TlsError::Refused`] if the system has no randomness.
+    /// [`TlsError::Refused`] if the system random source fails.
     pub fn dial(&self, addr: IpAddr) -> Result<Secure, TlsError> {
         let name = self.name.clone().unwrap_or_else(|| addr.into());
         let connection = ClientConnection::new(self.client.clone(), name);
@@ -291,7 +291,7 @@ impl ServerCertVerifier for AnyName {
     }
 }
 
-/// One connection's transformation between what travels and what is meant.
+/// The TLS state of one connection. Encrypts and decrypts bytes without doing I/O.
 pub struct Secure {
     connection: Connection,
     domain: Arc<str>,
@@ -307,12 +307,11 @@ impl Secure {
         Self { connection, domain, ended: false, finished: false }
     }
 
-    /// Takes what came from the other side and appends what it means to `plain`, which may be
-    /// nothing yet.
+    /// Decrypts received `bytes` and appends any available plaintext to `plain`.
     ///
     /// # Errors
-    /// [`TlsError::Refused`]: the connection must be closed, after [`Self::seal`] was sent, which
-    /// tells the other side.
+    /// [`TlsError::Refused`]. Send the alert that [`Self::seal`] produces, then close the
+    /// connection.
     pub fn open(&mut self, mut bytes: &[u8], plain: &mut BytesMut) -> Result<(), TlsError> {
         while !bytes.is_empty() {
             let taken = self.connection.read_tls(&mut bytes).map_err(|error| {
@@ -338,11 +337,11 @@ impl Secure {
         Ok(())
     }
 
-    /// Appends to `out` what is to travel: `plain`, once both sides have agreed, and what the
-    /// agreement itself takes.
+    /// Encrypts `plain` and appends all pending TLS records to `out`. Plaintext is buffered until
+    /// the handshake completes.
     ///
     /// # Errors
-    /// What the system says; only of memory.
+    /// An I/O error if the data cannot be buffered.
     pub fn seal(&mut self, plain: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         self.connection.writer().write_all(plain)?;
         while self.connection.wants_write() {
@@ -351,8 +350,8 @@ impl Secure {
         Ok(())
     }
 
-    /// Says that nothing more follows, with what [`Self::seal`] sends next: there are clients that
-    /// wait for it before they close.
+    /// Queues a `close_notify` for the next [`Self::seal`]. Some clients wait for it before
+    /// closing.
     pub fn finish(&mut self) {
         if !self.finished {
             self.connection.send_close_notify();
@@ -360,25 +359,25 @@ impl Secure {
         }
     }
 
-    /// Whether that was said.
+    /// Returns whether [`Self::finish`] was called.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.finished
     }
 
-    /// Whether the other side has said so. It may still listen.
+    /// Returns whether the remote side sent `close_notify`. It may still be reading.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.ended
     }
 
-    /// Whether [`Self::seal`] has something to send though nothing is handed in.
+    /// Returns whether [`Self::seal`] has records to send even without new plaintext.
     #[must_use]
     pub fn wants_seal(&self) -> bool {
         self.connection.wants_write()
     }
 
-    /// Whether the certificate of the other side, which was verified, speaks for this node.
+    /// Returns whether the peer's verified certificate is valid for `node`.
     #[must_use]
     pub fn speaks_for(&self, node: NodeId) -> bool {
         let shown = self.connection.peer_certificates().and_then(<[_]>::first);

@@ -1,11 +1,10 @@
-//! The adapter to plain files: each turn writes, flushes once and waits for both. For threads
-//! beside an async runtime, for kernels without io_uring and for file systems without direct I/O.
+//! The blocking backend: each turn writes, flushes once and waits for both. Use it on a dedicated
+//! thread, on kernels without io_uring or on file systems without direct I/O.
 //!
-//! It is the [`Wal`] of the ring with another queue: everything but how bytes reach the disk is
-//! the same, and a log written with one adapter opens with the other.
+//! It drives the same [`Wal`] as the io_uring backend, and either can open the other's files.
 //!
-//! On a file system in memory, and on one that ignores a flush, nothing is durable, whatever this
-//! says.
+//! Nothing is durable on an in-memory file system or one that ignores flushes, even if
+//! acknowledged.
 
 use std::fs::File;
 use std::io;
@@ -26,10 +25,9 @@ mod tests;
 /// The longest sleep while there is nothing to write.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// A log that writes and flushes in the thread that calls it.
+/// A WAL that writes and flushes on the calling thread.
 ///
-/// It stays in the thread that opened it. A program with an async runtime gives it a thread of its
-/// own and speaks to that over a channel.
+/// It is not `Send`. In an async program, open it on a dedicated thread and use a channel.
 pub struct Driver {
     wal: Wal,
     device: Box<dyn Device>,
@@ -38,33 +36,33 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Locks the folder, recovers what it holds and makes the first new segment ready.
+    /// Locks the directory, recovers the WAL and prepares the first new segment.
     ///
     /// # Errors
-    /// [`OpenError`], as [`Wal::open`], but never for want of direct I/O.
+    /// See [`Wal::open`]. Never returns [`OpenError::NoDirectIo`].
     pub fn open(config: WalConfig) -> Result<(Self, Recovered), OpenError> {
         let (wal, recovered) = Wal::open_for(config, Access::Buffered)?;
         Ok((Self { wal, device: Box::new(Disk), written: Vec::new() }, recovered))
     }
 
-    /// The log.
+    /// Returns the WAL.
     #[must_use]
     pub const fn wal(&self) -> &Wal {
         &self.wal
     }
 
-    /// The log, to append to.
+    /// Returns the WAL for appending.
     #[must_use]
     pub const fn wal_mut(&mut self) -> &mut Wal {
         &mut self.wal
     }
 
-    /// One turn: writes what may be written now, flushes, and returns how many writes are durable
-    /// by that. To be called after appends, and when [`Wal::next_deadline`] has passed.
+    /// Writes and flushes pending batches, and returns the number of writes made durable. Call it
+    /// after appending and when [`Wal::next_deadline`] has passed.
     ///
     /// # Errors
-    /// [`WalError`] when the log has stopped. A write or a flush that fails stops it for good:
-    /// nothing of the turn is acknowledged, and nothing is tried again.
+    /// [`WalError`] if the WAL has stopped. A failed write or flush stops it permanently, and
+    /// nothing from that turn is acknowledged or retried.
     pub fn turn(&mut self) -> Result<usize, WalError> {
         let (files, failed) = (Vec::new(), None);
         let (device, written) = (&mut *self.device, &mut self.written);
@@ -92,10 +90,10 @@ impl Driver {
         Ok(())
     }
 
-    /// Runs until the log needs nothing any more: all is durable and proven by a BEACON.
+    /// Blocks until all appends are durable and confirmed by a BEACON batch.
     ///
     /// # Errors
-    /// As [`Driver::turn`].
+    /// See [`Driver::turn`].
     pub fn run_until_idle(&mut self) -> Result<(), WalError> {
         while !self.wal.is_idle() {
             self.turn_or_wait()?;
@@ -103,10 +101,10 @@ impl Driver {
         Ok(())
     }
 
-    /// Closes the log.
+    /// Makes pending appends and the CLOSE batch durable, then closes the WAL.
     ///
     /// # Errors
-    /// As [`Driver::turn`].
+    /// See [`Driver::turn`].
     pub fn close(mut self) -> Result<(), WalError> {
         self.wal.close();
         while !self.wal.is_closed() {

@@ -1,4 +1,4 @@
-//! What a log is opened with, and what is found.
+//! WAL settings and recovery results.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,38 +13,38 @@ use crate::recover::TornTail;
 use crate::segment::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 use crate::writer::IN_FLIGHT_MAX;
 
-/// The settings of a log.
+/// The settings of a WAL, validated on open. Defaults are those of [`WalConfig::new`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalConfig {
-    /// The folder, for instance `data/core-000/wal`. Made when it is not there.
+    /// The directory, for example `data/core-000/wal`. Created if missing.
     pub dir: PathBuf,
-    /// The core the log belongs to; the same at every opening.
+    /// The core that owns the WAL. Must be the same on every open. Default: 0.
     pub core: u32,
-    /// The store the log belongs to, a UUID; the same at every opening.
+    /// The UUID of the store that owns the WAL. Must be the same on every open. Default: 0.
     pub store: u128,
-    /// Length of new segments in bytes, a multiple of 4096 from 64 KiB to 128 MiB.
+    /// Size of new segments in bytes, a multiple of 4096 from 64 KiB to 128 MiB. Default: 64 MiB.
     pub segment_bytes: u64,
-    /// What to do about damage.
+    /// How to handle corruption found on open. Default: [`OnDamage::Fail`].
     pub on_damage: OnDamage,
-    /// What all segments together should not exceed, in bytes. Above it what lives is copied out of
-    /// the segments of which least lives, as fast as the log is written; nothing is refused.
+    /// Soft limit on total segment bytes. Above it, the segments with the least live data are
+    /// compacted at the rate the WAL is written; appends are not rejected. Default: no limit.
     pub space_bytes_max: u64,
-    /// A batch grows no further than this many bytes, unless a single unit is larger.
+    /// Maximum batch size in bytes, at least 4096. A single larger append may exceed it. Default:
+    /// 960 KiB.
     pub batch_bytes_max: usize,
-    /// The most batches in flight, 1 to 64.
+    /// Maximum batches in flight, 1 to 64. Default: 2.
     pub depth: usize,
-    /// How they become durable.
+    /// How writes are made durable. Default: [`SyncMethod::Dsync`].
     pub sync: SyncMethod,
-    /// The top byte of `user_data` of every submission.
+    /// The top byte of every submission's `user_data`, for routing completions. Default: 0.
     pub tag: u8,
-    /// Bytes of written batches to keep in memory for readers. At least one batch is always kept;
-    /// the others go when nothing was written for five seconds.
+    /// Bytes of recent batches to cache for readers, allocated as the WAL is written. One batch is
+    /// always kept; the rest are dropped after five seconds without writes. Default: 32 MiB.
     pub tail_cache_bytes_max: usize,
 }
 
 impl WalConfig {
-    /// The defaults for a folder: segments of 64 MiB, batches of 960 KiB, two in flight, a cache of
-    /// 32 MiB, which takes memory only as far as the log was written.
+    /// Returns the default settings for `dir`.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
@@ -63,7 +63,7 @@ impl WalConfig {
         }
     }
 
-    /// The same with this method, and as many batches in flight as suits it.
+    /// Sets `sync`, and sets `depth` to the value recommended for that method.
     #[must_use]
     pub fn synced_by(self, sync: SyncMethod) -> Self {
         Self { sync, depth: sync.depth(), ..self }
@@ -85,19 +85,19 @@ impl WalConfig {
     }
 }
 
-/// What was found of one group.
+/// The recovered state of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecoveredGroup {
     /// Term, vote and commit; all zero when none was ever written.
     pub hard_state: HardState,
     /// The first index; one past the last when the log is empty.
     pub first_index: Index,
-    /// The last entry. When the log is empty the one before its first, with term zero when nothing
-    /// is known of it.
+    /// The ID of the last entry. For an empty log, the entry before `first_index`, with term zero
+    /// if unknown.
     pub last: LogId,
 }
 
-/// What was found when a log was opened.
+/// The state recovered when a WAL is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// All groups.
@@ -108,9 +108,9 @@ pub struct Recovered {
     pub batches: u64,
     /// Number of segments.
     pub segments: u64,
-    /// What a crash cut short, if it did; nothing of it was ever acknowledged.
+    /// The incomplete write discarded after a crash, if any. It was never acknowledged.
     pub torn_tail: Option<TornTail>,
-    /// What was acknowledged and is damaged, with [`OnDamage::Isolate`]. The groups concerned must
-    /// not be used.
+    /// Acknowledged entries found corrupt under [`OnDamage::Isolate`]. Their groups must not be
+    /// used.
     pub lost: Vec<LostEntry>,
 }

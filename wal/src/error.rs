@@ -1,5 +1,4 @@
-//! What can go wrong, one enum per operation. Each message says what happened, what it means and
-//! what to do.
+//! Error types, one per operation. Each message gives the cause, its effect and the remedy.
 
 use core::fmt;
 use std::io;
@@ -9,12 +8,12 @@ use raft_core::{GroupId, Index};
 
 use crate::op::SegmentId;
 
-/// What to do about a log that has lost something, in every message that says so. To empty the
-/// folder alone would let a voter forget how it voted and what it has acknowledged.
+/// The remedy included in every message about lost WAL data. Only emptying the directory is unsafe:
+/// a voter would forget its vote and the entries it acknowledged.
 pub const REJOIN: &str = "remove this node from the cluster (`flaredb admin node replace`, or `node drain` and `node \
      remove`) and only then restart it with an empty data directory and --join";
 
-/// Why a log does not open. Nothing on disk was changed.
+/// A WAL could not be opened. Nothing on disk was changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -28,31 +27,31 @@ pub enum OpenError {
         path.display()
     )]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// How it failed.
+        /// The OS error.
         source: io::Error,
     },
-    /// Another process, or another log of this process, has the folder open. State unchanged.
+    /// Another process, or another WAL in this process, has locked the directory. State unchanged.
     #[error(
         "{} is in use by another process: a second writer would corrupt the WAL; stop the other \
          process or choose another directory",
         dir.display()
     )]
     Locked {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
-    /// The file system cannot write past the page cache. State unchanged.
+    /// The file system does not support `O_DIRECT`. State unchanged.
     #[error(
         "the file system of {} does not support direct I/O (O_DIRECT), which the WAL needs for \
          predictable durable writes; move the directory to ext4 or xfs on a local disk",
         dir.display()
     )]
     NoDirectIo {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
     /// A segment was written by a later version. State unchanged.
@@ -117,7 +116,7 @@ pub enum OpenError {
         /// The core of the configuration.
         expected: u32,
     },
-    /// A segment in the middle of the log is gone. State unchanged.
+    /// A required segment is missing. State unchanged.
     #[error(
         "segment {missing} is missing (required by segment {needed_by}): acknowledged data may be \
          lost; restore the file, or {}",
@@ -129,7 +128,7 @@ pub enum OpenError {
         /// The one that names it as its predecessor.
         needed_by: SegmentId,
     },
-    /// A segment is there that no other leads to. State unchanged.
+    /// A segment is not linked into the segment chain. State unchanged.
     #[error(
         "segment {segment} does not belong to the WAL that ends in segment {newest}: files of two \
          WALs were mixed; move them back, or {}",
@@ -141,7 +140,7 @@ pub enum OpenError {
         /// The newest segment.
         newest: SegmentId,
     },
-    /// The header of a segment that was in use cannot be trusted. State unchanged.
+    /// The header of a used segment is corrupt. State unchanged.
     #[error(
         "the header of segment {segment} is corrupt: acknowledged data may be lost; {}",
         REJOIN
@@ -164,10 +163,10 @@ pub enum OpenError {
         /// Length its header states.
         expected: u64,
     },
-    /// Data that was acknowledged is damaged. State unchanged.
+    /// Acknowledged data is corrupt. State unchanged.
     #[error("{0}: acknowledged data may be lost; {rejoin}", rejoin = REJOIN)]
     Corrupt(Damage),
-    /// The records of a group do not follow each other. State unchanged.
+    /// A group's log has a gap. State unchanged.
     #[error(
         "segment {segment} at offset {offset} has index {found} of group {group}, expected index \
          {expected}: entries are missing; {}",
@@ -180,12 +179,12 @@ pub enum OpenError {
         offset: u64,
         /// The group.
         group: GroupId,
-        /// The index that was due.
+        /// The expected index.
         expected: Index,
         /// The index found.
         found: Index,
     },
-    /// An entry that a checkpoint counts is in none of the segments. State unchanged.
+    /// An entry listed in a checkpoint is in no segment. State unchanged.
     #[error(
         "index {index} of group {group} is listed in the latest checkpoint but found in no \
          segment: acknowledged data is lost; {}",
@@ -197,7 +196,7 @@ pub enum OpenError {
         /// The index.
         index: Index,
     },
-    /// A checkpoint that was durable is not there or contradicts itself. State unchanged.
+    /// A previously durable checkpoint is missing or inconsistent. State unchanged.
     #[error(
         "the previously durable checkpoint that starts in segment {segment} is incomplete: \
          acknowledged data may be lost; {}",
@@ -207,7 +206,7 @@ pub enum OpenError {
         /// The segment.
         segment: SegmentId,
     },
-    /// The disk does not give some blocks of a file back, and they are needed. State unchanged.
+    /// Required blocks cannot be read from the disk. State unchanged.
     #[error(
         "cannot read {} at offset {offset} ({blocks} unreadable 4096-byte blocks in total){}: \
          acknowledged data may be lost (`flaredb inspect wal verify` shows which); replace the \
@@ -217,19 +216,19 @@ pub enum OpenError {
         REJOIN
     )]
     Unreadable {
-        /// The first file.
+        /// The first affected file.
         path: PathBuf,
-        /// Where in it, in bytes.
+        /// The offset in that file, in bytes.
         offset: u64,
         /// How many blocks cannot be read, in all files.
         blocks: usize,
-        /// What recovery makes of it; nothing when it is the end of the log.
+        /// The resulting recovery error; `None` if the blocks are at the end of the WAL.
         lost: Option<Box<OpenError>>,
     },
-    /// The log has as many segments as the index can name. State unchanged.
+    /// The segment count has reached the limit of the index. State unchanged.
     #[error("the WAL has {segments} segments, more than its index supports; use larger segments")]
     TooManySegments {
-        /// How many.
+        /// The number of segments.
         segments: usize,
     },
 }
@@ -251,16 +250,16 @@ impl OpenError {
     }
 }
 
-/// Where a log is damaged, and what is lost if it can be told.
+/// The location of WAL corruption and, if known, the affected entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// The segment.
     pub segment: SegmentId,
     /// Offset in bytes: of the record when its identity is known, else of the batch.
     pub offset: u64,
-    /// The batch that should be there.
+    /// The sequence number of the expected batch.
     pub batch_seq: u64,
-    /// The group and the index of the damaged record, when its header is readable.
+    /// The group and index of the corrupt record, if its header is readable.
     pub identity: Option<(GroupId, Index)>,
 }
 
@@ -274,25 +273,25 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Why entries were not appended. State unchanged in every case.
+/// An append was rejected. State is unchanged in every case.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AppendError {
-    /// A write failed before. State unchanged.
+    /// An earlier I/O failure stopped the WAL. State unchanged.
     #[error("the WAL has stopped: {0}")]
     Poisoned(WalError),
     /// The log was closed. State unchanged.
     #[error("cannot append: the WAL is closed")]
     Closed,
-    /// The unit does not fit into a segment. State unchanged.
+    /// The append does not fit in one segment. State unchanged.
     #[error(
         "an append of {bytes} bytes exceeds the segment capacity of {bytes_max} bytes; use larger \
          segments or smaller commands"
     )]
     TooLarge {
-        /// Length of the unit with its headers, in bytes.
+        /// The size of the append including headers, in bytes.
         bytes: usize,
-        /// What fits.
+        /// The capacity of a segment, in bytes.
         bytes_max: usize,
     },
     /// The entries do not continue the group's log. State unchanged.
@@ -302,13 +301,13 @@ pub enum AppendError {
     Gap {
         /// The group.
         group: GroupId,
-        /// The highest index that would have been right.
+        /// The highest acceptable index.
         expected: Index,
         /// The index given.
         found: Index,
     },
-    /// The disk is full and too much waits already. State unchanged; appends resume by
-    /// themselves.
+    /// The disk is full and too many bytes are pending. State unchanged; appends are accepted again
+    /// once space is free.
     #[error(
         "the disk is full with {pending} bytes pending; free disk space and appends resume \
          automatically"
@@ -317,8 +316,8 @@ pub enum AppendError {
         /// Bytes waiting.
         pending: usize,
     },
-    /// The next segment is not ready and too much waits already. State unchanged; appends resume by
-    /// themselves.
+    /// The next segment is not ready and too many bytes are pending. State unchanged; appends are
+    /// accepted again once it is ready.
     #[error(
         "the next WAL segment is not ready (os error {os_error}) with {pending} bytes pending; \
          check the data directory and its disk; appends resume automatically"
@@ -326,16 +325,16 @@ pub enum AppendError {
     NoSegment {
         /// Bytes waiting.
         pending: usize,
-        /// The error number of the last attempt to make one; `EAGAIN` while the first is under way.
+        /// The errno of the last attempt to create a segment; `EAGAIN` during the first attempt.
         os_error: i32,
     },
 }
 
-/// Why a log has stopped for good. What was not yet durable may or may not be on disk.
+/// A failure that stopped the WAL permanently. Unacknowledged writes may or may not be on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WalError {
-    /// The device refused a write. The log has stopped.
+    /// A write failed. The WAL has stopped.
     #[error(
         "WAL write to segment {segment} at offset {offset} failed (os error {os_error}); check \
          the disk, then restart the node"
@@ -363,7 +362,7 @@ pub enum WalError {
         /// Bytes given.
         expected: u32,
     },
-    /// The device refused a flush. The log has stopped.
+    /// A flush failed. The WAL has stopped.
     #[error(
         "WAL flush of segment {segment} failed (os error {os_error}): unflushed writes may be \
          lost; check the disk, then restart the node"
@@ -374,13 +373,13 @@ pub enum WalError {
         /// The error number.
         os_error: i32,
     },
-    /// The log has as many segments as its index can name. The log has stopped.
+    /// The segment count has reached the limit of the index. The WAL has stopped.
     #[error(
         "the WAL has reached its limit of {segments} segments; use larger segments: {}",
         REJOIN
     )]
     TooManySegments {
-        /// How many.
+        /// The number of segments.
         segments: usize,
     },
     /// The submission queue refused an entry it had room for. The log has stopped.
@@ -392,14 +391,14 @@ pub enum WalError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProbeError {
-    /// The file system cannot write past the page cache. State unchanged.
+    /// The file system does not support `O_DIRECT`. State unchanged.
     #[error(
         "the file system of {} does not support direct I/O (O_DIRECT), which the WAL needs for \
          predictable durable writes; move the directory to ext4 or xfs on a local disk",
         dir.display()
     )]
     NoDirectIo {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
     /// There is no space for a few blocks. State unchanged.
@@ -408,7 +407,7 @@ pub enum ProbeError {
         dir.display()
     )]
     Full {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
     /// A call to the operating system failed. State unchanged.
@@ -418,9 +417,9 @@ pub enum ProbeError {
         dir.display()
     )]
     Io {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
-        /// How it failed.
+        /// The OS error.
         source: io::Error,
     },
 }

@@ -1,10 +1,8 @@
-//! Looking into the folder of a log without its node: what it holds, whether it is whole, and
-//! taking away what is not.
+//! Offline tools to list, verify and quarantine the contents of a WAL directory.
 //!
-//! Everything but [`Quarantine`] only reads. Two views exist of the same files.
-//! [`verify`](fn@verify) and [`Export`] believe what [`crate::recover`] proves, as a node would
-//! that starts now. [`walk`](fn@walk) shows what is there, also behind damage, and believes no
-//! more than the checksums.
+//! All but [`Quarantine`] are read-only. [`verify`](fn@verify) and [`Export`] use
+//! [`crate::recover`], and so see the same data as a starting node. [`walk`](fn@walk) relies only
+//! on checksums and also shows batches after a corrupt region.
 
 mod error;
 mod export;

@@ -19,38 +19,38 @@ use crate::segment::SEGMENT_BYTES_MAX;
 #[cfg(test)]
 mod tests;
 
-/// The most damaged entries that are looked past: with more the disk is not to be used.
+/// The maximum number of corrupt entries to isolate. With more, recovery fails.
 pub const LOST_MAX: usize = 64;
 
-/// What to do about damage to what was acknowledged.
+/// How to handle corruption of acknowledged data on open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnDamage {
-    /// The log does not open.
+    /// Fail to open the WAL.
     #[default]
     Fail,
-    /// It opens if it is known which groups are concerned. They must not be used: a replica that
-    /// has lost what it acknowledged neither votes nor answers.
+    /// Open the WAL if the affected groups can be identified. They must not be used: a replica that
+    /// lost acknowledged entries must neither vote nor reply.
     Isolate,
 }
 
-/// An entry that is lost though it had been acknowledged.
+/// An acknowledged entry lost to corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LostEntry {
     /// The group.
     pub group: GroupId,
     /// The entry.
     pub index: Index,
-    /// Where it was: the segment.
+    /// The segment that held the entry.
     pub segment: SegmentId,
     /// The offset of its record, in bytes.
     pub offset: u64,
 }
 
-/// As [`recover`], but past damaged entries of which it is known whose they are; these are in the
-/// second part. What was damaged and is not wanted any more is not among them.
+/// Like [`recover`], but skips corrupt entries whose group is known, and also returns those of them
+/// that are still live.
 ///
 /// # Errors
-/// [`OpenError`], for any other damage; nothing is changed.
+/// [`OpenError`] for any other corruption. Nothing is changed.
 pub fn recover_isolating(
     medium: &mut dyn Medium,
     store: u128,
@@ -73,7 +73,7 @@ pub fn recover_isolating(
     }
 }
 
-/// The groups that have lost something.
+/// Returns the groups that have lost entries.
 #[must_use]
 pub fn groups_of(lost: &[LostEntry]) -> BTreeSet<GroupId> {
     lost.iter().map(|lost| lost.group).collect()

@@ -1,59 +1,70 @@
-//! The write-ahead log of one core: the entries and the hard states of all its Raft groups, in one
-//! sequence of segment files, through io_uring.
+//! A per-core write-ahead log (WAL). It stores the entries and hard states of all the core's Raft
+//! groups in one sequence of segment files, written through io_uring or blocking I/O.
 //!
-//! ```no_run
-//! use raft_core::{Entry, EntryKind, GroupId, Index, LogId, Term};
-//! use wal::{WalConfig, uring::Driver};
+//! # Example
 //!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let (mut log, _recovered) = Driver::open(WalConfig::new("data/core-000/wal"))?;
+//! This uses the blocking backend; [`uring::Driver`] has the same methods.
+//!
+//! ```
+//! use raft_core::{Entry, GroupId, Index, LogId, Term};
+//! use wal::{WalConfig, blocking::Driver};
+//!
+//! let dir = tempfile::tempdir()?;
+//! let config = WalConfig { segment_bytes: 1 << 20, ..WalConfig::new(dir.path()) };
+//! let (mut log, _) = Driver::open(config.clone())?;
+//!
 //! let id = LogId::new(Term(1), Index(1));
-//! let entry = Entry { id, kind: EntryKind::Normal, data: "set x 1".into() };
-//! let mark = log.wal_mut().append(GroupId(7), None, &[entry])?;
-//! log.run_until(mark)?;
+//! let mark = log.wal_mut().append(GroupId(7), None, &[Entry::command(id, "set x 1".into())])?;
+//! log.run_until(mark)?; // The entry is now durable.
 //! log.close()?;
-//! # Ok(())
-//! # }
+//!
+//! let (_log, recovered) = Driver::open(config)?;
+//! assert_eq!(recovered.groups[&GroupId(7)].last, id);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # What it is
+//! # Structure
 //!
-//! The format is in `FORMAT.md`. A pure half turns appends into batches and writes ([`writer`],
-//! [`log`]), proves what is on disk ([`recover`]) and knows where each entry lies ([`index`]). Two
-//! adapters carry out the writes. [`uring`] turns them into submissions on a ring that belongs to
-//! the caller: production opens a [`Wal`]; [`uring::Driver`] owns a ring for tests and tools.
-//! [`blocking`] writes and flushes in the calling thread, for where there is no ring or no direct
-//! I/O. Both write the same files. [`inspect`] looks into the files of a log that is stopped.
+//! `FORMAT.md` specifies the files. The I/O-free modules batch appends into writes ([`writer`],
+//! [`log`]), verify data on disk ([`recover`]) and locate entries ([`index`]). Two backends write
+//! the same format:
 //!
-//! # What it is not
+//! - [`uring`]: a [`Wal`] submits to a ring that the caller owns. [`uring::Driver`] has its own
+//!   ring, for tests and tools.
+//! - [`blocking`] writes and flushes on the calling thread, for systems without io_uring or direct
+//!   I/O.
 //!
-//! It knows no Raft rules beyond "an entry replaces the suffix it lands on", looks into no entry,
-//! has no clock and no logger, and gives nothing up by itself: its caller purges and deletes.
+//! [`inspect`] examines the files of a stopped WAL.
 //!
-//! # Space
+//! The only Raft rule the WAL knows is that an entry replaces the log suffix from its index on. It
+//! treats payloads as opaque, has no clock or logger, and keeps entries until the caller purges or
+//! deletes them.
 //!
-//! A segment without a living entry is freed, in any order, when a checkpoint that does not need it
-//! is durable; its file serves again. A checkpoint rides in pieces along with the batches behind a
-//! segment switch, or when no next segment is ready, and only if it frees something. Of a segment
-//! that is mostly dead the living entries are copied to the end of the log, which kills it.
+//! # Reclaiming space
+//!
+//! Segments without live entries are freed, in any order, once a checkpoint that omits them is
+//! durable. Their files are recycled. A checkpoint starts after a segment switch or when no spare
+//! segment is ready, only if it would free a segment, and is written in chunks within normal
+//! batches. Compaction empties a mostly dead segment by copying its live entries to the end of the
+//! WAL.
 //!
 //! # Reading
 //!
-//! The newest batches stay in memory. Who may wait for the disk reads the rest through a map of its
-//! segment, in huge pages once that is read often; who may not is told so, has it fetched on the
-//! ring, and reads it then.
+//! The latest batches are cached in memory. Blocking reads of older entries map the segment, with
+//! huge pages if it is read often. Non-blocking reads report a miss; the caller then calls
+//! [`Wal::fetch`] and retries.
 //!
 //! # Invariants
 //!
-//! - **Acknowledged means durable.** [`Wal::durable`] covers a batch only when it and all before it
-//!   are on the medium; the header of a segment counts as the first of its batches.
-//! - **A unit is atomic.** It lies in one batch, and a batch is found whole or not at all.
-//! - **Nothing durable is written again.** A segment is never appended to by a later opening; the
-//!   next segment says where it ends. Its file is used again only when nothing durable needs it and
-//!   its header is gone.
-//! - **A failed write is final.** The device's state is unknown then, so nothing more is
-//!   acknowledged.
-//! - **Damage is never taken for a torn tail** once anything later was written.
+//! - **Acknowledged means durable.** [`Wal::durable`] covers a batch only when it, all earlier
+//!   batches and its segment's header are on stable storage.
+//! - **An append is atomic.** It is stored in one batch, which is recovered whole or not at all.
+//! - **Durable data is never overwritten.** Reopening starts a new segment, which records where the
+//!   previous one ends. A file is recycled only after nothing durable refers to it and its header
+//!   is erased.
+//! - **A failed write is fatal.** The device's state is unknown, so nothing more is acknowledged.
+//! - **Corruption is never mistaken for a torn tail** once a later write shows that the data was
+//!   durable.
 
 mod arena;
 pub mod batch;

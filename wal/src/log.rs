@@ -18,26 +18,28 @@ use crate::relocate::Sweep;
 use crate::table::{Freed, Table};
 use crate::writer::{FreshSegment, Setup, Writer};
 
-/// The group that no Raft group is: entries under it are notes of the host, few, small, and purged
-/// before long. They are taken on a full disk as well.
+/// A reserved group for the host's own metadata. Its entries must be few, small and purged soon,
+/// because they are accepted even when the disk is full.
 pub const NOTES: GroupId = GroupId(0);
 
-/// What a log takes now.
+/// The current disk and memory usage of a WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalSpace {
-    /// Segments of the log, those that are ready and not in use yet among them.
+    /// Number of segments, including preallocated spares.
     pub segments: u64,
-    /// Their length together, in bytes, as if all were as long as new ones.
+    /// Total segment bytes, assuming that all have the configured size.
     pub bytes: u64,
-    /// Living entries.
+    /// Number of live entries.
     pub live_entries: u64,
-    /// Bytes of their records.
+    /// Bytes of live entry records.
     pub live_bytes: u64,
-    /// Memory of the index, in bytes: eight an entry, and some for each group.
+    /// Index memory in bytes: eight per entry, plus overhead per group.
     pub index_bytes: u64,
 }
 
-/// Write path, index and the table of segments.
+/// The I/O-free state of a WAL: writer, index and segment table. The caller executes
+/// [`Log::next_op`] and [`Log::next_sync`], and reports results to [`Log::complete`]. Use
+/// [`crate::Wal`] for real files.
 pub struct Log {
     writer: Writer,
     index: LogIndex,
@@ -60,7 +62,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// A log that continues what recovery found.
+    /// Creates a log that continues from the recovered state in `survey`.
     #[must_use]
     pub fn new(setup: Setup, survey: Survey) -> Self {
         let segments = survey.segments.len() as u64;
@@ -81,10 +83,10 @@ impl Log {
         }
     }
 
-    /// Appends one unit: all of it becomes durable, or nothing.
+    /// Queues an atomic append and returns its mark; see [`crate::Wal::append`].
     ///
     /// # Errors
-    /// [`AppendError`]; state unchanged.
+    /// [`AppendError`]; state is unchanged.
     pub fn append(
         &mut self,
         group: GroupId,
@@ -99,12 +101,10 @@ impl Log {
         self.unit(group, None, hard_state, entries, (first, next))
     }
 
-    /// Begins the log of a group anew behind a snapshot of everything up to `snapshot`: what it
-    /// held is gone, the first index is the one after. The hard state and the first `entries`
-    /// are part of the unit.
+    /// Resets a group's log to start after `snapshot`; see [`crate::Wal::restart`].
     ///
     /// # Errors
-    /// [`AppendError`]; state unchanged.
+    /// [`AppendError`]; state is unchanged.
     pub fn restart(
         &mut self,
         group: GroupId,
@@ -125,11 +125,10 @@ impl Log {
         self.unit(group, Some(snapshot), hard_state, entries, (first, next))
     }
 
-    /// Gives up the entries of a group up to `up_to`: the first index rises. Entries that do not
-    /// exist are given up without effect, so purging twice or beyond the end is fine.
+    /// Discards a group's entries up to and including `up_to`; see [`crate::Wal::purge`].
     ///
     /// # Errors
-    /// [`AppendError::Poisoned`], [`AppendError::Closed`]; state unchanged.
+    /// [`AppendError::Poisoned`] or [`AppendError::Closed`]; state is unchanged.
     pub fn purge(&mut self, group: GroupId, up_to: Index) -> Result<Mark, AppendError> {
         self.check_open()?;
         let (first, next) = self.index.appended(group);
@@ -142,11 +141,10 @@ impl Log {
         Ok(self.mark(group, LogId::new(Term(0), last), RecordKind::Purge))
     }
 
-    /// Deletes a group, its log and its hard state. It may be appended to again, as one that never
-    /// was.
+    /// Deletes a group's log and hard state; see [`crate::Wal::delete`].
     ///
     /// # Errors
-    /// [`AppendError::Poisoned`], [`AppendError::Closed`]; state unchanged.
+    /// [`AppendError::Poisoned`] or [`AppendError::Closed`]; state is unchanged.
     pub fn delete(&mut self, group: GroupId) -> Result<Mark, AppendError> {
         self.check_open()?;
         if !self.index.is_appended(group) {
@@ -250,7 +248,7 @@ impl Log {
         Ok((first, due))
     }
 
-    /// The next write, see [`Writer::next_op`].
+    /// Returns the next write to submit, if any; see [`Writer::next_op`].
     pub fn next_op(&mut self) -> Option<WriteOp> {
         self.continue_checkpoint();
         let (starved, tail) = (self.writer.is_starved(), self.writer.tail());
@@ -267,14 +265,14 @@ impl Log {
         op
     }
 
-    /// The next flush, see [`Writer::next_sync`]; to be asked for behind the writes.
+    /// Returns the next flush to submit, if any. Call it after draining [`Log::next_op`].
     pub fn next_sync(&mut self) -> Option<SyncOp> {
         let sync = self.writer.next_sync();
         self.stats.flushes += u64::from(sync.is_some());
         sync
     }
 
-    /// Takes the end of an operation and makes what is durable now readable.
+    /// Processes a completed write or flush, and makes newly durable entries readable.
     pub fn complete(&mut self, completion: Completion) {
         self.writer.complete(completion);
         while let Some(batch) = self.writer.pop_durable() {
@@ -294,12 +292,12 @@ impl Log {
         self.end_checkpoint();
     }
 
-    /// Offers a zero-filled file as the next segment but those offered before.
+    /// Queues a zero-filled file as a spare segment. Spares are used in order.
     pub fn offer(&mut self, id: SegmentId, salt: u64, created: u64) {
         self.offer_file(id, salt, created, false);
     }
 
-    /// As [`Log::offer`], of a file that had held a segment which was freed. Its salt must be new.
+    /// Like [`Log::offer`], for the file of a freed segment. `salt` must be new.
     pub fn offer_recycled(&mut self, id: SegmentId, salt: u64, created: u64) {
         self.offer_file(id, salt, created, true);
     }
@@ -311,31 +309,31 @@ impl Log {
         }
     }
 
-    /// The file of a slot.
+    /// Returns the segment in an index slot, if any.
     #[must_use]
     pub fn segment(&self, slot: u16) -> Option<SegmentId> {
         self.table.segment(slot)
     }
 
-    /// The durable entries.
+    /// Returns the index of durable entries.
     #[must_use]
     pub const fn index(&self) -> &LogIndex {
         &self.index
     }
 
-    /// The write path.
+    /// Returns the writer.
     #[must_use]
     pub const fn writer(&self) -> &Writer {
         &self.writer
     }
 
-    /// The write path.
+    /// Returns the writer, mutably.
     #[must_use]
     pub const fn writer_mut(&mut self) -> &mut Writer {
         &mut self.writer
     }
 
-    /// What was done since the log was opened.
+    /// Returns statistics since the WAL was opened.
     #[must_use]
     pub fn stats(&self) -> WalStats {
         let live = self.index.live_total();

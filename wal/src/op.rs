@@ -1,9 +1,9 @@
-//! The vocabulary between the pure half and an adapter: what to write, where, and how it went.
+//! The write, flush and completion types exchanged between the writer and an I/O backend.
 
 use core::fmt;
 
-/// A position in the order of appends of one log: everything appended up to it is durable when
-/// [`crate::Wal::durable`] is at least this. Only grows.
+/// A log sequence number (LSN), which increases with appends. An append is durable once
+/// [`crate::Wal::durable`] reaches the mark it returned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark(pub u64);
 
@@ -94,19 +94,18 @@ pub struct Completion {
     pub result: i32,
 }
 
-/// How writes become durable. The bytes are the same, so a log may be opened with either.
+/// How writes are made durable. The format is the same, so the method can change between opens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SyncMethod {
-    /// Each write is durable when it is done (`O_DSYNC`): the shortest way of a lone write.
+    /// Each write is durable on completion (`O_DSYNC`). Best for the latency of a single write.
     #[default]
     Dsync,
-    /// Writes are done first, and one flush then makes all of them durable: many small batches
-    /// share it.
+    /// One flush makes several completed writes durable, so small batches share its cost.
     Flush,
 }
 
 impl SyncMethod {
-    /// Batches in flight with which it does best.
+    /// Returns the recommended number of batches in flight.
     #[must_use]
     pub const fn depth(self) -> usize {
         match self {
@@ -115,13 +114,13 @@ impl SyncMethod {
         }
     }
 
-    /// The method of this name, `dsync` or `flush`.
+    /// Parses `dsync` or `flush`. Returns `None` for any other name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         [Self::Dsync, Self::Flush].into_iter().find(|method| method.name() == name)
     }
 
-    /// Its name.
+    /// Returns `dsync` or `flush`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

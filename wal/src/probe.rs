@@ -1,4 +1,4 @@
-//! How fast the disk makes things durable, and which method suits it.
+//! Measures durable write speed and chooses a sync method.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -44,12 +44,12 @@ const WRITERS: usize = 64;
 /// The file that remembers the method, in the folder it was measured in.
 const FILE: &str = "SYNC";
 
-/// How fast the log is with a method.
+/// The measured speed of one sync method.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SyncSpeed {
-    /// The median time until a lone entry is durable.
+    /// Median latency of a durable append with a single writer.
     pub lone: Duration,
-    /// Entries made durable in a second when 64 writers each wait for theirs.
+    /// Durable entries per second with 64 closed-loop writers.
     pub per_second: u64,
 }
 
@@ -63,19 +63,19 @@ impl SyncSpeed {
     }
 }
 
-/// Which method to use, and why.
+/// The chosen sync method and the measurements behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncChoice {
     /// The method.
     pub method: SyncMethod,
-    /// What was measured, of [`SyncMethod::Dsync`] and of [`SyncMethod::Flush`]; `None` when an
-    /// earlier start had chosen.
+    /// The speeds of [`SyncMethod::Dsync`] and [`SyncMethod::Flush`]; `None` if a saved choice was
+    /// used.
     pub measured: Option<(SyncSpeed, SyncSpeed)>,
 }
 
 impl SyncChoice {
-    /// The flush wins where it lets clearly more batches through and a lone one waits hardly
-    /// longer for it: group commit makes up for few batches, but nothing for a slow one.
+    /// Chooses `Flush` if it has at least 25% more throughput and at most 12.5% more latency,
+    /// otherwise `Dsync`. Group commit compensates for a low batch rate, but not for latency.
     #[must_use]
     pub fn of(dsync: SyncSpeed, flush: SyncSpeed) -> Self {
         let as_soon = flush.lone <= dsync.lone + dsync.lone / 8;
@@ -85,13 +85,12 @@ impl SyncChoice {
     }
 }
 
-/// The method that suits the disk under `dir`, which is made when it is not there. At the first
-/// call it is measured, which takes about 200 ms and the time to fill four files of 8 MiB; what
-/// was chosen is remembered in the file `SYNC`. Remove that to have it measured again.
+/// Returns the best sync method for `dir`, creating the directory if needed. The first call
+/// measures for about 200 ms, plus the time to fill four 8 MiB files, and saves the choice in the
+/// file `SYNC`. Remove that file to measure again.
 ///
 /// # Errors
-/// [`ProbeError::NoDirectIo`] when the file system cannot do what either method needs,
-/// [`ProbeError::Full`] when there is no space to try it in, [`ProbeError::Io`].
+/// [`ProbeError::NoDirectIo`], [`ProbeError::Full`] or [`ProbeError::Io`].
 pub fn choose_sync(dir: &Path) -> Result<SyncChoice, ProbeError> {
     let path = dir.join(FILE);
     let known = fs::read_to_string(&path).ok();
@@ -222,11 +221,11 @@ impl Load {
     }
 }
 
-/// The median time of a durable 4 KiB write in `dir`, which is made when it is not there: past the
-/// page cache where the file system can do that, else through it with a flush.
+/// Returns the median latency of a durable 4 KiB write in `dir`, creating the directory if needed.
+/// Uses direct I/O if supported, otherwise a buffered write and a flush.
 ///
 /// # Errors
-/// [`ProbeError::Full`] when there is no space to try it in, [`ProbeError::Io`].
+/// [`ProbeError::Full`] or [`ProbeError::Io`].
 pub fn probe_fsync(dir: &Path) -> Result<Duration, ProbeError> {
     let path = dir.join(format!("probe-{}.tmp", std::process::id()));
     let direct = measure(dir, &path, Access::Direct);

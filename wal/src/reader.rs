@@ -21,9 +21,9 @@ pub(crate) struct Shared {
     pub(crate) fetched: RefCell<Fetched>,
 }
 
-/// A view of the durable entries of a log. Cloning is cheap; it sees what becomes durable later.
+/// A live view of the durable entries of a WAL. Cheap to clone.
 ///
-/// Every read verifies the checksums and the identity of what it read.
+/// Every read verifies the entry's checksums and identity.
 #[derive(Clone)]
 pub struct LogReader {
     shared: Rc<Shared>,
@@ -40,13 +40,13 @@ impl LogReader {
         Self { shared }
     }
 
-    /// Appends to `out` the entries `from..to`, at least one, and as many as fit into `bytes_max`
-    /// of payload. Entries beyond the last durable one are left out. Waits for the disk.
+    /// Appends durable entries from the range `from..to` to `out`: as many as fit in `bytes_max`
+    /// payload bytes, but at least one. May block on the disk.
     ///
     /// # Errors
-    /// [`StorageError::Compacted`] below the first index, [`StorageError::Unavailable`] when `from`
-    /// lies beyond the last, [`StorageError::Corrupt`] when an entry is not what was written. `out`
-    /// then holds the entries before it.
+    /// [`StorageError::Compacted`] below the first index, [`StorageError::Unavailable`] if `from`
+    /// is past the last. On [`StorageError::Corrupt`], `out` holds the entries before the corrupt
+    /// one.
     pub fn entries(
         &self,
         group: GroupId,
@@ -58,12 +58,11 @@ impl LogReader {
         self.collect(group, (from, to), bytes_max, out, Self::read)
     }
 
-    /// As [`LogReader::entries`], but never waits: it ends before the first entry that is not in
-    /// memory.
+    /// Like [`LogReader::entries`], but never blocks: stops at the first entry not in memory.
     ///
     /// # Errors
-    /// As [`LogReader::entries`], and [`StorageError::Pending`] when `from` is not in memory: have
-    /// it brought there by [`crate::Wal::fetch`].
+    /// See [`LogReader::entries`]. [`StorageError::Pending`] if `from` is not in memory: call
+    /// [`crate::Wal::fetch`] and retry.
     pub fn try_entries(
         &self,
         group: GroupId,
@@ -109,12 +108,12 @@ impl LogReader {
         Ok(())
     }
 
-    /// Appends to `out` every [`raft_core::EntryKind::ConfChange`] from `from` to the end. Reads
-    /// these alone: where they are is known. Waits for the disk, but not for a page of a map.
+    /// Appends every [`raft_core::EntryKind::ConfChange`] entry at or after `from` to `out`. Reads
+    /// only those entries, with blocking reads instead of a memory map.
     ///
     /// # Errors
-    /// [`StorageError::Compacted`] below the first index, [`StorageError::Corrupt`] when an entry
-    /// is not what was written. `out` then holds the ones before it.
+    /// [`StorageError::Compacted`] below the first index. On [`StorageError::Corrupt`], `out` holds
+    /// the entries before the corrupt one.
     pub fn conf_entries(
         &self,
         group: GroupId,
@@ -138,12 +137,11 @@ impl LogReader {
         Ok(())
     }
 
-    /// The term of the entry at `index`, also of the one before the first when it was purged or a
-    /// snapshot stands for it; zero at index zero, when the log starts at one.
+    /// Returns the term of the entry at `index`. Also works for `first_index - 1` after a purge or
+    /// snapshot, and returns zero for index zero if the log starts at one.
     ///
     /// # Errors
-    /// [`StorageError::Compacted`] below that, [`StorageError::Unavailable`] beyond
-    /// the last.
+    /// [`StorageError::Compacted`] below that, [`StorageError::Unavailable`] past the last index.
     pub fn term_at(&self, group: GroupId, index: Index) -> Result<Term, StorageError> {
         let log = self.shared.log.borrow();
         let entries = log.index().group(group);
@@ -158,20 +156,20 @@ impl LogReader {
         entries.term(index).ok_or(StorageError::Corrupt)
     }
 
-    /// The first index; one past the last when the log is empty.
+    /// Returns the first index, or `last_index + 1` if the group's log is empty.
     #[must_use]
     pub fn first_index(&self, group: GroupId) -> Index {
         self.shared.log.borrow().index().group(group).map_or(Index(1), GroupLog::first)
     }
 
-    /// The last durable index; one before the first when the log is empty.
+    /// Returns the last durable index, or `first_index - 1` if the group's log is empty.
     #[must_use]
     pub fn last_index(&self, group: GroupId) -> Index {
         self.shared.log.borrow().index().group(group).map_or(Index(0), GroupLog::last)
     }
 
-    /// The last durable entry, and how many bytes of data the entries behind `index` have. Looks at
-    /// each of them in memory; one of 16 MiB or more counts as that.
+    /// Returns the ID of the last durable entry and the payload bytes after `index`, counting at
+    /// most 16 MiB per entry. Scans the in-memory index.
     #[must_use]
     pub fn rest(&self, group: GroupId, index: Index) -> (LogId, u64) {
         let log = self.shared.log.borrow();

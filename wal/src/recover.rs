@@ -45,14 +45,14 @@ pub trait Medium {
     fn expect(&mut self, _segments: &[(SegmentId, u64)]) {}
 }
 
-/// The end of a log that a crash cut short. Nothing of it was ever acknowledged.
+/// An incomplete write at the end of the WAL, left by a crash. It was never acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TornTail {
     /// The segment.
     pub segment: SegmentId,
     /// Where the log now ends, in bytes.
     pub offset: u64,
-    /// The first batch that is gone.
+    /// The first discarded batch.
     pub batch_seq: u64,
 }
 
@@ -67,7 +67,7 @@ pub struct Leftover {
     pub clean: bool,
 }
 
-/// What recovery found.
+/// The result of [`recover`].
 #[derive(Debug)]
 pub struct Survey {
     /// Every durable entry and group state.
@@ -92,10 +92,10 @@ pub struct Survey {
     pub leftovers: Vec<Leftover>,
 }
 
-/// Reads and proves a whole log.
+/// Reads and verifies a whole WAL, and rebuilds its index.
 ///
 /// # Errors
-/// [`OpenError`]; nothing is changed by recovery, so it may be repeated.
+/// [`OpenError`]. Recovery changes nothing and can be repeated.
 pub fn recover(medium: &mut dyn Medium, store: u128, core: u32) -> Result<Survey, OpenError> {
     let heads = Heads::read(medium, store, core)?;
     let mut scan = Scan::new(medium);

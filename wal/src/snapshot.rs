@@ -1,6 +1,6 @@
-//! The file of a snapshot: a header that says what it stands for, the pieces that the state machine
-//! gave, and an end that says how many there are. Checksums cover every byte, and the number of a
-//! piece is part of its checksum, so that none can be missing, doubled or out of place.
+//! The snapshot file format: a metadata header, the state machine's chunks ("pieces") and a trailer
+//! that counts them. Checksums cover every byte and include each chunk's number, so missing,
+//! duplicate and reordered chunks are detected.
 //!
 //! ```text
 //! header   magic 8, version 4, checksum 4, group 8, term 8, index 8, length of the configuration 8
@@ -9,7 +9,7 @@
 //! end      end mark 4, checksum 4 (of the two numbers), pieces 8, bytes of data 8
 //! ```
 //!
-//! Numbers are little-endian, checksums CRC-32C.
+//! Integers are little-endian, and checksums are CRC-32C.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -23,30 +23,30 @@ const HEADER_BYTES: usize = 48;
 const CONF_BYTES_MAX: u64 = 16 << 10;
 const END_MARK: u32 = u32::MAX;
 const END_BYTES: usize = 24;
-/// The largest piece, in bytes.
+/// The maximum chunk size, in bytes.
 pub const PIECE_BYTES_MAX: usize = 64 << 20;
 
-/// Why a file is not a snapshot. Nothing of it may be used.
+/// A snapshot file is unusable. Discard any data read from it.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// The system cannot read or write it.
+    /// Reading or writing failed.
     #[error("I/O error: {0}")]
     Io(#[from] io::Error),
-    /// It is no snapshot, or damaged.
+    /// The file is corrupt or is not a snapshot.
     #[error("corrupt snapshot file: {0}")]
     Damaged(&'static str),
-    /// A peer's file is longer than may be, or than there is room for.
+    /// A peer's file exceeds the size limit or the free disk space.
     #[error(
         "snapshot file of {0} bytes exceeds snapshot_file_bytes_max or the free disk space; raise \
          the limit or free disk space"
     )]
     TooLarge(u64),
-    /// A later version wrote it.
+    /// The format version is unsupported.
     #[error("snapshot file has format version {0}, but this release reads version {VERSION}")]
     Version(u32),
 }
 
-/// Writes a snapshot, piece after piece.
+/// Writes a snapshot file chunk by chunk.
 #[derive(Debug)]
 pub struct FileWriter<W> {
     out: W,
@@ -55,10 +55,10 @@ pub struct FileWriter<W> {
 }
 
 impl<W: Write> FileWriter<W> {
-    /// Writes the header: whose state it is, and up to which entry.
+    /// Writes the header for `group` and `meta`.
     ///
     /// # Errors
-    /// What writing to `out` says.
+    /// Any error from `out`.
     pub fn new(mut out: W, group: GroupId, meta: &SnapshotMeta) -> io::Result<Self> {
         let conf = meta.conf.encode();
         let mut head = Vec::with_capacity(HEADER_BYTES + conf.len());
@@ -75,11 +75,10 @@ impl<W: Write> FileWriter<W> {
         Ok(Self { out, pieces: 0, bytes: 0 })
     }
 
-    /// Writes a piece.
+    /// Writes one chunk.
     ///
     /// # Errors
-    /// What writing says. Fails for a piece larger than [`PIECE_BYTES_MAX`] too: nobody could read
-    /// it.
+    /// Any write error, or `InvalidInput` if `data` exceeds [`PIECE_BYTES_MAX`].
     pub fn piece(&mut self, data: &[u8]) -> io::Result<()> {
         if data.len() > PIECE_BYTES_MAX {
             let what = "the state machine produced a snapshot chunk larger than 64 MiB";
@@ -94,10 +93,10 @@ impl<W: Write> FileWriter<W> {
         Ok(())
     }
 
-    /// Writes the end and gives back what was written to.
+    /// Writes the trailer and returns the underlying writer, without flushing it.
     ///
     /// # Errors
-    /// What writing says.
+    /// Any write error.
     pub fn finish(mut self) -> io::Result<W> {
         let numbers = end_numbers(self.pieces, self.bytes);
         self.out.write_all(&END_MARK.to_le_bytes())?;
@@ -107,7 +106,7 @@ impl<W: Write> FileWriter<W> {
     }
 }
 
-/// Reads a snapshot, piece after piece.
+/// Reads and verifies a snapshot file chunk by chunk.
 #[derive(Debug)]
 pub struct FileReader<R> {
     input: R,
@@ -150,22 +149,22 @@ impl<R: Read> FileReader<R> {
         Ok(Self { input, group: GroupId(group), meta, pieces: 0, bytes: 0, over: false })
     }
 
-    /// Whose state it is.
+    /// Returns the snapshot's group.
     #[must_use]
     pub const fn group(&self) -> GroupId {
         self.group
     }
 
-    /// What it stands for.
+    /// Returns the snapshot's metadata.
     #[must_use]
     pub const fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// Reads the next piece into `data`. False at the end, which is then proved to be the end.
+    /// Replaces `data` with the next chunk. Returns false once the trailer is verified.
     ///
     /// # Errors
-    /// [`FileError`].
+    /// [`FileError`] on a read error or corruption.
     pub fn next(&mut self, data: &mut Vec<u8>) -> Result<bool, FileError> {
         data.clear();
         if self.over {
@@ -210,10 +209,10 @@ impl<R: Read> FileReader<R> {
 
 /// A file that is still arriving: what follows its header is checked as it comes.
 impl FileReader<VecDeque<u8>> {
-    /// Takes the next part of the file, and checks the pieces that it makes whole.
+    /// Adds the next bytes of the file and verifies the chunks they complete.
     ///
     /// # Errors
-    /// [`FileError`].
+    /// [`FileError`] on corruption.
     pub fn feed(&mut self, part: &[u8]) -> Result<(), FileError> {
         if self.over && !part.is_empty() {
             return Err(FileError::Damaged("unexpected data after the trailer"));
@@ -224,7 +223,7 @@ impl FileReader<VecDeque<u8>> {
         Ok(())
     }
 
-    /// Whether the end was there: every byte has been checked.
+    /// Returns whether the whole file, including the trailer, has been verified.
     #[must_use]
     pub const fn is_over(&self) -> bool {
         self.over

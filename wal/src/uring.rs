@@ -1,4 +1,4 @@
-//! The adapter to io_uring: writes become submissions on a ring that belongs to the caller.
+//! The io_uring backend: submits writes to a ring that the caller owns.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -55,16 +55,16 @@ const STRAY_FROM: u64 = 1 << 32;
 /// Low bits of `user_data`: the number of the operation.
 const OP_MASK: u64 = (1 << 56) - 1;
 
-/// The log of one core, on a ring that belongs to the caller.
+/// The WAL of one core, driven through an io_uring that the caller owns.
 ///
-/// The caller appends, calls [`Wal::submit`] once per turn, enters the kernel, hands every
-/// completion with the tag of this log to [`Wal::complete`], and looks at [`Wal::durable`]. It may
-/// sleep after a submit, until a completion comes or [`Wal::next_deadline`] has passed.
+/// In each loop iteration: append, call [`Wal::submit`], enter the kernel, pass every completion
+/// with this WAL's tag to [`Wal::complete`], and check [`Wal::durable`]. After submitting, the
+/// caller may sleep until a completion arrives or [`Wal::next_deadline`] passes.
 ///
 /// # Dropping
-/// The kernel reads the memory of a batch until its completion. Reap until [`Wal::in_flight`] is
-/// zero before dropping a log; one dropped earlier leaks that memory, and its open files, rather
-/// than handing them to somebody else.
+/// The kernel reads a batch's memory until the write completes, so reap completions until
+/// [`Wal::in_flight`] is zero first. A WAL dropped earlier leaks its buffers and open files to
+/// prevent their reuse.
 pub struct Wal {
     shared: Rc<Shared>,
     tag: u8,
@@ -103,11 +103,11 @@ impl fmt::Debug for Wal {
 }
 
 impl Wal {
-    /// Locks the folder, recovers what it holds and makes the first new segment ready. Blocks.
+    /// Locks the directory, recovers the WAL and prepares the first new segment. Blocks.
     ///
     /// # Errors
-    /// [`OpenError`]; nothing that was acknowledged is changed. A full disk is no error: the log
-    /// opens, and appends wait for space.
+    /// [`OpenError`]; acknowledged data is unchanged. A full disk is not an error: the WAL opens
+    /// and appends wait for space.
     pub fn open(config: WalConfig) -> Result<(Self, Recovered), OpenError> {
         let access = Access::direct(config.sync);
         Self::open_for(config, access)
@@ -188,13 +188,13 @@ impl Wal {
         Ok((wal, recovered))
     }
 
-    /// Appends one unit of one group: its entries, and the hard state when it changed. All of it
-    /// becomes durable, or nothing. The data is copied.
+    /// Copies a group's entries and optional hard state into one atomic append. It is durable once
+    /// [`Wal::durable`] reaches the returned mark.
     ///
-    /// An entry at an index that exists replaces it and everything behind it.
+    /// An entry at an existing index replaces that entry and all later ones.
     ///
     /// # Errors
-    /// [`AppendError`]; state unchanged.
+    /// [`AppendError`]; state is unchanged.
     pub fn append(
         &mut self,
         group: GroupId,
@@ -220,12 +220,12 @@ impl Wal {
         }
     }
 
-    /// Begins the log of a group anew behind a snapshot of everything up to `snapshot`, which must
-    /// be durable: what the log held is gone, its first index is the one after. The hard state
-    /// and the first entries belong to the unit.
+    /// Atomically discards a group's log, restarts it at the index after `snapshot`, and appends
+    /// `hard_state` and `entries`. The snapshot must already be durable. Returns the mark to wait
+    /// for.
     ///
     /// # Errors
-    /// [`AppendError`]; state unchanged.
+    /// [`AppendError`]; state is unchanged.
     pub fn restart(
         &mut self,
         group: GroupId,
@@ -236,36 +236,36 @@ impl Wal {
         self.shared.log.borrow_mut().restart(group, snapshot, hard_state, entries)
     }
 
-    /// Gives up the entries of a group up to `up_to`: the first index rises when that is durable.
-    /// Entries that do not exist are given up without effect, so purging twice or beyond the end
-    /// is fine. Taken also while the disk is full; it waits behind what was appended before.
+    /// Discards a group's entries up to and including `up_to`. The first index advances once the
+    /// returned mark is durable. Purging twice or past the end is allowed. Accepted even on a full
+    /// disk, and ordered after earlier appends.
     ///
     /// # Errors
-    /// [`AppendError::Poisoned`], [`AppendError::Closed`]; state unchanged.
+    /// [`AppendError::Poisoned`] or [`AppendError::Closed`]; state is unchanged.
     pub fn purge(&mut self, group: GroupId, up_to: Index) -> Result<Mark, AppendError> {
         self.shared.log.borrow_mut().purge(group, up_to)
     }
 
-    /// Deletes a group, its log and its hard state. It may be appended to again at once, as one
-    /// that never was. Taken also while the disk is full; it waits behind what was appended before.
+    /// Deletes a group's log and hard state, and returns the mark to wait for. Later appends start
+    /// a new group. Accepted even on a full disk, and ordered after earlier appends.
     ///
     /// # Errors
-    /// [`AppendError::Poisoned`], [`AppendError::Closed`]; state unchanged.
+    /// [`AppendError::Poisoned`] or [`AppendError::Closed`]; state is unchanged.
     pub fn delete(&mut self, group: GroupId) -> Result<Mark, AppendError> {
         self.shared.log.borrow_mut().delete(group)
     }
 
-    /// Everything appended up to here is durable.
+    /// Returns the mark up to which all appends are durable.
     #[must_use]
     pub fn durable(&self) -> Mark {
         self.shared.log.borrow().writer().durable()
     }
 
-    /// Pushes the writes that may start now; returns how many. Pushes none when the queue is full:
-    /// the next call tries again. To be called once per turn, also when nothing was appended.
+    /// Pushes ready operations onto `sq` and returns their number. If the queue is full, the next
+    /// call retries. Call it once per loop iteration, even if nothing was appended.
     ///
-    /// Pushes none of a log that [`crate::blocking`] opened: a ring completes a write through the
-    /// page cache before it is durable.
+    /// Pushes nothing for a WAL opened by [`crate::blocking`], because a buffered write would
+    /// complete before it is durable.
     pub fn submit(&mut self, now: Instant, sq: &mut SubmissionQueue<'_>) -> usize {
         match self.access {
             Access::Direct | Access::Flushed => {
@@ -417,7 +417,7 @@ impl Wal {
         self.files_changed();
     }
 
-    /// Takes one completion that carries the tag of this log.
+    /// Processes one completion. Ignores completions without this WAL's tag.
     pub fn complete(&mut self, user_data: u64, result: i32) {
         let ours = (user_data >> 56) as u8 == self.tag;
         if !ours || self.complete_read(user_data, result) || self.complete_update(user_data, result)

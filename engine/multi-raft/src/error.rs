@@ -1,71 +1,70 @@
-//! Refusals. Every variant ends with its effect.
+//! Error types, one per operation. None of these errors changes any state.
 
 use std::fmt;
 
-/// The group has no replica here. State unchanged.
+/// The group has no local replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnknownGroup;
 
-/// Why a group was not created.
+/// A replica was not created. State is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CreateError {
-    /// The group has a replica here already. State unchanged.
+    /// The group already has a local replica.
     Exists,
-    /// The group was destroyed here, or a later life of its number was seen: nothing brings it
-    /// back. State unchanged.
+    /// The group was destroyed, or a later generation has a tombstone. The ID cannot be reused.
     Destroyed,
-    /// A replica of the group was destroyed here. A new one must begin in a later term than the
-    /// old one was in, or what the old one said would be taken for its own. State unchanged.
+    /// An earlier local replica was destroyed. Its successor must start in a later term, so that
+    /// their messages cannot be confused.
     TermBehind {
-        /// The term that the new one must begin after.
+        /// The term in the tombstone.
         buried: raft_core::Term,
     },
-    /// The replica does not start from its storage. State unchanged.
+    /// The replica failed to start from its configuration and storage.
     Boot(raft_core::BootError),
 }
 
-/// Why a message was refused.
+/// A message was rejected. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepError {
-    /// The group has no replica here. State unchanged.
+    /// The group has no local replica.
     UnknownGroup,
-    /// The replica refused it. State unchanged.
+    /// The replica rejected the request.
     Refused(raft_core::StepError),
 }
 
-/// Why a proposal was refused.
+/// A proposal was rejected. It will never be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeError {
-    /// The group has no replica here. Certainly not applied.
+    /// The group has no local replica.
     UnknownGroup,
-    /// The replica refused it. Certainly not applied.
+    /// The replica rejected the request.
     Refused(raft_core::ProposeError),
 }
 
-/// Why a read was refused.
+/// A read was rejected. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadError {
-    /// The group has no replica here. State unchanged.
+    /// The group has no local replica.
     UnknownGroup,
-    /// The replica refused it. State unchanged.
+    /// The replica rejected the request.
     Refused(raft_core::ReadError),
 }
 
-/// Why a change of the members was refused.
+/// A membership change was rejected. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfChangeError {
-    /// The group has no replica here. State unchanged.
+    /// The group has no local replica.
     UnknownGroup,
-    /// The replica refused it. State unchanged.
+    /// The replica rejected the request.
     Refused(raft_core::ConfChangeError),
 }
 
-/// Why leadership is not handed over.
+/// A leadership transfer was rejected. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferError {
-    /// The group has no replica here. State unchanged.
+    /// The group has no local replica.
     UnknownGroup,
-    /// The replica refused it. State unchanged.
+    /// The replica rejected the request.
     Refused(raft_core::TransferError),
 }
 

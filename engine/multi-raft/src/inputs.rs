@@ -11,10 +11,10 @@ use crate::error::{
 use crate::multi::MultiRaft;
 
 impl<S: Storage> MultiRaft<S> {
-    /// Takes a message for a group.
+    /// Processes a message from node `from` for `group`.
     ///
     /// # Errors
-    /// State unchanged; see [`StepError`].
+    /// [`StepError`] if the group is unknown or rejects the message. State is unchanged.
     pub fn step(
         &mut self,
         group: GroupId,
@@ -30,26 +30,27 @@ impl<S: Storage> MultiRaft<S> {
         Ok(())
     }
 
-    /// Proposes a command to a group led here.
+    /// Proposes a command and returns its entry's ID; see [`RaftCore::handle_proposal`].
     ///
     /// # Errors
-    /// Certainly not applied; see [`ProposeError`].
+    /// [`ProposeError`] if the command was not appended. It will never be applied.
     pub fn propose(&mut self, group: GroupId, data: Bytes) -> Result<LogId, ProposeError> {
         self.touch(group, |core| core.handle_proposal(data))?.map_err(ProposeError::Refused)
     }
 
-    /// Asks a group led here for a linearizable read.
+    /// Starts a linearizable read. The result appears in [`crate::MultiReady::reads`].
     ///
     /// # Errors
-    /// Nothing was read; see [`ReadError`].
+    /// [`ReadError`] if the group is unknown or rejects the read.
     pub fn read_index(&mut self, group: GroupId, id: ReadId) -> Result<(), ReadError> {
         self.touch(group, |core| core.handle_read(id))?.map_err(ReadError::Refused)
     }
 
-    /// Changes the members of a group led here.
+    /// Proposes a membership change and returns its entry's ID; see
+    /// [`RaftCore::handle_conf_change`].
     ///
     /// # Errors
-    /// The log is untouched; see [`ConfChangeError`].
+    /// [`ConfChangeError`] if the group is unknown or rejects the change. The log is unchanged.
     pub fn propose_conf_change(
         &mut self,
         group: GroupId,
@@ -58,62 +59,62 @@ impl<S: Storage> MultiRaft<S> {
         self.touch(group, |core| core.handle_conf_change(change))?.map_err(ConfChangeError::Refused)
     }
 
-    /// Hands the leadership of a group led here over to another voter.
+    /// Starts a leadership transfer to voter `to`; see [`RaftCore::handle_transfer`].
     ///
     /// # Errors
-    /// State unchanged; see [`TransferError`].
+    /// [`TransferError`] if the transfer cannot start. State is unchanged.
     pub fn transfer_leader(&mut self, group: GroupId, to: NodeId) -> Result<(), TransferError> {
         self.touch(group, |core| core.handle_transfer(to))?.map_err(TransferError::Refused)
     }
 
-    /// Starts an election in a group.
+    /// Starts an election in `group`; see [`RaftCore::handle_campaign`].
     ///
     /// # Errors
-    /// The group has no replica here.
+    /// [`UnknownGroup`] if the group has no local replica.
     pub fn campaign(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
         self.tell(group, RaftCore::handle_campaign)
     }
 
-    /// Sets the time of the next election in a group, should no leader be heard until then. A time
-    /// that has come already means the next tick.
+    /// Schedules an election for tick `at`, or the next tick if that is later, unless a leader
+    /// makes contact first.
     ///
     /// # Errors
-    /// The group has no replica here.
+    /// [`UnknownGroup`] if the group has no local replica.
     pub fn campaign_at(&mut self, group: GroupId, at: Tick) -> Result<(), UnknownGroup> {
         // Deadlines lie ahead: nothing would fire one that time has reached already.
         let at = at.max(Tick(self.now().0 + 1));
         self.tell(group, |core| core.handle_campaign_at(at))
     }
 
-    /// A group's state machine has applied everything up to this index.
+    /// Reports a group's applied index. Call it after applying its committed entries.
     ///
     /// # Errors
-    /// The group has no replica here.
+    /// [`UnknownGroup`] if the group has no local replica.
     pub fn applied(&mut self, group: GroupId, applied: Applied) -> Result<(), UnknownGroup> {
         self.tell(group, |core| core.handle_applied(applied))
     }
 
-    /// What a group's storage had to fetch ([`raft_core::Event::Fetch`]) is there.
+    /// Reports that the entries requested by [`raft_core::Event::Fetch`] are now readable.
     ///
     /// # Errors
-    /// The group has no replica here.
+    /// [`UnknownGroup`] if the group has no local replica.
     pub fn fetched(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
         self.tell(group, RaftCore::handle_fetched)
     }
 
-    /// A group's storage has dropped the entries up to this index: they are applied, and in a
-    /// snapshot.
+    /// Reports that a group's storage has discarded entries up to and including `through`, which
+    /// must be applied and covered by a snapshot.
     ///
     /// # Errors
-    /// The group has no replica here.
+    /// [`UnknownGroup`] if the group has no local replica.
     pub fn compacted(&mut self, group: GroupId, through: Index) -> Result<(), UnknownGroup> {
         self.tell(group, |core| core.handle_compacted(through))
     }
 
-    /// How the snapshot of a group for this member is doing.
+    /// Reports progress or failure of a group's snapshot transfer to `to`.
     ///
     /// # Errors
-    /// The group has no replica here.
+    /// [`UnknownGroup`] if the group has no local replica.
     pub fn snapshot_status(
         &mut self,
         group: GroupId,
@@ -123,10 +124,10 @@ impl<S: Storage> MultiRaft<S> {
         self.tell(group, |core| core.handle_snapshot_status(to, status))
     }
 
-    /// What a group sent to this member lately is probably lost, as when a connection breaks.
+    /// Reports that a group's recent messages to `to` were probably lost, as after a disconnect.
     ///
     /// # Errors
-    /// The group has no replica here.
+    /// [`UnknownGroup`] if the group has no local replica.
     pub fn unreachable(&mut self, group: GroupId, to: NodeId) -> Result<(), UnknownGroup> {
         self.tell(group, |core| core.handle_unreachable(to))
     }

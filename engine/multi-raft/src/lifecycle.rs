@@ -1,4 +1,4 @@
-//! The end of replicas, and what keeps it the end.
+//! Destroying replicas and tracking their tombstones.
 
 use raft_core::{GroupId, LogId, RaftCore, Storage, Term};
 
@@ -7,13 +7,14 @@ use crate::multi::MultiRaft;
 use crate::tombstones::Tombstone;
 
 impl<S: Storage> MultiRaft<S> {
-    /// Destroys this node's replica of a group: it is forgotten at once, no receipt, message or
-    /// deadline of it reaches whoever has its place next, and its tombstone stays. With `gone` the
-    /// group itself is destroyed. The host makes the tombstone durable before it drops the log, and
-    /// gives it back with [`MultiRaft::bury`] when it starts.
+    /// Destroys the local replica of `group` and returns its tombstone. Its outstanding receipts,
+    /// messages and timers cannot affect a successor. Set `gone` if the whole group is destroyed.
+    ///
+    /// Persist the tombstone before deleting the log, and restore it at startup with
+    /// [`MultiRaft::add_tombstone`].
     ///
     /// # Errors
-    /// The group has no replica here.
+    /// [`UnknownGroup`] if the group has no local replica.
     pub fn destroy(&mut self, group: GroupId, gone: bool) -> Result<Tombstone, UnknownGroup> {
         let slot = self.router.remove(group).ok_or(UnknownGroup)?;
         // It has no part any more in the heartbeats of whole nodes or among the elections.
@@ -31,12 +32,12 @@ impl<S: Storage> MultiRaft<S> {
         Ok(tombstone)
     }
 
-    /// Says what is known of the replica of a group that was here before this one: how its log
-    /// ended, or nothing, not even whether there was one ([`raft_core::RaftCore::succeed`],
-    /// [`raft_core::RaftCore::doubt`]).
+    /// Restricts the votes of a newly created replica that may replace an earlier one. `Some` gives
+    /// the predecessor's last log ID ([`RaftCore::set_predecessor`]). `None` means it is unknown
+    /// whether one existed ([`RaftCore::mark_log_maybe_lost`]).
     ///
     /// # Errors
-    /// The group has no replica here.
+    /// [`UnknownGroup`] if the group has no local replica.
     pub fn succeed(&mut self, group: GroupId, known: Option<LogId>) -> Result<(), UnknownGroup> {
         self.tell(group, |core| match known {
             Some(predecessor) => core.succeed(predecessor),
@@ -44,24 +45,25 @@ impl<S: Storage> MultiRaft<S> {
         })
     }
 
-    /// Adds a tombstone, as one that an earlier run left, or of a group that has no replica here.
+    /// Adds a tombstone recovered at startup, or one for a group with no local replica. Only the
+    /// latest generation of each group number is kept.
     pub fn bury(&mut self, tombstone: Tombstone) {
         self.tombstones.add(tombstone);
     }
 
-    /// The tombstone of a number: of this group, or of another life of its number.
+    /// Returns the tombstone for the number of `group`, which may be of another generation.
     #[must_use]
     pub fn tombstone(&self, group: GroupId) -> Option<Tombstone> {
         self.tombstones.of(group)
     }
 
-    /// The tombstone of the highest number.
+    /// Returns the tombstone with the highest group number.
     #[must_use]
     pub fn last_tombstone(&self) -> Option<Tombstone> {
         self.tombstones.last()
     }
 
-    /// All tombstones, one per number, in ascending order of number.
+    /// Returns all tombstones, one per group number, in ascending order.
     pub fn tombstones(&self) -> impl Iterator<Item = Tombstone> + '_ {
         self.tombstones.all()
     }

@@ -33,10 +33,10 @@ pub(crate) struct Slot<S: Storage> {
     pub(crate) cover: Cover,
 }
 
-/// The replicas of one shard.
+/// The Raft replicas of one shard. See the [crate docs](crate) for the event loop.
 ///
-/// A group's clock stands still while nothing concerns it, and is brought to the present before
-/// anything else whenever the group is touched.
+/// Group clocks are updated lazily: a group catches up with the shard's clock just before it
+/// handles an input.
 pub struct MultiRaft<S: Storage> {
     pub(crate) node: NodeId,
     pub(crate) now: Tick,
@@ -61,7 +61,7 @@ pub struct MultiRaft<S: Storage> {
 }
 
 impl<S: Storage> MultiRaft<S> {
-    /// A shard of this node, without groups, at tick zero.
+    /// Creates a shard of `node` with no groups, at tick zero.
     #[must_use]
     pub fn new(node: NodeId) -> Self {
         Self {
@@ -84,11 +84,12 @@ impl<S: Storage> MultiRaft<S> {
         }
     }
 
-    /// Starts this node's replica of a group. `config.id` is set to this node, and the group's
-    /// number goes into `config.seed`: groups with equal seeds would all campaign at once.
+    /// Starts the local replica of `group` from `storage`. Overrides `config.id` with this node's
+    /// ID, and mixes the group ID into `config.seed` so that groups do not all campaign at once.
     ///
     /// # Errors
-    /// State unchanged; see [`CreateError`].
+    /// [`CreateError`] if the replica exists, a tombstone forbids it or it fails to start. State is
+    /// unchanged.
     pub fn create(
         &mut self,
         group: GroupId,
@@ -147,12 +148,12 @@ impl<S: Storage> MultiRaft<S> {
         config
     }
 
-    /// One tick passes.
+    /// Advances the clock by one tick.
     pub fn tick(&mut self) {
         self.advance_to(Tick(self.now.0 + 1));
     }
 
-    /// The time is `now`. Touches only the groups whose deadline has passed.
+    /// Advances the clock to `now`, never backwards, and runs the groups whose timers expired.
     pub fn advance_to(&mut self, now: Tick) {
         self.now = self.now.max(now);
         let most = self.covers.as_ref().map_or(u64::MAX, |c| c.elections(self.electing));
@@ -181,26 +182,26 @@ impl<S: Storage> MultiRaft<S> {
         self.advance_covers();
     }
 
-    /// Before this tick no group changes by time alone. May be too early, never too late; `None`
-    /// when nothing waits for time.
+    /// Returns the tick at which to call [`MultiRaft::advance_to`] next, or `None` if no timer is
+    /// set. It may be early, but is never late.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Tick> {
         let nodes = self.covers.as_ref().and_then(|c| c.next_deadline(self.now));
         self.timers.next().into_iter().chain(nodes).min()
     }
 
-    /// The time.
+    /// Returns the current tick.
     #[must_use]
     pub fn now(&self) -> Tick {
         self.now
     }
 
-    /// Stops this node's replica of a group for good: it takes nothing and says nothing any more,
-    /// and no receipt reaches it, also not one for what it has handed out. For a host that cannot
-    /// do what the replica asks for, such as install a snapshot.
+    /// Stops the local replica of `group` permanently. It accepts no input, produces no output and
+    /// ignores outstanding receipts. Call it when the host cannot carry out the replica's work,
+    /// such as installing a snapshot.
     ///
     /// # Errors
-    /// The group has no replica here.
+    /// [`UnknownGroup`] if the group has no local replica.
     pub fn stop(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
         let slot = self.router.slot(group).ok_or(UnknownGroup)?;
         self.slots[slot as usize].stopped = true;
@@ -209,8 +210,8 @@ impl<S: Storage> MultiRaft<S> {
         Ok(())
     }
 
-    /// The batch of this receipt and every earlier one is durable: whatever waited for that, in any
-    /// group, comes with the next poll.
+    /// Reports that the receipt's batch and all earlier batches are durable. The next poll returns
+    /// the output that this releases in any group.
     pub fn persisted(&mut self, receipt: Receipt) {
         while let Some(mut batch) = self.receipts.next_durable(&receipt) {
             for (slot, tenant, receipt) in batch.drain(..) {
@@ -223,14 +224,14 @@ impl<S: Storage> MultiRaft<S> {
         }
     }
 
-    /// Whether a poll has anything to hand out.
+    /// Returns whether [`MultiRaft::poll_ready`] has work to do.
     #[must_use]
     pub fn has_ready(&self) -> bool {
         !self.dirty.is_empty() || self.covers.as_ref().is_some_and(|c| c.has_output())
     }
 
-    /// Takes everything that is to be done, from the groups that have anything. `out` is cleared
-    /// first and keeps its memory. Returns whether there is any output.
+    /// Clears `out`, keeping its allocations, and fills it with the pending output of all groups.
+    /// Returns whether there is any. Call it after each batch of inputs.
     pub fn poll_ready(&mut self, out: &mut MultiReady) -> bool {
         out.clear();
         let mut visits = std::mem::take(&mut self.visits);
@@ -263,42 +264,42 @@ impl<S: Storage> MultiRaft<S> {
         !out.is_empty()
     }
 
-    /// A summary of a group.
+    /// Returns the status of `group`, or `None` if it has no local replica.
     #[must_use]
     pub fn status(&self, group: GroupId) -> Option<Status> {
         self.replica(group).map(RaftCore::status)
     }
 
-    /// The leader of a group, if known.
+    /// Returns the leader of `group`, if known.
     #[must_use]
     pub fn leader(&self, group: GroupId) -> Option<NodeId> {
         self.replica(group).and_then(RaftCore::leader)
     }
 
-    /// A group's replica, to look at.
+    /// Returns the local replica of `group`, if any.
     #[must_use]
     pub fn replica(&self, group: GroupId) -> Option<&RaftCore<S>> {
         self.router.slot(group).and_then(|slot| self.slots[slot as usize].core.as_ref())
     }
 
-    /// The groups, in ascending order.
+    /// Returns the IDs of the local groups in ascending order.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = GroupId> + '_ {
         self.router.groups()
     }
 
-    /// How many groups there are.
+    /// Returns the number of local groups.
     #[must_use]
     pub fn len(&self) -> usize {
         self.router.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no local groups.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.router.is_empty()
     }
 
-    /// How often a group was touched so far: what cost is measured by.
+    /// Returns the total number of group visits so far, a deterministic measure of cost.
     #[must_use]
     pub fn touches(&self) -> u64 {
         self.touched

@@ -8,51 +8,52 @@ use raft_core::{
 use crate::outbox;
 use crate::receipts::Receipt;
 
-/// Everything one poll wants done. Reuse one value: the poll clears it and keeps its memory.
+/// The work that one poll asks the host to do. Reuse one value: each poll clears it and keeps its
+/// allocations.
 ///
-/// Every list but `messages` names the groups in ascending order, so that lists can be merged. What
-/// one group has in `snapshots`, in `hard_states` and in `entries_to_persist` is one atomic unit: a
-/// crash leaves all of it or nothing. The entries of one group are consecutive, in
-/// `entries_to_persist` as in `committed_entries`; the first one to persist also truncates.
+/// The lists keyed by group are sorted by group, so they can be merged. Persist a group's items in
+/// `snapshots`, `hard_states` and `entries_to_persist` atomically. A group's entries are
+/// consecutive in both entry lists, and its first entry to persist replaces any stored entries at
+/// or after that index.
 #[derive(Debug, Default)]
 pub struct MultiReady {
-    /// Messages that may leave now: one batch per node, in ascending order of node.
+    /// Messages that can be sent immediately: one batch per node, sorted by node.
     pub messages: Vec<PeerBatch>,
     /// Terms, votes and commits to persist.
     pub hard_states: Vec<(GroupId, HardState)>,
-    /// Snapshots to install, at most one per group: each replaces the group's log and its state
-    /// machine. A host that cannot install one must not hand the receipt back as if it had: it
-    /// stops the replica with [`crate::MultiRaft::stop`].
+    /// Snapshots to install, at most one per group. Each replaces the group's log and state
+    /// machine. If installation fails, call [`crate::MultiRaft::stop`] on that group before
+    /// returning the receipt.
     pub snapshots: Vec<(GroupId, SnapshotMeta)>,
-    /// Entries to persist, as the groups hold them: in parts that are shared, none of them empty.
+    /// Entries to persist, in shared, non-empty chunks.
     pub entries_to_persist: Vec<(GroupId, Entries)>,
-    /// What is to be said to other nodes for all groups at once; may leave now, and a newer one of
-    /// its kind takes the place of one that has not left.
+    /// Coalesced heartbeats and replies that can be sent immediately. A newer one supersedes an
+    /// unsent one of the same kind to the same node.
     pub nodes: Vec<(NodeId, NodeMessage)>,
-    /// To be handed back when the hard states, snapshots and entries above are durable. Absent when
-    /// there is nothing to persist.
+    /// Pass this to [`crate::MultiRaft::persisted`] once the hard states, snapshots and entries are
+    /// durable. `None` if there is nothing to persist.
     pub receipt: Option<Receipt>,
-    /// Entries to apply, in order, each exactly once; in such parts too.
+    /// Entries to apply in order, exactly once, in shared, non-empty chunks.
     pub committed_entries: Vec<(GroupId, Entries)>,
-    /// Reads that became safe, or failed.
+    /// Linearizable reads that can now be served, or that have failed.
     pub reads: Vec<(GroupId, ReadId, ReadOutcome)>,
-    /// What happened, for logs, metrics and callers.
+    /// State changes, proposal outcomes and requests to the host.
     pub events: Vec<(GroupId, Event)>,
     /// Emptied message lists, for the next batches.
     pub(crate) spare: Vec<Vec<(GroupId, Message)>>,
 }
 
-/// Everything that leaves for one node.
+/// The messages of one poll for one node.
 #[derive(Debug)]
 pub struct PeerBatch {
-    /// The node.
+    /// The recipient.
     pub to: NodeId,
-    /// The messages, those of one group in the order in which they were made.
+    /// The messages, in order within each group.
     pub messages: Vec<(GroupId, Message)>,
 }
 
 impl MultiReady {
-    /// Forgets the content and keeps the memory.
+    /// Clears all fields and keeps their allocations.
     pub fn clear(&mut self) {
         outbox::recycle(&mut self.messages, &mut self.spare);
         self.hard_states.clear();
@@ -65,7 +66,7 @@ impl MultiReady {
         self.nodes.clear();
     }
 
-    /// Whether there is nothing to do. What there is to persist comes with a receipt.
+    /// Returns whether there is no work. Data to persist counts only while `receipt` is present.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty()

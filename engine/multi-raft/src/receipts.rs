@@ -4,15 +4,15 @@ use std::collections::VecDeque;
 
 use raft_core::PersistSeq;
 
-/// The claim check of one poll's batch. Only a poll makes one; it cannot be copied. Handing it back
-/// says: the hard states, snapshots and entries of this batch **and of every earlier one** are
-/// durable.
+/// A token for one poll's persist batch. Only a poll creates one, and it cannot be copied.
+/// Returning it declares that the hard states, snapshots and entries of this batch **and of every
+/// earlier one** are durable.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use = "messages that depend on this batch are held until the receipt is returned"]
 pub struct Receipt(pub(crate) PersistSeq);
 
 impl Receipt {
-    /// The number of the batch, rising by one with each.
+    /// Returns the sequence number of the batch, incremented for each batch.
     #[must_use]
     pub const fn seq(&self) -> PersistSeq {
         self.0

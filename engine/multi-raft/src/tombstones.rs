@@ -1,4 +1,4 @@
-//! What is left of replicas that were destroyed.
+//! Records of destroyed replicas.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,17 @@ use raft_core::{GroupId, LogId, Storage, Term};
 
 use crate::error::CreateError;
 
-/// What is left of a replica that was destroyed.
+/// The record of a destroyed replica, which prevents it from being recreated unsafely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tombstone {
-    /// The group; of its number no earlier life comes back.
+    /// The group. Earlier generations of its number cannot be created again.
     pub group: GroupId,
-    /// The term it was in. A replica of the same group may begin here again, in a later term: what
-    /// the old one said is then of a term that is over, and what is said to the old one is refused.
+    /// The replica's last term. A successor must start in a later term, which makes all messages to
+    /// and from the old replica stale.
     pub term: Term,
-    /// How its log ended: its successor votes as it would have.
+    /// The replica's last log ID. A successor votes only for logs at least this up to date.
     pub last: LogId,
-    /// The group itself is gone, not only its replica here.
+    /// Whether the whole group was destroyed, not just the local replica.
     pub gone: bool,
 }
 
@@ -28,12 +28,12 @@ impl Tombstone {
     }
 }
 
-/// One tombstone per number, that of the latest life. A number is never forgotten.
+/// The latest generation's tombstone for each group number. Entries are never removed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tombstones(BTreeMap<u64, Tombstone>);
 
 impl Tombstones {
-    /// Adds a tombstone. What it says of an earlier life, or less of the same one, is nothing new.
+    /// Merges in a tombstone, ignoring one of an earlier generation.
     pub(crate) fn add(&mut self, new: Tombstone) {
         let number = new.group.number();
         let known = self.0.entry(number).or_insert(new);

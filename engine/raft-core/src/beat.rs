@@ -1,47 +1,45 @@
-//! What nodes say to each other about all their groups at once: the heartbeats of groups that have
-//! nothing to say for themselves.
+//! Coalesced heartbeats: one message per node pair replaces the heartbeats of all idle groups.
 //!
-//! The core of a group knows nothing of this; the layer of many groups speaks it, and tells a core
-//! what follows from it: [`crate::RaftCore::hang`], [`crate::RaftCore::try_sleep`] and their
-//! neighbours.
+//! The multi-group layer runs this protocol and informs each core through
+//! [`crate::RaftCore::hang`], [`crate::RaftCore::try_sleep`] and related methods.
 
 use alloc::vec::Vec;
 
 use crate::ids::{GroupId, Term};
 
-/// A conversation about one set of groups. Whoever forgets what was said, on either side, ends it,
-/// and nothing said in it counts any more.
+/// Identifies one coalesced heartbeat session. If either side loses its state, the epoch ends and
+/// its messages become invalid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch {
-    /// The run of the node that leads the groups; it grows with every start.
+    /// The incarnation of the leader's node, which increases on every start.
     pub incarnation: u64,
-    /// Counted by that run.
+    /// A session counter within that incarnation.
     pub session: u64,
 }
 
-/// How the set of groups changes, in the order of its versions.
+/// A change to the set of groups that a [`Beat`] covers. Each change is one version of the set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CoverChange {
-    /// From now on a beat stands for a heartbeat of this group, led by the sender in this term.
+    /// Adds a group that the sender leads in `term`.
     Cover {
         /// The group.
         group: GroupId,
         /// The term.
         term: Term,
     },
-    /// Beats are not for this group any more.
+    /// Removes a group.
     Uncover {
         /// The group.
         group: GroupId,
     },
 }
 
-/// I still lead every group of the set (thesis 3.4), and: do you still follow in them?
+/// A coalesced heartbeat: a heartbeat (thesis 3.4) for every group in the covered set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beat {
-    /// The conversation.
+    /// The session this message belongs to.
     pub epoch: Epoch,
-    /// The number of the beat, rising within the epoch.
+    /// The sequence number, increasing within the epoch.
     pub seq: u64,
     /// The version that `changes` follow: the newest the receiver is known to have.
     pub base: u64,
@@ -49,29 +47,29 @@ pub struct Beat {
     pub changes: Vec<CoverChange>,
 }
 
-/// The answer to a [`Beat`]: in every group of the set at `version`, but for those in `left`, the
-/// sender follows the receiver in the term that the set names, durably.
+/// The reply to a [`Beat`]. It confirms that the sender follows the recipient, with the recorded
+/// term durable, in every group of the set at `version` except those in `left`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BeatReply {
-    /// The conversation.
+    /// The session this message belongs to.
     pub epoch: Epoch,
-    /// The run of the node that answers.
+    /// The incarnation of the replying node.
     pub incarnation: u64,
-    /// The beat that is answered.
+    /// The sequence number of the heartbeat being acknowledged.
     pub seq: u64,
     /// The version of the set that the sender has.
     pub version: u64,
-    /// Whether the sender knows the set; if not the answer confirms nothing.
+    /// Whether the sender knows the set. If false, the reply confirms nothing.
     pub known: bool,
     /// The groups of the set that the sender has left, in ascending order.
     pub left: Vec<GroupId>,
 }
 
-/// What one node says to another about all their groups.
+/// A node-to-node message that applies to many groups at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeMessage {
-    /// From the node that leads.
+    /// A coalesced heartbeat from the leaders' node.
     Beat(Beat),
-    /// From the node that follows.
+    /// The reply from the followers' node.
     BeatReply(BeatReply),
 }

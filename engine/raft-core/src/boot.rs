@@ -25,33 +25,33 @@ use crate::storage::{InitialState, SnapshotMeta, Storage, StorageError};
 use crate::timer::{NEVER, Timers};
 
 impl<S: Storage> RaftCore<S> {
-    /// A replica as the storage knows it: a follower without a leader, at tick zero.
+    /// Creates a replica from `storage`, as a follower with no known leader at tick zero.
     ///
-    /// Entries beyond the storage's newest snapshot are handed out to be applied again once they
-    /// are known to be committed. A host whose state machine is itself durable says how far it has
-    /// come with [`RaftCore::handle_applied`] before anything else.
+    /// Entries after the latest snapshot are delivered again once they are known to be committed.
+    /// If the state machine is durable itself, report its applied index with
+    /// [`RaftCore::handle_applied`] before any other call.
     ///
     /// # Errors
-    /// A configuration that contradicts itself, or a storage that cannot be trusted.
+    /// [`BootError`] if `config` is invalid, or the storage is unreadable or inconsistent.
     pub fn new(config: Config, storage: S) -> Result<Self, BootError> {
         Self::new_at(config, storage, Tick(0))
     }
 
-    /// As [`RaftCore::new`], with the clock at `now`: a replica that joins a host already running
-    /// waits for a leader from now on, not from tick zero.
+    /// Like [`RaftCore::new`], with the clock set to `now`. Use it on a host that is already
+    /// running, so that the election timeout counts from `now`.
     ///
     /// # Errors
-    /// As [`RaftCore::new`].
+    /// See [`RaftCore::new`].
     pub fn new_at(config: Config, storage: S, now: Tick) -> Result<Self, BootError> {
         let seed = config.seed;
         Self::with_shared(Arc::new(config), seed, storage, now)
     }
 
-    /// As [`RaftCore::new_at`], with settings that many groups share; `seed` takes the place of
-    /// theirs.
+    /// Like [`RaftCore::new_at`], with a configuration shared between groups. `seed` overrides
+    /// [`Config::seed`].
     ///
     /// # Errors
-    /// As [`RaftCore::new`].
+    /// See [`RaftCore::new`].
     pub fn with_shared(
         config: Arc<Config>,
         seed: u64,

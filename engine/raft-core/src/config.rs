@@ -8,50 +8,56 @@ const TICKS_MAX: u64 = 1 << 48;
 /// Bookkeeping that the limits on payload do not count, in bytes.
 const BACKLOG_SLACK: usize = 1 << 20;
 
-/// The settings of one replica. Ticks are the caller's unit of time.
+/// The settings of one replica, validated by [`crate::RaftCore::new`]. The caller chooses the
+/// length of a tick. Defaults are those of [`Config::new`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// This replica's node.
+    /// The ID of the local node. Must not be zero.
     pub id: NodeId,
-    /// Ticks without a leader before a campaign; the real timeout is drawn from `n..2n` (thesis
-    /// 3.4).
+    /// Ticks without leader contact before an election; the actual timeout is random in `n..2n`
+    /// (thesis 3.4). Must be more than twice the heartbeat interval. Default: 100.
     pub election_timeout_ticks: u64,
-    /// Ticks between heartbeats of a leader.
+    /// Ticks between leader heartbeats, at least 1. Default: 10.
     pub heartbeat_interval_ticks: u64,
-    /// Ask before campaigning (thesis 9.6).
+    /// Runs a Pre-Vote round before each election (thesis 9.6). Default: true.
     pub pre_vote: bool,
-    /// A leader that does not hear from a quorum within an election timeout steps down, and nobody
-    /// who hears a leader votes against it (thesis 4.2.3, 6.2).
+    /// Makes a leader step down after an election timeout without quorum contact, and makes
+    /// followers with a live leader withhold votes (thesis 4.2.3, 6.2). Default: true.
     pub check_quorum: bool,
-    /// For how long after a heartbeat was sent its acknowledgement by a quorum lets the leader
-    /// serve reads without asking again (thesis 6.4.1); zero turns leases off.
+    /// Length of the leader's read lease, counted from sending a heartbeat that a quorum
+    /// acknowledges (thesis 6.4.1). Must be less than `election_timeout_ticks` and requires
+    /// `check_quorum`. Default: 0, which disables leases.
     ///
-    /// Safe only if no replica's clock runs so much faster than another's that
-    /// `election_timeout_ticks` pass there while these pass here, if hosts set the clock before
-    /// they hand in a read or a message, also after a pause, and if all replicas agree on it.
+    /// Leases are safe only if:
+    /// - clock drift is bounded, so that `election_timeout_ticks` cannot elapse on any replica
+    ///   before `lease_ticks` elapse on the leader;
+    /// - hosts update the clock before passing in a read or message, including after a pause;
+    /// - all replicas use the same setting.
     pub lease_ticks: u64,
-    /// Seeds the randomised election timeouts: same seed, same inputs, same outputs.
+    /// Seed for the randomised election timeouts. Default: 0.
     pub seed: u64,
-    /// The largest command, in bytes.
+    /// Maximum size of a command, in bytes. Default: 4 MiB.
     pub entry_bytes_max: usize,
-    /// Payload per AppendEntries, in bytes; one larger entry still goes alone.
+    /// Maximum payload bytes per AppendEntries; a larger entry is sent alone. Default: 256 KiB.
     pub message_bytes_max: usize,
-    /// AppendEntries in flight to one follower.
+    /// Maximum AppendEntries messages in flight per follower, at least 1. Default: 64.
     pub inflight_messages_max: usize,
-    /// Payload in flight to one follower, in bytes; one larger message still goes alone.
+    /// Maximum payload bytes in flight per follower; a larger message is sent alone. Default: 4
+    /// MiB.
     pub inflight_bytes_max: usize,
-    /// How long a snapshot may take to arrive before it counts as lost.
+    /// Ticks after which a snapshot transfer counts as failed, at least 1. Default: 6000.
     pub snapshot_timeout_ticks: u64,
-    /// Payload proposed and not yet committed, in bytes; beyond it proposals are refused as busy.
+    /// Maximum uncommitted payload bytes before proposals fail with [`crate::ProposeError::Busy`].
+    /// Default: 4 MiB.
     pub uncommitted_bytes_max: usize,
-    /// Payload of committed entries per poll, in bytes.
+    /// Maximum payload bytes of committed entries delivered per poll. Default: 4 MiB.
     pub committed_bytes_max: usize,
-    /// Payload of applied entries kept in memory for followers that lag, in bytes.
+    /// Payload bytes of applied entries cached for lagging followers. Default: 256 KiB.
     pub log_cache_bytes_max: usize,
 }
 
 impl Config {
-    /// Settings that suit a tick of 10 ms on a local network.
+    /// Returns the defaults, which suit a 10 ms tick on a local network.
     #[must_use]
     pub const fn new(id: NodeId) -> Self {
         Self {

@@ -9,41 +9,39 @@ use crate::state::Role;
 use crate::storage::Storage;
 
 impl<S: Storage> RaftCore<S> {
-    /// The batch of this receipt, and every earlier one, is durable.
+    /// Reports that the receipt's batch and all earlier batches are durable. Poll afterwards for
+    /// the messages and committed entries that this releases.
     pub fn handle_persisted(&mut self, receipt: Receipt) {
         self.handle_persisted_through(receipt.seq());
     }
 
-    /// Every batch up to this number is durable: [`RaftCore::handle_persisted`] for a host that
-    /// keeps the receipts of many groups and knows them by their numbers.
+    /// Like [`RaftCore::handle_persisted`], for a host that tracks batches by sequence number.
     ///
     /// # Panics
-    /// When no batch of this number was handed out: the host claims what it cannot know.
+    /// If batch `seq` has not been issued.
     pub fn handle_persisted_through(&mut self, seq: PersistSeq) {
         self.note_persisted(seq);
         self.evict();
         self.settle();
     }
 
-    /// The state machine has applied everything up to this index.
+    /// Reports that the state machine has applied all entries up to and including this index.
     ///
-    /// Before the first poll this may be the claim of a durable state machine after a restart: what
-    /// it has applied was committed. Any other index beyond what was handed out, and any beyond the
-    /// durable log, stops the replica: the state machine is not that of this log.
+    /// Before the first poll, a durable state machine may report its index from before the restart,
+    /// and those entries count as committed. At any other time an index beyond the delivered
+    /// entries stops the replica, as an index beyond the durable log always does.
     pub fn handle_applied(&mut self, applied: Applied) {
         self.note_applied(applied.0);
         self.evict();
         self.settle();
     }
 
-    /// Everything that the last poll asked for was done: its batch is durable, its entries are
-    /// applied, its messages, reads and events were taken. Puts what follows from that into `ready`
-    /// in its place, and says whether there is anything. The first time it is handed an empty one:
-    /// `while core.handle_done(&mut ready)` is all of the loop.
+    /// Reports that all work in `ready` is complete, refills it, and returns whether it holds new
+    /// work. Start with an empty [`Ready`] and loop with `while core.handle_done(&mut ready)`.
     ///
-    /// [`RaftCore::handle_persisted`], [`RaftCore::handle_applied`] and [`RaftCore::poll_ready`] in
-    /// one, for a host whose disk and state machine are done by the time it comes back. A host that
-    /// has given the receipt away says by this only that the entries are applied.
+    /// Combines [`RaftCore::handle_persisted`], [`RaftCore::handle_applied`] and
+    /// [`RaftCore::poll_ready`] for a host that persists and applies synchronously. If the receipt
+    /// was taken out of `ready`, the batch is not reported as durable.
     #[inline(always)]
     pub fn handle_done(&mut self, ready: &mut Ready) -> bool {
         if !ready.is_empty() {

@@ -48,10 +48,10 @@ impl<S: Storage> RaftCore<S> {
         self.role == Role::Leader || self.leader.is_some() && self.timers.now().0 < heard
     }
 
-    /// Starts an election now, as if the leader had been silent too long.
+    /// Starts an election now, as if the election timeout had expired.
     ///
-    /// Does nothing on a leader, on a replica that may not lead, while a snapshot is being
-    /// installed, and, where leases are on, while a leader may hold one with this replica's help.
+    /// Does nothing on a leader, on a replica that cannot be elected, during snapshot installation,
+    /// or while a leader's lease may depend on this replica.
     pub fn handle_campaign(&mut self) {
         if !self.stopped && self.role != Role::Leader && !self.is_bound() {
             self.start_election();
@@ -59,10 +59,10 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Sets the time of the next election, should no leader be heard until then: a host that knows
-    /// that a node is dead brings the elections of its groups forward, and spreads them.
+    /// Schedules an election for tick `at`, unless a leader makes contact first. Use it to start
+    /// elections early and stagger them when a node is known to be down.
     ///
-    /// Does nothing on a leader and on a replica that may not lead.
+    /// Does nothing on a leader or on a replica that cannot be elected.
     pub fn handle_campaign_at(&mut self, at: Tick) {
         if !self.stopped && self.role != Role::Leader && self.is_electable() {
             self.summoned = self.leader_heard;

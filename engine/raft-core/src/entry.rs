@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::ids::LogId;
 
-/// What an entry is for.
+/// The type of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum EntryKind {
@@ -13,8 +13,8 @@ pub enum EntryKind {
     /// The empty entry with which a leader opens its term (thesis 6.4). The state machine never
     /// sees it.
     NoOp = 1,
-    /// A configuration, whole, as [`crate::ConfState::encode`] writes it. It is in force from the
-    /// moment the entry is in the log (thesis 4.1). The state machine may look at it, and need not.
+    /// A complete configuration, encoded by [`crate::ConfState::encode`]. It takes effect when
+    /// appended (thesis 4.1). The state machine may ignore it.
     ConfChange = 2,
 }
 
@@ -34,16 +34,16 @@ impl EntryKind {
 /// One entry of a group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its identity.
+    /// The entry's term and index.
     pub id: LogId,
-    /// What it is for.
+    /// The type of a log entry.
     pub kind: EntryKind,
     /// The command; empty for a [`EntryKind::NoOp`]. Cloning shares the bytes.
     pub data: Bytes,
 }
 
 impl Entry {
-    /// One that holds a command for the state machine.
+    /// Creates an [`EntryKind::Normal`] entry.
     #[must_use]
     pub const fn command(id: LogId, data: Bytes) -> Self {
         Self { id, kind: EntryKind::Normal, data }

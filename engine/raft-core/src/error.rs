@@ -1,11 +1,11 @@
-//! Refusals. Every variant ends with its effect.
+//! Error types, one per operation. Each documents its effect on the replica.
 
 use core::fmt;
 
 use crate::ids::{Index, NodeId, Term};
 use crate::storage::StorageError;
 
-/// Why a replica does not start. Nothing was sent, nothing changed.
+/// A replica failed to start. Nothing was sent or changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootError {
     /// The storage could not be read.
@@ -31,106 +31,106 @@ pub enum BootError {
         /// The first index of the log.
         first: Index,
     },
-    /// A setting contradicts another; the text names them.
+    /// A setting is invalid; the text names it.
     Config(&'static str),
 }
 
-/// Why a message was refused. State unchanged in every case.
+/// A message was rejected. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepError {
-    /// An answer of a node that is not a member, or a message of this node itself. State unchanged.
+    /// The message is a reply from a non-member, or comes from this node itself.
     UnknownPeer(NodeId),
-    /// No correct member sends this: entries that do not follow each other, a term or an index out
-    /// of range, an acknowledgement of what was never sent. State unchanged.
+    /// The message violates the protocol: non-consecutive entries, a term or index out of range, or
+    /// an acknowledgement of something never sent.
     Malformed,
-    /// The replica has stopped. State unchanged.
+    /// The replica has stopped after a [`crate::Fault`].
     Stopped,
 }
 
-/// Why a proposal was refused. It is certainly not in any log.
+/// A proposal was rejected. It is in no log and will never be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeError {
-    /// Another replica leads, or nobody. Certainly not applied.
+    /// This replica is not the leader.
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Too many bytes are proposed and not yet committed, or the own disk or the state machine is
-    /// too far behind. Certainly not applied.
+    /// Too many bytes are uncommitted, or the local disk or state machine is too far behind. Retry
+    /// later.
     Busy,
-    /// Leadership is being handed over; ask again in a moment. Certainly not applied.
+    /// A leadership transfer is in progress. Retry shortly.
     Transferring {
-        /// To whom.
+        /// The target of the transfer.
         to: NodeId,
     },
-    /// The command is larger than an entry may be. Certainly not applied.
+    /// The command exceeds [`crate::Config::entry_bytes_max`].
     TooLarge,
-    /// The replica has stopped. Certainly not applied.
+    /// The replica has stopped after a [`crate::Fault`].
     Stopped,
 }
 
-/// Why a read was refused. Nothing was read.
+/// A read was rejected. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadError {
-    /// Too many reads wait already. State unchanged.
+    /// Too many reads are pending. Retry later.
     Busy,
-    /// Another replica leads, or nobody. State unchanged.
+    /// This replica is not the leader.
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The replica has stopped. State unchanged.
+    /// The replica has stopped after a [`crate::Fault`].
     Stopped,
 }
 
-/// Why a change of the members was refused. The log is untouched.
+/// A membership change was rejected. The log and state are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfChangeError {
-    /// Another replica leads, or nobody. State unchanged.
+    /// This replica is not the leader.
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// No entry of the leader's own term is committed yet: an unfinished change of a former leader
-    /// might still come to light. State unchanged.
+    /// The leader has not committed an entry in its term, so an earlier leader's change could still
+    /// take effect.
     NotEstablished,
-    /// The newest change is not committed yet. State unchanged.
+    /// The previous change is not committed yet.
     InProgress {
-        /// The entry that holds it.
+        /// The index of that change.
         index: Index,
     },
-    /// The group is between two configurations; it must leave the joint one first. State unchanged.
+    /// The group must leave its joint configuration first.
     Joint,
-    /// There is no joint configuration to leave. State unchanged.
+    /// There is no joint configuration to leave.
     NotJoint,
-    /// No voter would be left. State unchanged.
+    /// The change would remove the last voter.
     NoVoters,
-    /// More than one step concerns this node, or it is node zero. State unchanged.
+    /// The node appears in more than one step, or its ID is zero.
     Contradiction(NodeId),
-    /// Nothing would change. State unchanged.
+    /// The change has no effect.
     Unchanged,
-    /// The group would have more members than [`crate::ConfState::MEMBERS_MAX`]. State unchanged.
+    /// The group would exceed [`crate::ConfState::MEMBERS_MAX`] members.
     TooManyMembers,
-    /// Leadership is being handed over; ask again in a moment. State unchanged.
+    /// A leadership transfer is in progress. Retry shortly.
     Transferring {
-        /// To whom.
+        /// The target of the transfer.
         to: NodeId,
     },
-    /// The replica has stopped. State unchanged.
+    /// The replica has stopped after a [`crate::Fault`].
     Stopped,
 }
 
-/// Why leadership is not handed over. State unchanged in every case.
+/// A leadership transfer was rejected. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferError {
-    /// Another replica leads, or nobody. State unchanged.
+    /// This replica is not the leader.
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The node is not a voter of the newest configuration, or it leads already. State unchanged.
+    /// The target is not a voter in the active configuration, or is already the leader.
     NotAVoter(NodeId),
-    /// The replica has stopped. State unchanged.
+    /// The replica has stopped after a [`crate::Fault`].
     Stopped,
 }
 

@@ -1,10 +1,10 @@
-//! What the core has to say: typed, the host decides what becomes a log line or a counter.
+//! Notifications from the core. The host decides which to log or count.
 
 use crate::ids::{Index, LogId, NodeId, Term};
 use crate::state::Role;
 use crate::storage::StorageError;
 
-/// Something happened that a host, a person or a caller may want to know.
+/// A notification for the host, delivered in [`crate::Ready::events`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The role, the term or the known leader changed.
@@ -22,68 +22,72 @@ pub enum Event {
         /// Its term.
         term: Term,
     },
-    /// In the place of an entry that was proposed here another leader's was committed: this one was
-    /// and will be applied nowhere. Being overwritten here alone proves nothing of the kind, so
-    /// until the place is committed the fate of the proposal is open.
+    /// A local proposal will never be applied, because a different entry was committed at its
+    /// index. Local truncation alone does not cause this event: the outcome stays open until that
+    /// index is committed.
     Lost {
         /// The entry.
         id: LogId,
     },
-    /// A snapshot was installed over the place of a proposal made here, or this leader was removed
-    /// from the group before it knew: whether it was committed cannot be told any more. It may have
-    /// been applied.
+    /// The outcome of a local proposal can no longer be determined; it may have been applied. A
+    /// snapshot covered its index, or this replica was removed from the group or stopped.
     Uncertain {
         /// The entry.
         id: LogId,
     },
-    /// The configuration of the entry at this index is in force from now on; see
-    /// [`crate::RaftCore::conf`]. It falls when an uncommitted one is replaced.
+    /// The active configuration ([`crate::RaftCore::conf`]) changed. The index decreases when an
+    /// uncommitted configuration is truncated.
     ConfChanged {
-        /// The entry; zero for the one the group began with.
+        /// The index of the configuration entry; zero for the initial configuration.
         index: Index,
     },
-    /// Leadership was not taken over in time: this replica goes on leading.
+    /// A leadership transfer was abandoned, as after a timeout. This replica remains the leader.
     TransferAborted {
-        /// Who should have.
+        /// The target of the transfer.
         to: NodeId,
     },
-    /// The storage answered that entries must be fetched from the disk first: fetch these, then
-    /// call [`crate::RaftCore::handle_fetched`]. Until then the core goes on with everything else.
+    /// The storage returned [`StorageError::Pending`]. Load these entries, then call
+    /// [`crate::RaftCore::handle_fetched`]. Other work continues meanwhile.
     Fetch {
-        /// The first entry wanted.
+        /// The first index to load.
         from: Index,
-        /// The last entry wanted; fetching fewer, from the first on, is as good.
+        /// The last index to load, inclusive. Loading only a prefix of the range is enough.
         to: Index,
     },
-    /// A replica that was doubted has learned what was here before. Either its first entries come,
-    /// and are of an earlier term than its leader's: one that was lost with its disk may have
-    /// promised to keep them. From now on it votes only for logs with an entry of a later term than
-    /// this. Or it has founded its group, and has no entry yet that would show it. The host
-    /// remembers it, not later than what it persists next, and says so with
-    /// [`crate::RaftCore::succeed`] and [`crate::LogId::end_of`] at each start.
+    /// A replica marked with [`crate::RaftCore::mark_log_maybe_lost`] has determined its
+    /// predecessor. There are two cases:
+    ///
+    /// - The first entries it receives predate the leader's term, so a replica that lost its disk
+    ///   may have acknowledged them. It now votes only for logs with an entry from a term after
+    ///   `predecessor`.
+    /// - It helped bootstrap the group, but has no entry yet to show that.
+    ///
+    /// Persist `predecessor` no later than the next batch. At every startup, pass
+    /// [`crate::LogId::end_of`] that term to [`crate::RaftCore::set_predecessor`].
     Succeeds {
-        /// The last term in which the other one can have promised anything; zero if there was none.
+        /// The last term in which a predecessor could have acknowledged entries; zero if none
+        /// existed.
         predecessor: Term,
     },
-    /// The replica stopped for good: its state can no longer be trusted.
+    /// The replica stopped permanently because its state can no longer be trusted.
     Fault(Fault),
 }
 
 /// Why a replica stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The leader knows entries as committed that this replica no longer has: its disk lost data.
+    /// The leader's commit index covers entries this replica no longer has: its disk lost data.
     CommitBeyondLog {
         /// The leader's commit index.
         commit: Index,
         /// The last index here.
         last: Index,
     },
-    /// The state machine says that it has applied entries that were never handed to it.
+    /// The host reported an applied index beyond the entries delivered to it.
     AppliedUnasked {
-        /// What it says.
+        /// The reported index.
         applied: Index,
-        /// What was handed out.
+        /// The last delivered index.
         delivered: Index,
     },
     /// An entry that was committed here differs from the leader's: two histories exist.
@@ -93,12 +97,13 @@ pub enum Fault {
     },
     /// The log could not be read.
     Storage {
-        /// At which index.
+        /// The index being read.
         index: Index,
-        /// Why.
+        /// The cause.
         error: StorageError,
     },
-    /// Two leaders of one term: the cluster is broken or someone lies.
+    /// Two nodes claim leadership of the same term: Election Safety is violated or a peer is
+    /// faulty.
     TwoLeaders {
         /// The term.
         term: Term,

@@ -13,12 +13,12 @@ use crate::storage::Storage;
 /// groups.
 const SHARED_MAX: usize = 64;
 
-/// Configurations that groups of one host have in common, each held once.
+/// A cache that lets groups with the same membership share one copy of it.
 #[derive(Clone, Debug, Default)]
 pub struct SharedConfs(Vec<(Arc<ConfState>, Arc<Members>)>);
 
 impl<S: Storage> RaftCore<S> {
-    /// Shares the newest configuration with the other groups that were handed to `known`.
+    /// Deduplicates the active configuration against other groups through `known`, to save memory.
     pub fn share_conf(&mut self, known: &mut SharedConfs) {
         if let Some((conf, members)) = known.0.iter().find(|(c, _)| **c == *self.conf.newest()) {
             self.conf.share(conf);
@@ -33,9 +33,9 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Gives memory back that only work needs, if there is no work: entries that are applied and
-    /// durable leave memory, empty lists lose their room. A host calls it for groups that it does
-    /// not expect to hear of for a while; whatever comes next takes the memory again.
+    /// Evicts applied, durable entries from memory and frees unused buffer capacity. Call it on a
+    /// group that is expected to stay idle; buffers grow again on demand. Does nothing while work
+    /// is pending.
     pub fn relax(&mut self) {
         if !self.is_at_rest() {
             return;

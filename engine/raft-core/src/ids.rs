@@ -23,14 +23,14 @@ macro_rules! identity {
 }
 
 identity! {
-    /// A process that takes part in the cluster. Zero is never a valid node. One that lost its data
-    /// comes back under another number: what it acknowledged before still counts under the old one.
+    /// Identifies a node. Zero is invalid. A node that lost its data must rejoin under a new ID,
+    /// because its earlier acknowledgements still count under the old one.
     NodeId
 }
 identity! {
-    /// One Raft group (a shard of the key space). Unique in the cluster, never reused: a group made
-    /// in the place of one that was destroyed has its number and a later life, and so is another
-    /// group to everybody who has anything left of the old one.
+    /// Identifies a Raft group: a 40-bit number with a 24-bit generation above it. IDs are unique
+    /// in the cluster and never reused. A group that replaces a destroyed one has the same number
+    /// and a later generation, so leftover state and messages cannot be mistaken for its own.
     GroupId
 }
 identity! {
@@ -48,26 +48,27 @@ identity! {
 }
 
 impl GroupId {
-    /// Bits of an identity that hold the number; the life is above them.
+    /// Width of the group number; the generation occupies the higher bits.
     const NUMBER_BITS: u32 = 40;
-    /// The largest number.
+    /// The highest group number.
     pub const NUMBER_MAX: u64 = (1 << Self::NUMBER_BITS) - 1;
-    /// The last life that a number can have.
+    /// The highest generation.
     pub const LIFE_MAX: u64 = u64::MAX >> Self::NUMBER_BITS;
 
-    /// The number: what places a group, and what people call it by.
+    /// Returns the group number, which determines placement and is shown to operators.
     #[must_use]
     pub const fn number(self) -> u64 {
         self.0 & Self::NUMBER_MAX
     }
 
-    /// How many groups of this number were destroyed before this one was made.
+    /// Returns the generation: how many earlier groups with this number were destroyed.
     #[must_use]
     pub const fn life(self) -> u64 {
         self.0 >> Self::NUMBER_BITS
     }
 
-    /// The group of the same number in its next life; `None` after the last one.
+    /// Returns the ID with the same number and the next generation, or `None` at
+    /// [`Self::GENERATION_MAX`].
     #[must_use]
     pub const fn reborn(self) -> Option<Self> {
         if self.life() < Self::LIFE_MAX { Some(Self(self.0 + Self::NUMBER_MAX + 1)) } else { None }
@@ -75,13 +76,13 @@ impl GroupId {
 }
 
 impl Index {
-    /// The position after this one; the last one there is has none after it.
+    /// Returns the next index, saturating at `u64::MAX`.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 
-    /// The position before this one; the position before zero is zero.
+    /// Returns the previous index, saturating at zero.
     #[must_use]
     pub const fn prev(self) -> Self {
         Self(self.0.saturating_sub(1))
@@ -89,7 +90,7 @@ impl Index {
 }
 
 impl Term {
-    /// The term after this one; the last one there is has none after it.
+    /// Returns the next term, saturating at `u64::MAX`.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -110,13 +111,14 @@ pub struct LogId {
 }
 
 impl LogId {
-    /// An identity from its parts.
+    /// Creates an ID from a term and an index.
     #[must_use]
     pub const fn new(term: Term, index: Index) -> Self {
         Self { term, index }
     }
 
-    /// Behind every entry that a leader of this term can make. Nobody leads in term zero.
+    /// Returns an upper bound for the IDs of all entries of `term`; `0/0` for term zero, which has
+    /// no entries.
     #[must_use]
     pub const fn end_of(term: Term) -> Self {
         let last = if term.0 == 0 { 0 } else { u64::MAX };

@@ -278,8 +278,9 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Somebody waits at a follower for what is committed: followers are told at once, as far as
-    /// they do not know. Otherwise they hear it with the next entries, or at the next tick.
+    /// Makes the next poll send the commit index to followers that lack it, instead of waiting for
+    /// the next entries or tick. Call it when a client is waiting at a follower. Does nothing
+    /// unless this replica is the leader.
     pub fn handle_commit_awaited(&mut self) {
         if self.role == Role::Leader {
             self.lead.notice_due = true;

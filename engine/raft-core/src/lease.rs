@@ -71,8 +71,8 @@ impl Lease {
 }
 
 impl<S: Storage> RaftCore<S> {
-    /// Until when this leader may answer reads without asking; `None` without a lease. Exclusive:
-    /// at that tick the lease is over.
+    /// Returns the tick at which the leader's read lease expires (exclusive), or `None` without a
+    /// valid lease. Until then, reads need no quorum round trip.
     #[must_use]
     pub fn lease_until(&self) -> Option<Tick> {
         let ticks = self.config.lease_ticks;

@@ -1,33 +1,102 @@
-//! Raft for **one** group, as a pure state machine.
+//! Raft for **one** group, as a deterministic state machine.
 //!
-//! No I/O, no clock, no thread, no logger, no global random source: the caller drives time,
-//! persists what it is handed, sends what it is handed and applies what it is handed. Equal
-//! configuration and equal inputs give equal outputs, on any machine.
+//! [`RaftCore`] has no I/O, clock, thread, logger or global random source. The caller (the *host*)
+//! supplies time and messages, then persists, sends and applies the output. The same configuration
+//! and inputs produce the same output on any machine. Section numbers marked "thesis" refer to
+//! Diego Ongaro's Raft thesis.
 //!
-//! # The loop
+//! # Example
 //!
-//! 1. Feed inputs: time ([`RaftCore::handle_time`]), messages ([`RaftCore::handle_message`]),
-//!    proposals, reads.
-//! 2. Take the outputs with [`RaftCore::poll_ready`]: send `messages` at once, make the persist
-//!    part durable, apply `committed_entries`, answer `reads`, look at `events`.
-//! 3. When the persist part is durable hand its [`Receipt`] back with
-//!    [`RaftCore::handle_persisted`]; when entries are applied say so with
-//!    [`RaftCore::handle_applied`]. Both may release more outputs. A host that does everything at
-//!    once says so with [`RaftCore::handle_done`], which polls as well.
+//! A single-node group commits a command, with an in-memory log in place of a disk.
 //!
-//! The short forms [`RaftCore::tick`], [`RaftCore::step`], [`RaftCore::propose`] do one input and
-//! one poll, for a single group and for tests. One implementation, two doors.
+//! ```
+//! use std::cell::RefCell;
+//! use raft_core::*;
+//!
+//! #[derive(Default)]
+//! struct Memory {
+//!     hard: RefCell<HardState>,
+//!     log: RefCell<Vec<Entry>>,
+//! }
+//!
+//! impl Storage for Memory {
+//!     fn initial_state(&self) -> Result<InitialState, StorageError> {
+//!         Ok(InitialState { hard: *self.hard.borrow(), conf: ConfState::of_voters([NodeId(1)]) })
+//!     }
+//!     fn entries(
+//!         &self, from: Index, to: Index, bytes_max: usize, out: &mut Vec<Entry>,
+//!     ) -> Result<(), StorageError> {
+//!         let (log, mut bytes) = (self.log.borrow(), 0);
+//!         let range = from.prev().0 as usize..to.prev().0 as usize;
+//!         for entry in log.get(range).ok_or(StorageError::Unavailable)? {
+//!             bytes += entry.data.len();
+//!             if bytes > bytes_max && entry.id.index > from {
+//!                 break;
+//!             }
+//!             out.push(entry.clone());
+//!         }
+//!         Ok(())
+//!     }
+//!     fn term_at(&self, index: Index) -> Result<Term, StorageError> {
+//!         let Some(at) = (index.0 as usize).checked_sub(1) else { return Ok(Term(0)) };
+//!         self.log.borrow().get(at).map(|entry| entry.id.term).ok_or(StorageError::Unavailable)
+//!     }
+//!     fn first_index(&self) -> Index { Index(1) }
+//!     fn last_index(&self) -> Index { Index(self.log.borrow().len() as u64) }
+//!     fn snapshot_meta(&self) -> SnapshotMeta { SnapshotMeta::default() }
+//! }
+//!
+//! // Handles all pending output and returns the committed entries. With more than one node,
+//! // it would also send `ready.messages` and install `ready.snapshot`.
+//! fn drive(core: &mut RaftCore<Memory>) -> Vec<Entry> {
+//!     let (mut ready, mut committed) = (Ready::default(), Vec::new());
+//!     while core.handle_done(&mut ready) {
+//!         if let Some(hard) = ready.hard_state {
+//!             core.storage().hard.replace(hard);
+//!         }
+//!         let mut log = core.storage().log.borrow_mut();
+//!         for entry in &ready.entries_to_persist {
+//!             log.truncate(entry.id.index.prev().0 as usize);
+//!             log.push(entry.clone());
+//!         }
+//!         committed.extend(ready.committed_entries.to_vec());
+//!     }
+//!     committed
+//! }
+//!
+//! let mut core = RaftCore::new(Config::new(NodeId(1)), Memory::default())?;
+//! core.handle_campaign();
+//! drive(&mut core);
+//! assert_eq!(core.role(), Role::Leader);
+//!
+//! let id = core.handle_proposal("set x 1".into())?;
+//! assert_eq!(drive(&mut core), [Entry::command(id, "set x 1".into())]);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # The event loop
+//!
+//! 1. Pass in time ([`RaftCore::handle_time`]), messages ([`RaftCore::handle_message`]), proposals
+//!    and reads.
+//! 2. Collect a [`Ready`] with [`RaftCore::poll_ready`]. Send `messages` immediately, persist the
+//!    hard state, snapshot and entries, apply `committed_entries`, serve `reads` and handle
+//!    `events`.
+//! 3. Once the write is durable, return its [`Receipt`] with [`RaftCore::handle_persisted`]. Report
+//!    applied entries with [`RaftCore::handle_applied`]. Both can produce more output. A
+//!    synchronous host can call [`RaftCore::handle_done`], which does both and polls again.
+//!
+//! [`RaftCore::tick`], [`RaftCore::step`] and [`RaftCore::propose`] combine one input with one
+//! poll, which is convenient for a single group and for tests.
 //!
 //! # Persist before send
 //!
-//! A message that promises something durable (a vote, an acknowledgement) cannot be reached before
-//! the receipt for its batch has come back: it stays inside the core. A host that forgets to return
-//! the receipt gets nothing to send.
+//! The core holds back any message that depends on durable state (a vote or an acknowledgement)
+//! until the receipt for that state is returned, so the host cannot send it too early.
 //!
 //! # Threads
 //!
-//! A replica stays in the thread that made it, with its messages and outputs: they share entries,
-//! and counting who does is not atomic. With the feature `send` it is, and they go anywhere.
+//! A replica, its messages and its output share entries through non-atomic reference counts and
+//! must stay on one thread. The `send` feature makes the counts atomic and these types `Send`.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -97,7 +166,7 @@ pub use crate::snapshot::SnapshotStatus;
 pub use crate::state::{HardState, PeerState, PeerStatus, Role, SoftState, Status};
 pub use crate::storage::{InitialState, SnapshotMeta, Storage, StorageError};
 
-/// What the feature `send` promises.
+/// Compile-time check of the `send` feature.
 #[cfg(feature = "send")]
 const _: () = {
     const fn goes_anywhere<T: Send + Sync>() {}

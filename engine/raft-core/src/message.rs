@@ -9,32 +9,33 @@ use crate::ids::{Index, LogId, Term};
 use crate::log::Entries;
 use crate::storage::SnapshotMeta;
 
-/// Every message of the protocol.
+/// A Raft message between two replicas of one group. The transport supplies the sender and
+/// recipient.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Would you vote for me? (thesis 9.6)
+    /// Asks whether the recipient would grant a vote (thesis 9.6).
     PreVote(PreVote),
-    /// The answer to a [`PreVote`].
+    /// The reply to a [`PreVote`].
     PreVoteReply(PreVoteReply),
-    /// Vote for me (thesis 3.4).
+    /// Requests a vote (thesis 3.4).
     RequestVote(RequestVote),
-    /// The answer to a [`RequestVote`].
+    /// The reply to a [`RequestVote`].
     RequestVoteReply(RequestVoteReply),
-    /// Append these entries (thesis 3.5).
+    /// Replicates entries (thesis 3.5).
     AppendEntries(AppendEntries),
-    /// The answer to an [`AppendEntries`].
+    /// The reply to an [`AppendEntries`].
     AppendEntriesReply(AppendEntriesReply),
-    /// I still lead (thesis 3.4), and: do I? (thesis 6.4).
+    /// Maintains leadership and confirms it for pending reads (thesis 3.4, 6.4).
     Heartbeat(Heartbeat),
-    /// The answer to a [`Heartbeat`].
+    /// The reply to a [`Heartbeat`].
     HeartbeatReply(HeartbeatReply),
-    /// Campaign at once (thesis 3.10).
+    /// Tells an up-to-date follower to start an election immediately (thesis 3.10).
     TimeoutNow(TimeoutNow),
-    /// Replace your log by this snapshot (thesis 5.1).
+    /// Replaces the follower's log with a snapshot (thesis 5.1).
     InstallSnapshot(InstallSnapshot),
 }
 
-/// Asks whether an election would be won, without disturbing anyone (thesis 9.6).
+/// Checks whether the sender could win an election, without changing any term (thesis 9.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PreVote {
     /// The term the sender would campaign in: its own plus one.
@@ -43,12 +44,12 @@ pub struct PreVote {
     pub last: LogId,
 }
 
-/// The answer to a [`PreVote`].
+/// The reply to a [`PreVote`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PreVoteReply {
     /// The voter's current term: a refused candidate that is behind learns it here.
     pub term: Term,
-    /// The term asked about, so that late answers to an older question do not count.
+    /// The term in the request, used to discard replies to earlier rounds.
     pub asked: Term,
     /// Whether the voter would grant its vote.
     pub granted: bool,
@@ -61,12 +62,12 @@ pub struct RequestVote {
     pub term: Term,
     /// The last entry of the candidate's log.
     pub last: LogId,
-    /// The current leader asked for this election, so a voter that still hears that leader does not
-    /// refuse (thesis 3.10).
+    /// The election is a leadership transfer, so voters may grant it even though they have a live
+    /// leader (thesis 3.10).
     pub transfer: bool,
 }
 
-/// The answer to a [`RequestVote`]. Leaves only after the voter's term and vote are durable.
+/// The reply to a [`RequestVote`]. Sent only after the voter's term and vote are durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestVoteReply {
     /// The voter's current term.
@@ -88,16 +89,16 @@ pub struct AppendEntries {
     pub entries: Entries,
 }
 
-/// The answer to an [`AppendEntries`]. An acceptance leaves only after the entries are durable.
+/// The reply to an [`AppendEntries`]. An acceptance is sent only after the entries are durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendEntriesReply {
     /// The follower's current term.
     pub term: Term,
-    /// What became of the entries.
+    /// Whether the entries were accepted.
     pub outcome: AppendOutcome,
 }
 
-/// What became of an [`AppendEntries`].
+/// The result of an [`AppendEntries`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendOutcome {
     /// The follower's log equals the leader's up to `matched`, durably.
@@ -115,53 +116,51 @@ pub enum AppendOutcome {
         /// The follower's last index.
         last: Index,
     },
-    /// The term of the message was over: the sender learns the newer term from the answer.
+    /// The request had an outdated term. The reply carries the current one.
     Stale,
 }
 
-/// Tells a follower that the leader lives, and asks it to confirm that it still follows (thesis
-/// 3.4, 6.4).
+/// Maintains leadership and confirms it for pending reads (thesis 3.4, 6.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
     /// The leader's term.
     pub term: Term,
     /// The smaller of the leader's commit index and the follower's match index.
     pub commit: Index,
-    /// The newest round of reads that an answer confirms; never a client's number.
+    /// The latest read round that a reply confirms. An internal counter, not a [`crate::ReadId`].
     pub round: u64,
 }
 
-/// The answer to a [`Heartbeat`].
+/// The reply to a [`Heartbeat`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeartbeatReply {
     /// The follower's current term.
     pub term: Term,
-    /// The round of the heartbeat answered; zero, which confirms nothing, if its term was over.
+    /// The round of the heartbeat, or zero (confirming nothing) if its term was outdated.
     pub round: u64,
 }
 
-/// Asks a follower that has everything to take over the leadership (thesis 3.10).
+/// Tells an up-to-date follower to start an election immediately (thesis 3.10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeoutNow {
     /// The leader's term.
     pub term: Term,
 }
 
-/// Tells a follower that its log starts too late to be continued (thesis 5.1).
+/// Sent to a follower that needs entries the leader has already compacted (thesis 5.1).
 ///
-/// The core knows what a snapshot stands for, not what is in it: the hosts move the content, and
-/// the receiving host hands this message to its core when the content is there, whole and durable.
-/// The answer is an [`AppendEntriesReply`].
+/// The message holds only metadata; the hosts transfer the data. The receiving host passes it to
+/// its core once the data is complete and durable. The reply is an [`AppendEntriesReply`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallSnapshot {
     /// The leader's term.
     pub term: Term,
-    /// What the snapshot stands for.
+    /// The snapshot's metadata.
     pub snapshot: Box<SnapshotMeta>,
 }
 
 impl Message {
-    /// Whether it answers another message.
+    /// Returns whether this is a reply to another message.
     #[must_use]
     pub const fn is_reply(&self) -> bool {
         matches!(

@@ -15,7 +15,7 @@ use crate::state::{HardState, Role};
 use crate::storage::{Storage, StorageError};
 
 impl<S: Storage> RaftCore<S> {
-    /// Whether a poll has anything to hand out.
+    /// Returns whether [`RaftCore::poll_ready`] has work to do.
     #[must_use]
     #[inline]
     pub fn has_ready(&self) -> bool {
@@ -49,7 +49,8 @@ impl<S: Storage> RaftCore<S> {
                 || self.reads.is_waiting() && self.is_established())
     }
 
-    /// Takes everything that is to be done. `out` is cleared first and keeps its memory.
+    /// Clears `out`, keeping its allocations, and fills it with the pending output. Call it after
+    /// each batch of inputs, and again while [`RaftCore::has_ready`] is true.
     pub fn poll_ready(&mut self, out: &mut Ready) {
         out.clear();
         self.fill_ready(out);
@@ -144,44 +145,44 @@ impl<S: Storage> RaftCore<S> {
         ready
     }
 
-    /// One tick passes.
+    /// Advances the clock by one tick and returns the resulting output.
     #[must_use]
     pub fn tick(&mut self) -> Ready {
         self.handle_time(self.timers.after(1));
         self.polled()
     }
 
-    /// Takes a message of another member.
+    /// Processes a message and returns the resulting output.
     ///
     /// # Errors
-    /// As [`RaftCore::handle_message`].
+    /// See [`RaftCore::handle_message`].
     pub fn step(&mut self, from: NodeId, message: Message) -> Result<Ready, StepError> {
         self.handle_message(from, message)?;
         Ok(self.polled())
     }
 
-    /// Proposes a command.
+    /// Proposes a command and returns its entry's ID and the resulting output.
     ///
     /// # Errors
-    /// As [`RaftCore::handle_proposal`].
+    /// See [`RaftCore::handle_proposal`].
     pub fn propose(&mut self, data: Bytes) -> Result<(LogId, Ready), ProposeError> {
         let id = self.handle_proposal(data)?;
         Ok((id, self.polled()))
     }
 
-    /// Asks for a linearizable read.
+    /// Starts a linearizable read and returns the resulting output.
     ///
     /// # Errors
-    /// As [`RaftCore::handle_read`].
+    /// See [`RaftCore::handle_read`].
     pub fn read_index(&mut self, id: ReadId) -> Result<Ready, ReadError> {
         self.handle_read(id)?;
         Ok(self.polled())
     }
 
-    /// Changes the members.
+    /// Proposes a membership change and returns its entry's ID and the resulting output.
     ///
     /// # Errors
-    /// As [`RaftCore::handle_conf_change`].
+    /// See [`RaftCore::handle_conf_change`].
     pub fn propose_conf_change(
         &mut self,
         change: &ConfChange,
@@ -190,30 +191,31 @@ impl<S: Storage> RaftCore<S> {
         Ok((id, self.polled()))
     }
 
-    /// Hands leadership over.
+    /// Starts a leadership transfer and returns the resulting output.
     ///
     /// # Errors
-    /// As [`RaftCore::handle_transfer`].
+    /// See [`RaftCore::handle_transfer`].
     pub fn transfer_leader(&mut self, to: NodeId) -> Result<Ready, TransferError> {
         self.handle_transfer(to)?;
         Ok(self.polled())
     }
 
-    /// Starts an election.
+    /// Calls [`RaftCore::handle_campaign`] and returns the resulting output.
     #[must_use]
     pub fn campaign(&mut self) -> Ready {
         self.handle_campaign();
         self.polled()
     }
 
-    /// A batch is durable.
+    /// Reports a durable batch ([`RaftCore::handle_persisted`]) and returns the resulting output.
     #[must_use]
     pub fn persisted(&mut self, receipt: Receipt) -> Ready {
         self.handle_persisted(receipt);
         self.polled()
     }
 
-    /// Entries are applied.
+    /// Reports the applied index ([`RaftCore::handle_applied`]) and returns the resulting output.
+    /// Call it after applying [`Ready::committed_entries`].
     #[must_use]
     pub fn advance(&mut self, applied: Applied) -> Ready {
         self.handle_applied(applied);

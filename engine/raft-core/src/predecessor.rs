@@ -1,13 +1,13 @@
-//! Replicas that were here before, and promised to keep what is not here any more.
+//! Voting restrictions for a replica that replaces an earlier one on the same node.
 //!
-//! A candidate may count on such a promise: an entry may be committed because the other replica
-//! acknowledged it, and be on fewer logs than a quorum now. So a successor votes, also for itself,
-//! as its predecessor would have: only for logs that are at least as up to date as that one's was.
+//! An entry may have been committed with the predecessor's acknowledgement and now be on fewer logs
+//! than a quorum. The successor therefore votes, including for itself, only for logs at least as up
+//! to date as the predecessor's.
 //!
-//! Where only the predecessor's last term is known it takes an entry of a later one: whoever led
-//! then was elected without that promise, and had all that the predecessor had helped to commit.
-//! Of a replica that was lost with its disk nothing is known, not even whether there was one: the
-//! group may as well be new. Then all its logs are empty.
+//! If only the predecessor's last term is known, a candidate needs an entry from a later term: that
+//! term's leader was elected without the predecessor and had every entry it helped commit. After a
+//! disk loss it is not even known whether a predecessor existed. The group may be new, in which
+//! case all its logs are empty.
 
 use crate::event::Event;
 use crate::ids::{Index, LogId, NodeId, Term};
@@ -20,15 +20,18 @@ const UNKNOWN: LogId = LogId::end_of(Term(u64::MAX));
 const FOUNDER: LogId = LogId::end_of(Term(u64::MAX - 1));
 
 impl<S: Storage> RaftCore<S> {
-    /// Says that a replica of this group was here before, and how its log ended:
-    /// [`RaftCore::promised`], or [`LogId::end_of`] its last term if only that is known. Zero if
-    /// there was none.
+    /// Records the last log ID of an earlier replica of this group on this node. This replica then
+    /// votes only for logs at least that up to date. Call it right after creating the replica.
+    ///
+    /// Pass the predecessor's [`RaftCore::promised`], [`LogId::end_of`] its last term if only that
+    /// is known, or zero if there was no predecessor.
     pub fn succeed(&mut self, predecessor: LogId) {
         self.predecessor = predecessor;
     }
 
-    /// What a successor of this replica has to know: how its log ends, with whatever else it has
-    /// promised to keep. A replica that has stopped may have promised more than it has.
+    /// Returns the value to pass to a successor's [`RaftCore::set_predecessor`]: an upper bound on
+    /// the entries this replica and its predecessors acknowledged. For a stopped replica, which may
+    /// have lost entries, this is the end of its current term.
     #[must_use]
     pub fn promised(&self) -> LogId {
         match self.predecessor {
@@ -38,13 +41,14 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Says that a replica of this group may have been here before, and be lost with its disk.
-    /// Changes nothing if this one has entries, or knows no members.
+    /// Records that an earlier replica on this node may have been lost with its disk. Call it right
+    /// after creating the replica. Does nothing if the log has entries, no voters are known or a
+    /// predecessor is set.
     ///
-    /// Until its first entries come such a replica takes part only in elections among empty logs,
-    /// as in a new group. Who has voted in one is a founder, and not doubted any more. Otherwise
-    /// the leader that sends the entries was elected without it: it succeeds whatever was here
-    /// before that leader's term. [`Event::Succeeds`] says both, where the log does not.
+    /// Until it receives entries, the replica takes part only in elections among empty logs, as in
+    /// a new group. Voting in one clears the mark. Otherwise the leader that sends the first
+    /// entries was elected without it, and it assumes a predecessor up to the term before that
+    /// leader's. [`Event::Succeeds`] reports either outcome when the log does not record it.
     pub fn doubt(&mut self) {
         let is_blank = self.log.last() == LogId::default() && !self.conf.newest().voters.is_empty();
         if is_blank && self.predecessor == LogId::default() {

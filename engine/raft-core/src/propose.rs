@@ -9,24 +9,24 @@ use crate::raft::RaftCore;
 use crate::state::Role;
 use crate::storage::Storage;
 
-/// What became of commands that were proposed together.
+/// The result of [`RaftCore::handle_proposals`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "commands may have been refused"]
 pub struct Proposals {
-    /// The first that was taken, if any was; the others follow it in the log.
+    /// The ID of the first accepted command, if any. The others have consecutive indexes.
     pub first: Option<LogId>,
-    /// How many were taken.
+    /// The number of accepted commands.
     pub taken: usize,
-    /// The one that was refused, and why: it is certainly in no log, and neither is any after it.
+    /// The first rejected command and the reason. Neither it nor any later command was appended.
     pub refused: Option<(Bytes, ProposeError)>,
 }
 
 impl<S: Storage> RaftCore<S> {
-    /// Appends a command to the log of this leader. It is committed later, or
-    /// [`crate::Event::Lost`].
+    /// Appends a command to the leader's log and returns its entry's ID. The ID later appears in
+    /// [`crate::Ready::committed_entries`], [`crate::Event::Lost`] or [`crate::Event::Uncertain`].
     ///
     /// # Errors
-    /// The command is certainly in no log; see [`ProposeError`].
+    /// [`ProposeError`] if the command was not appended. It will never be applied.
     pub fn handle_proposal(&mut self, data: Bytes) -> Result<LogId, ProposeError> {
         if let Some(error) = self.refusal().or_else(|| self.refusal_of(data.len())) {
             return Err(error);
@@ -37,8 +37,8 @@ impl<S: Storage> RaftCore<S> {
         Ok(id)
     }
 
-    /// [`RaftCore::handle_proposal`] for one command after the other, until one is refused. Those
-    /// behind it stay in the iterator: pass `&mut commands` to keep them.
+    /// Proposes commands in order, like [`RaftCore::handle_proposal`], and stops at the first
+    /// rejection. Pass `&mut commands` to keep the rest of the iterator.
     pub fn handle_proposals(&mut self, commands: impl IntoIterator<Item = Bytes>) -> Proposals {
         let before = self.log.last_index();
         let mut refused = None;

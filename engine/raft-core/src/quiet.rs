@@ -13,57 +13,59 @@ use crate::state::Role;
 use crate::storage::Storage;
 use crate::timer::Timer;
 
-/// What a host knows of a member of a group led here.
+/// A follower's state as the leader's host sees it; the input to [`RaftCore::try_sleep`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// It hangs on this node, and has said so.
+    /// The follower has confirmed that it is quiesced.
     Hangs,
-    /// Its node is not heard: nothing is to be expected of it.
+    /// The follower's node is unreachable.
     Away,
-    /// It needs heartbeats of the group itself.
+    /// The follower needs per-group heartbeats.
     Awake,
 }
 
-/// When a member that hangs was heard.
+/// The latest coalesced heartbeat exchange with a quiesced follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// When its newest answer came.
+    /// When the reply arrived.
     pub heard: Tick,
-    /// When the question left that it answered: a lease counts from there.
+    /// When the acknowledged heartbeat was sent. A lease counts from this tick.
     pub asked: Tick,
 }
 
 impl<S: Storage> RaftCore<S> {
-    /// Lets this replica sleep when it leads ([`RaftCore::try_sleep`]): its heartbeats are numbered
-    /// so that answers tell who knows the commit index.
+    /// Allows this replica to quiesce as a leader ([`RaftCore::try_sleep`]). Heartbeats are then
+    /// numbered so that replies show which followers know the commit index.
     pub fn allow_sleep(&mut self) {
         self.quiet.may_sleep = true;
     }
 
-    /// Whether this replica follows that leader in that term.
+    /// Returns whether this replica is a running follower of `leader` in `term`.
     #[must_use]
     pub fn follows(&self, leader: NodeId, term: Term) -> bool {
         let same = self.leader == Some(leader) && self.term == term;
         same && self.role == Role::Follower && !self.stopped
     }
 
-    /// Whether this replica may hang: it follows, and its term is durable, so that whoever answers
-    /// for it promises nothing that a crash could take back.
+    /// Returns whether this follower may quiesce: it follows `leader` in `term`, that term is
+    /// durable and no snapshot is being installed. The host can then safely acknowledge heartbeats
+    /// on its behalf.
     #[must_use]
     pub fn can_hang(&self, leader: NodeId, term: Term) -> bool {
         let durable = self.persist.is_hard_durable() && !self.is_installing();
         self.follows(leader, term) && durable
     }
 
-    /// From now on the host hears the leader for this follower: it has no election timer.
+    /// Quiesces this follower: stops its election timer and leaves failure detection to the host.
+    /// Check [`RaftCore::can_hang`] first.
     pub fn hang(&mut self) {
         self.quiet.hangs = true;
         self.timers.stop(Timer::Election);
         self.settle();
     }
 
-    /// The leader's node was heard then, which counts as a heartbeat of this group. Must come
-    /// before any other input to a replica that hangs. Does nothing on others.
+    /// Records a coalesced heartbeat received from the leader's node at tick `at`. Call it before
+    /// any other input to a quiesced follower. Does nothing on other replicas.
     pub fn handle_heard(&mut self, at: Tick) {
         if self.quiet.hangs {
             self.leader_heard = self.leader_heard.max(at);
@@ -72,11 +74,11 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// The host does not hear the leader for this replica any more: it waits by itself, as long as
-    /// if the last sign of life had been for it alone.
+    /// Unquiesces this follower and restarts its election timer from the last leader contact.
     ///
-    /// A host that wakes both followers of a dead leader gives each its `(turn, of)`: its part of
-    /// the time in which elections begin, so that they do not meet. `(0, 1)` is all of it.
+    /// The timeout is drawn from slice `turn` (from zero) of `of` equal slices of the usual range.
+    /// Give the followers of a failed leader different slices to avoid split votes. `(0, 1)` is the
+    /// whole range.
     pub fn unhang(&mut self, (turn, of): (u64, u64)) {
         if !core::mem::take(&mut self.quiet.hangs) || self.stopped {
             return;
@@ -93,7 +95,7 @@ impl<S: Storage> RaftCore<S> {
         self.settle();
     }
 
-    /// Whether this replica begins an election when it is told that this is the time.
+    /// Returns whether advancing the clock to `now` would start an election.
     #[must_use]
     pub fn election_due(&self, now: Tick) -> bool {
         let until = Tick(self.leader_heard.0.saturating_add(self.patience));
@@ -101,7 +103,8 @@ impl<S: Storage> RaftCore<S> {
         self.role != Role::Leader && silent && self.timers.is_due(Timer::Election, now)
     }
 
-    /// Whether an election of this replica is under way, up to the first entry of its leadership.
+    /// Returns whether this replica is a pre-candidate, a candidate, or a leader that has not yet
+    /// committed an entry in its term.
     #[must_use]
     #[inline]
     pub fn is_electing(&self) -> bool {
@@ -112,15 +115,15 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Puts an election that is due off: a host with many of them begins some after the others.
+    /// Moves the election timer, if set, to `at`. Use it to limit concurrent elections.
     pub fn defer_election(&mut self, at: Tick) {
         if self.timers.is_set(Timer::Election) {
             self.timers.set(Timer::Election, at);
         }
     }
 
-    /// Whether a member has the whole log of this leader, knows that all of it is committed, and
-    /// has said so in this term.
+    /// Returns whether `member` has confirmed in this term that it has this leader's whole log and
+    /// knows that all of it is committed.
     #[must_use]
     pub fn has_told_all(&self, member: NodeId) -> bool {
         let position = self.members.position(member);
@@ -136,9 +139,11 @@ impl<S: Storage> RaftCore<S> {
         })
     }
 
-    /// Puts a leader to sleep that has nothing to do: all is applied, and every member that can be
-    /// reached hangs, has everything and knows it, and they are a quorum with this replica.
-    /// Returns whether it sleeps.
+    /// Tries to quiesce this leader, stopping its timers, and returns whether it did.
+    ///
+    /// Requires [`RaftCore::allow_sleep`], no pending work and all entries applied. Every reachable
+    /// member must be quiesced and up to date, and together with the leader they must form a
+    /// quorum.
     pub fn try_sleep(&mut self, reach: impl Fn(NodeId) -> Reach) -> bool {
         if !self.quiet.may_sleep || !self.may_rest() {
             return false;
@@ -169,8 +174,9 @@ impl<S: Storage> RaftCore<S> {
         self.is_established() && self.config.check_quorum && !busy && self.is_at_rest()
     }
 
-    /// Wakes a leader that sleeps, before any other input; `seen` says of members that hang when
-    /// they were heard. With `nudge` everybody gets a heartbeat at once. Does nothing on others.
+    /// Unquiesces this leader. Call it before any other input to a quiesced leader; it does nothing
+    /// on other replicas. `seen` returns the last contact with each quiesced follower. With
+    /// `nudge`, all followers get a heartbeat immediately.
     pub fn wake(&mut self, nudge: bool, seen: impl Fn(NodeId) -> Option<Seen>) {
         if !core::mem::take(&mut self.quiet.sleeps) || self.role != Role::Leader {
             return;
@@ -202,13 +208,13 @@ impl<S: Storage> RaftCore<S> {
         self.settle();
     }
 
-    /// Whether this is a leader that sleeps.
+    /// Returns whether this replica is a quiesced leader.
     #[must_use]
     pub fn sleeps(&self) -> bool {
         self.quiet.sleeps
     }
 
-    /// Whether this follower hangs on the life of its leader's node.
+    /// Returns whether this replica is a quiesced follower.
     #[must_use]
     pub fn hangs(&self) -> bool {
         self.quiet.hangs

@@ -25,10 +25,11 @@ use crate::state::Role;
 use crate::storage::Storage;
 use crate::timer::{Timer, Timers};
 
-/// One replica of one group.
+/// One replica of one Raft group.
 ///
-/// Inputs (`handle_*`) change the state and queue outputs; [`RaftCore::poll_ready`] hands the
-/// outputs out. The short forms ([`RaftCore::tick`] and its neighbours) do both.
+/// The `handle_*` methods update the state and queue output, which [`RaftCore::poll_ready`]
+/// collects. Convenience methods such as [`RaftCore::tick`] do both. See the [crate docs](crate)
+/// for the event loop.
 #[derive(Debug)]
 pub struct RaftCore<S: Storage> {
     /// Shared with the other groups of a host that have the same.
@@ -86,10 +87,11 @@ pub struct RaftCore<S: Storage> {
 }
 
 impl<S: Storage> RaftCore<S> {
-    /// Sets the clock, which never runs backwards, and fires what is due.
+    /// Advances the clock to `now` and fires expired timers. Ignores a time that is not later than
+    /// [`RaftCore::now`].
     ///
-    /// After a pause the host passes the real time: a leader that was asleep too long steps down
-    /// before it does anything else (thesis 6.2).
+    /// After a process pause, pass the real time before any other input, so that a leader that was
+    /// paused too long steps down first (thesis 6.2).
     pub fn handle_time(&mut self, now: Tick) {
         if self.stopped || now <= self.timers.now() {
             return;
@@ -103,7 +105,8 @@ impl<S: Storage> RaftCore<S> {
         self.settle();
     }
 
-    /// What the storage had to fetch ([`Event::Fetch`]) is there: read it.
+    /// Reports that the entries requested by [`Event::Fetch`] are now readable from storage. The
+    /// core retries the read.
     pub fn handle_fetched(&mut self) {
         self.fetching = false;
         if self.role == Role::Leader {
@@ -112,11 +115,11 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Takes a message of another node of the group. Requests are taken of nodes that are not
-    /// members as well: they may be, in a configuration this replica has not seen yet.
+    /// Processes a message from node `from`. Requests from non-members are accepted too, because
+    /// the sender may be in a configuration that this replica has not seen yet.
     ///
     /// # Errors
-    /// The message is refused and the state unchanged; see [`StepError`].
+    /// [`StepError`] if the message is rejected. State is unchanged.
     #[inline]
     pub fn handle_message(&mut self, from: NodeId, message: Message) -> Result<(), StepError> {
         if self.stopped {
@@ -141,10 +144,12 @@ impl<S: Storage> RaftCore<S> {
         Ok(())
     }
 
-    /// Asks for a linearizable read: the answer comes as a [`crate::ReadOutcome`] (thesis 6.4).
+    /// Starts a linearizable read (thesis 6.4). A later poll reports the result under `id` in
+    /// [`crate::Ready::reads`].
     ///
     /// # Errors
-    /// Nothing was read; see [`ReadError`].
+    /// [`ReadError`] if this replica is not the leader, has too many pending reads or has stopped.
+    /// No result is reported for `id`.
     pub fn handle_read(&mut self, id: ReadId) -> Result<(), ReadError> {
         if self.stopped {
             return Err(ReadError::Stopped);

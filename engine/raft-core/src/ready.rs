@@ -1,4 +1,4 @@
-//! What the core wants done: the one output shape, and the receipts that come back.
+//! The output of a poll, and the types that report its completion.
 
 use alloc::vec::Vec;
 
@@ -9,37 +9,37 @@ use crate::message::Message;
 use crate::state::HardState;
 use crate::storage::SnapshotMeta;
 
-/// Everything one poll of a core wants done.
+/// The work that one poll asks the host to do.
 ///
-/// `hard_state`, `snapshot` and `entries_to_persist` are one unit: after a crash all of it is there
-/// or nothing. Only of a snapshot it may be that its content is there and the rest is not.
+/// Persist `hard_state`, `snapshot` and `entries_to_persist` atomically. The one exception is that
+/// the snapshot's data may survive a crash without the rest.
 ///
-/// Reuse one value: the poll clears it and keeps its memory.
+/// Reuse one value across polls: each poll clears it and keeps its allocations.
 #[derive(Debug, Default)]
 pub struct Ready {
-    /// Messages that may leave now.
+    /// Messages and their recipients. They can be sent before this batch is persisted.
     pub messages: Vec<(NodeId, Message)>,
     /// Term, vote and commit to persist, if they changed.
     pub hard_state: Option<HardState>,
-    /// Entries to persist, in order. The first one also truncates: whatever the log holds at its
-    /// index and beyond is gone.
+    /// Entries to append, in order. Any stored entries at or after the first one's index must be
+    /// discarded.
     pub entries_to_persist: EntryParts,
     /// A snapshot to install before the entries.
     pub snapshot: Option<SnapshotMeta>,
-    /// To be handed back when the hard state, the snapshot and the entries above are durable.
-    /// Absent when there is nothing to persist.
+    /// Pass this to [`crate::RaftCore::handle_persisted`] once the hard state, snapshot and entries
+    /// are durable. `None` if there is nothing to persist.
     pub receipt: Option<Receipt>,
-    /// Entries to apply to the state machine, in order, each exactly once, all of them durable
-    /// here. A [`crate::EntryKind::NoOp`] changes nothing but counts in [`Applied`].
+    /// Entries to apply in order, exactly once. All are durable on this replica. A
+    /// [`crate::EntryKind::NoOp`] has no effect but counts towards [`Applied`].
     pub committed_entries: EntryParts,
-    /// Reads that became safe, or failed.
+    /// Linearizable reads that can now be served, or that have failed.
     pub reads: Vec<(ReadId, ReadOutcome)>,
-    /// What happened, for logs, metrics and callers.
+    /// State changes, proposal outcomes and requests to the host.
     pub events: Vec<Event>,
 }
 
 impl Ready {
-    /// Forgets the content and keeps the memory.
+    /// Clears all fields and keeps their allocations.
     #[inline]
     pub fn clear(&mut self) {
         // Hosts drain what they take, and much of it is rare.
@@ -78,40 +78,42 @@ impl Ready {
     }
 }
 
-/// The number of a persist batch, rising by one with each.
+/// The sequence number of a persist batch, incremented for each batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PersistSeq(pub u64);
 
-/// The claim check of a persist batch. Only a poll makes one; it cannot be copied. Handing it back
-/// says: this batch **and every earlier one** is durable. It belongs to the core that made it: who
-/// starts the replica anew drops the receipts of the one before, also of writes under way.
+/// A token for one persist batch. Only a poll creates one, and it cannot be copied.
+///
+/// Returning it declares that this batch **and every earlier one** is durable. It is valid only for
+/// the core that issued it: when restarting a replica, drop the old receipts, including those of
+/// writes still in flight.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use = "messages that depend on this batch are held until the receipt is returned"]
 pub struct Receipt(pub(crate) PersistSeq);
 
 impl Receipt {
-    /// The number of the batch.
+    /// Returns the sequence number of the batch.
     #[must_use]
     pub const fn seq(&self) -> PersistSeq {
         self.0
     }
 }
 
-/// How far the state machine has come.
+/// The highest index that the state machine has applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Applied(pub Index);
 
-/// The caller's name of a linearizable read.
+/// A caller-chosen identifier for a linearizable read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// What became of a linearizable read (thesis 6.4).
+/// The result of a linearizable read (thesis 6.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadOutcome {
     /// Leadership was confirmed and everything up to `index` has been applied: read the state
     /// machine now.
     Ready {
-        /// The index the answer reflects at least.
+        /// The read index: the result reflects at least this entry.
         index: Index,
     },
     /// Leadership was lost before it could be confirmed. Nothing was read; ask the new leader.

@@ -23,19 +23,18 @@ pub(crate) struct Installing {
     pub(crate) batch: Option<PersistSeq>,
 }
 
-/// What the host has to say about a snapshot on its way to a follower.
+/// The state of a snapshot transfer, as reported by the leader's host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotStatus {
-    /// It is still moving: wait for it as long again.
+    /// The transfer is making progress. Restarts the snapshot timeout.
     Moving,
-    /// It will not arrive, or could not be installed. A new one is sent when the follower next
-    /// shows that it is alive.
+    /// The transfer or installation failed. The leader retries when the follower next replies.
     Failed,
 }
 
 impl<S: Storage> RaftCore<S> {
-    /// How the snapshot for this member is doing. That it arrived the member says itself. Does
-    /// nothing unless one is on its way there.
+    /// Reports progress or failure of the snapshot transfer to `to`. Success is reported by the
+    /// follower's own reply. Does nothing if no snapshot is in flight to that member.
     pub fn handle_snapshot_status(&mut self, to: NodeId, status: SnapshotStatus) {
         let until = self.timers.after(self.config.snapshot_timeout_ticks);
         let Some(progress) = self.progress_of(to) else {
@@ -50,8 +49,8 @@ impl<S: Storage> RaftCore<S> {
         self.settle();
     }
 
-    /// What was sent to this member lately is probably lost, as when a connection breaks or is made
-    /// again: find out before sending much more. Does nothing unless this replica leads.
+    /// Reports that recent messages to `to` were probably lost, so the leader probes before sending
+    /// more. Call it on a disconnect or reconnect. Does nothing unless this replica is the leader.
     pub fn handle_unreachable(&mut self, to: NodeId) {
         if let Some(progress) = self.progress_of(to) {
             match &mut progress.state {
@@ -65,8 +64,8 @@ impl<S: Storage> RaftCore<S> {
         self.settle();
     }
 
-    /// The storage has dropped the entries up to this index: they are applied, and in a snapshot.
-    /// What was not applied is never dropped; an index beyond is cut.
+    /// Reports that the storage has discarded entries up to and including `through`, which must be
+    /// applied and covered by a snapshot. `through` is clamped to the applied index.
     pub fn handle_compacted(&mut self, through: Index) {
         if self.stopped {
             return;

@@ -2,8 +2,8 @@
 
 use crate::ids::{Index, LogId, NodeId, Term};
 
-/// The durable state of a replica (thesis figure 3.1), written before anything that promises it is
-/// sent.
+/// The durable state of a replica (thesis figure 3.1), persisted before any message that depends on
+/// it is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The latest term this replica has seen.
@@ -27,7 +27,7 @@ pub enum Role {
     Leader,
 }
 
-/// The volatile state others like to know: who leads, and what this replica is.
+/// The volatile state of a replica: its role and the known leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SoftState {
     /// The role of this replica.
@@ -36,7 +36,7 @@ pub struct SoftState {
     pub leader: Option<NodeId>,
 }
 
-/// A summary of a replica for people and for metrics.
+/// A summary of a replica for diagnostics and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// This replica's node.
@@ -53,27 +53,27 @@ pub struct Status {
     pub applied: Index,
     /// Whether this is a leader that has committed an entry of its own term (thesis 6.4).
     pub established: bool,
-    /// To whom this leader is handing over, if it is (thesis 3.10).
+    /// The target of the leadership transfer in progress, if any (thesis 3.10).
     pub transfer: Option<NodeId>,
 }
 
 /// How a leader sends entries to a follower (thesis 3.5, 5.1, 10.2.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerState {
-    /// Looking for where the logs depart: one message at a time.
+    /// Searching for the last matching entry, one message at a time.
     Probe,
-    /// Entries leave without waiting.
+    /// Pipelining entries without waiting for replies.
     Replicate,
-    /// A snapshot is on its way.
+    /// A snapshot is in flight.
     Snapshot,
 }
 
-/// What a leader knows about another member.
+/// The leader's view of a member's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     /// The member.
     pub id: NodeId,
-    /// Whether it counts; a learner does not.
+    /// True for a voter, false for a learner.
     pub voter: bool,
     /// How entries are sent to it.
     pub state: PeerState,
@@ -81,9 +81,9 @@ pub struct PeerStatus {
     pub matched: Index,
     /// The next index to send.
     pub next: Index,
-    /// Messages with entries on their way.
+    /// AppendEntries messages in flight.
     pub inflight_messages: usize,
-    /// Payload on its way, in bytes.
+    /// Payload bytes in flight.
     pub inflight_bytes: usize,
     /// Whether it was heard within an election timeout.
     pub active: bool,

@@ -1,4 +1,4 @@
-//! What can be asked of a replica.
+//! Read-only accessors of a replica.
 
 use crate::conf_change::ConfState;
 use crate::config::Config;
@@ -9,37 +9,39 @@ use crate::state::{HardState, PeerState, PeerStatus, Role, SoftState, Status};
 use crate::storage::Storage;
 
 impl<S: Storage> RaftCore<S> {
-    /// The next tick at which time alone changes something; `None` when nothing waits for time.
+    /// Returns the tick at which to call [`RaftCore::handle_time`] next; `None` if no timer is set.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Tick> {
         self.timers.next()
     }
 
-    /// The settings. Groups may share them: the seed in them need not be the one in use.
+    /// Returns the settings. After [`RaftCore::with_shared`], their seed may not be the one in use.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The members: the newest configuration in the log, which is in force.
+    /// Returns the active membership: the latest configuration in the log, committed or not.
     #[must_use]
     pub fn conf(&self) -> &ConfState {
         self.conf.newest()
     }
 
-    /// The entry that holds [`RaftCore::conf`]; beyond the commit index it may still fall.
+    /// Returns the index of the entry that holds [`RaftCore::conf`]. It can decrease while that
+    /// entry is uncommitted.
     #[must_use]
     pub fn conf_index(&self) -> Index {
         self.conf.newest_index()
     }
 
-    /// The term of an entry that is in the log; `None` elsewhere.
+    /// Returns the term of the entry at `index`, or `None` if it is outside the log.
     #[must_use]
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.log.term_at(index)
     }
 
-    /// What this leader knows about the other members, in ascending order. Empty elsewhere.
+    /// Returns the progress of the other members in ascending ID order. Empty unless this replica
+    /// is the leader.
     pub fn peers(&self) -> impl Iterator<Item = PeerStatus> + '_ {
         let timeout = self.config.election_timeout_ticks;
         let others = self.lead.progress.iter().enumerate();
@@ -61,49 +63,49 @@ impl<S: Storage> RaftCore<S> {
         })
     }
 
-    /// The storage.
+    /// Returns the storage.
     #[must_use]
     pub fn storage(&self) -> &S {
         &self.storage
     }
 
-    /// The clock.
+    /// Returns the latest time passed in by the host.
     #[must_use]
     pub fn now(&self) -> Tick {
         self.timers.now()
     }
 
-    /// The role.
+    /// Returns the current role.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role
     }
 
-    /// The term.
+    /// Returns the current term.
     #[must_use]
     pub fn term(&self) -> Term {
         self.term
     }
 
-    /// The leader of the term, if known.
+    /// Returns the leader of the current term, if known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.leader
     }
 
-    /// The highest index known to be committed.
+    /// Returns the highest index known to be committed.
     #[must_use]
     pub fn commit(&self) -> Index {
         self.log.commit
     }
 
-    /// Whether the replica has stopped for good; see [`crate::Event::Fault`].
+    /// Returns whether the replica has stopped permanently; see [`crate::Event::Fault`].
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.stopped
     }
 
-    /// A summary.
+    /// Returns a summary for diagnostics and metrics.
     #[must_use]
     pub fn status(&self) -> Status {
         Status {

@@ -1,4 +1,4 @@
-//! What the core reads of the past. Writing is the caller's, from what [`crate::Ready`] hands out.
+//! Read access to durable state. The host does all writing, as directed by [`crate::Ready`].
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -10,20 +10,23 @@ use crate::log::INDEX_END;
 use crate::state::HardState;
 use crate::step::TERM_END;
 
-/// A read-only view of one group's durable log and state.
+/// A read-only view of one group's durable log and state, implemented by the host.
+///
+/// The host writes the data in each [`crate::Ready`], and must make it visible here before
+/// returning the receipt. The [crate docs](crate) show an in-memory implementation.
 pub trait Storage {
-    /// What was durable when the replica started. Read once.
+    /// Returns the durable hard state and initial membership. The core calls it once, at startup.
     ///
     /// # Errors
-    /// Any [`StorageError`] stops the boot of this group.
+    /// Any [`StorageError`] prevents the replica from starting.
     fn initial_state(&self) -> Result<InitialState, StorageError>;
 
-    /// Appends to `out` the entries `from..to`, at least one, and as many as fit into `bytes_max`
-    /// of payload.
+    /// Appends entries from the range `from..to` to `out`: as many as fit in `bytes_max` payload
+    /// bytes, but at least one.
     ///
     /// # Errors
-    /// [`StorageError::Compacted`] below the first index, [`StorageError::Pending`] when the
-    /// entries must first be fetched from disk.
+    /// [`StorageError::Compacted`] below the first index, [`StorageError::Unavailable`] past the
+    /// last, and [`StorageError::Pending`] if they must first be fetched from disk.
     fn entries(
         &self,
         from: Index,
@@ -32,14 +35,14 @@ pub trait Storage {
         out: &mut Vec<Entry>,
     ) -> Result<(), StorageError>;
 
-    /// Appends to `out` every [`EntryKind::ConfChange`] from `from` to the end of the log. Read
-    /// once, at the start.
+    /// Appends every [`EntryKind::ConfChange`] entry at or after `from` to `out`. Called once, at
+    /// startup.
     ///
-    /// This reads the whole log, some of it at a time; a storage that knows where they are does
-    /// better.
+    /// The default implementation scans the log in chunks. Override it if the storage indexes these
+    /// entries.
     ///
     /// # Errors
-    /// As [`Storage::entries`]; never [`StorageError::Pending`].
+    /// See [`Storage::entries`]. Must not return [`StorageError::Pending`].
     fn conf_entries(&self, from: Index, out: &mut Vec<Entry>) -> Result<(), StorageError> {
         let (mut next, end) = (from, self.last_index().next());
         let mut chunk = Vec::new();
@@ -56,34 +59,34 @@ pub trait Storage {
         Ok(())
     }
 
-    /// The term of the entry at `index`, also of the one just before the first.
+    /// Returns the term of the entry at `index`. Must also work for `first_index - 1`.
     ///
     /// # Errors
-    /// As [`Storage::entries`].
+    /// See [`Storage::entries`].
     fn term_at(&self, index: Index) -> Result<Term, StorageError>;
 
-    /// The first index present; one past the last when the log is empty.
+    /// Returns the first stored index, or `last_index + 1` if the log is empty.
     fn first_index(&self) -> Index;
 
-    /// The last index durable; `first_index - 1` when the log is empty.
+    /// Returns the last durable index, or `first_index - 1` if the log is empty.
     fn last_index(&self) -> Index;
 
-    /// What the newest snapshot holds; index zero when there is none. The log goes on from its last
-    /// entry, or begins before it.
+    /// Returns the metadata of the latest snapshot, with index zero if there is none. The log must
+    /// overlap the snapshot or start right after it.
     fn snapshot_meta(&self) -> SnapshotMeta;
 }
 
-/// What a replica starts from.
+/// The durable state that a replica starts from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InitialState {
     /// Term, vote and commit.
     pub hard: HardState,
-    /// The members the group began with; not looked at once there is a snapshot, which has its own.
-    /// Empty on a replica that is to join: it learns from the log or from a snapshot who they are.
+    /// The group's initial membership, ignored once a snapshot exists. Empty on a joining replica,
+    /// which learns the membership from the log or a snapshot.
     pub conf: ConfState,
 }
 
-/// What a snapshot stands for (thesis 5.1).
+/// The log position and membership of a snapshot (thesis 5.1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// The last entry it includes.
@@ -93,8 +96,8 @@ pub struct SnapshotMeta {
 }
 
 impl SnapshotMeta {
-    /// Whether there can be such a snapshot: it includes an entry, and members a group can have.
-    /// What comes from elsewhere is asked this before it is believed.
+    /// Returns whether the last term and index are non-zero and in range, and the configuration is
+    /// valid and has a voter. Check this before using metadata from an untrusted source.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let LogId { term, index } = self.last;
@@ -114,7 +117,7 @@ pub enum StorageError {
     Unavailable,
     /// The entry is on disk and must be fetched first. State unchanged.
     Pending,
-    /// The entry is there but damaged. The replica stops.
+    /// The entry is corrupt. The replica stops.
     Corrupt,
 }
 

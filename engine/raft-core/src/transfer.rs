@@ -18,12 +18,13 @@ pub(crate) struct Transfer {
 }
 
 impl<S: Storage> RaftCore<S> {
-    /// Hands leadership over to another voter: no new proposals, the successor gets what it lacks,
-    /// and campaigns at once. After an election timeout without success this replica goes on
-    /// leading ([`Event::TransferAborted`]). A second call replaces the first.
+    /// Starts a leadership transfer to voter `to` (thesis 3.10). The leader rejects new proposals,
+    /// brings the target up to date and tells it to campaign. After an election timeout without
+    /// success it resumes ([`Event::TransferAborted`]). A call with a different target replaces the
+    /// transfer in progress.
     ///
     /// # Errors
-    /// State unchanged; see [`TransferError`].
+    /// [`TransferError`] if the transfer cannot start. State is unchanged.
     pub fn handle_transfer(&mut self, to: NodeId) -> Result<(), TransferError> {
         if self.stopped {
             return Err(TransferError::Stopped);

@@ -1,5 +1,4 @@
-//! The files that TLS needs. Certificates run out sooner than nodes end: the files are read again
-//! when they change.
+//! Loads TLS files and reloads them on change, so certificates can be rotated without a restart.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -11,30 +10,30 @@ use rustls::{ServerConfig, SupportedProtocolVersion};
 
 use super::{ClientTls, NEWEST, Tls, TlsError, ends, server_config};
 
-/// How often somebody looks at the files.
+/// The interval between checks for changed files.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The files for mutual TLS between nodes, in PEM, and the names in their certificates.
+/// The PEM files and certificate domain for mutual TLS between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// This node's certificate, with those that lead to an authority behind it.
+    /// This node's certificate chain, leaf first.
     pub cert: PathBuf,
-    /// Its key.
+    /// The private key.
     pub key: PathBuf,
-    /// The authorities whose certificates are believed: the cluster's own, and no other.
+    /// The trusted CAs. Include only the cluster's own.
     pub ca: PathBuf,
-    /// Node 3 shows a certificate for the name `node-3.<domain>`.
+    /// The certificate domain: node 3 must present a certificate for `node-3.<domain>`.
     pub domain: String,
 }
 
 /// The files for TLS with clients, in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientTlsFiles {
-    /// The certificate that clients are shown, with those that lead to an authority behind it.
+    /// The certificate chain presented to clients, leaf first.
     pub cert: PathBuf,
-    /// Its key.
+    /// The private key.
     pub key: PathBuf,
-    /// Clients must show a certificate of these authorities; without it they need none.
+    /// If set, clients must present a certificate issued by one of these CAs.
     pub ca: Option<PathBuf>,
 }
 
@@ -43,10 +42,11 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 impl TlsFiles {
-    /// Reads them, now and whenever they change: new connections go by what they hold then.
+    /// Loads the files and starts a thread that checks them every second. New connections use the
+    /// reloaded files; a failed reload is logged and keeps the previous configuration.
     ///
     /// # Errors
-    /// [`TlsError`], all but `Refused`.
+    /// [`TlsError`] if a file is unreadable or invalid, or the domain is invalid.
     pub fn load(&self) -> Result<Tls, TlsError> {
         let Self { cert, key, ca, domain } = self.clone();
         let files = vec![cert.clone(), key.clone(), ca.clone()];
@@ -57,19 +57,18 @@ impl TlsFiles {
 }
 
 impl ClientTlsFiles {
-    /// As [`TlsFiles::load`].
+    /// Loads and watches the files like [`TlsFiles::load`], for TLS 1.3.
     ///
     /// # Errors
-    /// [`TlsError`], all but `Refused`.
+    /// [`TlsError`] if a file is unreadable or invalid.
     pub fn load(&self) -> Result<ClientTls, TlsError> {
         self.load_for(&NEWEST, &[])
     }
 
-    /// The same for clients that speak one of these versions, and one of these `protocols` if they
-    /// name any.
+    /// Like [`Self::load`], with the given TLS versions and ALPN protocols.
     ///
     /// # Errors
-    /// [`TlsError`], all but `Refused`.
+    /// [`TlsError`] if a file is unreadable or invalid.
     pub fn load_for(
         &self,
         versions: &'static [&'static SupportedProtocolVersion],
@@ -88,7 +87,8 @@ impl ClientTlsFiles {
 }
 
 impl ClientTls {
-    /// What a new connection goes by, for who has its own way to drive rustls.
+    /// Returns the current configuration, for callers that drive rustls themselves. Call it for
+    /// each new connection to pick up reloads.
     #[must_use]
     pub fn config(&self) -> Arc<ServerConfig> {
         self.0.get()

@@ -13,11 +13,11 @@ use super::socket::{Ending, Role, Socket};
 use super::{SocketEvent, SocketId, Sockets};
 
 impl Sockets {
-    /// Digests one completion whose `user_data` bears this slab's tag, appending what it means for
-    /// the owner to `events`. A completion of a socket that is gone is ignored.
+    /// Processes one completion with this set's tag and appends the resulting events to `events`.
+    /// Ignores completions for sockets that no longer exist.
     ///
-    /// The three numbers are those of a completion, unchanged and passed once, of the ring that
-    /// [`Self::submit`] was given: they say what buffers hold and which descriptors are new.
+    /// Pass each completion of the ring given to [`Self::submit`] exactly once and unmodified: its
+    /// values determine which buffer bytes are valid and which descriptors are new.
     pub fn complete(
         &mut self,
         user_data: u64,

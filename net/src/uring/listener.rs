@@ -20,12 +20,12 @@ const PORT_WAIT: Duration = Duration::from_secs(2);
 /// How long to wait before the next look at a taken port.
 const PORT_PAUSE: Duration = Duration::from_millis(5);
 
-/// A TCP listener on `addr`, with SO_REUSEADDR so that a restart need not wait, and never with
-/// SO_REUSEPORT, which would let two servers share a port unnoticed. Blocks for up to two seconds
-/// while the port is taken, for that of a killed process is free only when its ring has ended.
+/// Binds a TCP listener to `addr`. Sets `SO_REUSEADDR` for fast restarts, but not `SO_REUSEPORT`,
+/// which would let two servers share a port unnoticed. Retries for up to two seconds while the port
+/// is in use, because a killed process holds it until its io_uring is torn down.
 ///
 /// # Errors
-/// A [`BindError`] that says what is wrong and what to do.
+/// A [`BindError`] with the cause and the remedy.
 pub fn bind_listener(addr: SocketAddr) -> Result<TcpListener, BindError> {
     bind_patiently(addr).map_err(|source| match source.raw_os_error() {
         Some(libc::EADDRINUSE) => BindError::InUse { addr },

@@ -39,26 +39,24 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// How many unanswered questions end the connection.
 const KEEPALIVE_RETRIES: u32 = 3;
-/// The same two for a connection that was dialed. Nobody else can make it anew: a peer that lost
-/// power and is back waits for it, with more to say than this side, which may only ever answer.
+/// The TCP keepalive idle time and probe interval of dialed connections. It is short because only
+/// the dialer can reconnect to a rebooted peer, and it may have nothing to send.
 pub const DIALED_KEEPALIVE: Duration = Duration::from_secs(2);
-/// How long anything may go unanswered there, questions or data, until the connection ends.
+/// How long probes or data may go unacknowledged before a dialed connection is closed.
 pub const DIALED_SILENCE_MAX: Duration = Duration::from_secs(8);
 
 /// The bounds of [`Sockets`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SocketLimits {
-    /// The most bytes that are received at once.
+    /// Maximum bytes per receive.
     pub recv_bytes: usize,
-    /// Buffers of that size for the sockets of [`Sockets::share`]: a power of two, at most 32,768.
-    /// If more of them have bytes at the same time they take turns.
+    /// The number of `recv_bytes` buffers for [`Sockets::share`]: a power of two, at most 32,768.
+    /// Sockets take turns if more of them are readable at once.
     pub recv_buffers: u16,
-    /// With this many unread bytes of input a socket stops receiving until some are consumed; it
-    /// may hold up to `recv_bytes` more. An owner that needs more bytes at once to go on must
-    /// close the socket.
+    /// A socket stops receiving at this many unread bytes, and may overshoot by `recv_bytes`. Close
+    /// a socket whose next request needs more than this.
     pub input_bytes_max: usize,
-    /// How long a listener waits when a connection cannot be accepted for want of descriptors or
-    /// memory.
+    /// The pause after an accept fails for lack of descriptors or memory.
     pub accept_backoff: Duration,
 }
 
@@ -73,7 +71,7 @@ impl Default for SocketLimits {
     }
 }
 
-/// Names a socket of one [`Sockets`]. Not used again after the socket is gone.
+/// Identifies a socket within one [`Sockets`]. IDs are not reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SocketId(u64);
 
@@ -91,11 +89,10 @@ impl SocketId {
     }
 }
 
-/// What happened to a socket.
+/// An event reported by [`Sockets::complete`].
 #[derive(Debug)]
 pub enum SocketEvent {
-    /// A listener accepted a connection. It is the owner's, to [`Sockets::adopt`] here or on
-    /// another shard.
+    /// A listener accepted a connection. Pass it to [`Sockets::adopt`] on any shard.
     Accepted {
         /// The listener.
         listener: SocketId,
@@ -109,7 +106,7 @@ pub enum SocketEvent {
         /// The socket.
         id: SocketId,
     },
-    /// Bytes came; they are in [`Sockets::input`].
+    /// New bytes are available in [`Sockets::input`].
     Received {
         /// The socket.
         id: SocketId,
@@ -119,23 +116,23 @@ pub enum SocketEvent {
         /// The socket.
         id: SocketId,
     },
-    /// The answer to [`Sockets::release`]: the socket is gone, its connection lives on.
+    /// [`Sockets::release`] completed. The connection is still open and now belongs to the caller.
     Released {
-        /// The socket that was.
+        /// The socket's ID, now invalid.
         id: SocketId,
         /// The connection.
         fd: OwnedFd,
-        /// What was received and not consumed.
+        /// Received bytes that were not consumed.
         input: BytesMut,
-        /// What stood between it and what travels; to be given to [`Sockets::secure`] again.
+        /// The TLS state, if any. Pass it to [`Sockets::secure`] after adopting the connection.
         secure: Option<Box<Secure>>,
     },
-    /// The socket is gone: by its owner's wish, by the peer's, or by failure. Comes exactly once
-    /// for every socket that was not released, and nothing about that socket follows.
+    /// The socket was closed by the caller, the peer or an error. This is the last event, reported
+    /// exactly once, for every socket that was not released.
     Closed {
-        /// The socket that was.
+        /// The socket's ID, now invalid.
         id: SocketId,
-        /// What went wrong; `None` after an end of stream or [`Sockets::close`].
+        /// The cause; `None` after end of stream or [`Sockets::close`].
         error: Option<io::Error>,
     },
 }
@@ -148,11 +145,10 @@ struct Slot {
     socket: Option<Box<Socket>>,
 }
 
-/// The sockets of a shard.
+/// The TCP sockets of a shard, driven through an io_uring that the caller owns.
 ///
-/// The kernel reads and writes their buffers while operations are in flight. Dropping this with
-/// operations in flight therefore leaks the sockets concerned, descriptors included: the owner
-/// closes all sockets and reaps until [`Self::in_flight`] is zero.
+/// Before dropping it, close all sockets and reap completions until [`Self::in_flight`] is zero.
+/// Otherwise the sockets whose buffers the kernel still uses are leaked, with their descriptors.
 #[derive(Debug)]
 pub struct Sockets {
     tag: u8,
@@ -172,14 +168,14 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// No sockets yet. `tag` is the top byte of the `user_data` of every entry it will submit, to
-    /// the ring that `submitter` belongs to; no other sockets there may have the same.
+    /// Creates an empty set on the ring of `submitter`. `tag` is the top byte of each submission's
+    /// `user_data`, and must be unique on that ring.
     ///
     /// # Errors
-    /// What the kernel says when it is lent buffers: before Linux 5.19 it takes none.
+    /// The OS error from registering the receive buffers, which requires Linux 5.19.
     ///
     /// # Panics
-    /// If `limits` leave no room to receive into, or 4 GiB and more.
+    /// If `recv_bytes` or `input_bytes_max` is zero, or `recv_bytes` is 4 GiB or more.
     pub fn new(tag: u8, limits: SocketLimits, submitter: &Submitter<'_>) -> io::Result<Self> {
         let receivable = (1..=u32::MAX as usize).contains(&limits.recv_bytes);
         assert!(receivable && limits.input_bytes_max > 0, "invalid socket receive limits");
@@ -211,8 +207,8 @@ impl Sockets {
         self.insert(socket)
     }
 
-    /// Takes over a connected stream socket and receives from it. Sets TCP_NODELAY, and keep-alive
-    /// probes that find out within about two minutes that the other end is gone for good.
+    /// Takes ownership of a connected stream socket and starts receiving. Enables `TCP_NODELAY`,
+    /// and keepalives that detect a dead peer in about two minutes.
     pub fn adopt(&mut self, fd: OwnedFd) -> SocketId {
         // The ring waits itself; a non-blocking socket would fail its operations instead.
         let blocking = SockRef::from(&fd).set_nonblocking(false);
@@ -226,7 +222,7 @@ impl Sockets {
     }
 
     /// Connects to `addr`; [`SocketEvent::Connected`] or [`SocketEvent::Closed`] follows. Output
-    /// may be appended at once. That the other end is gone is found out within seconds.
+    /// can be queued immediately. A dead peer is detected within seconds.
     pub fn connect(&mut self, addr: SocketAddr) -> SocketId {
         let role = Role::Connecting { addr: SockAddr::from(addr) };
         let made =
@@ -243,7 +239,7 @@ impl Sockets {
         self.insert(socket)
     }
 
-    /// Puts TLS between a connection and what travels; before anything was sent or received.
+    /// Enables TLS on a connection. Call it before anything is sent or received.
     pub fn secure(&mut self, id: SocketId, secure: Box<Secure>) {
         if let Some(socket) = self.get_mut(id) {
             socket.secure = Some(secure);
@@ -251,8 +247,8 @@ impl Sockets {
         }
     }
 
-    /// Lets a connection receive into buffers that it shares with all others of this kind: it costs
-    /// none while it says nothing, and others may keep it waiting.
+    /// Switches a connection to the shared receive buffers. It then holds no buffer while idle, but
+    /// may have to wait for one.
     pub fn share(&mut self, id: SocketId) {
         if let Some(socket) = self.get_mut(id) {
             socket.shares = true;
@@ -260,30 +256,30 @@ impl Sockets {
         }
     }
 
-    /// Whether a connection waits for others to receive before it. Then [`Self::submit`] is due
-    /// again whatever the kernel has to say.
+    /// Returns whether a connection is waiting for a shared buffer. If so, call [`Self::submit`]
+    /// again without waiting for a completion.
     #[must_use]
     pub fn has_starved(&self) -> bool {
         !self.starved.is_empty()
     }
 
-    /// Whether the other side may speak for this node: it has shown a certificate that says so, or
-    /// the connection is a plain one.
+    /// Returns whether the peer's certificate is valid for `node`. Always true for an existing
+    /// connection without TLS.
     #[must_use]
     pub fn speaks_for(&self, id: SocketId, node: NodeId) -> bool {
         let secure = self.get(id).map(|socket| socket.secure.as_ref());
         secure.is_some_and(|secure| secure.is_none_or(|secure| secure.speaks_for(node)))
     }
 
-    /// The unread bytes of a socket. The owner consumes from the front; what it leaves stays for
-    /// the next time, within [`SocketLimits::input_bytes_max`]. `None` if the socket is gone.
+    /// Returns the unread input, or `None` if the socket no longer exists. Consume from the front;
+    /// the rest stays buffered, subject to [`SocketLimits::input_bytes_max`].
     pub fn input(&mut self, id: SocketId) -> Option<&mut BytesMut> {
         self.touch(id);
         self.get_mut(id).map(|socket| &mut socket.input)
     }
 
-    /// Whether the kernel had more for a socket when that last received. For one that shares
-    /// buffers [`SocketEvent::Received`] follows then, even if that was only the end of the stream.
+    /// Returns whether the kernel had more data after the last receive. With shared buffers, a
+    /// [`SocketEvent::Received`] then follows, even if only the end of stream was left.
     #[must_use]
     pub fn has_more(&self, id: SocketId) -> bool {
         self.get(id).is_some_and(|socket| socket.has_more)
@@ -319,9 +315,8 @@ impl Sockets {
         }
     }
 
-    /// While held an end of stream does not close a socket: its owner still owes it output, as to
-    /// a client that has sent its requests, then closed its sending half. Otherwise an end of
-    /// stream closes the socket once the output at hand is sent; unread input is lost.
+    /// While held, a socket stays open after end of stream, so that a half-closed client can get
+    /// its replies. Otherwise it closes once queued output is sent, and unread input is lost.
     pub fn hold(&mut self, id: SocketId, held: bool) {
         if let Some(socket) = self.get_mut(id) {
             socket.held = held;
@@ -329,9 +324,9 @@ impl Sockets {
         }
     }
 
-    /// Closes a socket: with `flush` after its output is sent, else at once. A second call
-    /// without `flush` ends the flushing. [`SocketEvent::Closed`] follows when the kernel has let
-    /// go of the socket. Nothing happens if it is gone.
+    /// Closes a socket, after sending queued output if `flush` is set. A later call without `flush`
+    /// closes it immediately. [`SocketEvent::Closed`] follows once its operations complete. Does
+    /// nothing for an unknown socket.
     pub fn close(&mut self, id: SocketId, flush: bool) {
         if let Some(socket) = self.get_mut(id) {
             let ending = if flush && !socket.is_listener() { Ending::Flush } else { Ending::Now };
@@ -342,9 +337,9 @@ impl Sockets {
         }
     }
 
-    /// Gives a connection back, for another shard to adopt: [`SocketEvent::Released`] follows when
-    /// its output is sent and the kernel has let go of it, or [`SocketEvent::Closed`] if it fails
-    /// before. `false` if the socket is no connection, not connected yet, ending or gone.
+    /// Detaches a connection so that another shard can adopt it. [`SocketEvent::Released`] follows
+    /// once its output is sent and its operations complete, or [`SocketEvent::Closed`] on failure.
+    /// Returns false unless the socket is an open, established connection.
     pub fn release(&mut self, id: SocketId) -> bool {
         let Some(socket) = self.get_mut(id) else {
             return false;
@@ -357,13 +352,13 @@ impl Sockets {
         true
     }
 
-    /// How many operations the kernel holds, or will when the ring is entered.
+    /// Returns the number of submitted operations that have not completed.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// How many sockets there are, ending ones included.
+    /// Returns the number of sockets, including closing ones.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
@@ -375,7 +370,7 @@ impl Sockets {
         self.len == 0
     }
 
-    /// All sockets, ending ones included: for a shard that ends. Looks at every place of the slab.
+    /// Returns all socket IDs, including closing ones. Scans every slot; meant for shutdown.
     #[must_use]
     pub fn ids(&self) -> Vec<SocketId> {
         let taken = self.slots.iter().enumerate().filter(|(_, place)| place.socket.is_some());

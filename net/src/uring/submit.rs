@@ -59,9 +59,8 @@ impl Queue<'_, '_> {
 }
 
 impl Sockets {
-    /// Pushes what is due for the sockets touched since the last call: accepts, connects,
-    /// receives, sends, cancellations. Returns how many entries were pushed. If the queue is full
-    /// the rest stays due; the owner enters the ring and calls again.
+    /// Pushes pending accepts, connects, receives, sends and cancellations onto `sq`, and returns
+    /// their number. If the queue fills up, enter the ring and call again.
     pub fn submit(&mut self, sq: &mut SubmissionQueue<'_>) -> usize {
         let before = self.in_flight;
         // Who found no buffer comes before those who had one; by now all are back.

@@ -1,4 +1,4 @@
-//! Why a log cannot be looked at or taken apart.
+//! Errors of the inspection tools.
 
 use std::path::PathBuf;
 
@@ -6,21 +6,21 @@ use raft_core::GroupId;
 
 use crate::error::OpenError;
 
-/// Why an inspection came to no result. Nothing on disk was changed, but where it says so.
+/// An inspection failed. Nothing on disk was changed, except with [`InspectError::Move`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InspectError {
     /// The log does not open, or its files cannot be read. State unchanged.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// There is no segment in the folder. State unchanged.
+    /// The directory contains no segments. State unchanged.
     #[error(
         "{} contains no WAL segments; pass the WAL directory of one core, for example \
          data/core-000/wal",
         dir.display()
     )]
     NoLog {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
     },
     /// Nothing was ever written for the group. State unchanged.
@@ -29,23 +29,23 @@ pub enum InspectError {
         /// The group.
         group: GroupId,
     },
-    /// Files of several stores or cores lie in the folder, and which are the right ones nobody here
-    /// can know. State unchanged.
+    /// The directory has files of several stores or cores, and the right ones cannot be determined.
+    /// State unchanged.
     #[error("{0}; quarantine cannot determine which files belong to this WAL")]
     Mixed(OpenError),
-    /// A file could not be moved. What was moved before stays moved, the log is not shorter than
-    /// planned, and the same command may be repeated.
+    /// A file operation failed during quarantine. Earlier moves remain in effect, the data to be
+    /// kept is intact, and the command can be repeated.
     #[error(
         "cannot {action} {}: {source}; the data to be kept is still in the WAL; fix the cause and \
          repeat the command",
         path.display()
     )]
     Move {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// How it failed.
+        /// The OS error.
         source: std::io::Error,
     },
 }

@@ -16,20 +16,19 @@ use crate::writer::Setup;
 const DEAD_MAX: usize = 4;
 
 impl Log {
-    /// A segment that is no part of the log any more. Nothing reads it; its file may be removed
-    /// or, with [`Freed::reusable`], offered again under a new number once its header is gone.
+    /// Returns the next freed segment. Its file can be removed or, if [`Freed::reusable`], offered
+    /// under a new ID once its header is erased.
     pub fn take_freed(&mut self) -> Option<Freed> {
         self.freed.pop_front()
     }
 
-    /// Whether a checkpoint is under way; it goes on with each durable batch.
+    /// Returns whether a checkpoint is in progress. It advances with each durable batch.
     #[must_use]
     pub const fn is_checkpointing(&self) -> bool {
         self.checkpoint.is_some()
     }
 
-    /// What the log takes now. Looks at every group and segment: for people and tests, not for
-    /// every turn.
+    /// Returns current usage. Scans all groups and segments, so keep it off the hot path.
     #[must_use]
     pub fn space(&self) -> WalSpace {
         let live = self.index.live_total();
@@ -43,15 +42,14 @@ impl Log {
         }
     }
 
-    /// Whether living entries are being copied out of mostly dead segments; it goes on with each
-    /// call of [`Log::relocations`].
+    /// Returns whether compaction is in progress. It advances with each [`Log::relocations`] call.
     #[must_use]
     pub const fn is_relocating(&self) -> bool {
         self.sweep.is_some()
     }
 
-    /// Says whether a segment can be made at the moment. While none can, entries are refused that
-    /// would use up the last segment that is ready: it is the reserve for what makes room.
+    /// Sets whether the disk is too full to create a segment. While it is, appends that would use
+    /// up the last spare are rejected, reserving it for the records that free space.
     pub fn set_full(&mut self, full: bool) {
         if full && !self.writer.is_full_disk() {
             // It counted on segments that entries may take now. One begins that does not.
@@ -130,15 +128,14 @@ impl Log {
         }
     }
 
-    /// A group that should take a snapshot and purge its log: so much of it lies in segments that
-    /// are to be emptied that copying it would be a waste. Told once; if it still lives at the next
-    /// round it is copied.
+    /// Returns the next group that should snapshot and purge; see
+    /// [`crate::Wal::take_should_compact`].
     pub fn take_should_compact(&mut self) -> Option<GroupId> {
         self.should_compact.pop_front()
     }
 
-    /// Adds to `out` living entries that are to be copied now. Read each of them and hand it to
-    /// [`Log::relocate`]; one that cannot be read stays where it is.
+    /// Appends to `out` the live entries that compaction should copy now. Read each and pass it to
+    /// [`Log::relocate`]. An entry that cannot be read stays in place.
     pub fn relocations(&mut self, out: &mut Vec<Relocation>) {
         let durable = self.writer.durable();
         let stopped = self.writer.is_closing() || self.writer.poisoned().is_some();
@@ -163,7 +160,7 @@ impl Log {
         }
     }
 
-    /// Appends a copy of an entry that [`Log::relocations`] asked for, if it still lives there.
+    /// Appends a copy of an entry from [`Log::relocations`], if it is still live at that location.
     pub fn relocate(&mut self, what: &Relocation, entry: &Entry) {
         let bytes = record_bytes(entry.data.len());
         let fits = bytes + BATCH_HEADER_BYTES <= self.writer.setup().batch_room();

@@ -2,34 +2,34 @@
 
 use std::time::Duration;
 
-/// What a log has done since it was opened.
+/// WAL statistics. Counters start when the WAL is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalStats {
-    /// Batches durable.
+    /// Batches made durable.
     pub writes: u64,
-    /// Bytes of these batches, with headers and padding.
+    /// Bytes of durable batches, including headers and padding.
     pub bytes: u64,
-    /// Bytes of the records in them: the rest is headers of batches and padding.
+    /// Bytes of records in durable batches, excluding batch headers and padding.
     pub payload_bytes: u64,
-    /// Entries in them.
+    /// Entries in durable batches.
     pub entries: u64,
-    /// Flushes beside them; none with [`crate::SyncMethod::Dsync`].
+    /// Flushes issued; zero with [`crate::SyncMethod::Dsync`].
     pub flushes: u64,
-    /// From the submission of a batch to the turn in which it was found durable.
+    /// Latency from submitting a batch to the loop iteration that sees it durable.
     pub durable: Durations,
-    /// Segments that the log has had, those found at opening among them.
+    /// Segments used, including those recovered on open.
     pub segments: u64,
-    /// Segments that are ready now.
+    /// Spare segments currently ready.
     pub spares: u64,
-    /// Entries that live now. The index takes eight bytes of memory for each.
+    /// Current live entries. Each takes eight bytes of index memory.
     pub live_entries: u64,
-    /// Bytes of their records; what else the segments hold is dead.
+    /// Current bytes of live entry records.
     pub live_bytes: u64,
     /// How often a batch had to wait because the next segment was not ready.
     pub spare_misses: u64,
-    /// How often no segment could be made: each time the thread that makes them said so.
+    /// Failed attempts to create a segment.
     pub full: u64,
-    /// Units that were refused because the disk is full.
+    /// Appends rejected because the disk was full.
     pub refused: u64,
     /// Purges appended.
     pub purges: u64,
@@ -39,21 +39,21 @@ pub struct WalStats {
     pub checkpoints: u64,
     /// Segments that were freed.
     pub freed: u64,
-    /// Living entries that were copied out of mostly dead segments.
+    /// Live entries rewritten by compaction.
     pub relocated: u64,
-    /// Bytes of the records of these copies.
+    /// Record bytes rewritten by compaction.
     pub relocated_bytes: u64,
-    /// How often segments were chosen to be emptied.
+    /// Compaction rounds started.
     pub sweeps: u64,
 }
 
-/// How long something took, many times over.
+/// A latency histogram.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// How often it took less than 32 us, less than 64 us, and so on in powers of two; in the last
-    /// one all that took longer, half a second and more.
+    /// Samples per power-of-two bucket: below 32 us, below 64 us, and so on. The last bucket holds
+    /// everything from about half a second.
     pub counts: [u64; 16],
-    /// All together, in microseconds.
+    /// The sum of all samples, in microseconds.
     pub micros: u64,
     /// The longest, in microseconds.
     pub micros_max: u64,

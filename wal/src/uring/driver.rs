@@ -18,14 +18,14 @@ const IDLE: Duration = Duration::from_millis(100);
 /// When so many bytes wait one batch at least is full.
 const FULL_BYTES: usize = 1 << 20;
 
-/// A log that drives itself, blocking.
+/// A WAL with its own io_uring and a blocking interface.
 pub struct Driver {
     /// The log; dropped only after everything was reaped.
     wal: Wal,
     ring: IoUring,
 }
 
-/// Why a driver came to no end.
+/// A [`Driver`] operation failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DriverError {
@@ -35,7 +35,7 @@ pub enum DriverError {
     /// The ring failed. State unknown.
     #[error("io_uring failed: {0}; restart the process")]
     Ring(#[from] io::Error),
-    /// The log does not open. State unchanged.
+    /// The WAL could not be opened. State unchanged.
     #[error(transparent)]
     Open(#[from] OpenError),
 }
@@ -56,17 +56,16 @@ impl Driver {
         Ok(Self { wal, ring })
     }
 
-    /// Makes the ring know the files and the memory of the log, see [`Wal::register`].
+    /// Registers the WAL's files and buffers with the ring; see [`Wal::register`].
     pub fn register(&mut self, bytes_max: usize) -> Registered {
         self.wal.register(&self.ring.submitter(), bytes_max)
     }
 
-    /// A descriptor that is written to whenever something has ended and a turn would digest it: for
-    /// a thread that sleeps elsewhere, as in an async runtime, and calls [`Driver::turn`] without
-    /// waiting. It may be woken for nothing.
+    /// Returns an eventfd that is signalled on completions. An async runtime can wait on it and
+    /// then call [`Driver::turn`] with a zero timeout. Spurious wakeups are possible.
     ///
     /// # Errors
-    /// What the system says; it has too many open files, most likely.
+    /// The OS error from creating or registering the eventfd, typically too many open files.
     pub fn alarm(&self) -> io::Result<OwnedFd> {
         // SAFETY: no memory is involved.
         let fd = unsafe { libc::eventfd(0, libc::EFD_NONBLOCK | libc::EFD_CLOEXEC) };
@@ -79,23 +78,23 @@ impl Driver {
         Ok(alarm)
     }
 
-    /// The log.
+    /// Returns the WAL.
     #[must_use]
     pub const fn wal(&self) -> &Wal {
         &self.wal
     }
 
-    /// The log, to append to.
+    /// Returns the WAL for appending.
     #[must_use]
     pub const fn wal_mut(&mut self) -> &mut Wal {
         &mut self.wal
     }
 
-    /// One turn: submits, waits for a completion, digests. Waits no longer than `wait` and no
-    /// longer than the log allows.
+    /// Submits pending operations and processes completions, waiting at most `wait` or until the
+    /// WAL's next deadline.
     ///
     /// # Errors
-    /// [`DriverError::Wal`] when the log has stopped, [`DriverError::Ring`].
+    /// [`DriverError::Wal`] if the WAL has stopped, [`DriverError::Ring`] if io_uring fails.
     pub fn turn(&mut self, wait: Duration) -> Result<(), DriverError> {
         self.wal.submit(Instant::now(), &mut self.ring.submission());
         // What the log waits for, a segment for instance, is known only after the submit.
@@ -139,10 +138,10 @@ impl Driver {
         Ok(())
     }
 
-    /// Runs until the log needs nothing any more: all is durable and proven by a BEACON.
+    /// Blocks until all appends are durable and confirmed by a BEACON batch.
     ///
     /// # Errors
-    /// As [`Driver::turn`].
+    /// See [`Driver::turn`].
     pub fn run_until_idle(&mut self) -> Result<(), DriverError> {
         while !self.wal.is_idle() {
             self.turn(IDLE)?;
@@ -150,10 +149,10 @@ impl Driver {
         Ok(())
     }
 
-    /// Closes the log.
+    /// Makes pending appends and the CLOSE batch durable, then closes the WAL.
     ///
     /// # Errors
-    /// As [`Driver::turn`].
+    /// See [`Driver::turn`].
     pub fn close(mut self) -> Result<(), DriverError> {
         self.wal.close();
         while !self.wal.is_closed() {

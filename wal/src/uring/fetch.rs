@@ -15,16 +15,16 @@ use crate::reader::LogReader;
 const READ: u64 = 1 << 55;
 
 impl Wal {
-    /// Brings entries of a group into memory, from `from` on and as many up to `to` as are sensible
-    /// at once or as have this many bytes, one at least: what [`LogReader::try_entries`] found
-    /// missing. With the next [`Wal::submit`] it begins; [`Wal::take_fetched`] says when to look
-    /// again.
+    /// Requests an asynchronous read of entries that [`LogReader::try_entries`] did not find in
+    /// memory. Reads from `from` towards `to`: at least one entry, limited by `bytes_max` and an
+    /// internal cap. It starts on the next [`Wal::submit`]; [`Wal::take_fetched`] reports
+    /// completion.
     pub fn fetch(&mut self, group: GroupId, from: Index, to: Index, bytes_max: u64) {
         self.fetching.wish(group, from, to, bytes_max);
     }
 
-    /// A group whose [`Wal::fetch`] has ended. What was read is in memory until the next
-    /// [`Wal::submit`], and as long after as there is no need of room for more.
+    /// Returns a group whose [`Wal::fetch`] has finished. The entries stay cached at least until
+    /// the next [`Wal::submit`], and after that until the space is needed.
     pub fn take_fetched(&mut self) -> Option<GroupId> {
         self.fetching.take_ready()
     }

@@ -37,14 +37,14 @@ pub(super) struct Fixed {
     pub(super) stale: bool,
 }
 
-/// What a ring has taken, see [`Wal::register`].
+/// The result of [`Wal::register`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registered {
-    /// Whether it has a table of files.
+    /// Whether a file table was registered.
     pub files: bool,
-    /// How much of the memory of the writes it has, in bytes.
+    /// Bytes of write buffers registered.
     pub buffer_bytes: usize,
-    /// Why it did not take all of it: an error number, `ENOMEM` when no more memory may be locked.
+    /// The errno if registration was incomplete; `ENOMEM` means the locked memory limit was hit.
     pub os_error: Option<i32>,
 }
 
@@ -95,11 +95,11 @@ impl Fixed {
 }
 
 impl Wal {
-    /// Makes the ring on which this log will be submitted know its files and up to `bytes_max` of
-    /// the memory it writes from, as far as that may be locked. Once for a ring, which must have
-    /// no files or memory of others registered, and before anything is appended.
+    /// Registers the WAL's files and up to `bytes_max` of write buffers with `ring`, within the
+    /// locked memory limit. Call it once, before the first append, on a ring with no other
+    /// registered files or buffers.
     ///
-    /// What the ring does not take is written all the same.
+    /// Writes still work if registration fails.
     pub fn register(&mut self, ring: &Submitter<'_>, bytes_max: usize) -> Registered {
         let mut took = Registered::default();
         match ring.register_files_sparse(PLACES as u32) {

@@ -12,9 +12,8 @@ use crate::op::SyncMethod;
 use crate::reader::LogReader;
 
 impl Wal {
-    /// When [`Wal::submit`] should be called next though nothing else happens: for the BEACON of an
-    /// idle log, to see whether the segment a batch waits for has become ready, or to remove files
-    /// that were kept in vain.
+    /// Returns when to call [`Wal::submit`] again if nothing else happens: to write a BEACON, check
+    /// for a spare segment or remove unused spare files. `None` if nothing is scheduled.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let trims = self.poisoned().is_none();
@@ -45,7 +44,7 @@ impl Wal {
         if writer.wants_beacon() { self.beacon_at } else { None }
     }
 
-    /// Whether something was appended that is not durable yet, or a close has not ended.
+    /// Returns whether an append, checkpoint, compaction or close is still in progress.
     #[must_use]
     pub fn has_work(&self) -> bool {
         let log = self.shared.log.borrow();
@@ -58,14 +57,14 @@ impl Wal {
             || writer.is_closing() && !writer.is_closed()
     }
 
-    /// How the writes of this log become durable. One that [`crate::blocking`] opened flushes by
-    /// itself and says [`SyncMethod::Dsync`].
+    /// Returns the sync method. A WAL opened by [`crate::blocking`] does its own flushing and
+    /// reports [`SyncMethod::Dsync`].
     #[must_use]
     pub const fn sync(&self) -> SyncMethod {
         self.access.sync()
     }
 
-    /// Submissions whose completions have not arrived.
+    /// Returns the number of submitted operations that have not completed.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         let update = self.fixed.as_ref().is_some_and(super::fixed::Fixed::is_changing);
@@ -73,52 +72,53 @@ impl Wal {
         writes + self.fetching.in_flight() + usize::from(update)
     }
 
-    /// Bytes appended and not yet submitted.
+    /// Returns the bytes appended but not yet submitted.
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
         self.shared.log.borrow().writer().pending_bytes()
     }
 
-    /// Why the log has stopped, if it has. It stays stopped: nothing in flight or later is
-    /// acknowledged.
+    /// Returns the error that stopped the WAL, if any. This is permanent: no in-flight or later
+    /// write is acknowledged.
     #[must_use]
     pub const fn poisoned(&self) -> Option<&WalError> {
         self.poisoned.as_ref()
     }
 
-    /// Refuses appends from now on. Go on with submit and complete until [`Wal::is_closed`].
+    /// Starts closing and rejects further appends. Keep calling [`Wal::submit`] and
+    /// [`Wal::complete`] until [`Wal::is_closed`].
     pub fn close(&mut self) {
         self.shared.log.borrow_mut().writer_mut().close();
     }
 
-    /// Whether the log has ended: everything and the CLOSE batch is durable, or it has stopped.
+    /// Returns whether all appends and the CLOSE batch are durable, or the WAL has stopped.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.shared.log.borrow().writer().is_closed()
     }
 
-    /// A view of the durable entries.
+    /// Returns a reader for the durable entries.
     #[must_use]
     pub fn reader(&self) -> LogReader {
         LogReader::new(Rc::clone(&self.shared))
     }
 
-    /// What the log takes now. Looks at every group and segment: not for every turn.
+    /// Returns current usage. Scans all groups and segments, so keep it off the hot path.
     #[must_use]
     pub fn space(&self) -> WalSpace {
         self.shared.log.borrow().space()
     }
 
-    /// What was done since the log was opened.
+    /// Returns statistics since the WAL was opened.
     #[must_use]
     pub fn stats(&self) -> WalStats {
         let stats = self.shared.log.borrow().stats();
         WalStats { durable: self.durable, full: self.full, ..stats }
     }
 
-    /// A group that should take a snapshot and purge its log: very much of it would have to be
-    /// copied for segments to become free. It is told once, and copied at the next round if it
-    /// has not become less.
+    /// Returns the next group that should take a snapshot and purge its log, because compaction
+    /// would otherwise copy much of its data. Each group is reported once; if it has not shrunk by
+    /// the next round, its entries are copied.
     pub fn take_should_compact(&mut self) -> Option<GroupId> {
         self.shared.log.borrow_mut().take_should_compact()
     }

@@ -47,19 +47,19 @@ pub(crate) enum Cover {
     Hangs { peer: u32, term: Term },
 }
 
-/// How often nodes are heard.
+/// Settings for coalesced heartbeats; see [`MultiRaft::share_beats`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BeatConfig {
-    /// This run of the node: greater than that of every earlier run.
+    /// This node's incarnation. Must increase on every start.
     pub incarnation: u64,
-    /// Ticks between beats.
+    /// Ticks between coalesced heartbeats.
     pub interval_ticks: u64,
-    /// Ticks of silence after which a node counts as lost: no more than the election timeout of any
-    /// group.
+    /// Ticks without contact before a node counts as down. Must not exceed the election timeout of
+    /// any group.
     pub patience_ticks: u64,
-    /// Elections under way at once: when all groups need one they come one after the other, or none
-    /// would end before the next begins. A few begin with every tick all the same, lest groups that
-    /// cannot elect anybody keep others from it.
+    /// Soft limit on concurrent elections, so that they complete when all groups need one at once.
+    /// A few start on every tick regardless, so that groups unable to elect a leader do not block
+    /// the others.
     pub elections_max: u64,
 }
 
@@ -181,14 +181,14 @@ pub(crate) fn before<S: Storage>(
 }
 
 impl<S: Storage> MultiRaft<S> {
-    /// Lets groups share heartbeats with the nodes that [`MultiRaft::peer_up`] names, and sleep. To
-    /// be called before groups are created. Groups whose settings do not fit keep to themselves.
+    /// Enables coalesced heartbeats with nodes reported by [`MultiRaft::peer_up`], so idle groups
+    /// can quiesce. Call it before creating groups. Incompatible groups keep their own heartbeats.
     pub fn share_beats(&mut self, config: BeatConfig) {
         let covers = Covers { config, peers: Vec::new(), next_beat: Tick(0), beats_due: false };
         self.covers = Some(Box::new(covers));
     }
 
-    /// A connection to a node stands; `speaks` says whether the node understands beats.
+    /// Reports a new connection to `node`. `speaks` is whether it supports coalesced heartbeats.
     pub fn peer_up(&mut self, node: NodeId, speaks: bool) {
         let Some(at) = self.covers.as_mut().and_then(|c| c.place_or_new(node)) else { return };
         let Some(covers) = &mut self.covers else { return };
@@ -200,7 +200,7 @@ impl<S: Storage> MultiRaft<S> {
         self.heard(at);
     }
 
-    /// The connection to a node is gone.
+    /// Reports that the connection to `node` was lost.
     pub fn peer_down(&mut self, node: NodeId) {
         let peer = self.covers.iter_mut().flat_map(|c| &mut c.peers).find(|p| p.node == node);
         if let Some(peer) = peer {
@@ -208,8 +208,8 @@ impl<S: Storage> MultiRaft<S> {
         }
     }
 
-    /// Takes what another node says of all its groups. What is late, repeated or makes no sense
-    /// changes nothing that anybody relies on.
+    /// Processes a coalesced heartbeat or its reply. Late, duplicate and invalid messages are
+    /// harmless.
     pub fn step_node(&mut self, from: NodeId, message: NodeMessage) {
         let Some(at) = self.covers.as_mut().and_then(|c| c.place_or_new(from)) else { return };
         match message {
@@ -218,7 +218,7 @@ impl<S: Storage> MultiRaft<S> {
         }
     }
 
-    /// How many groups led elsewhere hang here, and how many led here sleep.
+    /// Returns the number of quiesced `(followers, leaders)`. Scans all groups.
     #[must_use]
     pub fn quiet_groups(&self) -> (usize, usize) {
         let count = |is: fn(&RaftCore<S>) -> bool| {

@@ -6,15 +6,15 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::ids::NodeId;
 
-/// The members of a group. Every list ascends; nobody is both a voter and a learner.
+/// The membership of a group. Every list is sorted, and no node is both a voter and a learner.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfState {
     /// The members that vote.
     pub voters: Vec<NodeId>,
-    /// In a joint configuration the voters of the old one: a decision then needs a majority of
-    /// either list (thesis 4.3). Empty otherwise.
+    /// The old voters of a joint configuration, otherwise empty. While joint, a quorum needs a
+    /// majority of both voter lists (thesis 4.3).
     pub voters_outgoing: Vec<NodeId>,
-    /// The members that receive the log and do not count (thesis 4.2.1).
+    /// Non-voting members that receive the log (thesis 4.2.1).
     pub learners: Vec<NodeId>,
     /// Voters of the old configuration that become learners when the joint one is left.
     pub learners_next: Vec<NodeId>,
@@ -23,10 +23,10 @@ pub struct ConfState {
 }
 
 impl ConfState {
-    /// How many nodes one configuration may name.
+    /// The maximum number of nodes in a configuration.
     pub const MEMBERS_MAX: usize = 255;
 
-    /// A plain configuration of these voters.
+    /// Creates a non-joint configuration with these voters and no learners.
     #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Self {
         let mut voters: Vec<_> = voters.into_iter().collect();
@@ -40,7 +40,7 @@ impl ConfState {
         !self.voters_outgoing.is_empty()
     }
 
-    /// Whether the node is named at all.
+    /// Returns whether `node` is a voter or a learner.
     #[must_use]
     pub fn contains(&self, node: NodeId) -> bool {
         self.lists().iter().any(|list| list.binary_search(&node).is_ok())
@@ -57,7 +57,11 @@ impl ConfState {
         [&self.voters, &self.voters_outgoing, &self.learners, &self.learners_next]
     }
 
-    /// Whether the lists are what they are said to be.
+    /// Returns whether all of these hold:
+    /// - each list is strictly ascending, has no zero and at most [`Self::MEMBERS_MAX`] nodes;
+    /// - no learner is a voter, and `learners_next` has only outgoing voters not in `voters`;
+    /// - `auto_leave` is set only in a joint configuration;
+    /// - a configuration without voters is entirely empty.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let ascends = |list: &Vec<NodeId>| {
@@ -73,12 +77,12 @@ impl ConfState {
             && (!voters.is_empty() || *self == Self::default())
     }
 
-    /// The bytes of a [`crate::EntryKind::ConfChange`]: a byte that is 1 for `auto_leave`, then the
-    /// four lists in the order of the fields, each its length as a byte and its nodes as eight
-    /// bytes, little-endian. A configuration has one encoding.
+    /// Returns the canonical payload of a [`crate::EntryKind::ConfChange`]: one byte for
+    /// `auto_leave`, then the four lists in field order, each as a length byte followed by
+    /// little-endian 8-byte node IDs.
     ///
     /// # Panics
-    /// When the configuration is not [sound](Self::is_sound).
+    /// If the configuration is not [valid](Self::is_valid).
     #[must_use]
     pub fn encode(&self) -> Bytes {
         assert!(self.is_sound(), "cannot encode an invalid configuration");
@@ -92,7 +96,7 @@ impl ConfState {
         out.into()
     }
 
-    /// Reads what [`ConfState::encode`] wrote; `None` for anything else.
+    /// Decodes the output of [`ConfState::encode`]. Returns `None` for any other input.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;

@@ -26,19 +26,19 @@ use crate::state::Role;
 use crate::storage::Storage;
 use crate::timer::Timer;
 
-/// What a change does to one member.
+/// A change to one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfStep {
-    /// It votes from now on; a learner is promoted.
+    /// Adds a voter or promotes a learner.
     AddVoter(NodeId),
-    /// It receives the log and does not count (thesis 4.2.1); a voter is demoted.
+    /// Adds a learner (thesis 4.2.1) or demotes a voter.
     AddLearner(NodeId),
-    /// It is no member any more.
+    /// Removes a member.
     Remove(NodeId),
 }
 
 impl ConfStep {
-    /// The member.
+    /// Returns the node that the step applies to.
     #[must_use]
     pub const fn node(self) -> NodeId {
         match self {
@@ -53,20 +53,20 @@ pub enum Transition {
     /// In one step if at most one voter comes or goes (thesis 4.1), else as `JointAuto`.
     #[default]
     Auto,
-    /// Through a joint configuration (thesis 4.3), which the leader of the day leaves by itself.
+    /// Through a joint configuration (thesis 4.3), which the leader leaves automatically.
     JointAuto,
     /// Through a joint configuration, which stays until [`ConfChange::Leave`].
     JointExplicit,
 }
 
-/// A change of the members.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfChange {
-    /// These steps, all at once.
+    /// Applies several steps atomically.
     Steps {
-        /// One per member concerned.
+        /// At most one step per member.
         steps: Vec<ConfStep>,
-        /// How.
+        /// Whether to use joint consensus.
         transition: Transition,
     },
     /// Leaves a joint configuration.
@@ -74,7 +74,7 @@ pub enum ConfChange {
 }
 
 impl ConfChange {
-    /// These steps, by the shortest safe way.
+    /// Creates a change with [`Transition::Auto`].
     #[must_use]
     pub fn new(steps: impl IntoIterator<Item = ConfStep>) -> Self {
         Self::Steps { steps: steps.into_iter().collect(), transition: Transition::Auto }
@@ -82,11 +82,11 @@ impl ConfChange {
 }
 
 impl<S: Storage> RaftCore<S> {
-    /// Changes the members. The change is in force at once and stands when its entry is committed;
-    /// until then it may be undone by another leader ([`Event::Lost`]).
+    /// Appends a membership change and returns its entry's ID. The change takes effect immediately,
+    /// but another leader can undo it until it is committed ([`Event::Lost`]).
     ///
     /// # Errors
-    /// The log is untouched; see [`ConfChangeError`].
+    /// [`ConfChangeError`] if the change is invalid or cannot start now. The log is unchanged.
     pub fn handle_conf_change(&mut self, change: &ConfChange) -> Result<LogId, ConfChangeError> {
         if self.stopped {
             return Err(ConfChangeError::Stopped);
@@ -156,9 +156,10 @@ impl<S: Storage> RaftCore<S> {
         self.is_voter() || standing.any(|(_, conf)| conf.is_voter(self.config.id))
     }
 
-    /// Whether this replica may be a member by the entry `epoch` or a later one: a configuration
-    /// names it that is the newest committed one here, or comes after that. One that does not, and
-    /// is not committed, may never come to be.
+    /// Returns whether this replica may be a member as of index `epoch` or later. That is so if the
+    /// latest committed configuration or a later one, at or after `epoch`, includes it, or if a
+    /// leader still replicates to it ([`RaftCore::is_counted_on_since`]). An uncommitted removal
+    /// does not count, since it may be undone.
     #[must_use]
     pub fn may_be_member_since(&self, epoch: Index) -> bool {
         let mut standing = self.conf.since(self.log.commit).peekable();
@@ -167,8 +168,9 @@ impl<S: Storage> RaftCore<S> {
             || standing.any(|(index, conf)| index >= epoch && conf.contains(self.config.id))
     }
 
-    /// Whether a leader that knew this entry as committed has sent entries here: it sends none to
-    /// who is no member. What adds this replica comes later, and may be on its way.
+    /// Returns whether a leader whose commit index was at least `committed` has sent entries to
+    /// this replica. Leaders replicate only to members, so this indicates membership even before
+    /// the entry that adds this replica arrives.
     #[must_use]
     pub fn is_counted_on_since(&self, committed: Index) -> bool {
         self.leader_commit >= committed.max(Index(1))
@@ -207,11 +209,11 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// The configuration as of an entry: what belongs into a snapshot that ends there.
+    /// Returns the configuration as of `index`, to store in a snapshot that ends there.
     ///
-    /// `None` where it is not known, and no snapshot may end: beyond the end of the log, before
-    /// what was compacted, in a log that a snapshot on its way to the disk is about to replace,
-    /// and, on a replica that joined, before the first entry that names the members.
+    /// Returns `None` where it is unknown, and no snapshot may be taken: past the end of the log,
+    /// before the compaction point, in a log that a pending snapshot will replace, and before the
+    /// first configuration entry on a replica that joined.
     #[must_use]
     pub fn conf_at(&self, index: Index) -> Option<&ConfState> {
         let known = self.conf.at(index).filter(|_| index <= self.log.last_index());
