@@ -127,7 +127,7 @@ fn conf_bytes(conf: &ConfState) -> usize {
 #[must_use]
 pub fn is_encodable(message: &Message) -> bool {
     match message {
-        Message::InstallSnapshot(m) => m.snapshot.conf.is_sound(),
+        Message::InstallSnapshot(m) => m.snapshot.conf.is_valid(),
         _ => true,
     }
 }

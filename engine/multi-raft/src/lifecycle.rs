@@ -38,17 +38,31 @@ impl<S: Storage> MultiRaft<S> {
     ///
     /// # Errors
     /// [`UnknownGroup`] if the group has no local replica.
-    pub fn succeed(&mut self, group: GroupId, known: Option<LogId>) -> Result<(), UnknownGroup> {
+    pub fn set_predecessor(
+        &mut self,
+        group: GroupId,
+        known: Option<LogId>,
+    ) -> Result<(), UnknownGroup> {
         self.tell(group, |core| match known {
-            Some(predecessor) => core.succeed(predecessor),
-            None => core.doubt(),
+            Some(predecessor) => core.set_predecessor(predecessor),
+            None => core.mark_log_maybe_lost(),
         })
+    }
+
+    /// Alias of [`Self::set_predecessor`].
+    pub fn succeed(&mut self, group: GroupId, known: Option<LogId>) -> Result<(), UnknownGroup> {
+        self.set_predecessor(group, known)
     }
 
     /// Adds a tombstone recovered at startup, or one for a group with no local replica. Only the
     /// latest generation of each group number is kept.
-    pub fn bury(&mut self, tombstone: Tombstone) {
+    pub fn add_tombstone(&mut self, tombstone: Tombstone) {
         self.tombstones.add(tombstone);
+    }
+
+    /// Alias of [`Self::add_tombstone`].
+    pub fn bury(&mut self, tombstone: Tombstone) {
+        self.add_tombstone(tombstone);
     }
 
     /// Returns the tombstone for the number of `group`, which may be of another generation.

@@ -105,7 +105,7 @@ impl<S: Storage> MultiRaft<S> {
         let mut core =
             RaftCore::with_shared(config, seed, storage, self.now).map_err(CreateError::Boot)?;
         if let Some(old) = self.tombstones.of(group).filter(|old| old.group == group) {
-            core.succeed(old.last);
+            core.set_predecessor(old.last);
         }
         core.share_conf(&mut self.confs);
         if self.covers.is_some() {

@@ -57,7 +57,7 @@ fn the_next_life_has_nothing_of_the_last() {
     // The write of the old life is on its way to the disk while the new one takes its place.
     node.multi.destroy(G, true).unwrap();
     node.stores.remove(&G);
-    let next = G.reborn().unwrap();
+    let next = G.next_generation().unwrap();
     let store = Store::new(&[1]);
     node.multi.create(next, config(), store.clone()).unwrap();
     node.stores.insert(next, store.clone());
@@ -82,7 +82,7 @@ fn deadlines_and_marks_of_the_old_tenant_do_not_disturb_the_new_one() {
     node.multi.campaign(G).unwrap();
     node.multi.destroy(G, true).unwrap();
     assert!(!node.poll(), "nothing of it comes out");
-    let next = G.reborn().unwrap();
+    let next = G.next_generation().unwrap();
     node.multi.create(next, config(), Store::new(&[1, 2, 3])).unwrap();
     node.stores.insert(next, Store::new(&[1, 2, 3]));
     let before = node.multi.status(next).unwrap();
@@ -128,10 +128,10 @@ fn a_replica_comes_back_only_in_a_later_term() {
 #[test]
 fn tombstones_of_an_earlier_run_count() {
     let mut node = Node::new(1);
-    let next = G.reborn().unwrap();
-    node.multi.bury(Tombstone::of_term(next, Term(3), true));
+    let next = G.next_generation().unwrap();
+    node.multi.add_tombstone(Tombstone::of_term(next, Term(3), true));
     // What is known of an earlier life adds nothing.
-    node.multi.bury(Tombstone::of_term(G, Term(9), true));
+    node.multi.add_tombstone(Tombstone::of_term(G, Term(9), true));
     for dead in [G, next] {
         assert_eq!(
             node.multi.create(dead, config(), Store::new(&[1])),
@@ -139,13 +139,13 @@ fn tombstones_of_an_earlier_run_count() {
         );
     }
     assert_eq!(node.multi.tombstones().map(|t| t.group).collect::<Vec<_>>(), [next]);
-    let third = next.reborn().unwrap();
+    let third = next.next_generation().unwrap();
     node.multi.create(third, config(), Store::new(&[1])).unwrap();
     assert_eq!(node.multi.tombstone(third).unwrap().group, next);
     // A replica that was only removed here, of a group that was then destroyed.
     let other = GroupId(2);
-    node.multi.bury(Tombstone::of_term(other, Term(3), false));
-    node.multi.bury(Tombstone::of_term(other, Term(0), true));
+    node.multi.add_tombstone(Tombstone::of_term(other, Term(3), false));
+    node.multi.add_tombstone(Tombstone::of_term(other, Term(0), true));
     let later = Store::in_term(&[1], 9);
     assert_eq!(node.multi.create(other, config(), later), Err(CreateError::Destroyed));
 }

@@ -133,7 +133,7 @@ fn load_confs<S: Storage>(
     let corrupt = BootError::Storage(StorageError::Corrupt);
     let base = snapshot.last.index;
     let first = if base > Index(0) { snapshot.conf.clone() } else { initial };
-    if !first.is_sound() {
+    if !first.is_valid() {
         return Err(corrupt);
     }
     let mut confs = ConfHistory::new(base, first);

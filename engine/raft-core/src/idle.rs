@@ -36,24 +36,29 @@ impl<S: Storage> RaftCore<S> {
     /// Evicts applied, durable entries from memory and frees unused buffer capacity. Call it on a
     /// group that is expected to stay idle; buffers grow again on demand. Does nothing while work
     /// is pending.
-    pub fn relax(&mut self) {
+    pub fn shrink_to_fit(&mut self) {
         if !self.is_at_rest() {
             return;
         }
-        self.log.relax();
-        self.persist.relax();
-        self.reads.relax();
-        self.proposed.relax();
+        self.log.shrink_to_fit();
+        self.persist.shrink_to_fit();
+        self.reads.shrink_to_fit();
+        self.proposed.shrink_to_fit();
         self.outbox.shrink_to_fit();
         self.events.shrink_to_fit();
         if self.role == Role::Leader {
-            self.lead.lease.relax();
+            self.lead.lease.shrink_to_fit();
             self.lead.progress.shrink_to_fit();
-            self.lead.progress.iter_mut().for_each(|p| p.relax());
+            self.lead.progress.iter_mut().for_each(|p| p.shrink_to_fit());
         }
         if matches!(self.role, Role::Follower | Role::Leader) {
-            self.votes.relax();
+            self.votes.shrink_to_fit();
         }
+    }
+
+    /// Alias of [`Self::shrink_to_fit`].
+    pub fn relax(&mut self) {
+        self.shrink_to_fit();
     }
 
     /// Whether everything in the log is durable, committed and applied, and nothing is under way

@@ -53,7 +53,9 @@ impl GroupId {
     /// The highest group number.
     pub const NUMBER_MAX: u64 = (1 << Self::NUMBER_BITS) - 1;
     /// The highest generation.
-    pub const LIFE_MAX: u64 = u64::MAX >> Self::NUMBER_BITS;
+    pub const GENERATION_MAX: u64 = u64::MAX >> Self::NUMBER_BITS;
+    /// Alias of [`Self::GENERATION_MAX`].
+    pub const LIFE_MAX: u64 = Self::GENERATION_MAX;
 
     /// Returns the group number, which determines placement and is shown to operators.
     #[must_use]
@@ -63,15 +65,31 @@ impl GroupId {
 
     /// Returns the generation: how many earlier groups with this number were destroyed.
     #[must_use]
-    pub const fn life(self) -> u64 {
+    pub const fn generation(self) -> u64 {
         self.0 >> Self::NUMBER_BITS
+    }
+
+    /// Alias of [`Self::generation`].
+    #[must_use]
+    pub const fn life(self) -> u64 {
+        self.generation()
     }
 
     /// Returns the ID with the same number and the next generation, or `None` at
     /// [`Self::GENERATION_MAX`].
     #[must_use]
+    pub const fn next_generation(self) -> Option<Self> {
+        if self.generation() < Self::GENERATION_MAX {
+            Some(Self(self.0 + Self::NUMBER_MAX + 1))
+        } else {
+            None
+        }
+    }
+
+    /// Alias of [`Self::next_generation`].
+    #[must_use]
     pub const fn reborn(self) -> Option<Self> {
-        if self.life() < Self::LIFE_MAX { Some(Self(self.0 + Self::NUMBER_MAX + 1)) } else { None }
+        self.next_generation()
     }
 }
 
@@ -145,10 +163,10 @@ mod tests {
     #[test]
     fn a_group_is_reborn_under_its_number() {
         let group = GroupId(7);
-        let later = group.reborn().unwrap();
-        assert_eq!((group.number(), group.life()), (7, 0));
-        assert_eq!((later.number(), later.life()), (7, 1));
+        let later = group.next_generation().unwrap();
+        assert_eq!((group.number(), group.generation()), (7, 0));
+        assert_eq!((later.number(), later.generation()), (7, 1));
         assert!(later > GroupId(8) && later != group);
-        assert_eq!(GroupId(u64::MAX).reborn(), None);
+        assert_eq!(GroupId(u64::MAX).next_generation(), None);
     }
 }

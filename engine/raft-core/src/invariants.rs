@@ -72,7 +72,7 @@ impl<S: Storage> RaftCore<S> {
 
     fn check_members(&self) {
         let conf = self.conf.newest();
-        assert!(conf.is_sound(), "invalid configuration");
+        assert!(conf.is_valid(), "invalid configuration");
         assert!(
             self.conf.newest_index() <= self.log.last_index(),
             "active configuration does not match the log"

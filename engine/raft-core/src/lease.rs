@@ -34,7 +34,7 @@ impl Lease {
     }
 
     /// Gives memory back that only rounds on their way need.
-    pub(crate) fn relax(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         if self.rounds.as_ref().is_some_and(|rounds| rounds.is_empty()) {
             self.rounds = None;
         }

@@ -153,7 +153,7 @@ impl Persist {
     }
 
     /// Gives memory back that only work needs.
-    pub(crate) fn relax(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.batches.shrink_to_fit();
     }
 

@@ -25,8 +25,13 @@ impl<S: Storage> RaftCore<S> {
     ///
     /// Pass the predecessor's [`RaftCore::promised`], [`LogId::end_of`] its last term if only that
     /// is known, or zero if there was no predecessor.
-    pub fn succeed(&mut self, predecessor: LogId) {
+    pub fn set_predecessor(&mut self, predecessor: LogId) {
         self.predecessor = predecessor;
+    }
+
+    /// Alias of [`Self::set_predecessor`].
+    pub fn succeed(&mut self, predecessor: LogId) {
+        self.set_predecessor(predecessor);
     }
 
     /// Returns the value to pass to a successor's [`RaftCore::set_predecessor`]: an upper bound on
@@ -49,12 +54,17 @@ impl<S: Storage> RaftCore<S> {
     /// a new group. Voting in one clears the mark. Otherwise the leader that sends the first
     /// entries was elected without it, and it assumes a predecessor up to the term before that
     /// leader's. [`Event::Succeeds`] reports either outcome when the log does not record it.
-    pub fn doubt(&mut self) {
+    pub fn mark_log_maybe_lost(&mut self) {
         let is_blank = self.log.last() == LogId::default() && !self.conf.newest().voters.is_empty();
         if is_blank && self.predecessor == LogId::default() {
             let has_founded = self.vote.is_some_and(|vote| self.is_founding(vote));
             self.predecessor = if has_founded { FOUNDER } else { UNKNOWN };
         }
+    }
+
+    /// Alias of [`Self::mark_log_maybe_lost`].
+    pub fn doubt(&mut self) {
+        self.mark_log_maybe_lost();
     }
 
     /// Whether a vote among empty logs says that the group is new. One for itself does if a quorum

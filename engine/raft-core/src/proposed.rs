@@ -41,7 +41,7 @@ impl Proposed {
     }
 
     /// Gives memory back that only proposals need.
-    pub(crate) fn relax(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.0.shrink_to_fit();
     }
 

@@ -163,7 +163,7 @@ impl<S: Storage> RaftCore<S> {
         }
         self.timers.stop_all();
         self.quiet.sleeps = true;
-        self.relax();
+        self.shrink_to_fit();
         true
     }
 

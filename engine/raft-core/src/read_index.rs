@@ -120,7 +120,7 @@ impl Reads {
     }
 
     /// Gives the lists back, if nothing is in them.
-    pub(crate) fn relax(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         if self.is_empty() {
             self.0 = None;
         }

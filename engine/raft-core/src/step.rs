@@ -43,7 +43,7 @@ impl<S: Storage> RaftCore<S> {
         let current = self.role == Role::Leader && term == self.term;
         let sound = match message {
             Message::AppendEntries(m) => is_append_sound(m),
-            Message::InstallSnapshot(m) => m.snapshot.is_sound() && m.snapshot.last.term <= m.term,
+            Message::InstallSnapshot(m) => m.snapshot.is_valid() && m.snapshot.last.term <= m.term,
             Message::AppendEntriesReply(m) => self.is_append_reply_sound(m),
             Message::HeartbeatReply(m) => !current || m.round <= self.lead.round,
             _ => true,

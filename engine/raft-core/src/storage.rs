@@ -99,12 +99,18 @@ impl SnapshotMeta {
     /// Returns whether the last term and index are non-zero and in range, and the configuration is
     /// valid and has a voter. Check this before using metadata from an untrusted source.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let LogId { term, index } = self.last;
         (1..INDEX_END).contains(&index.0)
             && (1..TERM_END.0).contains(&term.0)
-            && self.conf.is_sound()
+            && self.conf.is_valid()
             && !self.conf.voters.is_empty()
+    }
+
+    /// Alias of [`Self::is_valid`].
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        self.is_valid()
     }
 }
 

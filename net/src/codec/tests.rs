@@ -57,7 +57,7 @@ fn confs() -> impl Strategy<Value = ConfState> {
             learners_next: among(&[3]),
             auto_leave: auto_leave && !among(&[1, 2, 3]).is_empty(),
         };
-        if conf.is_sound() { conf } else { ConfState::default() }
+        if conf.is_valid() { conf } else { ConfState::default() }
     })
 }
 

@@ -326,7 +326,7 @@ impl<S: Storage> MultiRaft<S> {
             if core.can_hang(*node, term) {
                 following.hanging += 1;
                 core.hang();
-                core.relax();
+                core.shrink_to_fit();
                 core.share_conf(&mut self.confs);
                 *cover = Cover::Hangs { peer: at as u32, term };
                 self.timers.cancel(slot);

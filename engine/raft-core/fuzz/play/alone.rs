@@ -69,7 +69,7 @@ fn disk(bytes: &mut Reader<'_>) -> Disk {
         1 => Default::default(),
         _ => raft_core::ConfState::of_voters((1..=3).map(NodeId)),
     };
-    let disk = Disk::with_conf(if conf.is_sound() { conf } else { Default::default() });
+    let disk = Disk::with_conf(if conf.is_valid() { conf } else { Default::default() });
     let len = bytes.below(8) as u64;
     let mut term = 1;
     for index in 1..=len {

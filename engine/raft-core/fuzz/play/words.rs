@@ -123,7 +123,7 @@ impl Reader<'_> {
             150..180 => (EntryKind::NoOp, Bytes::new()),
             180..250 => {
                 let conf = self.conf();
-                let sound = conf.is_sound();
+                let sound = conf.is_valid();
                 (EntryKind::ConfChange, if sound { conf.encode() } else { Bytes::new() })
             }
             _ => {

@@ -63,7 +63,7 @@ impl ConfState {
     /// - `auto_leave` is set only in a joint configuration;
     /// - a configuration without voters is entirely empty.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let ascends = |list: &Vec<NodeId>| {
             list.first().is_none_or(|id| *id > NodeId(0)) && list.is_sorted_by(|a, b| a < b)
         };
@@ -77,6 +77,12 @@ impl ConfState {
             && (!voters.is_empty() || *self == Self::default())
     }
 
+    /// Alias of [`Self::is_valid`].
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        self.is_valid()
+    }
+
     /// Returns the canonical payload of a [`crate::EntryKind::ConfChange`]: one byte for
     /// `auto_leave`, then the four lists in field order, each as a length byte followed by
     /// little-endian 8-byte node IDs.
@@ -85,7 +91,7 @@ impl ConfState {
     /// If the configuration is not [valid](Self::is_valid).
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        assert!(self.is_sound(), "cannot encode an invalid configuration");
+        assert!(self.is_valid(), "cannot encode an invalid configuration");
         let nodes: usize = self.lists().iter().map(|list| list.len()).sum();
         let mut out = Vec::with_capacity(5 + 8 * nodes);
         out.put_u8(u8::from(self.auto_leave));
@@ -115,7 +121,7 @@ impl ConfState {
         let [voters, voters_outgoing, learners, learners_next] =
             [list()?, list()?, list()?, list()?];
         let conf = Self { voters, voters_outgoing, learners, learners_next, auto_leave };
-        (rest.is_empty() && conf.is_sound()).then_some(conf)
+        (rest.is_empty() && conf.is_valid()).then_some(conf)
     }
 }
 
@@ -161,7 +167,7 @@ mod tests {
 
     #[test]
     fn contradictions_are_not_sound() {
-        assert!(joint().is_sound());
+        assert!(joint().is_valid());
         let bad = [
             ConfState { voters: nodes(&[2, 1]), ..joint() },
             ConfState { voters: nodes(&[0, 1]), ..joint() },
@@ -172,7 +178,7 @@ mod tests {
             ConfState { voters_outgoing: nodes(&[]), learners_next: nodes(&[]), ..joint() },
         ];
         for conf in bad {
-            assert!(!conf.is_sound(), "{conf:?}");
+            assert!(!conf.is_valid(), "{conf:?}");
         }
     }
 }

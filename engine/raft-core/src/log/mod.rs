@@ -43,7 +43,7 @@ impl Log {
         let mut terms = TermRuns::load(storage)?;
         let snapshot = storage.snapshot_meta().last;
         let has_snapshot = snapshot.index > Index(0);
-        if has_snapshot && !storage.snapshot_meta().is_sound() {
+        if has_snapshot && !storage.snapshot_meta().is_valid() {
             return Err(BootError::Storage(StorageError::Corrupt));
         }
         if snapshot.index < terms.base().index {
@@ -179,10 +179,10 @@ impl Log {
     }
 
     /// Keeps no entry in memory that is durable and applied, and no memory for the next ones.
-    pub(crate) fn relax(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.evict(0);
-        self.tail.relax();
-        self.terms.relax();
+        self.tail.shrink_to_fit();
+        self.terms.shrink_to_fit();
     }
 
     /// The last index that may be applied: committed, and durable here.

@@ -145,7 +145,7 @@ impl Tail {
     }
 
     /// Gives memory back that only the next entries need.
-    pub(crate) fn relax(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.open.take_if(|open| open.entries.is_empty());
         self.older.shrink_to_fit();
     }

@@ -60,7 +60,7 @@ impl TermRuns {
     }
 
     /// Gives memory back that only new terms need.
-    pub(crate) fn relax(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.runs.shrink_to_fit();
     }
 

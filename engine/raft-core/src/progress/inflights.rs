@@ -74,7 +74,7 @@ impl Inflights {
     }
 
     /// Gives memory back that only messages on their way need.
-    pub(crate) fn relax(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.older.take_if(|older| older.messages.is_empty());
     }
 

@@ -73,8 +73,8 @@ impl Progress {
     }
 
     /// Gives memory back that only messages on their way need.
-    pub(crate) fn relax(&mut self) {
-        self.inflights.relax();
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.inflights.shrink_to_fit();
     }
 
     /// Whether it was heard within so many ticks.

@@ -44,7 +44,7 @@ fn conf(rng: &mut Rng) -> ConfState {
         let learners_next = nodes(rng, old & !new);
         let conf =
             ConfState { voters, voters_outgoing, learners, learners_next, auto_leave: false };
-        if conf.is_sound() && !conf.voters.is_empty() {
+        if conf.is_valid() && !conf.voters.is_empty() {
             return conf;
         }
     }

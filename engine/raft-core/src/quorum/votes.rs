@@ -22,7 +22,7 @@ impl Votes {
     }
 
     /// Forgets the election.
-    pub(crate) fn relax(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.0 = Box::default();
     }
 

@@ -151,7 +151,7 @@ fn a_server_votes_for_a_candidate_it_does_not_know() {
 #[test]
 fn who_comes_back_elects_nobody_who_may_lack_what_it_forgot() {
     let mut f = Solo::new(&[1, 2, 3]);
-    f.core.succeed(LogId::end_of(Term(4)));
+    f.core.set_predecessor(LogId::end_of(Term(4)));
     f.step(2, ask_pre_vote(6, id(4, 9)));
     f.step(2, ask_vote(6, id(4, 9)));
     assert_eq!(f.take(), [(2, pre_vote(0, 6, false)), (2, vote(6, false))]);
@@ -162,7 +162,7 @@ fn who_comes_back_elects_nobody_who_may_lack_what_it_forgot() {
 
     // If it is known how the other log ended, it votes as that one would have.
     let mut f = Solo::new(&[1, 2, 3]);
-    f.core.succeed(id(4, 9));
+    f.core.set_predecessor(id(4, 9));
     f.step(2, ask_vote(6, id(4, 8)));
     f.step(3, ask_vote(7, id(4, 9)));
     assert_eq!(f.take(), [(2, vote(6, false)), (3, vote(7, true))]);

@@ -13,7 +13,7 @@ use crate::common::solo::{
 /// Node 1 with an empty disk, of which nobody knows whether it was always so.
 fn doubted(voters: &[u64]) -> Solo {
     let mut s = Solo::on(Config { pre_vote: true, ..config() }, Disk::new(voters));
-    s.core.doubt();
+    s.core.mark_log_maybe_lost();
     s
 }
 
@@ -40,7 +40,7 @@ fn a_new_group_elects_its_first_leaders_as_ever() {
     assert_eq!(s.take(), [(2, pre_vote(0, 1, true)), (2, vote(1, true))]);
     // The first leader dies early: its founders go on, also after a start.
     let mut s = s.restart();
-    s.core.doubt();
+    s.core.mark_log_maybe_lost();
     s.step(3, ask_vote(2, id(1, 1)));
     assert_eq!(s.take(), [(3, vote(2, true))]);
 
@@ -51,7 +51,7 @@ fn a_new_group_elects_its_first_leaders_as_ever() {
     s.step(3, ask_vote(2, id(0, 0)));
     assert_eq!(succeeds(&s), Some(Term(0)));
     let mut s = s.restart();
-    s.core.succeed(LogId::end_of(Term(0)));
+    s.core.set_predecessor(LogId::end_of(Term(0)));
     s.step(2, ask_vote(3, id(0, 0)));
     assert_eq!(s.take(), [(2, vote(3, true))], "there was nobody before it");
 
@@ -75,8 +75,8 @@ fn who_may_have_lost_its_disk_elects_nobody_with_a_past() {
     s.step(3, append(7, id(0, 0), 1, &[(1, 1), (4, 2)]));
     assert_eq!((s.take(), succeeds(&s)), (vec![(3, accepted(7, 2))], Some(Term(6))));
     let mut s = s.restart();
-    s.core.succeed(LogId::end_of(Term(6)));
-    s.core.doubt();
+    s.core.set_predecessor(LogId::end_of(Term(6)));
+    s.core.mark_log_maybe_lost();
     s.step(2, ask_vote(8, id(4, 60)));
     s.core.handle_campaign();
     s.turn();

@@ -178,7 +178,7 @@ fn an_idle_leader_can_be_woken_by_a_proposal() {
     s.propose("a");
     s.step(2, accepted(1, 2));
     assert_eq!(s.core.commit().0, 2);
-    s.core.relax();
+    s.core.shrink_to_fit();
     s.propose("b");
     s.step(2, accepted(1, 3));
     assert_eq!(s.applied.len(), 3);

@@ -99,7 +99,7 @@ fn parse_platter(args: &mut Arguments) -> Outcome<Platter> {
     conf.learners = args.list("learners")?.into_iter().map(NodeId).collect();
     conf.learners.sort_unstable();
     conf.learners.dedup();
-    if !conf.is_sound() {
+    if !conf.is_valid() {
         return Err("nobody is both voter and learner, and learners need a voter".into());
     }
     let index = args.count("index")?.unwrap_or(0);

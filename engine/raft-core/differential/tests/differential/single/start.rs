@@ -39,7 +39,7 @@ pub(crate) fn conf(random: &mut Random) -> ConfState {
         }
         _ => {}
     }
-    assert!(conf.is_sound());
+    assert!(conf.is_valid());
     conf
 }
 
