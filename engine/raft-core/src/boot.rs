@@ -8,7 +8,7 @@ use crate::conf_change::{ConfHistory, ConfState};
 use crate::config::Config;
 use crate::entry::EntryKind;
 use crate::error::BootError;
-use crate::ids::{Index, LogId, NodeId, Tick};
+use crate::ids::{Index, LogId, NodeId, TERM_END, Tick};
 use crate::leader::Lead;
 use crate::log::Log;
 use crate::persist::Persist;
@@ -20,7 +20,6 @@ use crate::read_index::Reads;
 use crate::rng::Rng;
 use crate::snapshot::Installing;
 use crate::state::{HardState, Role};
-use crate::step::TERM_END;
 use crate::storage::{InitialState, SnapshotMeta, Storage, StorageError};
 use crate::timer::{NEVER, Timers};
 

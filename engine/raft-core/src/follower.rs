@@ -3,8 +3,8 @@
 use crate::conf_change::ConfState;
 use crate::entry::{Entry, EntryKind};
 use crate::event::Fault;
-use crate::ids::{Index, LogId, NodeId};
-use crate::log::{Entries, INDEX_END};
+use crate::ids::{INDEX_END, Index, LogId, NodeId};
+use crate::log::Entries;
 use crate::message::{
     AppendEntries, AppendEntriesReply, AppendOutcome, Heartbeat, HeartbeatReply, Message,
 };

@@ -2,6 +2,11 @@
 
 use core::fmt;
 
+/// Indices stay below this, so that sums of them cannot overflow whatever a peer claims.
+pub(crate) const INDEX_END: u64 = 1 << 62;
+/// Terms stay below this, so that the next term always exists whatever a peer claims.
+pub(crate) const TERM_END: Term = Term(1 << 62);
+
 macro_rules! identity {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*

@@ -3,17 +3,13 @@
 use crate::conf_change::ConfState;
 use crate::entry::EntryKind;
 use crate::error::StepError;
-use crate::ids::{NodeId, Term};
-use crate::log::INDEX_END;
+use crate::ids::{INDEX_END, NodeId, TERM_END, Term};
 use crate::message::{
     AppendEntries, AppendEntriesReply, AppendOutcome, HeartbeatReply, Message, RequestVoteReply,
 };
 use crate::raft::RaftCore;
 use crate::state::Role;
 use crate::storage::Storage;
-
-/// Terms stay below this, so that the next term always exists whatever a peer claims.
-pub(crate) const TERM_END: Term = Term(1 << 62);
 
 impl<S: Storage> RaftCore<S> {
     /// Takes a message of any kind and term.

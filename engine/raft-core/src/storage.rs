@@ -5,10 +5,8 @@ use core::fmt;
 
 use crate::conf_change::ConfState;
 use crate::entry::{Entry, EntryKind};
-use crate::ids::{Index, LogId, Term};
-use crate::log::INDEX_END;
+use crate::ids::{INDEX_END, Index, LogId, TERM_END, Term};
 use crate::state::HardState;
-use crate::step::TERM_END;
 
 /// A read-only view of one group's durable log and state, implemented by the host.
 ///

@@ -16,9 +16,6 @@ pub use entries::{Entries, EntryParts};
 use tail::Tail;
 use terms::TermRuns;
 
-/// Indices stay below this, so that sums of them cannot overflow whatever a peer claims.
-pub(crate) const INDEX_END: u64 = 1 << 62;
-
 /// The log. `applied <= delivered <= min(commit, durable)` and `commit, durable, handed <= last`.
 #[derive(Clone, Debug)]
 pub(crate) struct Log {

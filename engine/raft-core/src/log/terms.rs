@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::chunk::Chunk;
 use crate::error::BootError;
-use crate::ids::{Index, LogId, Term};
+use crate::ids::{INDEX_END, Index, LogId, Term};
 use crate::storage::{Storage, StorageError};
 
 /// The terms of the log from its base (the entry just before the first) to its end.
@@ -29,7 +29,7 @@ impl TermRuns {
         let Some(base) = storage.first_index().0.checked_sub(1).map(Index) else {
             return Err(corrupt);
         };
-        if last < base || last.0 >= super::INDEX_END {
+        if last < base || last.0 >= INDEX_END {
             return Err(corrupt);
         }
         let term_at = |i| storage.term_at(i).map_err(BootError::Storage);
