@@ -10,8 +10,9 @@ use crate::op::SegmentId;
 
 /// The remedy included in every message about lost WAL data. Only emptying the directory is unsafe:
 /// a voter would forget its vote and the entries it acknowledged.
-pub const REJOIN: &str = "remove this node from the cluster (`flaredb admin node replace`, or `node drain` and `node \
-     remove`) and only then restart it with an empty data directory and --join";
+pub const REJOIN: &str = "remove this node from the cluster (`flaredb admin node replace`, or \
+                          `node drain` and `node remove`) and only then restart it with an empty \
+                          data directory and --join";
 
 /// A WAL could not be opened. Nothing on disk was changed.
 #[derive(Debug, thiserror::Error)]

@@ -3,7 +3,7 @@
 //!
 //! # Example
 //!
-//! This uses the blocking backend; [`uring::Driver`] has the same methods.
+//! This uses the blocking backend; [`uring::Driver`] is used in the same way.
 //!
 //! ```
 //! use raft_core::{Entry, GroupId, Index, LogId, Term};

@@ -151,8 +151,8 @@ fn damage_and_a_torn_tail_are_told_apart() {
     let [first, second] = report.gaps[..] else { panic!("{:?}", report.gaps) };
     assert_eq!((first.offset, first.bytes, first.batch_seq), (5 * BLOCK, BLOCK, 5));
     assert_eq!(first.identity(), Some((GroupId(7), Index(5))));
-    let text = "segment 0000000000000001.seg at offset 20480: expected batch 5, but the record at 20544 \
-         (group 7 index 5) is corrupt";
+    let text = "segment 0000000000000001.seg at offset 20480: expected batch 5, but the record at \
+                20544 (group 7 index 5) is corrupt";
     assert_eq!(first.to_string(), text);
     assert_eq!((second.offset, second.bytes, second.batch_seq), (8 * BLOCK, BLOCK, 8));
     assert!(second.to_string().ends_with("but found no valid batch header"), "{second}");

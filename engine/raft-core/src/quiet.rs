@@ -1,10 +1,9 @@
-//! Leaders that sleep and followers that hang on the life of a node: what a core has to know of the
-//! heartbeats that a host sends for many groups at once.
+//! Quiescence: idle replicas stop their timers and rely on the host's coalesced heartbeats.
 //!
-//! A follower that *hangs* has no election timer: the host hears the leader's node for it and says
-//! when that was ([`RaftCore::handle_heard`]) before any other input. A leader that *sleeps* has no
-//! timer at all: everybody has everything and knows it, and the host hears a quorum for it. Both
-//! are exactly as before in every other respect.
+//! A quiesced follower (it *hangs*) has no election timer; the host reports contact with the
+//! leader's node ([`RaftCore::handle_heard`]) before any other input. A quiesced leader (it
+//! *sleeps*) has no timers: its followers are up to date, and the host monitors the quorum.
+//! Otherwise both behave normally.
 
 use crate::ids::{NodeId, Term, Tick};
 use crate::progress::ProgressState;
