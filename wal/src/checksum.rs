@@ -1,10 +1,10 @@
-//! CRC32C of what is mostly short: headers, and data of a few hundred bytes.
+//! CRC32C with a fast path for short inputs: headers, and payloads of a few hundred bytes.
 //!
-//! The crate `crc32c` is made for long data, of which it proves three pieces side by side. For a
-//! header it takes a hundred instructions where four do the work, and a log of small entries is
-//! mostly headers when it is opened.
+//! The `crc32c` crate is tuned for long inputs, which it processes as three interleaved streams.
+//! It spends about a hundred instructions on a header where four suffice, and recovery of a WAL
+//! with small entries mostly checksums headers.
 
-/// From this length on the crate has pieces to prove side by side, in bytes.
+/// Input length in bytes from which the `crc32c` crate interleaves.
 const LONG: usize = 768;
 
 /// CRC32C of `data`.
@@ -12,25 +12,31 @@ pub(crate) fn crc32c(data: &[u8]) -> u32 {
     crc32c_append(0, data)
 }
 
-/// CRC32C of what has the checksum `crc`, with `data` behind it.
+/// Extends the checksum `crc` over `data`.
 pub(crate) fn crc32c_append(crc: u32, data: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
     if data.len() < LONG && std::arch::is_x86_feature_detected!("sse4.2") {
-        // SAFETY: the processor has the instructions.
+        // SAFETY: SSE 4.2 was just detected.
         return unsafe { short(crc, data) };
     }
     crc32c::crc32c_append(crc, data)
 }
 
+/// # Safety
+/// The CPU must support SSE 4.2.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "sse4.2")]
+#[allow(unused_unsafe, reason = "the intrinsics are unsafe in Rust 1.85, safe in newer versions")]
 unsafe fn short(crc: u32, data: &[u8]) -> u32 {
     use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u64};
     let words = data.chunks_exact(8);
     let rest = words.remainder();
     let word = |bytes: &[u8]| bytes.try_into().map_or(0, u64::from_le_bytes);
-    let crc = words.fold(u64::from(!crc), |crc, bytes| _mm_crc32_u64(crc, word(bytes)));
-    !rest.iter().fold(crc as u32, |crc, &byte| _mm_crc32_u8(crc, byte))
+    // SAFETY: the caller guarantees SSE 4.2.
+    unsafe {
+        let crc = words.fold(u64::from(!crc), |crc, bytes| _mm_crc32_u64(crc, word(bytes)));
+        !rest.iter().fold(crc as u32, |crc, &byte| _mm_crc32_u8(crc, byte))
+    }
 }
 
 #[cfg(test)]
