@@ -20,12 +20,12 @@ impl StateMachine for Counter {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let address = |id: u64| SocketAddr::from(([127, 0, 0, 1], 7550 + id as u16));
     let members: BTreeMap<_, _> = (1..=3).map(|id| (NodeId(id), address(id))).collect();
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        let data = folder.path().join(format!("node-{id}"));
+        let data = dir.path().join(format!("node-{id}"));
         let config = NodeConfig::new(NodeId(id), members.clone(), data);
         nodes.push(RaftNode::start(config, Counter::default).await?);
     }

@@ -23,7 +23,7 @@ const FRAME_BYTES_MAX: usize = 16 << 10;
 const AUTHORITY: usize = 1;
 
 /// What is spoken on a connection.
-enum Speech {
+enum Protocol {
     Unknown,
     /// So much of a frame is yet to be passed on.
     Http2(usize),
@@ -31,42 +31,42 @@ enum Speech {
 }
 
 /// A connection on which any name will do.
-pub(crate) struct Lenient<S> {
+pub(crate) struct AuthorityRewriter<S> {
     stream: S,
-    speech: Speech,
-    came: BytesMut,
+    protocol: Protocol,
+    buffer: BytesMut,
     /// What of it may be read.
     passed: usize,
 }
 
-impl<S> Lenient<S> {
+impl<S> AuthorityRewriter<S> {
     pub(crate) fn new(stream: S) -> Self {
-        Self { stream, speech: Speech::Unknown, came: BytesMut::new(), passed: 0 }
+        Self { stream, protocol: Protocol::Unknown, buffer: BytesMut::new(), passed: 0 }
     }
 
     /// Passes on what is whole.
-    fn sort(&mut self) {
+    fn scan(&mut self) {
         loop {
-            let came = &mut self.came[self.passed..];
-            match &mut self.speech {
-                Speech::Unknown if came.starts_with(PREFACE) => {
-                    self.speech = Speech::Http2(PREFACE.len());
+            let buffer = &mut self.buffer[self.passed..];
+            match &mut self.protocol {
+                Protocol::Unknown if buffer.starts_with(PREFACE) => {
+                    self.protocol = Protocol::Http2(PREFACE.len());
                 }
-                Speech::Unknown if PREFACE.starts_with(came) => return,
-                Speech::Unknown => self.speech = Speech::Other,
-                Speech::Other => return self.passed = self.came.len(),
-                Speech::Http2(0) => {
-                    let Some(head) = came.first_chunk::<HEAD_BYTES>() else { return };
+                Protocol::Unknown if PREFACE.starts_with(buffer) => return,
+                Protocol::Unknown => self.protocol = Protocol::Other,
+                Protocol::Other => return self.passed = self.buffer.len(),
+                Protocol::Http2(0) => {
+                    let Some(head) = buffer.first_chunk::<HEAD_BYTES>() else { return };
                     let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
                     let (kind, flags, end) = (head[3], head[4], HEAD_BYTES + length);
                     if kind == HEADERS && length <= FRAME_BYTES_MAX {
-                        let Some(frame) = came.get_mut(HEAD_BYTES..end) else { return };
+                        let Some(frame) = buffer.get_mut(HEAD_BYTES..end) else { return };
                         rename(frame, flags);
                     }
-                    self.speech = Speech::Http2(end);
+                    self.protocol = Protocol::Http2(end);
                 }
-                Speech::Http2(left) => {
-                    let part = came.len().min(*left);
+                Protocol::Http2(left) => {
+                    let part = buffer.len().min(*left);
                     (*left, self.passed) = (*left - part, self.passed + part);
                     if part == 0 {
                         return;
@@ -144,7 +144,7 @@ fn integer(frame: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
     None
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Lenient<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for AuthorityRewriter<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -152,12 +152,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for Lenient<S> {
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         while this.passed == 0 {
-            match &mut this.speech {
-                Speech::Other if this.came.is_empty() => {
+            match &mut this.protocol {
+                Protocol::Other if this.buffer.is_empty() => {
                     return Pin::new(&mut this.stream).poll_read(cx, out);
                 }
                 // What is long comes in one go.
-                Speech::Http2(left) if *left > 0 && this.came.is_empty() => {
+                Protocol::Http2(left) if *left > 0 && this.buffer.is_empty() => {
                     let room = out.remaining().min(*left);
                     let mut part = ReadBuf::new(out.initialize_unfilled_to(room));
                     ready!(Pin::new(&mut this.stream).poll_read(cx, &mut part))?;
@@ -173,20 +173,20 @@ impl<S: AsyncRead + Unpin> AsyncRead for Lenient<S> {
             ready!(Pin::new(&mut this.stream).poll_read(cx, &mut part))?;
             if part.filled().is_empty() {
                 // What is left is no whole frame, and never will be.
-                this.speech = Speech::Other;
+                this.protocol = Protocol::Other;
             }
-            this.came.extend_from_slice(part.filled());
-            this.sort();
+            this.buffer.extend_from_slice(part.filled());
+            this.scan();
         }
         let part = this.passed.min(out.remaining());
-        out.put_slice(&this.came[..part]);
-        this.came.advance(part);
+        out.put_slice(&this.buffer[..part]);
+        this.buffer.advance(part);
         this.passed -= part;
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Lenient<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for AuthorityRewriter<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -221,9 +221,9 @@ mod tests {
     use super::*;
 
     /// Gives a few bytes at a time.
-    struct Torn<'a>(&'a [u8], usize);
+    struct Fragmented<'a>(&'a [u8], usize);
 
-    impl AsyncRead for Torn<'_> {
+    impl AsyncRead for Fragmented<'_> {
         fn poll_read(
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
@@ -237,7 +237,7 @@ mod tests {
     }
 
     fn read(bytes: &[u8], torn: usize) -> Vec<u8> {
-        let (mut stream, mut all) = (Lenient::new(Torn(bytes, torn)), Vec::new());
+        let (mut stream, mut all) = (AuthorityRewriter::new(Fragmented(bytes, torn)), Vec::new());
         let mut cx = Context::from_waker(std::task::Waker::noop());
         loop {
             let mut part = [0; 50];
@@ -278,7 +278,7 @@ mod tests {
         };
         // Three hundred, as a length of seven bits and more.
         let (packed, plain) = ([0xff, 0xad, 0x01], [0x7f, 0xad, 0x01]);
-        let came = [&headers(&[20], name)[..], &headers(&packed, &long), &headers(&[0x94], name)];
+        let buffer = [&headers(&[20], name)[..], &headers(&packed, &long), &headers(&[0x94], name)];
         let passed = [&[b'x'; 20][..], &[b'x'; 300]];
         let passed = [
             &headers(&[20], passed[0])[..],
@@ -286,7 +286,7 @@ mod tests {
             &headers(&[20], passed[0]),
         ];
         for torn in [1, 7, 100, 5000] {
-            assert_eq!(read(&stream(came), torn), stream(passed), "{torn} bytes at a time");
+            assert_eq!(read(&stream(buffer), torn), stream(passed), "{torn} bytes at a time");
         }
     }
 

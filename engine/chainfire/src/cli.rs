@@ -31,17 +31,17 @@ Examples:
                                                        first start";
 
 /// From a node's client port to its peer port.
-const PEER_PORT_GAP: u16 = 10_000;
+const PEER_PORT_OFFSET: u16 = 10_000;
 
 #[derive(Debug, Parser)]
 #[command(name = "chainfire", version, about, after_help = EXAMPLES)]
 struct Cli {
     #[command(subcommand)]
-    command: Verb,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Command {
     /// Run a whole cluster in this process, on loopback, to try things
     Dev(DevOptions),
     /// Run one node of a cluster
@@ -67,7 +67,7 @@ Examples:
         file: PathBuf,
         /// The data folders of all nodes that are left, none of them running
         #[arg(required = true)]
-        folders: Vec<PathBuf>,
+        dirs: Vec<PathBuf>,
     },
 }
 
@@ -116,13 +116,13 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 #[must_use]
 pub fn run() -> ExitCode {
     let cli = Cli::parse();
-    open_files();
+    raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let ended = runtime.map_err(Failure::from).and_then(|runtime| match cli.command {
-        Verb::Dev(options) => runtime.block_on(dev(&options)),
-        Verb::Start(node) => runtime.block_on(async { start(&node.read()?).await }),
-        Verb::Restore { node, from } => restore(node, &from),
-        Verb::Salvage { file, folders } => salvage(&file, &folders),
+        Command::Dev(options) => runtime.block_on(dev(&options)),
+        Command::Start(node) => runtime.block_on(async { start(&node.read()?).await }),
+        Command::Restore { node, from } => restore(node, &from),
+        Command::Salvage { file, dirs } => salvage(&file, &dirs),
     });
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -135,7 +135,7 @@ pub fn run() -> ExitCode {
 
 /// Asks for as many open files as the system allows: what it gives to programs that do not is few
 /// for a server, since each client takes one.
-fn open_files() {
+fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     // It goes with fewer too.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
@@ -147,7 +147,7 @@ async fn start(config: &Config) -> Result<(), Failure> {
     println!("node {} of cluster {} is up", config.node, config.cluster);
     let tls = if config.client_tls.is_some() { "https://" } else { "" };
     println!("connect: etcdctl --endpoints {tls}{} endpoint status", server.client_address());
-    run_until_told(vec![server]).await
+    run_until_signal(vec![server]).await
 }
 
 fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {
@@ -159,7 +159,7 @@ fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {
                     its configuration, or nodes of the old one would be taken for its own";
         return Err(text.into());
     }
-    let index = crate::node::found(&config.node()?, snapshot, forget_members)?;
+    let index = crate::node::bootstrap_from_snapshot(&config.node()?, snapshot, forget_members)?;
     println!(
         "node {} of cluster {} has everything up to entry {index}",
         config.node, config.cluster
@@ -168,14 +168,14 @@ fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn salvage(file: &Path, folders: &[PathBuf]) -> Result<(), Failure> {
+fn salvage(file: &Path, dirs: &[PathBuf]) -> Result<(), Failure> {
     let beside = |ending: &str| {
         let mut name = file.as_os_str().to_owned();
         name.push(ending);
         PathBuf::from(name)
     };
     let (snapshot, partial) = (beside(".snapshot"), beside(".partial"));
-    let saved = save_remains(folders, &snapshot, &partial);
+    let saved = write_salvaged_backup(dirs, &snapshot, &partial);
     // What was there under the name of the file stays until the new one is whole.
     let named = saved.and_then(|saved| Ok((std::fs::rename(&partial, file)?, saved)));
     for path in [snapshot, partial] {
@@ -187,10 +187,14 @@ fn salvage(file: &Path, folders: &[PathBuf]) -> Result<(), Failure> {
     error.map_or(Ok(()), |error| Err(format!("but no more, as {error}").into()))
 }
 
-fn save_remains(folders: &[PathBuf], snapshot: &Path, to: &Path) -> Result<Salvaged, Failure> {
+fn write_salvaged_backup(
+    dirs: &[PathBuf],
+    snapshot: &Path,
+    to: &Path,
+) -> Result<Salvaged, Failure> {
     let machine = || Machine::new(Arc::default());
     let out = BufWriter::new(File::create(snapshot)?);
-    let saved = crate::node::salvage(folders, GroupId(1), machine, out)?;
+    let saved = crate::node::salvage(dirs, GroupId(1), machine, out)?;
     let (mut file, mut written) = (File::create(to)?, Ok(()));
     backup::save(snapshot, saved.cluster as u64, |part, _| {
         written = file.write_all(&part);
@@ -203,46 +207,46 @@ fn save_remains(folders: &[PathBuf], snapshot: &Path, to: &Path) -> Result<Salva
 
 async fn dev(options: &DevOptions) -> Result<(), Failure> {
     log_to_stderr(&options.log);
-    let folder = Folder::open(options.data.as_deref())?;
+    let dir = DevDir::open(options.data.as_deref())?;
     let local = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let entry = |place| {
         let client = options.port + place;
-        let (peer, client) = (local(client + PEER_PORT_GAP), local(client));
+        let (peer, client) = (local(client + PEER_PORT_OFFSET), local(client));
         NodeEntry { id: u64::from(place) + 1, peer, client }
     };
     let nodes: Vec<_> = (0..options.nodes).map(entry).collect();
     let mut servers = Vec::new();
     for id in nodes.iter().map(|node| node.id) {
-        let data = folder.path.join(format!("node-{id}"));
+        let data = dir.path.join(format!("node-{id}"));
         servers.push(Server::start(&Config::new(id, "dev", data, nodes.clone())).await?);
     }
     println!("{} nodes are up:", servers.len());
     for server in &servers {
         println!("  node {}  {}", server.status().node, server.client_address());
     }
-    let kept = if folder.temporary { ", removed at the end" } else { "" };
-    println!("data: {}{kept}", folder.path.display());
+    let kept = if dir.temporary { ", removed at the end" } else { "" };
+    println!("data: {}{kept}", dir.path.display());
     println!("connect: ETCDCTL_API=3 etcdctl --endpoints {} put greeting hello", nodes[0].client);
     println!("end it with Ctrl-C");
-    run_until_told(servers).await
+    run_until_signal(servers).await
 }
 
 /// Runs nodes until a signal comes or one of them fails.
-async fn run_until_told(servers: Vec<Server>) -> Result<(), Failure> {
+async fn run_until_signal(servers: Vec<Server>) -> Result<(), Failure> {
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let failed = async {
-        let (told, mut heard) = tokio::sync::mpsc::channel::<()>(1);
+        let (stopped_tx, mut stopped_rx) = tokio::sync::mpsc::channel::<()>(1);
         let watch = |server: &Server| {
-            let (ended, told) = (server.ended(), told.clone());
+            let (ended, stopped_tx) = (server.ended(), stopped_tx.clone());
             tokio::spawn(async move {
                 ended.await;
                 // Another may have said so before.
-                let _ = told.send(()).await;
+                let _ = stopped_tx.send(()).await;
             });
         };
         servers.iter().for_each(watch);
-        heard.recv().await
+        stopped_rx.recv().await
     };
     let failed = tokio::select! {
         _ = interrupt.recv() => false,
@@ -259,12 +263,12 @@ async fn run_until_told(servers: Vec<Server>) -> Result<(), Failure> {
 }
 
 /// A folder that is removed at the end if nobody asked to keep it.
-struct Folder {
+struct DevDir {
     path: PathBuf,
     temporary: bool,
 }
 
-impl Folder {
+impl DevDir {
     fn open(asked: Option<&Path>) -> std::io::Result<Self> {
         // On a disk if possible: `/tmp` may be memory, and a log in memory is not durable.
         let disk = Path::new("/var/tmp");
@@ -276,7 +280,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for DevDir {
     fn drop(&mut self) {
         if self.temporary {
             // It is in a folder for temporary files: if it stays, the system clears it away.

@@ -20,28 +20,28 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use crate::authority::Lenient;
-use crate::door::Door;
+use crate::authority::AuthorityRewriter;
+use crate::grpc::Router;
 
 /// How long a client may take to agree on TLS.
-const TLS_PATIENCE: Duration = Duration::from_secs(10);
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client of HTTP/1 may take to say what it wants, also after an answer. Not at the beat
 /// at which monitors ask: their next question would meet the end of its connection.
-const PATIENCE: Duration = Duration::from_secs(45);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(45);
 /// How often a client that is silent is asked whether it is there, and how long one may take
 /// nothing of what it is sent.
-const CLIENT_LOOK: Duration = Duration::from_secs(60);
+const KEEPALIVE: Duration = Duration::from_secs(60);
 /// After a connection that could not be accepted: who cannot have one would otherwise ask again
 /// and again, with all its might.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Clients that wait to be let in.
-const QUEUE_MAX: u32 = 4096;
+const LISTEN_BACKLOG: u32 = 4096;
 /// Connections at the same time, however many files there may be.
 const CONNECTIONS_MAX: usize = 1 << 16;
 
 /// How many connections there may be: a quarter of the files that the process may open is left to
 /// the log, to snapshots and to the other nodes.
-fn room() -> usize {
+fn connection_limit() -> usize {
     let files = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize);
     (files / 4 * 3).clamp(1, CONNECTIONS_MAX)
 }
@@ -51,48 +51,50 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    socket.listen(QUEUE_MAX)
+    socket.listen(LISTEN_BACKLOG)
 }
 
 /// Serves all who come, until it is told to stop; returns when the last of them has gone.
 pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<ClientTls>,
-    door: Door,
+    router: Router,
     stop: impl Future<Output = ()>,
 ) {
     let mut builder = Builder::new(TokioExecutor::new());
     // It also counts until it is known which HTTP is spoken.
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(PATIENCE);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     // A client that vanished would leave its watches behind for ever. Some have thousands.
     let http2 = &mut builder.http2();
-    http2.timer(TokioTimer::new()).keep_alive_interval(CLIENT_LOOK).max_concurrent_streams(None);
-    let (served, room) = (GracefulShutdown::new(), Arc::new(Semaphore::new(room())));
+    http2.timer(TokioTimer::new()).keep_alive_interval(KEEPALIVE).max_concurrent_streams(None);
+    let (served, permits) = (GracefulShutdown::new(), Arc::new(Semaphore::new(connection_limit())));
     let (mut stop, mut was_full) = (pin!(stop), false);
     loop {
         // Who finds no room waits in the system's queue.
-        let is_full = room.available_permits() == 0;
+        let is_full = permits.available_permits() == 0;
         if !std::mem::replace(&mut was_full, is_full) && is_full {
             tracing::warn!("no more clients are let in before others go: allow more open files");
         }
-        let next = async { (Arc::clone(&room).acquire_owned().await, listener.accept().await) };
-        let (place, accepted) = tokio::select! {
+        let next = async { (Arc::clone(&permits).acquire_owned().await, listener.accept().await) };
+        let (permit, accepted) = tokio::select! {
             next = next => next,
             () = &mut stop => break,
         };
         let Ok((stream, _)) = accepted else {
-            sleep(PAUSE).await;
+            sleep(ACCEPT_BACKOFF).await;
             continue;
         };
         prepare(&stream);
         let tls = tls.as_ref().map(ClientTls::config);
         let watcher = served.watcher();
-        let (builder, door) = (builder.clone(), door.clone());
+        let (builder, router) = (builder.clone(), router.clone());
         tokio::spawn(async move {
-            let _place = place;
-            let Some(tls) = tls else { return attend(&builder, stream, door, watcher).await };
-            match timeout(TLS_PATIENCE, TlsAcceptor::from(tls).accept(stream)).await {
-                Ok(Ok(stream)) => attend(&builder, stream, door, watcher).await,
+            let _permit = permit;
+            let Some(tls) = tls else {
+                return serve_client(&builder, stream, router, watcher).await;
+            };
+            match timeout(TLS_HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await {
+                Ok(Ok(stream)) => serve_client(&builder, stream, router, watcher).await,
                 Ok(Err(error)) => tracing::debug!(%error, "no TLS with a client"),
                 Err(_) => tracing::debug!("a client took too long to agree on TLS"),
             }
@@ -107,19 +109,20 @@ fn prepare(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let _ = socket.set_tcp_nodelay(true);
     // HTTP/1 has no question of its own.
-    let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(CLIENT_LOOK));
+    let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
     // What is not taken would be kept for as long as its client likes.
-    let _ = socket.set_tcp_user_timeout(Some(CLIENT_LOOK));
+    let _ = socket.set_tcp_user_timeout(Some(KEEPALIVE));
 }
 
-async fn attend(
+async fn serve_client(
     builder: &Builder<TokioExecutor>,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    door: Door,
+    router: Router,
     watcher: Watcher,
 ) {
-    let service = TowerToHyperService::new(door);
-    let connection = builder.serve_connection(TokioIo::new(Lenient::new(stream)), service);
+    let service = TowerToHyperService::new(router);
+    let connection =
+        builder.serve_connection(TokioIo::new(AuthorityRewriter::new(stream)), service);
     if let Err(error) = watcher.watch(connection).await {
         tracing::debug!(%error, "the connection of a client has failed");
     }

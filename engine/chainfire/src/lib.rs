@@ -12,10 +12,10 @@ pub mod api;
 mod authority;
 mod backup;
 pub mod cli;
-mod clocks;
 mod config;
 mod connections;
-mod door;
+mod grpc;
+mod lease_timers;
 mod machine;
 mod node;
 mod server;
@@ -25,9 +25,9 @@ mod watches;
 pub use config::{ClientTlsEntry, Config, ConfigError, NodeEntry, TlsEntry};
 pub use net::{Tls, TlsError};
 pub use node::{
-    ChangeError, ChangeRefusal, FoundError, NodeConfig, NodeStatus, RaftNode, ReadError,
-    RestoreError, SalvageError, Salvaged, SnapshotFile, StartError, StateMachine, TransferError,
-    WriteError, found, salvage,
+    BootstrapError, BootstrapError as FoundError, ChangeError, ChangeRefusal, NodeConfig,
+    NodeStatus, RaftNode, ReadError, RestoreError, SalvageError, Salvaged, SnapshotFile,
+    StartError, StateMachine, TransferError, WriteError, bootstrap_from_snapshot, found, salvage,
 };
 pub use raft_core::{Bytes, ConfState, GroupId, Index, LogId, NodeId, Role, Term};
 pub use server::Server;

@@ -9,7 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use raft_core::{LogId, NodeId, Term};
 
-use crate::clocks::{Clocks, life};
+use crate::lease_timers::{LeaseTimers, ttl};
 use crate::node::{RestoreError, StateMachine};
 use crate::store::{Expiry, Reply, Store, StoreError};
 use crate::watches::Watches;
@@ -23,7 +23,7 @@ pub(crate) struct Machine {
     pub(crate) store: Store,
     pub(crate) watches: Watches,
     /// When leases end, as of the last look.
-    clocks: Clocks,
+    lease_timers: LeaseTimers,
     /// The term in which those clocks run.
     term: Term,
     /// What was compacted when it was last asked for.
@@ -55,23 +55,24 @@ impl Machine {
     /// renewal is first noticed, so no lease ends early. With a new term all start anew: while
     /// nobody led nobody could renew.
     pub(crate) fn overdue(&mut self, now: Instant, term: Term) -> Vec<Expiry> {
-        let signs = self.store.take_signs();
+        let touched = self.store.take_signs();
         let leases = self.store.leases();
         if std::mem::replace(&mut self.term, term) == term {
-            signs.iter().for_each(|id| self.clocks.start(*id, leases.get(id), now));
+            touched.iter().for_each(|id| self.lease_timers.start(*id, leases.get(id), now));
         } else {
-            self.clocks = Clocks::default();
-            leases.iter().for_each(|(id, lease)| self.clocks.start(*id, Some(lease), now));
+            self.lease_timers = LeaseTimers::default();
+            leases.iter().for_each(|(id, lease)| self.lease_timers.start(*id, Some(lease), now));
         }
-        let ended = self.clocks.ended(now).filter_map(|id| Some(leases.get(&id)?.expiry(id)));
-        ended.collect()
+        let expired =
+            self.lease_timers.expired(now).filter_map(|id| Some(leases.get(&id)?.expiry(id)));
+        expired.collect()
     }
 
     /// How many seconds a lease has left, if it exists.
     pub(crate) fn seconds_left(&self, id: i64, now: Instant) -> Option<i64> {
         let lease = self.store.leases().get(&id)?;
-        let end = self.clocks.end(id).filter(|_| !self.store.has_sign(id));
-        let left = end.map_or(life(lease), |end| end.saturating_duration_since(now));
+        let deadline = self.lease_timers.deadline(id).filter(|_| !self.store.has_sign(id));
+        let left = deadline.map_or(ttl(lease), |deadline| deadline.saturating_duration_since(now));
         Some(left.as_secs() as i64 + i64::from(left.subsec_nanos() > 0))
     }
 }
@@ -94,7 +95,7 @@ impl StateMachine for Machine {
     }
 
     fn settled(&mut self) {
-        self.watches.notice(&self.store);
+        self.watches.notify(&self.store);
         self.bytes.store(self.store.bytes(), Ordering::Relaxed);
     }
 

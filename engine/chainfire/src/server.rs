@@ -13,30 +13,31 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::api::Member;
 use crate::config::Config;
 use crate::connections;
-use crate::door::{Door, Shared, Standing};
+use crate::grpc::{Availability, Router, Shared};
 use crate::machine::Machine;
 use crate::node::{NodeStatus, RaftNode, StartError};
 use crate::store::Command;
 use crate::store::command::What;
 
 /// How often somebody looks for leases that have ended, and for what was compacted.
-const HOUSE_LOOK: Duration = Duration::from_millis(500);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a node tries to say who it is.
-const INTRODUCE_AGAIN: Duration = Duration::from_millis(500);
+const REGISTER_INTERVAL: Duration = Duration::from_millis(500);
 /// How long calls may go on when a node ends.
-const PATIENCE: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-const NOBODY: &str = "this node is not among the nodes: say which it is, as `node` or --node";
+const NODE_NOT_LISTED: &str =
+    "this node is not among the nodes: say which it is, as `node` or --node";
 
 /// A running node. Dropping it leaves it running until its runtime ends.
 #[derive(Debug)]
 pub struct Server {
     node: RaftNode<Machine>,
     client: SocketAddr,
-    standing: watch::Sender<Standing>,
+    availability: watch::Sender<Availability>,
     stop: oneshot::Sender<()>,
-    door: JoinHandle<()>,
-    chores: [JoinHandle<()>; 2],
+    listener_task: JoinHandle<()>,
+    tasks: [JoinHandle<()>; 2],
 }
 
 impl Server {
@@ -45,7 +46,7 @@ impl Server {
     /// # Errors
     /// [`StartError`], one sentence. Nothing runs then.
     pub async fn start(config: &Config) -> Result<Self, StartError> {
-        let entry = config.own().ok_or(StartError::Config(NOBODY))?;
+        let entry = config.own().ok_or(StartError::Config(NODE_NOT_LISTED))?;
         let (client, tls) = (entry.client, config.client_tls()?);
         let bound = |error| StartError::Bind { address: client, error };
         // First: a port that is taken is known before anything runs.
@@ -54,23 +55,23 @@ impl Server {
         let shared_bytes = Arc::clone(&bytes);
         let machine = move || Machine::new(Arc::clone(&shared_bytes));
         let node = RaftNode::start(config.node()?, machine).await?;
-        let (standing, seen) = watch::channel(Standing::Alone);
+        let (availability, seen) = watch::channel(Availability::NoLeader);
         let leader_changes = Arc::new(AtomicU64::new(0));
         let shared = Shared {
             node: node.clone(),
             status: node.watch(),
-            standing: seen,
+            availability: seen,
             cluster_id: config.cluster_id() as u64,
             member_id: config.node,
             quota_bytes: config.quota_bytes,
             bytes,
             leader_changes: Arc::clone(&leader_changes),
-            failures: AtomicU64::new(0),
+            proposals_failed: AtomicU64::new(0),
         };
         let (stop, stopped) = oneshot::channel();
-        let (door, stopped) = (Door(Arc::new(shared)), async move { drop(stopped.await) });
+        let (router, stopped) = (Router(Arc::new(shared)), async move { drop(stopped.await) });
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let door = tokio::spawn(connections::serve(listener, tls, door, stopped));
+        let listener_task = tokio::spawn(connections::serve(listener, tls, router, stopped));
         let me = Member {
             id: config.node,
             name: config.name(),
@@ -78,9 +79,9 @@ impl Server {
             client_urls: vec![format!("{scheme}://{client}")],
             is_learner: false,
         };
-        let house = keep_house(node.clone(), standing.clone(), leader_changes);
-        let chores = [tokio::spawn(introduce(node.clone(), me)), tokio::spawn(house)];
-        Ok(Self { node, client, standing, stop, door, chores })
+        let maintenance = run_maintenance(node.clone(), availability.clone(), leader_changes);
+        let tasks = [tokio::spawn(register_member(node.clone(), me)), tokio::spawn(maintenance)];
+        Ok(Self { node, client, availability, stop, listener_task, tasks })
     }
 
     /// What the node knows about its group.
@@ -97,23 +98,24 @@ impl Server {
 
     /// Until the node has ended, by itself or because it was told to.
     pub fn ended(&self) -> impl Future<Output = ()> + Send + 'static {
-        let mut standing = self.standing.subscribe();
+        let mut availability = self.availability.subscribe();
         async move {
             // The channel closes as well when nobody is left to say so.
-            let _ = standing.wait_for(|standing| *standing == Standing::Ended).await;
+            let _ =
+                availability.wait_for(|availability| *availability == Availability::Stopped).await;
         }
     }
 
     /// Ends the node: leadership is handed over, calls are finished.
     pub async fn shutdown(self) {
-        self.chores.iter().for_each(JoinHandle::abort);
+        self.tasks.iter().for_each(JoinHandle::abort);
         self.node.shutdown().await;
-        self.standing.send_replace(Standing::Ended);
+        self.availability.send_replace(Availability::Stopped);
         // Streams of clients that do not go would go on for ever.
         let _ = self.stop.send(());
-        let mut door = self.door;
-        if tokio::time::timeout(PATIENCE, &mut door).await.is_err() {
-            door.abort();
+        let mut listener_task = self.listener_task;
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut listener_task).await.is_err() {
+            listener_task.abort();
         }
     }
 }
@@ -124,7 +126,7 @@ fn command(what: What) -> Vec<u8> {
 
 /// Tells the group by what name this node goes and where clients reach it, and asks for the vote
 /// that it was promised when it was added.
-async fn introduce(node: RaftNode<Machine>, me: Member) {
+async fn register_member(node: RaftNode<Machine>, me: Member) {
     loop {
         let id = me.id;
         let known = node.read(move |machine| machine.store.members().get(&id).cloned()).await;
@@ -146,35 +148,35 @@ async fn introduce(node: RaftNode<Machine>, me: Member) {
             Err(crate::node::ReadError::NotConfirmed) => {}
             Err(_) => return,
         }
-        tokio::time::sleep(INTRODUCE_AGAIN).await;
+        tokio::time::sleep(REGISTER_INTERVAL).await;
     }
 }
 
 /// Ends leases whose time is up, drops what was compacted, and tells how the node is. Every member
 /// keeps time, the leader decides.
-async fn keep_house(
+async fn run_maintenance(
     node: RaftNode<Machine>,
-    standing: watch::Sender<Standing>,
+    availability: watch::Sender<Availability>,
     leader_changes: Arc<AtomicU64>,
 ) {
     let mut led = None;
     loop {
-        tokio::time::sleep(HOUSE_LOOK).await;
+        tokio::time::sleep(MAINTENANCE_INTERVAL).await;
         let NodeStatus { role, term, leader, stopped, command_version, .. } = node.status();
         if leader.is_some() && std::mem::replace(&mut led, leader) != leader {
             leader_changes.fetch_add(1, Ordering::Relaxed);
         }
         let now = match leader {
-            _ if stopped => Standing::Ended,
-            Some(_) => Standing::Led,
-            None => Standing::Alone,
+            _ if stopped => Availability::Stopped,
+            Some(_) => Availability::HasLeader,
+            None => Availability::NoLeader,
         };
-        standing.send_if_modified(|before| std::mem::replace(before, now) != now);
-        let look = move |machine: &mut Machine| {
+        availability.send_if_modified(|before| std::mem::replace(before, now) != now);
+        let read = move |machine: &mut Machine| {
             (machine.overdue(Instant::now(), term), machine.droppable())
         };
-        let Ok((overdue, droppable)) = node.local(look).await else {
-            standing.send_replace(Standing::Ended);
+        let Ok((overdue, droppable)) = node.local(read).await else {
+            availability.send_replace(Availability::Stopped);
             return;
         };
         // A part at a time, so that nobody waits for long.

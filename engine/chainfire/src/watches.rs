@@ -14,11 +14,11 @@ use crate::api::Event;
 use crate::store::{Store, is_within};
 
 /// Changes that are looked at for a watch at once.
-const LOOK_MAX: usize = 1000;
+const SCAN_MAX: usize = 1000;
 /// Events that a stream takes at once, about.
 const TAKE_MAX: usize = 1000;
 /// From before every revision: a watch that wants this comes too late.
-const FORGOTTEN: i64 = -1;
+const COMPACTED: i64 = -1;
 
 /// A watch: the number of its stream, and its own there.
 type WatchId = (u64, i64);
@@ -42,7 +42,7 @@ struct Stream {
 
 /// What there is for a watch.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Taken {
+pub(crate) enum WatchUpdate {
     /// These events.
     Events(Vec<Event>),
     /// What it wants was forgotten: up to this revision. The watch has ended.
@@ -81,7 +81,7 @@ pub(crate) struct Watches {
     /// Those of other ranges: each is compared with every change.
     ranges: BTreeSet<WatchId>,
     /// Up to which revision streams were woken.
-    noticed: i64,
+    notified: i64,
 }
 
 impl Watches {
@@ -110,9 +110,9 @@ impl Watches {
         } else {
             self.ranges.insert(id);
         }
-        let due = Some(if from < store.compacted() { FORGOTTEN } else { from });
+        let due = Some(if from < store.compacted() { COMPACTED } else { from });
         self.watches.insert(id, Watch { key, end, due });
-        if from <= self.noticed {
+        if from <= self.notified {
             self.wake(id);
         }
     }
@@ -142,16 +142,16 @@ impl Watches {
     }
 
     /// Wakes the streams that what has happened since the last time concerns.
-    pub(crate) fn notice(&mut self, store: &Store) {
-        let from = self.noticed + 1;
-        self.noticed = store.revision();
-        if self.watches.is_empty() || from > self.noticed {
+    pub(crate) fn notify(&mut self, store: &Store) {
+        let from = self.notified + 1;
+        self.notified = store.revision();
+        if self.watches.is_empty() || from > self.notified {
             return;
         }
         if from < store.swept() {
             // A snapshot took the place of what happened: nobody knows whom that concerns.
             let all: Vec<_> = self.watches.keys().copied().collect();
-            all.into_iter().for_each(|id| self.concern(id, from));
+            all.into_iter().for_each(|id| self.mark_due(id, from));
             return;
         }
         for (revision, key) in store.changed(from) {
@@ -164,12 +164,12 @@ impl Watches {
             let single = self.single.get(key).into_iter().flatten();
             let ids = ranges.chain(prefixes).chain(single);
             for id in ids.copied().collect::<Vec<_>>() {
-                self.concern(id, revision);
+                self.mark_due(id, revision);
             }
         }
     }
 
-    fn concern(&mut self, id: WatchId, revision: i64) {
+    fn mark_due(&mut self, id: WatchId, revision: i64) {
         let is_awake = self.streams.get(&id.0).is_some_and(|stream| stream.due.contains(&id.1));
         if let Some(watch) = self.watches.get_mut(&id).filter(|_| !is_awake) {
             // Nothing concerned it before, however long ago it began: that may be forgotten.
@@ -180,14 +180,14 @@ impl Watches {
 
     /// Takes what there is for the watches of a stream, by their numbers there, and whether there
     /// may be more.
-    pub(crate) fn take(&mut self, store: &Store, stream: u64) -> (Vec<(i64, Taken)>, bool) {
+    pub(crate) fn take(&mut self, store: &Store, stream: u64) -> (Vec<(i64, WatchUpdate)>, bool) {
         let (mut all, mut events, mut late) = (Vec::new(), 0, false);
         while events < TAKE_MAX && !late {
             let due = |watches: &mut Self| watches.streams.get_mut(&stream)?.due.pop_first();
             let Some(id) = due(self) else { return (all, false) };
             let taken = self.take_one(store, (stream, id));
             events += match &taken {
-                Some(Taken::Events(events)) => events.len(),
+                Some(WatchUpdate::Events(events)) => events.len(),
                 _ => 1,
             };
             all.extend(taken.map(|taken| (id, taken)));
@@ -197,19 +197,19 @@ impl Watches {
         (all, true)
     }
 
-    fn take_one(&mut self, store: &Store, id: WatchId) -> Option<Taken> {
+    fn take_one(&mut self, store: &Store, id: WatchId) -> Option<WatchUpdate> {
         let watch = self.watches.get_mut(&id)?;
         let due = watch.due.filter(|due| *due <= store.revision())?;
         if due < store.swept().max(0) {
             self.remove(id);
-            return Some(Taken::Compacted(store.compacted()));
+            return Some(WatchUpdate::Compacted(store.compacted()));
         }
-        let (events, rest) = store.events((&watch.key, &watch.end), due, LOOK_MAX);
+        let (events, rest) = store.events((&watch.key, &watch.end), due, SCAN_MAX);
         watch.due = rest;
         if rest.is_some() {
             self.wake(id);
         }
-        Some(Taken::Events(events))
+        Some(WatchUpdate::Events(events))
     }
 }
 
@@ -243,7 +243,7 @@ mod tests {
             let taken = watches.take(store, stream);
             more = taken.1;
             for (id, taken) in taken.0 {
-                let Taken::Events(events) = taken else { panic!("{taken:?}") };
+                let WatchUpdate::Events(events) = taken else { panic!("{taken:?}") };
                 let revisions = events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision);
                 all.entry(id).or_default().extend(revisions);
             }
@@ -255,7 +255,7 @@ mod tests {
     fn a_watch_sees_every_change_of_its_keys_once_and_in_order() {
         let (mut store, mut watches) = (Store::default(), Watches::default());
         (0..7500).for_each(|n| put(&mut store, ["a", "b", "c"][n % 3]));
-        watches.notice(&store);
+        watches.notify(&store);
         let stream = watches.open(Arc::default());
         watches.add(&store, (stream, 1), "a".into(), Bytes::new(), 2);
         watches.add(&store, (stream, 2), "a".into(), "b".into(), 2);
@@ -266,7 +266,7 @@ mod tests {
         assert_eq!(taken(&mut watches, &store, stream), all);
         assert_eq!(watches.take(&store, stream), (Vec::new(), false));
         ["a", "c", "a"].into_iter().for_each(|key| put(&mut store, key));
-        watches.notice(&store);
+        watches.notify(&store);
         let all = BTreeMap::from([(1, vec![7502, 7504]), (2, vec![7502, 7504]), (3, vec![7503])]);
         assert_eq!(taken(&mut watches, &store, stream), all);
         watches.close(stream);
@@ -289,7 +289,7 @@ mod tests {
         assert!(watches.prefixes.len() == 3 && !watches.ranges.is_empty());
         for changed in ["a", "abc", "abcd", "b", "bab", "bb", "zoo"] {
             put(&mut store, changed);
-            watches.notice(&store);
+            watches.notify(&store);
             let woken: Vec<i64> = taken(&mut watches, &store, stream).into_keys().collect();
             let within = |(_, (key, end)): &&(i64, (&str, &str))| {
                 is_within(changed.as_bytes(), key.as_bytes(), end.as_bytes())
@@ -309,19 +309,19 @@ mod tests {
         let bury = |store: &mut Store, watches: &mut Watches, revision| {
             compact(store, revision);
             store.sweep(revision, 100);
-            watches.notice(store);
+            watches.notify(store);
         };
         (0..5).for_each(|_| put(&mut store, "b"));
-        watches.notice(&store);
+        watches.notify(&store);
         bury(&mut store, &mut watches, 6);
         put(&mut store, "a");
-        watches.notice(&store);
+        watches.notify(&store);
         assert_eq!(taken(&mut watches, &store, stream), BTreeMap::from([(1, vec![7])]));
         (0..4).for_each(|_| put(&mut store, "b"));
-        watches.notice(&store);
+        watches.notify(&store);
         bury(&mut store, &mut watches, 11);
         put(&mut store, "a");
-        watches.notice(&store);
+        watches.notify(&store);
         let both = BTreeMap::from([(1, vec![12]), (2, vec![12])]);
         assert_eq!(taken(&mut watches, &store, stream), both);
     }
@@ -333,14 +333,14 @@ mod tests {
         watches.add(&store, (stream, 1), "a".into(), Bytes::new(), 2);
         (0..9).for_each(|_| put(&mut store, "a"));
         compact(&mut store, 6);
-        watches.notice(&store);
+        watches.notify(&store);
         watches.add(&store, (stream, 2), "a".into(), Bytes::new(), 5);
         watches.add(&store, (stream, 3), "a".into(), Bytes::new(), 6);
         // Who watched before has time to take what was compacted as soon as it had happened.
         let (all, _) = watches.take(&store, stream);
         let counts = all.iter().map(|(id, taken)| match taken {
-            Taken::Events(events) => (*id, events.len()),
-            Taken::Compacted(revision) => (*id, *revision as usize * 100),
+            WatchUpdate::Events(events) => (*id, events.len()),
+            WatchUpdate::Compacted(revision) => (*id, *revision as usize * 100),
         });
         assert_eq!(counts.collect::<Vec<_>>(), [(1, 9), (2, 600), (3, 5)]);
 
@@ -349,7 +349,7 @@ mod tests {
         compact(&mut store, 11);
         put(&mut store, "a");
         store.sweep(11, 100);
-        watches.notice(&store);
+        watches.notify(&store);
         assert_eq!(
             taken(&mut watches, &store, stream),
             BTreeMap::from([(1, vec![12]), (3, vec![12])])
@@ -357,8 +357,8 @@ mod tests {
         (0..5).for_each(|_| put(&mut store, "b"));
         compact(&mut store, 17);
         store.sweep(17, 100);
-        watches.notice(&store);
-        let both = vec![(1, Taken::Compacted(17)), (3, Taken::Compacted(17))];
+        watches.notify(&store);
+        let both = vec![(1, WatchUpdate::Compacted(17)), (3, WatchUpdate::Compacted(17))];
         assert_eq!(watches.take(&store, stream), (both, false));
     }
 }

@@ -4,9 +4,9 @@
 //! to be durable, and everything for one member leaves together. While the disk works the next turn
 //! gathers what it will write.
 
-mod leaving;
-mod removed;
-mod taking;
+mod removal;
+mod snapshot;
+mod transfer;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,53 +26,56 @@ use wal::uring::DriverError;
 use super::config::NodeConfig;
 use super::error::{StartError, TransferError};
 use super::identity::{self, Identity};
-use super::lanes::{Arrival, Lanes};
+use super::joining::JoiningNode;
 use super::log::Log;
-use super::looks::Look;
-use super::newcomer::Newcomer;
-use super::replica::{Batch, Outlet, Replica, refuse};
-use super::snapshots::{Folder, News, Pace, SnapshotFile, Snapshots, TAKING_REST, Taking};
+use super::pending_proposals::Responder;
+use super::pending_reads::ReadFn;
+use super::replica::{Batch, Replica, ReplicaIo, fail_stopped};
+use super::rpc::{Proposal, Rpc};
+use super::snapshots::{
+    SNAPSHOT_POLL_INTERVAL, SnapshotDir, SnapshotEvent, SnapshotFile, SnapshotJob,
+    SnapshotSchedule, Snapshots,
+};
 use super::state_machine::StateMachine;
-use super::status::{NodeStatus, Notice};
+use super::status::{NodeStatus, StatusPublisher};
 use super::storage::{GroupLog, NewestSnapshot};
-use super::talk::{Proposal, Talk};
-use super::wishes::Answer;
+use super::transport::{Inbound, Transport};
 
 /// What is taken of each kind in one turn.
 const INPUTS_MAX: usize = 1024;
 /// How often the addresses of members are looked up.
-const LOOK_UP: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What callers want.
 pub(crate) enum Request<M: StateMachine> {
-    Wish(Proposal, Answer<M::Reply>),
-    Look(Look<M>),
+    Propose(Proposal, Responder<M::Reply>),
+    Read(ReadFn<M>),
     Local(Box<dyn FnOnce(&mut M) + Send>),
     Transfer(NodeId, oneshot::Sender<Result<(), TransferError>>),
     Snapshot(oneshot::Sender<Option<SnapshotFile>>),
-    Meet(NodeId, SocketAddr),
+    SetPeerAddress(NodeId, SocketAddr),
     Stop,
 }
 
 /// Everything that a replica wants done ends here.
-struct Desk<M> {
+struct HostIo<M> {
     log: Log,
-    lanes: Lanes,
+    transport: Transport,
     snapshots: Snapshots<M>,
     /// Until this node has everything that the group holds.
-    newcomer: Option<Newcomer>,
+    joining: Option<JoiningNode>,
 }
 
-impl<M: StateMachine> Outlet for Desk<M> {
-    fn talk(&mut self, to: NodeId, talk: &Talk) -> bool {
-        self.lanes.talk(to, talk)
+impl<M: StateMachine> ReplicaIo for HostIo<M> {
+    fn send_rpc(&mut self, to: NodeId, rpc: &Rpc) -> bool {
+        self.transport.send_rpc(to, rpc)
     }
 
     fn send(&mut self, to: NodeId, message: Message) {
         match message {
-            message if self.newcomer.as_ref().is_some_and(|n| n.stops(&message)) => {}
+            message if self.joining.as_ref().is_some_and(|n| n.blocks(&message)) => {}
             Message::InstallSnapshot(message) => self.snapshots.send(to, message),
-            message => self.lanes.send(to, &message),
+            message => self.transport.send(to, &message),
         }
     }
 
@@ -89,25 +92,25 @@ pub(crate) struct Host<M: StateMachine> {
     config: NodeConfig,
     identity: Identity,
     replica: Replica<GroupLog, M>,
-    desk: Desk<M>,
+    io: HostIo<M>,
     newest: NewestSnapshot,
     requests: mpsc::Receiver<Request<M>>,
-    arrivals: mpsc::Receiver<Arrival>,
-    news: mpsc::UnboundedReceiver<News<M>>,
-    status: Notice,
+    inbound: mpsc::Receiver<Inbound>,
+    snapshot_events: mpsc::UnboundedReceiver<SnapshotEvent<M>>,
+    status: StatusPublisher,
     conf_index: Index,
     started: Instant,
-    look_up_at: Instant,
-    pace: Pace,
-    taking: Option<Taking>,
+    refresh_at: Instant,
+    snapshot_schedule: SnapshotSchedule,
+    snapshot_job: Option<SnapshotJob>,
     /// Who waits for the snapshot that is being taken.
-    wanted: Vec<oneshot::Sender<Option<SnapshotFile>>>,
+    snapshot_waiters: Vec<oneshot::Sender<Option<SnapshotFile>>>,
     /// Who wants one since that was begun: what was applied before they asked is to be in theirs.
-    wanted_next: Vec<oneshot::Sender<Option<SnapshotFile>>>,
+    next_snapshot_waiters: Vec<oneshot::Sender<Option<SnapshotFile>>>,
     /// Until when leadership may be handed over, once the node is to end.
-    stopping: Option<Tick>,
+    stop_deadline: Option<Tick>,
     /// Looks in a row at which nobody led this member.
-    alone: u32,
+    leaderless_checks: u32,
     /// The group goes on without this node.
     is_removed: bool,
 }
@@ -134,8 +137,8 @@ impl<M: StateMachine> Host<M> {
             ..WalConfig::new(config.data.join("wal"))
         };
         let (mut log, recovered) = Log::open(wal, config.group)?;
-        let folder = Folder::open(config.data.join("snapshots"), config.group).map_err(failed)?;
-        let found = folder.newest(&*make).map_err(failed)?;
+        let dir = SnapshotDir::open(config.data.join("snapshots"), config.group).map_err(failed)?;
+        let found = dir.newest(&*make).map_err(failed)?;
         let (meta, machine) = found.unwrap_or_else(|| (SnapshotMeta::default(), make()));
         let newest = NewestSnapshot::default();
         newest.replace(meta.clone());
@@ -152,51 +155,52 @@ impl<M: StateMachine> Host<M> {
         let core = RaftCore::new(Config { seed: identity.incarnation, ..core_config }, storage);
         let core = core.map_err(|error| match error {
             BootError::SnapshotGap { first, .. } => {
-                StartError::NoSnapshot { first, path: folder.path().to_owned() }
+                StartError::NoSnapshot { first, path: dir.path().to_owned() }
             }
             BootError::Storage(StorageError::Compacted) => {
-                StartError::NoSnapshot { first: Index(0), path: folder.path().to_owned() }
+                StartError::NoSnapshot { first: Index(0), path: dir.path().to_owned() }
             }
             error => StartError::Group(error),
         })?;
-        let (lanes, arrivals) = Lanes::open(&identity, config.group, config.tls.clone(), listener);
+        let (transport, inbound) =
+            Transport::open(&identity, config.group, config.tls.clone(), listener);
         for (member, address) in &config.members {
-            lanes.meet(*member, *address);
+            transport.set_peer_address(*member, *address);
         }
-        let (snapshots, news) = Snapshots::new(folder, make);
+        let (snapshots, snapshot_events) = Snapshots::new(dir, make);
         let mut replica = Replica::new(core, machine);
         if replica.core().conf().voters == [config.node] {
             // Nobody else could lead: there is nothing to wait for.
             replica.campaign();
         }
-        let newcomer = identity.new.then(Newcomer::default);
-        if newcomer.is_some() {
+        let joining = identity.new.then(JoiningNode::default);
+        if joining.is_some() {
             tracing::info!("a new folder: this node votes once a leader has told it everything");
         }
         let (status, watched) = watch::channel(NodeStatus::of(&replica, ConfState::default(), 0));
-        let mut pace = Pace::default();
-        pace.taken(meta.last.index);
+        let mut snapshot_schedule = SnapshotSchedule::default();
+        snapshot_schedule.taken(meta.last.index);
         let now = Instant::now();
         let host = Self {
             config,
             replica,
-            desk: Desk { log, lanes, snapshots, newcomer },
+            io: HostIo { log, transport, snapshots, joining },
             identity,
             newest,
             requests,
-            arrivals,
-            news,
-            status: Notice(status),
+            inbound,
+            snapshot_events,
+            status: StatusPublisher(status),
             // Never that of a configuration: it is told at once.
             conf_index: Index(u64::MAX),
             started: now,
-            look_up_at: now,
-            pace,
-            taking: None,
-            wanted: Vec::new(),
-            wanted_next: Vec::new(),
-            stopping: None,
-            alone: 0,
+            refresh_at: now,
+            snapshot_schedule,
+            snapshot_job: None,
+            snapshot_waiters: Vec::new(),
+            next_snapshot_waiters: Vec::new(),
+            stop_deadline: None,
+            leaderless_checks: 0,
             is_removed: false,
         };
         Ok((host, watched))
@@ -204,8 +208,8 @@ impl<M: StateMachine> Host<M> {
 
     /// Runs until the node is stopped or its log fails.
     pub(crate) async fn run(mut self) {
-        let ended = loop {
-            if let Err(error) = self.turn() {
+        let result = loop {
+            if let Err(error) = self.poll() {
                 break Err(error);
             }
             if self.is_removed {
@@ -213,21 +217,21 @@ impl<M: StateMachine> Host<M> {
                 break Ok(());
             }
             let abandoned = self.requests.is_closed() && self.requests.is_empty();
-            if abandoned || self.stopping.is_some() && self.has_handed_over() {
+            if abandoned || self.stop_deadline.is_some() && self.is_ready_to_stop() {
                 break Ok(());
             }
             // The connections are tasks of this thread: they take what has been put there.
             tokio::task::yield_now().await;
-            if !self.replica.is_eager() {
+            if !self.replica.has_work() {
                 self.wait().await;
             }
         };
         self.replica.stop();
         self.requests.close();
         while let Ok(request) = self.requests.try_recv() {
-            refuse_request(request);
+            reject_request(request);
         }
-        match ended.and_then(|()| self.desk.log.close()) {
+        match result.and_then(|()| self.io.log.close()) {
             Ok(()) => tracing::info!(node = %self.config.node, "the node has ended"),
             Err(error) => tracing::error!(node = %self.config.node, %error, "the log has failed"),
         }
@@ -238,36 +242,36 @@ impl<M: StateMachine> Host<M> {
         Tick(ticks as u64)
     }
 
-    fn turn(&mut self) -> Result<(), DriverError> {
-        self.replica.time(self.now());
+    fn poll(&mut self) -> Result<(), DriverError> {
+        self.replica.handle_time(self.now());
         for _ in 0..INPUTS_MAX {
-            let Ok(arrival) = self.arrivals.try_recv() else { break };
-            self.arrived(arrival);
+            let Ok(event) = self.inbound.try_recv() else { break };
+            self.handle_inbound(event);
         }
         for _ in 0..INPUTS_MAX {
             let Ok(request) = self.requests.try_recv() else { break };
-            self.requested(request);
+            self.handle_request(request);
         }
-        while let Ok(news) = self.news.try_recv() {
-            self.heard(news);
+        while let Ok(event) = self.snapshot_events.try_recv() {
+            self.handle_snapshot_event(event);
         }
-        self.replica.turn(&mut self.desk);
-        while let Some(receipt) = self.desk.log.turn()? {
+        self.replica.poll(&mut self.io);
+        while let Some(receipt) = self.io.log.poll()? {
             self.replica.persisted(receipt);
-            self.replica.turn(&mut self.desk);
+            self.replica.poll(&mut self.io);
         }
-        if self.desk.log.take_fetched() {
+        if self.io.log.take_fetched() {
             self.replica.fetched();
-            self.replica.turn(&mut self.desk);
+            self.replica.poll(&mut self.io);
         }
-        self.desk.lanes.flush();
-        self.draw_snapshot();
-        self.settle();
+        self.io.transport.flush();
+        self.advance_snapshot();
+        self.check_caught_up();
         self.publish();
-        if self.look_up_at <= Instant::now() {
-            self.look_up_at = Instant::now() + LOOK_UP;
-            self.look_up();
-            self.doubt();
+        if self.refresh_at <= Instant::now() {
+            self.refresh_at = Instant::now() + REFRESH_INTERVAL;
+            self.refresh_addresses();
+            self.check_removal();
         }
         Ok(())
     }
@@ -276,82 +280,88 @@ impl<M: StateMachine> Host<M> {
     async fn wait(&mut self) {
         let nanos = self.config.tick.as_nanos() as u64;
         let tick = |at: Tick| self.started + Duration::from_nanos(nanos.saturating_mul(at.0));
-        let taking = self
-            .taking
+        let snapshot_job = self
+            .snapshot_job
             .as_ref()
-            .filter(|taking| taking.is_drawing())
-            .map(|_| Instant::now() + TAKING_REST);
-        let due = self.replica.next_deadline().map(tick).into_iter().chain(taking);
-        let due = due.chain(self.desk.log.next_deadline()).chain([self.look_up_at]).min();
-        let due = due.unwrap_or(self.look_up_at);
+            .filter(|snapshot_job| snapshot_job.has_more())
+            .map(|_| Instant::now() + SNAPSHOT_POLL_INTERVAL);
+        let due = self.replica.next_deadline().map(tick).into_iter().chain(snapshot_job);
+        let due = due.chain(self.io.log.next_deadline()).chain([self.refresh_at]).min();
+        let due = due.unwrap_or(self.refresh_at);
         tokio::select! {
             biased;
-            Some(arrival) = self.arrivals.recv() => self.arrived(arrival),
-            Some(request) = self.requests.recv() => self.requested(request),
-            Some(news) = self.news.recv() => self.heard(news),
+            Some(event) = self.inbound.recv() => self.handle_inbound(event),
+            Some(request) = self.requests.recv() => self.handle_request(request),
+            Some(event) = self.snapshot_events.recv() => self.handle_snapshot_event(event),
             // A log that cannot be watched is looked at in time all the same.
-            Ok(()) = self.desk.log.ready() => {}
+            Ok(()) = self.io.log.ready() => {}
             () = sleep_until(due.into()) => {}
         }
     }
 
-    fn arrived(&mut self, arrival: Arrival) {
-        match arrival {
-            Arrival::Message(from, message) => self.message(from, message),
-            Arrival::Talk(from, talk) => self.talk(from, talk),
-            Arrival::Bulk(from, bulk) => self.desk.snapshots.bulk(from, bulk),
-            Arrival::Broken(peer) => {
+    fn handle_inbound(&mut self, event: Inbound) {
+        match event {
+            Inbound::Message(from, message) => self.handle_message(from, message),
+            Inbound::Rpc(from, rpc) => self.handle_rpc(from, rpc),
+            Inbound::Bulk(from, bulk) => self.io.snapshots.handle_bulk(from, bulk),
+            Inbound::Reset(peer) => {
                 self.replica.unreachable(peer);
-                self.desk.snapshots.broken(peer);
+                self.io.snapshots.cancel_transfers(peer);
                 self.replica.snapshot_status(peer, SnapshotStatus::Failed);
             }
         }
     }
 
-    fn message(&mut self, from: NodeId, message: Message) {
-        if let Some(newcomer) = &self.desk.newcomer {
+    fn handle_message(&mut self, from: NodeId, message: Message) {
+        if let Some(joining) = &self.io.joining {
             let last = self.replica.core().status().last.index;
-            if newcomer.stops(&message) {
+            if joining.blocks(&message) {
                 return;
             }
-            if let Some(objection) = newcomer.objection(&message, last) {
-                return self.desk.lanes.send(from, &objection);
+            if let Some(step_down_reply) = joining.step_down_reply(&message, last) {
+                return self.io.transport.send(from, &step_down_reply);
             }
         }
-        self.replica.message(from, message);
+        self.replica.handle_message(from, message);
     }
 
-    fn requested(&mut self, request: Request<M>) {
-        let until = Tick(self.replica.core().now().0 + self.config.request_ticks());
-        let ends = matches!(request, Request::Stop);
-        if self.replica.fault().is_some() && !ends {
-            return refuse_request(request);
+    fn handle_request(&mut self, request: Request<M>) {
+        let deadline = Tick(self.replica.core().now().0 + self.config.request_ticks());
+        let is_stop = matches!(request, Request::Stop);
+        if self.replica.fault().is_some() && !is_stop {
+            return reject_request(request);
         }
         match request {
-            Request::Wish(proposal, answer) => self.replica.wish(proposal, answer, until),
-            Request::Look(look) => self.replica.look(look, until),
-            Request::Local(look) => look(self.replica.machine()),
-            Request::Transfer(to, told) => self.transfer(to, told),
-            Request::Snapshot(told) if self.taking.is_some() => self.wanted_next.push(told),
-            Request::Snapshot(told) => {
-                self.wanted.push(told);
+            Request::Propose(proposal, responder) => {
+                self.replica.propose(proposal, responder, deadline)
+            }
+            Request::Read(read) => self.replica.read(read, deadline),
+            Request::Local(read) => read(self.replica.machine()),
+            Request::Transfer(to, reply_tx) => self.transfer(to, reply_tx),
+            Request::Snapshot(reply_tx) if self.snapshot_job.is_some() => {
+                self.next_snapshot_waiters.push(reply_tx)
+            }
+            Request::Snapshot(reply_tx) => {
+                self.snapshot_waiters.push(reply_tx);
                 self.begin_snapshot();
             }
-            Request::Meet(node, address) => self.desk.lanes.meet(node, address),
-            Request::Stop if self.stopping.is_some() => {}
+            Request::SetPeerAddress(node, address) => {
+                self.io.transport.set_peer_address(node, address)
+            }
+            Request::Stop if self.stop_deadline.is_some() => {}
             Request::Stop => {
-                self.stopping = Some(Tick(self.now().0 + self.config.election_timeout_ticks));
-                self.hand_over();
+                self.stop_deadline = Some(Tick(self.now().0 + self.config.election_timeout_ticks));
+                self.transfer_before_shutdown();
             }
         }
     }
 
-    fn heard(&mut self, news: News<M>) {
-        match news {
-            News::Taken(taken) => {
-                self.taking = None;
-                let file = taken.as_ref().ok().map(|meta| self.desk.snapshots.file(meta.last));
-                self.tell_of_snapshot(file.as_ref());
+    fn handle_snapshot_event(&mut self, event: SnapshotEvent<M>) {
+        match event {
+            SnapshotEvent::Written(taken) => {
+                self.snapshot_job = None;
+                let file = taken.as_ref().ok().map(|meta| self.io.snapshots.file(meta.last));
+                self.notify_snapshot_waiters(file.as_ref());
                 match taken {
                     Ok(meta) => self.compact(meta),
                     Err(error) => {
@@ -359,31 +369,31 @@ impl<M: StateMachine> Host<M> {
                         self.replica.machine().end_snapshot();
                     }
                 }
-                self.wanted = std::mem::take(&mut self.wanted_next);
-                if !self.wanted.is_empty() {
+                self.snapshot_waiters = std::mem::take(&mut self.next_snapshot_waiters);
+                if !self.snapshot_waiters.is_empty() {
                     self.begin_snapshot();
                 }
             }
-            News::Bulk(to, bulk) => {
+            SnapshotEvent::Bulk(to, bulk) => {
                 // Without a connection the thread that waits for an answer is ended.
-                if matches!(bulk, Bulk::Piece(_)) && !self.desk.lanes.is_up(to) {
-                    self.desk.snapshots.broken(to);
+                if matches!(bulk, Bulk::Piece(_)) && !self.io.transport.is_up(to) {
+                    self.io.snapshots.cancel_transfers(to);
                 }
-                self.desk.lanes.bulk(to, &bulk);
+                self.io.transport.send_bulk(to, &bulk);
             }
-            News::Sending { to, alive } => {
+            SnapshotEvent::Sending { to, alive } => {
                 let status = if alive { SnapshotStatus::Moving } else { SnapshotStatus::Failed };
                 self.replica.snapshot_status(to, status);
             }
-            News::Arrived { from, message, machine } => {
+            SnapshotEvent::Received { from, message, machine } => {
                 let meta = SnapshotMeta::clone(&message.snapshot);
                 if meta.last.index > self.newest.borrow().last.index {
-                    self.pace.taken(meta.last.index);
+                    self.snapshot_schedule.taken(meta.last.index);
                     self.newest.replace(meta);
                 }
                 // The state machine that was being drawn may go.
-                if let Some(taking) = &mut self.taking {
-                    taking.give_up();
+                if let Some(snapshot_job) = &mut self.snapshot_job {
+                    snapshot_job.abort();
                 }
                 self.replica.install(from, message, machine);
             }
@@ -391,18 +401,18 @@ impl<M: StateMachine> Host<M> {
     }
 
     /// A new node that has everything is as good as any other.
-    fn settle(&mut self) {
-        let Some(newcomer) = &mut self.desk.newcomer else { return };
-        newcomer.look_at(&self.replica.core().status().hard);
-        let until = Tick(self.replica.core().now().0 + self.config.request_ticks());
-        if !newcomer.has_all(|look| self.replica.look(look, until)) {
+    fn check_caught_up(&mut self) {
+        let Some(joining) = &mut self.io.joining else { return };
+        joining.observe_vote(&self.replica.core().status().hard);
+        let deadline = Tick(self.replica.core().now().0 + self.config.request_ticks());
+        if !joining.is_caught_up(|read| self.replica.read(read, deadline)) {
             return;
         }
-        match identity::settle(&self.config.data, &self.identity) {
-            Ok(()) => self.desk.newcomer = None,
+        match identity::mark_caught_up(&self.config.data, &self.identity) {
+            Ok(()) => self.io.joining = None,
             Err(error) => {
                 tracing::error!(%error, "the data folder cannot be written to");
-                newcomer.try_later();
+                joining.retry_later();
             }
         }
     }
@@ -414,11 +424,11 @@ impl<M: StateMachine> Host<M> {
         let changed = std::mem::replace(&mut self.conf_index, conf_index) != conf_index;
         let members = changed.then(|| conf.clone());
         if changed {
-            self.look_up_at = self.started;
+            self.refresh_at = self.started;
         }
         self.status.0.send_if_modified(|status| {
             let members = members.unwrap_or_else(|| std::mem::take(&mut status.members));
-            let version = self.desk.lanes.command_version(&members);
+            let version = self.io.transport.command_version(&members);
             let new = NodeStatus::of(&self.replica, members, version);
             let same = (
                 new.role,
@@ -443,7 +453,7 @@ impl<M: StateMachine> Host<M> {
     }
 
     /// Looks up where the members are.
-    fn look_up(&mut self) {
+    fn refresh_addresses(&mut self) {
         let ConfState { voters, voters_outgoing, learners, .. } =
             self.replica.core().conf().clone();
         let all = voters.into_iter().chain(voters_outgoing).chain(learners);
@@ -451,20 +461,23 @@ impl<M: StateMachine> Host<M> {
         for id in all {
             // Either may be out of date: both are tried.
             let known = [self.config.members.get(&id).copied(), machine.address(id)];
-            known.into_iter().flatten().for_each(|address| self.desk.lanes.meet(id, address));
+            known
+                .into_iter()
+                .flatten()
+                .for_each(|address| self.io.transport.set_peer_address(id, address));
         }
     }
 }
 
-fn refuse_request<M: StateMachine>(request: Request<M>) {
+fn reject_request<M: StateMachine>(request: Request<M>) {
     match request {
-        Request::Wish(_, answer) => refuse(answer),
-        Request::Look(look) => look(Err(super::error::ReadError::Stopped)),
+        Request::Propose(_, responder) => fail_stopped(responder),
+        Request::Read(read) => read(Err(super::error::ReadError::Stopped)),
         // Whose channel closes has learned enough.
         Request::Local(_)
         | Request::Transfer(..)
         | Request::Snapshot(_)
-        | Request::Meet(..)
+        | Request::SetPeerAddress(..)
         | Request::Stop => {}
     }
 }

@@ -50,13 +50,13 @@ impl Identity {
         )
     }
 
-    fn whose(&self) -> String {
+    fn describe(&self) -> String {
         format!("node {} of cluster {:032x}", self.node, self.cluster)
     }
 }
 
 /// Whose a folder is, if it is anybody's.
-pub(crate) fn of(data: &Path) -> io::Result<Option<Identity>> {
+pub(crate) fn read(data: &Path) -> io::Result<Option<Identity>> {
     Ok(Identity::parse(&fs::read_to_string(data.join(FILE))?))
 }
 
@@ -70,9 +70,9 @@ pub(crate) fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity,
         Ok(text) => {
             let found = Identity::parse(&text);
             let Some(before) = found.filter(|f| (f.cluster, f.node) == (cluster, node)) else {
-                let damaged = || format!("nobody ({FILE} is damaged)");
-                let found = found.map_or_else(damaged, |found| found.whose());
-                let (path, expected) = (data.to_owned(), identity.whose());
+                let corrupt = || format!("nobody ({FILE} is damaged)");
+                let found = found.map_or_else(corrupt, |found| found.describe());
+                let (path, expected) = (data.to_owned(), identity.describe());
                 return Err(StartError::Foreign { path, found, expected });
             };
             (identity.store, identity.new) = (before.store, before.new);
@@ -83,23 +83,23 @@ pub(crate) fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity,
         }
         Err(error) => return Err(failed(error)),
     }
-    write_whole(data, &identity.format()).map_err(failed)?;
+    write_atomically(data, &identity.format()).map_err(failed)?;
     Ok(identity)
 }
 
 /// Notes that the node has everything that its group holds.
-pub(crate) fn settle(data: &Path, identity: &Identity) -> io::Result<()> {
-    write_whole(data, &Identity { new: false, ..*identity }.format())
+pub(crate) fn mark_caught_up(data: &Path, identity: &Identity) -> io::Result<()> {
+    write_atomically(data, &Identity { new: false, ..*identity }.format())
 }
 
 /// Replaces the file so that a crash leaves either the old one or the new one.
-fn write_whole(folder: &Path, text: &str) -> io::Result<()> {
-    let aside = folder.join("NODE.new");
-    let mut file = File::create(&aside)?;
+fn write_atomically(dir: &Path, text: &str) -> io::Result<()> {
+    let temp_path = dir.join("NODE.new");
+    let mut file = File::create(&temp_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&aside, folder.join(FILE))?;
-    File::open(folder)?.sync_all()
+    fs::rename(&temp_path, dir.join(FILE))?;
+    File::open(dir)?.sync_all()
 }
 
 fn random() -> io::Result<u128> {
@@ -113,19 +113,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_remembers_its_node() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = open(folder.path(), 7, NodeId(3)).unwrap();
-        let second = open(folder.path(), 7, NodeId(3)).unwrap();
+    fn data_directory_is_bound_to_its_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = open(dir.path(), 7, NodeId(3)).unwrap();
+        let second = open(dir.path(), 7, NodeId(3)).unwrap();
         assert_eq!((first.store, first.new, second.new), (second.store, true, true));
-        settle(folder.path(), &second).unwrap();
-        assert!(!open(folder.path(), 7, NodeId(3)).unwrap().new);
+        mark_caught_up(dir.path(), &second).unwrap();
+        assert!(!open(dir.path(), 7, NodeId(3)).unwrap().new);
         assert!(second.incarnation > first.incarnation);
         for (cluster, node) in [(8, 3), (7, 4)] {
-            let refused = open(folder.path(), cluster, NodeId(node)).unwrap_err().to_string();
+            let refused = open(dir.path(), cluster, NodeId(node)).unwrap_err().to_string();
             assert!(refused.contains("node 3 of cluster"), "{refused}");
         }
-        fs::write(folder.path().join(FILE), "scribble").unwrap();
-        assert!(open(folder.path(), 7, NodeId(3)).unwrap_err().to_string().contains("damaged"));
+        fs::write(dir.path().join(FILE), "scribble").unwrap();
+        assert!(open(dir.path(), 7, NodeId(3)).unwrap_err().to_string().contains("damaged"));
     }
 }

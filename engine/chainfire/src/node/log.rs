@@ -19,11 +19,11 @@ use super::replica::Batch;
 
 /// One unit of the log at most, in bytes, or half a segment: it must fit into the room of any. A
 /// longer run of entries becomes several: a prefix of it is as good a log as any.
-const UNIT_BYTES_MAX: usize = 1 << 20;
+const APPEND_BYTES_MAX: usize = 1 << 20;
 /// What an entry takes beside its payload, in bytes, rounded up.
 const ENTRY_OVERHEAD: usize = 64;
 /// Time between tries while the log takes nothing.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 enum Disk {
     Ring { driver: Box<uring::Driver>, alarm: AsyncFd<OwnedFd> },
@@ -31,7 +31,7 @@ enum Disk {
 }
 
 /// A part of a batch; the last one carries its receipt.
-struct Unit {
+struct Append {
     restart: Option<LogId>,
     hard_state: Option<HardState>,
     entries: Vec<Entry>,
@@ -41,9 +41,9 @@ struct Unit {
 pub(crate) struct Log {
     disk: Disk,
     group: GroupId,
-    unit_bytes_max: usize,
+    append_bytes_max: usize,
     /// Not yet taken by the log.
-    waiting: VecDeque<Unit>,
+    waiting: VecDeque<Append>,
     /// When to offer them again.
     retry_at: Option<Instant>,
     /// Taken, and durable at this mark.
@@ -56,7 +56,7 @@ impl Log {
         config: WalConfig,
         group: GroupId,
     ) -> Result<(Self, Recovered), DriverError> {
-        let unit_bytes_max = UNIT_BYTES_MAX.min(config.segment_bytes as usize / 2);
+        let append_bytes_max = APPEND_BYTES_MAX.min(config.segment_bytes as usize / 2);
         let (disk, recovered) = match uring::Driver::open(config.clone()) {
             Ok((driver, recovered)) => {
                 let alarm = driver.alarm()?;
@@ -67,7 +67,7 @@ impl Log {
             }
             Err(DriverError::Open(OpenError::NoDirectIo { .. }) | DriverError::Ring(_)) => {
                 tracing::warn!(
-                    folder = %config.dir.display(),
+                    dir = %config.dir.display(),
                     "the log is written through the page cache, and the node waits for every \
                      flush: that is slow; better is a folder on ext4 or xfs, and Linux 6.1 or later"
                 );
@@ -77,7 +77,7 @@ impl Log {
             Err(error) => return Err(error),
         };
         let (waiting, in_flight) = (VecDeque::new(), VecDeque::new());
-        let log = Self { disk, group, unit_bytes_max, waiting, retry_at: None, in_flight };
+        let log = Self { disk, group, append_bytes_max, waiting, retry_at: None, in_flight };
         Ok((log, recovered))
     }
 
@@ -92,19 +92,24 @@ impl Log {
     pub(crate) fn persist(&mut self, batch: Batch) {
         let Batch { snapshot, mut hard_state, entries, receipt } = batch;
         let mut restart = snapshot.map(|snapshot| snapshot.last);
-        let (mut unit, mut bytes) = (Vec::with_capacity(entries.len()), 0);
+        let (mut append, mut bytes) = (Vec::with_capacity(entries.len()), 0);
         for entry in entries {
             let weight = entry.data.len() + ENTRY_OVERHEAD;
-            if bytes > 0 && bytes + weight > self.unit_bytes_max {
-                let entries = std::mem::take(&mut unit);
+            if bytes > 0 && bytes + weight > self.append_bytes_max {
+                let entries = std::mem::take(&mut append);
                 let (restart, hard_state) = (restart.take(), hard_state.take());
-                self.waiting.push_back(Unit { restart, hard_state, entries, receipt: None });
+                self.waiting.push_back(Append { restart, hard_state, entries, receipt: None });
                 bytes = 0;
             }
             bytes += weight;
-            unit.push(entry);
+            append.push(entry);
         }
-        self.waiting.push_back(Unit { restart, hard_state, entries: unit, receipt: Some(receipt) });
+        self.waiting.push_back(Append {
+            restart,
+            hard_state,
+            entries: append,
+            receipt: Some(receipt),
+        });
     }
 
     /// Writes what can be written now; returns the newest receipt of what has become durable. With
@@ -112,8 +117,8 @@ impl Log {
     ///
     /// # Errors
     /// The log has stopped for good.
-    pub(crate) fn turn(&mut self) -> Result<Option<Receipt>, DriverError> {
-        self.offer()?;
+    pub(crate) fn poll(&mut self) -> Result<Option<Receipt>, DriverError> {
+        self.submit()?;
         match &mut self.disk {
             Disk::Ring { driver, .. } => driver.turn(Duration::ZERO)?,
             Disk::Files(driver) => drop(driver.turn()?),
@@ -126,25 +131,25 @@ impl Log {
     }
 
     /// Hands what waits to the log, as far as that takes it.
-    fn offer(&mut self) -> Result<(), DriverError> {
+    fn submit(&mut self) -> Result<(), DriverError> {
         let now = Instant::now();
         if self.retry_at.is_some_and(|at| now < at) {
             return Ok(());
         }
         let was_full = self.retry_at.take().is_some();
-        while let Some(unit) = self.waiting.front() {
-            let (group, hard, entries) = (self.group, unit.hard_state, &unit.entries);
+        while let Some(append) = self.waiting.front() {
+            let (group, hard, entries) = (self.group, append.hard_state, &append.entries);
             let wal = match &mut self.disk {
                 Disk::Ring { driver, .. } => driver.wal_mut(),
                 Disk::Files(driver) => driver.wal_mut(),
             };
-            let taken = match unit.restart {
+            let taken = match append.restart {
                 Some(last) => wal.restart(group, last, hard, entries),
                 None => wal.append(group, hard, entries),
             };
             match taken {
                 Ok(mark) => {
-                    let receipt = self.waiting.pop_front().and_then(|unit| unit.receipt);
+                    let receipt = self.waiting.pop_front().and_then(|append| append.receipt);
                     self.in_flight.extend(receipt.map(|receipt| (mark, receipt)));
                 }
                 Err(AppendError::Poisoned(error)) => return Err(error.into()),
@@ -152,7 +157,7 @@ impl Log {
                     if !was_full {
                         tracing::warn!(%error, "the log takes nothing");
                     }
-                    self.retry_at = Some(now + RETRY);
+                    self.retry_at = Some(now + RETRY_INTERVAL);
                     break;
                 }
                 Err(error) => {

@@ -1,16 +1,17 @@
 //! One Raft group behind async tokio.
 
+mod bootstrap;
 mod config;
 mod error;
-mod found;
 mod host;
 mod identity;
-mod lanes;
-mod leading;
+mod joining;
+mod leader;
 mod log;
-mod looks;
-mod newcomer;
+mod pending_proposals;
+mod pending_reads;
 mod replica;
+mod rpc;
 mod salvage;
 #[cfg(test)]
 mod simulation;
@@ -18,9 +19,8 @@ mod snapshots;
 mod state_machine;
 mod status;
 mod storage;
-mod talk;
-mod wire;
-mod wishes;
+mod stream;
+mod transport;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -33,16 +33,16 @@ use raft_core::{ConfStep, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::LocalSet;
 
+pub use bootstrap::{BootstrapError, bootstrap_from_snapshot, found};
 pub use config::NodeConfig;
 pub use error::{ChangeError, ChangeRefusal, ReadError, StartError, TransferError, WriteError};
-pub use found::{FoundError, found};
 use host::{Host, Request};
+use pending_proposals::Responder;
+use rpc::Proposal;
 pub use salvage::{SalvageError, Salvaged, salvage};
 pub use snapshots::SnapshotFile;
 pub use state_machine::{RestoreError, StateMachine};
 pub use status::NodeStatus;
-use talk::Proposal;
-use wishes::Answer;
 
 /// Requests on their way to the thread of the node; beyond it callers wait.
 const REQUESTS_MAX: usize = 4096;
@@ -59,12 +59,16 @@ pub struct RaftNode<M: StateMachine> {
     requests: mpsc::Sender<Request<M>>,
     status: watch::Receiver<NodeStatus>,
     /// Closes when the thread of the node has let go of everything.
-    end: watch::Receiver<()>,
+    exited: watch::Receiver<()>,
 }
 
 impl<M: StateMachine> Clone for RaftNode<M> {
     fn clone(&self) -> Self {
-        Self { requests: self.requests.clone(), status: self.status.clone(), end: self.end.clone() }
+        Self {
+            requests: self.requests.clone(),
+            status: self.status.clone(),
+            exited: self.exited.clone(),
+        }
     }
 }
 
@@ -85,33 +89,33 @@ impl<M: StateMachine> RaftNode<M> {
         make: impl Fn() -> M + Send + Sync + 'static,
     ) -> Result<Self, StartError> {
         let (requests, taken) = mpsc::channel(REQUESTS_MAX);
-        let (told, started) = oneshot::channel();
-        let (alive, end) = watch::channel(());
+        let (reply_tx, started) = oneshot::channel();
+        let (alive, exited) = watch::channel(());
         let name = format!("chainfire-{}", config.node);
         let run = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = match runtime {
                 Ok(runtime) => runtime,
-                Err(error) => return drop(told.send(Err(StartError::Thread(error)))),
+                Err(error) => return drop(reply_tx.send(Err(StartError::Thread(error)))),
             };
             LocalSet::new().block_on(&runtime, async move {
                 match Host::open(config, Arc::new(make), taken).await {
                     Ok((host, status)) => {
                         // If nobody listens any more it ends at once.
-                        let _ = told.send(Ok(status));
+                        let _ = reply_tx.send(Ok(status));
                         host.run().await;
                     }
-                    Err(error) => drop(told.send(Err(error))),
+                    Err(error) => drop(reply_tx.send(Err(error))),
                 }
             });
-            // Folder and port are free when that is said.
+            // SnapshotDir and port are free when that is said.
             drop(runtime);
             drop(alive);
         };
         thread::Builder::new().name(name).spawn(run).map_err(StartError::Thread)?;
         let gone = || StartError::Thread(std::io::Error::other("it has ended at once"));
         let status = started.await.map_err(|_| gone())??;
-        Ok(Self { requests, status, end })
+        Ok(Self { requests, status, exited })
     }
 
     /// Replicates a command and gives the state machine's reply to it, once it is durable on a
@@ -120,9 +124,10 @@ impl<M: StateMachine> RaftNode<M> {
     /// # Errors
     /// [`WriteError`] says whether the command may have been applied.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<M::Reply, WriteError> {
-        let (told, reply) = oneshot::channel();
-        let wish = Request::Wish(Proposal::Command(command.into()), Answer::Reply(told));
-        self.requests.send(wish).await.map_err(|_| WriteError::Stopped)?;
+        let (reply_tx, reply) = oneshot::channel();
+        let request =
+            Request::Propose(Proposal::Command(command.into()), Responder::Reply(reply_tx));
+        self.requests.send(request).await.map_err(|_| WriteError::Stopped)?;
         reply.await.unwrap_or(Err(WriteError::Uncertain))
     }
 
@@ -133,16 +138,16 @@ impl<M: StateMachine> RaftNode<M> {
     /// [`ReadError`]; `look` was not called, or has panicked: that fails this call alone.
     pub async fn read<R: Send + 'static>(
         &self,
-        look: impl FnOnce(&M) -> R + Send + 'static,
+        read: impl FnOnce(&M) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
-        let (told, seen) = oneshot::channel();
-        let look = move |machine: Result<&mut M, ReadError>| {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let read = move |machine: Result<&mut M, ReadError>| {
             // Who asked may have gone.
-            let _ = told.send(machine.and_then(|machine| guarded(|| look(machine))));
+            let _ = reply_tx.send(machine.and_then(|machine| catch_panic(|| read(machine))));
         };
-        let request = Request::Look(Box::new(look));
+        let request = Request::Read(Box::new(read));
         self.requests.send(request).await.map_err(|_| ReadError::Stopped)?;
-        seen.await.unwrap_or(Err(ReadError::Stopped))
+        reply_rx.await.unwrap_or(Err(ReadError::Stopped))
     }
 
     /// Looks at the state machine as it is here and now, which may be old. For what belongs to this
@@ -152,13 +157,13 @@ impl<M: StateMachine> RaftNode<M> {
     /// [`ReadError`]; `look` was not called, or has panicked: that fails this call alone.
     pub async fn local<R: Send + 'static>(
         &self,
-        look: impl FnOnce(&mut M) -> R + Send + 'static,
+        read: impl FnOnce(&mut M) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
-        let (told, seen) = oneshot::channel();
-        let look = move |machine: &mut M| drop(told.send(guarded(|| look(machine))));
-        let request = Request::Local(Box::new(look));
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let read = move |machine: &mut M| drop(reply_tx.send(catch_panic(|| read(machine))));
+        let request = Request::Local(Box::new(read));
         self.requests.send(request).await.map_err(|_| ReadError::Stopped)?;
-        seen.await.unwrap_or(Err(ReadError::Stopped))
+        reply_rx.await.unwrap_or(Err(ReadError::Stopped))
     }
 
     /// What this node knows about its group.
@@ -176,8 +181,13 @@ impl<M: StateMachine> RaftNode<M> {
     /// Says where another node is reached, as long as this one runs: for those that its
     /// configuration does not name and [`StateMachine::address`] does not know. Nothing happens if
     /// the node has stopped.
+    pub async fn set_peer_address(&self, node: NodeId, address: SocketAddr) {
+        let _ = self.requests.send(Request::SetPeerAddress(node, address)).await;
+    }
+
+    /// Alias of [`RaftNode::set_peer_address`].
     pub async fn meet(&self, node: NodeId, address: SocketAddr) {
-        let _ = self.requests.send(Request::Meet(node, address)).await;
+        self.set_peer_address(node, address).await;
     }
 
     /// Lets a node take part without a vote: it receives the log. Where it is reached must be known
@@ -207,9 +217,9 @@ impl<M: StateMachine> RaftNode<M> {
     }
 
     async fn change(&self, step: ConfStep) -> Result<(), ChangeError> {
-        let (told, done) = oneshot::channel();
-        let wish = Request::Wish(Proposal::Change(step), Answer::Done(told));
-        self.requests.send(wish).await.map_err(|_| WriteError::Stopped)?;
+        let (reply_tx, done) = oneshot::channel();
+        let request = Request::Propose(Proposal::Change(step), Responder::Done(reply_tx));
+        self.requests.send(request).await.map_err(|_| WriteError::Stopped)?;
         done.await.unwrap_or(Err(WriteError::Uncertain.into()))
     }
 
@@ -218,8 +228,8 @@ impl<M: StateMachine> RaftNode<M> {
     /// # Errors
     /// [`TransferError`]: this node leads on, or did not lead.
     pub async fn transfer(&self, to: NodeId) -> Result<(), TransferError> {
-        let (told, done) = oneshot::channel();
-        let request = Request::Transfer(to, told);
+        let (reply_tx, done) = oneshot::channel();
+        let request = Request::Transfer(to, reply_tx);
         self.requests.send(request).await.map_err(|_| TransferError::Stopped)?;
         done.await.unwrap_or(Err(TransferError::Stopped))
     }
@@ -227,25 +237,25 @@ impl<M: StateMachine> RaftNode<M> {
     /// Takes a snapshot now; `None` if there could be none. Its file is removed when there are
     /// newer ones.
     pub async fn snapshot(&self) -> Option<SnapshotFile> {
-        let (told, taken) = oneshot::channel();
-        self.requests.send(Request::Snapshot(told)).await.ok()?;
+        let (reply_tx, taken) = oneshot::channel();
+        self.requests.send(Request::Snapshot(reply_tx)).await.ok()?;
         taken.await.ok().flatten()
     }
 
     /// Ends the node, for all who hold it: leadership is handed over, the log is closed, and who
     /// still waits is told what is known.
     pub fn shutdown(&self) -> impl Future<Output = ()> + Send + 'static {
-        let (requests, mut end) = (self.requests.clone(), self.end.clone());
+        let (requests, mut exited) = (self.requests.clone(), self.exited.clone());
         async move {
             // A node that has failed takes nothing, and may still be ending.
             let _ = requests.send(Request::Stop).await;
             // Nothing is ever sent: only the end of the channel counts.
-            while end.changed().await.is_ok() {}
+            while exited.changed().await.is_ok() {}
         }
     }
 }
 
 /// Calls what a caller gave: its panic must not end the node.
-fn guarded<R>(look: impl FnOnce() -> R) -> Result<R, ReadError> {
-    catch_unwind(AssertUnwindSafe(look)).map_err(|_| ReadError::Panicked)
+fn catch_panic<R>(read: impl FnOnce() -> R) -> Result<R, ReadError> {
+    catch_unwind(AssertUnwindSafe(read)).map_err(|_| ReadError::Panicked)
 }

@@ -15,20 +15,20 @@ use raft_core::{
 };
 
 use super::error::WriteError;
-use super::looks::{Look, Looks, Round};
+use super::pending_proposals::{PendingProposal, PendingProposals, Responder};
+use super::pending_reads::{PendingReads, ReadBatch, ReadFn};
+use super::rpc::{Proposal, Rpc};
 use super::state_machine::StateMachine;
-use super::talk::{Proposal, Talk};
-use super::wishes::{Answer, Wish, Wishes};
 
 /// Commands that the leader was asked to take and has not answered, in bytes: what more there is
 /// waits here, and is not sent in vain.
-const ASKED_BYTES_MAX: usize = 4 << 20;
+const FORWARDED_BYTES_MAX: usize = 4 << 20;
 
 /// What a replica wants done, in the order of the calls.
-pub(crate) trait Outlet {
+pub(crate) trait ReplicaIo {
     /// Say something to a member, before any message that is sent after it. May be lost; false if
     /// it certainly is.
-    fn talk(&mut self, to: NodeId, talk: &Talk) -> bool;
+    fn send_rpc(&mut self, to: NodeId, rpc: &Rpc) -> bool;
 
     /// Send a message. May be lost.
     fn send(&mut self, to: NodeId, message: Message);
@@ -51,8 +51,8 @@ pub(crate) struct Batch {
 }
 
 /// For whom a round of reads is confirmed.
-pub(super) enum Asker<M> {
-    Own(Round<M>),
+pub(super) enum ReadOrigin<M> {
+    Local(ReadBatch<M>),
     Peer(NodeId, u64),
 }
 
@@ -61,23 +61,23 @@ pub(crate) struct Replica<S: Storage, M: StateMachine> {
     pub(super) core: RaftCore<S>,
     machine: M,
     ready: Ready,
-    wishes: Wishes<M::Reply>,
-    pub(super) looks: Looks<M>,
+    proposals: PendingProposals<M::Reply>,
+    pub(super) reads: PendingReads<M>,
     /// Rounds that the core is asked to confirm.
-    pub(super) rounds: BTreeMap<ReadId, Asker<M>>,
+    pub(super) read_index_requests: BTreeMap<ReadId, ReadOrigin<M>>,
     /// Other members wait for these places in the log to be committed, in ascending order.
     awaited: VecDeque<Index>,
     /// Changes of members that others asked for, by their numbers, and where in the log they lie.
     pub(super) changes: Vec<(LogId, NodeId, u64)>,
     /// The number of the last question of any kind.
-    last_ask: u64,
+    last_request_id: u64,
     /// State machines made of snapshots, until the core has taken one or not.
-    arrived: Vec<(LogId, M)>,
+    restored: Vec<(LogId, M)>,
     pub(super) applied: LogId,
     /// Payload applied so far, in bytes.
     applied_bytes: u64,
     /// When parked requests are offered again.
-    offer_at: Tick,
+    retry_at: Tick,
     expire_at: Tick,
     fault: Option<raft_core::Fault>,
 }
@@ -89,21 +89,21 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         // Nothing may follow it for long.
         machine.settled();
         // Others may still answer what was asked before the last start: no number comes again.
-        let last_ask = core.config().seed;
+        let last_request_id = core.config().seed;
         Self {
             core,
             machine,
             ready: Ready::default(),
-            wishes: Wishes::default(),
-            looks: Looks::default(),
-            rounds: BTreeMap::new(),
+            proposals: PendingProposals::default(),
+            reads: PendingReads::default(),
+            read_index_requests: BTreeMap::new(),
             awaited: VecDeque::new(),
             changes: Vec::new(),
-            last_ask,
-            arrived: Vec::new(),
+            last_request_id,
+            restored: Vec::new(),
             applied,
             applied_bytes: 0,
-            offer_at: Tick(0),
+            retry_at: Tick(0),
             expire_at: Tick(0),
             fault: None,
         }
@@ -132,22 +132,22 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
 
     /// The next time at which time alone changes something.
     pub(crate) fn next_deadline(&self) -> Option<Tick> {
-        let waiting = self.wishes.is_waiting() || self.looks.is_waiting();
-        let offer = waiting.then_some(self.offer_at);
-        self.core.next_deadline().into_iter().chain(offer).chain([self.expire_at]).min()
+        let waiting = self.proposals.is_waiting() || self.reads.is_waiting();
+        let submit = waiting.then_some(self.retry_at);
+        self.core.next_deadline().into_iter().chain(submit).chain([self.expire_at]).min()
     }
 
-    pub(crate) fn time(&mut self, now: Tick) {
+    pub(crate) fn handle_time(&mut self, now: Tick) {
         self.core.handle_time(now);
         if now >= self.expire_at {
-            self.wishes.expire(now);
-            self.looks.expire(now);
+            self.proposals.expire(now);
+            self.reads.expire(now);
             self.expire_at = Tick(now.0 + self.core.config().heartbeat_interval_ticks);
         }
     }
 
     /// Takes a message; one that is refused changes nothing and is forgotten.
-    pub(crate) fn message(&mut self, from: NodeId, message: Message) {
+    pub(crate) fn handle_message(&mut self, from: NodeId, message: Message) {
         if let Err(error) = self.core.handle_message(from, message) {
             tracing::debug!(%from, %error, "a message was refused");
         }
@@ -155,8 +155,8 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
 
     /// Takes a snapshot that arrived and is durable here, with the state machine made of it.
     pub(crate) fn install(&mut self, from: NodeId, message: InstallSnapshot, machine: M) {
-        self.arrived.push((message.snapshot.last, machine));
-        self.message(from, Message::InstallSnapshot(message));
+        self.restored.push((message.snapshot.last, machine));
+        self.handle_message(from, Message::InstallSnapshot(message));
     }
 
     pub(crate) fn persisted(&mut self, receipt: Receipt) {
@@ -178,11 +178,12 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     /// What was sent to this member lately, and what it sent, may be lost.
     pub(crate) fn unreachable(&mut self, peer: NodeId) {
         self.core.handle_unreachable(peer);
-        self.wishes.unreachable(peer);
-        self.looks.unreachable(peer);
+        self.proposals.unreachable(peer);
+        self.reads.unreachable(peer);
         // Nor may it hear answers to what it asked before: if it has started again, its questions
         // have the same numbers as then.
-        self.rounds.retain(|_, asker| !matches!(asker, Asker::Peer(id, _) if *id == peer));
+        self.read_index_requests
+            .retain(|_, origin| !matches!(origin, ReadOrigin::Peer(id, _) if *id == peer));
         self.changes.retain(|(_, id, _)| *id != peer);
     }
 
@@ -195,17 +196,22 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         self.core.handle_transfer(to)
     }
 
-    pub(crate) fn wish(&mut self, proposal: Proposal, answer: Answer<M::Reply>, until: Tick) {
-        let wish = Wish { proposal, answer, until };
-        if wish.proposal.bytes() > self.core.config().entry_bytes_max {
+    pub(crate) fn propose(
+        &mut self,
+        proposal: Proposal,
+        responder: Responder<M::Reply>,
+        deadline: Tick,
+    ) {
+        let pending = PendingProposal { proposal, responder, deadline };
+        if pending.proposal.bytes() > self.core.config().entry_bytes_max {
             // No leader takes it: sent to one, it would only hold up others.
-            return wish.fail(WriteError::TooLarge);
+            return pending.fail(WriteError::TooLarge);
         }
-        self.wishes.add(wish);
+        self.proposals.add(pending);
     }
 
-    pub(crate) fn look(&mut self, look: Look<M>, until: Tick) {
-        self.looks.add(look, until);
+    pub(crate) fn read(&mut self, read: ReadFn<M>, deadline: Tick) {
+        self.reads.add(read, deadline);
     }
 
     /// Begins a snapshot of everything applied so far; `None` if there can be none now.
@@ -217,65 +223,70 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
 
     /// Everybody who waits is told that this replica has stopped.
     pub(crate) fn stop(&mut self) {
-        self.wishes.stop();
-        self.looks.stop();
-        self.rounds.clear();
+        self.proposals.stop();
+        self.reads.stop();
+        self.read_index_requests.clear();
     }
 
     /// Takes what another member says beside Raft.
-    pub(crate) fn talk(&mut self, from: NodeId, talk: Talk, io: &mut impl Outlet) {
-        match talk {
-            Talk::Propose { ask, proposal } => {
-                let answer = match self.place(&proposal) {
+    pub(crate) fn handle_rpc(&mut self, from: NodeId, rpc: Rpc, io: &mut impl ReplicaIo) {
+        match rpc {
+            Rpc::Propose { request_id, proposal } => {
+                let reply = match self.append(&proposal) {
                     Ok(id) if matches!(proposal, Proposal::Change(_)) => {
-                        return self.changes.push((id, from, ask));
+                        return self.changes.push((id, from, request_id));
                     }
                     Ok(id) => {
                         self.awaited.push_back(id.index);
-                        Talk::Placed { ask, id }
+                        Rpc::Appended { request_id, id }
                     }
-                    Err(why) => Talk::Refused { ask, why },
+                    Err(reason) => Rpc::Rejected { request_id, reason },
                 };
-                io.talk(from, &answer);
+                io.send_rpc(from, &reply);
             }
-            Talk::Placed { ask, id } => {
-                if let Some(wish) = self.wishes.take_asked(ask, from) {
-                    self.wishes.place(id, self.applied.index, wish);
+            Rpc::Appended { request_id, id } => {
+                if let Some(pending) = self.proposals.take_forwarded(request_id, from) {
+                    self.proposals.mark_appended(id, self.applied.index, pending);
                 }
             }
-            Talk::Changed { ask } => {
-                if let Some(wish) = self.wishes.take_asked(ask, from) {
-                    wish.fulfil(None);
+            Rpc::Changed { request_id } => {
+                if let Some(pending) = self.proposals.take_forwarded(request_id, from) {
+                    pending.complete(None);
                 }
             }
-            Talk::Refused { ask, why } => {
+            Rpc::Rejected { request_id, reason } => {
                 if self.core.leader() == Some(from) {
                     // It has enough to do, or does not lead any more, and another is heard of soon.
                     let pause = self.core.config().heartbeat_interval_ticks;
-                    self.offer_at = Tick(self.core.now().0 + pause);
+                    self.retry_at = Tick(self.core.now().0 + pause);
                 }
-                if let Some(wish) = self.wishes.take_asked(ask, from) {
-                    wish.refused(why).into_iter().for_each(|wish| self.wishes.park(wish));
-                } else if let Some(round) = self.looks.take_asked(ask, from) {
-                    self.looks.again(round);
+                if let Some(pending) = self.proposals.take_forwarded(request_id, from) {
+                    pending
+                        .rejected(reason)
+                        .into_iter()
+                        .for_each(|pending| self.proposals.park(pending));
+                } else if let Some(batch) = self.reads.take_forwarded(request_id, from) {
+                    self.reads.park(batch);
                 }
             }
-            Talk::Read { ask } => self.confirm(Asker::Peer(from, ask), io),
-            Talk::Readable { ask, index } => {
-                if let Some(round) = self.looks.take_asked(ask, from) {
-                    self.looks.confirmed(ask, index, round);
-                    self.looks.applied(self.applied.index, &mut self.machine);
+            Rpc::Read { request_id } => {
+                self.request_read_index(ReadOrigin::Peer(from, request_id), io)
+            }
+            Rpc::ReadIndex { request_id, index } => {
+                if let Some(batch) = self.reads.take_forwarded(request_id, from) {
+                    self.reads.confirmed(request_id, index, batch);
+                    self.reads.applied(self.applied.index, &mut self.machine);
                 }
             }
             // Between the nodes themselves.
-            Talk::Belongs { .. } | Talk::Removed { .. } => {}
+            Rpc::CheckMembership { .. } | Rpc::Removed { .. } => {}
         }
     }
 
     /// Does all that follows from what came in.
-    pub(crate) fn turn(&mut self, io: &mut impl Outlet) {
+    pub(crate) fn poll(&mut self, io: &mut impl ReplicaIo) {
         let leader = self.core.leader();
-        self.offer(io);
+        self.submit(io);
         self.drain(io);
         let commit = self.core.commit();
         let before = self.awaited.len();
@@ -287,82 +298,87 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             self.drain(io);
         }
         // The core has taken one by now, or has no need of it.
-        self.arrived.clear();
+        self.restored.clear();
         if self.core.leader() != leader {
-            self.offer_at = Tick(0);
+            self.retry_at = Tick(0);
         }
     }
 
-    fn drain(&mut self, io: &mut impl Outlet) {
+    fn drain(&mut self, io: &mut impl ReplicaIo) {
         while self.core.has_ready() {
             let mut ready = std::mem::take(&mut self.ready);
             self.core.poll_ready(&mut ready);
-            self.carry_out(&mut ready, io);
+            self.process_ready(&mut ready, io);
             self.ready = ready;
         }
     }
 
     /// Whether another turn has something to do at once.
-    pub(crate) fn is_eager(&self) -> bool {
-        let waiting = self.wishes.is_waiting() || self.looks.is_waiting();
-        waiting && self.offer_at <= self.core.now()
+    pub(crate) fn has_work(&self) -> bool {
+        let waiting = self.proposals.is_waiting() || self.reads.is_waiting();
+        waiting && self.retry_at <= self.core.now()
     }
 
-    pub(super) fn next_ask(&mut self) -> u64 {
-        self.last_ask += 1;
-        self.last_ask
+    pub(super) fn next_request_id(&mut self) -> u64 {
+        self.last_request_id += 1;
+        self.last_request_id
     }
 
     /// Offers what is new to whoever leads, and from time to time what was refused.
-    fn offer(&mut self, io: &mut impl Outlet) {
-        let again = self.core.now() >= self.offer_at;
-        if again {
-            self.offer_at = Tick(self.core.now().0 + 1);
+    fn submit(&mut self, io: &mut impl ReplicaIo) {
+        let retry_due = self.core.now() >= self.retry_at;
+        if retry_due {
+            self.retry_at = Tick(self.core.now().0 + 1);
         }
         let (leads, leader) = (self.core.role() == Role::Leader, self.core.leader());
         if !leads && leader.is_none() {
             return;
         }
-        for wish in self.wishes.take(again) {
+        for pending in self.proposals.take(retry_due) {
             match leader.filter(|_| !leads) {
-                Some(_) if self.wishes.asked_bytes() > ASKED_BYTES_MAX => self.wishes.park(wish),
+                Some(_) if self.proposals.forwarded_bytes() > FORWARDED_BYTES_MAX => {
+                    self.proposals.park(pending)
+                }
                 Some(leader) => {
-                    let (ask, proposal) = (self.next_ask(), wish.proposal.clone());
-                    if io.talk(leader, &Talk::Propose { ask, proposal }) {
-                        self.wishes.ask(ask, leader, wish);
+                    let (request_id, proposal) = (self.next_request_id(), pending.proposal.clone());
+                    if io.send_rpc(leader, &Rpc::Propose { request_id, proposal }) {
+                        self.proposals.mark_forwarded(request_id, leader, pending);
                     } else {
-                        self.wishes.park(wish);
+                        self.proposals.park(pending);
                     }
                 }
-                None => match self.place(&wish.proposal) {
-                    Ok(id) => self.wishes.place(id, self.applied.index, wish),
-                    Err(why) => {
-                        wish.refused(why).into_iter().for_each(|wish| self.wishes.park(wish));
+                None => match self.append(&pending.proposal) {
+                    Ok(id) => self.proposals.mark_appended(id, self.applied.index, pending),
+                    Err(reason) => {
+                        pending
+                            .rejected(reason)
+                            .into_iter()
+                            .for_each(|pending| self.proposals.park(pending));
                     }
                 },
             }
         }
-        for round in self.looks.take(again) {
+        for batch in self.reads.take(retry_due) {
             match leader.filter(|_| !leads) {
                 Some(leader) => {
-                    let ask = self.next_ask();
-                    if io.talk(leader, &Talk::Read { ask }) {
-                        self.looks.ask(ask, leader, round);
+                    let request_id = self.next_request_id();
+                    if io.send_rpc(leader, &Rpc::Read { request_id }) {
+                        self.reads.mark_forwarded(request_id, leader, batch);
                     } else {
-                        self.looks.again(round);
+                        self.reads.park(batch);
                     }
                 }
-                None => self.confirm(Asker::Own(round), io),
+                None => self.request_read_index(ReadOrigin::Local(batch), io),
             }
         }
     }
 
-    fn carry_out(&mut self, ready: &mut Ready, io: &mut impl Outlet) {
+    fn process_ready(&mut self, ready: &mut Ready, io: &mut impl ReplicaIo) {
         for (to, message) in ready.messages.drain(..) {
             io.send(to, message);
         }
         for event in ready.events.drain(..) {
-            self.note(event, io);
+            self.handle_event(event, io);
         }
         if let Some(snapshot) = &ready.snapshot {
             self.replace_machine(snapshot.last);
@@ -378,26 +394,26 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             }
             self.machine.settled();
             self.core.handle_applied(Applied(self.applied.index));
-            self.looks.applied(self.applied.index, &mut self.machine);
-            self.answer_changes(io);
+            self.reads.applied(self.applied.index, &mut self.machine);
+            self.reply_to_changes(io);
         }
         for (id, outcome) in ready.reads.drain(..) {
-            let Some(asker) = self.rounds.remove(&id) else { continue };
-            match (outcome, asker) {
-                (ReadOutcome::Ready { index }, Asker::Own(round)) => {
-                    self.looks.confirmed(id.0, index, round);
-                    self.looks.applied(self.applied.index, &mut self.machine);
+            let Some(origin) = self.read_index_requests.remove(&id) else { continue };
+            match (outcome, origin) {
+                (ReadOutcome::Ready { index }, ReadOrigin::Local(batch)) => {
+                    self.reads.confirmed(id.0, index, batch);
+                    self.reads.applied(self.applied.index, &mut self.machine);
                 }
-                (ReadOutcome::Ready { index }, Asker::Peer(peer, ask)) => {
+                (ReadOutcome::Ready { index }, ReadOrigin::Peer(peer, request_id)) => {
                     self.core.handle_commit_awaited();
-                    io.talk(peer, &Talk::Readable { ask, index });
+                    io.send_rpc(peer, &Rpc::ReadIndex { request_id, index });
                 }
-                (ReadOutcome::Lost, asker) => self.unconfirmed(asker, io),
+                (ReadOutcome::Lost, origin) => self.retry_read(origin, io),
             }
         }
     }
 
-    fn note(&mut self, event: Event, io: &mut impl Outlet) {
+    fn handle_event(&mut self, event: Event, io: &mut impl ReplicaIo) {
         match event {
             Event::Changed { role, term, leader } => {
                 tracing::info!(?role, %term, ?leader, "the group");
@@ -411,7 +427,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             }
             // What became of a proposal is seen when its place is applied.
             Event::Lost { .. } | Event::Uncertain { .. } => {}
-            Event::Established { .. } => self.offer_at = Tick(0),
+            Event::Established { .. } => self.retry_at = Tick(0),
             Event::ConfChanged { .. } | Event::TransferAborted { .. } | Event::Succeeds { .. } => {}
         }
     }
@@ -423,13 +439,13 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         };
         self.applied = entry.id;
         self.applied_bytes += entry.data.len() as u64;
-        self.wishes.applied(entry.id, reply);
+        self.proposals.applied(entry.id, reply);
     }
 
     /// The log gives way to a snapshot.
     fn replace_machine(&mut self, last: LogId) {
-        if let Some(place) = self.arrived.iter().position(|(id, _)| *id == last) {
-            let (_, machine) = self.arrived.swap_remove(place);
+        if let Some(append) = self.restored.iter().position(|(id, _)| *id == last) {
+            let (_, machine) = self.restored.swap_remove(append);
             let before = std::mem::replace(&mut self.machine, machine);
             self.machine.replaces(before);
         } else {
@@ -437,16 +453,17 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             assert_eq!(self.applied, last, "State Machine Safety: no state for a snapshot");
         }
         self.applied = last;
-        self.wishes.covered(last.index);
+        self.proposals.snapshot_installed(last.index);
         // Nobody can tell what became of them.
         self.changes.clear();
         self.machine.settled();
-        self.looks.applied(last.index, &mut self.machine);
+        self.reads.applied(last.index, &mut self.machine);
     }
 }
 
 /// A command that no node may take any more.
-pub(crate) fn refuse<R>(answer: Answer<R>) {
-    let wish = Wish { proposal: Proposal::Command(Bytes::new()), answer, until: Tick(0) };
-    wish.fail(WriteError::Stopped);
+pub(crate) fn fail_stopped<R>(responder: Responder<R>) {
+    let pending =
+        PendingProposal { proposal: Proposal::Command(Bytes::new()), responder, deadline: Tick(0) };
+    pending.fail(WriteError::Stopped);
 }

@@ -8,7 +8,7 @@ use wal::inspect::{Export, Files, InspectError};
 use wal::snapshot::FileWriter;
 
 use super::identity;
-use super::snapshots::{Folder, piece_of};
+use super::snapshots::{SnapshotDir, next_chunk};
 use super::state_machine::StateMachine;
 
 /// Why there is nothing to go on with, or not all.
@@ -53,15 +53,15 @@ pub struct Salvaged {
 /// # Errors
 /// [`SalvageError`]; also when a member runs.
 pub fn salvage<M: StateMachine>(
-    folders: &[PathBuf],
+    dirs: &[PathBuf],
     group: GroupId,
     make: impl Fn() -> M,
     mut out: impl Write,
 ) -> Result<Salvaged, SalvageError> {
     let mut members = Vec::new();
-    for path in folders {
+    for path in dirs {
         let nothing = || SalvageError::Nothing(path.clone());
-        let identity = identity::of(path)?.ok_or_else(nothing)?;
+        let identity = identity::read(path)?.ok_or_else(nothing)?;
         let failed = |error| SalvageError::Log { path: path.clone(), error };
         let files = Files::open(path.join("wal")).map_err(failed)?;
         let log = Export::open(files).map_err(failed)?;
@@ -73,30 +73,32 @@ pub fn salvage<M: StateMachine>(
         return Err(SalvageError::Stranger((*path).clone()));
     }
     // How far a folder goes only its replay shows: its log may be damaged, or behind its snapshot.
-    let (mut best, mut wrong) = (None::<(LogId, M, _)>, Vec::new());
+    let (mut best, mut errors) = (None::<(LogId, M, _)>, Vec::new());
     for (end, identity, path, mut log) in members {
         match replay(path, group, &make, &mut log) {
             Ok((machine, last, error)) => {
-                wrong.extend(error.map(|error| (end, error)));
+                errors.extend(error.map(|error| (end, error)));
                 if best.as_ref().is_none_or(|(best, ..)| *best < last) {
                     best = Some((last, machine, identity.node));
                 }
             }
-            Err(error) => wrong.push((end, error)),
+            Err(error) => errors.push((end, error)),
         }
     }
-    let wrong = wrong.into_iter().max_by_key(|(end, _)| *end);
+    let errors = errors.into_iter().max_by_key(|(end, _)| *end);
     let Some((last, mut machine, node)) = best else {
-        return Err(wrong.map_or_else(|| SalvageError::Nothing(PathBuf::new()), |(_, error)| error));
+        return Err(
+            errors.map_or_else(|| SalvageError::Nothing(PathBuf::new()), |(_, error)| error)
+        );
     };
-    let error = wrong.filter(|(end, _)| *end > last).map(|(_, error)| error);
+    let error = errors.filter(|(end, _)| *end > last).map(|(_, error)| error);
     let conf = ConfState::of_voters([node]);
     let mut file = FileWriter::new(&mut out, group, &SnapshotMeta { last, conf })?;
     let mut more = machine.begin_snapshot();
     while more {
-        let piece;
-        (piece, more) = piece_of(&mut machine);
-        file.piece(&piece)?;
+        let chunk;
+        (chunk, more) = next_chunk(&mut machine);
+        file.piece(&chunk)?;
     }
     file.finish()?.flush()?;
     Ok(Salvaged { cluster, last, error })
@@ -108,7 +110,7 @@ fn replay<M: StateMachine>(
     make: &dyn Fn() -> M,
     log: &mut Export<Files>,
 ) -> Result<(M, LogId, Option<SalvageError>), SalvageError> {
-    let found = Folder::at(path.join("snapshots"), group).newest(make)?;
+    let found = SnapshotDir::at(path.join("snapshots"), group).newest(make)?;
     let (meta, mut machine) = found.unwrap_or_else(|| (SnapshotMeta::default(), make()));
     let first = log.log(group).map_or(Index(1), |log| log.first());
     let nothing = || SalvageError::Nothing(path.to_owned());
@@ -124,8 +126,8 @@ fn replay<M: StateMachine>(
                 }
                 last = entry.id;
             }
-            Err(damage) => {
-                error = Some(SalvageError::Log { path: path.to_owned(), error: damage });
+            Err(cause) => {
+                error = Some(SalvageError::Log { path: path.to_owned(), error: cause });
                 break;
             }
         }

@@ -2,29 +2,31 @@
 //! and processes that are killed: one seed, one run. The replicas are the real ones; what clients
 //! saw is judged by the workspace's checker.
 
+mod tests;
+
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use linearizability::{Operation, Verdict, check};
+use linearizability::Operation;
 use raft_core::{
-    ConfState, ConfStep, Config, Entry, HardState, Index, InitialState, LogId, Message, NodeId,
-    RaftCore, Receipt, Role, SnapshotMeta, Storage, StorageError, Term, Tick,
+    ConfState, Config, Entry, HardState, Index, InitialState, LogId, Message, NodeId, RaftCore,
+    Receipt, SnapshotMeta, Storage, StorageError, Term, Tick,
 };
 use tokio::sync::oneshot;
 
 use super::error::{ReadError, WriteError};
-use super::replica::{Batch, Outlet, Replica};
+use super::pending_proposals::Responder;
+use super::replica::{Batch, Replica, ReplicaIo};
+use super::rpc::{Proposal, Rpc};
 use super::state_machine::StateMachine;
-use super::talk::{Proposal, Talk};
-use super::wishes::Answer;
 
 const NODES: u64 = 3;
 const CLIENTS: usize = 5;
 /// Faults happen up to here; then everything is mended, and must go on.
-const TROUBLE: u64 = 4_000;
+const FAULTS_END: u64 = 4_000;
 const END: u64 = 5_000;
 
 /// SplitMix64 (Steele, Lea, Flood, 2014).
@@ -60,9 +62,9 @@ struct Disk {
 }
 
 #[derive(Clone)]
-struct View(Rc<RefCell<Disk>>);
+struct SimStorage(Rc<RefCell<Disk>>);
 
-impl Storage for View {
+impl Storage for SimStorage {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         let conf = ConfState::of_voters((1..=NODES).map(NodeId));
         Ok(InitialState { hard: self.0.borrow().hard, conf })
@@ -108,22 +110,22 @@ impl Storage for View {
 
 enum Packet {
     Message(Message),
-    Talk(Talk),
+    Rpc(Rpc),
 }
 
 /// What a replica wants done.
 #[derive(Default)]
-struct Out {
+struct SimIo {
     packets: Vec<(NodeId, Packet)>,
     batches: Vec<Batch>,
     /// To whom there is no connection.
-    apart: Vec<NodeId>,
+    disconnected: Vec<NodeId>,
 }
 
-impl Outlet for Out {
-    fn talk(&mut self, to: NodeId, talk: &Talk) -> bool {
-        self.packets.push((to, Packet::Talk(talk.clone())));
-        !self.apart.contains(&to)
+impl ReplicaIo for SimIo {
+    fn send_rpc(&mut self, to: NodeId, rpc: &Rpc) -> bool {
+        self.packets.push((to, Packet::Rpc(rpc.clone())));
+        !self.disconnected.contains(&to)
     }
     fn send(&mut self, to: NodeId, message: Message) {
         self.packets.push((to, Packet::Message(message)));
@@ -138,14 +140,14 @@ impl Outlet for Out {
 
 struct Node {
     disk: Rc<RefCell<Disk>>,
-    replica: Option<Replica<View, Register>>,
+    replica: Option<Replica<SimStorage, Register>>,
     /// Written, and durable at this time.
     writing: VecDeque<(u64, Batch)>,
 }
 
 /// What a client did, and saw.
 #[derive(Clone, Debug)]
-struct Did {
+struct Op {
     started: u64,
     ended: Option<u64>,
     /// None for a read.
@@ -153,7 +155,7 @@ struct Did {
     saw: u64,
 }
 
-impl Operation for Did {
+impl Operation for Op {
     type State = u64;
 
     fn started(&self) -> u64 {
@@ -185,11 +187,11 @@ struct World {
     now: u64,
     nodes: Vec<Node>,
     /// What travels between two nodes, in order, and when it arrives.
-    lanes: BTreeMap<(NodeId, NodeId), VecDeque<(u64, Packet)>>,
+    links: BTreeMap<(NodeId, NodeId), VecDeque<(u64, Packet)>>,
     /// Until when two nodes cannot speak.
-    cut: BTreeMap<(NodeId, NodeId), u64>,
+    partitions: BTreeMap<(NodeId, NodeId), u64>,
     clients: Vec<Option<(u64, Wait)>>,
-    history: Vec<Did>,
+    history: Vec<Op>,
     written: u64,
     trace: std::hash::DefaultHasher,
 }
@@ -201,55 +203,58 @@ impl World {
             rng: Rng(seed),
             now: 0,
             nodes: (0..NODES).map(node).collect(),
-            lanes: BTreeMap::new(),
-            cut: BTreeMap::new(),
+            links: BTreeMap::new(),
+            partitions: BTreeMap::new(),
             clients: (0..CLIENTS).map(|_| None).collect(),
             history: Vec::new(),
             written: 0,
             trace: std::hash::DefaultHasher::new(),
         };
-        (0..NODES as usize).for_each(|place| world.boot(place));
+        (0..NODES as usize).for_each(|index| world.boot(index));
         world
     }
 
-    fn boot(&mut self, place: usize) {
-        let id = NodeId(place as u64 + 1);
+    fn boot(&mut self, index: usize) {
+        let id = NodeId(index as u64 + 1);
         let config = Config {
             election_timeout_ticks: 30,
             heartbeat_interval_ticks: 5,
             seed: self.rng.below(u64::MAX),
             ..Config::new(id)
         };
-        let view = View(Rc::clone(&self.nodes[place].disk));
+        let view = SimStorage(Rc::clone(&self.nodes[index].disk));
         let core = RaftCore::new_at(config, view, Tick(self.now)).unwrap();
-        self.nodes[place].replica = Some(Replica::new(core, Register::default()));
+        self.nodes[index].replica = Some(Replica::new(core, Register::default()));
     }
 
     /// Killed: what was not durable is gone, or a part of it.
-    fn kill(&mut self, place: usize) {
-        self.nodes[place].replica = None;
-        let survive = self.rng.below(1 + self.nodes[place].writing.len() as u64);
-        let writing = std::mem::take(&mut self.nodes[place].writing);
+    fn kill(&mut self, index: usize) {
+        self.nodes[index].replica = None;
+        let survive = self.rng.below(1 + self.nodes[index].writing.len() as u64);
+        let writing = std::mem::take(&mut self.nodes[index].writing);
         for (_, batch) in writing.into_iter().take(survive as usize) {
             // Nobody is left to whom it could be handed.
-            let _ = self.store(place, batch);
+            let _ = self.store(index, batch);
         }
-        let id = NodeId(place as u64 + 1);
-        (1..=NODES).map(NodeId).filter(|peer| *peer != id).for_each(|peer| self.part(id, peer));
+        let id = NodeId(index as u64 + 1);
+        (1..=NODES)
+            .map(NodeId)
+            .filter(|peer| *peer != id)
+            .for_each(|peer| self.disconnect(id, peer));
     }
 
     /// The connection of two nodes breaks.
-    fn part(&mut self, one: NodeId, other: NodeId) {
+    fn disconnect(&mut self, one: NodeId, other: NodeId) {
         for (from, to) in [(one, other), (other, one)] {
-            self.lanes.remove(&(from, to));
+            self.links.remove(&(from, to));
             if let Some(replica) = &mut self.nodes[from.0 as usize - 1].replica {
                 replica.unreachable(to);
             }
         }
     }
 
-    fn store(&mut self, place: usize, batch: Batch) -> Receipt {
-        let mut disk = self.nodes[place].disk.borrow_mut();
+    fn store(&mut self, index: usize, batch: Batch) -> Receipt {
+        let mut disk = self.nodes[index].disk.borrow_mut();
         if let Some(first) = batch.entries.first() {
             disk.entries.truncate(first.id.index.0 as usize - 1);
             disk.entries.extend(batch.entries);
@@ -258,98 +263,99 @@ impl World {
         batch.receipt
     }
 
-    fn trouble(&mut self) {
-        let place = self.rng.below(NODES) as usize;
-        let up = self.nodes[place].replica.is_some();
+    fn inject_fault(&mut self) {
+        let index = self.rng.below(NODES) as usize;
+        let up = self.nodes[index].replica.is_some();
         match self.rng.below(400) {
-            0 if up => self.kill(place),
-            1..=8 if !up => self.boot(place),
+            0 if up => self.kill(index),
+            1..=8 if !up => self.boot(index),
             9..=10 => {
                 let (one, other) =
-                    (NodeId(place as u64 + 1), NodeId((place as u64 + 1) % NODES + 1));
-                let until = self.now + self.rng.below(200);
-                self.part(one, other);
-                self.cut.insert((one.min(other), one.max(other)), until);
+                    (NodeId(index as u64 + 1), NodeId((index as u64 + 1) % NODES + 1));
+                let deadline = self.now + self.rng.below(200);
+                self.disconnect(one, other);
+                self.partitions.insert((one.min(other), one.max(other)), deadline);
             }
             11 if up => {
                 let to = NodeId(self.rng.below(NODES) + 1);
                 // Refused by all but a leader.
-                let _ = self.nodes[place].replica.as_mut().map(|replica| replica.transfer(to));
+                let _ = self.nodes[index].replica.as_mut().map(|replica| replica.transfer(to));
             }
             _ => {}
         }
     }
 
     fn deliver(&mut self) {
-        let pairs: Vec<_> = self.lanes.keys().copied().collect();
+        let pairs: Vec<_> = self.links.keys().copied().collect();
         for (from, to) in pairs {
-            let place = to.0 as usize - 1;
-            while let Some(lane) = self.lanes.get_mut(&(from, to)) {
-                if lane.front().is_none_or(|(at, _)| *at > self.now) {
+            let index = to.0 as usize - 1;
+            while let Some(link) = self.links.get_mut(&(from, to)) {
+                if link.front().is_none_or(|(at, _)| *at > self.now) {
                     break;
                 }
-                let Some((_, packet)) = lane.pop_front() else { break };
-                let mut out = self.out(place);
-                if let Some(replica) = &mut self.nodes[place].replica {
+                let Some((_, packet)) = link.pop_front() else { break };
+                let mut out = self.out(index);
+                if let Some(replica) = &mut self.nodes[index].replica {
                     match packet {
-                        Packet::Message(message) => replica.message(from, message),
-                        Packet::Talk(talk) => replica.talk(from, talk, &mut out),
+                        Packet::Message(message) => replica.handle_message(from, message),
+                        Packet::Rpc(rpc) => replica.handle_rpc(from, rpc, &mut out),
                     }
                 }
-                self.take(place, out);
+                self.take(index, out);
             }
         }
     }
 
-    fn are_apart(&self, one: NodeId, other: NodeId) -> bool {
+    fn is_disconnected(&self, one: NodeId, other: NodeId) -> bool {
         let pair = (one.min(other), one.max(other));
-        let cut = self.cut.get(&pair).is_some_and(|until| *until > self.now);
-        cut || self.nodes[other.0 as usize - 1].replica.is_none()
+        let partitions = self.partitions.get(&pair).is_some_and(|deadline| *deadline > self.now);
+        partitions || self.nodes[other.0 as usize - 1].replica.is_none()
     }
 
-    fn out(&self, place: usize) -> Out {
-        let own = NodeId(place as u64 + 1);
-        let apart = (1..=NODES).map(NodeId).filter(|peer| self.are_apart(own, *peer)).collect();
-        Out { apart, ..Out::default() }
+    fn out(&self, index: usize) -> SimIo {
+        let own = NodeId(index as u64 + 1);
+        let disconnected =
+            (1..=NODES).map(NodeId).filter(|peer| self.is_disconnected(own, *peer)).collect();
+        SimIo { disconnected, ..SimIo::default() }
     }
 
     /// Puts on its way what a replica wants done.
-    fn take(&mut self, place: usize, out: Out) {
-        let from = NodeId(place as u64 + 1);
+    fn take(&mut self, index: usize, out: SimIo) {
+        let from = NodeId(index as u64 + 1);
         for (to, packet) in out.packets {
-            if self.are_apart(from, to) {
+            if self.is_disconnected(from, to) {
                 continue;
             }
             let at = self.now + 1 + self.rng.below(4);
-            let lane = self.lanes.entry((from, to)).or_default();
+            let link = self.links.entry((from, to)).or_default();
             // In order, as on one connection.
-            let at = lane.back().map_or(at, |(last, _)| at.max(*last));
-            lane.push_back((at, packet));
+            let at = link.back().map_or(at, |(last, _)| at.max(*last));
+            link.push_back((at, packet));
         }
         for batch in out.batches {
             let at = self.now + 1 + self.rng.below(6);
-            let last = self.nodes[place].writing.back().map_or(at, |(last, _)| at.max(*last));
-            self.nodes[place].writing.push_back((last, batch));
+            let last = self.nodes[index].writing.back().map_or(at, |(last, _)| at.max(*last));
+            self.nodes[index].writing.push_back((last, batch));
         }
     }
 
-    fn turn(&mut self, place: usize) {
+    fn poll(&mut self, index: usize) {
         let now = self.now;
-        while self.nodes[place].writing.front().is_some_and(|(at, _)| *at <= now) {
-            let Some((_, batch)) = self.nodes[place].writing.pop_front() else { break };
-            let receipt = self.store(place, batch);
-            if let Some(replica) = &mut self.nodes[place].replica {
+        while self.nodes[index].writing.front().is_some_and(|(at, _)| *at <= now) {
+            let Some((_, batch)) = self.nodes[index].writing.pop_front() else { break };
+            let receipt = self.store(index, batch);
+            if let Some(replica) = &mut self.nodes[index].replica {
                 replica.persisted(receipt);
             }
         }
-        let mut out = self.out(place);
-        if let Some(replica) = &mut self.nodes[place].replica {
-            replica.time(Tick(now));
-            replica.turn(&mut out);
+        let mut out = self.out(index);
+        if let Some(replica) = &mut self.nodes[index].replica {
+            replica.handle_time(Tick(now));
+            replica.poll(&mut out);
             assert_eq!(replica.fault(), None);
-            (place, replica.applied(), replica.machine().0).hash(&mut self.trace);
+            (index, replica.applied(), replica.machine().0).hash(&mut self.trace);
         }
-        self.take(place, out);
+        self.take(index, out);
     }
 
     /// Clients take their answers, and ask the next thing of any node.
@@ -360,26 +366,26 @@ impl World {
                 self.clients[client] = Some((started, wait));
                 continue;
             }
-            let place = self.rng.below(NODES) as usize;
+            let index = self.rng.below(NODES) as usize;
             let writes = self.rng.below(2) == 0;
             if self.rng.below(10) > 0 || self.now > END - 500 {
                 continue;
             }
-            let Some(replica) = &mut self.nodes[place].replica else { continue };
-            let until = Tick(self.now + 400);
+            let Some(replica) = &mut self.nodes[index].replica else { continue };
+            let deadline = Tick(self.now + 400);
             let wait = if writes {
                 self.written += 1;
-                let (told, heard) = oneshot::channel();
+                let (reply_tx, reply_rx) = oneshot::channel();
                 let command = Bytes::copy_from_slice(&self.written.to_le_bytes());
-                replica.wish(Proposal::Command(command), Answer::Reply(told), until);
-                Wait::Write(self.written, heard)
+                replica.propose(Proposal::Command(command), Responder::Reply(reply_tx), deadline);
+                Wait::Write(self.written, reply_rx)
             } else {
-                let (told, heard) = oneshot::channel();
-                let look = move |register: Result<&mut Register, ReadError>| {
-                    let _ = told.send(register.map(|register| register.0));
+                let (reply_tx, reply_rx) = oneshot::channel();
+                let read = move |register: Result<&mut Register, ReadError>| {
+                    let _ = reply_tx.send(register.map(|register| register.0));
                 };
-                replica.look(Box::new(look), until);
-                Wait::Read(heard)
+                replica.read(Box::new(read), deadline);
+                Wait::Read(reply_rx)
             };
             self.clients[client] = Some((self.now, wait));
         }
@@ -389,23 +395,23 @@ impl World {
     fn answered(&mut self, started: u64, wait: Wait) -> Option<Wait> {
         let (now, ended) = (self.now, Some(self.now));
         match wait {
-            Wait::Write(value, mut heard) => {
+            Wait::Write(value, mut reply_rx) => {
                 let wrote = Some(value);
-                match heard.try_recv() {
-                    Ok(Ok(saw)) => self.history.push(Did { started, ended, wrote, saw }),
+                match reply_rx.try_recv() {
+                    Ok(Ok(saw)) => self.history.push(Op { started, ended, wrote, saw }),
                     Ok(Err(error)) if !error.may_have_been_applied() => {}
                     Err(oneshot::error::TryRecvError::Empty) => {
-                        return Some(Wait::Write(value, heard));
+                        return Some(Wait::Write(value, reply_rx));
                     }
                     // Not known, or its node was killed.
                     Ok(Err(_)) | Err(oneshot::error::TryRecvError::Closed) => {
-                        self.history.push(Did { started, ended: None, wrote, saw: 0 });
+                        self.history.push(Op { started, ended: None, wrote, saw: 0 });
                     }
                 }
             }
-            Wait::Read(mut heard) => match heard.try_recv() {
-                Ok(Ok(saw)) => self.history.push(Did { started, ended, wrote: None, saw }),
-                Err(oneshot::error::TryRecvError::Empty) => return Some(Wait::Read(heard)),
+            Wait::Read(mut reply_rx) => match reply_rx.try_recv() {
+                Ok(Ok(saw)) => self.history.push(Op { started, ended, wrote: None, saw }),
+                Err(oneshot::error::TryRecvError::Empty) => return Some(Wait::Read(reply_rx)),
                 Ok(Err(_)) | Err(oneshot::error::TryRecvError::Closed) => {}
             },
         }
@@ -416,20 +422,20 @@ impl World {
     /// Lets every node do what it has to do at this time.
     fn pass(&mut self) {
         self.deliver();
-        (0..NODES as usize).for_each(|place| self.turn(place));
+        (0..NODES as usize).for_each(|index| self.poll(index));
     }
 
     /// Runs to the end. What clients saw, and a hash of everything that was applied when.
-    fn run(mut self) -> (Vec<Did>, u64) {
+    fn run(mut self) -> (Vec<Op>, u64) {
         while self.now < END {
             self.now += 1;
-            if self.now < TROUBLE {
-                self.trouble();
-            } else if self.now == TROUBLE {
-                self.cut.clear();
-                let down = |place: &usize| self.nodes[*place].replica.is_none();
+            if self.now < FAULTS_END {
+                self.inject_fault();
+            } else if self.now == FAULTS_END {
+                self.partitions.clear();
+                let down = |index: &usize| self.nodes[*index].replica.is_none();
                 let down: Vec<usize> = (0..NODES as usize).filter(down).collect();
-                down.into_iter().for_each(|place| self.boot(place));
+                down.into_iter().for_each(|index| self.boot(index));
             }
             self.pass();
             self.clients();
@@ -443,58 +449,4 @@ impl World {
         assert_eq!(waiting, 0, "somebody was never answered");
         (self.history, self.trace.finish())
     }
-}
-
-/// What there is to judge. A swap of unknown fate whose value nobody saw explains nothing: whatever
-/// it left behind the next one would have seen. Without them there is less to search.
-fn telling(history: Vec<Did>) -> Vec<Did> {
-    let seen: BTreeSet<u64> = history.iter().filter(|d| d.ended.is_some()).map(|d| d.saw).collect();
-    let tells = |did: &Did| did.ended.is_some() || did.wrote.is_some_and(|v| seen.contains(&v));
-    history.into_iter().filter(tells).collect()
-}
-
-#[test]
-fn what_clients_see_is_linearizable_whatever_happens() {
-    let seeds = std::env::var("CHAINFIRE_SEEDS").ok().and_then(|text| text.parse().ok());
-    let (mut answered, mut unknown) = (0, 0);
-    for seed in 0..seeds.unwrap_or(20) {
-        let (history, _) = World::new(seed).run();
-        unknown += history.iter().filter(|did| did.ended.is_none()).count();
-        answered += history.iter().filter(|did| did.ended.is_some()).count();
-        let verdict = check(&telling(history), 0, 2_000_000);
-        assert_eq!(verdict, Verdict::Linearizable, "seed {seed}");
-    }
-    assert!(unknown > 0 && answered > 10 * unknown, "{answered} and {unknown}");
-}
-
-#[test]
-fn one_seed_is_one_run() {
-    let trace = |seed| World::new(seed).run().1;
-    assert_eq!(trace(7), trace(7));
-    assert_ne!(trace(7), trace(8));
-}
-
-#[test]
-fn who_starts_again_hears_no_answer_to_what_it_asked_before() {
-    let mut world = World::new(1);
-    let mut ask = || (world.boot(0), world.nodes[0].replica.as_mut().unwrap().next_ask()).1;
-    assert_ne!(ask(), ask(), "a number comes again after a start");
-    let led = loop {
-        world.now += 1;
-        world.pass();
-        let cores = world.nodes.iter().map(|node| node.replica.as_ref().unwrap().core());
-        let mut leads = cores.map(|core| core.role() == Role::Leader && core.commit() > Index(0));
-        if let Some(place) = leads.position(|leads| leads) {
-            break place;
-        }
-    };
-    let asker = NodeId((led as u64 + 1) % NODES + 1);
-    let mut out = world.out(led);
-    let leader = world.nodes[led].replica.as_mut().unwrap();
-    leader.talk(asker, Talk::Read { ask: 1 }, &mut out);
-    let add = Talk::Propose { ask: 2, proposal: Proposal::Change(ConfStep::AddLearner(NodeId(9))) };
-    leader.talk(asker, add, &mut out);
-    assert_eq!((leader.rounds.len(), leader.changes.len()), (1, 1));
-    leader.unreachable(asker);
-    assert!(leader.rounds.is_empty() && leader.changes.is_empty());
 }

@@ -1,6 +1,6 @@
 //! Snapshots in files: written, sent, received and restored on threads that may wait for the disk,
 //! while the node goes on. The file is the one of `wal::snapshot`, and it travels as the engine's
-//! snapshots do, a piece at a time.
+//! snapshots do, a chunk at a time.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,9 +23,9 @@ const FLUSH_BYTES: usize = 4 << 20;
 /// Files that are kept: the newest, and the one up to which the log was given up.
 const FILES_KEPT: usize = 2;
 /// How the names of files end that are being written.
-const UNFINISHED: &str = "part";
+const TEMP_EXTENSION: &str = "part";
 /// Pieces of a snapshot on their way to its file.
-const PIECES_AHEAD: usize = 4;
+const CHUNK_QUEUE_MAX: usize = 4;
 
 /// A snapshot that was taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,15 +37,15 @@ pub struct SnapshotFile {
 }
 
 /// What the threads have to say.
-pub(crate) enum News<M> {
+pub(crate) enum SnapshotEvent<M> {
     /// A snapshot is durable, or could not be written.
-    Taken(io::Result<SnapshotMeta>),
+    Written(io::Result<SnapshotMeta>),
     /// To be sent on.
     Bulk(NodeId, Bulk),
     /// The snapshot for this member is on its way still, or will not arrive.
     Sending { to: NodeId, alive: bool },
     /// A snapshot arrived and is durable, and this state machine was made of it.
-    Arrived { from: NodeId, message: InstallSnapshot, machine: M },
+    Received { from: NodeId, message: InstallSnapshot, machine: M },
 }
 
 /// Why a snapshot is of no use.
@@ -56,7 +56,7 @@ pub(crate) enum LoadError {
     #[error(transparent)]
     Restore(#[from] RestoreError),
     #[error("it is of another group")]
-    Foreign,
+    Mismatch,
 }
 
 impl From<io::Error> for LoadError {
@@ -67,17 +67,17 @@ impl From<io::Error> for LoadError {
 
 /// Where the snapshots of a group lie.
 #[derive(Clone, Debug)]
-pub(crate) struct Folder {
+pub(crate) struct SnapshotDir {
     path: PathBuf,
     group: GroupId,
 }
 
-impl Folder {
+impl SnapshotDir {
     pub(crate) fn open(path: PathBuf, group: GroupId) -> io::Result<Self> {
         fs::create_dir_all(&path)?;
         for entry in fs::read_dir(&path)? {
             let path = entry?.path();
-            if path.extension().is_some_and(|ending| ending == UNFINISHED) {
+            if path.extension().is_some_and(|ending| ending == TEMP_EXTENSION) {
                 fs::remove_file(path)?;
             }
         }
@@ -98,8 +98,8 @@ impl Folder {
     }
 
     /// A file that is being written.
-    pub(crate) fn aside(&self, name: &str) -> PathBuf {
-        self.path.join(name).with_extension(UNFINISHED)
+    pub(crate) fn temp_path(&self, name: &str) -> PathBuf {
+        self.path.join(name).with_extension(TEMP_EXTENSION)
     }
 
     /// The finished files, the newest first.
@@ -138,19 +138,19 @@ impl Folder {
     ) -> Result<(SnapshotMeta, M), LoadError> {
         let mut file = FileReader::new(BufReader::with_capacity(FLUSH_BYTES, File::open(path)?))?;
         if file.group() != self.group || !file.meta().is_sound() {
-            return Err(LoadError::Foreign);
+            return Err(LoadError::Mismatch);
         }
-        let (mut machine, mut piece) = (make(), Vec::new());
-        while file.next(&mut piece)? {
-            machine.restore_piece(&piece)?;
+        let (mut machine, mut chunk) = (make(), Vec::new());
+        while file.next(&mut chunk)? {
+            machine.restore_piece(&chunk)?;
         }
         Ok((file.meta().clone(), machine))
     }
 
     /// Gives a finished file its name, and removes those that are not needed any more.
-    pub(crate) fn keep(&self, aside: &Path, file: &File, last: LogId) -> io::Result<()> {
+    pub(crate) fn commit(&self, temp_path: &Path, file: &File, last: LogId) -> io::Result<()> {
         file.sync_all()?;
-        fs::rename(aside, self.file(last))?;
+        fs::rename(temp_path, self.file(last))?;
         File::open(&self.path)?.sync_all()?;
         for old in self.files()?.into_iter().skip(FILES_KEPT) {
             fs::remove_file(old)?;
@@ -160,12 +160,12 @@ impl Folder {
 }
 
 /// A file that reaches the disk while it grows.
-struct Steady {
+struct SyncingFile {
     file: File,
     unflushed: usize,
 }
 
-impl Write for Steady {
+impl Write for SyncingFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.unflushed += written;
@@ -181,52 +181,52 @@ impl Write for Steady {
     }
 }
 
-/// The next piece of the snapshot that was begun last, and whether there is more.
-pub(crate) fn piece_of(machine: &mut impl StateMachine) -> (Vec<u8>, bool) {
-    let mut piece = Vec::new();
-    let more = machine.snapshot_piece(PIECE_BYTES_MAX, &mut piece);
-    (piece, more)
+/// The next chunk of the snapshot that was begun last, and whether there is more.
+pub(crate) fn next_chunk(machine: &mut impl StateMachine) -> (Vec<u8>, bool) {
+    let mut chunk = Vec::new();
+    let more = machine.snapshot_piece(PIECE_BYTES_MAX, &mut chunk);
+    (chunk, more)
 }
 
 /// A snapshot that is being drawn from the state machine, until that has given all of it.
-pub(crate) struct Taking {
-    pieces: Option<mpsc::Sender<Option<Vec<u8>>>>,
+pub(crate) struct SnapshotJob {
+    chunks: Option<mpsc::Sender<Option<Vec<u8>>>>,
 }
 
-impl Taking {
+impl SnapshotJob {
     /// Hands on the next pieces while there is room for them.
-    pub(crate) fn go_on(&mut self, machine: &mut impl StateMachine) {
+    pub(crate) fn advance(&mut self, machine: &mut impl StateMachine) {
         let mut more = true;
-        while let Some(room) = self.pieces.as_ref().and_then(|pieces| pieces.try_reserve().ok()) {
-            let piece;
-            (piece, more) = piece_of(machine);
-            room.send(Some(piece));
+        while let Some(permit) = self.chunks.as_ref().and_then(|chunks| chunks.try_reserve().ok()) {
+            let chunk;
+            (chunk, more) = next_chunk(machine);
+            permit.send(Some(chunk));
             if !more {
                 break;
             }
         }
-        if let Some(pieces) = self.pieces.take_if(|_| !more) {
+        if let Some(chunks) = self.chunks.take_if(|_| !more) {
             // There may be no room for the end yet.
-            spawn_blocking(move || pieces.blocking_send(None));
+            spawn_blocking(move || chunks.blocking_send(None));
         }
     }
 
     /// The rest cannot be drawn: there will be no file, unless all of it is on its way.
-    pub(crate) fn give_up(&mut self) {
-        self.pieces = None;
+    pub(crate) fn abort(&mut self) {
+        self.chunks = None;
     }
 
     /// Whether there are pieces to come.
-    pub(crate) const fn is_drawing(&self) -> bool {
-        self.pieces.is_some()
+    pub(crate) const fn has_more(&self) -> bool {
+        self.chunks.is_some()
     }
 }
 
 /// Everything about snapshots that waits for disks.
 pub(crate) struct Snapshots<M> {
-    folder: Folder,
+    dir: SnapshotDir,
     make: Arc<dyn Fn() -> M + Send + Sync>,
-    news: mpsc::UnboundedSender<News<M>>,
+    events: mpsc::UnboundedSender<SnapshotEvent<M>>,
     /// Answers of members on what they were sent.
     sending: BTreeMap<NodeId, mpsc::UnboundedSender<Answer>>,
     /// Pieces of the snapshot that a member sends.
@@ -237,107 +237,110 @@ pub(crate) struct Snapshots<M> {
 
 impl<M: StateMachine> Snapshots<M> {
     pub(crate) fn new(
-        folder: Folder,
+        dir: SnapshotDir,
         make: Arc<dyn Fn() -> M + Send + Sync>,
-    ) -> (Self, mpsc::UnboundedReceiver<News<M>>) {
-        let (news, heard) = mpsc::unbounded_channel();
-        (Self { folder, make, news, sending: BTreeMap::new(), receiving: None, received: 0 }, heard)
+    ) -> (Self, mpsc::UnboundedReceiver<SnapshotEvent<M>>) {
+        let (events, events_rx) = mpsc::unbounded_channel();
+        (
+            Self { dir, make, events, sending: BTreeMap::new(), receiving: None, received: 0 },
+            events_rx,
+        )
     }
 
     pub(crate) fn file(&self, last: LogId) -> SnapshotFile {
-        SnapshotFile { last, path: self.folder.file(last) }
+        SnapshotFile { last, path: self.dir.file(last) }
     }
 
-    /// Begins the file of a snapshot. [`News::Taken`] ends it.
-    pub(crate) fn take(&self, meta: SnapshotMeta) -> Taking {
-        let (pieces, mut given) = mpsc::channel::<Option<Vec<u8>>>(PIECES_AHEAD);
-        let (folder, news) = (self.folder.clone(), self.news.clone());
+    /// Begins the file of a snapshot. [`SnapshotEvent::Written`] ends it.
+    pub(crate) fn take(&self, meta: SnapshotMeta) -> SnapshotJob {
+        let (chunks, mut chunks_rx) = mpsc::channel::<Option<Vec<u8>>>(CHUNK_QUEUE_MAX);
+        let (dir, events) = (self.dir.clone(), self.events.clone());
         spawn_blocking(move || {
             let mut write = || {
-                let aside = folder.aside("taking");
-                let file = Steady { file: File::create(&aside)?, unflushed: 0 };
-                let mut writer = FileWriter::new(file, folder.group, &meta)?;
+                let temp_path = dir.temp_path("taking");
+                let file = SyncingFile { file: File::create(&temp_path)?, unflushed: 0 };
+                let mut writer = FileWriter::new(file, dir.group, &meta)?;
                 loop {
-                    match given.blocking_recv() {
-                        Some(Some(piece)) => writer.piece(&piece)?,
+                    match chunks_rx.blocking_recv() {
+                        Some(Some(chunk)) => writer.piece(&chunk)?,
                         Some(None) => break,
                         None => return Err(io::ErrorKind::Interrupted.into()),
                     }
                 }
-                folder.keep(&aside, &writer.finish()?.file, meta.last)
+                dir.commit(&temp_path, &writer.finish()?.file, meta.last)
             };
             let taken = write().map(|()| meta);
             // Who wanted it may have ended.
-            let _ = news.send(News::Taken(taken));
+            let _ = events.send(SnapshotEvent::Written(taken));
         });
-        Taking { pieces: Some(pieces) }
+        SnapshotJob { chunks: Some(chunks) }
     }
 
     /// Sends the newest snapshot to a member, which then gets `message`.
     pub(crate) fn send(&mut self, to: NodeId, message: InstallSnapshot) {
-        let (answers, answered) = mpsc::unbounded_channel();
-        self.sending.insert(to, answers);
-        let (path, news) = (self.folder.file(message.snapshot.last), self.news.clone());
-        let group = self.folder.group;
+        let (acks, acks_rx) = mpsc::unbounded_channel();
+        self.sending.insert(to, acks);
+        let (path, events) = (self.dir.file(message.snapshot.last), self.events.clone());
+        let group = self.dir.group;
         spawn_blocking(move || {
-            let sent = send(&path, group, to, &message, answered, &news);
+            let sent = send(&path, group, to, &message, acks_rx, &events);
             match sent {
                 Ok(()) => {}
                 // Whoever ended it knows, and may have begun another one.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     tracing::warn!(%to, %error, "a snapshot was not sent");
-                    let _ = news.send(News::Sending { to, alive: false });
+                    let _ = events.send(SnapshotEvent::Sending { to, alive: false });
                 }
             }
         });
     }
 
     /// The connection to a member broke.
-    pub(crate) fn broken(&mut self, peer: NodeId) {
+    pub(crate) fn cancel_transfers(&mut self, peer: NodeId) {
         self.sending.remove(&peer);
         self.receiving = self.receiving.take().filter(|(from, ..)| *from != peer);
     }
 
-    /// Takes a piece, or the answer to one.
-    pub(crate) fn bulk(&mut self, from: NodeId, bulk: Bulk) {
+    /// Takes a chunk, or the answer to one.
+    pub(crate) fn handle_bulk(&mut self, from: NodeId, bulk: Bulk) {
         match bulk {
-            Bulk::Answer(answer) => {
+            Bulk::Answer(ack) => {
                 if let Some(sending) = self.sending.get(&from) {
                     // It has ended, or hears it.
-                    let _ = sending.send(answer);
+                    let _ = sending.send(ack);
                 }
             }
-            Bulk::Piece(piece) if piece.group == self.folder.group => self.piece(from, piece),
+            Bulk::Piece(chunk) if chunk.group == self.dir.group => self.handle_chunk(from, chunk),
             Bulk::Piece(_) | Bulk::Note(_) => {}
         }
     }
 
-    fn piece(&mut self, from: NodeId, piece: Piece) {
-        let last = piece.snapshot.last;
-        let same = |(f, l, pieces): &(NodeId, LogId, mpsc::Sender<Piece>)| {
-            (*f, *l) == (from, last) && !pieces.is_closed()
+    fn handle_chunk(&mut self, from: NodeId, chunk: Piece) {
+        let last = chunk.snapshot.last;
+        let same = |(f, l, chunks): &(NodeId, LogId, mpsc::Sender<Piece>)| {
+            (*f, *l) == (from, last) && !chunks.is_closed()
         };
         if !self.receiving.as_ref().is_some_and(same) {
             self.received += 1;
-            let aside = self.folder.aside(&format!("receiving-{}", self.received));
-            let (pieces, given) = mpsc::channel(PIECES_AHEAD);
-            let (folder, news) = (self.folder.clone(), self.news.clone());
+            let temp_path = self.dir.temp_path(&format!("receiving-{}", self.received));
+            let (chunks, chunks_rx) = mpsc::channel(CHUNK_QUEUE_MAX);
+            let (dir, events) = (self.dir.clone(), self.events.clone());
             let make = Arc::clone(&self.make);
             spawn_blocking(move || {
-                if let Err(error) = receive(&folder, &aside, from, &*make, given, &news) {
+                if let Err(error) = receive(&dir, &temp_path, from, &*make, chunks_rx, &events) {
                     // What cannot be removed is when the node starts again.
-                    let _ = fs::remove_file(&aside);
+                    let _ = fs::remove_file(&temp_path);
                     tracing::warn!(%from, %error, "a snapshot was not received");
-                    let answer = Answer { group: folder.group, last, next: None };
-                    let _ = news.send(News::Bulk(from, Bulk::Answer(answer)));
+                    let ack = Answer { group: dir.group, last, next: None };
+                    let _ = events.send(SnapshotEvent::Bulk(from, Bulk::Answer(ack)));
                 }
             });
-            self.receiving = Some((from, last, pieces));
+            self.receiving = Some((from, last, chunks));
         }
-        if let Some((_, _, pieces)) = &self.receiving {
-            // One piece is under way at a time: a member that sends more is not heard.
-            let _ = pieces.try_send(piece);
+        if let Some((_, _, chunks)) = &self.receiving {
+            // One chunk is under way at a time: a member that sends more is not heard.
+            let _ = chunks.try_send(chunk);
         }
     }
 }
@@ -348,8 +351,8 @@ fn send<M>(
     group: GroupId,
     to: NodeId,
     message: &InstallSnapshot,
-    mut answers: mpsc::UnboundedReceiver<Answer>,
-    news: &mpsc::UnboundedSender<News<M>>,
+    mut acks: mpsc::UnboundedReceiver<Answer>,
+    events: &mpsc::UnboundedSender<SnapshotEvent<M>>,
 ) -> io::Result<()> {
     let mut file = File::open(path)?;
     let (file_bytes, mut offset) = (file.metadata()?.len(), 0);
@@ -358,64 +361,64 @@ fn send<M>(
         file.seek(SeekFrom::Start(offset))?;
         file.read_exact(&mut data)?;
         let (term, snapshot) = (message.term, SnapshotMeta::clone(&message.snapshot));
-        let piece = Piece { group, term, snapshot, file_bytes, offset, data: Bytes::from(data) };
-        let _ = news.send(News::Bulk(to, Bulk::Piece(piece)));
-        let answer = loop {
-            let answer = answers.blocking_recv().ok_or(io::ErrorKind::ConnectionAborted)?;
-            if answer.last == message.snapshot.last {
-                break answer;
+        let chunk = Piece { group, term, snapshot, file_bytes, offset, data: Bytes::from(data) };
+        let _ = events.send(SnapshotEvent::Bulk(to, Bulk::Piece(chunk)));
+        let ack = loop {
+            let ack = acks.blocking_recv().ok_or(io::ErrorKind::ConnectionAborted)?;
+            if ack.last == message.snapshot.last {
+                break ack;
             }
         };
-        offset = answer.next.ok_or(io::ErrorKind::ConnectionRefused)?;
-        let _ = news.send(News::Sending { to, alive: true });
+        offset = ack.next.ok_or(io::ErrorKind::ConnectionRefused)?;
+        let _ = events.send(SnapshotEvent::Sending { to, alive: true });
     }
     Ok(())
 }
 
 /// Keeps the pieces of a snapshot until it is whole, and makes a state machine of it.
 fn receive<M: StateMachine>(
-    folder: &Folder,
-    aside: &Path,
+    dir: &SnapshotDir,
+    temp_path: &Path,
     from: NodeId,
     make: &dyn Fn() -> M,
-    mut pieces: mpsc::Receiver<Piece>,
-    news: &mpsc::UnboundedSender<News<M>>,
+    mut chunks: mpsc::Receiver<Piece>,
+    events: &mpsc::UnboundedSender<SnapshotEvent<M>>,
 ) -> Result<(), LoadError> {
-    let mut file = Steady { file: File::create(aside)?, unflushed: 0 };
+    let mut file = SyncingFile { file: File::create(temp_path)?, unflushed: 0 };
     let mut held = 0;
     let (term, snapshot) = loop {
         let interrupted = io::Error::from(io::ErrorKind::Interrupted);
-        let piece: Piece = pieces.blocking_recv().ok_or(interrupted)?;
-        if piece.offset == held {
-            file.write_all(&piece.data)?;
-            held += piece.data.len() as u64;
+        let chunk: Piece = chunks.blocking_recv().ok_or(interrupted)?;
+        if chunk.offset == held {
+            file.write_all(&chunk.data)?;
+            held += chunk.data.len() as u64;
         }
-        let answer = Answer { group: folder.group, last: piece.snapshot.last, next: Some(held) };
-        let _ = news.send(News::Bulk(from, Bulk::Answer(answer)));
-        if held >= piece.file_bytes {
-            break (piece.term, piece.snapshot);
+        let ack = Answer { group: dir.group, last: chunk.snapshot.last, next: Some(held) };
+        let _ = events.send(SnapshotEvent::Bulk(from, Bulk::Answer(ack)));
+        if held >= chunk.file_bytes {
+            break (chunk.term, chunk.snapshot);
         }
     };
-    let (found, machine) = folder.load(aside, make)?;
+    let (found, machine) = dir.load(temp_path, make)?;
     if found != snapshot {
-        return Err(LoadError::Foreign);
+        return Err(LoadError::Mismatch);
     }
-    folder.keep(aside, &file.file, snapshot.last)?;
+    dir.commit(temp_path, &file.file, snapshot.last)?;
     let message = InstallSnapshot { term, snapshot: Box::new(snapshot) };
-    let _ = news.send(News::Arrived { from, message, machine });
+    let _ = events.send(SnapshotEvent::Received { from, message, machine });
     Ok(())
 }
 
 /// When the next snapshot is due, and how much of the log is kept.
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct SnapshotSchedule {
     /// What had been applied at the last one, in bytes.
     applied_bytes: u64,
     /// Where the last one ended: the log is kept from there on when the next is durable.
     kept: Index,
 }
 
-impl Pace {
+impl SnapshotSchedule {
     pub(crate) const fn is_due(&self, applied_bytes: u64, bytes_between: u64) -> bool {
         applied_bytes - self.applied_bytes >= bytes_between
     }
@@ -431,4 +434,4 @@ impl Pace {
 }
 
 /// How long a node that takes a snapshot rests between looks at whether the disk has room for more.
-pub(crate) const TAKING_REST: Duration = Duration::from_millis(1);
+pub(crate) const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(1);

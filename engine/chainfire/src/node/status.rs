@@ -31,9 +31,9 @@ pub struct NodeStatus {
 }
 
 /// Shows callers what a node knows, and at last that it has ended, be it by a panic.
-pub(crate) struct Notice(pub(crate) watch::Sender<NodeStatus>);
+pub(crate) struct StatusPublisher(pub(crate) watch::Sender<NodeStatus>);
 
-impl Drop for Notice {
+impl Drop for StatusPublisher {
     fn drop(&mut self) {
         self.0.send_modify(|status| {
             (status.role, status.leader, status.stopped) = (Role::Follower, None, true);

@@ -31,7 +31,7 @@ pub(super) struct Leases {
     /// By their numbers.
     pub(super) all: BTreeMap<i64, Lease>,
     /// Those that were granted, renewed or ended since a member looked at its clock.
-    pub(super) signs: BTreeSet<i64>,
+    pub(super) touched: BTreeSet<i64>,
 }
 
 impl Lease {
@@ -56,7 +56,7 @@ impl Leases {
             return Err(StoreError::LeaseExists);
         }
         self.all.insert(id, Lease { ttl, heard, ..Lease::default() });
-        self.signs.insert(id);
+        self.touched.insert(id);
         Ok(())
     }
 
@@ -64,13 +64,13 @@ impl Leases {
         let lease = self.all.get_mut(&id).ok_or(StoreError::LeaseNotFound)?;
         lease.renewals += 1;
         lease.heard = heard;
-        self.signs.insert(id);
+        self.touched.insert(id);
         Ok(lease.ttl)
     }
 
     pub(super) fn remove(&mut self, id: i64) {
         self.all.remove(&id);
-        self.signs.insert(id);
+        self.touched.insert(id);
     }
 
     pub(super) fn is_known(&self, id: i64) -> bool {

@@ -5,12 +5,12 @@
 mod error;
 mod keys;
 mod lease;
-mod reading;
+mod range;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 mod txn;
-mod written;
+mod write_set;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,11 +24,11 @@ use keys::Keys;
 pub(crate) use keys::is_within;
 pub use lease::Lease;
 use lease::Leases;
-pub(crate) use reading::Reading;
-use snapshot::Drawing;
+pub(crate) use range::RangeScan;
+use snapshot::SnapshotCursor;
 pub(crate) use snapshot::forget_members;
 use txn::Write;
-pub(crate) use txn::check_form;
+pub(crate) use txn::validate_txn;
 
 use crate::api::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Event, Member, PutRequest,
@@ -131,7 +131,7 @@ pub struct Store {
     leases: Leases,
     members: BTreeMap<u64, Member>,
     /// A snapshot that is being drawn.
-    drawing: Option<Drawing>,
+    cursor: Option<SnapshotCursor>,
     /// Shared with readings for which nothing may be dropped.
     pins: Arc<()>,
 }
@@ -143,10 +143,10 @@ impl Store {
     /// [`StoreError`]: nothing was changed, here as everywhere.
     pub fn apply(&mut self, at: Index, command: &Bytes) -> Result<Reply, StoreError> {
         let command = Command::decode(command.clone()).map_err(|_| StoreError::Unknown)?;
-        self.carry_out(at, command.what.ok_or(StoreError::Unknown)?)
+        self.execute(at, command.what.ok_or(StoreError::Unknown)?)
     }
 
-    fn carry_out(&mut self, at: Index, what: command::What) -> Result<Reply, StoreError> {
+    fn execute(&mut self, at: Index, what: command::What) -> Result<Reply, StoreError> {
         use command::What;
         let mut seconds = 0;
         match what {
@@ -219,7 +219,7 @@ impl Store {
     /// changes at most. Whether there is more to drop. Each member does it when it suits it: what
     /// is dropped here nobody may ask for anyway, but who watches may still be taking it.
     pub fn sweep(&mut self, revision: i64, changes_max: usize) -> bool {
-        let is_needed = self.drawing.is_some() || Arc::strong_count(&self.pins) > 1;
+        let is_needed = self.cursor.is_some() || Arc::strong_count(&self.pins) > 1;
         !is_needed && self.keys.sweep(revision, changes_max)
     }
 
@@ -262,13 +262,13 @@ impl Store {
 
     /// Which leases were granted, renewed or ended since this was called last.
     pub fn take_signs(&mut self) -> BTreeSet<i64> {
-        std::mem::take(&mut self.leases.signs)
+        std::mem::take(&mut self.leases.touched)
     }
 
     /// Whether a lease is one of them.
     #[must_use]
     pub fn has_sign(&self, id: i64) -> bool {
-        self.leases.signs.contains(&id)
+        self.leases.touched.contains(&id)
     }
 
     /// What is known of the members, and of some who were, by their numbers.

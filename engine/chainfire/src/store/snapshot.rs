@@ -12,20 +12,20 @@ use super::lease::Lease;
 use crate::api::Member;
 use crate::node::RestoreError;
 
-const NO_PIECE: &str = "it is no piece of a store";
+const INVALID_CHUNK: &str = "it is no piece of a store";
 
 /// How far the drawing of a snapshot has come.
 #[derive(Clone, Debug)]
-pub(super) struct Drawing {
+pub(super) struct SnapshotCursor {
     /// What is not keys, as it was.
-    head: Option<Piece>,
+    head: Option<Chunk>,
     revision: i64,
     /// The last key that was drawn, and how many of its changes were.
     place: Option<(Bytes, usize)>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Piece {
+struct Chunk {
     #[prost(int64, tag = "1")]
     revision: i64,
     #[prost(int64, tag = "2")]
@@ -86,7 +86,7 @@ impl Store {
             heard: lease.heard,
         };
         let revision = self.keys.revision;
-        let head = Piece {
+        let head = Chunk {
             revision,
             compacted: self.keys.compacted,
             leases: self.leases.all.iter().map(lease).collect(),
@@ -94,19 +94,19 @@ impl Store {
             keys: Vec::new(),
             last: false,
         };
-        self.drawing = Some(Drawing { head: Some(head), revision, place: None });
+        self.cursor = Some(SnapshotCursor { head: Some(head), revision, place: None });
     }
 
     /// Nobody wants the rest of the snapshot.
     pub(crate) fn end_snapshot(&mut self) {
-        self.drawing = None;
+        self.cursor = None;
     }
 
     /// The next piece, of about so many bytes. Whether there is more.
     pub(crate) fn snapshot_piece(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
-        let Some(drawing) = &mut self.drawing else { return false };
-        let mut piece = drawing.head.take().unwrap_or_default();
-        let place = drawing.place.take();
+        let Some(cursor) = &mut self.cursor else { return false };
+        let mut piece = cursor.head.take().unwrap_or_default();
+        let place = cursor.place.take();
         let from = place.as_ref().map_or(Bound::Unbounded, |(key, _)| Bound::Included(key));
         let mut bytes = 0;
         for (key, changes) in self.keys.changes.range::<Bytes, _>((from, Bound::Unbounded)) {
@@ -116,12 +116,12 @@ impl Store {
             // One key may have more changes than a piece may hold.
             let drawn = place.as_ref().filter(|(last, _)| last == key).map_or(0, |(_, n)| *n);
             let due = changes[drawn..].iter().take_while(|change| {
-                let is_due = change.revision <= drawing.revision && bytes < bytes_max;
+                let is_due = change.revision <= cursor.revision && bytes < bytes_max;
                 bytes += if is_due { weight(key, change) } else { 0 };
                 is_due
             });
             let due: Vec<_> = due.cloned().map(record).collect();
-            drawing.place = Some((key.clone(), drawn + due.len()));
+            cursor.place = Some((key.clone(), drawn + due.len()));
             if !due.is_empty() {
                 piece.keys.push(KeyRecord { key: key.clone(), changes: due });
             }
@@ -129,14 +129,14 @@ impl Store {
         piece.last = piece.keys.is_empty() && bytes < bytes_max;
         out.extend_from_slice(&piece.encode_to_vec());
         if piece.last {
-            self.drawing = None;
+            self.cursor = None;
         }
         !piece.last
     }
 
     /// Takes in a piece: on an empty store, all of them in order.
     pub(crate) fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        let piece = Piece::decode(piece).map_err(|_| RestoreError(NO_PIECE))?;
+        let piece = Chunk::decode(piece).map_err(|_| RestoreError(INVALID_CHUNK))?;
         if piece.revision > 0 {
             (self.keys.revision, self.keys.compacted) = (piece.revision, piece.compacted);
         }
@@ -161,7 +161,7 @@ impl Store {
 
 /// Takes out of a piece who the members were.
 pub(crate) fn forget_members(piece: &mut Vec<u8>) -> Result<(), RestoreError> {
-    let mut read = Piece::decode(&piece[..]).map_err(|_| RestoreError(NO_PIECE))?;
+    let mut read = Chunk::decode(&piece[..]).map_err(|_| RestoreError(INVALID_CHUNK))?;
     if !read.members.is_empty() {
         read.members.clear();
         *piece = read.encode_to_vec();

@@ -447,9 +447,9 @@ fn what_is_read_in_parts_is_as_it_was_at_the_beginning() {
     let last = RangeRequest { sort_order: SortOrder::Descend as i32, ..all.clone() };
     for range in [&all, &last] {
         let whole = store.range(range).unwrap();
-        let mut reading = store.begin_range(range).unwrap();
+        let mut scan = store.begin_range(range).unwrap();
         for n in 0.. {
-            if !store.go_on(&mut reading, 3).unwrap() {
+            if !store.advance_scan(&mut scan, 3).unwrap() {
                 break;
             }
             let (key, range_end) = (key(n * 7), Bytes::new());
@@ -457,23 +457,23 @@ fn what_is_read_in_parts_is_as_it_was_at_the_beginning() {
             apply(&mut store, What::Delete(delete)).unwrap();
             apply(&mut store, What::Put(put(&key, &"new".into(), 0))).unwrap();
         }
-        assert_eq!(reading.range(), whole);
+        assert_eq!(scan.range(), whole);
     }
-    let mut reading = store.begin_range(&all).unwrap();
-    assert_eq!(store.go_on(&mut reading, 3), Ok(true));
+    let mut scan = store.begin_range(&all).unwrap();
+    assert_eq!(store.advance_scan(&mut scan, 3), Ok(true));
     apply(&mut store, What::Put(put(&key(1), &"new".into(), 0))).unwrap();
     let revision = store.revision();
     apply(&mut store, What::Compact(CompactionRequest { revision, physical: false })).unwrap();
-    assert_eq!(store.go_on(&mut reading, 3), Ok(true), "it is still there");
+    assert_eq!(store.advance_scan(&mut scan, 3), Ok(true), "it is still there");
     let mut pinned = store.begin_range(&all).unwrap();
     store.pin(&mut pinned);
     store.sweep(revision, 1000);
-    assert_eq!(store.go_on(&mut reading, 3), Ok(true), "it is kept");
+    assert_eq!(store.advance_scan(&mut scan, 3), Ok(true), "it is kept");
     drop(pinned);
     store.sweep(revision, 1000);
-    assert_eq!(store.go_on(&mut reading, 3), Err(StoreError::Compacted));
+    assert_eq!(store.advance_scan(&mut scan, 3), Err(StoreError::Compacted));
     let (key, range_end) = (all.key.clone(), all.range_end.clone());
     apply(&mut store, What::Delete(DeleteRangeRequest { key, range_end, prev_kv: false })).unwrap();
-    let mut reading = store.begin_range(&all).unwrap();
-    assert_eq!(store.go_on(&mut reading, 3), Ok(true), "keys that are gone take time as well");
+    let mut scan = store.begin_range(&all).unwrap();
+    assert_eq!(store.advance_scan(&mut scan, 3), Ok(true), "keys that are gone take time as well");
 }

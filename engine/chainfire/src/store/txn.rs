@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::error::StoreError;
 use super::keys::seen;
-use super::{Store, written};
+use super::{Store, write_set};
 use crate::api::compare::TargetUnion;
 use crate::api::request_op::Request;
 use crate::api::response_op::Response;
@@ -23,8 +23,8 @@ const OPS_MAX: usize = 128;
 ///
 /// # Errors
 /// [`StoreError`], if it cannot.
-pub(crate) fn check_form(txn: &TxnRequest) -> Result<(), StoreError> {
-    written::check(txn, OPS_MAX)
+pub(crate) fn validate_txn(txn: &TxnRequest) -> Result<(), StoreError> {
+    write_set::check(txn, OPS_MAX)
 }
 
 impl TxnRequest {
@@ -110,9 +110,9 @@ impl Store {
     /// # Errors
     /// [`StoreError::EmptyKey`], [`StoreError::Compacted`], [`StoreError::FutureRevision`].
     pub fn range(&self, range: &RangeRequest) -> Result<RangeResponse, StoreError> {
-        let mut reading = self.begin_range(range)?;
-        self.go_on(&mut reading, usize::MAX)?;
-        Ok(reading.range())
+        let mut scan = self.begin_range(range)?;
+        self.advance_scan(&mut scan, usize::MAX)?;
+        Ok(scan.range())
     }
 
     pub(super) fn check_range(&self, range: &RangeRequest) -> Result<(), StoreError> {
@@ -146,7 +146,7 @@ impl Store {
     }
 
     pub(super) fn check_put(&self, put: &PutRequest) -> Result<(), StoreError> {
-        written::check_put(put)?;
+        write_set::check_put(put)?;
         if (put.ignore_value || put.ignore_lease) && self.keys.get(&put.key).is_none() {
             return Err(StoreError::KeyNotFound);
         }
@@ -156,7 +156,7 @@ impl Store {
     /// Nothing of a transaction is done unless all of it can be. Which lists are done, of it and of
     /// those in it, is decided before anything changes.
     pub(super) fn check_txn(&self, txn: &TxnRequest) -> Result<Vec<bool>, StoreError> {
-        check_form(txn)?;
+        validate_txn(txn)?;
         let mut path = Vec::new();
         self.walk(txn, &mut path)?;
         Ok(path)

@@ -10,11 +10,11 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Status, Streaming};
 
-use super::{Shared, Standing};
+use super::{Availability, Shared};
 use crate::api::watch_request::RequestUnion;
 use crate::api::{Event, EventKind, FilterType, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::machine::Machine;
-use crate::watches::Taken;
+use crate::watches::WatchUpdate;
 
 /// How often a watch that wants to know is told how far the store has come, though nothing happens.
 const PROGRESS: Duration = Duration::from_secs(600);
@@ -23,7 +23,7 @@ const LEADERLESS: Duration = Duration::from_secs(3);
 /// The number under which a stream as a whole is told of progress.
 const WHOLE_STREAM: i64 = -1;
 /// Events in one answer, in bytes, about: clients take 4 MiB unless they were told otherwise.
-const ANSWER_BYTES: usize = 1 << 20;
+const RESPONSE_BYTES: usize = 1 << 20;
 
 /// A watch as its client wants it.
 struct Watch {
@@ -45,24 +45,25 @@ impl Watch {
 }
 
 struct Stream {
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     /// Its number on this member.
     number: u64,
     watches: BTreeMap<i64, Watch>,
     next_id: i64,
-    answers: Sender<Result<WatchResponse, Status>>,
+    responses: Sender<Result<WatchResponse, Status>>,
 }
 
 /// The client has gone, or this node has ended.
-struct Gone;
+struct Closed;
 
 /// Until the node has ended, or nobody has led for a while and `leader` is wanted.
-async fn ended(mut standing: watch::Receiver<Standing>, leader: bool) -> &'static str {
+async fn ended(mut availability: watch::Receiver<Availability>, leader: bool) -> &'static str {
     loop {
-        let alone = |now: &Standing| leader && *now == Standing::Alone;
-        let changed = standing.wait_for(|now| *now == Standing::Ended || alone(now)).await;
-        if changed.is_ok_and(|now| *now == Standing::Alone) {
-            let again = standing.wait_for(|now| *now != Standing::Alone);
+        let alone = |now: &Availability| leader && *now == Availability::NoLeader;
+        let changed =
+            availability.wait_for(|now| *now == Availability::Stopped || alone(now)).await;
+        if changed.is_ok_and(|now| *now == Availability::NoLeader) {
+            let again = availability.wait_for(|now| *now != Availability::NoLeader);
             if timeout(LEADERLESS, again).await.is_ok() {
                 continue;
             }
@@ -74,40 +75,40 @@ async fn ended(mut standing: watch::Receiver<Standing>, leader: bool) -> &'stati
 
 /// Serves a stream; `leader` if it is to end when nobody leads.
 pub(super) async fn serve(
-    door: Arc<Shared>,
-    mut wishes: Streaming<WatchRequest>,
-    answers: Sender<Result<WatchResponse, Status>>,
+    shared: Arc<Shared>,
+    mut requests: Streaming<WatchRequest>,
+    responses: Sender<Result<WatchResponse, Status>>,
     leader: bool,
 ) {
-    let ended = ended(door.standing.clone(), leader);
+    let ended = ended(shared.availability.clone(), leader);
     tokio::pin!(ended);
     let wake = Arc::new(Notify::new());
     let opened = Arc::clone(&wake);
-    let number = door.node.local(|machine| machine.watches.open(opened)).await;
+    let number = shared.node.local(|machine| machine.watches.open(opened)).await;
     let Ok(number) = number else { return };
-    let mut stream = Stream { door, number, watches: BTreeMap::new(), next_id: 0, answers };
+    let mut stream = Stream { shared, number, watches: BTreeMap::new(), next_id: 0, responses };
     let (mut progress_at, mut open) = (Instant::now() + PROGRESS, true);
     loop {
         let went_on = tokio::select! {
-            wish = wishes.message(), if open => match wish {
-                Ok(Some(wish)) => stream.wish(wish).await,
+            request = requests.message(), if open => match request {
+                Ok(Some(request)) => stream.handle_request(request).await,
                 // Who has no more wishes still waits for what it wished for.
                 Ok(None) => {
                     open = false;
                     Ok(())
                 }
-                Err(_) => Err(Gone),
+                Err(_) => Err(Closed),
             },
             () = wake.notified() => stream.deliver().await.map(drop),
             () = sleep_until(progress_at) => {
                 progress_at += PROGRESS;
                 stream.progress().await
             }
-            () = stream.answers.closed() => Err(Gone),
+            () = stream.responses.closed() => Err(Closed),
             why = &mut ended => {
                 // Clients go on elsewhere when they hear this.
-                let _ = stream.answers.send(Err(Status::unavailable(why))).await;
-                Err(Gone)
+                let _ = stream.responses.send(Err(Status::unavailable(why))).await;
+                Err(Closed)
             }
         };
         if went_on.is_err() {
@@ -115,25 +116,25 @@ pub(super) async fn serve(
         }
     }
     // A node that has stopped has forgotten them.
-    let _ = stream.door.node.local(move |machine| machine.watches.close(number)).await;
+    let _ = stream.shared.node.local(move |machine| machine.watches.close(number)).await;
 }
 
 impl Stream {
     /// Does something on the thread of the node.
     async fn local<R: Send + 'static>(
         &self,
-        look: impl FnOnce(&mut Machine) -> R + Send + 'static,
-    ) -> Result<R, Gone> {
-        self.door.node.local(look).await.map_err(|_| Gone)
+        read: impl FnOnce(&mut Machine) -> R + Send + 'static,
+    ) -> Result<R, Closed> {
+        self.shared.node.local(read).await.map_err(|_| Closed)
     }
 
-    async fn answer(&self, revision: i64, answer: WatchResponse) -> Result<(), Gone> {
-        let header = self.door.header_at(revision);
-        self.answers.send(Ok(WatchResponse { header, ..answer })).await.map_err(|_| Gone)
+    async fn respond(&self, revision: i64, response: WatchResponse) -> Result<(), Closed> {
+        let header = self.shared.header_at(revision);
+        self.responses.send(Ok(WatchResponse { header, ..response })).await.map_err(|_| Closed)
     }
 
-    async fn wish(&mut self, wish: WatchRequest) -> Result<(), Gone> {
-        match wish.request_union {
+    async fn handle_request(&mut self, request: WatchRequest) -> Result<(), Closed> {
+        match request.request_union {
             Some(RequestUnion::Create(create)) => self.create(create).await,
             Some(RequestUnion::Cancel(cancel)) => {
                 let (watch_id, canceled) = (cancel.watch_id, true);
@@ -146,8 +147,8 @@ impl Stream {
                     machine.store.revision()
                 };
                 let revision = self.local(forget).await?;
-                let answer = WatchResponse { watch_id, canceled, ..Default::default() };
-                self.answer(revision, answer).await
+                let response = WatchResponse { watch_id, canceled, ..Default::default() };
+                self.respond(revision, response).await
             }
             Some(RequestUnion::Progress(_)) => {
                 // What has happened up to the revision that is told has been sent before.
@@ -155,27 +156,27 @@ impl Stream {
                 if !self.watches.values().all(|watch| watch.has_begun(revision)) {
                     return Ok(());
                 }
-                let answer = WatchResponse { watch_id: WHOLE_STREAM, ..Default::default() };
-                self.answer(revision, answer).await
+                let response = WatchResponse { watch_id: WHOLE_STREAM, ..Default::default() };
+                self.respond(revision, response).await
             }
             None => Ok(()),
         }
     }
 
     /// Says why there is no such watch.
-    async fn refuse(&self, cancel_reason: &str) -> Result<(), Gone> {
+    async fn refuse(&self, cancel_reason: &str) -> Result<(), Closed> {
         let revision = self.local(|machine| machine.store.revision()).await?;
-        let answer = WatchResponse {
+        let response = WatchResponse {
             watch_id: WHOLE_STREAM,
             created: true,
             canceled: true,
             cancel_reason: cancel_reason.to_owned(),
             ..Default::default()
         };
-        self.answer(revision, answer).await
+        self.respond(revision, response).await
     }
 
-    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Gone> {
+    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Closed> {
         // No key at all means from the first one on, and a zero as the end up to the last one.
         let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key };
         let (end, start) = (create.range_end, create.start_revision);
@@ -205,12 +206,12 @@ impl Stream {
         let (prev_kv, filters) = (create.prev_kv, create.filters);
         let (progress, fragment) = (create.progress_notify, create.fragment);
         self.watches.insert(watch_id, Watch { start, prev_kv, filters, progress, fragment });
-        let answer = WatchResponse { watch_id, created: true, ..Default::default() };
-        self.answer(revision, answer).await
+        let response = WatchResponse { watch_id, created: true, ..Default::default() };
+        self.respond(revision, response).await
     }
 
     /// Sends what there is for all watches; returns up to which revision that was everything.
-    async fn deliver(&mut self) -> Result<i64, Gone> {
+    async fn deliver(&mut self) -> Result<i64, Closed> {
         loop {
             let number = self.number;
             let take = move |machine: &mut Machine| {
@@ -220,20 +221,20 @@ impl Stream {
             let (revision, (taken, more)) = self.local(take).await?;
             for (watch_id, taken) in taken {
                 match taken {
-                    Taken::Events(events) => self.events(revision, watch_id, events).await?,
-                    Taken::Compacted(compact_revision) => {
+                    WatchUpdate::Events(events) => self.events(revision, watch_id, events).await?,
+                    WatchUpdate::Compacted(compact_revision) => {
                         // Its number is free when the client, too, has cancelled it.
                         if let Some(watch) = self.watches.get_mut(&watch_id) {
                             watch.progress = false;
                         }
                         let canceled = true;
-                        let answer = WatchResponse {
+                        let response = WatchResponse {
                             watch_id,
                             canceled,
                             compact_revision,
                             ..Default::default()
                         };
-                        self.answer(revision, answer).await?;
+                        self.respond(revision, response).await?;
                     }
                 }
             }
@@ -248,7 +249,7 @@ impl Stream {
         revision: i64,
         watch_id: i64,
         mut events: Vec<Event>,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Closed> {
         let Some(watch) = self.watches.get(&watch_id) else { return Ok(()) };
         let unwanted = |event: &Event| {
             let filter = if event.kind == EventKind::Put as i32 {
@@ -262,20 +263,20 @@ impl Stream {
         if !watch.prev_kv {
             events.iter_mut().for_each(|event| event.prev_kv = None);
         }
-        for (events, fragment) in parts(events, watch.fragment, ANSWER_BYTES) {
-            let answer = WatchResponse { watch_id, events, fragment, ..Default::default() };
-            self.answer(revision, answer).await?;
+        for (events, fragment) in parts(events, watch.fragment, RESPONSE_BYTES) {
+            let response = WatchResponse { watch_id, events, fragment, ..Default::default() };
+            self.respond(revision, response).await?;
         }
         Ok(())
     }
 
     /// Tells those who want it how far the store has come.
-    async fn progress(&mut self) -> Result<(), Gone> {
+    async fn progress(&mut self) -> Result<(), Closed> {
         let revision = self.deliver().await?;
         let wants = |watch: &Watch| watch.progress && watch.has_begun(revision);
         let wanting = self.watches.iter().filter(|(_, watch)| wants(watch));
         for watch_id in wanting.map(|(id, _)| *id) {
-            self.answer(revision, WatchResponse { watch_id, ..Default::default() }).await?;
+            self.respond(revision, WatchResponse { watch_id, ..Default::default() }).await?;
         }
         Ok(())
     }
@@ -310,7 +311,7 @@ mod tests {
     use crate::api::KeyValue;
 
     #[test]
-    fn long_news_come_in_parts_and_a_revision_is_cut_only_for_who_allows_it() {
+    fn events_split_within_a_revision_only_if_fragments_are_allowed() {
         let event = |mod_revision| {
             let kv = KeyValue { mod_revision, value: vec![b'x'; 100].into(), ..Default::default() };
             Event { kv: Some(kv), ..Event::default() }

@@ -21,7 +21,7 @@ const FOUND_BYTES_MAX: usize = 256 << 20;
 
 /// What somebody reads, as far as it has been read.
 #[derive(Debug)]
-pub(crate) struct Reading {
+pub(crate) struct RangeScan {
     /// The revision of the store when it began.
     revision: i64,
     ranges: Vec<RangeRequest>,
@@ -39,7 +39,7 @@ pub(crate) struct Reading {
     pin: Option<Arc<()>>,
 }
 
-impl Reading {
+impl RangeScan {
     pub(super) fn new(revision: i64, ranges: Vec<RangeRequest>, path: Vec<bool>) -> Self {
         let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
         let found = vec![RangeResponse { header, ..RangeResponse::default() }; ranges.len()];
@@ -67,25 +67,25 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::EmptyKey`], [`StoreError::Compacted`], [`StoreError::FutureRevision`].
-    pub(crate) fn begin_range(&self, range: &RangeRequest) -> Result<Reading, StoreError> {
+    pub(crate) fn begin_range(&self, range: &RangeRequest) -> Result<RangeScan, StoreError> {
         self.check_range(range)?;
-        Ok(Reading::new(self.revision(), vec![range.clone()], Vec::new()))
+        Ok(RangeScan::new(self.revision(), vec![range.clone()], Vec::new()))
     }
 
     /// Begins a transaction that writes nothing.
     ///
     /// # Errors
     /// As for one that does.
-    pub(crate) fn begin_txn(&self, txn: &TxnRequest) -> Result<Reading, StoreError> {
+    pub(crate) fn begin_txn(&self, txn: &TxnRequest) -> Result<RangeScan, StoreError> {
         let path = self.check_txn(txn)?;
         let mut ranges = Vec::new();
         gather(txn, &mut path.iter().copied(), &mut ranges);
-        Ok(Reading::new(self.revision(), ranges, path))
+        Ok(RangeScan::new(self.revision(), ranges, path))
     }
 
     /// Nothing is dropped, though it is compacted, for as long as this reading is there.
-    pub(crate) fn pin(&self, reading: &mut Reading) {
-        reading.pin = Some(Arc::clone(&self.pins));
+    pub(crate) fn pin(&self, scan: &mut RangeScan) {
+        scan.pin = Some(Arc::clone(&self.pins));
     }
 
     /// Goes on, through so many keys at most. Whether there is more.
@@ -93,27 +93,27 @@ impl Store {
     /// # Errors
     /// [`StoreError::Compacted`]: what is left to read has been dropped meanwhile.
     /// [`StoreError::TooLong`].
-    pub(crate) fn go_on(
+    pub(crate) fn advance_scan(
         &self,
-        reading: &mut Reading,
+        scan: &mut RangeScan,
         mut keys_max: usize,
     ) -> Result<bool, StoreError> {
-        while let Some(range) = reading.ranges.get(reading.place) {
-            let revision = if range.revision > 0 { range.revision } else { reading.revision };
+        while let Some(range) = scan.ranges.get(scan.place) {
+            let revision = if range.revision > 0 { range.revision } else { scan.revision };
             if revision < self.swept() {
                 return Err(StoreError::Compacted);
             }
-            if reading.bytes > FOUND_BYTES_MAX {
+            if scan.bytes > FOUND_BYTES_MAX {
                 return Err(StoreError::TooLong);
             }
-            let from = reading.next.take().unwrap_or_else(|| range.key.clone());
-            let found = &mut reading.found[reading.place];
-            reading.next = self.read(range, &from, revision, &mut keys_max, found);
-            if reading.next.is_some() {
+            let from = scan.next.take().unwrap_or_else(|| range.key.clone());
+            let found = &mut scan.found[scan.place];
+            scan.next = self.read(range, &from, revision, &mut keys_max, found);
+            if scan.next.is_some() {
                 return Ok(true);
             }
-            reading.bytes += found.kvs.iter().map(|kv| weight(range, kv)).sum::<usize>();
-            reading.place += 1;
+            scan.bytes += found.kvs.iter().map(|kv| weight(range, kv)).sum::<usize>();
+            scan.place += 1;
         }
         Ok(false)
     }

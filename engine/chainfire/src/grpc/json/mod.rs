@@ -19,38 +19,38 @@ use tonic::codegen::http::{self, Method, Response, StatusCode};
 use tonic::codegen::tokio_stream::{self, StreamExt};
 use tonic::{Code, Status};
 
-use super::{Door, REQUEST_BYTES_MAX};
+use super::{REQUEST_BYTES_MAX, Router};
 pub(super) use schema::Call;
 use transcode::{ToWire, from_wire};
 
 /// How long a request may take to come.
-const PATIENCE: Duration = Duration::from_secs(30);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Before every message on a stream: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;
 
 /// Answers a request for one of the calls.
 pub(super) async fn serve(
-    door: Door,
+    router: Router,
     call: &'static Call,
     request: http::Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
     if request.method() != Method::POST {
         return Ok(respond(StatusCode::METHOD_NOT_ALLOWED, Body::new("post it\n".to_owned())));
     }
-    Ok(answered(door, call, request.into_body()).await)
+    Ok(invoke(router, call, request.into_body()).await)
 }
 
-async fn answered(mut door: Door, call: &'static Call, body: Body) -> Response<Body> {
-    let request = match translated(call, body).await {
+async fn invoke(mut router: Router, call: &'static Call, body: Body) -> Response<Body> {
+    let request = match to_grpc(call, body).await {
         Ok(request) => request,
-        Err(status) => return refused(&status),
+        Err(status) => return error_response(&status),
     };
-    let Ok(answer) = door.call(request).await;
-    if let Some(status) = failure(answer.headers()) {
-        return refused(&status);
+    let Ok(response) = router.call(request).await;
+    if let Some(status) = failure(response.headers()) {
+        return error_response(&status);
     }
     if call.streams {
-        let mut frames = BodyStream::new(answer.into_body());
+        let mut frames = BodyStream::new(response.into_body());
         // A stream that fails at once says so by its code as well.
         let first = frames.next().await;
         let trailers = first.as_ref().and_then(|frame| frame.as_ref().ok()?.trailers_ref());
@@ -58,23 +58,25 @@ async fn answered(mut door: Door, call: &'static Call, body: Body) -> Response<B
         let frames = StreamBody::new(tokio_stream::iter(first).chain(frames));
         return respond(failed.unwrap_or(StatusCode::OK), lines(call, Body::new(frames)));
     }
-    let Ok(answer) = answer.into_body().collect().await else {
-        return refused(&Status::unavailable("the answer broke off"));
+    let Ok(response) = response.into_body().collect().await else {
+        return error_response(&Status::unavailable("the answer broke off"));
     };
-    if let Some(status) = answer.trailers().and_then(failure) {
-        return refused(&status);
+    if let Some(status) = response.trailers().and_then(failure) {
+        return error_response(&status);
     }
-    let (answer, mut text) = (answer.to_bytes(), String::new());
-    match from_wire(call.answer, answer.slice(HEAD_BYTES.min(answer.len())..), &mut text) {
+    let (response, mut text) = (response.to_bytes(), String::new());
+    match from_wire(call.response, response.slice(HEAD_BYTES.min(response.len())..), &mut text) {
         Some(()) => respond(StatusCode::OK, Body::new(text)),
-        None => refused(&Status::internal("the answer cannot be put into JSON; report this")),
+        None => {
+            error_response(&Status::internal("the answer cannot be put into JSON; report this"))
+        }
     }
 }
 
 /// The call that a request stands for.
-async fn translated(call: &Call, body: Body) -> Result<http::Request<Body>, Status> {
+async fn to_grpc(call: &Call, body: Body) -> Result<http::Request<Body>, Status> {
     // The longest command has room in Base64 too.
-    let text = timeout(PATIENCE, Limited::new(body, REQUEST_BYTES_MAX).collect()).await;
+    let text = timeout(BODY_TIMEOUT, Limited::new(body, REQUEST_BYTES_MAX).collect()).await;
     let text = text.map_err(|_| Status::deadline_exceeded("the request took too long to come"))?;
     let text = text.map_err(|_| Status::invalid_argument("the request is too long"))?.to_bytes();
     let mut texts = Deserializer::from_slice(&text);
@@ -117,7 +119,7 @@ fn lines(call: &'static Call, body: Body) -> Body {
                 waiting.extend_from_slice(&data);
                 let line = |message| {
                     let mut line = r#"{"result":"#.to_owned();
-                    from_wire(call.answer, message, &mut line)?;
+                    from_wire(call.response, message, &mut line)?;
                     line.push_str("}\n");
                     Some(line)
                 };
@@ -150,7 +152,7 @@ fn message(waiting: &mut BytesMut) -> Option<Bytes> {
     Some(waiting.split_to(HEAD_BYTES + length).freeze().slice(HEAD_BYTES..))
 }
 
-fn refused(status: &Status) -> Response<Body> {
+fn error_response(status: &Status) -> Response<Body> {
     let (text, code) = (status.message(), status.code() as i32);
     let text = json!({ "error": text, "message": text, "code": code });
     respond(http_code(status.code()), Body::new(text.to_string()))

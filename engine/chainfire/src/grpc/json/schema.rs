@@ -10,7 +10,7 @@ pub(in super::super) struct Call {
     path: &'static str,
     pub(super) rpc: &'static str,
     pub(super) request: &'static [Field],
-    pub(super) answer: &'static [Field],
+    pub(super) response: &'static [Field],
     /// Whether there may be more than one answer.
     pub(super) streams: bool,
 }
@@ -27,31 +27,31 @@ const fn call(
     path: &'static str,
     rpc: &'static str,
     request: &'static [Field],
-    answer: &'static [Field],
+    response: &'static [Field],
 ) -> Call {
-    Call { path, rpc, request, answer, streams: false }
+    Call { path, rpc, request, response, streams: false }
 }
 
 const fn stream(
     path: &'static str,
     rpc: &'static str,
     request: &'static [Field],
-    answer: &'static [Field],
+    response: &'static [Field],
 ) -> Call {
-    Call { path, rpc, request, answer, streams: true }
+    Call { path, rpc, request, response, streams: true }
 }
 
 static CALLS: [Call; 31] = [
-    call("kv/range", "/etcdserverpb.KV/Range", &RANGE, &RANGED),
-    call("kv/put", "/etcdserverpb.KV/Put", &PUT, &PUTTED),
-    call("kv/deleterange", "/etcdserverpb.KV/DeleteRange", &DELETE, &DELETED),
-    call("kv/txn", "/etcdserverpb.KV/Txn", &TXN, &TXNED),
+    call("kv/range", "/etcdserverpb.KV/Range", &RANGE, &RANGE_RESPONSE),
+    call("kv/put", "/etcdserverpb.KV/Put", &PUT, &PUT_RESPONSE),
+    call("kv/deleterange", "/etcdserverpb.KV/DeleteRange", &DELETE, &DELETE_RESPONSE),
+    call("kv/txn", "/etcdserverpb.KV/Txn", &TXN, &TXN_RESPONSE),
     call("kv/compaction", "/etcdserverpb.KV/Compact", &COMPACT, &DONE),
-    stream("watch", "/etcdserverpb.Watch/Watch", &WATCH, &WATCHED),
-    call("lease/grant", "/etcdserverpb.Lease/LeaseGrant", &LEASE, &LEASE_ANSWER),
+    stream("watch", "/etcdserverpb.Watch/Watch", &WATCH, &WATCH_RESPONSE),
+    call("lease/grant", "/etcdserverpb.Lease/LeaseGrant", &LEASE, &LEASE_RESPONSE),
     call("lease/revoke", "/etcdserverpb.Lease/LeaseRevoke", &LEASE_ID, &DONE),
     call("kv/lease/revoke", "/etcdserverpb.Lease/LeaseRevoke", &LEASE_ID, &DONE),
-    stream("lease/keepalive", "/etcdserverpb.Lease/LeaseKeepAlive", &LEASE_ID, &LEASE_ANSWER),
+    stream("lease/keepalive", "/etcdserverpb.Lease/LeaseKeepAlive", &LEASE_ID, &LEASE_RESPONSE),
     call("lease/timetolive", "/etcdserverpb.Lease/LeaseTimeToLive", &LEASE_LEFT, &LEASE_KEYS),
     call("kv/lease/timetolive", "/etcdserverpb.Lease/LeaseTimeToLive", &LEASE_LEFT, &LEASE_KEYS),
     call("lease/leases", "/etcdserverpb.Lease/LeaseLeases", &[], &LEASES),
@@ -68,7 +68,12 @@ static CALLS: [Call; 31] = [
     // So later versions call it; in 3.4 it has no path of its own.
     call("maintenance/hashkv", "/etcdserverpb.Maintenance/HashKV", &HASH_AT, &HASH),
     stream("maintenance/snapshot", "/etcdserverpb.Maintenance/Snapshot", &[], &SNAPSHOT),
-    call("maintenance/transfer-leadership", "/etcdserverpb.Maintenance/MoveLeader", &HEIR, &DONE),
+    call(
+        "maintenance/transfer-leadership",
+        "/etcdserverpb.Maintenance/MoveLeader",
+        &MOVE_LEADER,
+        &DONE,
+    ),
     call("auth/authenticate", "/etcdserverpb.Auth/Authenticate", &AUTHENTICATE, &DONE),
     call("auth/status", "/etcdserverpb.Auth/AuthStatus", &[], &DONE),
     call("auth/disable", "/etcdserverpb.Auth/AuthDisable", &[], &DONE),
@@ -117,7 +122,7 @@ static RANGE: [Field; 13] = [
     one(12, "min_create_revision", Signed),
     one(13, "max_create_revision", Signed),
 ];
-static RANGED: [Field; 4] =
+static RANGE_RESPONSE: [Field; 4] =
     [HEAD, many(2, "kvs", Inner(&KEY_VALUE)), one(3, "more", Flag), one(4, "count", Signed)];
 
 static PUT: [Field; 6] = [
@@ -128,11 +133,11 @@ static PUT: [Field; 6] = [
     one(5, "ignore_value", Flag),
     one(6, "ignore_lease", Flag),
 ];
-static PUTTED: [Field; 2] = [HEAD, one(2, "prev_kv", Inner(&KEY_VALUE))];
+static PUT_RESPONSE: [Field; 2] = [HEAD, one(2, "prev_kv", Inner(&KEY_VALUE))];
 
 static DELETE: [Field; 3] =
     [one(1, "key", Bytes), one(2, "range_end", Bytes), one(3, "prev_kv", Flag)];
-static DELETED: [Field; 3] =
+static DELETE_RESPONSE: [Field; 3] =
     [HEAD, one(2, "deleted", Signed), many(3, "prev_kvs", Inner(&KEY_VALUE))];
 
 static COMPARE: [Field; 9] = [
@@ -158,12 +163,13 @@ static TXN: [Field; 3] = [
     many(3, "failure", Inner(&OP)),
 ];
 static OP_DONE: [Field; 4] = [
-    one(1, "response_range", Inner(&RANGED)),
-    one(2, "response_put", Inner(&PUTTED)),
-    one(3, "response_delete_range", Inner(&DELETED)),
-    one(4, "response_txn", Inner(&TXNED)),
+    one(1, "response_range", Inner(&RANGE_RESPONSE)),
+    one(2, "response_put", Inner(&PUT_RESPONSE)),
+    one(3, "response_delete_range", Inner(&DELETE_RESPONSE)),
+    one(4, "response_txn", Inner(&TXN_RESPONSE)),
 ];
-static TXNED: [Field; 3] = [HEAD, one(2, "succeeded", Flag), many(3, "responses", Inner(&OP_DONE))];
+static TXN_RESPONSE: [Field; 3] =
+    [HEAD, one(2, "succeeded", Flag), many(3, "responses", Inner(&OP_DONE))];
 
 static COMPACT: [Field; 2] = [one(1, "revision", Signed), one(2, "physical", Flag)];
 
@@ -187,7 +193,7 @@ static EVENT: [Field; 3] = [
     one(2, "kv", Inner(&KEY_VALUE)),
     one(3, "prev_kv", Inner(&KEY_VALUE)),
 ];
-static WATCHED: [Field; 8] = [
+static WATCH_RESPONSE: [Field; 8] = [
     HEAD,
     one(2, "watch_id", Signed),
     one(3, "created", Flag),
@@ -200,7 +206,7 @@ static WATCHED: [Field; 8] = [
 
 static LEASE: [Field; 2] = [one(1, "TTL", Signed), one(2, "ID", Signed)];
 static LEASE_ID: [Field; 1] = [one(1, "ID", Signed)];
-static LEASE_ANSWER: [Field; 4] =
+static LEASE_RESPONSE: [Field; 4] =
     [HEAD, one(2, "ID", Signed), one(3, "TTL", Signed), one(4, "error", Text)];
 static LEASE_LEFT: [Field; 2] = [one(1, "ID", Signed), one(2, "keys", Flag)];
 static LEASE_KEYS: [Field; 5] = [
@@ -243,7 +249,7 @@ static HASH: [Field; 4] = [
     one(4, "hash_revision", Signed),
 ];
 static SNAPSHOT: [Field; 3] = [HEAD, one(2, "remaining_bytes", Unsigned), one(3, "blob", Bytes)];
-static HEIR: [Field; 1] = [one(1, "targetID", Unsigned)];
+static MOVE_LEADER: [Field; 1] = [one(1, "targetID", Unsigned)];
 static STATUS: [Field; 10] = [
     HEAD,
     one(2, "version", Text),

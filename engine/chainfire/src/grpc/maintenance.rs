@@ -9,7 +9,7 @@ use tokio::sync::mpsc::Sender;
 use tonic::{Code, Status, Streaming};
 
 use super::Shared;
-use super::status::Refused;
+use super::status::GrpcError;
 use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
     DefragmentResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
@@ -26,17 +26,20 @@ pub(super) const VERSION: &str = "3.4.31";
 /// What is summed up at once, in bytes.
 const HASH_BYTES: usize = 1 << 20;
 
-pub(super) async fn status(door: Arc<Shared>, _: StatusRequest) -> Result<StatusResponse, Refused> {
-    let revision = door.node.local(|machine| machine.store.revision()).await?;
-    let status = door.node.status();
-    let db_size = door.bytes.load(std::sync::atomic::Ordering::Relaxed) as i64;
+pub(super) async fn status(
+    shared: Arc<Shared>,
+    _: StatusRequest,
+) -> Result<StatusResponse, GrpcError> {
+    let revision = shared.node.local(|machine| machine.store.revision()).await?;
+    let status = shared.node.status();
+    let db_size = shared.bytes.load(std::sync::atomic::Ordering::Relaxed) as i64;
     let errors = [
         (status.leader.is_none(), "etcdserver: no leader"),
-        (door.is_full(), "memberID has alarm NOSPACE: the store takes no more puts"),
+        (shared.is_full(), "memberID has alarm NOSPACE: the store takes no more puts"),
     ];
     let errors = errors.into_iter().filter(|(is, _)| *is).map(|(_, text)| text.to_owned());
     Ok(StatusResponse {
-        header: door.header_at(revision),
+        header: shared.header_at(revision),
         version: VERSION.to_owned(),
         db_size,
         leader: status.leader.map_or(0, |leader| leader.0),
@@ -51,38 +54,38 @@ pub(super) async fn status(door: Arc<Shared>, _: StatusRequest) -> Result<Status
 
 /// There is one kind, and it ends by itself when there is room again.
 pub(super) async fn alarm(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     request: AlarmRequest,
-) -> Result<AlarmResponse, Refused> {
+) -> Result<AlarmResponse, GrpcError> {
     if request.action == AlarmAction::Activate as i32 {
-        return Err(Refused::new(Code::Unimplemented, "chainfire raises its alarms itself"));
+        return Err(GrpcError::new(Code::Unimplemented, "chainfire raises its alarms itself"));
     }
-    let full = AlarmMember { member_id: door.member_id, alarm: AlarmType::NoSpace as i32 };
-    let alarms = door.is_full().then_some(full).into_iter().collect();
-    Ok(AlarmResponse { header: door.header_at(0), alarms })
+    let full = AlarmMember { member_id: shared.member_id, alarm: AlarmType::NoSpace as i32 };
+    let alarms = shared.is_full().then_some(full).into_iter().collect();
+    Ok(AlarmResponse { header: shared.header_at(0), alarms })
 }
 
 pub(super) async fn defragment(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     _: DefragmentRequest,
-) -> Result<DefragmentResponse, Refused> {
-    Ok(DefragmentResponse { header: door.header_at(0) })
+) -> Result<DefragmentResponse, GrpcError> {
+    Ok(DefragmentResponse { header: shared.header_at(0) })
 }
 
-pub(super) async fn hash(door: Arc<Shared>, _: HashRequest) -> Result<HashResponse, Refused> {
-    let found = hash_kv(door, HashKvRequest::default()).await?;
+pub(super) async fn hash(shared: Arc<Shared>, _: HashRequest) -> Result<HashResponse, GrpcError> {
+    let found = hash_kv(shared, HashKvRequest::default()).await?;
     Ok(HashResponse { header: found.header, hash: found.hash })
 }
 
 pub(super) async fn hash_kv(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     request: HashKvRequest,
-) -> Result<HashKvResponse, Refused> {
+) -> Result<HashKvResponse, GrpcError> {
     let (mut at, mut hashed) = (request.revision, Hashed::default());
     loop {
         let before = hashed;
         // A part at a time: the node does nothing else meanwhile.
-        let look = move |machine: &mut crate::machine::Machine| {
+        let read = move |machine: &mut crate::machine::Machine| {
             let store = &machine.store;
             let at = if at > 0 { at } else { store.revision() };
             if at > store.revision() {
@@ -95,38 +98,38 @@ pub(super) async fn hash_kv(
             Ok((at, hashed, store.revision(), store.compacted()))
         };
         let (revision, compact_revision);
-        (at, hashed, revision, compact_revision) = door.node.local(look).await??;
+        (at, hashed, revision, compact_revision) = shared.node.local(read).await??;
         if hashed.next.is_none() {
-            let (header, hash) = (door.header_at(revision), hashed.hash);
+            let (header, hash) = (shared.header_at(revision), hashed.hash);
             return Ok(HashKvResponse { header, hash, compact_revision, hash_revision: at });
         }
     }
 }
 
 pub(super) async fn move_leader(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     request: MoveLeaderRequest,
-) -> Result<MoveLeaderResponse, Refused> {
-    door.node.transfer(NodeId(request.target_id)).await?;
-    Ok(MoveLeaderResponse { header: door.header_at(0) })
+) -> Result<MoveLeaderResponse, GrpcError> {
+    shared.node.transfer(NodeId(request.target_id)).await?;
+    Ok(MoveLeaderResponse { header: shared.header_at(0) })
 }
 
 /// Takes a snapshot and sends its file.
 pub(super) async fn snapshot(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     _: Streaming<SnapshotRequest>,
-    answers: Sender<Result<SnapshotResponse, Status>>,
+    responses: Sender<Result<SnapshotResponse, Status>>,
 ) {
-    let Some(taken) = door.node.snapshot().await else {
+    let Some(taken) = shared.node.snapshot().await else {
         let text = "etcdserver: there is nothing to take a snapshot of, or no room for it";
         // The client may have gone.
-        let _ = answers.send(Err(Status::unavailable(text))).await;
+        let _ = responses.send(Err(Status::unavailable(text))).await;
         return;
     };
-    let parts = answers.clone();
+    let parts = responses.clone();
     let send = move || {
-        backup::save(&taken.path, door.cluster_id, |blob, remaining_bytes| {
-            let (header, blob) = (door.header_at(0), Bytes::from(blob));
+        backup::save(&taken.path, shared.cluster_id, |blob, remaining_bytes| {
+            let (header, blob) = (shared.header_at(0), Bytes::from(blob));
             parts.blocking_send(Ok(SnapshotResponse { header, remaining_bytes, blob })).is_ok()
         })
     };
@@ -134,6 +137,6 @@ pub(super) async fn snapshot(
     if let Err(error) = sent.and_then(|sent| sent) {
         // Without it a client would take what it has for the whole.
         let text = format!("etcdserver: the snapshot could not be read to its end: {error}");
-        let _ = answers.send(Err(Status::unavailable(text))).await;
+        let _ = responses.send(Err(Status::unavailable(text))).await;
     }
 }

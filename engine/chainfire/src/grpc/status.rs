@@ -7,21 +7,21 @@ use crate::store::StoreError;
 
 /// What a service answers that cannot do what was asked.
 #[derive(Debug)]
-pub(crate) struct Refused(pub(crate) Code, pub(crate) String);
+pub(crate) struct GrpcError(pub(crate) Code, pub(crate) String);
 
-impl Refused {
+impl GrpcError {
     pub(crate) fn new(code: Code, text: &str) -> Self {
         Self(code, text.to_owned())
     }
 }
 
-impl From<Refused> for Status {
-    fn from(Refused(code, text): Refused) -> Self {
+impl From<GrpcError> for Status {
+    fn from(GrpcError(code, text): GrpcError) -> Self {
         Self::new(code, text)
     }
 }
 
-impl From<StoreError> for Refused {
+impl From<StoreError> for GrpcError {
     fn from(error: StoreError) -> Self {
         let code = match error {
             StoreError::EmptyKey
@@ -42,7 +42,7 @@ impl From<StoreError> for Refused {
     }
 }
 
-impl From<WriteError> for Refused {
+impl From<WriteError> for GrpcError {
     fn from(error: WriteError) -> Self {
         // Clients send nothing again by themselves that may have been done.
         match error {
@@ -59,7 +59,7 @@ impl From<WriteError> for Refused {
     }
 }
 
-impl From<ReadError> for Refused {
+impl From<ReadError> for GrpcError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::NotConfirmed => Self::new(Code::Unavailable, "etcdserver: no leader"),
@@ -69,7 +69,7 @@ impl From<ReadError> for Refused {
     }
 }
 
-impl From<ChangeError> for Refused {
+impl From<ChangeError> for GrpcError {
     fn from(error: ChangeError) -> Self {
         let text = match error {
             ChangeError::Failed(error) => return error.into(),
@@ -90,7 +90,7 @@ impl From<ChangeError> for Refused {
     }
 }
 
-impl From<TransferError> for Refused {
+impl From<TransferError> for GrpcError {
     fn from(error: TransferError) -> Self {
         match error {
             TransferError::NotLeader => {

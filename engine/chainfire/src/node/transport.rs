@@ -21,64 +21,64 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use super::identity::Identity;
-use super::talk::{Talk, VERSION};
-use super::wire::{Wire, refused};
+use super::rpc::{Rpc, VERSION};
+use super::stream::{PeerStream, tls_error};
 
 /// What came from other members and was not yet looked at; beyond it nothing more is read.
-const ARRIVALS_MAX: usize = 4096;
+const INBOUND_MAX: usize = 4096;
 /// Talk to one member that has not left; beyond it more is dropped with the connection.
-const TALK_BYTES_MAX: usize = 64 << 20;
+const RPC_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// Connections of which nobody knows yet whose they are: each takes a file that the log may need.
-const STRANGERS_MAX: usize = 16;
+const HANDSHAKES_MAX: usize = 16;
 /// Addresses that are known of one member; older ones are forgotten.
 const ADDRESSES_MAX: usize = 4;
 
 /// What a lane brings.
 #[derive(Debug)]
-pub(crate) enum Arrival {
+pub(crate) enum Inbound {
     Message(NodeId, Message),
-    Talk(NodeId, Talk),
+    Rpc(NodeId, Rpc),
     Bulk(NodeId, Bulk),
     /// The connection is new or gone: what was on its way in either direction is lost.
-    Broken(NodeId),
+    Reset(NodeId),
 }
 
 /// What is to leave for one member.
-struct Lane {
+struct PeerConnection {
     peer: NodeId,
     /// Where it may be reached, the likeliest first: some may be out of date.
     addresses: RefCell<VecDeque<SocketAddr>>,
     outbox: RefCell<Outbox>,
-    talk: RefCell<Vec<u8>>,
+    rpc: RefCell<Vec<u8>>,
     bulk: RefCell<Vec<u8>>,
     wake: Notify,
     /// The number of the newest connection; earlier ones end.
-    connection: Cell<u64>,
+    generation: Cell<u64>,
     up: Cell<bool>,
     /// The version of talk that the member understands.
     version: Cell<u8>,
 }
 
-impl Lane {
+impl PeerConnection {
     fn has_output(&self) -> bool {
-        let quiet = self.talk.borrow().is_empty() && self.bulk.borrow().is_empty();
+        let quiet = self.rpc.borrow().is_empty() && self.bulk.borrow().is_empty();
         !quiet || !self.outbox.borrow().is_empty()
     }
 
     /// Talk first, so that the place of a command is known before the command; bulk last.
     fn seal_into(&self, out: &mut Vec<u8>) {
-        let mut talk = self.talk.borrow_mut();
-        for note in talk.chunks(NOTE_BYTES_MAX) {
+        let mut rpc = self.rpc.borrow_mut();
+        for note in rpc.chunks(NOTE_BYTES_MAX) {
             Bulk::Note(Bytes::copy_from_slice(note)).seal_into(out);
         }
-        talk.clear();
+        rpc.clear();
         self.outbox.borrow_mut().seal_into(out);
         out.append(&mut self.bulk.borrow_mut());
     }
 
     fn clear(&self) {
-        self.talk.borrow_mut().clear();
+        self.rpc.borrow_mut().clear();
         self.outbox.borrow_mut().clear();
         self.bulk.borrow_mut().clear();
     }
@@ -89,20 +89,20 @@ struct Shared {
     group: GroupId,
     tls: Option<Tls>,
     peers: RefCell<Peers>,
-    lanes: RefCell<BTreeMap<NodeId, Rc<Lane>>>,
-    arrivals: mpsc::Sender<Arrival>,
+    connections: RefCell<BTreeMap<NodeId, Rc<PeerConnection>>>,
+    inbound: mpsc::Sender<Inbound>,
 }
 
 /// All connections. Tasks of the thread that made it; they end with its runtime.
-pub(crate) struct Lanes(Rc<Shared>);
+pub(crate) struct Transport(Rc<Shared>);
 
-impl Lanes {
+impl Transport {
     pub(crate) fn open(
         identity: &Identity,
         group: GroupId,
         tls: Option<Tls>,
         listener: TcpListener,
-    ) -> (Self, mpsc::Receiver<Arrival>) {
+    ) -> (Self, mpsc::Receiver<Inbound>) {
         let own = Hello {
             protocol_version: PROTOCOL_VERSION,
             cluster_id: identity.cluster,
@@ -114,27 +114,27 @@ impl Lanes {
             command_version: VERSION,
             key_groups: 0,
         };
-        let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
+        let (inbound, inbound_rx) = mpsc::channel(INBOUND_MAX);
         let shared = Rc::new(Shared {
             own,
             group,
             tls,
             peers: RefCell::default(),
-            lanes: RefCell::default(),
-            arrivals,
+            connections: RefCell::default(),
+            inbound,
         });
         spawn_local(accept(Rc::clone(&shared), listener));
-        (Self(shared), arrived)
+        (Self(shared), inbound_rx)
     }
 
     /// A member may be reached at this address from now on.
-    pub(crate) fn meet(&self, peer: NodeId, address: SocketAddr) {
+    pub(crate) fn set_peer_address(&self, peer: NodeId, address: SocketAddr) {
         let shared = &self.0;
         if peer == shared.own.node {
             return;
         }
-        if let Some(lane) = shared.lanes.borrow().get(&peer) {
-            let mut addresses = lane.addresses.borrow_mut();
+        if let Some(conn) = shared.connections.borrow().get(&peer) {
+            let mut addresses = conn.addresses.borrow_mut();
             if !addresses.contains(&address) {
                 addresses.push_front(address);
                 addresses.truncate(ADDRESSES_MAX);
@@ -142,110 +142,111 @@ impl Lanes {
             return;
         }
         shared.peers.borrow_mut().admit(peer);
-        let lane = Rc::new(Lane {
+        let conn = Rc::new(PeerConnection {
             peer,
             addresses: RefCell::new(VecDeque::from([address])),
             outbox: RefCell::new(Outbox::new(OutboxLimits::default())),
-            talk: RefCell::default(),
+            rpc: RefCell::default(),
             bulk: RefCell::default(),
             wake: Notify::new(),
-            connection: Cell::new(0),
+            generation: Cell::new(0),
             up: Cell::new(false),
             version: Cell::new(0),
         });
-        shared.lanes.borrow_mut().insert(peer, Rc::clone(&lane));
+        shared.connections.borrow_mut().insert(peer, Rc::clone(&conn));
         if shared.own.node < peer {
-            spawn_local(dial(Rc::clone(shared), lane));
+            spawn_local(dial(Rc::clone(shared), conn));
         }
     }
 
     /// Puts something on its way, if there is one.
-    fn with(&self, to: NodeId, put: impl FnOnce(&Lane)) -> bool {
-        let lanes = self.0.lanes.borrow();
-        lanes.get(&to).filter(|lane| lane.up.get()).map(|lane| put(lane)).is_some()
+    fn with(&self, to: NodeId, put: impl FnOnce(&PeerConnection)) -> bool {
+        let connections = self.0.connections.borrow();
+        connections.get(&to).filter(|conn| conn.up.get()).map(|conn| put(conn)).is_some()
     }
 
     pub(crate) fn send(&self, to: NodeId, message: &Message) {
-        self.with(to, |lane| {
-            lane.outbox.borrow_mut().push(self.0.group, message);
+        self.with(to, |conn| {
+            conn.outbox.borrow_mut().push(self.0.group, message);
         });
     }
 
     /// The newest version of commands that all members are known to understand.
     pub(crate) fn command_version(&self, members: &ConfState) -> u8 {
-        let lanes = self.0.lanes.borrow();
+        let connections = self.0.connections.borrow();
         let ids = [&members.voters, &members.voters_outgoing, &members.learners];
         let others = ids.into_iter().flatten().filter(|id| **id != self.0.own.node);
-        let known = others.map(|id| lanes.get(id).map_or(0, |lane| lane.version.get()));
+        let known = others.map(|id| connections.get(id).map_or(0, |conn| conn.version.get()));
         known.min().unwrap_or(VERSION)
     }
 
     /// False if there is no connection, or the member would not understand.
-    pub(crate) fn talk(&self, to: NodeId, talk: &Talk) -> bool {
-        let mut understands = false;
-        self.with(to, |lane| {
-            understands = talk.version() <= lane.version.get();
-            if understands {
-                talk.put(&mut lane.talk.borrow_mut());
+    pub(crate) fn send_rpc(&self, to: NodeId, rpc: &Rpc) -> bool {
+        let mut supported = false;
+        self.with(to, |conn| {
+            supported = rpc.version() <= conn.version.get();
+            if supported {
+                rpc.encode(&mut conn.rpc.borrow_mut());
             }
         });
-        understands
+        supported
     }
 
-    pub(crate) fn bulk(&self, to: NodeId, bulk: &Bulk) {
-        self.with(to, |lane| bulk.seal_into(&mut lane.bulk.borrow_mut()));
+    pub(crate) fn send_bulk(&self, to: NodeId, bulk: &Bulk) {
+        self.with(to, |conn| bulk.seal_into(&mut conn.bulk.borrow_mut()));
     }
 
     pub(crate) fn is_up(&self, to: NodeId) -> bool {
-        self.0.lanes.borrow().get(&to).is_some_and(|lane| lane.up.get())
+        self.0.connections.borrow().get(&to).is_some_and(|conn| conn.up.get())
     }
 
     /// Lets everything leave that was put in.
     pub(crate) fn flush(&self) {
-        for lane in self.0.lanes.borrow().values().filter(|lane| lane.has_output()) {
-            lane.wake.notify_one();
+        for conn in self.0.connections.borrow().values().filter(|conn| conn.has_output()) {
+            conn.wake.notify_one();
         }
     }
 }
 
 /// Dials a member, again and again.
-async fn dial(shared: Rc<Shared>, lane: Rc<Lane>) {
-    let mut backoff = Backoff::new(shared.own.incarnation ^ lane.peer.0);
+async fn dial(shared: Rc<Shared>, conn: Rc<PeerConnection>) {
+    let mut backoff = Backoff::new(shared.own.incarnation ^ conn.peer.0);
     loop {
-        let greeted = timeout(HANDSHAKE_TIMEOUT, greet(&shared, &lane)).await;
-        match greeted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            Ok((wire, rest)) => {
+        let connected = timeout(HANDSHAKE_TIMEOUT, connect(&shared, &conn)).await;
+        match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+            Ok((stream, rest)) => {
                 backoff.reset();
-                carry(&shared, &lane, wire, rest).await;
+                run_connection(&shared, &conn, stream, rest).await;
             }
             Err(error) => {
-                tracing::debug!(peer = %lane.peer, %error, "a member is not reached");
-                lane.addresses.borrow_mut().rotate_left(1);
+                tracing::debug!(peer = %conn.peer, %error, "a member is not reached");
+                conn.addresses.borrow_mut().rotate_left(1);
             }
         }
         sleep(backoff.next_wait()).await;
     }
 }
 
-async fn greet(shared: &Shared, lane: &Lane) -> io::Result<(Wire, BytesMut)> {
-    let address = lane.addresses.borrow().front().copied();
+async fn connect(shared: &Shared, conn: &PeerConnection) -> io::Result<(PeerStream, BytesMut)> {
+    let address = conn.addresses.borrow().front().copied();
     let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
     let stream = TcpStream::connect(address).await?;
-    let secure = shared.tls.as_ref().map(|tls| tls.dial(lane.peer)).transpose().map_err(refused)?;
-    let mut wire = Wire::new(stream, secure)?;
-    let known = shared.peers.borrow().incarnation(lane.peer).unwrap_or(0);
-    let mut session = Session::dial(shared.own, lane.peer).not_before(known);
+    let secure =
+        shared.tls.as_ref().map(|tls| tls.dial(conn.peer)).transpose().map_err(tls_error)?;
+    let mut stream = PeerStream::new(stream, secure)?;
+    let known = shared.peers.borrow().incarnation(conn.peer).unwrap_or(0);
+    let mut session = Session::dial(shared.own, conn.peer).not_before(known);
     let (mut input, mut output) = (BytesMut::new(), Vec::new());
     loop {
-        match session.on_bytes(&mut input, &mut output).map_err(unwelcome)? {
+        match session.on_bytes(&mut input, &mut output).map_err(handshake_error)? {
             SessionEvent::Established(theirs) => {
                 shared.peers.borrow_mut().observe(&theirs);
-                lane.version.set(theirs.command_version);
-                return Ok((wire, input));
+                conn.version.set(theirs.command_version);
+                return Ok((stream, input));
             }
             SessionEvent::Waiting => {
-                wire.write(&mut output)?;
-                wire.more(&mut input).await?;
+                stream.write(&mut output)?;
+                stream.read_more(&mut input).await?;
             }
         }
     }
@@ -253,7 +254,7 @@ async fn greet(shared: &Shared, lane: &Lane) -> io::Result<(Wire, BytesMut)> {
 
 /// Answers members that dial.
 async fn accept(shared: Rc<Shared>, listener: TcpListener) {
-    let mut strangers: VecDeque<JoinHandle<()>> = VecDeque::new();
+    let mut handshakes: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -264,137 +265,145 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener) {
             }
         };
         // Members say at once who they are: whoever has said nothing for longest gives way.
-        strangers.retain(|stranger| !stranger.is_finished());
-        if strangers.len() >= STRANGERS_MAX {
-            if let Some(oldest) = strangers.pop_front() {
+        handshakes.retain(|handshake| !handshake.is_finished());
+        if handshakes.len() >= HANDSHAKES_MAX {
+            if let Some(oldest) = handshakes.pop_front() {
                 oldest.abort();
                 // Then its file is free.
                 let _ = oldest.await;
             }
         }
         let shared = Rc::clone(&shared);
-        let stranger = spawn_local(async move {
-            match timeout(HANDSHAKE_TIMEOUT, answer(&shared, stream)).await {
-                Ok(Ok((lane, wire))) => {
+        let handshake = spawn_local(async move {
+            match timeout(HANDSHAKE_TIMEOUT, accept_handshake(&shared, stream)).await {
+                Ok(Ok((conn, stream))) => {
                     spawn_local(async move {
-                        carry(&shared, &lane, wire, BytesMut::new()).await;
+                        run_connection(&shared, &conn, stream, BytesMut::new()).await;
                     });
                 }
                 Ok(Err(error)) => tracing::debug!(%error, "a stranger was refused"),
                 Err(_) => tracing::debug!("a stranger said nothing"),
             }
         });
-        strangers.push_back(stranger);
+        handshakes.push_back(handshake);
     }
 }
 
-async fn answer(shared: &Shared, stream: TcpStream) -> io::Result<(Rc<Lane>, Wire)> {
-    let secure = shared.tls.as_ref().map(Tls::accept).transpose().map_err(refused)?;
-    let mut wire = Wire::new(stream, secure)?;
+async fn accept_handshake(
+    shared: &Shared,
+    stream: TcpStream,
+) -> io::Result<(Rc<PeerConnection>, PeerStream)> {
+    let secure = shared.tls.as_ref().map(Tls::accept).transpose().map_err(tls_error)?;
+    let mut stream = PeerStream::new(stream, secure)?;
     let mut input = BytesMut::new();
     let theirs = loop {
-        if let Some(hello) = read_hello(&mut input).map_err(unwelcome)? {
+        if let Some(hello) = read_hello(&mut input).map_err(handshake_error)? {
             break hello;
         }
-        wire.more(&mut input).await?;
+        stream.read_more(&mut input).await?;
     };
     let node = theirs.node;
-    if wire.secure().is_some_and(|secure| !secure.speaks_for(node)) {
+    if stream.secure().is_some_and(|secure| !secure.speaks_for(node)) {
         let what = format!("its certificate does not speak for node {node}");
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, what));
     }
-    validate(&theirs, &shared.own, &shared.peers.borrow()).map_err(unwelcome)?;
-    let lane = shared.lanes.borrow().get(&node).cloned();
-    let lane = lane.ok_or_else(|| unwelcome(Refusal::UnknownNode { node }))?;
+    validate(&theirs, &shared.own, &shared.peers.borrow()).map_err(handshake_error)?;
+    let conn = shared.connections.borrow().get(&node).cloned();
+    let conn = conn.ok_or_else(|| handshake_error(Refusal::UnknownNode { node }))?;
     shared.peers.borrow_mut().observe(&theirs);
-    lane.version.set(theirs.command_version);
+    conn.version.set(theirs.command_version);
     let mut output = Vec::new();
     encode_hello(&shared.own.answer_to(&theirs), &mut output);
-    wire.write(&mut output)?;
-    Ok((lane, wire))
+    stream.write(&mut output)?;
+    Ok((conn, stream))
 }
 
-fn unwelcome(refusal: Refusal) -> io::Error {
+fn handshake_error(refusal: Refusal) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionRefused, refusal)
 }
 
 /// Carries frames both ways until the connection breaks or a newer one takes its place.
-async fn carry(shared: &Shared, lane: &Lane, mut wire: Wire, rest: BytesMut) {
-    let number = lane.connection.get() + 1;
-    lane.connection.set(number);
-    lane.wake.notify_one();
-    lane.clear();
+async fn run_connection(
+    shared: &Shared,
+    conn: &PeerConnection,
+    mut stream: PeerStream,
+    rest: BytesMut,
+) {
+    let generation = conn.generation.get() + 1;
+    conn.generation.set(generation);
+    conn.wake.notify_one();
+    conn.clear();
     // Who listens to arrivals may have gone: then the runtime ends as well.
-    let _ = shared.arrivals.send(Arrival::Broken(lane.peer)).await;
-    lane.up.set(true);
-    tracing::info!(peer = %lane.peer, "connected");
-    let ended = frames(shared, lane, &mut wire, rest, number).await;
-    if lane.connection.get() == number {
-        lane.up.set(false);
-        lane.clear();
-        let _ = shared.arrivals.send(Arrival::Broken(lane.peer)).await;
+    let _ = shared.inbound.send(Inbound::Reset(conn.peer)).await;
+    conn.up.set(true);
+    tracing::info!(peer = %conn.peer, "connected");
+    let ended = exchange_frames(shared, conn, &mut stream, rest, generation).await;
+    if conn.generation.get() == generation {
+        conn.up.set(false);
+        conn.clear();
+        let _ = shared.inbound.send(Inbound::Reset(conn.peer)).await;
     }
     if let Err(error) = ended {
-        tracing::info!(peer = %lane.peer, %error, "disconnected");
+        tracing::info!(peer = %conn.peer, %error, "disconnected");
     }
 }
 
-async fn frames(
+async fn exchange_frames(
     shared: &Shared,
-    lane: &Lane,
-    wire: &mut Wire,
+    conn: &PeerConnection,
+    stream: &mut PeerStream,
     mut input: BytesMut,
-    number: u64,
+    generation: u64,
 ) -> io::Result<()> {
-    let (mut inbox, mut talk, mut output) = (Inbox::new(), BytesMut::new(), Vec::new());
-    while lane.connection.get() == number {
+    let (mut inbox, mut rpc, mut output) = (Inbox::new(), BytesMut::new(), Vec::new());
+    while conn.generation.get() == generation {
         inbox.feed_from(&mut input);
-        hand_on(shared, lane.peer, &mut inbox, &mut talk).await?;
-        if lane.connection.get() != number {
+        dispatch(shared, conn.peer, &mut inbox, &mut rpc).await?;
+        if conn.generation.get() != generation {
             // What the lane holds now is for the newer one.
             break;
         }
-        if wire.is_flushed() && lane.has_output() {
-            lane.seal_into(&mut output);
-            wire.write(&mut output)?;
+        if stream.is_flushed() && conn.has_output() {
+            conn.seal_into(&mut output);
+            stream.write(&mut output)?;
         }
-        if lane.talk.borrow().len() > TALK_BYTES_MAX {
+        if conn.rpc.borrow().len() > RPC_BACKLOG_BYTES_MAX {
             // Nobody takes it: a new connection begins anew.
             return Err(io::Error::other("it does not take what is said to it"));
         }
-        wire.push()?;
+        stream.try_flush()?;
         // What was put in while something was still leaving has used up its call.
-        if wire.pull(&mut input)? || wire.is_flushed() && lane.has_output() {
+        if stream.try_read(&mut input)? || stream.is_flushed() && conn.has_output() {
             continue;
         }
         tokio::select! {
-            ready = wire.ready() => ready?,
-            () = lane.wake.notified() => {}
+            ready = stream.ready() => ready?,
+            () = conn.wake.notified() => {}
         }
     }
     Ok(())
 }
 
 /// Hands on what the frames that have come whole hold.
-async fn hand_on(
+async fn dispatch(
     shared: &Shared,
     peer: NodeId,
     inbox: &mut Inbox,
-    talk: &mut BytesMut,
+    rpc: &mut BytesMut,
 ) -> io::Result<()> {
-    let damaged =
+    let corrupt =
         |what: &dyn std::error::Error| io::Error::new(io::ErrorKind::InvalidData, what.to_string());
     loop {
-        let message = inbox.next().map_err(|error| damaged(&error))?;
+        let message = inbox.next().map_err(|error| corrupt(&error))?;
         // Notes stand before the messages that were sent with them.
         while let Some(bulk) = inbox.take_bulk() {
             let Bulk::Note(note) = bulk else {
-                let _ = shared.arrivals.send(Arrival::Bulk(peer, bulk)).await;
+                let _ = shared.inbound.send(Inbound::Bulk(peer, bulk)).await;
                 continue;
             };
-            talk.extend_from_slice(&note);
-            while let Some(item) = Talk::take(talk).map_err(|error| damaged(&error))? {
-                let _ = shared.arrivals.send(Arrival::Talk(peer, item)).await;
+            rpc.extend_from_slice(&note);
+            while let Some(item) = Rpc::decode(rpc).map_err(|error| corrupt(&error))? {
+                let _ = shared.inbound.send(Inbound::Rpc(peer, item)).await;
             }
         }
         let Some((group, mut message)) = message else {
@@ -404,7 +413,7 @@ async fn hand_on(
             if let Message::AppendEntries(append) = &mut message {
                 append.entries = append.entries.iter().map(detached).collect::<Vec<_>>().into();
             }
-            let _ = shared.arrivals.send(Arrival::Message(peer, message)).await;
+            let _ = shared.inbound.send(Inbound::Message(peer, message)).await;
         }
     }
 }

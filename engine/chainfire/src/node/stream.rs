@@ -11,13 +11,13 @@ use tokio::net::TcpStream;
 
 /// How long what was sent may stay unconfirmed before the connection is given up: the way there or
 /// back is lost, whatever TCP still hopes.
-const UNCONFIRMED_MAX: Duration = Duration::from_secs(4);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the other side may be silent before the system asks whether it still exists. A learner
 /// may have nothing to say for ever, and nothing else would tell it that its leader has gone.
-const ASK_AFTER: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 64 << 10;
 
-pub(crate) struct Wire {
+pub(crate) struct PeerStream {
     stream: TcpStream,
     secure: Option<Secure>,
     /// What came in and is still sealed.
@@ -27,13 +27,14 @@ pub(crate) struct Wire {
     sent: usize,
 }
 
-impl Wire {
+impl PeerStream {
     pub(crate) fn new(stream: TcpStream, secure: Option<Secure>) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         let socket = SockRef::from(&stream);
-        let often = TcpKeepalive::new().with_time(ASK_AFTER).with_interval(ASK_AFTER);
-        socket.set_tcp_keepalive(&often)?;
-        socket.set_tcp_user_timeout(Some(UNCONFIRMED_MAX))?;
+        let keepalive =
+            TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
+        socket.set_tcp_keepalive(&keepalive)?;
+        socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
         Ok(Self { stream, secure, raw: BytesMut::new(), output: Vec::new(), sent: 0 })
     }
 
@@ -62,7 +63,7 @@ impl Wire {
     }
 
     /// Sends what the other side takes now.
-    pub(crate) fn push(&mut self) -> io::Result<()> {
+    pub(crate) fn try_flush(&mut self) -> io::Result<()> {
         while !self.is_flushed() {
             match self.stream.try_write(&self.output[self.sent..]) {
                 Ok(sent) => self.sent += sent,
@@ -74,7 +75,7 @@ impl Wire {
     }
 
     /// Appends what has come to `plain`; false if nothing has.
-    pub(crate) fn pull(&mut self, plain: &mut BytesMut) -> io::Result<bool> {
+    pub(crate) fn try_read(&mut self, plain: &mut BytesMut) -> io::Result<bool> {
         let secure = self.secure.as_mut();
         let buffer = if secure.is_some() { &mut self.raw } else { &mut *plain };
         buffer.reserve(READ_BYTES);
@@ -92,8 +93,8 @@ impl Wire {
             }
             if let Err(error) = opened {
                 // The other side is told why.
-                self.push()?;
-                return Err(refused(error));
+                self.try_flush()?;
+                return Err(tls_error(error));
             }
             if secure.has_ended() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -110,17 +111,17 @@ impl Wire {
     }
 
     /// Waits for more bytes, and sends meanwhile.
-    pub(crate) async fn more(&mut self, plain: &mut BytesMut) -> io::Result<()> {
+    pub(crate) async fn read_more(&mut self, plain: &mut BytesMut) -> io::Result<()> {
         loop {
-            self.push()?;
-            if self.pull(plain)? {
-                return self.push();
+            self.try_flush()?;
+            if self.try_read(plain)? {
+                return self.try_flush();
             }
             self.ready().await?;
         }
     }
 }
 
-pub(crate) fn refused(error: TlsError) -> io::Error {
+pub(crate) fn tls_error(error: TlsError) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionRefused, error)
 }

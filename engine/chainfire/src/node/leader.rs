@@ -5,39 +5,39 @@ use raft_core::{ConfChange, ConfChangeError, ConfState, ConfStep, LogId, NodeId}
 use raft_core::{PeerState, ProposeError, ReadId, Role, Storage};
 
 use super::error::ChangeRefusal;
-use super::replica::{Asker, Outlet, Replica};
+use super::replica::{ReadOrigin, Replica, ReplicaIo};
+use super::rpc::{Proposal, Rejection, Rpc};
 use super::state_machine::StateMachine;
-use super::talk::{Proposal, Refusal, Talk};
 
 impl<S: Storage, M: StateMachine> Replica<S, M> {
     /// Puts a proposal into the log of this leader.
-    pub(super) fn place(&mut self, proposal: &Proposal) -> Result<LogId, Refusal> {
+    pub(super) fn append(&mut self, proposal: &Proposal) -> Result<LogId, Rejection> {
         match proposal {
             Proposal::Command(command) => {
                 self.core.handle_proposal(command.clone()).map_err(|error| match error {
-                    ProposeError::TooLarge => Refusal::TooLarge,
-                    _ => Refusal::Later,
+                    ProposeError::TooLarge => Rejection::TooLarge,
+                    _ => Rejection::Retry,
                 })
             }
             Proposal::Change(step) => {
-                if let Some(refusal) = self.refusal(*step) {
-                    return Err(Refusal::Change(refusal));
+                if let Some(refusal) = self.check_promotion(*step) {
+                    return Err(Rejection::Change(refusal));
                 }
                 let change = ConfChange::new([*step]);
                 self.core.handle_conf_change(&change).map_err(|error| match error {
                     ConfChangeError::Unchanged | ConfChangeError::Contradiction(_) => {
-                        Refusal::Change(ChangeRefusal::Unchanged)
+                        Rejection::Change(ChangeRefusal::Unchanged)
                     }
-                    ConfChangeError::NoVoters => Refusal::Change(ChangeRefusal::LastVoter),
-                    ConfChangeError::TooManyMembers => Refusal::Change(ChangeRefusal::TooMany),
-                    _ => Refusal::Later,
+                    ConfChangeError::NoVoters => Rejection::Change(ChangeRefusal::LastVoter),
+                    ConfChangeError::TooManyMembers => Rejection::Change(ChangeRefusal::TooMany),
+                    _ => Rejection::Retry,
                 })
             }
         }
     }
 
     /// What the core would allow and nobody wants.
-    fn refusal(&self, step: ConfStep) -> Option<ChangeRefusal> {
+    fn check_promotion(&self, step: ConfStep) -> Option<ChangeRefusal> {
         let ConfStep::AddVoter(id) = step else {
             return None;
         };
@@ -56,36 +56,40 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     }
 
     /// Has the core confirm that it leads.
-    pub(super) fn confirm(&mut self, asker: Asker<M>, io: &mut impl Outlet) {
-        let id = ReadId(self.next_ask());
+    pub(super) fn request_read_index(&mut self, origin: ReadOrigin<M>, io: &mut impl ReplicaIo) {
+        let id = ReadId(self.next_request_id());
         match self.core.handle_read(id) {
-            Ok(()) => drop(self.rounds.insert(id, asker)),
-            Err(_) => self.unconfirmed(asker, io),
+            Ok(()) => drop(self.read_index_requests.insert(id, origin)),
+            Err(_) => self.retry_read(origin, io),
         }
     }
 
-    pub(super) fn unconfirmed(&mut self, asker: Asker<M>, io: &mut impl Outlet) {
-        match asker {
-            Asker::Own(round) => self.looks.again(round),
-            Asker::Peer(peer, ask) => {
-                io.talk(peer, &Talk::Refused { ask, why: Refusal::Later });
+    pub(super) fn retry_read(&mut self, origin: ReadOrigin<M>, io: &mut impl ReplicaIo) {
+        match origin {
+            ReadOrigin::Local(batch) => self.reads.park(batch),
+            ReadOrigin::Peer(peer, request_id) => {
+                io.send_rpc(peer, &Rpc::Rejected { request_id, reason: Rejection::Retry });
             }
         }
     }
 
     /// Says what became of changes that others asked for.
-    pub(super) fn answer_changes(&mut self, io: &mut impl Outlet) {
+    pub(super) fn reply_to_changes(&mut self, io: &mut impl ReplicaIo) {
         let (core, applied) = (&self.core, self.applied.index);
-        self.changes.retain(|(id, peer, ask)| {
+        self.changes.retain(|(id, peer, request_id)| {
             if id.index > applied {
                 return true;
             }
             // Another entry at its place: it never was, and never will be.
-            let stands = core.term_at(id.index) == Some(id.term);
-            let (ask, why) = (*ask, Refusal::Later);
-            io.talk(
+            let is_applied = core.term_at(id.index) == Some(id.term);
+            let (request_id, reason) = (*request_id, Rejection::Retry);
+            io.send_rpc(
                 *peer,
-                &if stands { Talk::Changed { ask } } else { Talk::Refused { ask, why } },
+                &if is_applied {
+                    Rpc::Changed { request_id }
+                } else {
+                    Rpc::Rejected { request_id, reason }
+                },
             );
             false
         });

@@ -12,47 +12,47 @@ use crate::node::error::TransferError;
 use crate::node::state_machine::StateMachine;
 
 /// How long a caller waits for another one to lead.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<M: StateMachine> Host<M> {
     /// Hands leadership over, and says when it was taken over, or that it was not.
     pub(super) fn transfer(
         &mut self,
         to: NodeId,
-        told: oneshot::Sender<Result<(), TransferError>>,
+        reply_tx: oneshot::Sender<Result<(), TransferError>>,
     ) {
         let before = self.replica.core().term();
         if let Err(error) = self.replica.transfer(to) {
             // Who asked may have gone.
-            let _ = told.send(Err(error.into()));
+            let _ = reply_tx.send(Err(error.into()));
             return;
         }
         let mut status = self.status.0.subscribe();
         spawn_local(async move {
             let taken_over = status.wait_for(|now| now.term > before && now.leader.is_some());
-            let answer = match timeout(PATIENCE, taken_over).await {
+            let outcome = match timeout(TRANSFER_TIMEOUT, taken_over).await {
                 Ok(Ok(now)) if now.leader == Some(to) => Ok(()),
                 Ok(Err(_)) => Err(TransferError::Stopped),
                 Ok(Ok(_)) | Err(_) => Err(TransferError::Aborted(to)),
             };
-            let _ = told.send(answer);
+            let _ = reply_tx.send(outcome);
         });
     }
 
     /// Whoever has most of the log leads on, before this node ends.
-    pub(super) fn hand_over(&mut self) {
+    pub(super) fn transfer_before_shutdown(&mut self) {
         let core = self.replica.core();
         let voters = core.peers().filter(|peer| peer.voter && peer.active);
-        if let Some(heir) = voters.max_by_key(|peer| peer.matched).map(|peer| peer.id) {
+        if let Some(target) = voters.max_by_key(|peer| peer.matched).map(|peer| peer.id) {
             // If it cannot be, the others elect somebody.
-            let _ = self.replica.transfer(heir);
+            let _ = self.replica.transfer(target);
         }
     }
 
-    pub(super) fn has_handed_over(&self) -> bool {
+    pub(super) fn is_ready_to_stop(&self) -> bool {
         let core = self.replica.core();
-        let alone = core.peers().all(|peer| !peer.voter || !peer.active);
-        let late = self.stopping.is_some_and(|until| until <= self.now());
-        core.role() != Role::Leader || alone || late
+        let no_target = core.peers().all(|peer| !peer.voter || !peer.active);
+        let timed_out = self.stop_deadline.is_some_and(|deadline| deadline <= self.now());
+        core.role() != Role::Leader || no_target || timed_out
     }
 }

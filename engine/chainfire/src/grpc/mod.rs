@@ -10,7 +10,7 @@ mod kv;
 mod lease;
 mod maintenance;
 mod status;
-mod watching;
+mod watch;
 
 use std::convert::Infallible;
 use std::future::{Future, Ready, ready};
@@ -22,7 +22,6 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::mpsc::{self, Sender};
-use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::{BoxFuture, Service, http};
@@ -35,30 +34,30 @@ use crate::machine::Machine;
 use crate::node::{NodeStatus, RaftNode};
 use crate::store::command::What;
 use crate::store::{Command, Reply};
-use status::Refused;
+use status::GrpcError;
 
 /// The longest request that is read, in bytes; somewhat more than a command may be.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Answers of a stream that its client has not taken; then the stream waits.
-const ANSWERS_MAX: usize = 16;
+const RESPONSES_MAX: usize = 16;
 
 /// How the node is, as of the last look: those who only want to know this would otherwise be woken
 /// by every commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum Availability {
     /// Somebody leads.
-    Led,
+    HasLeader,
     /// Nobody leads, as far as is known here.
-    Alone,
+    NoLeader,
     /// The node has ended.
-    Ended,
+    Stopped,
 }
 
 /// What the services share.
 pub(crate) struct Shared {
     pub(crate) node: RaftNode<Machine>,
-    pub(crate) status: watch::Receiver<NodeStatus>,
-    pub(crate) standing: watch::Receiver<Standing>,
+    pub(crate) status: tokio::sync::watch::Receiver<NodeStatus>,
+    pub(crate) availability: tokio::sync::watch::Receiver<Availability>,
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     /// Beyond so many bytes of keys and values nothing is put any more.
@@ -67,7 +66,7 @@ pub(crate) struct Shared {
     pub(crate) bytes: Arc<AtomicUsize>,
     /// How often somebody else began to lead, and how many commands were not done for sure.
     pub(crate) leader_changes: Arc<AtomicU64>,
-    pub(crate) failures: AtomicU64,
+    pub(crate) proposals_failed: AtomicU64,
 }
 
 impl Shared {
@@ -84,7 +83,7 @@ impl Shared {
     }
 
     /// Whether somebody leads, as far as is known here: else hardly anything is answered.
-    fn is_led(&self) -> bool {
+    fn has_leader(&self) -> bool {
         let status = self.status.borrow();
         status.leader.is_some() && !status.stopped
     }
@@ -94,16 +93,16 @@ impl Shared {
     }
 
     /// Has the group do something.
-    async fn command(&self, what: What) -> Result<Reply, Refused> {
+    async fn command(&self, what: What) -> Result<Reply, GrpcError> {
         let command = Command { what: Some(what) }.encode_to_vec();
         let reply = self.node.propose(command).await.inspect_err(|_| {
-            self.failures.fetch_add(1, Ordering::Relaxed);
+            self.proposals_failed.fetch_add(1, Ordering::Relaxed);
         });
         Ok(reply??)
     }
 
     /// The same, of what has no answer but when it was done, and a number.
-    async fn done(&self, what: What) -> Result<(Option<ResponseHeader>, i64), Refused> {
+    async fn done(&self, what: What) -> Result<(Option<ResponseHeader>, i64), GrpcError> {
         match self.command(what).await? {
             Reply::Done(revision, number) => Ok((self.header_at(revision), number)),
             _ => Err(unexpected()),
@@ -112,8 +111,8 @@ impl Shared {
 }
 
 /// A store that answers another question than was asked.
-fn unexpected() -> Refused {
-    Refused::new(tonic::Code::Internal, "chainfire: the store gave another answer; report this")
+fn unexpected() -> GrpcError {
+    GrpcError::new(tonic::Code::Internal, "chainfire: the store gave another answer; report this")
 }
 
 /// A stream that answers a stream: `run` gets what comes in and where answers go.
@@ -131,15 +130,15 @@ where
     type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Q>>) -> Self::Future {
-        let (answers, answered) = mpsc::channel(ANSWERS_MAX);
-        tokio::spawn((self.1)(Arc::clone(&self.0), request.into_inner(), answers));
-        ready(Ok(Response::new(ReceiverStream::new(answered))))
+        let (responses, responses_rx) = mpsc::channel(RESPONSES_MAX);
+        tokio::spawn((self.1)(Arc::clone(&self.0), request.into_inner(), responses));
+        ready(Ok(Response::new(ReceiverStream::new(responses_rx))))
     }
 }
 
 /// The services of one node.
 #[derive(Clone)]
-pub(crate) struct Door(pub(crate) Arc<Shared>);
+pub(crate) struct Router(pub(crate) Arc<Shared>);
 
 /// A call that is answered by a function.
 struct Unary<F>(Arc<Shared>, F);
@@ -147,18 +146,18 @@ struct Unary<F>(Arc<Shared>, F);
 impl<Q, R, F, A> UnaryService<Q> for Unary<F>
 where
     F: Fn(Arc<Shared>, Q) -> A,
-    A: Future<Output = Result<R, Refused>> + Send + 'static,
+    A: Future<Output = Result<R, GrpcError>> + Send + 'static,
 {
     type Response = R;
     type Future = BoxFuture<Response<R>, Status>;
 
     fn call(&mut self, request: Request<Q>) -> Self::Future {
-        let answer = (self.1)(Arc::clone(&self.0), request.into_inner());
-        Box::pin(async move { Ok(Response::new(answer.await?)) })
+        let response = (self.1)(Arc::clone(&self.0), request.into_inner());
+        Box::pin(async move { Ok(Response::new(response.await?)) })
     }
 }
 
-type Answer = BoxFuture<http::Response<Body>, Infallible>;
+type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 
 fn codec<R, Q>() -> Grpc<ProstCodec<R, Q>>
 where
@@ -168,23 +167,23 @@ where
     Grpc::new(ProstCodec::default()).max_decoding_message_size(REQUEST_BYTES_MAX)
 }
 
-impl Door {
+impl Router {
     /// Answers a call of one message with one message.
-    fn unary<Q, R, F, A>(&self, request: http::Request<Body>, call: F) -> Answer
+    fn unary<Q, R, F, A>(&self, request: http::Request<Body>, call: F) -> ResponseFuture
     where
         Q: Message + Default + Send + Sync + 'static,
         R: Message + Send + Sync + 'static,
         F: Fn(Arc<Shared>, Q) -> A + Send + 'static,
-        A: Future<Output = Result<R, Refused>> + Send + 'static,
+        A: Future<Output = Result<R, GrpcError>> + Send + 'static,
     {
         let service = Unary(Arc::clone(&self.0), call);
         Box::pin(async move { Ok(codec().unary(service, request).await) })
     }
 }
 
-impl Door {
+impl Router {
     /// Answers a stream of messages with a stream of messages.
-    fn stream<Q, R, F, A>(&self, request: http::Request<Body>, run: F) -> Answer
+    fn stream<Q, R, F, A>(&self, request: http::Request<Body>, run: F) -> ResponseFuture
     where
         Q: Message + Default + Send + Sync + 'static,
         R: Message + Send + Sync + 'static,
@@ -196,20 +195,20 @@ impl Door {
     }
 }
 
-impl<B> Service<http::Request<B>> for Door
+impl<B> Service<http::Request<B>> for Router
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<tonic::codegen::StdError>,
 {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<B>) -> Answer {
+    fn call(&mut self, request: http::Request<B>) -> ResponseFuture {
         let request = request.map(Body::new);
         let path = request.uri().path().to_owned();
         if let Some(call) = json::Call::at(&path) {
@@ -230,8 +229,8 @@ where
             "Watch/Watch" => {
                 // So clients say that they would rather know than wait on a member that is cut off.
                 let leader = request.headers().contains_key("hasleader");
-                self.stream(request, move |door, wishes, answers| {
-                    watching::serve(door, wishes, answers, leader)
+                self.stream(request, move |shared, requests, responses| {
+                    watch::serve(shared, requests, responses, leader)
                 })
             }
             "Lease/LeaseGrant" => self.unary(request, lease::grant),
@@ -253,7 +252,7 @@ where
             "Maintenance/MoveLeader" => self.unary(request, maintenance::move_leader),
             "Auth/Authenticate" => self.unary(request, auth::authenticate),
             "Auth/AuthStatus" | "Auth/AuthDisable" | "Auth/UserList" | "Auth/RoleList" => {
-                self.unary(request, auth::nobody)
+                self.unary(request, auth::disabled)
             }
             "/grpc.health.v1.Health/Check" => self.unary(request, health::check),
             _ => {

@@ -10,12 +10,12 @@ use wal::snapshot::{FileError, FileReader, FileWriter};
 use super::config::NodeConfig;
 use super::error::StartError;
 use super::identity;
-use super::snapshots::Folder;
+use super::snapshots::SnapshotDir;
 use super::state_machine::RestoreError;
 
 /// Why a group cannot be founded from a snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum FoundError {
+pub enum BootstrapError {
     /// The node has a past already. State unchanged.
     #[error("the data folder {0} is in use already; restore into an empty one")]
     InUse(PathBuf),
@@ -30,7 +30,7 @@ pub enum FoundError {
     Restore(#[from] RestoreError),
 }
 
-impl From<io::Error> for FoundError {
+impl From<io::Error> for BootstrapError {
     fn from(error: io::Error) -> Self {
         Self::Snapshot(error.into())
     }
@@ -46,45 +46,58 @@ impl From<io::Error> for FoundError {
 /// [`NodeConfig::cluster_id`].
 ///
 /// # Errors
-/// [`FoundError`]: there is nothing to start from.
-pub fn found(
+/// [`BootstrapError`]: there is nothing to start from.
+pub fn bootstrap_from_snapshot(
     config: &NodeConfig,
     snapshot: impl Read,
-    change: impl FnMut(&mut Vec<u8>) -> Result<(), RestoreError>,
-) -> Result<Index, FoundError> {
+    rewrite: impl FnMut(&mut Vec<u8>) -> Result<(), RestoreError>,
+) -> Result<Index, BootstrapError> {
     if config.data.join("wal").exists() || config.data.join("snapshots").exists() {
-        return Err(FoundError::InUse(config.data.clone()));
+        return Err(BootstrapError::InUse(config.data.clone()));
     }
     let identity = identity::open(&config.data, config.cluster_id, config.node)?;
-    let index = copy(config, snapshot, change).inspect_err(|_| {
+    let index = copy(config, snapshot, rewrite).inspect_err(|_| {
         // If this fails, the next attempt says that the folder is in use.
         let _ = std::fs::remove_dir_all(config.data.join("snapshots"));
     })?;
     // The snapshot is its past: it is no newcomer.
-    identity::settle(&config.data, &identity)?;
+    identity::mark_caught_up(&config.data, &identity)?;
     Ok(index)
+}
+
+/// Alias of [`bootstrap_from_snapshot`].
+///
+/// # Errors
+/// See [`bootstrap_from_snapshot`].
+pub fn found(
+    config: &NodeConfig,
+    snapshot: impl Read,
+    rewrite: impl FnMut(&mut Vec<u8>) -> Result<(), RestoreError>,
+) -> Result<Index, BootstrapError> {
+    bootstrap_from_snapshot(config, snapshot, rewrite)
 }
 
 fn copy(
     config: &NodeConfig,
     snapshot: impl Read,
-    mut change: impl FnMut(&mut Vec<u8>) -> Result<(), RestoreError>,
-) -> Result<Index, FoundError> {
+    mut rewrite: impl FnMut(&mut Vec<u8>) -> Result<(), RestoreError>,
+) -> Result<Index, BootstrapError> {
     let mut old = FileReader::new(BufReader::with_capacity(1 << 20, snapshot))?;
     let last = old.meta().last;
     let meta = SnapshotMeta { last, conf: ConfState::of_voters(config.members.keys().copied()) };
     if !meta.is_sound() {
         return Err(FileError::Damaged("there can be no such snapshot").into());
     }
-    let folder = Folder::open(config.data.join("snapshots"), config.group)?;
-    let aside = folder.aside("founding");
-    let mut new = FileWriter::new(io::BufWriter::new(File::create(&aside)?), config.group, &meta)?;
-    let mut piece = Vec::new();
-    while old.next(&mut piece)? {
-        change(&mut piece)?;
-        new.piece(&piece)?;
+    let dir = SnapshotDir::open(config.data.join("snapshots"), config.group)?;
+    let temp_path = dir.temp_path("founding");
+    let mut new =
+        FileWriter::new(io::BufWriter::new(File::create(&temp_path)?), config.group, &meta)?;
+    let mut chunk = Vec::new();
+    while old.next(&mut chunk)? {
+        rewrite(&mut chunk)?;
+        new.piece(&chunk)?;
     }
     let file = new.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
-    folder.keep(&aside, &file, last)?;
+    dir.commit(&temp_path, &file, last)?;
     Ok(last.index)
 }

@@ -10,7 +10,7 @@ use tonic::codegen::http::{HeaderValue, Response, StatusCode, header};
 
 use super::Shared;
 use super::maintenance::VERSION;
-use super::status::Refused;
+use super::status::GrpcError;
 
 /// Asks for the health of a service (`grpc.health.v1`): there is one for all.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -23,13 +23,16 @@ pub(super) struct HealthResponse {
     pub(super) status: i32,
 }
 
-pub(super) async fn check(door: Arc<Shared>, _: HealthRequest) -> Result<HealthResponse, Refused> {
-    Ok(HealthResponse { status: if door.is_led() { 1 } else { 2 } })
+pub(super) async fn check(
+    shared: Arc<Shared>,
+    _: HealthRequest,
+) -> Result<HealthResponse, GrpcError> {
+    Ok(HealthResponse { status: if shared.has_leader() { 1 } else { 2 } })
 }
 
 /// Answers who asks for a page.
-pub(super) fn page(door: &Shared, path: &str) -> Response<Body> {
-    let led = door.is_led();
+pub(super) fn page(shared: &Shared, path: &str) -> Response<Body> {
+    let led = shared.has_leader();
     let (code, text) = match path {
         "/health" if led => (StatusCode::OK, r#"{"health":"true"}"#.to_owned()),
         "/health" => (StatusCode::SERVICE_UNAVAILABLE, r#"{"health":"false"}"#.to_owned()),
@@ -37,7 +40,7 @@ pub(super) fn page(door: &Shared, path: &str) -> Response<Body> {
             let text = format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{VERSION}"}}"#);
             (StatusCode::OK, text)
         }
-        "/metrics" => (StatusCode::OK, metrics(door)),
+        "/metrics" => (StatusCode::OK, metrics(shared)),
         _ => (StatusCode::NOT_FOUND, "there are /health, /version and /metrics\n".to_owned()),
     };
     let mut response = Response::new(Body::new(text));
@@ -49,7 +52,7 @@ pub(super) fn page(door: &Shared, path: &str) -> Response<Body> {
 }
 
 /// What the process has of the system: bytes of memory, open files, and how many there may be.
-fn taken() -> Option<[u64; 3]> {
+fn process_usage() -> Option<[u64; 3]> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let memory = memory.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10;
@@ -58,18 +61,18 @@ fn taken() -> Option<[u64; 3]> {
 }
 
 /// Under etcd's names, so that its dashboards show them.
-fn metrics(door: &Shared) -> String {
-    let status = door.status.borrow().clone();
-    let [memory, files, files_max] = taken().unwrap_or_default();
-    let bytes = door.bytes.load(Ordering::Relaxed) as u64;
+fn metrics(shared: &Shared) -> String {
+    let status = shared.status.borrow().clone();
+    let [memory, files, files_max] = process_usage().unwrap_or_default();
+    let bytes = shared.bytes.load(Ordering::Relaxed) as u64;
     let all = [
         ("etcd_server_has_leader", u64::from(status.leader.is_some())),
         ("etcd_server_is_leader", u64::from(status.leader == Some(status.node))),
-        ("etcd_server_leader_changes_seen_total", door.leader_changes.load(Ordering::Relaxed)),
-        ("etcd_server_proposals_failed_total", door.failures.load(Ordering::Relaxed)),
+        ("etcd_server_leader_changes_seen_total", shared.leader_changes.load(Ordering::Relaxed)),
+        ("etcd_server_proposals_failed_total", shared.proposals_failed.load(Ordering::Relaxed)),
         ("etcd_server_proposals_committed_total", status.commit.0),
         ("etcd_server_proposals_applied_total", status.applied.0),
-        ("etcd_server_quota_backend_bytes", door.quota_bytes as u64),
+        ("etcd_server_quota_backend_bytes", shared.quota_bytes as u64),
         ("etcd_mvcc_db_total_size_in_bytes", bytes),
         ("etcd_mvcc_db_total_size_in_use_in_bytes", bytes),
         ("process_resident_memory_bytes", memory),

@@ -12,13 +12,13 @@ use crate::api::{PutRequest, RequestOp, TxnRequest};
 
 /// What some operations write.
 #[derive(Default)]
-struct Written {
+struct WriteSet {
     puts: BTreeSet<Bytes>,
     /// Ranges that do not touch: from a key up to another one, or to the end of all.
     deletions: BTreeMap<Bytes, Option<Bytes>>,
 }
 
-impl Written {
+impl WriteSet {
     fn put(key: &Bytes) -> Self {
         Self { puts: BTreeSet::from([key.clone()]), deletions: BTreeMap::new() }
     }
@@ -109,38 +109,38 @@ pub(super) fn check_put(put: &PutRequest) -> Result<(), StoreError> {
 /// Whether the form of a transaction is right, also of what is not done. One within another has so
 /// many operations fewer as the outer one has.
 pub(super) fn check(txn: &TxnRequest, ops_max: usize) -> Result<(), StoreError> {
-    written(txn, ops_max).map(drop)
+    write_set(txn, ops_max).map(drop)
 }
 
-fn written(txn: &TxnRequest, ops_max: usize) -> Result<Written, StoreError> {
+fn write_set(txn: &TxnRequest, ops_max: usize) -> Result<WriteSet, StoreError> {
     let ops = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     let left = ops_max.checked_sub(ops).ok_or(StoreError::TooManyOps)?;
     if txn.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(StoreError::EmptyKey);
     }
     // Only one of the two lists is done.
-    let mut written = written_by(&txn.success, left)?;
-    written.add(written_by(&txn.failure, left)?);
-    Ok(written)
+    let mut write_set = written_by(&txn.success, left)?;
+    write_set.add(written_by(&txn.failure, left)?);
+    Ok(write_set)
 }
 
-fn written_by(ops: &[RequestOp], ops_max: usize) -> Result<Written, StoreError> {
-    let mut all = Written::default();
+fn written_by(ops: &[RequestOp], ops_max: usize) -> Result<WriteSet, StoreError> {
+    let mut all = WriteSet::default();
     for request in ops.iter().filter_map(|op| op.request.as_ref()) {
         match request {
             Request::Range(range) if range.key.is_empty() => return Err(StoreError::EmptyKey),
             Request::Range(_) => {}
             Request::Put(put) => {
                 check_put(put)?;
-                all.join(Written::put(&put.key))?;
+                all.join(WriteSet::put(&put.key))?;
             }
             Request::DeleteRange(delete) if delete.key.is_empty() => {
                 return Err(StoreError::EmptyKey);
             }
             Request::DeleteRange(delete) => {
-                all.join(Written::deletion(&delete.key, &delete.range_end))?;
+                all.join(WriteSet::deletion(&delete.key, &delete.range_end))?;
             }
-            Request::Txn(txn) => all.join(written(txn, ops_max)?)?,
+            Request::Txn(txn) => all.join(write_set(txn, ops_max)?)?,
         }
     }
     Ok(all)
@@ -170,7 +170,7 @@ mod tests {
             lists in proptest::collection::vec(proptest::collection::vec(write(), 0..4), 0..4),
         ) {
             let one = |(key, end): &Op| {
-                end.as_ref().map_or_else(|| Written::put(key), |end| Written::deletion(key, end))
+                end.as_ref().map_or_else(|| WriteSet::put(key), |end| WriteSet::deletion(key, end))
             };
             let clash = |a: &Op, b: &Op| match (&a.1, &b.1) {
                 (None, None) => a.0 == b.0,
@@ -179,10 +179,10 @@ mod tests {
                 (Some(_), Some(_)) => false,
             };
             // Within a list one may be done instead of the other.
-            let mut all = Written::default();
+            let mut all = WriteSet::default();
             let mut known: Vec<&Op> = Vec::new();
             for list in &lists {
-                let mut either = Written::default();
+                let mut either = WriteSet::default();
                 list.iter().for_each(|write| either.add(one(write)));
                 let clashes = list.iter().any(|a| known.iter().any(|b| clash(a, b)));
                 prop_assert_eq!(all.join(either).is_err(), clashes);

@@ -9,7 +9,7 @@ use tokio::sync::mpsc::Sender;
 use tonic::{Status, Streaming};
 
 use super::Shared;
-use super::status::Refused;
+use super::status::GrpcError;
 use crate::api::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -31,35 +31,35 @@ pub(super) fn random() -> i64 {
 }
 
 pub(super) async fn grant(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     request: LeaseGrantRequest,
-) -> Result<LeaseGrantResponse, Refused> {
+) -> Result<LeaseGrantResponse, GrpcError> {
     let id = if request.id == 0 { random() } else { request.id };
     let ttl = request.ttl.max(TTL_MIN);
-    let (header, _) = door.done(What::Grant(LeaseTerms { id, ttl })).await?;
+    let (header, _) = shared.done(What::Grant(LeaseTerms { id, ttl })).await?;
     Ok(LeaseGrantResponse { header, id, ttl, error: String::new() })
 }
 
 pub(super) async fn revoke(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     request: LeaseRevokeRequest,
-) -> Result<LeaseRevokeResponse, Refused> {
-    let (header, _) = door.done(What::Revoke(request.id)).await?;
+) -> Result<LeaseRevokeResponse, GrpcError> {
+    let (header, _) = shared.done(What::Revoke(request.id)).await?;
     Ok(LeaseRevokeResponse { header })
 }
 
 pub(super) async fn time_to_live(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     request: LeaseTimeToLiveRequest,
-) -> Result<LeaseTimeToLiveResponse, Refused> {
+) -> Result<LeaseTimeToLiveResponse, GrpcError> {
     let LeaseTimeToLiveRequest { id, keys } = request;
-    let look = move |machine: &crate::machine::Machine| {
+    let read = move |machine: &crate::machine::Machine| {
         let left = machine.seconds_left(id, Instant::now());
         let lease = machine.store.leases().get(&id).cloned();
         (machine.store.revision(), left.zip(lease))
     };
-    let (revision, found) = door.node.read(look).await?;
-    let header = door.header_at(revision);
+    let (revision, found) = shared.node.read(read).await?;
+    let header = shared.header_at(revision);
     Ok(match found {
         Some((ttl, lease)) => {
             let keys = if keys { lease.keys.into_iter().collect() } else { Vec::new() };
@@ -70,10 +70,10 @@ pub(super) async fn time_to_live(
 }
 
 pub(super) async fn leases(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     _: LeaseLeasesRequest,
-) -> Result<LeaseLeasesResponse, Refused> {
-    let (revision, ids) = door
+) -> Result<LeaseLeasesResponse, GrpcError> {
+    let (revision, ids) = shared
         .node
         .read(|machine| {
             let ids: Vec<i64> = machine.store.leases().keys().copied().collect();
@@ -81,31 +81,31 @@ pub(super) async fn leases(
         })
         .await?;
     let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
-    Ok(LeaseLeasesResponse { header: door.header_at(revision), leases })
+    Ok(LeaseLeasesResponse { header: shared.header_at(revision), leases })
 }
 
 /// Renews leases for as long as the client says that it is alive. One stream may speak for many
 /// leases: they share the writes of the log, so that none ends because others were before it. The
 /// answers come in the order in which they were asked for.
 pub(super) async fn keep_alive(
-    door: Arc<Shared>,
-    mut signs: Streaming<LeaseKeepAliveRequest>,
-    answers: Sender<Result<LeaseKeepAliveResponse, Status>>,
+    shared: Arc<Shared>,
+    mut requests: Streaming<LeaseKeepAliveRequest>,
+    responses: Sender<Result<LeaseKeepAliveResponse, Status>>,
 ) {
     let (mut renewals, mut open) = (VecDeque::new(), true);
     while open || !renewals.is_empty() {
         tokio::select! {
-            sign = signs.message(), if open && renewals.len() < RENEWALS_MAX => match sign {
+            request = requests.message(), if open && renewals.len() < RENEWALS_MAX => match request {
                 Ok(Some(LeaseKeepAliveRequest { id })) => {
-                    renewals.push_back(tokio::spawn(renew(Arc::clone(&door), id)));
+                    renewals.push_back(tokio::spawn(renew(Arc::clone(&shared), id)));
                 }
                 Ok(None) | Err(_) => open = false,
             },
             Some(renewed) = async { Some(renewals.front_mut()?.await) } => {
                 renewals.pop_front();
-                let Ok(answer) = renewed else { return };
-                let failed = answer.is_err();
-                if answers.send(answer).await.is_err() || failed {
+                let Ok(response) = renewed else { return };
+                let failed = response.is_err();
+                if responses.send(response).await.is_err() || failed {
                     return;
                 }
             }
@@ -113,16 +113,16 @@ pub(super) async fn keep_alive(
     }
 }
 
-async fn renew(door: Arc<Shared>, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-    let (revision, ttl) = match door.command(What::Renew(id)).await {
+async fn renew(shared: Arc<Shared>, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+    let (revision, ttl) = match shared.command(What::Renew(id)).await {
         Ok(Reply::Done(revision, ttl)) => (revision, ttl),
         // Its holder learns by this that the lease has ended.
-        Err(Refused(_, text)) if text == StoreError::LeaseNotFound.to_string() => {
-            let revision = door.node.local(|machine| machine.store.revision()).await;
-            (revision.map_err(Refused::from)?, 0)
+        Err(GrpcError(_, text)) if text == StoreError::LeaseNotFound.to_string() => {
+            let revision = shared.node.local(|machine| machine.store.revision()).await;
+            (revision.map_err(GrpcError::from)?, 0)
         }
         Ok(_) => return Err(super::unexpected().into()),
         Err(refused) => return Err(refused.into()),
     };
-    Ok(LeaseKeepAliveResponse { header: door.header_at(revision), id, ttl })
+    Ok(LeaseKeepAliveResponse { header: shared.header_at(revision), id, ttl })
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tonic::Code;
 
-use super::status::Refused;
+use super::status::GrpcError;
 use super::{Shared, unexpected};
 use crate::api::request_op::Request;
 use crate::api::{
@@ -13,7 +13,7 @@ use crate::api::{
 };
 use crate::machine::Machine;
 use crate::store::command::What;
-use crate::store::{Reading, Reply, Store, StoreError, check_form};
+use crate::store::{RangeScan, Reply, Store, StoreError, validate_txn};
 
 /// Transactions within each other, the outermost among them. What reads the log takes a hundred
 /// messages within each other, and each transaction is two.
@@ -27,118 +27,124 @@ const KEYS_AT_ONCE: usize = 2000;
 /// Reads what `begin` says, as it is at one revision, a part at a time: between the parts the node
 /// does what else there is.
 async fn read(
-    door: &Shared,
+    shared: &Shared,
     serializable: bool,
-    begin: impl Fn(&Store) -> Result<Reading, StoreError> + Clone + Send + 'static,
-) -> Result<Reading, Refused> {
-    let mut is_again = false;
+    begin: impl Fn(&Store) -> Result<RangeScan, StoreError> + Clone + Send + 'static,
+) -> Result<RangeScan, GrpcError> {
+    let mut is_retry = false;
     loop {
         let begin = begin.clone();
         let first = move |machine: &Machine| {
-            let mut reading = begin(&machine.store)?;
+            let mut scan = begin(&machine.store)?;
             // Not the first time: readers that overlap would keep everything for ever.
-            if is_again {
-                machine.store.pin(&mut reading);
+            if is_retry {
+                machine.store.pin(&mut scan);
             }
-            let more = machine.store.go_on(&mut reading, KEYS_AT_ONCE)?;
-            Ok::<_, StoreError>((reading, more))
+            let more = machine.store.advance_scan(&mut scan, KEYS_AT_ONCE)?;
+            Ok::<_, StoreError>((scan, more))
         };
-        let (mut reading, mut more) = if serializable {
-            door.node.local(move |machine| first(machine)).await?
+        let (mut scan, mut more) = if serializable {
+            shared.node.local(move |machine| first(machine)).await?
         } else {
-            door.node.read(first).await?
+            shared.node.read(first).await?
         }?;
         loop {
             if !more {
-                return Ok(reading);
+                return Ok(scan);
             }
             let next = move |machine: &mut Machine| {
-                let more = machine.store.go_on(&mut reading, KEYS_AT_ONCE)?;
-                Ok::<_, StoreError>((reading, more))
+                let more = machine.store.advance_scan(&mut scan, KEYS_AT_ONCE)?;
+                Ok::<_, StoreError>((scan, more))
             };
-            match door.node.local(next).await? {
-                Ok(went_on) => (reading, more) = went_on,
+            match shared.node.local(next).await? {
+                Ok(went_on) => (scan, more) = went_on,
                 // The rest was forgotten meanwhile: once more.
                 Err(StoreError::Compacted) => break,
                 Err(error) => return Err(error.into()),
             }
         }
-        is_again = true;
+        is_retry = true;
     }
 }
 
 pub(super) async fn range(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     request: RangeRequest,
-) -> Result<RangeResponse, Refused> {
+) -> Result<RangeResponse, GrpcError> {
     let serializable = request.serializable;
     let begin = move |store: &Store| store.begin_range(&request);
-    let found = read(&door, serializable, begin).await?.range();
-    Ok(RangeResponse { header: door.header(found.header), ..found })
+    let found = read(&shared, serializable, begin).await?.range();
+    Ok(RangeResponse { header: shared.header(found.header), ..found })
 }
 
-pub(super) async fn put(door: Arc<Shared>, request: PutRequest) -> Result<PutResponse, Refused> {
-    check_room(&door)?;
-    let Reply::Put(done) = door.command(What::Put(request)).await? else {
+pub(super) async fn put(
+    shared: Arc<Shared>,
+    request: PutRequest,
+) -> Result<PutResponse, GrpcError> {
+    check_quota(&shared)?;
+    let Reply::Put(done) = shared.command(What::Put(request)).await? else {
         return Err(unexpected());
     };
-    Ok(PutResponse { header: door.header(done.header), ..done })
+    Ok(PutResponse { header: shared.header(done.header), ..done })
 }
 
 pub(super) async fn delete(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     request: DeleteRangeRequest,
-) -> Result<DeleteRangeResponse, Refused> {
-    let Reply::Delete(done) = door.command(What::Delete(request)).await? else {
+) -> Result<DeleteRangeResponse, GrpcError> {
+    let Reply::Delete(done) = shared.command(What::Delete(request)).await? else {
         return Err(unexpected());
     };
-    Ok(DeleteRangeResponse { header: door.header(done.header), ..done })
+    Ok(DeleteRangeResponse { header: shared.header(done.header), ..done })
 }
 
-pub(super) async fn txn(door: Arc<Shared>, request: TxnRequest) -> Result<TxnResponse, Refused> {
+pub(super) async fn txn(
+    shared: Arc<Shared>,
+    request: TxnRequest,
+) -> Result<TxnResponse, GrpcError> {
     if is_deeper(&request, DEPTH_MAX) {
         let text = format!("etcdserver: more than {DEPTH_MAX} transactions within each other");
-        return Err(Refused(Code::InvalidArgument, text));
+        return Err(GrpcError(Code::InvalidArgument, text));
     }
-    if has_gap(&request) {
+    if has_empty_op(&request) {
         // etcd names what is missing so.
         return Err(StoreError::KeyNotFound.into());
     }
     // Before anything waits: a short text may hold operations that take a hundred times as much.
-    check_form(&request)?;
+    validate_txn(&request)?;
     if spans(&request) > SPANS_MAX {
         return Err(StoreError::TooManyOps.into());
     }
     if puts(&request) {
-        check_room(&door)?;
+        check_quota(&shared)?;
     }
     if reads_only(&request) {
         // Nothing is written, so nothing need be in the log.
         let request = Arc::new(request);
         let asked = Arc::clone(&request);
-        let read = read(&door, false, move |store| store.begin_txn(&asked)).await?;
+        let read = read(&shared, false, move |store| store.begin_txn(&asked)).await?;
         let done = read.txn(&request);
-        return Ok(TxnResponse { header: door.header(done.header), ..done });
+        return Ok(TxnResponse { header: shared.header(done.header), ..done });
     }
-    let Reply::Txn(done) = door.command(What::Txn(request)).await? else {
+    let Reply::Txn(done) = shared.command(What::Txn(request)).await? else {
         return Err(unexpected());
     };
-    Ok(TxnResponse { header: door.header(done.header), ..done })
+    Ok(TxnResponse { header: shared.header(done.header), ..done })
 }
 
 pub(super) async fn compact(
-    door: Arc<Shared>,
+    shared: Arc<Shared>,
     request: CompactionRequest,
-) -> Result<CompactionResponse, Refused> {
-    let (header, _) = door.done(What::Compact(request)).await?;
+) -> Result<CompactionResponse, GrpcError> {
+    let (header, _) = shared.done(What::Compact(request)).await?;
     Ok(CompactionResponse { header })
 }
 
 /// Whether the store may take more. Each node decides for itself what it lets in: what the group
 /// has taken is never refused.
-fn check_room(door: &Shared) -> Result<(), Refused> {
+fn check_quota(shared: &Shared) -> Result<(), GrpcError> {
     let text = "etcdserver: mvcc: database space exceeded";
-    if door.is_full() { Err(Refused::new(Code::ResourceExhausted, text)) } else { Ok(()) }
+    if shared.is_full() { Err(GrpcError::new(Code::ResourceExhausted, text)) } else { Ok(()) }
 }
 
 fn is_deeper(txn: &TxnRequest, depth: usize) -> bool {
@@ -166,7 +172,7 @@ fn any(txn: &TxnRequest, is: &impl Fn(Option<&Request>) -> bool) -> bool {
     })
 }
 
-fn has_gap(txn: &TxnRequest) -> bool {
+fn has_empty_op(txn: &TxnRequest) -> bool {
     any(txn, &|request| request.is_none())
 }
 

@@ -1,0 +1,143 @@
+//! Linearizable reads on their way to the state machine (thesis 6.4).
+//!
+//! All that come in one turn share a *round*: one confirmation that the leader leads, and one index
+//! up to which this member must have applied.
+
+use std::collections::BTreeMap;
+
+use raft_core::{Index, NodeId, Tick};
+
+use super::error::ReadError;
+use super::pending_proposals::take_where;
+
+/// What is done with the state machine once the answer is linearizable, or why it cannot be.
+pub(crate) type ReadFn<M> = Box<dyn FnOnce(Result<&mut M, ReadError>) + Send>;
+
+/// Reads that came together.
+pub(crate) struct ReadBatch<M> {
+    pub(crate) reads: Vec<ReadFn<M>>,
+    /// When to give up.
+    pub(crate) deadline: Tick,
+}
+
+impl<M> ReadBatch<M> {
+    fn run(self, machine: &mut M) {
+        self.reads.into_iter().for_each(|read| read(Ok(machine)));
+    }
+
+    fn fail(self, error: ReadError) {
+        self.reads.into_iter().for_each(|read| read(Err(error)));
+    }
+}
+
+/// All of them.
+pub(crate) struct PendingReads<M> {
+    /// Not yet asked for.
+    new: Vec<ReadBatch<M>>,
+    /// Asked for in vain: later once more.
+    parked: Vec<ReadBatch<M>>,
+    /// The leader was asked for an index.
+    forwarded: BTreeMap<u64, (NodeId, ReadBatch<M>)>,
+    /// This member must come so far first.
+    due: BTreeMap<(Index, u64), ReadBatch<M>>,
+}
+
+impl<M> Default for PendingReads<M> {
+    fn default() -> Self {
+        Self {
+            new: Vec::new(),
+            parked: Vec::new(),
+            forwarded: BTreeMap::new(),
+            due: BTreeMap::new(),
+        }
+    }
+}
+
+impl<M> PendingReads<M> {
+    pub(crate) fn add(&mut self, read: ReadFn<M>, deadline: Tick) {
+        match self.new.last_mut().filter(|batch| batch.deadline == deadline) {
+            Some(batch) => batch.reads.push(read),
+            None => self.new.push(ReadBatch { reads: vec![read], deadline }),
+        }
+    }
+
+    pub(crate) fn has_new(&self) -> bool {
+        !self.new.is_empty()
+    }
+
+    /// Whether there is something to ask for, now or later.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.has_new() || !self.parked.is_empty()
+    }
+
+    /// Takes what is new, and, if `all`, what was asked for in vain.
+    pub(crate) fn take(&mut self, all: bool) -> Vec<ReadBatch<M>> {
+        let mut taken = std::mem::take(&mut self.new);
+        if all {
+            taken.append(&mut self.parked);
+        }
+        taken
+    }
+
+    /// They were not confirmed: they are asked for again, in one go if they may wait as long.
+    pub(crate) fn park(&mut self, batch: ReadBatch<M>) {
+        match self.parked.last_mut().filter(|last| last.deadline == batch.deadline) {
+            Some(last) => last.reads.extend(batch.reads),
+            None => self.parked.push(batch),
+        }
+    }
+
+    pub(crate) fn mark_forwarded(&mut self, request_id: u64, leader: NodeId, batch: ReadBatch<M>) {
+        self.forwarded.insert(request_id, (leader, batch));
+    }
+
+    pub(crate) fn take_forwarded(
+        &mut self,
+        request_id: u64,
+        leader: NodeId,
+    ) -> Option<ReadBatch<M>> {
+        let (peer, _) = self.forwarded.get(&request_id)?;
+        if *peer == leader {
+            self.forwarded.remove(&request_id).map(|(_, batch)| batch)
+        } else {
+            None
+        }
+    }
+
+    /// They may look as soon as this member has applied `index`.
+    pub(crate) fn confirmed(&mut self, request_id: u64, index: Index, batch: ReadBatch<M>) {
+        self.due.insert((index, request_id), batch);
+    }
+
+    /// This member has applied everything up to here.
+    pub(crate) fn applied(&mut self, index: Index, machine: &mut M) {
+        while let Some(next) = self.due.first_entry().filter(|e| e.key().0 <= index) {
+            next.remove().run(machine);
+        }
+    }
+
+    /// What this node was asked may be lost: nothing was read, so another is asked.
+    pub(crate) fn unreachable(&mut self, leader: NodeId) {
+        let lost = take_where(&mut self.forwarded, |(peer, _)| *peer == leader);
+        lost.into_iter().for_each(|(_, batch)| self.park(batch));
+    }
+
+    /// Gives up what has waited too long.
+    pub(crate) fn expire(&mut self, now: Tick) {
+        let (late, left) = self.take(true).into_iter().partition(|batch| batch.deadline <= now);
+        self.parked = left;
+        let forwarded = take_where(&mut self.forwarded, |(_, batch)| batch.deadline <= now);
+        let due = take_where(&mut self.due, |batch| batch.deadline <= now);
+        let late: Vec<ReadBatch<M>> = late;
+        let late = late.into_iter().chain(forwarded.into_iter().map(|(_, batch)| batch)).chain(due);
+        late.for_each(|batch| batch.fail(ReadError::NotConfirmed));
+    }
+
+    /// This member takes no part any more.
+    pub(crate) fn stop(&mut self) {
+        let forwarded = std::mem::take(&mut self.forwarded).into_values().map(|(_, batch)| batch);
+        let due = std::mem::take(&mut self.due).into_values();
+        let all = self.take(true).into_iter().chain(forwarded).chain(due);
+        all.for_each(|batch| batch.fail(ReadError::Stopped));
+    }
+}

@@ -1,0 +1,64 @@
+//! Properties checked in the simulation.
+
+use std::collections::BTreeSet;
+
+use linearizability::{Verdict, check};
+use raft_core::{ConfStep, Role};
+
+use super::*;
+
+/// What there is to judge. A swap of unknown fate whose value nobody saw explains nothing: whatever
+/// it left behind the next one would have seen. Without them there is less to search.
+fn observable(history: Vec<Op>) -> Vec<Op> {
+    let seen: BTreeSet<u64> = history.iter().filter(|d| d.ended.is_some()).map(|d| d.saw).collect();
+    let is_observable = |op: &Op| op.ended.is_some() || op.wrote.is_some_and(|v| seen.contains(&v));
+    history.into_iter().filter(is_observable).collect()
+}
+
+#[test]
+fn histories_are_linearizable_under_faults() {
+    let seeds = std::env::var("CHAINFIRE_SEEDS").ok().and_then(|text| text.parse().ok());
+    let (mut answered, mut unknown) = (0, 0);
+    for seed in 0..seeds.unwrap_or(20) {
+        let (history, _) = World::new(seed).run();
+        unknown += history.iter().filter(|op| op.ended.is_none()).count();
+        answered += history.iter().filter(|op| op.ended.is_some()).count();
+        let verdict = check(&observable(history), 0, 2_000_000);
+        assert_eq!(verdict, Verdict::Linearizable, "seed {seed}");
+    }
+    assert!(unknown > 0 && answered > 10 * unknown, "{answered} and {unknown}");
+}
+
+#[test]
+fn same_seed_gives_same_trace() {
+    let trace = |seed| World::new(seed).run().1;
+    assert_eq!(trace(7), trace(7));
+    assert_ne!(trace(7), trace(8));
+}
+
+#[test]
+fn restarted_node_gets_no_stale_replies() {
+    let mut world = World::new(1);
+    let mut request_id =
+        || (world.boot(0), world.nodes[0].replica.as_mut().unwrap().next_request_id()).1;
+    assert_ne!(request_id(), request_id(), "a number comes again after a start");
+    let led = loop {
+        world.now += 1;
+        world.pass();
+        let cores = world.nodes.iter().map(|node| node.replica.as_ref().unwrap().core());
+        let mut leads = cores.map(|core| core.role() == Role::Leader && core.commit() > Index(0));
+        if let Some(index) = leads.position(|leads| leads) {
+            break index;
+        }
+    };
+    let origin = NodeId((led as u64 + 1) % NODES + 1);
+    let mut out = world.out(led);
+    let leader = world.nodes[led].replica.as_mut().unwrap();
+    leader.handle_rpc(origin, Rpc::Read { request_id: 1 }, &mut out);
+    let add =
+        Rpc::Propose { request_id: 2, proposal: Proposal::Change(ConfStep::AddLearner(NodeId(9))) };
+    leader.handle_rpc(origin, add, &mut out);
+    assert_eq!((leader.read_index_requests.len(), leader.changes.len()), (1, 1));
+    leader.unreachable(origin);
+    assert!(leader.read_index_requests.is_empty() && leader.changes.is_empty());
+}
