@@ -1,11 +1,11 @@
-//! A counter on three members, each with its own folder and port, in one process.
+//! A replicated counter: three members in one process, each with its own directory and port.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use chainfire::{Bytes, LogId, NodeConfig, NodeId, RaftNode, StateMachine};
 
-/// Adds up the numbers it is sent.
+/// Sums the bytes of every command.
 #[derive(Default)]
 struct Counter(u64);
 
@@ -29,11 +29,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let config = NodeConfig::new(NodeId(id), members.clone(), data);
         nodes.push(RaftNode::start(config, Counter::default).await?);
     }
-    // Any member will do: whoever leads orders the commands, whoever was asked answers.
+    // Any member accepts proposals and reads; followers forward them to the leader.
     nodes[0].propose(vec![40]).await?;
     let sum = nodes[1].propose(vec![2]).await?;
     let seen = nodes[2].read(|counter| counter.0).await?;
-    println!("{sum} is durable on a majority, and the third member says {seen}");
+    println!("node 2 committed a sum of {sum}; node 3 read {seen}");
     for node in &nodes {
         node.shutdown().await;
     }

@@ -1,14 +1,14 @@
 #!/usr/bin/env python3
-"""A Kubernetes API server on three ChainFire nodes, of which one after the other is killed.
+"""Runs a Kubernetes API server on three ChainFire nodes while killing them one at a time.
 
-Clients create objects, count by compare-and-swap and watch. In the end nothing that was confirmed
-may be missing, the server's own memory must equal the store, and every counter and watch be right.
+Clients create objects, increment counters by compare-and-swap, and watch. No acknowledged write may
+be lost, the watch cache must match the store, and every counter and watch must be correct.
 
     cargo build --release -p chainfire
     engine/chainfire/interop/kubernetes.py [SECONDS]
 
 Needs kube-apiserver on PATH (Kubernetes' server binaries, or conda-forge's kubernetes-server) and
-openssl. CHAINFIRE names another program than target/release/chainfire."""
+openssl. CHAINFIRE overrides the binary, by default target/release/chainfire."""
 
 import collections
 import http.client
@@ -222,7 +222,7 @@ def main():
         late = time.time() + 60
         while not ready():
             if time.time() > late:
-                sys.exit(f"the API server does not get ready; see {folder}/api.log")
+                sys.exit(f"the API server did not become ready; see {folder}/api.log")
             time.sleep(0.5)
         until = time.time() + seconds
         watcher, writers = Watcher(until + 10), [Writer(i, until) for i in range(WRITERS)]
@@ -235,7 +235,7 @@ def main():
     finally:
         cluster.end()
     if wrong:
-        sys.exit(f"WRONG: {'; '.join(wrong)}; logs and data are in {folder}")
+        sys.exit(f"FAILED: {'; '.join(wrong)}; logs and data are in {folder}")
     shutil.rmtree(folder)
 
 
@@ -243,7 +243,7 @@ def judge(watcher, writers, kills):
     created = set().union(*(writer.created for writer in writers))
     answers = sum((writer.answers for writer in writers), collections.Counter())
     times = sorted(time for writer in writers for time in writer.times)
-    print(f"{kills} kills, {len(created)} objects created, answers {dict(answers)}")
+    print(f"{kills} kills, {len(created)} objects created, replies {dict(answers)}")
     middle, longest = times[len(times) // 2], times[-1]
     print(f"a round of three requests: median {middle:.3f} s, longest {longest:.2f} s")
     store, memory = listed("limit=500"), listed("resourceVersion=0")
@@ -251,9 +251,9 @@ def judge(watcher, writers, kills):
     if lost := created - store.keys():
         wrong.append(f"lost {sorted(lost)[:5]}")
     if store != memory:
-        wrong.append("the API server remembers something else than the store")
+        wrong.append("the API server's watch cache differs from the store")
     if unseen := {name for name in created if watcher.seen[name] != 1}:
-        wrong.append(f"not watched once: {sorted(unseen)[:5]}")
+        wrong.append(f"not watched exactly once: {sorted(unseen)[:5]}")
     for writer in writers:
         count = int(store[writer.counter][1]["n"])
         if not writer.counted <= count <= writer.counted + writer.unsure:

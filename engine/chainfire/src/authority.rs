@@ -1,6 +1,7 @@
-//! What clients of etcd call the server: `http://10.0.0.1:2379`, or names of their own that belong
-//! in no request. etcd takes no notice, but HTTP/2 is strict here: such a name is replaced before
-//! anybody reads it. Nothing else that comes in is changed.
+//! Rewrites the HTTP/2 `:authority` header before hyper parses it.
+//!
+//! Some etcd clients send invalid values such as `http://10.0.0.1:2379`. etcd ignores the header,
+//! but hyper rejects the request. All other input passes through unchanged.
 
 use std::io;
 use std::ops::Range;
@@ -10,32 +11,32 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// So HTTP/2 begins.
+/// The HTTP/2 connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Length, type, flags and stream.
 const HEAD_BYTES: usize = 9;
 const HEADERS: u8 = 1;
 const PADDED: u8 = 8;
 const PRIORITY: u8 = 32;
-/// Longer frames are refused, and passed on as they are.
+/// Longer frames pass through unchanged, and hyper rejects them.
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// The place of `:authority` in HPACK's table (RFC 7541, appendix A).
+/// Index of `:authority` in the HPACK static table (RFC 7541, appendix A).
 const AUTHORITY: usize = 1;
 
-/// What is spoken on a connection.
+/// The protocol detected on a connection.
 enum Protocol {
     Unknown,
-    /// So much of a frame is yet to be passed on.
+    /// HTTP/2, with the number of bytes left in the current frame.
     Http2(usize),
     Other,
 }
 
-/// A connection on which any name will do.
+/// A stream that replaces inbound `:authority` values with valid ones.
 pub(crate) struct AuthorityRewriter<S> {
     stream: S,
     protocol: Protocol,
     buffer: BytesMut,
-    /// What of it may be read.
+    /// Bytes of `buffer` that are ready for the reader.
     passed: usize,
 }
 
@@ -44,7 +45,7 @@ impl<S> AuthorityRewriter<S> {
         Self { stream, protocol: Protocol::Unknown, buffer: BytesMut::new(), passed: 0 }
     }
 
-    /// Passes on what is whole.
+    /// Releases buffered bytes to the reader, holding back incomplete header frames.
     fn scan(&mut self) {
         loop {
             let buffer = &mut self.buffer[self.passed..];
@@ -77,23 +78,23 @@ impl<S> AuthorityRewriter<S> {
     }
 }
 
-/// Puts a plain name in the place of the one in these headers, as long as that is there. Unpacked
-/// it may have been longer, never shorter: so what the client remembers of it is here as well.
+/// Overwrites a literal `:authority` with a plain value of the same encoded length. The decoded
+/// original was at least as long, so every entry in the client's HPACK table stays in ours.
 fn rename(frame: &mut [u8], flags: u8) {
     if let Some((length, name)) = authority(frame, flags) {
-        // The first bit of its length says that it is packed.
+        // Clear the Huffman flag.
         frame[length] &= 0x7f;
         frame[name].fill(b'x');
     }
 }
 
-/// Where the name of the server and its length are, if these headers spell it out.
+/// Returns the positions of the length and value of a literal `:authority`, if present.
 fn authority(frame: &[u8], flags: u8) -> Option<(usize, Range<usize>)> {
     let padding = usize::from(flags & PADDED != 0);
     let mut at = padding + if flags & PRIORITY == 0 { 0 } else { 5 };
     loop {
         let first = *frame.get(at)?;
-        // Something known, a literal that will be, a change of the table, or another literal.
+        // Indexed field, literal with indexing, table size update, or other literal.
         let bits = match first {
             0x80.. => 7,
             0x40.. => 6,
@@ -122,7 +123,7 @@ fn text(frame: &[u8], at: &mut usize) -> Option<Range<usize>> {
     Some(start..*at)
 }
 
-/// A number of HPACK whose first byte has so many bits for it (RFC 7541, 5.1).
+/// Decodes an HPACK integer with a prefix of `bits` bits (RFC 7541, 5.1).
 fn integer(frame: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
     let most = (1 << bits) - 1;
     let mut next = || {
@@ -156,7 +157,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityRewriter<S> {
                 Protocol::Other if this.buffer.is_empty() => {
                     return Pin::new(&mut this.stream).poll_read(cx, out);
                 }
-                // What is long comes in one go.
+                // Read the rest of the frame directly into the caller's buffer.
                 Protocol::Http2(left) if *left > 0 && this.buffer.is_empty() => {
                     let room = out.remaining().min(*left);
                     let mut part = ReadBuf::new(out.initialize_unfilled_to(room));
@@ -172,7 +173,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityRewriter<S> {
             let mut part = ReadBuf::new(&mut bytes);
             ready!(Pin::new(&mut this.stream).poll_read(cx, &mut part))?;
             if part.filled().is_empty() {
-                // What is left is no whole frame, and never will be.
+                // End of input: release the truncated frame.
                 this.protocol = Protocol::Other;
             }
             this.buffer.extend_from_slice(part.filled());

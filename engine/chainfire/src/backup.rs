@@ -1,6 +1,6 @@
-//! What `etcdctl snapshot save` saves: the file of a snapshot, filled up to whole blocks by zeros,
-//! the number of its cluster and its length, and a SHA-256 of all that, without which etcdctl does
-//! not take it for complete.
+//! The backup format that `etcdctl snapshot save` receives: a snapshot file, zero padding, the
+//! cluster ID and the snapshot length, together a multiple of 512 bytes. A SHA-256 of all that
+//! follows, without which etcdctl considers the download incomplete.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Take};
@@ -8,15 +8,14 @@ use std::path::Path;
 
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
-/// etcd's files are whole pages of its database, and a page is so many of these.
+/// etcdctl expects whole database pages, which are multiples of this size.
 const BLOCK_BYTES: u64 = 512;
 const TAIL_BYTES: u64 = 16;
 const DIGEST_BYTES: u64 = SHA256_OUTPUT_LEN as u64;
-/// A part of it, in bytes.
+/// Size of a streamed chunk, in bytes.
 const PART_BYTES: u64 = 64 << 10;
 
-/// Calls `part` with each part of the backup and how many bytes are left after it, until it says
-/// false.
+/// Calls `part` with each chunk of the backup and the bytes remaining, until it returns `false`.
 pub(crate) fn save(
     path: &Path,
     cluster: u64,
@@ -45,13 +44,13 @@ pub(crate) fn save(
     Ok(())
 }
 
-/// Opens the snapshot in a backup, and says of which cluster it is; or one that is no more than a
-/// snapshot. Its own checksums say whether it is sound.
+/// Opens a backup or a bare snapshot file. Returns the snapshot and, for a backup, its cluster ID.
+/// Corruption is detected later, by the snapshot's own checksums.
 pub(crate) fn open(path: &Path) -> io::Result<(Take<File>, Option<u64>)> {
     let mut file = File::open(path)?;
     let bytes = file.metadata()?.len();
     let tail = bytes.checked_sub(DIGEST_BYTES + TAIL_BYTES);
-    // So long is every backup, and hardly ever anything else.
+    // Every backup has such a length; a bare snapshot rarely does.
     if let Some(tail) = tail.filter(|_| bytes % BLOCK_BYTES == DIGEST_BYTES) {
         let mut words = [0; TAIL_BYTES as usize];
         file.seek(SeekFrom::Start(tail))?;

@@ -1,4 +1,4 @@
-//! The command line.
+//! The `chainfire` command line: `dev`, `start`, `restore` and `salvage`.
 
 use std::fs::File;
 use std::io::{BufWriter, IsTerminal, Write};
@@ -22,15 +22,12 @@ use crate::store::forget_members;
 
 const EXAMPLES: &str = "\
 Examples:
-  chainfire dev                        three nodes on this machine, clients on 2379 to 2381
-  chainfire start --config node.toml   one node of a cluster
-  etcdctl put greeting hello
+  chainfire dev                        Run three local nodes, client ports 2379 to 2381
+  chainfire start --config node.toml   Run one node of a cluster
+  etcdctl put greeting hello           Write a key
+  etcdctl snapshot save backup.db      Save a backup for `chainfire restore`";
 
-  etcdctl --endpoints 10.0.0.1:2379 snapshot save backup
-  chainfire restore --config new.toml --from backup    on each node of a new cluster, before its
-                                                       first start";
-
-/// From a node's client port to its peer port.
+/// Offset from a `dev` node's client port to its peer port.
 const PEER_PORT_OFFSET: u16 = 10_000;
 
 #[derive(Debug, Parser)]
@@ -42,45 +39,48 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a whole cluster in this process, on loopback, to try things
+    /// Run a development cluster in one process, on loopback
     Dev(DevOptions),
     /// Run one node of a cluster
     Start(NodeOptions),
-    /// Make the data folder of a new node from what `etcdctl snapshot save` has saved
+    /// Initialize a new node's data directory from a backup
+    #[command(after_help = "\
+Restore the same file on every node of the new cluster before its first start. The data directory
+must be unused, and the cluster name must differ from that of the backup.")]
     Restore {
         #[command(flatten)]
         node: NodeOptions,
-        /// The file; the same one for each node of the new cluster
-        #[arg(long)]
+        /// Backup written by `etcdctl snapshot save` or `chainfire salvage`
+        #[arg(long, value_name = "FILE")]
         from: PathBuf,
     },
-    /// Save what stopped nodes hold, when too few are left to run, in a file for `restore`
+    /// Create a backup from the data directories of stopped nodes after quorum is lost
     #[command(after_help = "\
-The node counts that came furthest: what was acknowledged last may be missing if most nodes are not
-among them, and a change may be there that was not acknowledged. Nothing in the folders is changed.
+Uses the directory with the most advanced log, and modifies none of them. The backup may include
+unacknowledged writes. Without the directories of a majority, it may lack acknowledged writes.
 
 Examples:
-  chainfire salvage rest /var/lib/chainfire
-  chainfire restore --config new.toml --from rest      on each node of a new cluster")]
+  chainfire salvage salvaged.db /var/lib/chainfire
+  chainfire restore --config new.toml --from salvaged.db   (on each node of the new cluster)")]
     Salvage {
-        /// The file to write
+        /// Backup file to write; replaced if it exists
         file: PathBuf,
-        /// The data folders of all nodes that are left, none of them running
-        #[arg(required = true)]
+        /// Data directories of all surviving nodes, which must be stopped
+        #[arg(required = true, value_name = "DIR")]
         dirs: Vec<PathBuf>,
     },
 }
 
 #[derive(Debug, Args)]
 struct NodeOptions {
-    /// The configuration file
-    #[arg(long)]
+    /// TOML configuration file (see node.example.toml)
+    #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Which of the nodes this is, if the file does not say or says otherwise
-    #[arg(long)]
+    /// ID of this node, in decimal [default: `node` in the configuration file]
+    #[arg(long, value_name = "ID")]
     node: Option<u64>,
-    /// The data folder, if the file says otherwise
-    #[arg(long)]
+    /// Data directory [default: `data` in the configuration file]
+    #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }
 
@@ -95,24 +95,25 @@ impl NodeOptions {
 
 #[derive(Debug, Args)]
 struct DevOptions {
-    /// How many nodes
+    /// Number of nodes, 1 to 9
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
+    #[arg(value_name = "COUNT")]
     nodes: u16,
-    /// The client port of the first node
+    /// First client port, at most 50000; each node's peer port is its client port + 10000
     #[arg(long, default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..=50_000))]
     port: u16,
-    /// Where to keep the data [default: a temporary folder, removed at the end]
-    #[arg(long)]
+    /// Data directory [default: a temporary directory, removed on exit]
+    #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// What is logged
-    #[arg(long, default_value = "warn")]
+    /// Log level (error, warn, info, debug, trace) or tracing filter
+    #[arg(long, default_value = "warn", value_name = "FILTER")]
     log: String,
 }
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Runs the program: the exit code is 0 if all went well, 1 if it did not, 2 if it was called
-/// wrongly.
+/// Runs the command given by the process arguments. Returns exit code 0 on success and 1 on
+/// failure; a usage error exits the process with code 2.
 #[must_use]
 pub fn run() -> ExitCode {
     let cli = Cli::parse();
@@ -133,11 +134,10 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Asks for as many open files as the system allows: what it gives to programs that do not is few
-/// for a server, since each client takes one.
+/// Raises the soft limit on open files to the hard limit, since each client needs a descriptor.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    // It goes with fewer too.
+    // Not fatal: the node accepts fewer clients.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
@@ -152,18 +152,15 @@ async fn start(config: &Config) -> Result<(), Failure> {
 
 fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {
     let config = node.read()?;
-    let unread = |error| format!("the file {} cannot be read: {error}", from.display());
+    let unread = |error| format!("cannot read backup {}: {error}", from.display());
     let (snapshot, cluster) = backup::open(from).map_err(unread)?;
     if cluster == Some(config.cluster_id() as u64) {
-        let text = "the snapshot is of a cluster of this name: call the new one something else in \
-                    its configuration, or nodes of the old one would be taken for its own";
+        let text = "cannot restore a backup of a cluster of this name: nodes of the old cluster \
+                    would be accepted as peers; set a new `cluster` name in the configuration";
         return Err(text.into());
     }
     let index = crate::node::bootstrap_from_snapshot(&config.node()?, snapshot, forget_members)?;
-    println!(
-        "node {} of cluster {} has everything up to entry {index}",
-        config.node, config.cluster
-    );
+    println!("restored node {} of cluster {} up to log index {index}", config.node, config.cluster);
     println!("restore the same file on the other nodes, then start them all");
     Ok(())
 }
@@ -176,15 +173,18 @@ fn salvage(file: &Path, dirs: &[PathBuf]) -> Result<(), Failure> {
     };
     let (snapshot, partial) = (beside(".snapshot"), beside(".partial"));
     let saved = write_salvaged_backup(dirs, &snapshot, &partial);
-    // What was there under the name of the file stays until the new one is whole.
+    // Replace an existing backup only once the new one is complete.
     let named = saved.and_then(|saved| Ok((std::fs::rename(&partial, file)?, saved)));
     for path in [snapshot, partial] {
-        // The second is gone if all went well.
+        // On success the partial file has already been renamed.
         let _ = std::fs::remove_file(path);
     }
-    let ((), Salvaged { last, error, .. }) = named?;
-    println!("{} has everything up to entry {}", file.display(), last.index);
-    error.map_or(Ok(()), |error| Err(format!("but no more, as {error}").into()))
+    let ((), Salvaged { last, error, .. }) = named.map_err(|error| {
+        let dirs: Vec<_> = dirs.iter().map(|dir| dir.to_string_lossy()).collect();
+        format!("cannot salvage {} into {}: {error}", dirs.join(", "), file.display())
+    })?;
+    println!("wrote {} with the state up to log index {}", file.display(), last.index);
+    error.map_or(Ok(()), |error| Err(format!("later entries were not recovered: {error}").into()))
 }
 
 fn write_salvaged_backup(
@@ -224,14 +224,14 @@ async fn dev(options: &DevOptions) -> Result<(), Failure> {
     for server in &servers {
         println!("  node {}  {}", server.status().node, server.client_address());
     }
-    let kept = if dir.temporary { ", removed at the end" } else { "" };
+    let kept = if dir.temporary { ", removed on exit" } else { "" };
     println!("data: {}{kept}", dir.path.display());
     println!("connect: ETCDCTL_API=3 etcdctl --endpoints {} put greeting hello", nodes[0].client);
-    println!("end it with Ctrl-C");
+    println!("press Ctrl-C to stop");
     run_until_signal(servers).await
 }
 
-/// Runs nodes until a signal comes or one of them fails.
+/// Runs until SIGINT or SIGTERM arrives or a node stops.
 async fn run_until_signal(servers: Vec<Server>) -> Result<(), Failure> {
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
@@ -241,7 +241,7 @@ async fn run_until_signal(servers: Vec<Server>) -> Result<(), Failure> {
             let (ended, stopped_tx) = (server.ended(), stopped_tx.clone());
             tokio::spawn(async move {
                 ended.await;
-                // Another may have said so before.
+                // The receiver is gone if another node stopped first.
                 let _ = stopped_tx.send(()).await;
             });
         };
@@ -254,28 +254,29 @@ async fn run_until_signal(servers: Vec<Server>) -> Result<(), Failure> {
         _ = failed => true,
     };
     println!("shutting down");
-    // All at once: a node that ends alone would hand its leadership to one that ends next.
+    // Stop concurrently, or each node would transfer leadership to the next one to stop.
     let ends: Vec<_> = servers.into_iter().map(|s| tokio::spawn(s.shutdown())).collect();
     for end in ends {
         end.await?;
     }
-    if failed { Err("a node has failed and the program ends; see the log".into()) } else { Ok(()) }
+    if failed { Err("a node failed or was removed; see the log".into()) } else { Ok(()) }
 }
 
-/// A folder that is removed at the end if nobody asked to keep it.
+/// The `dev` data directory, removed on drop unless the user supplied it.
 struct DevDir {
     path: PathBuf,
     temporary: bool,
 }
 
 impl DevDir {
-    fn open(asked: Option<&Path>) -> std::io::Result<Self> {
-        // On a disk if possible: `/tmp` may be memory, and a log in memory is not durable.
+    fn open(asked: Option<&Path>) -> Result<Self, Failure> {
+        // Prefer `/var/tmp`: `/tmp` may be a tmpfs, where the WAL is not durable.
         let disk = Path::new("/var/tmp");
         let root = if disk.is_dir() { disk.to_owned() } else { std::env::temp_dir() };
         let new = || root.join(format!("chainfire-dev-{}", std::process::id()));
         let path = asked.map_or_else(new, Path::to_owned);
-        std::fs::create_dir_all(&path)?;
+        std::fs::create_dir_all(&path)
+            .map_err(|error| format!("cannot create data directory {}: {error}", path.display()))?;
         Ok(Self { path, temporary: asked.is_none() })
     }
 }
@@ -283,7 +284,7 @@ impl DevDir {
 impl Drop for DevDir {
     fn drop(&mut self) {
         if self.temporary {
-            // It is in a folder for temporary files: if it stays, the system clears it away.
+            // Best effort: the system eventually cleans its temporary directory.
             let _ = std::fs::remove_dir_all(&self.path);
         }
     }
@@ -291,7 +292,7 @@ impl Drop for DevDir {
 
 fn log_to_stderr(filter: &str) {
     let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("info"));
-    // A second subscriber is refused; the first one goes on.
+    // Fails only if a subscriber is already installed.
     let _ = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())

@@ -1,4 +1,4 @@
-//! The settings of a ChainFire node, from a TOML file.
+//! Server configuration, read from a TOML file.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -10,93 +10,93 @@ use tokio_rustls::rustls::DEFAULT_VERSIONS;
 
 use crate::node::{NodeConfig, StartError};
 
-/// Why there is no usable configuration. Nothing was started.
+/// The configuration file could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read. Nothing was started.
-    #[error("the file {path} cannot be read: {error}")]
+    /// The file could not be read.
+    #[error("cannot read configuration file {path}: {error}")]
     Read {
-        /// The file.
+        /// The configuration file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         error: std::io::Error,
     },
-    /// The file is not what it should be. Nothing was started.
-    #[error("the configuration {path} is wrong: {error}")]
+    /// The file has a syntax error, or an unknown, missing or invalid key.
+    #[error("invalid configuration file {path}: {error}")]
     Toml {
-        /// The file.
+        /// The configuration file.
         path: PathBuf,
-        /// What is wrong and where.
+        /// The parse error and its location.
         error: Box<toml::de::Error>,
     },
 }
 
-/// One node as the file lists it.
+/// A `[[nodes]]` entry. Each address is both bound and advertised.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct NodeEntry {
-    /// Its number.
+    /// Node ID; must not be zero.
     pub id: u64,
-    /// Where peers reach it.
+    /// IP address and port for peer connections.
     pub peer: SocketAddr,
-    /// Where clients reach it.
+    /// IP address and port for client connections.
     pub client: SocketAddr,
 }
 
-/// The files for TLS between nodes.
+/// The `[tls]` table: mutual TLS between peers.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct TlsEntry {
     /// This node's certificate, in PEM.
     pub cert: PathBuf,
-    /// Its key.
+    /// The certificate's private key, in PEM.
     pub key: PathBuf,
-    /// The authority that signed the certificates of all nodes.
+    /// The CA certificate that signed every node's certificate, in PEM.
     pub ca: PathBuf,
-    /// Node 3 shows a certificate for `node-3.<domain>`; the name of the cluster if left out.
+    /// Certificates must be valid for `node-<id>.<domain>`. Default: the cluster name.
     pub domain: Option<String>,
 }
 
-/// The files for TLS with clients.
+/// The `[client_tls]` table: TLS on the client port.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct ClientTlsEntry {
-    /// The certificate that clients are shown, in PEM.
+    /// The server certificate, in PEM.
     pub cert: PathBuf,
-    /// Its key.
+    /// The certificate's private key, in PEM.
     pub key: PathBuf,
-    /// If given, clients must show a certificate that this authority signed.
+    /// If set, clients must present a certificate signed by this CA.
     pub ca: Option<PathBuf>,
 }
 
-/// The settings of a node.
+/// Configuration of a [`Server`](crate::Server). See `node.example.toml` for an annotated file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// This node's number; zero until somebody says it.
+    /// This node's ID, which must appear in `nodes`. Zero means unset.
     #[serde(default)]
     pub node: u64,
-    /// The name of the cluster: nodes of another name are refused.
+    /// Cluster name. Peers with a different name are rejected.
     pub cluster: String,
-    /// Everything the node must not forget.
+    /// Data directory for the WAL, snapshots and node identity.
     pub data: PathBuf,
-    /// The first members; of a node that joins, all there are, as any of them may lead, and itself.
+    /// The initial members or, with `join`, all current members and this node.
     pub nodes: Vec<NodeEntry>,
-    /// The node comes to a cluster that runs, which was told of it by `etcdctl member add`.
+    /// Join a running cluster after `etcdctl member add`. Default: `false`.
     #[serde(default)]
     pub join: bool,
-    /// What keys and values, old ones included, may take before nothing is put any more, in bytes.
+    /// Store size, including old revisions, above which puts are rejected. Default: 2 GiB.
     #[serde(default = "quota_bytes")]
     pub quota_bytes: usize,
-    /// A snapshot is taken each time so many bytes were written.
+    /// Bytes of commands applied between snapshots. Default: 64 MiB.
     #[serde(default = "snapshot_log_bytes")]
     pub snapshot_log_bytes: u64,
-    /// What is logged.
+    /// Log level or `tracing` filter, used by `chainfire start`. Default: `info`.
     #[serde(default = "log")]
     pub log: String,
-    /// TLS between nodes, for all or none.
+    /// Mutual TLS between peers. Enable it on all nodes or on none. Default: off.
     pub tls: Option<TlsEntry>,
-    /// TLS with clients.
+    /// TLS on the client port. Default: off.
     pub client_tls: Option<ClientTlsEntry>,
 }
 
@@ -123,7 +123,7 @@ impl TlsEntry {
 impl ClientTlsEntry {
     fn load(&self) -> Result<ClientTls, StartError> {
         let Self { cert, key, ca } = self.clone();
-        // Many probes, and programs that post JSON, offer nothing but HTTP/1.
+        // Many probes and JSON clients support only HTTP/1.
         let loaded =
             ClientTlsFiles { cert, key, ca }.load_for(DEFAULT_VERSIONS, &["h2", "http/1.1"]);
         loaded.map_err(StartError::ClientTls)
@@ -131,7 +131,7 @@ impl ClientTlsEntry {
 }
 
 impl Config {
-    /// Settings as they are if nothing else is said.
+    /// Returns a configuration with defaults for all other fields.
     #[must_use]
     pub fn new(node: u64, cluster: &str, data: impl Into<PathBuf>, nodes: Vec<NodeEntry>) -> Self {
         Self {
@@ -148,10 +148,10 @@ impl Config {
         }
     }
 
-    /// Reads a file. Those that it names are read when the node starts.
+    /// Reads a TOML file. The TLS files it names are loaded when the server starts.
     ///
     /// # Errors
-    /// [`ConfigError`], one sentence.
+    /// [`ConfigError`] if the file cannot be read or parsed.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let wrong = |error| ConfigError::Toml { path: path.to_owned(), error: Box::new(error) };
         let text = std::fs::read_to_string(path)
@@ -159,22 +159,22 @@ impl Config {
         toml::from_str(&text).map_err(wrong)
     }
 
-    /// What the door needs to speak TLS with clients, if it does.
+    /// Loads the client TLS files, if configured.
     pub(crate) fn client_tls(&self) -> Result<Option<ClientTls>, StartError> {
         self.client_tls.as_ref().map(ClientTlsEntry::load).transpose()
     }
 
-    /// This node among the nodes.
+    /// Returns this node's entry in `nodes`.
     pub(crate) fn own(&self) -> Option<&NodeEntry> {
         self.nodes.iter().find(|node| node.id == self.node)
     }
 
-    /// By what name the node goes.
+    /// Returns the member name shown by `etcdctl member list`.
     pub(crate) fn name(&self) -> String {
         format!("node-{}", self.node)
     }
 
-    /// The number that stands for the name of the cluster.
+    /// Derives the cluster ID from the cluster name.
     pub(crate) fn cluster_id(&self) -> u128 {
         // FNV-1a (Fowler, Noll, Vo), 128 bits.
         const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
@@ -183,7 +183,7 @@ impl Config {
         self.cluster.bytes().fold(BASIS, add)
     }
 
-    /// The settings of the member.
+    /// Builds the Raft node's configuration, loading the peer TLS files.
     pub(crate) fn node(&self) -> Result<NodeConfig, StartError> {
         let members = self.nodes.iter().map(|node| (NodeId(node.id), node.peer)).collect();
         Ok(NodeConfig {

@@ -1,4 +1,4 @@
-//! The connections of clients: how many there are, and how long they may take.
+//! Accepts client connections and enforces their limits and timeouts.
 
 use std::future::Future;
 use std::io;
@@ -23,30 +23,28 @@ use tokio_rustls::TlsAcceptor;
 use crate::authority::AuthorityRewriter;
 use crate::grpc::Router;
 
-/// How long a client may take to agree on TLS.
+/// Time allowed for a client's TLS handshake.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client of HTTP/1 may take to say what it wants, also after an answer. Not at the beat
-/// at which monitors ask: their next question would meet the end of its connection.
+/// HTTP/1 header and idle timeout. It avoids common scrape intervals, so that a monitor's next
+/// request does not race with the close.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(45);
-/// How often a client that is silent is asked whether it is there, and how long one may take
-/// nothing of what it is sent.
+/// Keepalive interval, and how long sent data may remain unacknowledged.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// After a connection that could not be accepted: who cannot have one would otherwise ask again
-/// and again, with all its might.
+/// Delay after a failed accept, to avoid a busy loop.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// Clients that wait to be let in.
+/// Maximum connections waiting to be accepted.
 const LISTEN_BACKLOG: u32 = 4096;
-/// Connections at the same time, however many files there may be.
+/// Maximum concurrent connections, regardless of the open file limit.
 const CONNECTIONS_MAX: usize = 1 << 16;
 
-/// How many connections there may be: a quarter of the files that the process may open is left to
-/// the log, to snapshots and to the other nodes.
+/// Returns the connection limit. A quarter of the open file limit is reserved for the WAL,
+/// snapshots and peers.
 fn connection_limit() -> usize {
     let files = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize);
     (files / 4 * 3).clamp(1, CONNECTIONS_MAX)
 }
 
-/// Listens, with a queue that holds all clients of a member that has failed: they come at once.
+/// Listens with a backlog large enough for all clients of a failed member to reconnect at once.
 pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
@@ -54,7 +52,7 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(LISTEN_BACKLOG)
 }
 
-/// Serves all who come, until it is told to stop; returns when the last of them has gone.
+/// Accepts clients until `stop` resolves, then waits for their connections to close.
 pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<ClientTls>,
@@ -62,18 +60,20 @@ pub(crate) async fn serve(
     stop: impl Future<Output = ()>,
 ) {
     let mut builder = Builder::new(TokioExecutor::new());
-    // It also counts until it is known which HTTP is spoken.
+    // The timeout also covers HTTP version detection.
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    // A client that vanished would leave its watches behind for ever. Some have thousands.
+    // Pings free the watches of vanished clients. A client may have thousands of streams.
     let http2 = &mut builder.http2();
     http2.timer(TokioTimer::new()).keep_alive_interval(KEEPALIVE).max_concurrent_streams(None);
     let (served, permits) = (GracefulShutdown::new(), Arc::new(Semaphore::new(connection_limit())));
     let (mut stop, mut was_full) = (pin!(stop), false);
     loop {
-        // Who finds no room waits in the system's queue.
+        // At the limit, new clients wait in the listen backlog.
         let is_full = permits.available_permits() == 0;
         if !std::mem::replace(&mut was_full, is_full) && is_full {
-            tracing::warn!("no more clients are let in before others go: allow more open files");
+            tracing::warn!(
+                "client connection limit reached; raise the open file limit (ulimit -n)"
+            );
         }
         let next = async { (Arc::clone(&permits).acquire_owned().await, listener.accept().await) };
         let (permit, accepted) = tokio::select! {
@@ -95,8 +95,8 @@ pub(crate) async fn serve(
             };
             match timeout(TLS_HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await {
                 Ok(Ok(stream)) => serve_client(&builder, stream, router, watcher).await,
-                Ok(Err(error)) => tracing::debug!(%error, "no TLS with a client"),
-                Err(_) => tracing::debug!("a client took too long to agree on TLS"),
+                Ok(Err(error)) => tracing::debug!(%error, "client TLS handshake failed"),
+                Err(_) => tracing::debug!("client TLS handshake timed out"),
             }
         });
     }
@@ -104,13 +104,13 @@ pub(crate) async fn serve(
     served.shutdown().await;
 }
 
-/// What fails here the connection can do without.
+/// Sets socket options. Failures are not fatal.
 fn prepare(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let _ = socket.set_tcp_nodelay(true);
-    // HTTP/1 has no question of its own.
+    // HTTP/1 has no ping.
     let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
-    // What is not taken would be kept for as long as its client likes.
+    // Otherwise a client that stops reading could pin its output indefinitely.
     let _ = socket.set_tcp_user_timeout(Some(KEEPALIVE));
 }
 
@@ -124,6 +124,6 @@ async fn serve_client(
     let connection =
         builder.serve_connection(TokioIo::new(AuthorityRewriter::new(stream)), service);
     if let Err(error) = watcher.watch(connection).await {
-        tracing::debug!(%error, "the connection of a client has failed");
+        tracing::debug!(%error, "client connection failed");
     }
 }

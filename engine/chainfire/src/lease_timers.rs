@@ -1,24 +1,24 @@
-//! When the time of each lease is up, by this member's own clock.
+//! Lease deadlines, measured by this member's monotonic clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::store::Lease;
 
-/// The clocks of all leases, in the order in which their time is up.
+/// Lease deadlines, indexed by lease ID and by time.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTimers {
     deadlines: BTreeMap<i64, Instant>,
     in_order: BTreeSet<(Instant, i64)>,
 }
 
-/// How long a lease lives without a sign of its holder.
+/// Returns how long a lease lasts without renewal.
 pub(crate) fn ttl(lease: &Lease) -> Duration {
     Duration::from_secs(lease.ttl.max(1) as u64)
 }
 
 impl LeaseTimers {
-    /// A lease has had a sign of life, or has ended if it is none any more.
+    /// Restarts a lease's timer, or removes it if `lease` is `None`.
     pub(crate) fn start(&mut self, id: i64, lease: Option<&Lease>, now: Instant) {
         if let Some(deadline) = self.deadlines.remove(&id) {
             self.in_order.remove(&(deadline, id));
@@ -30,12 +30,12 @@ impl LeaseTimers {
         }
     }
 
-    /// When the time of a lease is up, if its clock runs.
+    /// Returns a lease's deadline, if its timer is running.
     pub(crate) fn deadline(&self, id: i64) -> Option<Instant> {
         self.deadlines.get(&id).copied()
     }
 
-    /// The leases whose time is up.
+    /// Returns the IDs of the leases whose deadline has passed.
     pub(crate) fn expired(&self, now: Instant) -> impl Iterator<Item = i64> {
         self.in_order.range(..=(now, i64::MAX)).map(|(_, id)| *id)
     }

@@ -1,12 +1,44 @@
-//! ChainFire: one Raft group behind async tokio ([`RaftNode`]), and a metadata store on it that
-//! etcd's clients drive ([`Server`]).
+//! A single Raft group with an async API ([`RaftNode`]), and an etcd-compatible metadata store
+//! built on it ([`Server`]).
 //!
-//! It is the same core as the engine's, for who has one group and an async program. What it is not:
-//! it shares nothing between groups, neither a log nor connections, and has no shards; many groups
-//! belong into the engine.
+//! It uses the same Raft core as the `engine` crate, but each node has its own thread, WAL and peer
+//! connections. Use `engine` to run many groups.
 //!
-//! Start reading at [`RaftNode`]; `node/replica.rs` is what it does, `node/host.rs` what is around
-//! it. The store is in `store/`, etcd's services in `door/`.
+//! # Example
+//! A replicated counter with one member. `examples/raft_node.rs` runs three.
+//!
+//! ```
+//! use chainfire::{Bytes, LogId, NodeConfig, NodeId, RaftNode, StateMachine};
+//!
+//! #[derive(Default)]
+//! struct Counter(u64);
+//!
+//! impl StateMachine for Counter {
+//!     type Reply = u64;
+//!
+//!     fn apply(&mut self, _: LogId, _command: &Bytes) -> u64 {
+//!         self.0 += 1;
+//!         self.0
+//!     }
+//! }
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let dir = tempfile::tempdir()?;
+//! let members = [(NodeId(1), "127.0.0.1:0".parse()?)].into();
+//! let config = NodeConfig::new(NodeId(1), members, dir.path());
+//! let node = RaftNode::start(config, Counter::default).await?;
+//!
+//! assert_eq!(node.propose("increment").await?, 1);
+//! assert_eq!(node.read(|counter| counter.0).await?, 1);
+//! node.shutdown().await;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Source layout
+//! `node/replica.rs` has the replica logic and `node/host.rs` its event loop. `store/` is the
+//! metadata store, and `grpc/` implements etcd's services.
 
 pub mod api;
 mod authority;

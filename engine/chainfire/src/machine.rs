@@ -1,5 +1,4 @@
-//! The store on one member, and what belongs to that member alone: who watches here, and for how
-//! long leases have had no sign of life by its own clock.
+//! The server's state machine: the replicated store, plus node-local watches and lease timers.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use crate::node::{RestoreError, StateMachine};
 use crate::store::{Expiry, Reply, Store, StoreError};
 use crate::watches::Watches;
 
-/// Changes that are looked at in one go when what was compacted is dropped.
+/// Maximum changes examined per sweep of compacted history.
 const SWEEP_MAX: usize = 10_000;
 
 /// The state machine of a ChainFire node.
@@ -22,38 +21,38 @@ const SWEEP_MAX: usize = 10_000;
 pub(crate) struct Machine {
     pub(crate) store: Store,
     pub(crate) watches: Watches,
-    /// When leases end, as of the last look.
+    /// Lease deadlines as of the last expiry check.
     lease_timers: LeaseTimers,
-    /// The term in which those clocks run.
+    /// The term in which the timers were started.
     term: Term,
-    /// What was compacted when it was last asked for.
+    /// The compaction revision at the last call of `droppable`.
     compacted: i64,
-    /// What the store takes, for those who decide whether it may take more.
+    /// The store's size, shared with the quota check.
     bytes: Arc<AtomicUsize>,
 }
 
 impl Machine {
-    /// An empty one that says in `bytes` what it takes.
+    /// Creates an empty state machine that publishes its size in `bytes`.
     pub(crate) fn new(bytes: Arc<AtomicUsize>) -> Self {
         Self { bytes, ..Self::default() }
     }
 
-    /// The revision before which everything may be dropped: what was compacted when this was last
-    /// asked, so that who watches has had time to take it.
+    /// Returns the revision before which history may be freed. It lags compaction by one call, so
+    /// that watchers have time to receive their events.
     pub(crate) fn droppable(&mut self) -> i64 {
         std::mem::replace(&mut self.compacted, self.store.compacted())
     }
 
-    /// Drops a part of what was before a revision. Whether there is more.
+    /// Frees part of the history before `revision`. Returns whether more remains.
     pub(crate) fn drop_some(&mut self, revision: i64) -> bool {
         let more = self.store.sweep(revision, SWEEP_MAX);
         self.bytes.store(self.store.bytes(), Ordering::Relaxed);
         more
     }
 
-    /// The leases whose time is up. To be called often, on every member: a clock starts when a
-    /// renewal is first noticed, so no lease ends early. With a new term all start anew: while
-    /// nobody led nobody could renew.
+    /// Returns the expired leases. Call it periodically on every member. A timer restarts when a
+    /// renewal is first observed, so no lease expires early. A new term restarts all timers,
+    /// because clients cannot renew without a leader.
     pub(crate) fn overdue(&mut self, now: Instant, term: Term) -> Vec<Expiry> {
         let touched = self.store.take_signs();
         let leases = self.store.leases();
@@ -68,7 +67,7 @@ impl Machine {
         expired.collect()
     }
 
-    /// How many seconds a lease has left, if it exists.
+    /// Returns a lease's remaining TTL in seconds, if it exists.
     pub(crate) fn seconds_left(&self, id: i64, now: Instant) -> Option<i64> {
         let lease = self.store.leases().get(&id)?;
         let deadline = self.lease_timers.deadline(id).filter(|_| !self.store.has_sign(id));
@@ -77,7 +76,7 @@ impl Machine {
     }
 }
 
-/// The address in a URL as members have it: `http://10.0.0.1:2380`.
+/// Parses a peer URL such as `http://10.0.0.1:2380`.
 pub(crate) fn address_of(url: &str) -> Option<SocketAddr> {
     let place = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"))?;
     place.trim_end_matches('/').parse().ok()
@@ -88,9 +87,9 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Reply {
         let reply = self.store.apply(at.index, command);
-        // Who went on without it would differ from the others from then on.
+        // Skipping the command would make this replica diverge.
         let known = !matches!(reply, Err(StoreError::Unknown));
-        assert!(known, "entry {at} is a command of a later version: upgrade this node");
+        assert!(known, "entry {at} contains a command from a newer version; upgrade this node");
         reply
     }
 
@@ -122,7 +121,7 @@ impl StateMachine for Machine {
     }
 
     fn replaces(&mut self, before: Self) {
-        // The clocks of leases start anew.
+        // Lease timers are not carried over; they restart.
         self.watches = before.watches;
     }
 }

@@ -1,4 +1,4 @@
-//! A running ChainFire: a member of the group, the store, and the gRPC door.
+//! A ChainFire server: a Raft node, the store, the client listener and background tasks.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -19,17 +19,17 @@ use crate::node::{NodeStatus, RaftNode, StartError};
 use crate::store::Command;
 use crate::store::command::What;
 
-/// How often somebody looks for leases that have ended, and for what was compacted.
+/// Interval between lease expiry checks and sweeps of compacted history.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a node tries to say who it is.
+/// Interval between attempts to register this member.
 const REGISTER_INTERVAL: Duration = Duration::from_millis(500);
-/// How long calls may go on when a node ends.
+/// Time allowed for requests in flight to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-const NODE_NOT_LISTED: &str =
-    "this node is not among the nodes: say which it is, as `node` or --node";
+const NODE_NOT_LISTED: &str = "set `node` or --node to one of the IDs listed in [[nodes]]";
 
-/// A running node. Dropping it leaves it running until its runtime ends.
+/// A running etcd-compatible server. Stop it with [`Server::shutdown`]: dropping it closes the
+/// client listener, but leaves the Raft node running until the runtime shuts down.
 #[derive(Debug)]
 pub struct Server {
     node: RaftNode<Machine>,
@@ -41,15 +41,16 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a node; returns when it takes calls. Whether there is a leader is another question.
+    /// Starts a server on the current Tokio runtime. Returns once it accepts client connections,
+    /// which may be before a leader is elected.
     ///
     /// # Errors
-    /// [`StartError`], one sentence. Nothing runs then.
+    /// [`StartError`] if the server could not start. Nothing is left running.
     pub async fn start(config: &Config) -> Result<Self, StartError> {
         let entry = config.own().ok_or(StartError::Config(NODE_NOT_LISTED))?;
         let (client, tls) = (entry.client, config.client_tls()?);
         let bound = |error| StartError::Bind { address: client, error };
-        // First: a port that is taken is known before anything runs.
+        // Bind first, to detect a port conflict before anything starts.
         let listener = connections::listen(client).map_err(bound)?;
         let bytes = Arc::new(AtomicUsize::new(0));
         let shared_bytes = Arc::clone(&bytes);
@@ -84,34 +85,36 @@ impl Server {
         Ok(Self { node, client, availability, stop, listener_task, tasks })
     }
 
-    /// What the node knows about its group.
+    /// Returns this node's latest view of the group.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.node.status()
     }
 
-    /// Where it serves clients.
+    /// Returns the configured client address.
     #[must_use]
     pub const fn client_address(&self) -> SocketAddr {
         self.client
     }
 
-    /// Until the node has ended, by itself or because it was told to.
+    /// Returns a future that resolves once the node has been shut down, has failed or has been
+    /// removed from the cluster.
     pub fn ended(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut availability = self.availability.subscribe();
         async move {
-            // The channel closes as well when nobody is left to say so.
+            // A closed channel also means that the node has stopped.
             let _ =
                 availability.wait_for(|availability| *availability == Availability::Stopped).await;
         }
     }
 
-    /// Ends the node: leadership is handed over, calls are finished.
+    /// Transfers leadership and stops the node, then waits up to 2 seconds for client connections
+    /// to finish.
     pub async fn shutdown(self) {
         self.tasks.iter().for_each(JoinHandle::abort);
         self.node.shutdown().await;
         self.availability.send_replace(Availability::Stopped);
-        // Streams of clients that do not go would go on for ever.
+        // The wait needs a timeout because clients may keep streams open indefinitely.
         let _ = self.stop.send(());
         let mut listener_task = self.listener_task;
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut listener_task).await.is_err() {
@@ -124,8 +127,7 @@ fn command(what: What) -> Vec<u8> {
     prost::Message::encode_to_vec(&Command { what: Some(what) })
 }
 
-/// Tells the group by what name this node goes and where clients reach it, and asks for the vote
-/// that it was promised when it was added.
+/// Publishes this member's name and URLs, and requests promotion if it was added as a voter.
 async fn register_member(node: RaftNode<Machine>, me: Member) {
     loop {
         let id = me.id;
@@ -133,11 +135,11 @@ async fn register_member(node: RaftNode<Machine>, me: Member) {
         let learner = node.status().members.learners.contains(&NodeId(id));
         match known {
             Ok(known) => {
-                // Whether it is to stay a learner was said by who added it.
+                // Keep the learner flag that `member add` recorded.
                 let is_learner = known.as_ref().is_some_and(|known| known.is_learner);
                 let me = Member { is_learner, ..me.clone() };
                 if known.as_ref() != Some(&me) {
-                    // Tried again if it fails.
+                    // The loop retries on failure.
                     let _ = node.propose(command(What::Introduce(me))).await;
                 } else if learner && !is_learner {
                     let _ = node.promote(NodeId(id)).await;
@@ -152,8 +154,8 @@ async fn register_member(node: RaftNode<Machine>, me: Member) {
     }
 }
 
-/// Ends leases whose time is up, drops what was compacted, and tells how the node is. Every member
-/// keeps time, the leader decides.
+/// Expires leases, frees compacted history and publishes availability. Every member runs lease
+/// timers, but only the leader proposes expiry.
 async fn run_maintenance(
     node: RaftNode<Machine>,
     availability: watch::Sender<Availability>,
@@ -179,17 +181,17 @@ async fn run_maintenance(
             availability.send_replace(Availability::Stopped);
             return;
         };
-        // A part at a time, so that nobody waits for long.
+        // Sweep in steps, so that requests are served in between.
         while node.local(move |machine| machine.drop_some(droppable)).await == Ok(true) {}
         if role == Role::Leader {
             let mut ends = JoinSet::new();
             for mut expiry in overdue {
                 if command_version < 1 {
-                    // Some members would pass over it, and might decide otherwise.
+                    // Older members ignore this field and could reach a different result.
                     expiry.heard = 0;
                 }
                 let node = node.clone();
-                // What fails is overdue at the next look as well.
+                // The next check retries a failed expiry.
                 ends.spawn(async move { drop(node.propose(command(What::Expire(expiry))).await) });
             }
             ends.join_all().await;

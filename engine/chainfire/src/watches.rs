@@ -1,8 +1,8 @@
-//! Who watches which keys on this member.
+//! The watches registered on this member.
 //!
-//! A watch is a place in the history of the store, not a queue: when something has happened that
-//! concerns it its stream is woken, and takes what there is. One that is slow takes it later; one
-//! that comes back after a fault names the revision from which it wants to go on, on any member.
+//! A watch is a cursor into the store's history, not a queue. A matching change wakes its stream,
+//! which fetches events at its own pace. After a failure, a client can resume from a revision on
+//! any member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use tokio::sync::Notify;
 use crate::api::Event;
 use crate::store::{Store, is_within};
 
-/// Changes that are looked at for a watch at once.
+/// Changes examined per watch in one step.
 const SCAN_MAX: usize = 1000;
-/// Events that a stream takes at once, about.
+/// Approximate maximum events per stream in one step.
 const TAKE_MAX: usize = 1000;
-/// From before every revision: a watch that wants this comes too late.
+/// Cursor of a watch whose start revision was already compacted.
 const COMPACTED: i64 = -1;
 
-/// A watch: the number of its stream, and its own there.
+/// Stream ID and watch ID within that stream.
 type WatchId = (u64, i64);
 type ByKey = BTreeMap<Bytes, BTreeSet<WatchId>>;
 
@@ -28,24 +28,24 @@ type ByKey = BTreeMap<Bytes, BTreeSet<WatchId>>;
 struct Watch {
     key: Bytes,
     end: Bytes,
-    /// From which revision on there may be something that was not taken.
+    /// The first revision that may have undelivered events.
     due: Option<i64>,
 }
 
-/// Watches that somebody takes together.
+/// The watches of one gRPC stream.
 #[derive(Debug)]
 struct Stream {
     wake: Arc<Notify>,
-    /// Those of them that may have something to take.
+    /// Watches that may have undelivered events.
     due: BTreeSet<i64>,
 }
 
-/// What there is for a watch.
+/// The next delivery for a watch.
 #[derive(Debug, PartialEq)]
 pub(crate) enum WatchUpdate {
-    /// These events.
+    /// Matching events, in revision order.
     Events(Vec<Event>),
-    /// What it wants was forgotten: up to this revision. The watch has ended.
+    /// The watch was cancelled because history is compacted up to this revision.
     Compacted(i64),
 }
 
@@ -73,26 +73,25 @@ pub(crate) struct Watches {
     streams: BTreeMap<u64, Stream>,
     last_stream: u64,
     watches: BTreeMap<WatchId, Watch>,
-    /// Those of a single key.
+    /// Single-key watches.
     single: ByKey,
-    /// Those of all keys that begin in the same way, by the length of that: so a change costs the
-    /// same however many there are.
+    /// Prefix watches by prefix length, so that matching cost is independent of their number.
     prefixes: BTreeMap<usize, ByKey>,
-    /// Those of other ranges: each is compared with every change.
+    /// Other range watches, each compared with every change.
     ranges: BTreeSet<WatchId>,
-    /// Up to which revision streams were woken.
+    /// The revision up to which streams have been notified.
     notified: i64,
 }
 
 impl Watches {
-    /// Begins a stream, which is woken by `wake` when there is something to take.
+    /// Registers a stream and returns its ID. `wake` is notified when it has events.
     pub(crate) fn open(&mut self, wake: Arc<Notify>) -> u64 {
         self.last_stream += 1;
         self.streams.insert(self.last_stream, Stream { wake, due: BTreeSet::new() });
         self.last_stream
     }
 
-    /// Ends a stream and all its watches.
+    /// Removes a stream and its watches.
     pub(crate) fn close(&mut self, stream: u64) {
         self.streams.remove(&stream);
         let of_stream = self.watches.range((stream, i64::MIN)..=(stream, i64::MAX));
@@ -100,7 +99,7 @@ impl Watches {
         ids.into_iter().for_each(|id| self.remove(id));
     }
 
-    /// Watches keys from a revision on, which may be one that is yet to come.
+    /// Adds a watch starting at revision `from`, which may be in the future.
     pub(crate) fn add(&mut self, store: &Store, id: WatchId, key: Bytes, end: Bytes, from: i64) {
         if end.is_empty() {
             self.single.entry(key.clone()).or_default().insert(id);
@@ -141,7 +140,7 @@ impl Watches {
         }
     }
 
-    /// Wakes the streams that what has happened since the last time concerns.
+    /// Wakes the streams affected by changes since the last call.
     pub(crate) fn notify(&mut self, store: &Store) {
         let from = self.notified + 1;
         self.notified = store.revision();
@@ -149,7 +148,7 @@ impl Watches {
             return;
         }
         if from < store.swept() {
-            // A snapshot took the place of what happened: nobody knows whom that concerns.
+            // A snapshot skipped these changes, so any watch may be affected.
             let all: Vec<_> = self.watches.keys().copied().collect();
             all.into_iter().for_each(|id| self.mark_due(id, from));
             return;
@@ -172,14 +171,13 @@ impl Watches {
     fn mark_due(&mut self, id: WatchId, revision: i64) {
         let is_awake = self.streams.get(&id.0).is_some_and(|stream| stream.due.contains(&id.1));
         if let Some(watch) = self.watches.get_mut(&id).filter(|_| !is_awake) {
-            // Nothing concerned it before, however long ago it began: that may be forgotten.
+            // No earlier change matched, so skip history that may have been compacted.
             watch.due = watch.due.max(Some(revision));
             self.wake(id);
         }
     }
 
-    /// Takes what there is for the watches of a stream, by their numbers there, and whether there
-    /// may be more.
+    /// Returns a stream's pending updates by watch ID, and whether more may remain.
     pub(crate) fn take(&mut self, store: &Store, stream: u64) -> (Vec<(i64, WatchUpdate)>, bool) {
         let (mut all, mut events, mut late) = (Vec::new(), 0, false);
         while events < TAKE_MAX && !late {
@@ -191,7 +189,7 @@ impl Watches {
                 _ => 1,
             };
             all.extend(taken.map(|taken| (id, taken)));
-            // One that looks at a long past gives way to others.
+            // Yield after a watch that is catching up on a long history.
             late = self.watches.get(&(stream, id)).is_some_and(|watch| watch.due.is_some());
         }
         (all, true)

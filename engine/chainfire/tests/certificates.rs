@@ -1,4 +1,4 @@
-//! Certificates whose files are replaced while nodes run.
+//! Certificate rotation on running nodes.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 

@@ -1,4 +1,4 @@
-//! The same requests to a real etcd and to ChainFire: the answers must be the same.
+//! Differential test: etcd and ChainFire must reply identically to the same requests.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 

@@ -1,4 +1,4 @@
-//! etcd's own client, as Debian has it, against three nodes.
+//! Runs Debian's `etcdctl` against a three-node cluster.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 

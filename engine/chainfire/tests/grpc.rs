@@ -1,4 +1,4 @@
-//! What clients get from a node whose requests are unusual; the answers are etcd's.
+//! Edge cases of the gRPC, JSON and HTTP endpoints.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 
@@ -150,7 +150,7 @@ async fn transactions_within_each_other_are_done_or_are_too_deep_for_the_log() {
         }
     };
     let too_deep = node.client.call::<TxnResponse>("KV/Txn", &nested(41)).await;
-    assert_eq!(too_deep, refused("etcdserver: more than 40 transactions within each other"));
+    assert_eq!(too_deep, refused("etcdserver: transactions nested more than 40 levels deep"));
     assert!(node.client.call::<TxnResponse>("KV/Txn", &nested(40)).await.unwrap().succeeded);
     assert!(node.client.get("40").await.unwrap().is_some());
     let mut gap = nested(2);
@@ -217,6 +217,10 @@ async fn probes_and_monitors_learn_how_the_node_is() {
     until("a leader was seen", async || page("/metrics").await.contains(changed)).await;
     let metrics = page("/metrics").await;
     assert!(metrics.contains("\netcd_server_has_leader 1\n"));
+    for name in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
+        let name = name.strip_suffix(" gauge").unwrap();
+        assert!(metrics.contains(&format!("# HELP {name} ")), "{name} has no help text");
+    }
     // `etcdctl check datascale` wants it.
     let memory = metrics.lines().find_map(|l| l.strip_prefix("process_resident_memory_bytes "));
     assert!(memory.unwrap().parse::<u64>().unwrap() > 1 << 20);

@@ -1,4 +1,4 @@
-//! Clients that are slow, silent or greedy, and what the others notice of them.
+//! Slow, idle and resource-hungry clients must not disrupt other clients.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 
@@ -144,7 +144,7 @@ async fn clients_leave_files_to_the_node_and_room_to_others() {
     assert!(answers(all[0]).await);
     let said = std::fs::read_to_string(log).unwrap();
     assert!(!said.contains("Too many open files"), "{said}");
-    assert!(said.contains("no more clients are let in"), "{said}");
+    assert!(said.contains("client connection limit reached"), "{said}");
 }
 
 /// Everything else a node does would have to wait for it, its heartbeats among them.

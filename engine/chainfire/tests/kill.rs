@@ -1,5 +1,5 @@
-//! Real processes under load whose leaders are killed: nothing that was acknowledged is lost, what
-//! clients see is linearizable, and a watch goes on by its revision.
+//! Kills leader processes under load. No acknowledged write may be lost, the history must be
+//! linearizable, and a watch must resume from its revision.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 

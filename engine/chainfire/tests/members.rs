@@ -1,4 +1,4 @@
-//! Members that come, go and move, as clients of etcd's protocol see it.
+//! Adds, removes and readdresses members through the etcd API.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 

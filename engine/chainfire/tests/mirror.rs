@@ -1,5 +1,4 @@
-//! Programs that keep a copy of the keys by watching them, and programs that hold leases, while
-//! members are killed, stand still and come back, and the past is forgotten at once.
+//! Watch-based caches and lease holders, under member crashes, pauses and aggressive compaction.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 

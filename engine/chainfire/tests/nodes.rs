@@ -1,4 +1,4 @@
-//! Whole nodes with real sockets and real files.
+//! Tests `RaftNode` with real sockets and files.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 

@@ -1,5 +1,5 @@
-//! One group behind async tokio and one among others in the engine: from the same inputs they make
-//! the same log, entry for entry, in memory and on disk.
+//! Given the same commands, `RaftNode` and the Multi-Raft engine must produce the same log, in
+//! memory and on disk.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 

@@ -1,1 +1,1 @@
-//! The crate `etcd-client` against ChainFire: `cargo test` here, with `protoc` installed.
+//! Interoperability tests with the `etcd-client` crate. Run `cargo test` here; needs `protoc`.

@@ -1,4 +1,4 @@
-//! What programs do with etcd through the crate `etcd-client`, on three nodes.
+//! Runs the `etcd-client` crate against a three-node cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,12 +1,12 @@
-//! Users, of whom there are none (service `Auth`).
+//! Messages of the `Auth` service. Authentication is always disabled.
 
 use super::kv::ResponseHeader;
 
-/// Any question about users: what it says does not matter.
+/// Any `Auth` request. Its fields are ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AuthRequest {}
 
-/// There are none, and nobody is asked who he is. Each answer of the service begins in this way.
+/// Any `Auth` response. Only the header is set.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AuthResponse {
     #[prost(message, optional, tag = "1")]

@@ -1,8 +1,8 @@
-//! Who the members are (service `Cluster`).
+//! Messages of the `Cluster` service.
 
 use super::kv::ResponseHeader;
 
-/// One of them.
+/// A cluster member.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Member {
     #[prost(uint64, tag = "1")]
@@ -17,7 +17,7 @@ pub struct Member {
     pub is_learner: bool,
 }
 
-/// One that is to come.
+/// Adds a member.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberAddRequest {
     #[prost(string, repeated, tag = "1")]
@@ -26,7 +26,7 @@ pub struct MemberAddRequest {
     pub is_learner: bool,
 }
 
-/// Its number, and everybody.
+/// The new member with its assigned ID, and the updated member list.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberAddResponse {
     #[prost(message, optional, tag = "1")]
@@ -37,14 +37,14 @@ pub struct MemberAddResponse {
     pub members: Vec<Member>,
 }
 
-/// One that is to go.
+/// Removes a member.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberRemoveRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
 }
 
-/// Who is left.
+/// The remaining members.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberRemoveResponse {
     #[prost(message, optional, tag = "1")]
@@ -53,7 +53,7 @@ pub struct MemberRemoveResponse {
     pub members: Vec<Member>,
 }
 
-/// One that has moved.
+/// Changes a member's peer URLs.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberUpdateRequest {
     #[prost(uint64, tag = "1")]
@@ -62,7 +62,7 @@ pub struct MemberUpdateRequest {
     pub peer_urls: Vec<String>,
 }
 
-/// Everybody.
+/// The member list after the update.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberUpdateResponse {
     #[prost(message, optional, tag = "1")]
@@ -71,14 +71,14 @@ pub struct MemberUpdateResponse {
     pub members: Vec<Member>,
 }
 
-/// Asks for everybody.
+/// Lists the members.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberListRequest {
     #[prost(bool, tag = "1")]
     pub linearizable: bool,
 }
 
-/// Everybody.
+/// The member list.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberListResponse {
     #[prost(message, optional, tag = "1")]
@@ -87,14 +87,14 @@ pub struct MemberListResponse {
     pub members: Vec<Member>,
 }
 
-/// A learner that is to vote.
+/// Promotes a learner to voter.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberPromoteRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
 }
 
-/// Everybody.
+/// The member list after the promotion.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberPromoteResponse {
     #[prost(message, optional, tag = "1")]

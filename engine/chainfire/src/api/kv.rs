@@ -1,8 +1,8 @@
-//! Keys and values (service `KV`).
+//! Messages of the `KV` service.
 
 use bytes::Bytes;
 
-/// A key as it was at some revision.
+/// A key and its value at one revision.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KeyValue {
     #[prost(bytes = "bytes", tag = "1")]
@@ -19,7 +19,7 @@ pub struct KeyValue {
     pub lease: i64,
 }
 
-/// A change of a key.
+/// A put or deletion of a key.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Event {
     #[prost(enumeration = "EventKind", tag = "1")]
@@ -30,7 +30,7 @@ pub struct Event {
     pub prev_kv: Option<KeyValue>,
 }
 
-/// Who answers, and how far it has come.
+/// The responding cluster and member, with its revision and Raft term.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ResponseHeader {
     #[prost(uint64, tag = "1")]
@@ -43,7 +43,7 @@ pub struct ResponseHeader {
     pub raft_term: u64,
 }
 
-/// Keys from `key` up to `range_end`.
+/// Reads `key`, or the keys from `key` up to but excluding `range_end`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -74,7 +74,7 @@ pub struct RangeRequest {
     pub max_create_revision: i64,
 }
 
-/// What was found.
+/// The matching keys and their count.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RangeResponse {
     #[prost(message, optional, tag = "1")]
@@ -87,7 +87,7 @@ pub struct RangeResponse {
     pub count: i64,
 }
 
-/// A value for a key.
+/// Sets a key's value.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -104,7 +104,7 @@ pub struct PutRequest {
     pub ignore_lease: bool,
 }
 
-/// It was put.
+/// The result of a put, with the previous value if requested.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutResponse {
     #[prost(message, optional, tag = "1")]
@@ -113,7 +113,7 @@ pub struct PutResponse {
     pub prev_kv: Option<KeyValue>,
 }
 
-/// Keys that are to go.
+/// Deletes a key or a range of keys.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeleteRangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -124,7 +124,7 @@ pub struct DeleteRangeRequest {
     pub prev_kv: bool,
 }
 
-/// How many went.
+/// The number of deleted keys, with their previous values if requested.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeleteRangeResponse {
     #[prost(message, optional, tag = "1")]
@@ -142,7 +142,7 @@ pub struct RequestOp {
     pub request: Option<request_op::Request>,
 }
 
-/// Its answer.
+/// The result of one operation of a transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ResponseOp {
     #[prost(oneof = "response_op::Response", tags = "1, 2, 3, 4")]
@@ -164,7 +164,7 @@ pub struct Compare {
     pub range_end: Bytes,
 }
 
-/// Operations that depend on conditions.
+/// Atomically runs `success` if all comparisons hold, and `failure` otherwise.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnRequest {
     #[prost(message, repeated, tag = "1")]
@@ -175,7 +175,7 @@ pub struct TxnRequest {
     pub failure: Vec<RequestOp>,
 }
 
-/// Which of them were done, and their answers.
+/// The branch that ran and the results of its operations.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnResponse {
     #[prost(message, optional, tag = "1")]
@@ -186,7 +186,7 @@ pub struct TxnResponse {
     pub responses: Vec<ResponseOp>,
 }
 
-/// Forgets what was before a revision.
+/// Discards the history before a revision.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CompactionRequest {
     #[prost(int64, tag = "1")]
@@ -195,14 +195,14 @@ pub struct CompactionRequest {
     pub physical: bool,
 }
 
-/// It is forgotten.
+/// Confirms a compaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CompactionResponse {
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
 }
 
-/// What happened to a key.
+/// The type of an [`Event`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum EventKind {
@@ -210,7 +210,7 @@ pub enum EventKind {
     Delete = 1,
 }
 
-/// Which way.
+/// The sort direction of a range result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum SortOrder {
@@ -219,7 +219,7 @@ pub enum SortOrder {
     Descend = 2,
 }
 
-/// By what.
+/// The field to sort a range result by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum SortTarget {
@@ -230,7 +230,7 @@ pub enum SortTarget {
     Value = 4,
 }
 
-/// How the two sides must stand.
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum CompareResult {
@@ -240,7 +240,7 @@ pub enum CompareResult {
     NotEqual = 3,
 }
 
-/// What of the key is compared.
+/// The field to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum CompareTarget {
@@ -251,11 +251,11 @@ pub enum CompareTarget {
     Lease = 4,
 }
 
-/// The choices of [`RequestOp`].
+/// Nested types of [`RequestOp`].
 pub mod request_op {
     use super::*;
 
-    /// Which operation.
+    /// The operation to run.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub enum Request {
         #[prost(message, tag = "1")]
@@ -269,11 +269,11 @@ pub mod request_op {
     }
 }
 
-/// The choices of [`ResponseOp`].
+/// Nested types of [`ResponseOp`].
 pub mod response_op {
     use super::*;
 
-    /// Which answer.
+    /// The operation's result.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub enum Response {
         #[prost(message, tag = "1")]
@@ -287,11 +287,11 @@ pub mod response_op {
     }
 }
 
-/// The choices of [`Compare`].
+/// Nested types of [`Compare`].
 pub mod compare {
     use super::*;
 
-    /// With what it is compared.
+    /// The value to compare against.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub enum TargetUnion {
         #[prost(int64, tag = "4")]

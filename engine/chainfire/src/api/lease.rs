@@ -1,10 +1,10 @@
-//! Keys that live as long as somebody does (service `Lease`).
+//! Messages of the `Lease` service.
 
 use bytes::Bytes;
 
 use super::kv::ResponseHeader;
 
-/// A lease of so many seconds.
+/// Creates a lease of `ttl` seconds. If `id` is 0, the server chooses one.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseGrantRequest {
     #[prost(int64, tag = "1")]
@@ -13,7 +13,7 @@ pub struct LeaseGrantRequest {
     pub id: i64,
 }
 
-/// It was granted.
+/// The ID and TTL of the granted lease.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseGrantResponse {
     #[prost(message, optional, tag = "1")]
@@ -26,28 +26,28 @@ pub struct LeaseGrantResponse {
     pub error: String,
 }
 
-/// Ends a lease, and its keys.
+/// Revokes a lease and deletes its keys.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseRevokeRequest {
     #[prost(int64, tag = "1")]
     pub id: i64,
 }
 
-/// It has ended.
+/// Confirms a revocation.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseRevokeResponse {
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
 }
 
-/// Whoever holds the lease is alive.
+/// Renews a lease.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseKeepAliveRequest {
     #[prost(int64, tag = "1")]
     pub id: i64,
 }
 
-/// How long it is good for; 0 if it has ended.
+/// The renewed TTL in seconds, or 0 if the lease does not exist.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseKeepAliveResponse {
     #[prost(message, optional, tag = "1")]
@@ -58,7 +58,7 @@ pub struct LeaseKeepAliveResponse {
     pub ttl: i64,
 }
 
-/// How long a lease has left.
+/// Queries a lease's remaining TTL and, optionally, its keys.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseTimeToLiveRequest {
     #[prost(int64, tag = "1")]
@@ -67,7 +67,7 @@ pub struct LeaseTimeToLiveRequest {
     pub keys: bool,
 }
 
-/// So long; -1 if it has ended.
+/// The remaining TTL in seconds, or -1 if the lease does not exist.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseTimeToLiveResponse {
     #[prost(message, optional, tag = "1")]
@@ -82,18 +82,18 @@ pub struct LeaseTimeToLiveResponse {
     pub keys: Vec<Bytes>,
 }
 
-/// All leases.
+/// Lists all leases.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseLeasesRequest {}
 
-/// One of them.
+/// An entry of the lease list.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseStatus {
     #[prost(int64, tag = "1")]
     pub id: i64,
 }
 
-/// These.
+/// The lease list.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseLeasesResponse {
     #[prost(message, optional, tag = "1")]

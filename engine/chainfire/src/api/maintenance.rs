@@ -1,14 +1,14 @@
-//! How the members are (service `Maintenance`).
+//! Messages of the `Maintenance` service.
 
 use bytes::Bytes;
 
 use super::kv::ResponseHeader;
 
-/// How this member is.
+/// Queries a member's status.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StatusRequest {}
 
-/// So.
+/// A member's version, store size and Raft state.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StatusResponse {
     #[prost(message, optional, tag = "1")]
@@ -33,7 +33,7 @@ pub struct StatusResponse {
     pub is_learner: bool,
 }
 
-/// Which alarms there are, or that one is over.
+/// Lists alarms. Activation is rejected, and deactivation has no effect.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AlarmRequest {
     #[prost(enumeration = "AlarmAction", tag = "1")]
@@ -44,7 +44,7 @@ pub struct AlarmRequest {
     pub alarm: i32,
 }
 
-/// An alarm.
+/// An alarm raised by a member.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AlarmMember {
     #[prost(uint64, tag = "1")]
@@ -53,7 +53,7 @@ pub struct AlarmMember {
     pub alarm: i32,
 }
 
-/// These.
+/// The responding member's active alarms.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AlarmResponse {
     #[prost(message, optional, tag = "1")]
@@ -62,22 +62,22 @@ pub struct AlarmResponse {
     pub alarms: Vec<AlarmMember>,
 }
 
-/// Gives unused room back.
+/// Requests defragmentation, which is a no-op: compaction already frees memory.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DefragmentRequest {}
 
-/// There was none: memory is given back at once.
+/// Confirms a defragmentation request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DefragmentResponse {
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
 }
 
-/// A checksum of everything.
+/// Requests a checksum of all keys at the current revision.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HashRequest {}
 
-/// This.
+/// The checksum at the current revision.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HashResponse {
     #[prost(message, optional, tag = "1")]
@@ -86,14 +86,14 @@ pub struct HashResponse {
     pub hash: u32,
 }
 
-/// A checksum of all keys up to a revision.
+/// Requests a checksum of all keys at a revision.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HashKvRequest {
     #[prost(int64, tag = "1")]
     pub revision: i64,
 }
 
-/// This.
+/// The checksum and the revision that it covers.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HashKvResponse {
     #[prost(message, optional, tag = "1")]
@@ -106,11 +106,11 @@ pub struct HashKvResponse {
     pub hash_revision: i64,
 }
 
-/// Everything, as a file.
+/// Requests a backup of the store.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SnapshotRequest {}
 
-/// A part of it.
+/// One chunk of a backup.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SnapshotResponse {
     #[prost(message, optional, tag = "1")]
@@ -121,21 +121,21 @@ pub struct SnapshotResponse {
     pub blob: Bytes,
 }
 
-/// Who is to lead.
+/// Transfers leadership to another voter.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MoveLeaderRequest {
     #[prost(uint64, tag = "1")]
     pub target_id: u64,
 }
 
-/// It does.
+/// Confirms a leadership transfer.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MoveLeaderResponse {
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
 }
 
-/// Kinds of alarms.
+/// The type of an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum AlarmType {
@@ -144,7 +144,7 @@ pub enum AlarmType {
     Corrupt = 2,
 }
 
-/// What to do with alarms.
+/// The action of an [`AlarmRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum AlarmAction {

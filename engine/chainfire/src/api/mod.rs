@@ -1,8 +1,8 @@
-//! The messages of etcd's v3 protocol that ChainFire understands, under etcd's names and numbers
-//! (packages `etcdserverpb` and `mvccpb`). The two sides agree on numbers alone, so a field that is
-//! not here is skipped; what each means is said by etcd's own documentation.
+//! The etcd v3 messages that ChainFire supports, with the names and field numbers of the
+//! `etcdserverpb` and `mvccpb` packages. Unknown fields are skipped. See etcd's API reference for
+//! the meaning of each field.
 //!
-//! The store works on them as they are: there is no second set of types.
+//! The store uses these types directly.
 
 #![expect(missing_docs, reason = "the fields are etcd's, and documented there")]
 

@@ -1,17 +1,17 @@
-//! Changes as they happen (service `Watch`).
+//! Messages of the `Watch` service.
 
 use bytes::Bytes;
 
 use super::kv::{Event, ResponseHeader};
 
-/// What a client wants of its stream.
+/// A client message on a watch stream.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WatchRequest {
     #[prost(oneof = "watch_request::RequestUnion", tags = "1, 2, 3")]
     pub request_union: Option<watch_request::RequestUnion>,
 }
 
-/// A new watch.
+/// Creates a watch.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WatchCreateRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -32,18 +32,18 @@ pub struct WatchCreateRequest {
     pub fragment: bool,
 }
 
-/// A watch that is to end.
+/// Cancels a watch.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WatchCancelRequest {
     #[prost(int64, tag = "1")]
     pub watch_id: i64,
 }
 
-/// How far the server has come.
+/// Requests a progress notification for the whole stream.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WatchProgressRequest {}
 
-/// Events of one watch, or what became of it.
+/// Events of one watch, or a notice of creation, cancellation or progress.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WatchResponse {
     #[prost(message, optional, tag = "1")]
@@ -64,7 +64,7 @@ pub struct WatchResponse {
     pub events: Vec<Event>,
 }
 
-/// Events that are not wanted.
+/// An event type to filter out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum FilterType {
@@ -72,11 +72,11 @@ pub enum FilterType {
     NoDelete = 1,
 }
 
-/// The choices of [`WatchRequest`].
+/// Nested types of [`WatchRequest`].
 pub mod watch_request {
     use super::*;
 
-    /// Which wish.
+    /// The requested action.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub enum RequestUnion {
         #[prost(message, tag = "1")]

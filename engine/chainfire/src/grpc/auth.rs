@@ -1,5 +1,5 @@
-//! The service `Auth`: there are no users, which clients learn in etcd's words. Those that come
-//! with a name and a password go on without.
+//! The `Auth` service. Authentication is always disabled, and etcd's error for that lets clients
+//! with credentials continue without them.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub(super) async fn authenticate(
     Err(GrpcError::new(Code::FailedPrecondition, text))
 }
 
-/// Whether there are users, or which, or that there are to be none any more.
+/// Serves `AuthStatus`, `AuthDisable`, `UserList` and `RoleList` with an empty response.
 pub(super) async fn disabled(
     shared: Arc<Shared>,
     _: AuthRequest,

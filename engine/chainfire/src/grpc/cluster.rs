@@ -1,6 +1,4 @@
-//! The service `Cluster`.
-//!
-//! Who the members are the group says; by what name and where they are reached the store does.
+//! The `Cluster` service. Membership comes from Raft; member names and URLs come from the store.
 
 use std::sync::Arc;
 
@@ -54,13 +52,13 @@ pub(super) async fn add(
         return Err(GrpcError::new(Code::FailedPrecondition, text));
     }
     let id = random() as u64;
-    // One that is to vote asks for its vote itself, once it has caught up.
+    // Every member starts as a learner. A voter requests its own promotion once caught up.
     let (peer_urls, is_learner) = (request.peer_urls, request.is_learner);
     let member = Member { id, peer_urls, is_learner, ..Member::default() };
     shared.done(What::Introduce(member.clone())).await?;
     let added = shared.node.add_learner(NodeId(id)).await;
     if let Err(error) = added {
-        // Nobody else knows it: it may stay if this fails too.
+        // Best effort: a leftover record of a non-member is never listed.
         let _ = shared.done(What::Forget(id)).await;
         return Err(error.into());
     }
@@ -76,14 +74,14 @@ pub(super) async fn remove(
     let (header, mut members) = members(&shared).await?;
     let place = members.iter().position(|member| member.id == request.id).ok_or_else(unknown)?;
     let member = members.remove(place);
-    // First, since who is removed hears of nothing later, and that may be this node.
+    // Delete the record first: this node may be the one removed, and could not do it afterwards.
     match shared.done(What::Forget(request.id)).await {
-        // One that has never said who it is.
+        // A member that never registered has no record.
         Ok(_) | Err(GrpcError(Code::NotFound, _)) => {}
         Err(refused) => return Err(refused),
     }
     if let Err(error) = shared.node.remove(NodeId(request.id)).await {
-        // It says so itself when it next starts, if this fails too.
+        // If this fails too, the member registers again at its next start.
         let _ = shared.done(What::Introduce(member)).await;
         return Err(error.into());
     }

@@ -1,4 +1,4 @@
-//! How this member is, for those who know nothing of etcd's protocol: probes and monitors.
+//! Probes and metrics: `/health`, `/version`, `/metrics` and the gRPC health service.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use super::Shared;
 use super::maintenance::VERSION;
 use super::status::GrpcError;
 
-/// Asks for the health of a service (`grpc.health.v1`): there is one for all.
+/// A `grpc.health.v1` request. The service name is ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct HealthRequest {}
 
-/// 1 if calls are served, 2 if not.
+/// Status 1 is `SERVING` and 2 is `NOT_SERVING`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct HealthResponse {
     #[prost(int32, tag = "1")]
@@ -30,7 +30,7 @@ pub(super) async fn check(
     Ok(HealthResponse { status: if shared.has_leader() { 1 } else { 2 } })
 }
 
-/// Answers who asks for a page.
+/// Serves a plain HTTP request.
 pub(super) fn page(shared: &Shared, path: &str) -> Response<Body> {
     let led = shared.has_leader();
     let (code, text) = match path {
@@ -41,17 +41,17 @@ pub(super) fn page(shared: &Shared, path: &str) -> Response<Body> {
             (StatusCode::OK, text)
         }
         "/metrics" => (StatusCode::OK, metrics(shared)),
-        _ => (StatusCode::NOT_FOUND, "there are /health, /version and /metrics\n".to_owned()),
+        _ => (StatusCode::NOT_FOUND, "not found; try /health, /version or /metrics\n".to_owned()),
     };
     let mut response = Response::new(Body::new(text));
     *response.status_mut() = code;
-    // Prometheus reads nothing whose format it is not told.
+    // Prometheus requires a content type.
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     response
 }
 
-/// What the process has of the system: bytes of memory, open files, and how many there may be.
+/// Returns resident memory in bytes, open file descriptors and their limit.
 fn process_usage() -> Option<[u64; 3]> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
@@ -60,29 +60,66 @@ fn process_usage() -> Option<[u64; 3]> {
     Some([memory, files, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)])
 }
 
-/// Under etcd's names, so that its dashboards show them.
+/// Renders the metrics under etcd's names, so that etcd dashboards work.
 fn metrics(shared: &Shared) -> String {
     let status = shared.status.borrow().clone();
     let [memory, files, files_max] = process_usage().unwrap_or_default();
     let bytes = shared.bytes.load(Ordering::Relaxed) as u64;
-    let all = [
-        ("etcd_server_has_leader", u64::from(status.leader.is_some())),
-        ("etcd_server_is_leader", u64::from(status.leader == Some(status.node))),
-        ("etcd_server_leader_changes_seen_total", shared.leader_changes.load(Ordering::Relaxed)),
-        ("etcd_server_proposals_failed_total", shared.proposals_failed.load(Ordering::Relaxed)),
-        ("etcd_server_proposals_committed_total", status.commit.0),
-        ("etcd_server_proposals_applied_total", status.applied.0),
-        ("etcd_server_quota_backend_bytes", shared.quota_bytes as u64),
-        ("etcd_mvcc_db_total_size_in_bytes", bytes),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", bytes),
-        ("process_resident_memory_bytes", memory),
-        ("process_open_fds", files),
-        ("process_max_fds", files_max),
+    // Types are part of the released interface: the `_total` series are gauges too.
+    let gauges = [
+        (
+            "etcd_server_has_leader",
+            "1 if this member knows a leader, otherwise 0.",
+            u64::from(status.leader.is_some()),
+        ),
+        (
+            "etcd_server_is_leader",
+            "1 if this member is the leader, otherwise 0.",
+            u64::from(status.leader == Some(status.node)),
+        ),
+        (
+            "etcd_server_leader_changes_seen_total",
+            "Leader changes observed since startup.",
+            shared.leader_changes.load(Ordering::Relaxed),
+        ),
+        (
+            "etcd_server_proposals_failed_total",
+            "Client proposals that failed or had an unknown outcome since startup.",
+            shared.proposals_failed.load(Ordering::Relaxed),
+        ),
+        (
+            "etcd_server_proposals_committed_total",
+            "Highest log index known to be committed.",
+            status.commit.0,
+        ),
+        (
+            "etcd_server_proposals_applied_total",
+            "Highest log index applied on this member.",
+            status.applied.0,
+        ),
+        (
+            "etcd_server_quota_backend_bytes",
+            "Store size above which puts are rejected, in bytes.",
+            shared.quota_bytes as u64,
+        ),
+        (
+            "etcd_mvcc_db_total_size_in_bytes",
+            "Approximate size of keys and values in memory, including old revisions, in bytes.",
+            bytes,
+        ),
+        (
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "Same as etcd_mvcc_db_total_size_in_bytes: the store needs no defragmentation.",
+            bytes,
+        ),
+        ("process_resident_memory_bytes", "Resident memory size, in bytes.", memory),
+        ("process_open_fds", "Open file descriptors.", files),
+        ("process_max_fds", "Limit on open file descriptors.", files_max),
     ];
     let mut text = String::new();
-    for (name, value) in all {
-        // A string takes everything.
-        let _ = writeln!(text, "# TYPE {name} gauge\n{name} {value}");
+    for (name, help, value) in gauges {
+        // Writing to a `String` cannot fail.
+        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}");
     }
     text
 }

@@ -1,4 +1,4 @@
-//! The service `KV`.
+//! The `KV` service.
 
 use std::sync::Arc;
 
@@ -15,17 +15,16 @@ use crate::machine::Machine;
 use crate::store::command::What;
 use crate::store::{RangeScan, Reply, Store, StoreError, validate_txn};
 
-/// Transactions within each other, the outermost among them. What reads the log takes a hundred
-/// messages within each other, and each transaction is two.
+/// Maximum transaction nesting, counting the outermost. The log decoder allows 100 nested messages,
+/// and each transaction takes two.
 const DEPTH_MAX: usize = 40;
-/// Conditions and reads of more than one key, in a transaction and all within it: what its three
-/// lists can have. Conditions, and all in one that writes, are gone through in one go.
+/// Maximum multi-key comparisons and ranges in a transaction, including nested ones. Comparisons,
+/// and the ranges of a transaction that writes, are evaluated without yielding.
 const SPANS_MAX: usize = 3 * 128;
-/// Keys that are read in one go: well below a millisecond.
+/// Keys scanned per step, which takes well under a millisecond.
 const KEYS_AT_ONCE: usize = 2000;
 
-/// Reads what `begin` says, as it is at one revision, a part at a time: between the parts the node
-/// does what else there is.
+/// Runs the scan that `begin` creates at a single revision, yielding to other work between steps.
 async fn read(
     shared: &Shared,
     serializable: bool,
@@ -36,7 +35,7 @@ async fn read(
         let begin = begin.clone();
         let first = move |machine: &Machine| {
             let mut scan = begin(&machine.store)?;
-            // Not the first time: readers that overlap would keep everything for ever.
+            // Pin only on retry: overlapping readers would otherwise block sweeping forever.
             if is_retry {
                 machine.store.pin(&mut scan);
             }
@@ -58,7 +57,7 @@ async fn read(
             };
             match shared.node.local(next).await? {
                 Ok(went_on) => (scan, more) = went_on,
-                // The rest was forgotten meanwhile: once more.
+                // The revision was swept during the scan. Start again.
                 Err(StoreError::Compacted) => break,
                 Err(error) => return Err(error.into()),
             }
@@ -103,14 +102,14 @@ pub(super) async fn txn(
     request: TxnRequest,
 ) -> Result<TxnResponse, GrpcError> {
     if is_deeper(&request, DEPTH_MAX) {
-        let text = format!("etcdserver: more than {DEPTH_MAX} transactions within each other");
+        let text = format!("etcdserver: transactions nested more than {DEPTH_MAX} levels deep");
         return Err(GrpcError(Code::InvalidArgument, text));
     }
     if has_empty_op(&request) {
-        // etcd names what is missing so.
+        // etcd returns this error for an empty operation.
         return Err(StoreError::KeyNotFound.into());
     }
-    // Before anything waits: a short text may hold operations that take a hundred times as much.
+    // Validate before queueing: a request can decode to a hundred times its size.
     validate_txn(&request)?;
     if spans(&request) > SPANS_MAX {
         return Err(StoreError::TooManyOps.into());
@@ -119,7 +118,7 @@ pub(super) async fn txn(
         check_quota(&shared)?;
     }
     if reads_only(&request) {
-        // Nothing is written, so nothing need be in the log.
+        // Read-only transactions bypass the log.
         let request = Arc::new(request);
         let asked = Arc::clone(&request);
         let read = read(&shared, false, move |store| store.begin_txn(&asked)).await?;
@@ -140,8 +139,7 @@ pub(super) async fn compact(
     Ok(CompactionResponse { header })
 }
 
-/// Whether the store may take more. Each node decides for itself what it lets in: what the group
-/// has taken is never refused.
+/// Checks this node's quota before proposing. Committed commands are never subject to it.
 fn check_quota(shared: &Shared) -> Result<(), GrpcError> {
     let text = "etcdserver: mvcc: database space exceeded";
     if shared.is_full() { Err(GrpcError::new(Code::ResourceExhausted, text)) } else { Ok(()) }
@@ -164,7 +162,7 @@ fn spans(txn: &TxnRequest) -> usize {
     txn.compare.iter().filter(|c| !c.range_end.is_empty()).count() + of_ops.sum::<usize>()
 }
 
-/// Whether an operation of it, or of a transaction within it, is such. An empty one is `None`.
+/// Returns whether any operation, at any depth, matches. An empty operation is `None`.
 fn any(txn: &TxnRequest, is: &impl Fn(Option<&Request>) -> bool) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
         Some(Request::Txn(txn)) => any(txn, is),

@@ -1,4 +1,4 @@
-//! The service `Lease`.
+//! The `Lease` service.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hasher};
@@ -18,13 +18,13 @@ use crate::api::{
 use crate::store::command::What;
 use crate::store::{LeaseTerms, Reply, StoreError};
 
-/// Renewals of one stream that are under way.
+/// Maximum renewals in flight per stream.
 const RENEWALS_MAX: usize = 256;
 
-/// The shortest life of a lease, in seconds; etcd's, whose clients renew in time for that.
+/// Minimum lease TTL in seconds, as in etcd.
 const TTL_MIN: i64 = 2;
 
-/// A number that nobody else has, positive.
+/// Returns a random positive ID.
 pub(super) fn random() -> i64 {
     let seeded = std::hash::RandomState::new().build_hasher().finish();
     ((seeded >> 1) as i64).max(1)
@@ -84,9 +84,8 @@ pub(super) async fn leases(
     Ok(LeaseLeasesResponse { header: shared.header_at(revision), leases })
 }
 
-/// Renews leases for as long as the client says that it is alive. One stream may speak for many
-/// leases: they share the writes of the log, so that none ends because others were before it. The
-/// answers come in the order in which they were asked for.
+/// Serves a keepalive stream. Renewals run concurrently and share WAL writes, so that no lease
+/// expires while queued behind others. Responses keep the request order.
 pub(super) async fn keep_alive(
     shared: Arc<Shared>,
     mut requests: Streaming<LeaseKeepAliveRequest>,
@@ -95,7 +94,7 @@ pub(super) async fn keep_alive(
     let (mut renewals, mut open) = (VecDeque::new(), true);
     while open || !renewals.is_empty() {
         tokio::select! {
-            request = requests.message(), if open && renewals.len() < RENEWALS_MAX => match request {
+            next = requests.message(), if open && renewals.len() < RENEWALS_MAX => match next {
                 Ok(Some(LeaseKeepAliveRequest { id })) => {
                     renewals.push_back(tokio::spawn(renew(Arc::clone(&shared), id)));
                 }
@@ -116,7 +115,7 @@ pub(super) async fn keep_alive(
 async fn renew(shared: Arc<Shared>, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
     let (revision, ttl) = match shared.command(What::Renew(id)).await {
         Ok(Reply::Done(revision, ttl)) => (revision, ttl),
-        // Its holder learns by this that the lease has ended.
+        // A TTL of 0 tells the client that the lease no longer exists.
         Err(GrpcError(_, text)) if text == StoreError::LeaseNotFound.to_string() => {
             let revision = shared.node.local(|machine| machine.store.revision()).await;
             (revision.map_err(GrpcError::from)?, 0)

@@ -1,4 +1,4 @@
-//! The service `Maintenance`.
+//! The `Maintenance` service.
 
 use std::io;
 use std::sync::Arc;
@@ -19,11 +19,10 @@ use crate::api::{
 use crate::backup;
 use crate::store::{Hashed, StoreError};
 
-/// The version of etcd whose protocol this is. Clients look at it: the first of 3.4 in which an
-/// answer about progress never overtakes an event, without which Kubernetes reads no list from its
-/// own memory.
+/// The etcd version reported to clients: the first 3.4 release whose progress notifications never
+/// overtake events. Kubernetes requires that to serve lists from its watch cache.
 pub(super) const VERSION: &str = "3.4.31";
-/// What is summed up at once, in bytes.
+/// Bytes hashed per step.
 const HASH_BYTES: usize = 1 << 20;
 
 pub(super) async fn status(
@@ -35,7 +34,7 @@ pub(super) async fn status(
     let db_size = shared.bytes.load(std::sync::atomic::Ordering::Relaxed) as i64;
     let errors = [
         (status.leader.is_none(), "etcdserver: no leader"),
-        (shared.is_full(), "memberID has alarm NOSPACE: the store takes no more puts"),
+        (shared.is_full(), "memberID has alarm NOSPACE: quota exceeded, puts are rejected"),
     ];
     let errors = errors.into_iter().filter(|(is, _)| *is).map(|(_, text)| text.to_owned());
     Ok(StatusResponse {
@@ -52,13 +51,13 @@ pub(super) async fn status(
     })
 }
 
-/// There is one kind, and it ends by itself when there is room again.
+/// The only alarm is `NOSPACE`, which clears itself once the store is within its quota.
 pub(super) async fn alarm(
     shared: Arc<Shared>,
     request: AlarmRequest,
 ) -> Result<AlarmResponse, GrpcError> {
     if request.action == AlarmAction::Activate as i32 {
-        return Err(GrpcError::new(Code::Unimplemented, "chainfire raises its alarms itself"));
+        return Err(GrpcError::new(Code::Unimplemented, "alarms cannot be activated manually"));
     }
     let full = AlarmMember { member_id: shared.member_id, alarm: AlarmType::NoSpace as i32 };
     let alarms = shared.is_full().then_some(full).into_iter().collect();
@@ -84,7 +83,7 @@ pub(super) async fn hash_kv(
     let (mut at, mut hashed) = (request.revision, Hashed::default());
     loop {
         let before = hashed;
-        // A part at a time: the node does nothing else meanwhile.
+        // Hash in steps, because each blocks the node's thread.
         let read = move |machine: &mut crate::machine::Machine| {
             let store = &machine.store;
             let at = if at > 0 { at } else { store.revision() };
@@ -121,7 +120,7 @@ pub(super) async fn snapshot(
     responses: Sender<Result<SnapshotResponse, Status>>,
 ) {
     let Some(taken) = shared.node.snapshot().await else {
-        let text = "etcdserver: there is nothing to take a snapshot of, or no room for it";
+        let text = "etcdserver: snapshot failed: nothing applied yet, or cannot write the file";
         // The client may have gone.
         let _ = responses.send(Err(Status::unavailable(text))).await;
         return;
@@ -135,8 +134,8 @@ pub(super) async fn snapshot(
     };
     let sent = tokio::task::spawn_blocking(send).await.map_err(io::Error::other);
     if let Err(error) = sent.and_then(|sent| sent) {
-        // Without it a client would take what it has for the whole.
-        let text = format!("etcdserver: the snapshot could not be read to its end: {error}");
+        // Without an error, the client would treat the truncated backup as complete.
+        let text = format!("etcdserver: failed to read the snapshot: {error}");
         let _ = responses.send(Err(Status::unavailable(text))).await;
     }
 }

@@ -1,6 +1,6 @@
-//! The gRPC door: etcd's services over the store. JSON is taken as well.
+//! etcd's gRPC services, the JSON gateway and the HTTP probes.
 //!
-//! There is no generated code: a call is a path, a type that comes in and one that goes out.
+//! There is no generated code: [`Router`] maps each path to a handler function.
 
 mod auth;
 mod cluster;
@@ -36,41 +36,41 @@ use crate::store::command::What;
 use crate::store::{Command, Reply};
 use status::GrpcError;
 
-/// The longest request that is read, in bytes; somewhat more than a command may be.
+/// Maximum request size, in bytes. Larger than the command size limit.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Answers of a stream that its client has not taken; then the stream waits.
+/// Responses buffered per stream before backpressure applies.
 const RESPONSES_MAX: usize = 16;
 
-/// How the node is, as of the last look: those who only want to know this would otherwise be woken
-/// by every commit.
+/// Coarse node state, updated periodically, so that its watchers are not woken by every commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Availability {
-    /// Somebody leads.
+    /// A leader is known.
     HasLeader,
-    /// Nobody leads, as far as is known here.
+    /// No leader is known.
     NoLeader,
-    /// The node has ended.
+    /// The node has stopped.
     Stopped,
 }
 
-/// What the services share.
+/// State shared by all services.
 pub(crate) struct Shared {
     pub(crate) node: RaftNode<Machine>,
     pub(crate) status: tokio::sync::watch::Receiver<NodeStatus>,
     pub(crate) availability: tokio::sync::watch::Receiver<Availability>,
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
-    /// Beyond so many bytes of keys and values nothing is put any more.
+    /// Store size above which puts are rejected.
     pub(crate) quota_bytes: usize,
-    /// So many there are.
+    /// Current store size.
     pub(crate) bytes: Arc<AtomicUsize>,
-    /// How often somebody else began to lead, and how many commands were not done for sure.
+    /// Leader changes observed since startup.
     pub(crate) leader_changes: Arc<AtomicU64>,
+    /// Client proposals that failed or have an unknown outcome.
     pub(crate) proposals_failed: AtomicU64,
 }
 
 impl Shared {
-    /// The head of an answer: `revision` is that of the store, if the store has said it.
+    /// Completes a response header, keeping the revision that the store set.
     fn header(&self, header: Option<ResponseHeader>) -> Option<ResponseHeader> {
         let revision = header.map_or(0, |header| header.revision);
         self.header_at(revision)
@@ -82,7 +82,7 @@ impl Shared {
         Some(ResponseHeader { cluster_id, member_id, revision, raft_term })
     }
 
-    /// Whether somebody leads, as far as is known here: else hardly anything is answered.
+    /// Returns whether the node is running and knows a leader.
     fn has_leader(&self) -> bool {
         let status = self.status.borrow();
         status.leader.is_some() && !status.stopped
@@ -92,7 +92,7 @@ impl Shared {
         self.bytes.load(Ordering::Relaxed) > self.quota_bytes
     }
 
-    /// Has the group do something.
+    /// Proposes a store command and returns its reply.
     async fn command(&self, what: What) -> Result<Reply, GrpcError> {
         let command = Command { what: Some(what) }.encode_to_vec();
         let reply = self.node.propose(command).await.inspect_err(|_| {
@@ -101,7 +101,7 @@ impl Shared {
         Ok(reply??)
     }
 
-    /// The same, of what has no answer but when it was done, and a number.
+    /// Proposes a command that replies with `Reply::Done`. Returns the header and the lease TTL.
     async fn done(&self, what: What) -> Result<(Option<ResponseHeader>, i64), GrpcError> {
         match self.command(what).await? {
             Reply::Done(revision, number) => Ok((self.header_at(revision), number)),
@@ -110,12 +110,12 @@ impl Shared {
     }
 }
 
-/// A store that answers another question than was asked.
+/// The error for a store reply that does not match its command.
 fn unexpected() -> GrpcError {
-    GrpcError::new(tonic::Code::Internal, "chainfire: the store gave another answer; report this")
+    GrpcError::new(tonic::Code::Internal, "chainfire: unexpected store reply; report this bug")
 }
 
-/// A stream that answers a stream: `run` gets what comes in and where answers go.
+/// Adapts a handler function to a bidirectional streaming call.
 struct Stream<F, R>(Arc<Shared>, F, PhantomData<fn() -> R>);
 
 impl<Q, R, F, A> StreamingService<Q> for Stream<F, R>
@@ -136,11 +136,11 @@ where
     }
 }
 
-/// The services of one node.
+/// Routes HTTP requests to the services of one node.
 #[derive(Clone)]
 pub(crate) struct Router(pub(crate) Arc<Shared>);
 
-/// A call that is answered by a function.
+/// Adapts a handler function to a unary call.
 struct Unary<F>(Arc<Shared>, F);
 
 impl<Q, R, F, A> UnaryService<Q> for Unary<F>
@@ -168,7 +168,7 @@ where
 }
 
 impl Router {
-    /// Answers a call of one message with one message.
+    /// Serves a unary call.
     fn unary<Q, R, F, A>(&self, request: http::Request<Body>, call: F) -> ResponseFuture
     where
         Q: Message + Default + Send + Sync + 'static,
@@ -182,7 +182,7 @@ impl Router {
 }
 
 impl Router {
-    /// Answers a stream of messages with a stream of messages.
+    /// Serves a streaming call.
     fn stream<Q, R, F, A>(&self, request: http::Request<Body>, run: F) -> ResponseFuture
     where
         Q: Message + Default + Send + Sync + 'static,
@@ -227,7 +227,7 @@ where
             "KV/Txn" => self.unary(request, kv::txn),
             "KV/Compact" => self.unary(request, kv::compact),
             "Watch/Watch" => {
-                // So clients say that they would rather know than wait on a member that is cut off.
+                // Clients set this to get an error instead of waiting on a partitioned member.
                 let leader = request.headers().contains_key("hasleader");
                 self.stream(request, move |shared, requests, responses| {
                     watch::serve(shared, requests, responses, leader)
@@ -256,7 +256,7 @@ where
             }
             "/grpc.health.v1.Health/Check" => self.unary(request, health::check),
             _ => {
-                let text = format!("chainfire has no {path}");
+                let text = format!("chainfire does not implement {path}");
                 Box::pin(async move { Ok(Status::unimplemented(text).into_http()) })
             }
         }

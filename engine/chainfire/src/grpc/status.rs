@@ -1,11 +1,11 @@
-//! Errors as etcd's clients know them: a code and a text.
+//! Maps errors to the gRPC codes and messages that etcd clients match on.
 
 use tonic::{Code, Status};
 
 use crate::node::{ChangeError, ChangeRefusal, ReadError, TransferError, WriteError};
 use crate::store::StoreError;
 
-/// What a service answers that cannot do what was asked.
+/// A gRPC status code and message.
 #[derive(Debug)]
 pub(crate) struct GrpcError(pub(crate) Code, pub(crate) String);
 
@@ -44,7 +44,7 @@ impl From<StoreError> for GrpcError {
 
 impl From<WriteError> for GrpcError {
     fn from(error: WriteError) -> Self {
-        // Clients send nothing again by themselves that may have been done.
+        // Clients do not automatically retry a write that may have been applied.
         match error {
             WriteError::NotTaken => Self::new(Code::Unavailable, "etcdserver: no leader"),
             WriteError::Overloaded => {

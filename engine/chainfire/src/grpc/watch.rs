@@ -1,4 +1,4 @@
-//! The service `Watch`: streams, each with any number of watches.
+//! The `Watch` service. Each stream multiplexes any number of watches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,29 +16,29 @@ use crate::api::{Event, EventKind, FilterType, WatchCreateRequest, WatchRequest,
 use crate::machine::Machine;
 use crate::watches::WatchUpdate;
 
-/// How often a watch that wants to know is told how far the store has come, though nothing happens.
+/// Interval between progress notifications, for watches that request them.
 const PROGRESS: Duration = Duration::from_secs(600);
-/// How long nobody may lead before streams end that want a leader.
+/// Time without a leader after which streams that require one are closed.
 const LEADERLESS: Duration = Duration::from_secs(3);
-/// The number under which a stream as a whole is told of progress.
+/// The watch ID of responses that address the whole stream.
 const WHOLE_STREAM: i64 = -1;
-/// Events in one answer, in bytes, about: clients take 4 MiB unless they were told otherwise.
+/// Approximate event bytes per response. Clients accept 4 MiB by default.
 const RESPONSE_BYTES: usize = 1 << 20;
 
-/// A watch as its client wants it.
+/// The options of a watch.
 struct Watch {
-    /// The first revision that it wants.
+    /// The start revision.
     start: i64,
     prev_kv: bool,
     filters: Vec<i32>,
     progress: bool,
-    /// The events of one revision may come in several answers.
+    /// Whether one revision's events may be split across responses.
     fragment: bool,
 }
 
 impl Watch {
-    /// Whether the store has come to where the watch begins: a client that was told of less would
-    /// go back. This member may be behind the one where it was before.
+    /// Returns whether the store has reached the start revision. This member may lag the client's
+    /// previous one, and reporting earlier progress would move the client backwards.
     const fn has_begun(&self, revision: i64) -> bool {
         self.start <= revision + 1
     }
@@ -46,17 +46,17 @@ impl Watch {
 
 struct Stream {
     shared: Arc<Shared>,
-    /// Its number on this member.
+    /// The stream ID on this member.
     number: u64,
     watches: BTreeMap<i64, Watch>,
     next_id: i64,
     responses: Sender<Result<WatchResponse, Status>>,
 }
 
-/// The client has gone, or this node has ended.
+/// The client disconnected or the node stopped.
 struct Closed;
 
-/// Until the node has ended, or nobody has led for a while and `leader` is wanted.
+/// Returns an error message once the node stops or, if `leader` is set, stays leaderless.
 async fn ended(mut availability: watch::Receiver<Availability>, leader: bool) -> &'static str {
     loop {
         let alone = |now: &Availability| leader && *now == Availability::NoLeader;
@@ -73,7 +73,7 @@ async fn ended(mut availability: watch::Receiver<Availability>, leader: bool) ->
     }
 }
 
-/// Serves a stream; `leader` if it is to end when nobody leads.
+/// Serves a stream. If `leader` is set, the stream requires a leader.
 pub(super) async fn serve(
     shared: Arc<Shared>,
     mut requests: Streaming<WatchRequest>,
@@ -92,7 +92,7 @@ pub(super) async fn serve(
         let went_on = tokio::select! {
             request = requests.message(), if open => match request {
                 Ok(Some(request)) => stream.handle_request(request).await,
-                // Who has no more wishes still waits for what it wished for.
+                // A half-closed stream still receives events.
                 Ok(None) => {
                     open = false;
                     Ok(())
@@ -106,7 +106,7 @@ pub(super) async fn serve(
             }
             () = stream.responses.closed() => Err(Closed),
             why = &mut ended => {
-                // Clients go on elsewhere when they hear this.
+                // On this status, clients resume on another member.
                 let _ = stream.responses.send(Err(Status::unavailable(why))).await;
                 Err(Closed)
             }
@@ -115,12 +115,12 @@ pub(super) async fn serve(
             break;
         }
     }
-    // A node that has stopped has forgotten them.
+    // A stopped node has already dropped the watches.
     let _ = stream.shared.node.local(move |machine| machine.watches.close(number)).await;
 }
 
 impl Stream {
-    /// Does something on the thread of the node.
+    /// Runs a closure on the node's thread.
     async fn local<R: Send + 'static>(
         &self,
         read: impl FnOnce(&mut Machine) -> R + Send + 'static,
@@ -151,7 +151,7 @@ impl Stream {
                 self.respond(revision, response).await
             }
             Some(RequestUnion::Progress(_)) => {
-                // What has happened up to the revision that is told has been sent before.
+                // Deliver all events up to a revision before reporting it.
                 let revision = self.deliver().await?;
                 if !self.watches.values().all(|watch| watch.has_begun(revision)) {
                     return Ok(());
@@ -163,7 +163,7 @@ impl Stream {
         }
     }
 
-    /// Says why there is no such watch.
+    /// Rejects a create request.
     async fn refuse(&self, cancel_reason: &str) -> Result<(), Closed> {
         let revision = self.local(|machine| machine.store.revision()).await?;
         let response = WatchResponse {
@@ -177,7 +177,7 @@ impl Stream {
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Closed> {
-        // No key at all means from the first one on, and a zero as the end up to the last one.
+        // An empty key means the first key; a zero byte as range end means no upper bound.
         let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key };
         let (end, start) = (create.range_end, create.start_revision);
         if !end.is_empty() && end[..] != [0] && end <= key {
@@ -189,7 +189,7 @@ impl Stream {
                 self.next_id += 1;
             }
             watch_id = self.next_id;
-            // Never again: what is still on its way is of this one.
+            // Never reuse an ID: responses for it may still be in flight.
             self.next_id += 1;
         }
         if self.watches.contains_key(&watch_id) {
@@ -210,7 +210,7 @@ impl Stream {
         self.respond(revision, response).await
     }
 
-    /// Sends what there is for all watches; returns up to which revision that was everything.
+    /// Sends all pending events and returns the revision up to which delivery is complete.
     async fn deliver(&mut self) -> Result<i64, Closed> {
         loop {
             let number = self.number;
@@ -223,7 +223,7 @@ impl Stream {
                 match taken {
                     WatchUpdate::Events(events) => self.events(revision, watch_id, events).await?,
                     WatchUpdate::Compacted(compact_revision) => {
-                        // Its number is free when the client, too, has cancelled it.
+                        // The ID stays reserved until the client also cancels the watch.
                         if let Some(watch) = self.watches.get_mut(&watch_id) {
                             watch.progress = false;
                         }
@@ -270,7 +270,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Tells those who want it how far the store has come.
+    /// Sends progress notifications to the watches that requested them.
     async fn progress(&mut self) -> Result<(), Closed> {
         let revision = self.deliver().await?;
         let wants = |watch: &Watch| watch.progress && watch.has_begun(revision);
@@ -282,8 +282,8 @@ impl Stream {
     }
 }
 
-/// Cuts events into answers of about so many bytes, between revisions, or within one as well if
-/// `fragment`. Each says whether the same revision goes on in the next.
+/// Splits events into responses of about `bytes_max`, at revision boundaries unless `fragment` is
+/// set. Each flag says whether the last revision continues in the next response.
 fn parts(events: Vec<Event>, fragment: bool, bytes_max: usize) -> Vec<(Vec<Event>, bool)> {
     let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::<Event>::new(), 0);

@@ -1,4 +1,4 @@
-//! A new group from a snapshot of an old one, when that is lost or is to be copied.
+//! Bootstraps a new group from a snapshot, to restore or clone a cluster.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -13,19 +13,19 @@ use super::identity;
 use super::snapshots::SnapshotDir;
 use super::state_machine::RestoreError;
 
-/// Why a group cannot be founded from a snapshot.
+/// [`bootstrap_from_snapshot`] failed. Also exported under the alias `FoundError`.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// The node has a past already. State unchanged.
-    #[error("the data folder {0} is in use already; restore into an empty one")]
+    /// The data directory already contains a WAL or snapshots. It was not modified.
+    #[error("data directory {0} is already in use; restore into an empty directory")]
     InUse(PathBuf),
-    /// The data folder cannot be used. Nothing was restored.
+    /// The data directory is unusable. Nothing was restored.
     #[error(transparent)]
     Folder(#[from] StartError),
-    /// The snapshot cannot be used. Nothing was restored.
-    #[error("the snapshot cannot be used: {0}")]
+    /// The snapshot is corrupt, or an I/O error occurred while restoring it.
+    #[error("cannot restore the snapshot: {0}")]
     Snapshot(#[from] FileError),
-    /// The snapshot is of another state machine. Nothing was restored.
+    /// The `rewrite` callback rejected a chunk. Nothing was restored.
     #[error(transparent)]
     Restore(#[from] RestoreError),
 }
@@ -36,17 +36,18 @@ impl From<io::Error> for BootstrapError {
     }
 }
 
-/// Makes the data folder of a node that is yet to start for the first time: the state is that of
-/// the snapshot, the file of a [`crate::SnapshotFile`]; the members are those of `config`. To be
-/// done with the same snapshot for each of them. `change` may change the pieces: what belonged to
-/// the old group alone, such as where its members are, has no place in the new one. Returns up to
-/// which entry of the old group the state goes.
+/// Initializes a node's data directory from the contents of a [`crate::SnapshotFile`], and returns
+/// the last log index that the snapshot covers.
 ///
-/// A node of the old group would be taken for one of the new group if both had the same
-/// [`NodeConfig::cluster_id`].
+/// Call it with the same snapshot for every member of the new group, before their first start. The
+/// members in `config` become the voters. `rewrite` may edit each chunk, to remove state specific
+/// to the old group such as member addresses.
+///
+/// Use a new [`NodeConfig::cluster_id`], or nodes of the old group will be accepted as peers.
 ///
 /// # Errors
-/// [`BootstrapError`]: there is nothing to start from.
+/// [`BootstrapError`] if the directory is in use or the snapshot cannot be copied. Do not start the
+/// node after an error.
 pub fn bootstrap_from_snapshot(
     config: &NodeConfig,
     snapshot: impl Read,
@@ -57,10 +58,10 @@ pub fn bootstrap_from_snapshot(
     }
     let identity = identity::open(&config.data, config.cluster_id, config.node)?;
     let index = copy(config, snapshot, rewrite).inspect_err(|_| {
-        // If this fails, the next attempt says that the folder is in use.
+        // If cleanup fails, the next attempt reports the directory as in use.
         let _ = std::fs::remove_dir_all(config.data.join("snapshots"));
     })?;
-    // The snapshot is its past: it is no newcomer.
+    // The snapshot is the group's entire state, so the node may vote immediately.
     identity::mark_caught_up(&config.data, &identity)?;
     Ok(index)
 }
@@ -86,7 +87,7 @@ fn copy(
     let last = old.meta().last;
     let meta = SnapshotMeta { last, conf: ConfState::of_voters(config.members.keys().copied()) };
     if !meta.is_sound() {
-        return Err(FileError::Damaged("there can be no such snapshot").into());
+        return Err(FileError::Damaged("invalid last entry or membership").into());
     }
     let dir = SnapshotDir::open(config.data.join("snapshots"), config.group)?;
     let temp_path = dir.temp_path("founding");

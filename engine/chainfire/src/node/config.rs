@@ -1,4 +1,4 @@
-//! The settings of a node.
+//! Configuration of a Raft node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,45 +10,47 @@ use raft_core::{Config, GroupId, NodeId};
 
 use super::error::StartError;
 
-/// The settings of a node. Make one with [`NodeConfig::new`] and change what differs.
+/// Configuration of a [`RaftNode`](crate::RaftNode). Create it with [`NodeConfig::new`], then
+/// override individual fields.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// This node. One that lost its data comes back under another number.
+    /// This node's ID; must not be zero. Give a node that lost its data a new ID.
     pub node: NodeId,
-    /// The identity of the cluster: nodes of another cluster are refused.
+    /// Cluster ID. Peers with a different one are rejected. Default: 0.
     pub cluster_id: u128,
-    /// The number of the group, in the log and on the wire.
+    /// Raft group ID, used in the WAL and on the wire. Default: 1.
     pub group: GroupId,
-    /// The first members and where they listen to each other, this node among them. Who came later
-    /// is known from the log; where, from [`crate::StateMachine::address`].
+    /// Initial members and their peer addresses, including this node. Later members are learned
+    /// from the log, and their addresses from [`crate::StateMachine::address`].
     pub members: BTreeMap<NodeId, SocketAddr>,
-    /// This node comes to a group that runs: it holds nothing, and takes part when it is added
-    /// there. `members` then says where all of the others, and this node, are reached: it hears of
-    /// the group only from whoever leads, and speaks with nobody it does not know.
+    /// Join a running group instead of forming a new one: the node starts empty and waits to be
+    /// added. `members` must then list this node and every current member, because any of them may
+    /// be the leader and unknown peers are rejected. Default: `false`.
     pub join: bool,
-    /// The folder that holds everything this node must not forget.
+    /// Data directory for the WAL, snapshots and node identity. Created if missing.
     pub data: PathBuf,
-    /// Mutual TLS with the other members: all of them or none.
+    /// Mutual TLS between peers. Enable it on all members or on none. Default: off.
     pub tls: Option<Tls>,
-    /// The unit of Raft's time.
+    /// Duration of a Raft tick; at least 1 ms. Default: 10 ms.
     pub tick: Duration,
-    /// Ticks without a leader before a member campaigns; the real timeout is drawn from `n..2n`.
+    /// Minimum election timeout, in ticks. Each timeout is drawn from `n..2n`. Default: 100.
     pub election_timeout_ticks: u64,
-    /// Ticks between heartbeats.
+    /// Heartbeat interval, in ticks. Default: 10.
     pub heartbeat_interval_ticks: u64,
-    /// How long a request may wait for a leader, and for what becomes of it.
+    /// Timeout of a proposal or linearizable read, including the wait for a leader. Default: 5 s.
     pub request_timeout: Duration,
-    /// The largest command, in bytes; at most 4 MiB, and never more than a quarter of a segment.
+    /// Maximum command size, in bytes; at most 4 MiB. A quarter of `segment_bytes` applies instead
+    /// if that is smaller. Default: 2 MiB.
     pub command_bytes_max: usize,
-    /// A snapshot is taken when so many bytes of commands were applied since the last one; the log
-    /// is then kept back to the one before.
+    /// Bytes of commands applied between snapshots. After each snapshot, the log is purged up to
+    /// the previous one. Default: 64 MiB.
     pub snapshot_log_bytes: u64,
-    /// Size of a segment of the log, in bytes.
+    /// WAL segment size, in bytes. Default: 64 MiB.
     pub segment_bytes: u64,
 }
 
 impl NodeConfig {
-    /// Settings that suit a local network: elections after one to two seconds.
+    /// Returns defaults for a local network, with an election timeout of one to two seconds.
     #[must_use]
     pub fn new(
         node: NodeId,
@@ -73,9 +75,9 @@ impl NodeConfig {
         }
     }
 
-    /// Where this node listens.
+    /// Returns this node's peer address.
     pub(crate) fn address(&self) -> Result<SocketAddr, StartError> {
-        let unknown = StartError::Config("the node is not among its members");
+        let unknown = StartError::Config("`members` must include this node's ID");
         self.members.get(&self.node).copied().ok_or(unknown)
     }
 
@@ -83,16 +85,16 @@ impl NodeConfig {
         (self.request_timeout.as_nanos() / self.tick.as_nanos().max(1)) as u64
     }
 
-    /// The settings of the core, but for its seed.
+    /// Validates the settings and returns the Raft core's configuration. The caller sets the seed.
     pub(crate) fn core(&self) -> Result<Config, StartError> {
         if self.node == NodeId(0) {
-            return Err(StartError::Config("the number of a node must not be zero"));
+            return Err(StartError::Config("the node ID must not be zero"));
         }
         if self.tick < Duration::from_millis(1) {
-            return Err(StartError::Config("a tick must be at least a millisecond"));
+            return Err(StartError::Config("`tick` must be at least 1 ms"));
         }
         if self.command_bytes_max > 4 << 20 {
-            return Err(StartError::Config("command_bytes_max must be at most 4 MiB"));
+            return Err(StartError::Config("`command_bytes_max` must be at most 4 MiB"));
         }
         Ok(Config {
             election_timeout_ticks: self.election_timeout_ticks,

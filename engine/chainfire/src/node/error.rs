@@ -1,4 +1,4 @@
-//! What can go wrong, one enum per operation. Each variant ends with its effect.
+//! Error types, one per operation. Each documents whether the operation may have taken effect.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,79 +6,81 @@ use std::path::PathBuf;
 use net::TlsError;
 use raft_core::NodeId;
 
-/// Why a command has no reply, and whether it can have had an effect.
+/// A proposal failed. Only after [`WriteError::Uncertain`] may the command have been applied; after
+/// any other variant a retry cannot apply it twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// Nobody led, or the leader was overloaded, for as long as a request may wait. Certainly not
-    /// applied.
-    #[error("no leader took the command in time; try again")]
+    /// There was no leader, or the leader was overloaded, until the request timed out. Not applied.
+    #[error("no leader accepted the command in time; it was not applied, retry")]
     NotTaken,
-    /// This node holds as many commands as it may that nobody has taken yet. Certainly not applied.
-    #[error("too many commands wait for a leader to take them; try again later")]
+    /// This node's queue of pending proposals (64 MiB) is full. Not applied.
+    #[error("too many pending proposals; the command was not applied, retry later")]
     Overloaded,
-    /// The command is larger than an entry may be. Certainly not applied.
-    #[error("the command is larger than an entry may be")]
+    /// The command exceeds [`crate::NodeConfig::command_bytes_max`]. Not applied.
+    #[error("the command exceeds the entry size limit and was not applied")]
     TooLarge,
-    /// This node has stopped before the command was in a log. Certainly not applied.
+    /// The node stopped before a leader accepted the command. Not applied.
     #[error("this node has stopped")]
     Stopped,
-    /// The command is in a log, or may be, and its fate could not be learned. **May have been
-    /// applied**, or may still be.
-    #[error("the fate of the command could not be learned; it may have been applied")]
+    /// The command may be in a log, and its outcome is unknown. **It may have been applied**, or
+    /// may be applied later.
+    #[error("the outcome of the command is unknown; it may have been applied")]
     Uncertain,
 }
 
 impl WriteError {
-    /// Whether the command may have been applied, now or later.
+    /// Returns whether the command may have been applied or may be applied later.
     #[must_use]
     pub const fn may_have_been_applied(self) -> bool {
         matches!(self, Self::Uncertain)
     }
 }
 
-/// Why a read has no answer.
+/// A read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// No leader confirmed its leadership in time. State unchanged.
-    #[error("no leader answered in time; try again")]
+    /// No leader confirmed the read, or this node did not reach the read index, before the request
+    /// timed out. The closure was not called.
+    #[error("the read timed out waiting for the leader; retry")]
     NotConfirmed,
-    /// This node has stopped. State unchanged.
+    /// The node has stopped. The closure was not called.
     #[error("this node has stopped")]
     Stopped,
-    /// What was to look has panicked. The node goes on; what was changed up to there stays.
-    #[error("what was to look at the state machine has panicked")]
+    /// The closure panicked. The node keeps running; changes made before the panic remain.
+    #[error("the read callback panicked")]
     Panicked,
 }
 
-/// Why the members were not changed.
+/// A membership change failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// The group refuses the change. State unchanged.
+    /// The leader rejected the change. Not applied.
     #[error(transparent)]
     Refused(#[from] ChangeRefusal),
-    /// As for a command: the variant says whether the change can have happened.
+    /// The proposal failed. The [`WriteError`] says whether the change may have been applied.
     #[error(transparent)]
     Failed(#[from] WriteError),
 }
 
-/// Why a group refuses a change of its members. State unchanged.
+/// The reason a leader rejected a membership change. The membership is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u8)]
 pub enum ChangeRefusal {
-    /// It is already as wished. State unchanged.
-    #[error("the members are already so")]
+    /// The change would have no effect.
+    #[error("the membership change would have no effect")]
     Unchanged = 1,
-    /// Only a member can be promoted. State unchanged.
-    #[error("there is no such member")]
+    /// The node to promote is not a member.
+    #[error("the node is not a member; add it as a learner first")]
     NotAMember = 2,
-    /// A learner that lacks much of the log would hold up the group as a voter. State unchanged.
+    /// The learner is not replicating or has less than 90% of the log, so it would delay commits as
+    /// a voter.
     #[error("the learner has not caught up yet; try again later")]
     Behind = 3,
-    /// No voter would be left. State unchanged.
+    /// The change would leave no voter.
     #[error("the last voter cannot be removed")]
     LastVoter = 4,
-    /// The group would have too many members. State unchanged.
-    #[error("the group has as many members as it can have")]
+    /// The change would exceed the maximum group size.
+    #[error("the group has reached its maximum size; remove a member first")]
     TooMany = 5,
 }
 
@@ -89,19 +91,19 @@ impl ChangeRefusal {
     }
 }
 
-/// Why leadership was not handed over. This node goes on as before.
+/// A leadership transfer failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// Only the leader can hand over. State unchanged.
-    #[error("this node does not lead")]
+    /// This node is not the leader. No transfer was started.
+    #[error("cannot transfer leadership: this node is not the leader")]
     NotLeader,
-    /// Only another voter can take over. State unchanged.
-    #[error("node {0} is no other voter")]
+    /// The target is this node or is not a voter. No transfer was started.
+    #[error("cannot transfer leadership to node {0}: the target must be another voter")]
     NotAVoter(NodeId),
-    /// The other one has not taken over within an election timeout. State unchanged.
-    #[error("node {0} did not take over in time")]
+    /// The target did not become leader within 5 seconds, or another node was elected.
+    #[error("leadership transfer failed: node {0} did not become leader in time")]
     Aborted(NodeId),
-    /// This node has stopped. State unchanged.
+    /// The node has stopped.
     #[error("this node has stopped")]
     Stopped,
 }
@@ -116,66 +118,67 @@ impl From<raft_core::TransferError> for TransferError {
     }
 }
 
-/// Why a node does not start. Nothing was served; what was already durable is untouched.
+/// A node failed to start. No request was served, and durable data is intact.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The settings contradict each other.
-    #[error("configuration: {0}")]
+    /// The configuration is invalid.
+    #[error("invalid configuration: {0}")]
     Config(&'static str),
-    /// The files for TLS between nodes cannot be used.
-    #[error("TLS between nodes cannot be used: {0}")]
+    /// The peer TLS files could not be loaded.
+    #[error("cannot load the peer TLS files: {0}")]
     Tls(TlsError),
-    /// The files for TLS with clients cannot be used.
-    #[error("TLS with clients cannot be used: {0}")]
+    /// The client TLS files could not be loaded.
+    #[error("cannot load the client TLS files: {0}")]
     ClientTls(TlsError),
-    /// The data folder cannot be used.
-    #[error("the data folder {path} cannot be used: {error}; choose one this user can write to")]
+    /// The data directory could not be created, read or written.
+    #[error("cannot use data directory {path}: {error}; check that it is writable")]
     Folder {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         error: io::Error,
     },
-    /// The data folder belongs to another node or cluster.
+    /// The data directory belongs to another node or cluster, or its identity file is corrupt.
     #[error(
-        "the data folder {path} belongs to {found}, but this is {expected}; start with the right \
-         folder or an empty one"
+        "data directory {path} belongs to {found}, but this is {expected}; check the node ID and \
+         cluster name, or use an empty directory"
     )]
     Foreign {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The node and cluster recorded in the directory.
         found: String,
-        /// Who asked.
+        /// The configured node and cluster.
         expected: String,
     },
-    /// Peers or clients cannot be listened to.
-    #[error("cannot listen on {address}: {error}; is another process using the port?")]
+    /// The peer or client address could not be bound.
+    #[error("cannot listen on {address}: {error}; use a local address and a free port")]
     Bind {
-        /// Where.
+        /// The listen address.
         address: std::net::SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         error: io::Error,
     },
-    /// The log cannot be opened.
-    #[error("the log cannot be opened: {0}")]
+    /// The WAL could not be opened.
+    #[error("cannot open the WAL: {0}")]
     Log(#[from] wal::uring::DriverError),
-    /// The log has lost what was acknowledged, or contradicts itself.
-    #[error("the group cannot start from its log: {0}")]
+    /// The Raft core rejected its settings or the recovered log, for example because acknowledged
+    /// entries are missing.
+    #[error("cannot start the Raft group: {0}")]
     Group(#[from] raft_core::BootError),
-    /// The log begins behind every snapshot that can be read.
+    /// No readable snapshot covers the entries purged from the log.
     #[error(
-        "the log begins at entry {first}, and no snapshot of what was before can be read in \
-         {path}; remove this member from its group and add it anew with an empty folder"
+        "the log starts at index {first}, and no readable snapshot in {path} covers the earlier \
+         entries; remove this member and add a new one with an empty data directory"
     )]
     NoSnapshot {
-        /// The first entry of the log.
+        /// The first index in the log, or 0 if unknown.
         first: raft_core::Index,
-        /// Where snapshots are.
+        /// The snapshot directory.
         path: PathBuf,
     },
-    /// The thread of the node cannot be made.
-    #[error("the thread of the node cannot be started: {0}")]
+    /// The node's thread or runtime could not be started.
+    #[error("cannot start the node thread: {0}")]
     Thread(io::Error),
 }

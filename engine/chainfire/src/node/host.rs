@@ -1,8 +1,7 @@
-//! The thread of a node: a replica with its log, its connections and the time around it.
+//! The node's event loop, which drives a replica with a WAL, peer connections and a clock.
 //!
-//! It works in turns: everything that has come in is taken, then one write to the log holds what is
-//! to be durable, and everything for one member leaves together. While the disk works the next turn
-//! gathers what it will write.
+//! Each iteration drains the inputs, issues one WAL write and sends one batch per peer. While a
+//! write is in flight, the next iteration collects the following batch.
 
 mod removal;
 mod snapshot;
@@ -41,12 +40,12 @@ use super::status::{NodeStatus, StatusPublisher};
 use super::storage::{GroupLog, NewestSnapshot};
 use super::transport::{Inbound, Transport};
 
-/// What is taken of each kind in one turn.
+/// Maximum inputs taken from each channel per iteration.
 const INPUTS_MAX: usize = 1024;
-/// How often the addresses of members are looked up.
+/// Interval between peer address refreshes and removal checks.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What callers want.
+/// A request from a `RaftNode` handle.
 pub(crate) enum Request<M: StateMachine> {
     Propose(Proposal, Responder<M::Reply>),
     Read(ReadFn<M>),
@@ -57,12 +56,12 @@ pub(crate) enum Request<M: StateMachine> {
     Stop,
 }
 
-/// Everything that a replica wants done ends here.
+/// Performs the replica's I/O.
 struct HostIo<M> {
     log: Log,
     transport: Transport,
     snapshots: Snapshots<M>,
-    /// Until this node has everything that the group holds.
+    /// Present until this node has caught up with its group.
     joining: Option<JoiningNode>,
 }
 
@@ -103,29 +102,30 @@ pub(crate) struct Host<M: StateMachine> {
     refresh_at: Instant,
     snapshot_schedule: SnapshotSchedule,
     snapshot_job: Option<SnapshotJob>,
-    /// Who waits for the snapshot that is being taken.
+    /// Callers waiting for the snapshot in progress.
     snapshot_waiters: Vec<oneshot::Sender<Option<SnapshotFile>>>,
-    /// Who wants one since that was begun: what was applied before they asked is to be in theirs.
+    /// Callers that arrived after it began. They need a new snapshot, which includes everything
+    /// applied before their request.
     next_snapshot_waiters: Vec<oneshot::Sender<Option<SnapshotFile>>>,
-    /// Until when leadership may be handed over, once the node is to end.
+    /// Deadline of the leadership transfer, set once shutdown is requested.
     stop_deadline: Option<Tick>,
-    /// Looks in a row at which nobody led this member.
+    /// Consecutive removal checks that found no leader, or this node outside the membership.
     leaderless_checks: u32,
-    /// The group goes on without this node.
+    /// The leader confirmed that this node was removed.
     is_removed: bool,
 }
 
-/// Makes state machines; called on any thread.
+/// Creates an empty state machine. May be called on any thread.
 pub(crate) type Factory<M> = Arc<dyn Fn() -> M + Send + Sync>;
 
 impl<M: StateMachine> Host<M> {
-    /// Opens everything the node has. Blocks; to be called on the node's thread, in its runtime.
+    /// Binds the peer port and recovers from disk. Blocks; call it in the node's own runtime.
     pub(crate) async fn open(
         config: NodeConfig,
         make: Factory<M>,
         requests: mpsc::Receiver<Request<M>>,
     ) -> Result<(Self, watch::Receiver<NodeStatus>), StartError> {
-        // Before anything is written: a folder belongs for ever to whom it was first given.
+        // Validate before writing: the first start binds the directory to this node permanently.
         let (address, core_config) = (config.address()?, config.core()?);
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|error| StartError::Bind { address, error })?;
@@ -170,12 +170,14 @@ impl<M: StateMachine> Host<M> {
         let (snapshots, snapshot_events) = Snapshots::new(dir, make);
         let mut replica = Replica::new(core, machine);
         if replica.core().conf().voters == [config.node] {
-            // Nobody else could lead: there is nothing to wait for.
+            // A sole voter need not wait for an election timeout.
             replica.campaign();
         }
         let joining = identity.new.then(JoiningNode::default);
         if joining.is_some() {
-            tracing::info!("a new folder: this node votes once a leader has told it everything");
+            tracing::info!(
+                "new data directory; this node must catch up before it votes in an existing group"
+            );
         }
         let (status, watched) = watch::channel(NodeStatus::of(&replica, ConfState::default(), 0));
         let mut snapshot_schedule = SnapshotSchedule::default();
@@ -191,7 +193,7 @@ impl<M: StateMachine> Host<M> {
             inbound,
             snapshot_events,
             status: StatusPublisher(status),
-            // Never that of a configuration: it is told at once.
+            // Matches no configuration, so the first iteration publishes the membership.
             conf_index: Index(u64::MAX),
             started: now,
             refresh_at: now,
@@ -206,21 +208,23 @@ impl<M: StateMachine> Host<M> {
         Ok((host, watched))
     }
 
-    /// Runs until the node is stopped or its log fails.
+    /// Runs until the node is stopped or removed, or its WAL fails.
     pub(crate) async fn run(mut self) {
         let result = loop {
             if let Err(error) = self.poll() {
                 break Err(error);
             }
             if self.is_removed {
-                tracing::error!("this node was removed from its group, and ends; add a new one");
+                tracing::error!(
+                    "node was removed from the group, stopping; rejoin as a new member"
+                );
                 break Ok(());
             }
             let abandoned = self.requests.is_closed() && self.requests.is_empty();
             if abandoned || self.stop_deadline.is_some() && self.is_ready_to_stop() {
                 break Ok(());
             }
-            // The connections are tasks of this thread: they take what has been put there.
+            // Let the connection tasks on this thread send the queued output.
             tokio::task::yield_now().await;
             if !self.replica.has_work() {
                 self.wait().await;
@@ -232,8 +236,10 @@ impl<M: StateMachine> Host<M> {
             reject_request(request);
         }
         match result.and_then(|()| self.io.log.close()) {
-            Ok(()) => tracing::info!(node = %self.config.node, "the node has ended"),
-            Err(error) => tracing::error!(node = %self.config.node, %error, "the log has failed"),
+            Ok(()) => tracing::info!(node = %self.config.node, "node stopped"),
+            Err(error) => {
+                tracing::error!(node = %self.config.node, %error, "WAL failed, node stopped")
+            }
         }
     }
 
@@ -276,16 +282,16 @@ impl<M: StateMachine> Host<M> {
         Ok(())
     }
 
-    /// Waits for something to do.
+    /// Waits for an input or the next deadline.
     async fn wait(&mut self) {
         let nanos = self.config.tick.as_nanos() as u64;
         let tick = |at: Tick| self.started + Duration::from_nanos(nanos.saturating_mul(at.0));
-        let snapshot_job = self
+        let snapshot_due = self
             .snapshot_job
             .as_ref()
-            .filter(|snapshot_job| snapshot_job.has_more())
+            .filter(|job| job.has_more())
             .map(|_| Instant::now() + SNAPSHOT_POLL_INTERVAL);
-        let due = self.replica.next_deadline().map(tick).into_iter().chain(snapshot_job);
+        let due = self.replica.next_deadline().map(tick).into_iter().chain(snapshot_due);
         let due = due.chain(self.io.log.next_deadline()).chain([self.refresh_at]).min();
         let due = due.unwrap_or(self.refresh_at);
         tokio::select! {
@@ -293,7 +299,7 @@ impl<M: StateMachine> Host<M> {
             Some(event) = self.inbound.recv() => self.handle_inbound(event),
             Some(request) = self.requests.recv() => self.handle_request(request),
             Some(event) = self.snapshot_events.recv() => self.handle_snapshot_event(event),
-            // A log that cannot be watched is looked at in time all the same.
+            // If the readiness wait fails, the timer below still polls the WAL.
             Ok(()) = self.io.log.ready() => {}
             () = sleep_until(due.into()) => {}
         }
@@ -365,7 +371,7 @@ impl<M: StateMachine> Host<M> {
                 match taken {
                     Ok(meta) => self.compact(meta),
                     Err(error) => {
-                        tracing::error!(%error, "a snapshot could not be written");
+                        tracing::error!(%error, "failed to write snapshot");
                         self.replica.machine().end_snapshot();
                     }
                 }
@@ -375,7 +381,7 @@ impl<M: StateMachine> Host<M> {
                 }
             }
             SnapshotEvent::Bulk(to, bulk) => {
-                // Without a connection the thread that waits for an answer is ended.
+                // Without a connection no reply will arrive, so stop the sender thread.
                 if matches!(bulk, Bulk::Piece(_)) && !self.io.transport.is_up(to) {
                     self.io.snapshots.cancel_transfers(to);
                 }
@@ -391,7 +397,7 @@ impl<M: StateMachine> Host<M> {
                     self.snapshot_schedule.taken(meta.last.index);
                     self.newest.replace(meta);
                 }
-                // The state machine that was being drawn may go.
+                // The state machine being snapshotted may be replaced.
                 if let Some(snapshot_job) = &mut self.snapshot_job {
                     snapshot_job.abort();
                 }
@@ -400,7 +406,7 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    /// A new node that has everything is as good as any other.
+    /// Lifts the voting restriction once a joining node has caught up.
     fn check_caught_up(&mut self) {
         let Some(joining) = &mut self.io.joining else { return };
         joining.observe_vote(&self.replica.core().status().hard);
@@ -411,13 +417,13 @@ impl<M: StateMachine> Host<M> {
         match identity::mark_caught_up(&self.config.data, &self.identity) {
             Ok(()) => self.io.joining = None,
             Err(error) => {
-                tracing::error!(%error, "the data folder cannot be written to");
+                tracing::error!(%error, "failed to update the identity file, will retry");
                 joining.retry_later();
             }
         }
     }
 
-    /// Tells those who watch what has changed.
+    /// Publishes the status, waking watchers only if it changed.
     fn publish(&mut self) {
         let core = self.replica.core();
         let (conf_index, conf) = (core.conf_index(), core.conf());
@@ -452,14 +458,14 @@ impl<M: StateMachine> Host<M> {
         });
     }
 
-    /// Looks up where the members are.
+    /// Passes the members' current addresses to the transport.
     fn refresh_addresses(&mut self) {
         let ConfState { voters, voters_outgoing, learners, .. } =
             self.replica.core().conf().clone();
         let all = voters.into_iter().chain(voters_outgoing).chain(learners);
         let machine = self.replica.machine();
         for id in all {
-            // Either may be out of date: both are tried.
+            // Either address may be stale, so both are tried.
             let known = [self.config.members.get(&id).copied(), machine.address(id)];
             known
                 .into_iter()
@@ -473,7 +479,7 @@ fn reject_request<M: StateMachine>(request: Request<M>) {
     match request {
         Request::Propose(_, responder) => fail_stopped(responder),
         Request::Read(read) => read(Err(super::error::ReadError::Stopped)),
-        // Whose channel closes has learned enough.
+        // Dropping the reply channel, if there is one, notifies the caller.
         Request::Local(_)
         | Request::Transfer(..)
         | Request::Snapshot(_)

@@ -1,7 +1,6 @@
-//! Whose a data folder is: written at the first start, checked at every other.
+//! The data directory's identity file, written at the first start and verified at every restart.
 //!
-//! A folder of another node must never be taken for one's own: its votes and entries would be those
-//! of a stranger.
+//! It prevents a node from adopting another node's votes and log entries.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -14,17 +13,17 @@ use super::error::StartError;
 
 const FILE: &str = "NODE";
 
-/// The identity of a data folder and of this run.
+/// The identity of a data directory and of the current run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) cluster: u128,
     pub(crate) node: NodeId,
-    /// The identity of the store, drawn at the first start.
+    /// WAL store ID, chosen at random at the first start.
     pub(crate) store: u128,
-    /// The number of this run: higher than that of every earlier one.
+    /// Increases with every start.
     pub(crate) incarnation: u64,
-    /// The node has not had everything that its group holds yet. It may be new, or have lost its
-    /// disk: then others count on entries and votes that it does not know of any more.
+    /// The node has not yet caught up. It may have lost its disk, and with it entries and votes
+    /// that its peers rely on.
     pub(crate) new: bool,
 }
 
@@ -55,12 +54,12 @@ impl Identity {
     }
 }
 
-/// Whose a folder is, if it is anybody's.
+/// Reads a directory's identity. Returns `None` if the file is corrupt.
 pub(crate) fn read(data: &Path) -> io::Result<Option<Identity>> {
     Ok(Identity::parse(&fs::read_to_string(data.join(FILE))?))
 }
 
-/// Opens the data folder, making it if it is not there, and notes this run in it.
+/// Creates or verifies the data directory and records a new incarnation.
 pub(crate) fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity, StartError> {
     let failed = |error| StartError::Folder { path: data.to_owned(), error };
     fs::create_dir_all(data).map_err(failed)?;
@@ -70,7 +69,7 @@ pub(crate) fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity,
         Ok(text) => {
             let found = Identity::parse(&text);
             let Some(before) = found.filter(|f| (f.cluster, f.node) == (cluster, node)) else {
-                let corrupt = || format!("nobody ({FILE} is damaged)");
+                let corrupt = || format!("an unknown node (its {FILE} file is corrupt)");
                 let found = found.map_or_else(corrupt, |found| found.describe());
                 let (path, expected) = (data.to_owned(), identity.describe());
                 return Err(StartError::Foreign { path, found, expected });
@@ -87,7 +86,7 @@ pub(crate) fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity,
     Ok(identity)
 }
 
-/// Notes that the node has everything that its group holds.
+/// Durably records that the node has caught up.
 pub(crate) fn mark_caught_up(data: &Path, identity: &Identity) -> io::Result<()> {
     write_atomically(data, &Identity { new: false, ..*identity }.format())
 }
@@ -126,6 +125,6 @@ mod tests {
             assert!(refused.contains("node 3 of cluster"), "{refused}");
         }
         fs::write(dir.path().join(FILE), "scribble").unwrap();
-        assert!(open(dir.path(), 7, NodeId(3)).unwrap_err().to_string().contains("damaged"));
+        assert!(open(dir.path(), 7, NodeId(3)).unwrap_err().to_string().contains("corrupt"));
     }
 }

@@ -1,12 +1,12 @@
-//! A node whose folder is new takes no part in elections before it has everything that its group
-//! holds, unless the group is as new as it is.
+//! Keeps a node with a new data directory out of elections until it has caught up, unless the whole
+//! group is new.
 //!
-//! It may have lost its disk. Then entries may be committed because it once acknowledged them, and
-//! if it voted for somebody who lacks them they would be gone.
+//! The node may have lost its disk. Entries may have been committed on its acknowledgement, and
+//! would be lost if it voted for a candidate that lacks them.
 //!
-//! Who has voted has done so in a new group, where all logs are empty: it is one of the founders,
-//! and has nothing to catch up on. Were that not so, a group whose first leader ends early would
-//! consist of newcomers for ever.
+//! Such a node can vote only for a candidate with an empty log. Having voted, it is an initial
+//! member and has nothing to catch up on. Without this exception, a group whose first leader fails
+//! early could never elect another.
 
 use raft_core::{
     AppendEntriesReply, AppendOutcome, HardState, Index, Message, PreVote, RequestVote,
@@ -16,25 +16,25 @@ use tokio::sync::oneshot;
 use super::error::ReadError;
 use super::pending_reads::ReadFn;
 
-/// Until a node has everything.
+/// State of a node that has not yet caught up.
 #[derive(Debug, Default)]
 pub(crate) struct JoiningNode {
-    /// A linearizable read that is under way: when it has an answer everything is here.
+    /// A linearizable read in flight. Its success proves that the node has caught up.
     read: Option<oneshot::Receiver<Result<(), ReadError>>>,
-    /// It has voted.
+    /// The node has voted, so it is an initial member.
     has_voted: bool,
-    /// That it has everything could not be noted.
+    /// Updating the identity file failed.
     failed: bool,
 }
 
 impl JoiningNode {
-    /// Looks whether the node has voted since its folder is new.
+    /// Records whether the node has voted.
     pub(crate) fn observe_vote(&mut self, hard: &HardState) {
         self.has_voted |= hard.vote.is_some();
     }
 
-    /// Whether a message, to or from this node, must not have an effect: a log that is not empty is
-    /// in an election, where in a new group all are, or a leader believes that this node has all.
+    /// Returns whether to drop an inbound or outbound message: a vote request with a non-empty log,
+    /// or a `TimeoutNow`, whose sender assumes that this node is up to date.
     pub(crate) fn blocks(&self, message: &Message) -> bool {
         let implies_history = match message {
             Message::PreVote(PreVote { last, .. })
@@ -45,9 +45,9 @@ impl JoiningNode {
         implies_history && !self.has_voted
     }
 
-    /// What a leader is told that counts on more than the `last` entry here: that there is a later
-    /// term. It steps down, and the next one finds out what is here and sends the rest. The core
-    /// would rightly stop: it knows nothing of a disk that was lost.
+    /// Returns a reply with a higher term if a heartbeat commits beyond `last`. The leader steps
+    /// down, and the next one probes this node's log and sends the rest. The core, which does not
+    /// expect disk loss, would treat that heartbeat as fatal.
     pub(crate) fn step_down_reply(&self, message: &Message, last: Index) -> Option<Message> {
         let Message::Heartbeat(heartbeat) = message else { return None };
         let (term, outcome) = (heartbeat.term.next(), AppendOutcome::Stale);
@@ -55,7 +55,7 @@ impl JoiningNode {
         (heartbeat.commit > last).then_some(reply)
     }
 
-    /// Whether everything is here now. Otherwise it has the group asked.
+    /// Returns whether the node has caught up. If not, keeps one read in flight to find out.
     pub(crate) fn is_caught_up<M>(&mut self, submit: impl FnOnce(ReadFn<M>)) -> bool {
         if self.has_voted && !self.failed {
             return true;
@@ -63,19 +63,19 @@ impl JoiningNode {
         match self.read.as_mut().map(oneshot::Receiver::try_recv) {
             Some(Ok(Ok(()))) => return true,
             Some(Err(oneshot::error::TryRecvError::Empty)) => return false,
-            // Nobody led, or this is the first time.
+            // The previous read failed, or none was started.
             Some(Ok(Err(_)) | Err(oneshot::error::TryRecvError::Closed)) | None => {}
         }
         let (reply_tx, reply_rx) = oneshot::channel();
         self.read = Some(reply_rx);
         submit(Box::new(move |machine: Result<&mut M, ReadError>| {
-            // The node may have ended.
+            // The node may have stopped.
             let _ = reply_tx.send(machine.map(|_| ()));
         }));
         false
     }
 
-    /// It could not be noted that everything is here: after another read it is tried again.
+    /// Retries the identity file update after another successful read.
     pub(crate) fn retry_later(&mut self) {
         (self.read, self.failed) = (None, true);
     }

@@ -1,5 +1,5 @@
-//! What a leader does for those who ask it, itself among them: it puts proposals into its log,
-//! confirms reads, and says what became of changes of members.
+//! The leader's side of local and forwarded requests: appends proposals, confirms reads and reports
+//! the outcome of membership changes.
 
 use raft_core::{ConfChange, ConfChangeError, ConfState, ConfStep, LogId, NodeId};
 use raft_core::{PeerState, ProposeError, ReadId, Role, Storage};
@@ -10,7 +10,7 @@ use super::rpc::{Proposal, Rejection, Rpc};
 use super::state_machine::StateMachine;
 
 impl<S: Storage, M: StateMachine> Replica<S, M> {
-    /// Puts a proposal into the log of this leader.
+    /// Appends a proposal to the leader's log.
     pub(super) fn append(&mut self, proposal: &Proposal) -> Result<LogId, Rejection> {
         match proposal {
             Proposal::Command(command) => {
@@ -36,7 +36,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         }
     }
 
-    /// What the core would allow and nobody wants.
+    /// Rejects promotion of a non-member or a lagging learner, which the core would allow.
     fn check_promotion(&self, step: ConfStep) -> Option<ChangeRefusal> {
         let ConfStep::AddVoter(id) = step else {
             return None;
@@ -55,7 +55,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         }
     }
 
-    /// Has the core confirm that it leads.
+    /// Asks the core to confirm leadership for a read.
     pub(super) fn request_read_index(&mut self, origin: ReadOrigin<M>, io: &mut impl ReplicaIo) {
         let id = ReadId(self.next_request_id());
         match self.core.handle_read(id) {
@@ -73,14 +73,14 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         }
     }
 
-    /// Says what became of changes that others asked for.
+    /// Reports the outcome of forwarded membership changes whose index has been applied.
     pub(super) fn reply_to_changes(&mut self, io: &mut impl ReplicaIo) {
         let (core, applied) = (&self.core, self.applied.index);
         self.changes.retain(|(id, peer, request_id)| {
             if id.index > applied {
                 return true;
             }
-            // Another entry at its place: it never was, and never will be.
+            // If another entry has that index, the change can never be applied.
             let is_applied = core.term_at(id.index) == Some(id.term);
             let (request_id, reason) = (*request_id, Rejection::Retry);
             io.send_rpc(
@@ -96,7 +96,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     }
 }
 
-/// Whether a member counts in a configuration.
+/// Returns whether `id` is a voter in either half of a joint configuration.
 fn is_voter(conf: &ConfState, id: NodeId) -> bool {
     conf.voters.contains(&id) || conf.voters_outgoing.contains(&id)
 }

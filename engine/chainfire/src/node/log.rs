@@ -1,8 +1,8 @@
-//! The group's log on its way to the disk: on a ring of its own, which the runtime of the node
-//! watches, or through plain files where there is no direct I/O.
+//! Writes the Raft log to the WAL, through a dedicated io_uring polled by the node's runtime, or
+//! through buffered files where io_uring or direct I/O is unavailable.
 //!
-//! A full disk is no failure: batches wait here, in order, until the log takes them again. Their
-//! receipts wait with them, so nothing that depends on them leaves.
+//! A full disk is not fatal: batches queue in order until the WAL accepts them. Their receipts are
+//! held back too, so no message that depends on them is sent.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,12 +17,12 @@ use wal::{AppendError, Mark, OpenError, Recovered, Wal, WalConfig, WalError, blo
 
 use super::replica::Batch;
 
-/// One unit of the log at most, in bytes, or half a segment: it must fit into the room of any. A
-/// longer run of entries becomes several: a prefix of it is as good a log as any.
+/// Maximum bytes per WAL append, further capped at half a segment so that it fits in any. Larger
+/// batches are split, which is safe because any prefix is a valid log.
 const APPEND_BYTES_MAX: usize = 1 << 20;
-/// What an entry takes beside its payload, in bytes, rounded up.
+/// Upper bound on per-entry overhead, in bytes.
 const ENTRY_OVERHEAD: usize = 64;
-/// Time between tries while the log takes nothing.
+/// Retry interval while the WAL is full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 enum Disk {
@@ -30,7 +30,7 @@ enum Disk {
     Files(Box<blocking::Driver>),
 }
 
-/// A part of a batch; the last one carries its receipt.
+/// One WAL append. The last one of a batch carries the receipt.
 struct Append {
     restart: Option<LogId>,
     hard_state: Option<HardState>,
@@ -42,16 +42,16 @@ pub(crate) struct Log {
     disk: Disk,
     group: GroupId,
     append_bytes_max: usize,
-    /// Not yet taken by the log.
+    /// Appends that the WAL has not yet accepted.
     waiting: VecDeque<Append>,
-    /// When to offer them again.
+    /// When to retry them.
     retry_at: Option<Instant>,
-    /// Taken, and durable at this mark.
+    /// Receipts of accepted batches, with the WAL position at which each is durable.
     in_flight: VecDeque<(Mark, Receipt)>,
 }
 
 impl Log {
-    /// Opens it; to be called within the runtime that will watch it. Blocks.
+    /// Opens the WAL. Blocks; call it in the runtime that will poll it.
     pub(crate) fn open(
         config: WalConfig,
         group: GroupId,
@@ -68,8 +68,8 @@ impl Log {
             Err(DriverError::Open(OpenError::NoDirectIo { .. }) | DriverError::Ring(_)) => {
                 tracing::warn!(
                     dir = %config.dir.display(),
-                    "the log is written through the page cache, and the node waits for every \
-                     flush: that is slow; better is a folder on ext4 or xfs, and Linux 6.1 or later"
+                    "io_uring or direct I/O is unavailable, so the WAL uses slow blocking writes; \
+                     use ext4 or XFS on Linux 6.1 or later"
                 );
                 let (files, recovered) = blocking::Driver::open(config)?;
                 (Disk::Files(Box::new(files)), recovered)
@@ -88,7 +88,7 @@ impl Log {
         }
     }
 
-    /// Takes a batch, in order.
+    /// Queues a batch for writing.
     pub(crate) fn persist(&mut self, batch: Batch) {
         let Batch { snapshot, mut hard_state, entries, receipt } = batch;
         let mut restart = snapshot.map(|snapshot| snapshot.last);
@@ -112,11 +112,11 @@ impl Log {
         });
     }
 
-    /// Writes what can be written now; returns the newest receipt of what has become durable. With
-    /// plain files it waits for the disk.
+    /// Submits queued writes and returns the newest receipt that became durable. Blocks on the disk
+    /// when using buffered files.
     ///
     /// # Errors
-    /// The log has stopped for good.
+    /// The WAL has failed permanently.
     pub(crate) fn poll(&mut self) -> Result<Option<Receipt>, DriverError> {
         self.submit()?;
         match &mut self.disk {
@@ -130,7 +130,7 @@ impl Log {
         Ok(newest)
     }
 
-    /// Hands what waits to the log, as far as that takes it.
+    /// Submits queued appends until the WAL is full.
     fn submit(&mut self) -> Result<(), DriverError> {
         let now = Instant::now();
         if self.retry_at.is_some_and(|at| now < at) {
@@ -155,13 +155,13 @@ impl Log {
                 Err(AppendError::Poisoned(error)) => return Err(error.into()),
                 Err(error @ (AppendError::StorageFull { .. } | AppendError::NoSegment { .. })) => {
                     if !was_full {
-                        tracing::warn!(%error, "the log takes nothing");
+                        tracing::warn!(%error, "WAL has no space; writes wait until it does");
                     }
                     self.retry_at = Some(now + RETRY_INTERVAL);
                     break;
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the log refuses what the core hands it");
+                    tracing::error!(%error, "WAL rejected an append");
                     return Err(WalError::Ring.into());
                 }
             }
@@ -169,34 +169,34 @@ impl Log {
         Ok(())
     }
 
-    /// Brings entries into memory.
+    /// Starts loading entries into memory.
     pub(crate) fn fetch(&mut self, from: Index, to: Index) {
         let group = self.group;
         self.wal().fetch(group, from, to, u64::MAX);
     }
 
-    /// Whether what was wanted last is there.
+    /// Returns whether the last fetch has completed.
     pub(crate) fn take_fetched(&mut self) -> bool {
         self.wal().take_fetched().is_some()
     }
 
-    /// Gives up the entries up to `through`.
+    /// Purges entries up to and including `through`.
     pub(crate) fn purge(&mut self, through: Index) {
         let group = self.group;
-        // A log that has stopped says so at the next turn.
+        // A failed WAL reports its error at the next poll.
         let _ = self.wal().purge(group, through);
     }
 
-    /// When the next turn is due though nothing happens.
+    /// Returns when to poll next if no I/O completes.
     pub(crate) fn next_deadline(&mut self) -> Option<Instant> {
         self.retry_at.into_iter().chain(self.wal().next_deadline()).min()
     }
 
-    /// Waits until a turn has something to digest.
+    /// Waits for an I/O completion.
     pub(crate) async fn ready(&self) -> io::Result<()> {
         match &self.disk {
             Disk::Ring { alarm, .. } => {
-                // The alarm rings anew with every write to it: there is nothing to be read.
+                // Every write to the descriptor triggers readiness, so it need not be read.
                 alarm.readable().await?.clear_ready();
                 Ok(())
             }
@@ -204,7 +204,7 @@ impl Log {
         }
     }
 
-    /// Writes what is left and ends.
+    /// Completes accepted writes and closes the WAL.
     pub(crate) fn close(self) -> Result<(), DriverError> {
         match self.disk {
             Disk::Ring { driver, .. } => driver.close(),

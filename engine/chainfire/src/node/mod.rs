@@ -1,4 +1,4 @@
-//! One Raft group behind async tokio.
+//! [`RaftNode`]: a member of a single Raft group with an async API.
 
 mod bootstrap;
 mod config;
@@ -44,21 +44,21 @@ pub use snapshots::SnapshotFile;
 pub use state_machine::{RestoreError, StateMachine};
 pub use status::NodeStatus;
 
-/// Requests on their way to the thread of the node; beyond it callers wait.
+/// Capacity of the request channel. Callers wait while it is full.
 const REQUESTS_MAX: usize = 4096;
 
-/// A member of a Raft group, and what its callers hold of it. Cheap to clone.
+/// A handle to one member of a Raft group. Cheap to clone.
 ///
-/// The replica, its log and its connections live on a thread of their own; whatever runtime the
-/// callers use never waits for a disk. Any member takes commands and reads: one that does not lead
-/// has the leader order them, and answers from its own state.
+/// The replica, WAL and peer connections run on a dedicated thread, so the caller's runtime never
+/// blocks on the disk. Any member accepts proposals and reads: a follower forwards them to the
+/// leader for ordering and replies from its own state machine.
 ///
-/// Futures may be dropped at any time. A command whose future was dropped may be applied. The node
-/// ends with its last handle; [`RaftNode::shutdown`] says when.
+/// Futures may be dropped at any time, but dropping one does not cancel its command. The node stops
+/// when its last handle is dropped; use [`RaftNode::shutdown`] to stop it and wait.
 pub struct RaftNode<M: StateMachine> {
     requests: mpsc::Sender<Request<M>>,
     status: watch::Receiver<NodeStatus>,
-    /// Closes when the thread of the node has let go of everything.
+    /// Closes once the node's thread has released its resources.
     exited: watch::Receiver<()>,
 }
 
@@ -79,11 +79,13 @@ impl<M: StateMachine> std::fmt::Debug for RaftNode<M> {
 }
 
 impl<M: StateMachine> RaftNode<M> {
-    /// Starts a node. `make` makes its state machine, empty; it is called again whenever a snapshot
-    /// is to be restored.
+    /// Starts a node, and returns once it has opened its data directory and bound its peer address.
+    /// It does not wait for a leader or for the log to be replayed.
+    ///
+    /// `make` creates an empty state machine. It is called again for every snapshot restore.
     ///
     /// # Errors
-    /// [`StartError`]: the node does not run, and what was durable is untouched.
+    /// [`StartError`] if the node could not start. Durable data is intact.
     pub async fn start(
         config: NodeConfig,
         make: impl Fn() -> M + Send + Sync + 'static,
@@ -101,28 +103,32 @@ impl<M: StateMachine> RaftNode<M> {
             LocalSet::new().block_on(&runtime, async move {
                 match Host::open(config, Arc::new(make), taken).await {
                     Ok((host, status)) => {
-                        // If nobody listens any more it ends at once.
+                        // If the caller is gone, so are all handles, and `run` returns at once.
                         let _ = reply_tx.send(Ok(status));
                         host.run().await;
                     }
                     Err(error) => drop(reply_tx.send(Err(error))),
                 }
             });
-            // SnapshotDir and port are free when that is said.
+            // Release the data directory and port before signalling the exit.
             drop(runtime);
             drop(alive);
         };
         thread::Builder::new().name(name).spawn(run).map_err(StartError::Thread)?;
-        let gone = || StartError::Thread(std::io::Error::other("it has ended at once"));
+        let gone = || StartError::Thread(std::io::Error::other("it exited during startup"));
         let status = started.await.map_err(|_| gone())??;
         Ok(Self { requests, status, exited })
     }
 
-    /// Replicates a command and gives the state machine's reply to it, once it is durable on a
-    /// majority and applied here.
+    /// Replicates a command and returns the state machine's reply, once the command is durable on a
+    /// majority and applied on this node.
+    ///
+    /// A command that is known not to have been applied is retried across leader changes until
+    /// [`NodeConfig::request_timeout`]. It is applied at most once.
     ///
     /// # Errors
-    /// [`WriteError`] says whether the command may have been applied.
+    /// After [`WriteError::Uncertain`] the command may have been applied, or may be later. After
+    /// any other error it is never applied.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<M::Reply, WriteError> {
         let (reply_tx, reply) = oneshot::channel();
         let request =
@@ -131,18 +137,20 @@ impl<M: StateMachine> RaftNode<M> {
         reply.await.unwrap_or(Err(WriteError::Uncertain))
     }
 
-    /// Looks at the state machine when that is linearizable: it shows everything that was answered
-    /// before this call. The node does nothing else while `look` runs.
+    /// Runs `read` on the state machine and returns its result. The read is linearizable: it sees
+    /// every write acknowledged by any member before this call.
+    ///
+    /// `read` blocks the node's thread, so keep it short.
     ///
     /// # Errors
-    /// [`ReadError`]; `look` was not called, or has panicked: that fails this call alone.
+    /// [`ReadError`] if `read` was not called or panicked. A panic fails only this call.
     pub async fn read<R: Send + 'static>(
         &self,
         read: impl FnOnce(&M) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let read = move |machine: Result<&mut M, ReadError>| {
-            // Who asked may have gone.
+            // The caller may have dropped its future.
             let _ = reply_tx.send(machine.and_then(|machine| catch_panic(|| read(machine))));
         };
         let request = Request::Read(Box::new(read));
@@ -150,11 +158,14 @@ impl<M: StateMachine> RaftNode<M> {
         reply_rx.await.unwrap_or(Err(ReadError::Stopped))
     }
 
-    /// Looks at the state machine as it is here and now, which may be old. For what belongs to this
-    /// node alone it may be changed: never what later commands depend on.
+    /// Runs `read` on the local state machine, which may be stale, and returns its result. Works
+    /// without a leader.
+    ///
+    /// `read` blocks the node's thread. It may modify node-local state, but never state that
+    /// [`StateMachine::apply`] depends on.
     ///
     /// # Errors
-    /// [`ReadError`]; `look` was not called, or has panicked: that fails this call alone.
+    /// [`ReadError`] if the node has stopped or `read` panicked. A panic fails only this call.
     pub async fn local<R: Send + 'static>(
         &self,
         read: impl FnOnce(&mut M) -> R + Send + 'static,
@@ -166,21 +177,24 @@ impl<M: StateMachine> RaftNode<M> {
         reply_rx.await.unwrap_or(Err(ReadError::Stopped))
     }
 
-    /// What this node knows about its group.
+    /// Returns this node's latest view of the group, without contacting its peers.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.status.borrow().clone()
     }
 
-    /// Follows role, leader, commit and members as they change.
+    /// Returns a receiver that is notified whenever the [`NodeStatus`] changes.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<NodeStatus> {
         self.status.clone()
     }
 
-    /// Says where another node is reached, as long as this one runs: for those that its
-    /// configuration does not name and [`StateMachine::address`] does not know. Nothing happens if
-    /// the node has stopped.
+    /// Accepts `node` as a peer and sets the address to dial it at. Addresses known earlier remain
+    /// as fallbacks.
+    ///
+    /// Call it on every member for a peer that neither [`NodeConfig::members`] nor
+    /// [`StateMachine::address`] knows. The address is not persisted. Does nothing if this node has
+    /// stopped.
     pub async fn set_peer_address(&self, node: NodeId, address: SocketAddr) {
         let _ = self.requests.send(Request::SetPeerAddress(node, address)).await;
     }
@@ -190,28 +204,31 @@ impl<M: StateMachine> RaftNode<M> {
         self.set_peer_address(node, address).await;
     }
 
-    /// Lets a node take part without a vote: it receives the log. Where it is reached must be known
-    /// to the others by then, see [`RaftNode::meet`].
+    /// Adds a learner, which receives the log but does not vote. Returns once the change is
+    /// committed. The members must know its address: see [`RaftNode::set_peer_address`].
     ///
     /// # Errors
-    /// [`ChangeError`] says whether the members can have changed.
+    /// [`ChangeError`] says whether the change may have been applied.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         self.change(ConfStep::AddLearner(node)).await
     }
 
-    /// Gives a learner that has caught up a vote.
+    /// Promotes a learner to voter. Returns once the change is committed.
     ///
     /// # Errors
-    /// [`ChangeError`] says whether the members can have changed.
+    /// [`ChangeError`] says whether the change may have been applied. Retry after
+    /// [`ChangeRefusal::Behind`], which means that the learner is still catching up.
     pub async fn promote(&self, node: NodeId) -> Result<(), ChangeError> {
         self.change(ConfStep::AddVoter(node)).await
     }
 
-    /// Removes a member, for good: one that comes back needs another number and an empty folder. It
-    /// ends some seconds later, or after its next start.
+    /// Removes a member permanently. Returns once the change is committed.
+    ///
+    /// The removed node stops a few seconds later, or after its next start. To rejoin, it needs a
+    /// new ID and an empty data directory.
     ///
     /// # Errors
-    /// [`ChangeError`] says whether the members can have changed.
+    /// [`ChangeError`] says whether the change may have been applied.
     pub async fn remove(&self, node: NodeId) -> Result<(), ChangeError> {
         self.change(ConfStep::Remove(node)).await
     }
@@ -223,10 +240,11 @@ impl<M: StateMachine> RaftNode<M> {
         done.await.unwrap_or(Err(WriteError::Uncertain.into()))
     }
 
-    /// Hands leadership to another voter; to be asked of the leader.
+    /// Transfers leadership to the voter `to`, and returns once it is the leader. Call it on the
+    /// current leader.
     ///
     /// # Errors
-    /// [`TransferError`]: this node leads on, or did not lead.
+    /// [`TransferError`] if the transfer was rejected or did not complete in time.
     pub async fn transfer(&self, to: NodeId) -> Result<(), TransferError> {
         let (reply_tx, done) = oneshot::channel();
         let request = Request::Transfer(to, reply_tx);
@@ -234,28 +252,31 @@ impl<M: StateMachine> RaftNode<M> {
         done.await.unwrap_or(Err(TransferError::Stopped))
     }
 
-    /// Takes a snapshot now; `None` if there could be none. Its file is removed when there are
-    /// newer ones.
+    /// Takes a snapshot of everything applied on this node, and returns it once it is durable. Only
+    /// the two newest snapshot files are kept, so open the file promptly.
+    ///
+    /// Returns `None` if nothing has been applied, the state machine does not support snapshots,
+    /// the write failed or the node has stopped.
     pub async fn snapshot(&self) -> Option<SnapshotFile> {
         let (reply_tx, taken) = oneshot::channel();
         self.requests.send(Request::Snapshot(reply_tx)).await.ok()?;
         taken.await.ok().flatten()
     }
 
-    /// Ends the node, for all who hold it: leadership is handed over, the log is closed, and who
-    /// still waits is told what is known.
+    /// Stops the node for all handles: transfers leadership, fails pending requests and closes the
+    /// WAL. The future resolves once the data directory and peer port are released.
     pub fn shutdown(&self) -> impl Future<Output = ()> + Send + 'static {
         let (requests, mut exited) = (self.requests.clone(), self.exited.clone());
         async move {
-            // A node that has failed takes nothing, and may still be ending.
+            // A failed node has closed the channel but may still be exiting.
             let _ = requests.send(Request::Stop).await;
-            // Nothing is ever sent: only the end of the channel counts.
+            // Nothing is sent on this channel; wait for it to close.
             while exited.changed().await.is_ok() {}
         }
     }
 }
 
-/// Calls what a caller gave: its panic must not end the node.
+/// Runs a caller's closure without letting a panic stop the node.
 fn catch_panic<R>(read: impl FnOnce() -> R) -> Result<R, ReadError> {
     catch_unwind(AssertUnwindSafe(read)).map_err(|_| ReadError::Panicked)
 }

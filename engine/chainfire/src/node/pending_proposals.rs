@@ -1,10 +1,8 @@
-//! Commands and changes of members on their way into the log, and who waits for what becomes of
-//! them.
+//! Pending proposals and the callers waiting for their outcome.
 //!
-//! A wish is *fresh* until it is offered, *parked* while nobody takes it, *asked* while the leader
-//! has it and has not answered, and *placed* once it is known where in the log it lies. What is
-//! applied at that place decides: the wish itself, or another entry, and then it was and will be
-//! applied nowhere and begins anew.
+//! A proposal is *fresh* until submitted, *parked* while it awaits a retry, *forwarded* while it
+//! awaits the leader's reply, and *appended* once its log ID is known. If a different entry is
+//! applied at that index, the proposal can never be applied and is safely retried.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,27 +12,27 @@ use tokio::sync::oneshot;
 use super::error::{ChangeError, WriteError};
 use super::rpc::{Proposal, Rejection};
 
-/// Commands that nobody has taken yet, in bytes; beyond it more are refused.
+/// Maximum bytes of fresh and parked commands. Further proposals fail as overloaded.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// Who waits.
+/// The caller's reply channel.
 pub(crate) enum Responder<R> {
-    /// For the reply of the state machine.
+    /// Receives the state machine's reply to a command.
     Reply(oneshot::Sender<Result<R, WriteError>>),
-    /// For a change of members to be committed.
+    /// Receives the outcome of a membership change.
     Done(oneshot::Sender<Result<(), ChangeError>>),
 }
 
-/// One of them. Whoever does not wait any more does not take it back.
+/// A proposal awaiting its outcome. Dropping the receiver does not cancel it.
 pub(crate) struct PendingProposal<R> {
     pub(crate) proposal: Proposal,
     pub(crate) responder: Responder<R>,
-    /// When to give up.
+    /// When the proposal times out.
     pub(crate) deadline: Tick,
 }
 
 impl<R> PendingProposal<R> {
-    /// The caller may have gone: then nobody hears it.
+    /// Reports an error to the caller, if it is still waiting.
     pub(crate) fn fail(self, error: WriteError) {
         match self.responder {
             Responder::Reply(to) => drop(to.send(Err(error))),
@@ -42,7 +40,7 @@ impl<R> PendingProposal<R> {
         }
     }
 
-    /// It was done.
+    /// Reports that the proposal was applied.
     pub(crate) fn complete(self, reply: Option<R>) {
         match (self.responder, reply) {
             (Responder::Reply(to), Some(reply)) => drop(to.send(Ok(reply))),
@@ -51,7 +49,7 @@ impl<R> PendingProposal<R> {
         }
     }
 
-    /// What cannot be taken now is given back.
+    /// Handles a rejection. Returns the proposal if it should be retried.
     pub(crate) fn rejected(self, reason: Rejection) -> Option<Self> {
         match (reason, self.responder) {
             (Rejection::Change(refusal), Responder::Done(to)) => drop(to.send(Err(refusal.into()))),
@@ -66,14 +64,14 @@ impl<R> PendingProposal<R> {
     }
 }
 
-/// All of them.
+/// All pending proposals, by stage.
 pub(crate) struct PendingProposals<R> {
     fresh: VecDeque<PendingProposal<R>>,
     parked: VecDeque<PendingProposal<R>>,
-    /// The payload of both, in bytes.
+    /// Payload bytes in `fresh` and `parked`.
     waiting_bytes: usize,
     forwarded: BTreeMap<u64, (NodeId, PendingProposal<R>)>,
-    /// The payload of these, in bytes.
+    /// Payload bytes in `forwarded`.
     forwarded_bytes: usize,
     appended: BTreeMap<(Index, Term), PendingProposal<R>>,
 }
@@ -92,7 +90,7 @@ impl<R> Default for PendingProposals<R> {
 }
 
 impl<R> PendingProposals<R> {
-    /// A new one, unless too many wait already.
+    /// Queues a new proposal, or fails it if the queue is full.
     pub(crate) fn add(&mut self, pending: PendingProposal<R>) {
         let bytes = pending.proposal.bytes();
         if self.waiting_bytes + bytes > WAITING_BYTES_MAX {
@@ -102,7 +100,7 @@ impl<R> PendingProposals<R> {
         self.fresh.push_back(pending);
     }
 
-    /// Nobody has taken it: it is offered again later.
+    /// Queues a proposal for retry.
     pub(crate) fn park(&mut self, pending: PendingProposal<R>) {
         self.waiting_bytes += pending.proposal.bytes();
         self.parked.push_back(pending);
@@ -112,12 +110,12 @@ impl<R> PendingProposals<R> {
         !self.fresh.is_empty()
     }
 
-    /// Whether there is something to offer, now or later.
+    /// Returns whether any proposal needs to be submitted or retried.
     pub(crate) fn is_waiting(&self) -> bool {
         self.has_fresh() || !self.parked.is_empty()
     }
 
-    /// Takes what is fresh, and before it, if `all`, what is parked.
+    /// Takes the fresh proposals, preceded by the parked ones if `all` is set.
     pub(crate) fn take(&mut self, all: bool) -> VecDeque<PendingProposal<R>> {
         let mut taken = if all { std::mem::take(&mut self.parked) } else { VecDeque::new() };
         taken.append(&mut self.fresh);
@@ -125,12 +123,12 @@ impl<R> PendingProposals<R> {
         taken
     }
 
-    /// The payload of what the leader was asked to take and has not answered, in bytes.
+    /// Returns the payload bytes awaiting the leader's reply.
     pub(crate) const fn forwarded_bytes(&self) -> usize {
         self.forwarded_bytes
     }
 
-    /// The leader was asked to take it.
+    /// Records that a proposal was forwarded to `leader`.
     pub(crate) fn mark_forwarded(
         &mut self,
         request_id: u64,
@@ -161,8 +159,8 @@ impl<R> PendingProposals<R> {
         taken.inspect(|pending| self.forwarded_bytes -= pending.proposal.bytes()).collect()
     }
 
-    /// It lies in the log of a leader. `applied` is how far this member has come: what became of a
-    /// place before that cannot be told any more.
+    /// Records that a proposal was appended at `id`. If this node has already applied that index,
+    /// the outcome is unknown.
     pub(crate) fn mark_appended(&mut self, id: LogId, applied: Index, pending: PendingProposal<R>) {
         if id.index <= applied {
             pending.fail(WriteError::Uncertain);
@@ -171,8 +169,7 @@ impl<R> PendingProposals<R> {
         }
     }
 
-    /// An entry was applied, with this reply if it was a command. Who waited for another one at its
-    /// place is parked again.
+    /// Completes the proposal appended at `id`, and parks those that this entry superseded.
     pub(crate) fn applied(&mut self, id: LogId, mut reply: Option<R>) {
         while let Some(next) = self.appended.first_entry().filter(|e| e.key().0 <= id.index) {
             let (position, pending) = next.remove_entry();
@@ -184,20 +181,20 @@ impl<R> PendingProposals<R> {
         }
     }
 
-    /// A snapshot took the place of the log up to this entry.
+    /// Fails proposals as uncertain if an installed snapshot covers their index.
     pub(crate) fn snapshot_installed(&mut self, through: Index) {
         while let Some(next) = self.appended.first_entry().filter(|e| e.key().0 <= through) {
             next.remove().fail(WriteError::Uncertain);
         }
     }
 
-    /// What this node was asked may be lost, or its answer.
+    /// Fails proposals forwarded to `leader` as uncertain: the request or reply may be lost.
     pub(crate) fn unreachable(&mut self, leader: NodeId) {
         let lost = self.take_forwarded_where(|(peer, _)| *peer == leader);
         lost.into_iter().for_each(|pending| pending.fail(WriteError::Uncertain));
     }
 
-    /// Gives up what has waited too long.
+    /// Fails the proposals whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Tick) {
         for pending in self.take(true) {
             if pending.deadline <= now {
@@ -214,7 +211,7 @@ impl<R> PendingProposals<R> {
             .for_each(|pending| pending.fail(WriteError::Uncertain));
     }
 
-    /// This member takes no part any more.
+    /// Fails all proposals because the node is stopping.
     pub(crate) fn stop(&mut self) {
         self.take(true).into_iter().for_each(|pending| pending.fail(WriteError::Stopped));
         let forwarded = self.take_forwarded_where(|_| true);
@@ -226,7 +223,7 @@ impl<R> PendingProposals<R> {
     }
 }
 
-/// Takes the values out of a map for which this holds.
+/// Removes and returns the values that match a predicate.
 pub(super) fn take_where<K: Ord + Copy, V>(
     map: &mut BTreeMap<K, V>,
     matches: impl Fn(&V) -> bool,

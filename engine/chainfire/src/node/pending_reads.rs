@@ -1,7 +1,7 @@
-//! Linearizable reads on their way to the state machine (thesis 6.4).
+//! Pending linearizable reads (Raft thesis, section 6.4).
 //!
-//! All that come in one turn share a *round*: one confirmation that the leader leads, and one index
-//! up to which this member must have applied.
+//! Reads that arrive in the same loop iteration form a batch, which shares one leadership
+//! confirmation and one read index.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use raft_core::{Index, NodeId, Tick};
 use super::error::ReadError;
 use super::pending_proposals::take_where;
 
-/// What is done with the state machine once the answer is linearizable, or why it cannot be.
+/// Called with the state machine once the read is linearizable, or with an error.
 pub(crate) type ReadFn<M> = Box<dyn FnOnce(Result<&mut M, ReadError>) + Send>;
 
-/// Reads that came together.
+/// Reads that share a read index.
 pub(crate) struct ReadBatch<M> {
     pub(crate) reads: Vec<ReadFn<M>>,
-    /// When to give up.
+    /// When the reads time out.
     pub(crate) deadline: Tick,
 }
 
@@ -30,15 +30,15 @@ impl<M> ReadBatch<M> {
     }
 }
 
-/// All of them.
+/// All pending reads, by stage.
 pub(crate) struct PendingReads<M> {
-    /// Not yet asked for.
+    /// Not yet submitted.
     new: Vec<ReadBatch<M>>,
-    /// Asked for in vain: later once more.
+    /// Waiting for a retry.
     parked: Vec<ReadBatch<M>>,
-    /// The leader was asked for an index.
+    /// Waiting for the leader's read index, by request ID.
     forwarded: BTreeMap<u64, (NodeId, ReadBatch<M>)>,
-    /// This member must come so far first.
+    /// Waiting for this node to apply the read index.
     due: BTreeMap<(Index, u64), ReadBatch<M>>,
 }
 
@@ -65,12 +65,12 @@ impl<M> PendingReads<M> {
         !self.new.is_empty()
     }
 
-    /// Whether there is something to ask for, now or later.
+    /// Returns whether any batch needs to be submitted or retried.
     pub(crate) fn is_waiting(&self) -> bool {
         self.has_new() || !self.parked.is_empty()
     }
 
-    /// Takes what is new, and, if `all`, what was asked for in vain.
+    /// Takes the new batches and, if `all` is set, the parked ones.
     pub(crate) fn take(&mut self, all: bool) -> Vec<ReadBatch<M>> {
         let mut taken = std::mem::take(&mut self.new);
         if all {
@@ -79,7 +79,7 @@ impl<M> PendingReads<M> {
         taken
     }
 
-    /// They were not confirmed: they are asked for again, in one go if they may wait as long.
+    /// Queues a batch for retry, merging it with the previous one if their deadlines match.
     pub(crate) fn park(&mut self, batch: ReadBatch<M>) {
         match self.parked.last_mut().filter(|last| last.deadline == batch.deadline) {
             Some(last) => last.reads.extend(batch.reads),
@@ -104,25 +104,25 @@ impl<M> PendingReads<M> {
         }
     }
 
-    /// They may look as soon as this member has applied `index`.
+    /// Schedules the batch to run once `index` is applied.
     pub(crate) fn confirmed(&mut self, request_id: u64, index: Index, batch: ReadBatch<M>) {
         self.due.insert((index, request_id), batch);
     }
 
-    /// This member has applied everything up to here.
+    /// Runs the batches whose read index is at most `index`.
     pub(crate) fn applied(&mut self, index: Index, machine: &mut M) {
         while let Some(next) = self.due.first_entry().filter(|e| e.key().0 <= index) {
             next.remove().run(machine);
         }
     }
 
-    /// What this node was asked may be lost: nothing was read, so another is asked.
+    /// Retries the batches forwarded to `leader`. Reads are always safe to retry.
     pub(crate) fn unreachable(&mut self, leader: NodeId) {
         let lost = take_where(&mut self.forwarded, |(peer, _)| *peer == leader);
         lost.into_iter().for_each(|(_, batch)| self.park(batch));
     }
 
-    /// Gives up what has waited too long.
+    /// Fails the batches whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Tick) {
         let (late, left) = self.take(true).into_iter().partition(|batch| batch.deadline <= now);
         self.parked = left;
@@ -133,7 +133,7 @@ impl<M> PendingReads<M> {
         late.for_each(|batch| batch.fail(ReadError::NotConfirmed));
     }
 
-    /// This member takes no part any more.
+    /// Fails all batches because the node is stopping.
     pub(crate) fn stop(&mut self) {
         let forwarded = std::mem::take(&mut self.forwarded).into_values().map(|(_, batch)| batch);
         let due = std::mem::take(&mut self.due).into_values();

@@ -1,9 +1,8 @@
-//! One replica with its state machine and those who wait for it: what comes in and what follows,
-//! without I/O, clock or thread. [`super::host`] puts a log, sockets and time around it; the
-//! simulation in its tests others.
+//! A replica with its state machine and pending requests. It has no I/O, clock or thread:
+//! [`super::host`] supplies real ones and the simulation virtual ones.
 //!
-//! Every member takes commands and reads. One that does not lead has the leader place a command in
-//! the log, or confirm a read, and answers itself, from its own state machine.
+//! Every member accepts proposals and reads. A follower asks the leader to append the command or
+//! confirm the read, then replies from its own state machine.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,75 +19,74 @@ use super::pending_reads::{PendingReads, ReadBatch, ReadFn};
 use super::rpc::{Proposal, Rpc};
 use super::state_machine::StateMachine;
 
-/// Commands that the leader was asked to take and has not answered, in bytes: what more there is
-/// waits here, and is not sent in vain.
+/// Limit on forwarded command bytes awaiting the leader's reply. Further proposals queue locally.
 const FORWARDED_BYTES_MAX: usize = 4 << 20;
 
-/// What a replica wants done, in the order of the calls.
+/// The I/O that a replica requests, to be performed in call order.
 pub(crate) trait ReplicaIo {
-    /// Say something to a member, before any message that is sent after it. May be lost; false if
-    /// it certainly is.
+    /// Sends an RPC, ahead of any later Raft message. It may be lost; `false` means that it was
+    /// definitely not sent.
     fn send_rpc(&mut self, to: NodeId, rpc: &Rpc) -> bool;
 
-    /// Send a message. May be lost.
+    /// Sends a Raft message. It may be lost.
     fn send(&mut self, to: NodeId, message: Message);
 
-    /// Make this durable, all of it or nothing, and hand the receipt back then.
+    /// Makes the batch durable, then passes its receipt to `Replica::persisted`.
     fn persist(&mut self, batch: Batch);
 
-    /// Bring these entries into memory, then say so.
+    /// Loads entries into memory, then calls `Replica::fetched`.
     fn fetch(&mut self, from: Index, to: Index);
 }
 
-/// What is to be made durable.
+/// State to persist.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// The log begins anew behind this snapshot.
+    /// If set, the log restarts after this snapshot.
     pub(crate) snapshot: Option<SnapshotMeta>,
     pub(crate) hard_state: Option<HardState>,
     pub(crate) entries: Vec<Entry>,
     pub(crate) receipt: Receipt,
 }
 
-/// For whom a round of reads is confirmed.
+/// The origin of a read index request.
 pub(super) enum ReadOrigin<M> {
     Local(ReadBatch<M>),
     Peer(NodeId, u64),
 }
 
-/// One replica.
+/// One member's Raft core, state machine and pending requests.
 pub(crate) struct Replica<S: Storage, M: StateMachine> {
     pub(super) core: RaftCore<S>,
     machine: M,
     ready: Ready,
     proposals: PendingProposals<M::Reply>,
     pub(super) reads: PendingReads<M>,
-    /// Rounds that the core is asked to confirm.
+    /// Read index requests awaiting confirmation by the core.
     pub(super) read_index_requests: BTreeMap<ReadId, ReadOrigin<M>>,
-    /// Other members wait for these places in the log to be committed, in ascending order.
+    /// Indexes of forwarded commands whose commit a follower awaits, in ascending order.
     awaited: VecDeque<Index>,
-    /// Changes of members that others asked for, by their numbers, and where in the log they lie.
+    /// Forwarded membership changes: log ID, requesting peer and request ID.
     pub(super) changes: Vec<(LogId, NodeId, u64)>,
-    /// The number of the last question of any kind.
+    /// The last request ID issued, for a proposal or a read.
     last_request_id: u64,
-    /// State machines made of snapshots, until the core has taken one or not.
+    /// State machines restored from received snapshots, until the core accepts or ignores them.
     restored: Vec<(LogId, M)>,
     pub(super) applied: LogId,
     /// Payload applied so far, in bytes.
     applied_bytes: u64,
-    /// When parked requests are offered again.
+    /// When to retry parked requests.
     retry_at: Tick,
     expire_at: Tick,
     fault: Option<raft_core::Fault>,
 }
 
 impl<S: Storage, M: StateMachine> Replica<S, M> {
-    /// `machine` holds what the newest snapshot of the core's storage stands for.
+    /// `machine` must hold the state of the newest snapshot in the core's storage.
     pub(crate) fn new(core: RaftCore<S>, mut machine: M) -> Self {
         let applied = core.storage().snapshot_meta().last;
-        // Nothing may follow it for long.
+        // Publish the restored state now: the next entry may be a long time away.
         machine.settled();
-        // Others may still answer what was asked before the last start: no number comes again.
+        // Replies to requests from before a restart may still arrive, so IDs must not repeat.
         let last_request_id = core.config().seed;
         Self {
             core,
@@ -125,12 +123,12 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         self.applied_bytes
     }
 
-    /// Why the replica has stopped for good, if it has.
+    /// Returns the fault that permanently stopped the replica, if any.
     pub(crate) const fn fault(&self) -> Option<raft_core::Fault> {
         self.fault
     }
 
-    /// The next time at which time alone changes something.
+    /// Returns the tick at which the next timer fires.
     pub(crate) fn next_deadline(&self) -> Option<Tick> {
         let waiting = self.proposals.is_waiting() || self.reads.is_waiting();
         let submit = waiting.then_some(self.retry_at);
@@ -146,14 +144,14 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         }
     }
 
-    /// Takes a message; one that is refused changes nothing and is forgotten.
+    /// Handles a Raft message. A rejected message has no effect.
     pub(crate) fn handle_message(&mut self, from: NodeId, message: Message) {
         if let Err(error) = self.core.handle_message(from, message) {
-            tracing::debug!(%from, %error, "a message was refused");
+            tracing::debug!(peer = %from, %error, "Raft message rejected");
         }
     }
 
-    /// Takes a snapshot that arrived and is durable here, with the state machine made of it.
+    /// Offers the core a received, durable snapshot, with the state machine restored from it.
     pub(crate) fn install(&mut self, from: NodeId, message: InstallSnapshot, machine: M) {
         self.restored.push((message.snapshot.last, machine));
         self.handle_message(from, Message::InstallSnapshot(message));
@@ -175,19 +173,19 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         self.core.handle_snapshot_status(to, status);
     }
 
-    /// What was sent to this member lately, and what it sent, may be lost.
+    /// Handles a connection reset: recent messages to and from `peer` may be lost.
     pub(crate) fn unreachable(&mut self, peer: NodeId) {
         self.core.handle_unreachable(peer);
         self.proposals.unreachable(peer);
         self.reads.unreachable(peer);
-        // Nor may it hear answers to what it asked before: if it has started again, its questions
-        // have the same numbers as then.
+        // Drop the peer's outstanding requests too: it may have restarted, and must not match their
+        // replies to new requests.
         self.read_index_requests
             .retain(|_, origin| !matches!(origin, ReadOrigin::Peer(id, _) if *id == peer));
         self.changes.retain(|(_, id, _)| *id != peer);
     }
 
-    /// Wants to lead, without waiting for an election timeout.
+    /// Starts an election without waiting for the election timeout.
     pub(crate) fn campaign(&mut self) {
         self.core.handle_campaign();
     }
@@ -204,7 +202,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     ) {
         let pending = PendingProposal { proposal, responder, deadline };
         if pending.proposal.bytes() > self.core.config().entry_bytes_max {
-            // No leader takes it: sent to one, it would only hold up others.
+            // The leader would reject it, and forwarding it would delay other proposals.
             return pending.fail(WriteError::TooLarge);
         }
         self.proposals.add(pending);
@@ -214,21 +212,21 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         self.reads.add(read, deadline);
     }
 
-    /// Begins a snapshot of everything applied so far; `None` if there can be none now.
+    /// Begins a snapshot of the applied state. Returns `None` if none can be taken now.
     pub(crate) fn begin_snapshot(&mut self) -> Option<SnapshotMeta> {
         let conf = self.core.conf_at(self.applied.index)?.clone();
         let begun = self.applied.index > Index(0) && self.machine.begin_snapshot();
         begun.then_some(SnapshotMeta { last: self.applied, conf })
     }
 
-    /// Everybody who waits is told that this replica has stopped.
+    /// Fails all pending requests.
     pub(crate) fn stop(&mut self) {
         self.proposals.stop();
         self.reads.stop();
         self.read_index_requests.clear();
     }
 
-    /// Takes what another member says beside Raft.
+    /// Handles a forwarding RPC from a peer.
     pub(crate) fn handle_rpc(&mut self, from: NodeId, rpc: Rpc, io: &mut impl ReplicaIo) {
         match rpc {
             Rpc::Propose { request_id, proposal } => {
@@ -256,7 +254,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             }
             Rpc::Rejected { request_id, reason } => {
                 if self.core.leader() == Some(from) {
-                    // It has enough to do, or does not lead any more, and another is heard of soon.
+                    // Back off: the leader is overloaded or has stepped down.
                     let pause = self.core.config().heartbeat_interval_ticks;
                     self.retry_at = Tick(self.core.now().0 + pause);
                 }
@@ -278,12 +276,12 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
                     self.reads.applied(self.applied.index, &mut self.machine);
                 }
             }
-            // Between the nodes themselves.
+            // Handled by the host.
             Rpc::CheckMembership { .. } | Rpc::Removed { .. } => {}
         }
     }
 
-    /// Does all that follows from what came in.
+    /// Submits pending requests and processes all output of the core.
     pub(crate) fn poll(&mut self, io: &mut impl ReplicaIo) {
         let leader = self.core.leader();
         self.submit(io);
@@ -297,7 +295,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             self.core.handle_commit_awaited();
             self.drain(io);
         }
-        // The core has taken one by now, or has no need of it.
+        // The core has installed or ignored these snapshots by now.
         self.restored.clear();
         if self.core.leader() != leader {
             self.retry_at = Tick(0);
@@ -313,7 +311,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         }
     }
 
-    /// Whether another turn has something to do at once.
+    /// Returns whether `poll` should be called again without waiting.
     pub(crate) fn has_work(&self) -> bool {
         let waiting = self.proposals.is_waiting() || self.reads.is_waiting();
         waiting && self.retry_at <= self.core.now()
@@ -324,7 +322,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         self.last_request_id
     }
 
-    /// Offers what is new to whoever leads, and from time to time what was refused.
+    /// Submits new requests to the leader, and parked ones if their retry is due.
     fn submit(&mut self, io: &mut impl ReplicaIo) {
         let retry_due = self.core.now() >= self.retry_at;
         if retry_due {
@@ -416,16 +414,16 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     fn handle_event(&mut self, event: Event, io: &mut impl ReplicaIo) {
         match event {
             Event::Changed { role, term, leader } => {
-                tracing::info!(?role, %term, ?leader, "the group");
+                tracing::info!(?role, %term, ?leader, "Raft state changed");
                 self.awaited.clear();
             }
             Event::Fetch { from, to } => io.fetch(from, to),
             Event::Fault(fault) => {
-                tracing::error!(?fault, "this replica has stopped for good");
+                tracing::error!(?fault, "replica stopped after a fatal fault");
                 self.fault = Some(fault);
                 self.stop();
             }
-            // What became of a proposal is seen when its place is applied.
+            // A proposal's outcome is determined when its index is applied.
             Event::Lost { .. } | Event::Uncertain { .. } => {}
             Event::Established { .. } => self.retry_at = Tick(0),
             Event::ConfChanged { .. } | Event::TransferAborted { .. } | Event::Succeeds { .. } => {}
@@ -442,26 +440,26 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         self.proposals.applied(entry.id, reply);
     }
 
-    /// The log gives way to a snapshot.
+    /// Switches to the state machine restored from the snapshot at `last`.
     fn replace_machine(&mut self, last: LogId) {
         if let Some(append) = self.restored.iter().position(|(id, _)| *id == last) {
             let (_, machine) = self.restored.swap_remove(append);
             let before = std::mem::replace(&mut self.machine, machine);
             self.machine.replaces(before);
         } else {
-            // So it is at a start that finds a snapshot and not yet the log behind it.
+            // At startup, the snapshot may be durable while the log restart after it is not.
             assert_eq!(self.applied, last, "State Machine Safety: no state for a snapshot");
         }
         self.applied = last;
         self.proposals.snapshot_installed(last.index);
-        // Nobody can tell what became of them.
+        // The snapshot hides the outcome of these changes.
         self.changes.clear();
         self.machine.settled();
         self.reads.applied(last.index, &mut self.machine);
     }
 }
 
-/// A command that no node may take any more.
+/// Fails a proposal that arrived after the replica stopped.
 pub(crate) fn fail_stopped<R>(responder: Responder<R>) {
     let pending =
         PendingProposal { proposal: Proposal::Command(Bytes::new()), responder, deadline: Tick(0) };

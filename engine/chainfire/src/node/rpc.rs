@@ -1,24 +1,25 @@
-//! What members ask each other beside Raft: to take a command, or to confirm a read.
+//! RPCs between members, outside Raft: proposal forwarding, read index and membership checks.
 //!
-//! It travels as a stream of items in notes (see PROTOCOL.md of `net`), ahead of the messages of a
-//! turn: so the answer that says where a command lies in the log is there before the command is.
+//! They form a byte stream carried in `Bulk::Note` frames (see PROTOCOL.md in `net`), ahead of the
+//! same iteration's Raft messages, so a follower learns a command's log ID before its entry
+//! arrives.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_core::{ConfStep, Index, LogId, NodeId, Term};
 
 use super::error::ChangeRefusal;
 
-/// What is to be put into the log.
+/// The payload of a proposed entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Proposal {
-    /// For the state machine.
+    /// A state machine command.
     Command(Bytes),
-    /// For the group.
+    /// A membership change.
     Change(ConfStep),
 }
 
 impl Proposal {
-    /// Its payload, in bytes.
+    /// Returns the payload size, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Command(command) => command.len(),
@@ -27,30 +28,31 @@ impl Proposal {
     }
 }
 
-/// Why a leader did not take a proposal. It is certainly in no log.
+/// The reason a request was rejected. A rejected proposal is never applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rejection {
-    /// Not now, or not here: to be asked again.
+    /// The peer is busy or is not the leader.
     Retry,
-    /// It never will.
+    /// The command exceeds the entry size limit.
     TooLarge,
-    /// The group does not want this change.
+    /// The membership change is invalid.
     Change(ChangeRefusal),
 }
 
-/// One item. `ask` is the asking side's number for its question.
+/// A request or reply. The requester chooses `request_id`, and the reply echoes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Rpc {
     Propose {
         request_id: u64,
         proposal: Proposal,
     },
-    /// The command lies there; what is applied there decides.
+    /// The command was appended at `id`. The entry applied at that index decides its outcome.
     Appended {
         request_id: u64,
         id: LogId,
     },
-    /// The change of members is committed. Who is removed by it hears of it in no other way.
+    /// The membership change is committed. A node that removes itself cannot learn this from the
+    /// log.
     Changed {
         request_id: u64,
     },
@@ -65,30 +67,30 @@ pub(crate) enum Rpc {
         request_id: u64,
         index: Index,
     },
-    /// Am I a member still? The last I know of members lies there in the log.
+    /// Asks whether the sender is still a member. `conf` is the index of its newest configuration.
     CheckMembership {
         conf: Index,
     },
-    /// No: the members are those of this entry, which is committed.
+    /// The requester is not in the committed configuration at index `conf`.
     Removed {
         conf: Index,
     },
 }
 
-/// The newest version of what members say to each other.
+/// The newest RPC and command version that this build supports.
 pub(crate) const VERSION: u8 = 1;
-/// Length, kind and number of an item.
+/// Header size: length, kind and request ID.
 const HEADER_BYTES: usize = 13;
-/// Longer than any item: an entry is at most 4 MiB.
+/// Upper bound on an RPC's size. An entry is at most 4 MiB.
 const RPC_BYTES_MAX: usize = 8 << 20;
 
-/// A stream of items that nobody sends who keeps to the rules.
+/// The peer violated the RPC encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a peer says what no peer says")]
+#[error("malformed peer message")]
 pub(crate) struct MalformedRpc;
 
 impl Rpc {
-    /// The first version that knows this: who speaks an earlier one closes the connection.
+    /// Returns the version that introduced this RPC. An older peer would close the connection.
     pub(crate) const fn version(&self) -> u8 {
         match self {
             Self::CheckMembership { .. } | Self::Removed { .. } => 1,
@@ -140,7 +142,7 @@ impl Rpc {
         out[start..start + 4].copy_from_slice(&length.to_le_bytes());
     }
 
-    /// Takes the next item from the front of the stream; `None` until it is whole.
+    /// Decodes the next RPC from the front of `stream`. Returns `None` if it is incomplete.
     pub(crate) fn decode(stream: &mut BytesMut) -> Result<Option<Self>, MalformedRpc> {
         let Some(length) = stream.first_chunk().map(|word| u32::from_le_bytes(*word) as usize)
         else {
@@ -162,7 +164,7 @@ impl Rpc {
         let (kind, request_id) = (item.get_u8(), item.get_u64_le());
         let rpc = match kind {
             1 => {
-                // In memory of its own: what is kept of it is to keep nothing else.
+                // Copy, so that a retained command does not pin the receive buffer.
                 let command = Bytes::copy_from_slice(&item);
                 return Some(Self::Propose { request_id, proposal: Proposal::Command(command) });
             }

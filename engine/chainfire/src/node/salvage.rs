@@ -1,4 +1,4 @@
-//! What the folders of stopped members hold, when too few are left for a group.
+//! Recovers state from the data directories of stopped members after a permanent loss of quorum.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -11,47 +11,48 @@ use super::identity;
 use super::snapshots::{SnapshotDir, next_chunk};
 use super::state_machine::StateMachine;
 
-/// Why there is nothing to go on with, or not all.
+/// [`salvage`] failed, or recovered only part of the log.
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
-    /// A folder is none of a member, or its log cannot be read.
-    #[error("{path}: {error}")]
+    /// The WAL is missing, unreadable or locked by a running node.
+    #[error("cannot read the WAL in {path}: {error}")]
     Log {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         error: InspectError,
     },
-    /// The folders are of different clusters.
-    #[error("{0} is of another cluster than the first folder")]
+    /// This directory belongs to a different cluster than the first one.
+    #[error("{0} belongs to a different cluster than the first data directory")]
     Stranger(PathBuf),
-    /// The members never had anything, or the log of the one that came furthest begins behind
-    /// entries that no readable snapshot holds.
-    #[error("{0}: nothing can be made of what is left there")]
+    /// The directory has no entries, has a corrupt identity file, or lacks a readable snapshot of
+    /// the entries purged from its log.
+    #[error("no recoverable state in {0}: empty log, missing snapshot or corrupt NODE file")]
     Nothing(PathBuf),
-    /// Something cannot be read or written.
+    /// Reading a data directory or writing the snapshot failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// What was saved.
+/// Describes the snapshot that [`salvage`] wrote.
 #[derive(Debug)]
 pub struct Salvaged {
-    /// The cluster.
+    /// The ID of the salvaged cluster.
     pub cluster: u128,
-    /// The last entry in it.
+    /// The last entry included.
     pub last: LogId,
-    /// Why the rest of the log is not, if there is more.
+    /// Set if later entries exist but could not be recovered. The snapshot is still usable.
     pub error: Option<SalvageError>,
 }
 
-/// Writes the state of a group, after the last entry that can be read of the member that came
-/// furthest, as a snapshot for [`found`](super::found()): whether that entry was committed nobody
-/// can tell. What was acknowledged last may be missing if most members are not among them. Nothing
-/// in the folders is changed.
+/// Replays each data directory and writes the most advanced state to `out`, as a snapshot for
+/// [`bootstrap_from_snapshot`](crate::bootstrap_from_snapshot). The directories are not modified.
+///
+/// The snapshot may include entries that were never committed. It may lack acknowledged writes
+/// unless the directories of a majority are given. Check [`Salvaged::error`] for partial recovery.
 ///
 /// # Errors
-/// [`SalvageError`]; also when a member runs.
+/// [`SalvageError`] if no snapshot could be produced, or a member is still running.
 pub fn salvage<M: StateMachine>(
     dirs: &[PathBuf],
     group: GroupId,
@@ -72,7 +73,8 @@ pub fn salvage<M: StateMachine>(
     if let Some((_, _, path, _)) = members.iter().find(|member| member.1.cluster != cluster) {
         return Err(SalvageError::Stranger((*path).clone()));
     }
-    // How far a folder goes only its replay shows: its log may be damaged, or behind its snapshot.
+    // Only replay shows how far a directory goes: its log may be corrupt or older than its
+    // snapshot.
     let (mut best, mut errors) = (None::<(LogId, M, _)>, Vec::new());
     for (end, identity, path, mut log) in members {
         match replay(path, group, &make, &mut log) {

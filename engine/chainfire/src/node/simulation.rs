@@ -1,6 +1,5 @@
-//! Replicas in virtual time, with a disk that forgets what was not durable, connections that break
-//! and processes that are killed: one seed, one run. The replicas are the real ones; what clients
-//! saw is judged by the workspace's checker.
+//! Deterministic simulation of real replicas in virtual time, with crashes, lost unsynced writes
+//! and broken connections. Client histories are checked for linearizability.
 
 mod tests;
 
@@ -25,7 +24,7 @@ use super::state_machine::StateMachine;
 
 const NODES: u64 = 3;
 const CLIENTS: usize = 5;
-/// Faults happen up to here; then everything is mended, and must go on.
+/// Faults are injected until this tick. The cluster is then healed and must make progress.
 const FAULTS_END: u64 = 4_000;
 const END: u64 = 5_000;
 
@@ -42,7 +41,7 @@ impl Rng {
     }
 }
 
-/// A register that is swapped: the reply is what was there before.
+/// A swap register: a write returns the previous value.
 #[derive(Default)]
 struct Register(u64);
 
@@ -54,7 +53,7 @@ impl StateMachine for Register {
     }
 }
 
-/// What one node has on its disk.
+/// A node's durable state.
 #[derive(Default)]
 struct Disk {
     hard: HardState,
@@ -113,12 +112,12 @@ enum Packet {
     Rpc(Rpc),
 }
 
-/// What a replica wants done.
+/// Records the I/O that a replica requests.
 #[derive(Default)]
 struct SimIo {
     packets: Vec<(NodeId, Packet)>,
     batches: Vec<Batch>,
-    /// To whom there is no connection.
+    /// Disconnected peers.
     disconnected: Vec<NodeId>,
 }
 
@@ -141,11 +140,11 @@ impl ReplicaIo for SimIo {
 struct Node {
     disk: Rc<RefCell<Disk>>,
     replica: Option<Replica<SimStorage, Register>>,
-    /// Written, and durable at this time.
+    /// Writes in flight, with the tick at which each becomes durable.
     writing: VecDeque<(u64, Batch)>,
 }
 
-/// What a client did, and saw.
+/// A client operation and its result.
 #[derive(Clone, Debug)]
 struct Op {
     started: u64,
@@ -186,9 +185,9 @@ struct World {
     rng: Rng,
     now: u64,
     nodes: Vec<Node>,
-    /// What travels between two nodes, in order, and when it arrives.
+    /// Packets in flight per connection, in order, with their arrival tick.
     links: BTreeMap<(NodeId, NodeId), VecDeque<(u64, Packet)>>,
-    /// Until when two nodes cannot speak.
+    /// The tick until which each pair of nodes is partitioned.
     partitions: BTreeMap<(NodeId, NodeId), u64>,
     clients: Vec<Option<(u64, Wait)>>,
     history: Vec<Op>,
@@ -227,13 +226,13 @@ impl World {
         self.nodes[index].replica = Some(Replica::new(core, Register::default()));
     }
 
-    /// Killed: what was not durable is gone, or a part of it.
+    /// Crashes a node. A random prefix of its writes in flight survives.
     fn kill(&mut self, index: usize) {
         self.nodes[index].replica = None;
         let survive = self.rng.below(1 + self.nodes[index].writing.len() as u64);
         let writing = std::mem::take(&mut self.nodes[index].writing);
         for (_, batch) in writing.into_iter().take(survive as usize) {
-            // Nobody is left to whom it could be handed.
+            // The crashed replica cannot take the receipt.
             let _ = self.store(index, batch);
         }
         let id = NodeId(index as u64 + 1);
@@ -243,7 +242,7 @@ impl World {
             .for_each(|peer| self.disconnect(id, peer));
     }
 
-    /// The connection of two nodes breaks.
+    /// Breaks the connection between two nodes.
     fn disconnect(&mut self, one: NodeId, other: NodeId) {
         for (from, to) in [(one, other), (other, one)] {
             self.links.remove(&(from, to));
@@ -278,7 +277,7 @@ impl World {
             }
             11 if up => {
                 let to = NodeId(self.rng.below(NODES) + 1);
-                // Refused by all but a leader.
+                // Fails unless this node is the leader.
                 let _ = self.nodes[index].replica.as_mut().map(|replica| replica.transfer(to));
             }
             _ => {}
@@ -319,7 +318,7 @@ impl World {
         SimIo { disconnected, ..SimIo::default() }
     }
 
-    /// Puts on its way what a replica wants done.
+    /// Schedules the I/O that a replica requested.
     fn take(&mut self, index: usize, out: SimIo) {
         let from = NodeId(index as u64 + 1);
         for (to, packet) in out.packets {
@@ -358,7 +357,7 @@ impl World {
         self.take(index, out);
     }
 
-    /// Clients take their answers, and ask the next thing of any node.
+    /// Collects replies and sends new requests to random nodes.
     fn clients(&mut self) {
         for client in 0..CLIENTS {
             if let Some((started, wait)) = self.clients[client].take() {
@@ -391,7 +390,7 @@ impl World {
         }
     }
 
-    /// Notes what became of an operation; gives it back if nothing did yet.
+    /// Records an operation's outcome, or returns it if it is still pending.
     fn answered(&mut self, started: u64, wait: Wait) -> Option<Wait> {
         let (now, ended) = (self.now, Some(self.now));
         match wait {
@@ -403,7 +402,7 @@ impl World {
                     Err(oneshot::error::TryRecvError::Empty) => {
                         return Some(Wait::Write(value, reply_rx));
                     }
-                    // Not known, or its node was killed.
+                    // The outcome is unknown, or the node crashed.
                     Ok(Err(_)) | Err(oneshot::error::TryRecvError::Closed) => {
                         self.history.push(Op { started, ended: None, wrote, saw: 0 });
                     }
@@ -419,13 +418,13 @@ impl World {
         None
     }
 
-    /// Lets every node do what it has to do at this time.
+    /// Delivers due packets and polls every node.
     fn pass(&mut self) {
         self.deliver();
         (0..NODES as usize).for_each(|index| self.poll(index));
     }
 
-    /// Runs to the end. What clients saw, and a hash of everything that was applied when.
+    /// Runs to completion. Returns the client history and a hash of the apply trace.
     fn run(mut self) -> (Vec<Op>, u64) {
         while self.now < END {
             self.now += 1;
@@ -444,9 +443,9 @@ impl World {
             node.replica.as_mut().map(|replica| (replica.applied(), replica.machine().0))
         };
         let all: Vec<_> = self.nodes.iter_mut().map(applied).collect();
-        assert!(all.iter().all(|one| one.is_some() && *one == all[0]), "they differ: {all:?}");
+        assert!(all.iter().all(|one| one.is_some() && *one == all[0]), "diverged: {all:?}");
         let waiting = self.clients.iter().filter(|client| client.is_some()).count();
-        assert_eq!(waiting, 0, "somebody was never answered");
+        assert_eq!(waiting, 0, "a client never got a reply");
         (self.history, self.trace.finish())
     }
 }

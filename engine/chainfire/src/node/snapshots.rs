@@ -1,6 +1,5 @@
-//! Snapshots in files: written, sent, received and restored on threads that may wait for the disk,
-//! while the node goes on. The file is the one of `wal::snapshot`, and it travels as the engine's
-//! snapshots do, a chunk at a time.
+//! Writes, sends, receives and restores snapshot files on blocking threads, so that the node keeps
+//! running. Files use the `wal::snapshot` format and the engine's chunked transfer protocol.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,44 +17,44 @@ use wal::snapshot::{FileError, FileReader, FileWriter};
 
 use super::state_machine::{RestoreError, StateMachine};
 
-/// What is written at once, and then flushed, so that the disk never has much to do for a snapshot.
+/// Bytes written between syncs, which bounds the disk backlog that a snapshot causes.
 const FLUSH_BYTES: usize = 4 << 20;
-/// Files that are kept: the newest, and the one up to which the log was given up.
+/// Snapshots retained: the newest, and the one up to which the log was purged.
 const FILES_KEPT: usize = 2;
-/// How the names of files end that are being written.
+/// Extension of incomplete files.
 const TEMP_EXTENSION: &str = "part";
-/// Pieces of a snapshot on their way to its file.
+/// Maximum chunks queued for the writer thread.
 const CHUNK_QUEUE_MAX: usize = 4;
 
-/// A snapshot that was taken.
+/// A durable snapshot, returned by [`RaftNode::snapshot`](crate::RaftNode::snapshot).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// The last entry in it.
+    /// The last entry included.
     pub last: LogId,
-    /// Where it is, as `wal::snapshot` reads it.
+    /// Path of the file, which is in the `wal::snapshot` format.
     pub path: PathBuf,
 }
 
-/// What the threads have to say.
+/// An event from a snapshot thread.
 pub(crate) enum SnapshotEvent<M> {
-    /// A snapshot is durable, or could not be written.
+    /// A local snapshot became durable or failed.
     Written(io::Result<SnapshotMeta>),
-    /// To be sent on.
+    /// A chunk or acknowledgement to send to a peer.
     Bulk(NodeId, Bulk),
-    /// The snapshot for this member is on its way still, or will not arrive.
+    /// A transfer to this peer made progress or failed.
     Sending { to: NodeId, alive: bool },
-    /// A snapshot arrived and is durable, and this state machine was made of it.
+    /// A received snapshot is durable and was restored into `machine`.
     Received { from: NodeId, message: InstallSnapshot, machine: M },
 }
 
-/// Why a snapshot is of no use.
+/// A snapshot could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    #[error("it is of another group")]
+    #[error("snapshot has an unexpected group ID or metadata")]
     Mismatch,
 }
 
@@ -65,7 +64,7 @@ impl From<io::Error> for LoadError {
     }
 }
 
-/// Where the snapshots of a group lie.
+/// A group's snapshot directory.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotDir {
     path: PathBuf,
@@ -84,7 +83,7 @@ impl SnapshotDir {
         Ok(Self { path, group })
     }
 
-    /// The folder as it is, to be read only.
+    /// Refers to the directory without creating or cleaning it, for read-only use.
     pub(crate) fn at(path: PathBuf, group: GroupId) -> Self {
         Self { path, group }
     }
@@ -97,12 +96,12 @@ impl SnapshotDir {
         self.path.join(format!("{:016x}-{:016x}.snapshot", last.index.0, last.term.0))
     }
 
-    /// A file that is being written.
+    /// Returns the path for an incomplete file.
     pub(crate) fn temp_path(&self, name: &str) -> PathBuf {
         self.path.join(name).with_extension(TEMP_EXTENSION)
     }
 
-    /// The finished files, the newest first.
+    /// Lists complete snapshot files, newest first.
     fn files(&self) -> io::Result<Vec<PathBuf>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.path)? {
@@ -115,7 +114,7 @@ impl SnapshotDir {
         Ok(found)
     }
 
-    /// The newest snapshot that can be read, if there is one.
+    /// Restores the newest readable snapshot, if any.
     pub(crate) fn newest<M: StateMachine>(
         &self,
         make: &dyn Fn() -> M,
@@ -124,7 +123,7 @@ impl SnapshotDir {
             match self.load(&path, make) {
                 Ok(found) => return Ok(Some(found)),
                 Err(error) => {
-                    tracing::error!(path = %path.display(), %error, "a snapshot cannot be used");
+                    tracing::error!(path = %path.display(), %error, "skipping unreadable snapshot");
                 }
             }
         }
@@ -147,7 +146,7 @@ impl SnapshotDir {
         Ok((file.meta().clone(), machine))
     }
 
-    /// Gives a finished file its name, and removes those that are not needed any more.
+    /// Syncs a complete file, renames it into place and deletes obsolete snapshots.
     pub(crate) fn commit(&self, temp_path: &Path, file: &File, last: LogId) -> io::Result<()> {
         file.sync_all()?;
         fs::rename(temp_path, self.file(last))?;
@@ -159,7 +158,7 @@ impl SnapshotDir {
     }
 }
 
-/// A file that reaches the disk while it grows.
+/// A file that is synced every `FLUSH_BYTES`.
 struct SyncingFile {
     file: File,
     unflushed: usize,
@@ -181,20 +180,20 @@ impl Write for SyncingFile {
     }
 }
 
-/// The next chunk of the snapshot that was begun last, and whether there is more.
+/// Returns the next chunk of the snapshot in progress, and whether more follow.
 pub(crate) fn next_chunk(machine: &mut impl StateMachine) -> (Vec<u8>, bool) {
     let mut chunk = Vec::new();
     let more = machine.snapshot_piece(PIECE_BYTES_MAX, &mut chunk);
     (chunk, more)
 }
 
-/// A snapshot that is being drawn from the state machine, until that has given all of it.
+/// A snapshot in progress, which streams chunks from the state machine to the writer thread.
 pub(crate) struct SnapshotJob {
     chunks: Option<mpsc::Sender<Option<Vec<u8>>>>,
 }
 
 impl SnapshotJob {
-    /// Hands on the next pieces while there is room for them.
+    /// Produces chunks until the queue is full or the snapshot is complete.
     pub(crate) fn advance(&mut self, machine: &mut impl StateMachine) {
         let mut more = true;
         while let Some(permit) = self.chunks.as_ref().and_then(|chunks| chunks.try_reserve().ok()) {
@@ -206,32 +205,32 @@ impl SnapshotJob {
             }
         }
         if let Some(chunks) = self.chunks.take_if(|_| !more) {
-            // There may be no room for the end yet.
+            // The queue may have no room for the end marker yet.
             spawn_blocking(move || chunks.blocking_send(None));
         }
     }
 
-    /// The rest cannot be drawn: there will be no file, unless all of it is on its way.
+    /// Aborts the snapshot, unless every chunk is already queued.
     pub(crate) fn abort(&mut self) {
         self.chunks = None;
     }
 
-    /// Whether there are pieces to come.
+    /// Returns whether chunks remain to be produced.
     pub(crate) const fn has_more(&self) -> bool {
         self.chunks.is_some()
     }
 }
 
-/// Everything about snapshots that waits for disks.
+/// Runs snapshot I/O on blocking threads.
 pub(crate) struct Snapshots<M> {
     dir: SnapshotDir,
     make: Arc<dyn Fn() -> M + Send + Sync>,
     events: mpsc::UnboundedSender<SnapshotEvent<M>>,
-    /// Answers of members on what they were sent.
+    /// Routes each peer's acknowledgements to its sender thread.
     sending: BTreeMap<NodeId, mpsc::UnboundedSender<Answer>>,
-    /// Pieces of the snapshot that a member sends.
+    /// Routes inbound chunks to the receiver thread.
     receiving: Option<(NodeId, LogId, mpsc::Sender<Piece>)>,
-    /// How many there were: each has a file of its own, as an earlier one may still be read.
+    /// Counts inbound transfers, to give each its own file: an earlier one may still be open.
     received: u64,
 }
 
@@ -251,7 +250,7 @@ impl<M: StateMachine> Snapshots<M> {
         SnapshotFile { last, path: self.dir.file(last) }
     }
 
-    /// Begins the file of a snapshot. [`SnapshotEvent::Written`] ends it.
+    /// Starts writing a snapshot. [`SnapshotEvent::Written`] reports the outcome.
     pub(crate) fn take(&self, meta: SnapshotMeta) -> SnapshotJob {
         let (chunks, mut chunks_rx) = mpsc::channel::<Option<Vec<u8>>>(CHUNK_QUEUE_MAX);
         let (dir, events) = (self.dir.clone(), self.events.clone());
@@ -270,13 +269,13 @@ impl<M: StateMachine> Snapshots<M> {
                 dir.commit(&temp_path, &writer.finish()?.file, meta.last)
             };
             let taken = write().map(|()| meta);
-            // Who wanted it may have ended.
+            // The node may have stopped.
             let _ = events.send(SnapshotEvent::Written(taken));
         });
         SnapshotJob { chunks: Some(chunks) }
     }
 
-    /// Sends the newest snapshot to a member, which then gets `message`.
+    /// Starts sending the snapshot named by `message`.
     pub(crate) fn send(&mut self, to: NodeId, message: InstallSnapshot) {
         let (acks, acks_rx) = mpsc::unbounded_channel();
         self.sending.insert(to, acks);
@@ -286,28 +285,28 @@ impl<M: StateMachine> Snapshots<M> {
             let sent = send(&path, group, to, &message, acks_rx, &events);
             match sent {
                 Ok(()) => {}
-                // Whoever ended it knows, and may have begun another one.
+                // The host cancelled this transfer and may have started another.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
-                    tracing::warn!(%to, %error, "a snapshot was not sent");
+                    tracing::warn!(peer = %to, %error, "failed to send snapshot");
                     let _ = events.send(SnapshotEvent::Sending { to, alive: false });
                 }
             }
         });
     }
 
-    /// The connection to a member broke.
+    /// Cancels transfers to and from `peer`.
     pub(crate) fn cancel_transfers(&mut self, peer: NodeId) {
         self.sending.remove(&peer);
         self.receiving = self.receiving.take().filter(|(from, ..)| *from != peer);
     }
 
-    /// Takes a chunk, or the answer to one.
+    /// Handles a chunk or an acknowledgement.
     pub(crate) fn handle_bulk(&mut self, from: NodeId, bulk: Bulk) {
         match bulk {
             Bulk::Answer(ack) => {
                 if let Some(sending) = self.sending.get(&from) {
-                    // It has ended, or hears it.
+                    // The sender thread may have finished.
                     let _ = sending.send(ack);
                 }
             }
@@ -329,9 +328,9 @@ impl<M: StateMachine> Snapshots<M> {
             let make = Arc::clone(&self.make);
             spawn_blocking(move || {
                 if let Err(error) = receive(&dir, &temp_path, from, &*make, chunks_rx, &events) {
-                    // What cannot be removed is when the node starts again.
+                    // If this fails, the next start removes the file.
                     let _ = fs::remove_file(&temp_path);
-                    tracing::warn!(%from, %error, "a snapshot was not received");
+                    tracing::warn!(peer = %from, %error, "failed to receive snapshot");
                     let ack = Answer { group: dir.group, last, next: None };
                     let _ = events.send(SnapshotEvent::Bulk(from, Bulk::Answer(ack)));
                 }
@@ -339,13 +338,13 @@ impl<M: StateMachine> Snapshots<M> {
             self.receiving = Some((from, last, chunks));
         }
         if let Some((_, _, chunks)) = &self.receiving {
-            // One chunk is under way at a time: a member that sends more is not heard.
+            // The protocol has one chunk in flight at a time. Drop any that overflow the queue.
             let _ = chunks.try_send(chunk);
         }
     }
 }
 
-/// A connection that breaks ends this by closing `answers`.
+/// Sends a file chunk by chunk. Closing `acks` cancels the transfer.
 fn send<M>(
     path: &Path,
     group: GroupId,
@@ -375,7 +374,7 @@ fn send<M>(
     Ok(())
 }
 
-/// Keeps the pieces of a snapshot until it is whole, and makes a state machine of it.
+/// Writes inbound chunks to a file, then restores a state machine from it.
 fn receive<M: StateMachine>(
     dir: &SnapshotDir,
     temp_path: &Path,
@@ -409,12 +408,12 @@ fn receive<M: StateMachine>(
     Ok(())
 }
 
-/// When the next snapshot is due, and how much of the log is kept.
+/// Tracks when the next snapshot is due and how much of the log to retain.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotSchedule {
-    /// What had been applied at the last one, in bytes.
+    /// Bytes applied when the last snapshot began.
     applied_bytes: u64,
-    /// Where the last one ended: the log is kept from there on when the next is durable.
+    /// Index of the last snapshot. The log is purged up to it once the next one is durable.
     kept: Index,
 }
 
@@ -427,11 +426,11 @@ impl SnapshotSchedule {
         self.applied_bytes = applied_bytes;
     }
 
-    /// A snapshot that ends here is durable. Returns up to where the log may be given up.
+    /// Records a durable snapshot at `last`. Returns the index up to which the log may be purged.
     pub(crate) const fn taken(&mut self, last: Index) -> Index {
         std::mem::replace(&mut self.kept, last)
     }
 }
 
-/// How long a node that takes a snapshot rests between looks at whether the disk has room for more.
+/// Interval at which a snapshot in progress checks the writer's queue for room.
 pub(crate) const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(1);

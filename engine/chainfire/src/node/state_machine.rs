@@ -1,64 +1,72 @@
-//! What an embedder replicates.
+//! The trait that an application implements to be replicated.
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use raft_core::{LogId, NodeId};
 
-/// A replicated state machine, one on each member.
+/// A replicated state machine. Every member has one instance.
+///
+/// Only [`apply`](Self::apply) is required. Implement the snapshot methods too, to let the log be
+/// compacted. Methods block the node's thread, so keep them short.
 ///
 /// # Determinism
-/// `apply` sees the same commands in the same order on every member, and must come to the same
-/// state and the same replies everywhere. It reads no clock and no random source: what it needs of
-/// the outside world must be in the command.
+/// `apply` receives the same commands in the same order on every member, and must produce the same
+/// state and replies. It must not read a clock or a random source: put such inputs in the command.
 pub trait StateMachine: Send + 'static {
-    /// What the caller of a command gets.
+    /// The result of a command, returned by [`RaftNode::propose`](crate::RaftNode::propose).
     type Reply: Send + 'static;
 
-    /// Applies a committed command. A panic ends the node: who goes on without a command is no
-    /// replica any more.
+    /// Applies a committed command and returns its reply. After a restart, the commands that follow
+    /// the newest snapshot are applied again.
+    ///
+    /// A panic stops the node, because a replica that skipped a command would diverge.
     fn apply(&mut self, id: LogId, command: &Bytes) -> Self::Reply;
 
-    /// What is committed at the moment is applied: the place to tell others of it, once for many
-    /// commands.
+    /// Called after each batch of applied entries, at startup and after a snapshot is installed.
+    /// Use it to notify observers once per batch.
     fn settled(&mut self) {}
 
-    /// Where a member listens to its peers, if a command has said so. Otherwise the configuration
-    /// of each node must name it.
+    /// Returns a member's peer address, if the replicated state records it. Polled once per second
+    /// and after membership changes. If it returns `None`, the address must come from the
+    /// configuration or [`RaftNode::set_peer_address`](crate::RaftNode::set_peer_address).
     fn address(&self, member: NodeId) -> Option<SocketAddr> {
         let _ = member;
         None
     }
 
-    /// Begins a snapshot of the state as it is now. What is applied from here on must not show in
-    /// it. False if this state machine takes none: then its log is kept from the first entry on,
+    /// Begins a snapshot of the current state. Commands applied later must not appear in it.
+    ///
+    /// Returns `false`, the default, if snapshots are unsupported. The whole log is then retained
     /// and replayed at every start.
     fn begin_snapshot(&mut self) -> bool {
         false
     }
 
-    /// Appends the next piece of the snapshot begun last, about so many bytes of it. Whether there
-    /// is more. Commands are applied in between.
+    /// Appends the next chunk of the snapshot, about `bytes` long, to `piece`. Returns whether more
+    /// chunks follow. Commands may be applied between calls.
     fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
         let _ = (bytes, piece);
         false
     }
 
-    /// The snapshot begun last will not be drawn to its end.
+    /// Called when a snapshot is aborted or cannot be written, to release its resources. Not called
+    /// after a successful snapshot.
     fn end_snapshot(&mut self) {}
 
-    /// Takes in the next piece of a snapshot, on a state machine that was just made: all of them,
-    /// in order, before anything else.
+    /// Restores one snapshot chunk. Called on a new instance, possibly on another thread, with
+    /// every chunk in order before any other method.
     ///
     /// # Errors
-    /// [`RestoreError`] when the piece is not one of this state machine's. It is dropped then, and
-    /// the state that was there before is untouched.
+    /// Return [`RestoreError`] if the chunk is invalid. This instance is then dropped, and the
+    /// running state machine is unaffected.
     fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
         let _ = piece;
-        Err(RestoreError("this state machine takes no snapshots"))
+        Err(RestoreError("this state machine does not support snapshots"))
     }
 
-    /// This one was restored from a snapshot and takes the place of `before` from now on.
+    /// Called when this instance, restored from the leader's snapshot, replaces `before`. Use it to
+    /// carry over node-local state.
     fn replaces(&mut self, before: Self)
     where
         Self: Sized,
@@ -67,7 +75,7 @@ pub trait StateMachine: Send + 'static {
     }
 }
 
-/// Why a snapshot cannot be restored. The state machine is of no further use.
+/// A snapshot chunk is invalid, for the given reason. The partly restored instance is discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the snapshot cannot be restored: {0}")]
+#[error("cannot restore the snapshot: {0}")]
 pub struct RestoreError(pub &'static str);

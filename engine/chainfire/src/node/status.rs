@@ -1,4 +1,4 @@
-//! What callers see of a node.
+//! The status that a node publishes to its handles.
 
 use raft_core::{ConfState, Index, NodeId, Role, Storage, Term};
 use tokio::sync::watch;
@@ -6,31 +6,31 @@ use tokio::sync::watch;
 use super::replica::Replica;
 use super::state_machine::StateMachine;
 
-/// What a node knows about its group.
+/// A node's local view of its group. It may be stale, for example during a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// This node.
+    /// This node's ID.
     pub node: NodeId,
-    /// Its role.
+    /// This node's Raft role.
     pub role: Role,
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// The leader of that term, if known.
+    /// The leader of the current term, if known.
     pub leader: Option<NodeId>,
     /// The highest index known to be committed.
     pub commit: Index,
-    /// The highest index applied here.
+    /// The highest index applied on this node.
     pub applied: Index,
-    /// The members, as of the newest configuration in the log.
+    /// The newest configuration in the log, which may not be committed yet.
     pub members: ConfState,
-    /// The newest version of commands that all members are known to understand: they are upgraded
-    /// one after the other.
+    /// The newest ChainFire command version that all members are known to support. It gates new
+    /// features during a rolling upgrade. A member not contacted since startup counts as 0.
     pub command_version: u8,
-    /// The node has ended, or its replica cannot go on.
+    /// Whether the node has stopped, or its replica has failed permanently.
     pub stopped: bool,
 }
 
-/// Shows callers what a node knows, and at last that it has ended, be it by a panic.
+/// Publishes the status, and marks it stopped on drop, including after a panic.
 pub(crate) struct StatusPublisher(pub(crate) watch::Sender<NodeStatus>);
 
 impl Drop for StatusPublisher {

@@ -1,5 +1,4 @@
-//! What the core reads of its past: the group's part of the log, and what the newest snapshot
-//! stands for.
+//! The Raft core's `Storage`, backed by the WAL and the newest snapshot's metadata.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,17 +9,17 @@ use raft_core::{
 };
 use wal::LogReader;
 
-/// The newest durable snapshot, shared with who makes them.
+/// Metadata of the newest durable snapshot, updated by the host.
 pub(crate) type NewestSnapshot = Rc<RefCell<SnapshotMeta>>;
 
-/// The durable log of the group. What is not in memory is pending: nobody waits for the disk here.
+/// The group's durable log. Never blocks: entries not in memory are reported as pending.
 #[derive(Debug)]
 pub(crate) struct GroupLog {
     pub(crate) reader: LogReader,
     pub(crate) group: GroupId,
-    /// As it was found when the log was opened.
+    /// The hard state recovered at startup.
     pub(crate) hard: HardState,
-    /// The first members.
+    /// The initial members.
     pub(crate) conf: ConfState,
     pub(crate) snapshot: NewestSnapshot,
 }

@@ -1,4 +1,4 @@
-//! A connection between two members: plain bytes in and out, over TCP, with or without TLS.
+//! A non-blocking byte stream to a peer, over TCP with optional TLS.
 
 use std::io;
 use std::time::Duration;
@@ -9,20 +9,19 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-/// How long what was sent may stay unconfirmed before the connection is given up: the way there or
-/// back is lost, whatever TCP still hopes.
+/// How long sent data may remain unacknowledged before the connection is closed.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long the other side may be silent before the system asks whether it still exists. A learner
-/// may have nothing to say for ever, and nothing else would tell it that its leader has gone.
+/// TCP keepalive idle time and interval. A learner may never send anything, so it has no other way
+/// to detect a dead connection to its leader.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 64 << 10;
 
 pub(crate) struct PeerStream {
     stream: TcpStream,
     secure: Option<Secure>,
-    /// What came in and is still sealed.
+    /// Received bytes that are not yet decrypted.
     raw: BytesMut,
-    /// What goes out, and how much of it has gone.
+    /// Output buffer, of which `sent` bytes have been written.
     output: Vec<u8>,
     sent: usize,
 }
@@ -42,12 +41,12 @@ impl PeerStream {
         self.secure.as_ref()
     }
 
-    /// Whether everything that was written has left.
+    /// Returns whether all output has been written to the socket.
     pub(crate) fn is_flushed(&self) -> bool {
         self.sent == self.output.len()
     }
 
-    /// Takes `plain`, which is empty then, to be sent.
+    /// Moves `plain` into the output buffer, leaving it empty.
     pub(crate) fn write(&mut self, plain: &mut Vec<u8>) -> io::Result<()> {
         if self.is_flushed() {
             self.output.clear();
@@ -62,7 +61,7 @@ impl PeerStream {
         Ok(())
     }
 
-    /// Sends what the other side takes now.
+    /// Writes as much output as the socket accepts without blocking.
     pub(crate) fn try_flush(&mut self) -> io::Result<()> {
         while !self.is_flushed() {
             match self.stream.try_write(&self.output[self.sent..]) {
@@ -74,7 +73,7 @@ impl PeerStream {
         Ok(())
     }
 
-    /// Appends what has come to `plain`; false if nothing has.
+    /// Appends received plaintext to `plain`. Returns `false` if the socket had no data.
     pub(crate) fn try_read(&mut self, plain: &mut BytesMut) -> io::Result<bool> {
         let secure = self.secure.as_mut();
         let buffer = if secure.is_some() { &mut self.raw } else { &mut *plain };
@@ -92,7 +91,7 @@ impl PeerStream {
                 secure.seal(&[], &mut self.output)?;
             }
             if let Err(error) = opened {
-                // The other side is told why.
+                // Send the TLS alert.
                 self.try_flush()?;
                 return Err(tls_error(error));
             }
@@ -103,14 +102,14 @@ impl PeerStream {
         Ok(true)
     }
 
-    /// Waits until a push or a pull may do something.
+    /// Waits until the socket is readable, or writable while output is pending.
     pub(crate) async fn ready(&self) -> io::Result<()> {
         let both = Interest::READABLE | Interest::WRITABLE;
         let interest = if self.is_flushed() { Interest::READABLE } else { both };
         self.stream.ready(interest).await.map(drop)
     }
 
-    /// Waits for more bytes, and sends meanwhile.
+    /// Waits for more input, flushing output meanwhile.
     pub(crate) async fn read_more(&mut self, plain: &mut BytesMut) -> io::Result<()> {
         loop {
             self.try_flush()?;

@@ -1,6 +1,5 @@
-//! The connections to the other members: one each, dialled by the node with the lower number, kept
-//! up for ever. The wire is that of the engine's shards (see PROTOCOL.md of `net`), as shard 0 of
-//! 1.
+//! Peer connections: one per peer, dialled and redialled by the node with the lower ID. The wire
+//! protocol is the engine's (see PROTOCOL.md in `net`), with this node as shard 0 of 1.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -24,39 +23,39 @@ use super::identity::Identity;
 use super::rpc::{Rpc, VERSION};
 use super::stream::{PeerStream, tls_error};
 
-/// What came from other members and was not yet looked at; beyond it nothing more is read.
+/// Capacity of the inbound queue. Sockets are not read while it is full.
 const INBOUND_MAX: usize = 4096;
-/// Talk to one member that has not left; beyond it more is dropped with the connection.
+/// Maximum unsent RPC bytes per peer. Exceeding it closes the connection.
 const RPC_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
-/// Connections of which nobody knows yet whose they are: each takes a file that the log may need.
+/// Maximum pending inbound handshakes. Each holds a file descriptor that the WAL may need.
 const HANDSHAKES_MAX: usize = 16;
-/// Addresses that are known of one member; older ones are forgotten.
+/// Maximum addresses remembered per peer.
 const ADDRESSES_MAX: usize = 4;
 
-/// What a lane brings.
+/// An event from a peer connection.
 #[derive(Debug)]
 pub(crate) enum Inbound {
     Message(NodeId, Message),
     Rpc(NodeId, Rpc),
     Bulk(NodeId, Bulk),
-    /// The connection is new or gone: what was on its way in either direction is lost.
+    /// The connection opened or closed. Messages in flight in either direction are lost.
     Reset(NodeId),
 }
 
-/// What is to leave for one member.
+/// Connection state and output queues for one peer.
 struct PeerConnection {
     peer: NodeId,
-    /// Where it may be reached, the likeliest first: some may be out of date.
+    /// Candidate addresses, most likely first. Some may be stale.
     addresses: RefCell<VecDeque<SocketAddr>>,
     outbox: RefCell<Outbox>,
     rpc: RefCell<Vec<u8>>,
     bulk: RefCell<Vec<u8>>,
     wake: Notify,
-    /// The number of the newest connection; earlier ones end.
+    /// Generation of the newest connection. Tasks of older generations exit.
     generation: Cell<u64>,
     up: Cell<bool>,
-    /// The version of talk that the member understands.
+    /// The newest RPC version the peer supports.
     version: Cell<u8>,
 }
 
@@ -66,7 +65,8 @@ impl PeerConnection {
         !quiet || !self.outbox.borrow().is_empty()
     }
 
-    /// Talk first, so that the place of a command is known before the command; bulk last.
+    /// Encodes RPCs first, so that a forwarded command's log ID arrives before its entry, then Raft
+    /// messages, then snapshot chunks.
     fn seal_into(&self, out: &mut Vec<u8>) {
         let mut rpc = self.rpc.borrow_mut();
         for note in rpc.chunks(NOTE_BYTES_MAX) {
@@ -93,7 +93,7 @@ struct Shared {
     inbound: mpsc::Sender<Inbound>,
 }
 
-/// All connections. Tasks of the thread that made it; they end with its runtime.
+/// All peer connections. Their tasks run on the creating thread and stop with its runtime.
 pub(crate) struct Transport(Rc<Shared>);
 
 impl Transport {
@@ -127,7 +127,7 @@ impl Transport {
         (Self(shared), inbound_rx)
     }
 
-    /// A member may be reached at this address from now on.
+    /// Admits `peer` and adds a candidate address for it.
     pub(crate) fn set_peer_address(&self, peer: NodeId, address: SocketAddr) {
         let shared = &self.0;
         if peer == shared.own.node {
@@ -159,7 +159,7 @@ impl Transport {
         }
     }
 
-    /// Puts something on its way, if there is one.
+    /// Calls `put` if the peer is connected, and returns whether it is.
     fn with(&self, to: NodeId, put: impl FnOnce(&PeerConnection)) -> bool {
         let connections = self.0.connections.borrow();
         connections.get(&to).filter(|conn| conn.up.get()).map(|conn| put(conn)).is_some()
@@ -171,7 +171,7 @@ impl Transport {
         });
     }
 
-    /// The newest version of commands that all members are known to understand.
+    /// Returns the newest command version that all members are known to support.
     pub(crate) fn command_version(&self, members: &ConfState) -> u8 {
         let connections = self.0.connections.borrow();
         let ids = [&members.voters, &members.voters_outgoing, &members.learners];
@@ -180,7 +180,7 @@ impl Transport {
         known.min().unwrap_or(VERSION)
     }
 
-    /// False if there is no connection, or the member would not understand.
+    /// Queues an RPC. Returns `false` if the peer is disconnected or does not support it.
     pub(crate) fn send_rpc(&self, to: NodeId, rpc: &Rpc) -> bool {
         let mut supported = false;
         self.with(to, |conn| {
@@ -200,7 +200,7 @@ impl Transport {
         self.0.connections.borrow().get(&to).is_some_and(|conn| conn.up.get())
     }
 
-    /// Lets everything leave that was put in.
+    /// Wakes the connections that have queued output.
     pub(crate) fn flush(&self) {
         for conn in self.0.connections.borrow().values().filter(|conn| conn.has_output()) {
             conn.wake.notify_one();
@@ -208,7 +208,7 @@ impl Transport {
     }
 }
 
-/// Dials a member, again and again.
+/// Keeps a peer connected, redialling with backoff.
 async fn dial(shared: Rc<Shared>, conn: Rc<PeerConnection>) {
     let mut backoff = Backoff::new(shared.own.incarnation ^ conn.peer.0);
     loop {
@@ -219,7 +219,7 @@ async fn dial(shared: Rc<Shared>, conn: Rc<PeerConnection>) {
                 run_connection(&shared, &conn, stream, rest).await;
             }
             Err(error) => {
-                tracing::debug!(peer = %conn.peer, %error, "a member is not reached");
+                tracing::debug!(peer = %conn.peer, %error, "failed to connect to peer");
                 conn.addresses.borrow_mut().rotate_left(1);
             }
         }
@@ -252,24 +252,24 @@ async fn connect(shared: &Shared, conn: &PeerConnection) -> io::Result<(PeerStre
     }
 }
 
-/// Answers members that dial.
+/// Accepts inbound peer connections.
 async fn accept(shared: Rc<Shared>, listener: TcpListener) {
     let mut handshakes: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "no connection can be accepted");
+                tracing::warn!(%error, "failed to accept peer connection");
                 sleep(HANDSHAKE_TIMEOUT / 50).await;
                 continue;
             }
         };
-        // Members say at once who they are: whoever has said nothing for longest gives way.
+        // Real peers complete the handshake promptly, so evict the oldest pending one.
         handshakes.retain(|handshake| !handshake.is_finished());
         if handshakes.len() >= HANDSHAKES_MAX {
             if let Some(oldest) = handshakes.pop_front() {
                 oldest.abort();
-                // Then its file is free.
+                // Wait until its file descriptor is closed.
                 let _ = oldest.await;
             }
         }
@@ -281,8 +281,8 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener) {
                         run_connection(&shared, &conn, stream, BytesMut::new()).await;
                     });
                 }
-                Ok(Err(error)) => tracing::debug!(%error, "a stranger was refused"),
-                Err(_) => tracing::debug!("a stranger said nothing"),
+                Ok(Err(error)) => tracing::debug!(%error, "inbound peer handshake failed"),
+                Err(_) => tracing::debug!("inbound peer handshake timed out"),
             }
         });
         handshakes.push_back(handshake);
@@ -304,7 +304,7 @@ async fn accept_handshake(
     };
     let node = theirs.node;
     if stream.secure().is_some_and(|secure| !secure.speaks_for(node)) {
-        let what = format!("its certificate does not speak for node {node}");
+        let what = format!("peer certificate is not valid for node {node}");
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, what));
     }
     validate(&theirs, &shared.own, &shared.peers.borrow()).map_err(handshake_error)?;
@@ -322,7 +322,7 @@ fn handshake_error(refusal: Refusal) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionRefused, refusal)
 }
 
-/// Carries frames both ways until the connection breaks or a newer one takes its place.
+/// Runs a connection until it fails or a newer one replaces it.
 async fn run_connection(
     shared: &Shared,
     conn: &PeerConnection,
@@ -333,10 +333,10 @@ async fn run_connection(
     conn.generation.set(generation);
     conn.wake.notify_one();
     conn.clear();
-    // Who listens to arrivals may have gone: then the runtime ends as well.
+    // Sending fails only when the node is stopping.
     let _ = shared.inbound.send(Inbound::Reset(conn.peer)).await;
     conn.up.set(true);
-    tracing::info!(peer = %conn.peer, "connected");
+    tracing::info!(peer = %conn.peer, "peer connected");
     let ended = exchange_frames(shared, conn, &mut stream, rest, generation).await;
     if conn.generation.get() == generation {
         conn.up.set(false);
@@ -344,7 +344,7 @@ async fn run_connection(
         let _ = shared.inbound.send(Inbound::Reset(conn.peer)).await;
     }
     if let Err(error) = ended {
-        tracing::info!(peer = %conn.peer, %error, "disconnected");
+        tracing::info!(peer = %conn.peer, %error, "peer disconnected");
     }
 }
 
@@ -360,7 +360,7 @@ async fn exchange_frames(
         inbox.feed_from(&mut input);
         dispatch(shared, conn.peer, &mut inbox, &mut rpc).await?;
         if conn.generation.get() != generation {
-            // What the lane holds now is for the newer one.
+            // The queued output belongs to the newer connection.
             break;
         }
         if stream.is_flushed() && conn.has_output() {
@@ -368,11 +368,11 @@ async fn exchange_frames(
             stream.write(&mut output)?;
         }
         if conn.rpc.borrow().len() > RPC_BACKLOG_BYTES_MAX {
-            // Nobody takes it: a new connection begins anew.
-            return Err(io::Error::other("it does not take what is said to it"));
+            // The peer is not reading. Drop the backlog with the connection.
+            return Err(io::Error::other("RPC backlog limit exceeded: the peer is not reading"));
         }
         stream.try_flush()?;
-        // What was put in while something was still leaving has used up its call.
+        // Output queued during the previous write has already consumed its wakeup.
         if stream.try_read(&mut input)? || stream.is_flushed() && conn.has_output() {
             continue;
         }
@@ -384,7 +384,7 @@ async fn exchange_frames(
     Ok(())
 }
 
-/// Hands on what the frames that have come whole hold.
+/// Decodes complete frames into the inbound queue.
 async fn dispatch(
     shared: &Shared,
     peer: NodeId,
@@ -395,7 +395,7 @@ async fn dispatch(
         |what: &dyn std::error::Error| io::Error::new(io::ErrorKind::InvalidData, what.to_string());
     loop {
         let message = inbox.next().map_err(|error| corrupt(&error))?;
-        // Notes stand before the messages that were sent with them.
+        // Deliver RPCs before the Raft messages that were sent with them.
         while let Some(bulk) = inbox.take_bulk() {
             let Bulk::Note(note) = bulk else {
                 let _ = shared.inbound.send(Inbound::Bulk(peer, bulk)).await;
@@ -418,8 +418,8 @@ async fn dispatch(
     }
 }
 
-/// The same entry in memory of its own: a state machine that keeps a command would keep everything
-/// that was received with it.
+/// Copies an entry, so that a state machine that retains the command does not pin the whole receive
+/// buffer.
 fn detached(entry: &Entry) -> Entry {
     Entry { data: Bytes::copy_from_slice(&entry.data), ..*entry }
 }

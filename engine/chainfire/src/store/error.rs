@@ -1,48 +1,48 @@
-//! What the store refuses. The texts are etcd's: clients tell errors apart by them.
+//! Store errors. Messages that etcd also has must stay identical, because clients match on them.
 
-/// Why a request was refused. State unchanged.
+/// The store rejected a request. Its state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// There is no empty key. State unchanged.
+    /// The key is empty.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
-    /// The value that was to be kept does not exist. State unchanged.
+    /// `ignore_value` or `ignore_lease` was set for a key that does not exist.
     #[error("etcdserver: key not found")]
     KeyNotFound,
-    /// A value was given that was to be ignored. State unchanged.
+    /// A value was given together with `ignore_value`.
     #[error("etcdserver: value is provided")]
     ValueProvided,
-    /// A lease was given that was to be ignored. State unchanged.
+    /// A lease was given together with `ignore_lease`.
     #[error("etcdserver: lease is provided")]
     LeaseProvided,
-    /// Two operations of a transaction write the same key. State unchanged.
+    /// Two operations of a transaction write the same key.
     #[error("etcdserver: duplicate key given in txn request")]
     DuplicateKey,
-    /// A transaction has more than 128 operations in one list. State unchanged.
+    /// A transaction has more than 128 operations in one list.
     #[error("etcdserver: too many operations in txn request")]
     TooManyOps,
-    /// The ranges of a transaction find too much together. State unchanged.
+    /// The range results of a transaction exceed 256 MiB.
     #[error("etcdserver: the response would be longer than 256 MiB; ask for fewer ranges at once")]
     TooLong,
-    /// What is asked for was forgotten. State unchanged.
+    /// The requested revision has been compacted.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
-    /// What is asked for is yet to come. State unchanged.
+    /// The requested revision is newer than the current one.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
-    /// There is no such lease, or it has ended. State unchanged.
+    /// The lease does not exist or has expired.
     #[error("etcdserver: requested lease not found")]
     LeaseNotFound,
-    /// There is such a lease already. State unchanged.
+    /// A lease with this ID already exists.
     #[error("etcdserver: lease already exists")]
     LeaseExists,
-    /// Nobody waits so long. State unchanged.
+    /// The TTL exceeds 9,000,000,000 seconds.
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
-    /// There is no such member. State unchanged.
+    /// The member does not exist.
     #[error("etcdserver: member not found")]
     MemberNotFound,
-    /// A command that this version does not know: a later one wrote it. State unchanged.
+    /// The command cannot be decoded, presumably because a newer version wrote it.
     #[error("etcdserver: unknown command; run the same version on all members")]
     Unknown,
 }

@@ -1,5 +1,4 @@
-//! Keys with their history: every change has a revision, and until that is compacted the keys can
-//! be seen as they were then.
+//! Multi-version key index. Every change has a revision, which stays readable until compacted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;

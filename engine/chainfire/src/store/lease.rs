@@ -1,5 +1,5 @@
-//! Leases: keys are bound to them and go when they end. Time is not known here: whoever leads
-//! watches the clock, and says by a command that a lease has ended.
+//! Leases and their attached keys. The store has no clock: the leader tracks deadlines and proposes
+//! an expiry command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,39 +8,39 @@ use bytes::Bytes;
 use super::Expiry;
 use super::error::StoreError;
 
-/// The longest that anybody may ask for, in seconds.
+/// Maximum lease TTL, in seconds.
 pub(crate) const TTL_MAX: i64 = 9_000_000_000;
 
-/// One lease.
+/// A lease. Its keys are deleted when it expires or is revoked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
-    /// How long it lives without a sign of its holder, in seconds.
+    /// The granted TTL, in seconds.
     pub ttl: i64,
-    /// How many signs there were.
+    /// The number of renewals.
     pub renewals: u64,
-    /// Where in the log its last sign lies: no other lease has the same, of whatever number. Zero
-    /// if nobody knows, as of those that earlier versions granted.
+    /// Log index of the grant or last renewal, which distinguishes leases that reuse an ID. Zero if
+    /// unknown, as for leases granted by older versions.
     pub heard: u64,
-    /// The keys that are bound to it.
+    /// The attached keys.
     pub keys: BTreeSet<Bytes>,
 }
 
 /// All leases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Leases {
-    /// By their numbers.
+    /// Leases by ID.
     pub(super) all: BTreeMap<i64, Lease>,
-    /// Those that were granted, renewed or ended since a member looked at its clock.
+    /// IDs granted, renewed or removed since the lease timers were last updated.
     pub(super) touched: BTreeSet<i64>,
 }
 
 impl Lease {
-    /// Its end, unless it gives another sign before that is in the log.
+    /// Returns an expiry command that is void if a renewal commits first.
     pub(crate) fn expiry(&self, id: i64) -> Expiry {
         Expiry { id, renewals: self.renewals, heard: self.heard }
     }
 
-    /// Whether an expiry is about this lease, and it has given no sign since.
+    /// Returns whether `expiry` refers to this lease and no renewal has intervened.
     pub(super) fn ends_by(&self, expiry: &Expiry) -> bool {
         let same = self.heard == expiry.heard || self.heard == 0 || expiry.heard == 0;
         self.renewals == expiry.renewals && same
@@ -77,7 +77,7 @@ impl Leases {
         id == 0 || self.all.contains_key(&id)
     }
 
-    /// A key that was bound to one lease is bound to another; zero for none.
+    /// Moves a key between leases. Zero means no lease.
     pub(super) fn bind(&mut self, key: &Bytes, from: i64, to: i64) {
         if from == to {
             return;

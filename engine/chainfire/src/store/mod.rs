@@ -1,6 +1,5 @@
-//! The metadata store: keys with one revision for all of them and their history, leases, and who
-//! the members are. Pure: it changes by commands alone, the same everywhere, and knows neither
-//! clock nor network.
+//! The metadata store: multi-version keys under one global revision, leases and member records. It
+//! is deterministic and uses no clock or I/O.
 
 mod error;
 mod keys;
@@ -35,11 +34,11 @@ use crate::api::{
     PutResponse, TxnRequest, TxnResponse,
 };
 
-/// The choices of [`Command`].
+/// Nested types of [`Command`].
 pub mod command {
     use super::*;
 
-    /// What is to be done.
+    /// The operation that a command performs.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub enum What {
         /// Puts a value.
@@ -48,99 +47,100 @@ pub mod command {
         /// Deletes keys.
         #[prost(message, tag = "2")]
         Delete(DeleteRangeRequest),
-        /// Does several things at once, under conditions.
+        /// Runs a transaction.
         #[prost(message, tag = "3")]
         Txn(TxnRequest),
-        /// Forgets the past.
+        /// Compacts the history before a revision.
         #[prost(message, tag = "4")]
         Compact(CompactionRequest),
         /// Grants a lease.
         #[prost(message, tag = "5")]
         Grant(LeaseTerms),
-        /// The holder of this lease is alive.
+        /// Renews the lease with this ID.
         #[prost(int64, tag = "6")]
         Renew(i64),
-        /// Ends a lease.
+        /// Revokes the lease with this ID and deletes its keys.
         #[prost(int64, tag = "7")]
         Revoke(i64),
-        /// Ends a lease that nobody has renewed in time.
+        /// Expires a lease, unless it has been renewed since.
         #[prost(message, tag = "8")]
         Expire(Expiry),
-        /// Says where a member is reached, and by what name.
+        /// Records a member's name and URLs.
         #[prost(message, tag = "9")]
         Introduce(Member),
-        /// Forgets a member.
+        /// Deletes the record of the member with this ID.
         #[prost(uint64, tag = "10")]
         Forget(u64),
     }
 }
 
-/// What the log holds: one change of the store. What is in a log already must mean the same to
-/// every later version, and what a version adds must do no harm to members that pass over it: they
-/// are upgraded one after the other. A member that meets a change of an unknown kind ends.
+/// The payload of a log entry: one change to the store.
+///
+/// For rolling upgrades, an existing command must keep its meaning in every later version, and a
+/// new field must be safe for older members to ignore. A member stops at an unknown operation.
 #[derive(Clone, PartialEq, Message)]
 pub struct Command {
-    /// The change; a version that does not know it refuses the command.
+    /// The operation. Decodes as `None` if this version does not know it.
     #[prost(oneof = "command::What", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub what: Option<command::What>,
 }
 
-/// A lease that somebody wants.
+/// The parameters of a lease grant.
 #[derive(Clone, PartialEq, Message)]
 pub struct LeaseTerms {
-    /// Its number.
+    /// The lease ID.
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// Its life without renewals, in seconds.
+    /// The TTL, in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
 }
 
-/// A lease that has ended unless it was renewed meanwhile.
+/// Expires a lease if it has not been renewed since the leader saw its deadline pass.
 #[derive(Clone, PartialEq, Message)]
 pub struct Expiry {
-    /// Its number.
+    /// The lease ID.
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// How often it had been renewed when the time was up.
+    /// [`Lease::renewals`] at the deadline.
     #[prost(uint64, tag = "2")]
     pub renewals: u64,
-    /// Where in the log its last sign lay then; earlier versions do not say.
+    /// [`Lease::heard`] at the deadline, or zero for compatibility with older versions.
     #[prost(uint64, tag = "3")]
     pub heard: u64,
 }
 
-/// What a command led to.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// A value was put.
+    /// The result of a put.
     Put(PutResponse),
-    /// Keys were deleted.
+    /// The result of a deletion.
     Delete(DeleteRangeResponse),
-    /// A transaction was done.
+    /// The result of a transaction.
     Txn(TxnResponse),
-    /// It was done; the store has this revision. Of a lease the second number is its life in
-    /// seconds.
+    /// The result of any other command: the store's revision, then the TTL in seconds for a renewal
+    /// and 0 otherwise.
     Done(i64, i64),
 }
 
-/// The store.
+/// The replicated, in-memory metadata store.
 #[derive(Debug, Default)]
 pub struct Store {
     keys: Keys,
     leases: Leases,
     members: BTreeMap<u64, Member>,
-    /// A snapshot that is being drawn.
+    /// The snapshot in progress.
     cursor: Option<SnapshotCursor>,
-    /// Shared with readings for which nothing may be dropped.
+    /// Cloned by range scans to block sweeping.
     pins: Arc<()>,
 }
 
 impl Store {
-    /// Does what the command at this place in the log says.
+    /// Applies the encoded [`Command`] at log index `at` and returns its result.
     ///
     /// # Errors
-    /// [`StoreError`]: nothing was changed, here as everywhere.
+    /// [`StoreError`] if the command is rejected. The store is unchanged.
     pub fn apply(&mut self, at: Index, command: &Bytes) -> Result<Reply, StoreError> {
         let command = Command::decode(command.clone()).map_err(|_| StoreError::Unknown)?;
         self.execute(at, command.what.ok_or(StoreError::Unknown)?)
@@ -179,7 +179,7 @@ impl Store {
         Ok(Reply::Done(self.keys.revision, seconds))
     }
 
-    /// Everything that is changed in one go has one revision, the next.
+    /// Runs `change`, giving all of its writes the next revision.
     fn write<R>(&mut self, change: impl FnOnce(&mut Write<'_>) -> R) -> R {
         let revision = self.keys.revision + 1;
         let mut write = Write { store: self, revision, changed: false };
@@ -190,7 +190,7 @@ impl Store {
         result
     }
 
-    /// The keys of a lease go with it, all at one revision.
+    /// Removes a lease and deletes its keys in one revision.
     fn end_lease(&mut self, id: i64) -> Result<(), StoreError> {
         let lease = self.leases.all.get(&id).ok_or(StoreError::LeaseNotFound)?;
         let keys: Vec<_> = lease.keys.iter().cloned().collect();
@@ -203,41 +203,43 @@ impl Store {
         Ok(())
     }
 
-    /// The newest revision.
+    /// Returns the current revision.
     #[must_use]
     pub const fn revision(&self) -> i64 {
         self.keys.revision
     }
 
-    /// What was before this revision cannot be seen any more; zero if everything can.
+    /// Returns the oldest readable revision, or zero if the store was never compacted.
     #[must_use]
     pub const fn compacted(&self) -> i64 {
         self.keys.compacted
     }
 
-    /// Compaction alone drops nothing: this does, what was before a revision, looking at so many
-    /// changes at most. Whether there is more to drop. Each member does it when it suits it: what
-    /// is dropped here nobody may ask for anyway, but who watches may still be taking it.
+    /// Frees compacted history before `revision`, examining at most `changes_max` changes. Returns
+    /// whether to call it again. Does nothing during a snapshot or a pinned read.
+    ///
+    /// Compaction only hides history. Each member sweeps it later, once its watchers have had time
+    /// to receive the events.
     pub fn sweep(&mut self, revision: i64, changes_max: usize) -> bool {
         let is_needed = self.cursor.is_some() || Arc::strong_count(&self.pins) > 1;
         !is_needed && self.keys.sweep(revision, changes_max)
     }
 
-    /// Changes before this revision may have been dropped.
+    /// Returns the revision before which history may have been freed.
     #[must_use]
     pub const fn swept(&self) -> i64 {
         self.keys.swept
     }
 
-    /// What keys and values take, old ones included, in bytes.
+    /// Returns the approximate size of keys and values in bytes, including old revisions.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.keys.bytes
     }
 
-    /// What happened from a revision on to the keys from `range.0` up to `range.1`, as a request
-    /// names them: in order, and whole revisions. About so many changes are looked at; if there are
-    /// more, from which revision on.
+    /// Returns the events for `range`, etcd's `(key, range_end)`, from `revision` on, in order.
+    /// Stops at a revision boundary after examining about `changes_max` changes, and then also
+    /// returns the revision to resume from.
     #[must_use]
     pub fn events(
         &self,
@@ -254,36 +256,37 @@ impl Store {
         self.keys.log.range(from..).map(|(at, key)| (*at, key))
     }
 
-    /// All leases, by their numbers.
+    /// Returns all leases by ID.
     #[must_use]
     pub const fn leases(&self) -> &BTreeMap<i64, Lease> {
         &self.leases.all
     }
 
-    /// Which leases were granted, renewed or ended since this was called last.
+    /// Returns the IDs of the leases granted, renewed or removed since the last call.
     pub fn take_signs(&mut self) -> BTreeSet<i64> {
         std::mem::take(&mut self.leases.touched)
     }
 
-    /// Whether a lease is one of them.
+    /// Returns whether the next [`Store::take_signs`] will include this lease.
     #[must_use]
     pub fn has_sign(&self, id: i64) -> bool {
         self.leases.touched.contains(&id)
     }
 
-    /// What is known of the members, and of some who were, by their numbers.
+    /// Returns the member records by ID. They may include former members.
     #[must_use]
     pub const fn members(&self) -> &BTreeMap<u64, Member> {
         &self.members
     }
 
-    /// A checksum of all keys as they were at a revision: equal on all members.
+    /// Returns a checksum of all keys at `revision`. It is the same on every member.
     #[must_use]
     pub fn hash(&self, revision: i64) -> u32 {
         self.hash_part(revision, Hashed::default(), usize::MAX).hash
     }
 
-    /// Goes on with such a checksum, through about so many bytes.
+    /// Advances a [`Store::hash`] computation by about `bytes_max` bytes. Start with
+    /// `Hashed::default()` and repeat until [`Hashed::next`] is `None`.
     #[must_use]
     pub fn hash_part(&self, revision: i64, before: Hashed, bytes_max: usize) -> Hashed {
         let Hashed { mut hash, next } = before;
@@ -309,12 +312,12 @@ impl Store {
     }
 }
 
-/// How far a checksum of the store has come.
+/// The progress of [`Store::hash_part`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hashed {
-    /// The checksum of what was looked at.
+    /// The checksum so far.
     pub hash: u32,
-    /// The next key, if there is one.
+    /// The key to resume from, or `None` when done.
     pub next: Option<Bytes>,
 }
 

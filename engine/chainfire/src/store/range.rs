@@ -1,5 +1,5 @@
-//! Ranges that are read a part at a time, as they were when that began: a member does nothing else
-//! meanwhile, and one request may want everything, many times over.
+//! Incremental range scans at a fixed revision. A scan blocks the node's thread and one request may
+//! read the whole store many times, so it runs in bounded steps.
 
 use std::sync::Arc;
 
@@ -15,25 +15,24 @@ use crate::api::{
     TxnRequest, TxnResponse,
 };
 
-/// No further range is begun when those before it have found so many bytes: one may be all that
-/// the store holds, but not many times that.
+/// No further range starts once the results exceed this size. A single range is not limited.
 const FOUND_BYTES_MAX: usize = 256 << 20;
 
-/// What somebody reads, as far as it has been read.
+/// A scan in progress over one or more ranges.
 #[derive(Debug)]
 pub(crate) struct RangeScan {
     /// The revision of the store when it began.
     revision: i64,
     ranges: Vec<RangeRequest>,
-    /// One for each range.
+    /// The results, one per range.
     found: Vec<RangeResponse>,
-    /// Which of them is being read.
+    /// Index of the current range.
     place: usize,
-    /// The key from which that goes on, if it has begun.
+    /// The key at which the current range resumes.
     next: Option<Bytes>,
-    /// Of a transaction: which of its lists, and of those within it, is done.
+    /// The branch taken by the transaction and by each nested one.
     path: Vec<bool>,
-    /// What the ranges before this one have found, in bytes.
+    /// Result bytes of the completed ranges.
     bytes: usize,
     /// Keeps the store from dropping what is still to be read.
     pin: Option<Arc<()>>,
@@ -46,19 +45,19 @@ impl RangeScan {
         Self { revision, ranges, found, place: 0, next: None, path, bytes: 0, pin: None }
     }
 
-    fn answers(ranges: Vec<RangeRequest>, found: Vec<RangeResponse>) -> Vec<RangeResponse> {
+    fn responses(ranges: Vec<RangeRequest>, found: Vec<RangeResponse>) -> Vec<RangeResponse> {
         ranges.iter().zip(found).map(|(range, found)| finished(range, found)).collect()
     }
 
-    /// What the range is that it was begun for; to be called when nothing is left to read.
+    /// Returns the response of a completed range scan.
     pub(crate) fn range(self) -> RangeResponse {
-        Self::answers(self.ranges, self.found).pop().unwrap_or_default()
+        Self::responses(self.ranges, self.found).pop().unwrap_or_default()
     }
 
-    /// The same for the transaction that it was begun for.
+    /// Returns the response of a completed read-only transaction.
     pub(crate) fn txn(self, txn: &TxnRequest) -> TxnResponse {
-        let mut found = Self::answers(self.ranges, self.found).into_iter();
-        answer(self.revision, txn, &mut self.path.into_iter(), &mut found)
+        let mut found = Self::responses(self.ranges, self.found).into_iter();
+        txn_response(self.revision, txn, &mut self.path.into_iter(), &mut found)
     }
 }
 
@@ -83,16 +82,15 @@ impl Store {
         Ok(RangeScan::new(self.revision(), ranges, path))
     }
 
-    /// Nothing is dropped, though it is compacted, for as long as this reading is there.
+    /// Blocks sweeping of compacted history until `scan` is dropped.
     pub(crate) fn pin(&self, scan: &mut RangeScan) {
         scan.pin = Some(Arc::clone(&self.pins));
     }
 
-    /// Goes on, through so many keys at most. Whether there is more.
+    /// Scans at most `keys_max` keys. Returns whether more remain.
     ///
     /// # Errors
-    /// [`StoreError::Compacted`]: what is left to read has been dropped meanwhile.
-    /// [`StoreError::TooLong`].
+    /// [`StoreError::Compacted`] if the revision was swept meanwhile, or [`StoreError::TooLong`].
     pub(crate) fn advance_scan(
         &self,
         scan: &mut RangeScan,
@@ -158,7 +156,7 @@ impl Store {
     }
 }
 
-/// What a key takes in an answer, in bytes.
+/// Returns the bytes that a key adds to a response.
 fn weight(range: &RangeRequest, kv: &KeyValue) -> usize {
     size_of::<KeyValue>() + kv.key.len() + if range.keys_only { 0 } else { kv.value.len() }
 }
@@ -196,7 +194,7 @@ fn gather(txn: &TxnRequest, path: &mut impl Iterator<Item = bool>, out: &mut Vec
     }
 }
 
-fn answer(
+fn txn_response(
     revision: i64,
     txn: &TxnRequest,
     path: &mut impl Iterator<Item = bool>,
@@ -205,7 +203,7 @@ fn answer(
     let succeeded = path.next().unwrap_or(false);
     let responses = txn.done(succeeded).filter_map(|request| match request {
         Request::Range(_) => found.next().map(Response::Range),
-        Request::Txn(txn) => Some(Response::Txn(answer(revision, txn, path, found))),
+        Request::Txn(txn) => Some(Response::Txn(txn_response(revision, txn, path, found))),
         Request::Put(_) | Request::DeleteRange(_) => None,
     });
     let responses = responses.map(|response| ResponseOp { response: Some(response) }).collect();

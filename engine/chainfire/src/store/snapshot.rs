@@ -1,5 +1,5 @@
-//! The store in pieces: each a message of its own, so that a snapshot is drawn and restored without
-//! ever being in memory twice.
+//! Store snapshots. Each chunk is a separate protobuf message, so taking or restoring a snapshot
+//! never needs a second copy of the store in memory.
 
 use std::ops::Bound;
 
@@ -12,15 +12,15 @@ use super::lease::Lease;
 use crate::api::Member;
 use crate::node::RestoreError;
 
-const INVALID_CHUNK: &str = "it is no piece of a store";
+const INVALID_CHUNK: &str = "invalid store snapshot chunk";
 
-/// How far the drawing of a snapshot has come.
+/// The position of a snapshot in progress.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotCursor {
-    /// What is not keys, as it was.
+    /// Revisions, leases and members as of the start, sent in the first chunk.
     head: Option<Chunk>,
     revision: i64,
-    /// The last key that was drawn, and how many of its changes were.
+    /// The last key written, and how many of its changes were written.
     place: Option<(Bytes, usize)>,
 }
 
@@ -36,7 +36,7 @@ struct Chunk {
     members: Vec<Member>,
     #[prost(message, repeated, tag = "5")]
     keys: Vec<KeyRecord>,
-    /// Nothing follows.
+    /// Marks the final chunk.
     #[prost(bool, tag = "6")]
     last: bool,
 }
@@ -76,8 +76,7 @@ struct ChangeRecord {
 }
 
 impl Store {
-    /// Begins a snapshot of the store as it is now. Until it is drawn, or given up, nothing is
-    /// dropped, so that every change it needs is there.
+    /// Begins a snapshot of the current state. Sweeping pauses until it completes or is aborted.
     pub(crate) fn begin_snapshot(&mut self) {
         let lease = |(id, lease): (&i64, &Lease)| LeaseRecord {
             id: *id,
@@ -97,12 +96,12 @@ impl Store {
         self.cursor = Some(SnapshotCursor { head: Some(head), revision, place: None });
     }
 
-    /// Nobody wants the rest of the snapshot.
+    /// Aborts the snapshot in progress.
     pub(crate) fn end_snapshot(&mut self) {
         self.cursor = None;
     }
 
-    /// The next piece, of about so many bytes. Whether there is more.
+    /// Appends a chunk of about `bytes_max` bytes. Returns whether more follow.
     pub(crate) fn snapshot_piece(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
         let Some(cursor) = &mut self.cursor else { return false };
         let mut piece = cursor.head.take().unwrap_or_default();
@@ -113,7 +112,7 @@ impl Store {
             if bytes >= bytes_max {
                 break;
             }
-            // One key may have more changes than a piece may hold.
+            // One key's history may span several chunks.
             let drawn = place.as_ref().filter(|(last, _)| last == key).map_or(0, |(_, n)| *n);
             let due = changes[drawn..].iter().take_while(|change| {
                 let is_due = change.revision <= cursor.revision && bytes < bytes_max;
@@ -134,7 +133,7 @@ impl Store {
         !piece.last
     }
 
-    /// Takes in a piece: on an empty store, all of them in order.
+    /// Restores a chunk. Call it on an empty store with every chunk in order.
     pub(crate) fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
         let piece = Chunk::decode(piece).map_err(|_| RestoreError(INVALID_CHUNK))?;
         if piece.revision > 0 {
@@ -148,7 +147,7 @@ impl Store {
             let lease = |keys: &Keys| keys.get(&key).map_or(0, |kv| kv.lease);
             let before = lease(&self.keys);
             if !self.keys.restore(&key, changes.into_iter().map(change).collect()) {
-                return Err(RestoreError("the changes of a key are out of order"));
+                return Err(RestoreError("the revisions of a key are out of order"));
             }
             self.leases.bind(&key, before, lease(&self.keys));
         }
@@ -159,7 +158,7 @@ impl Store {
     }
 }
 
-/// Takes out of a piece who the members were.
+/// Removes the member records from a chunk.
 pub(crate) fn forget_members(piece: &mut Vec<u8>) -> Result<(), RestoreError> {
     let mut read = Chunk::decode(&piece[..]).map_err(|_| RestoreError(INVALID_CHUNK))?;
     if !read.members.is_empty() {

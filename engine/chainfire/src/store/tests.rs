@@ -1,4 +1,4 @@
-//! The store against a naive one that keeps a copy of all keys for every revision.
+//! Tests the store against a naive model that copies all keys at every revision.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What requests do with keys: ranges, puts, deletions, and transactions of them.
+//! Executes ranges, puts, deletions and transactions.
 
 use std::cmp::Ordering;
 
@@ -105,10 +105,10 @@ impl Write<'_> {
 }
 
 impl Store {
-    /// The keys that a request asks for.
+    /// Returns the keys that match a range request.
     ///
     /// # Errors
-    /// [`StoreError::EmptyKey`], [`StoreError::Compacted`], [`StoreError::FutureRevision`].
+    /// [`StoreError::EmptyKey`], [`StoreError::Compacted`] or [`StoreError::FutureRevision`].
     pub fn range(&self, range: &RangeRequest) -> Result<RangeResponse, StoreError> {
         let mut scan = self.begin_range(range)?;
         self.advance_scan(&mut scan, usize::MAX)?;

@@ -1,5 +1,6 @@
-//! What a transaction may write: no key twice, except by deletions. A request can hold hundreds of
-//! thousands of operations, and all members check it while nothing else is applied.
+//! Transaction validation: no key may be written twice, except by overlapping deletions. The check
+//! must be fast, because a request can have hundreds of thousands of operations and blocks apply on
+//! every member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -10,7 +11,7 @@ use super::error::StoreError;
 use crate::api::request_op::Request;
 use crate::api::{PutRequest, RequestOp, TxnRequest};
 
-/// What some operations write.
+/// The keys that a set of operations writes.
 #[derive(Default)]
 struct WriteSet {
     puts: BTreeSet<Bytes>,

@@ -1,5 +1,5 @@
-//! The calls once more, for programs without gRPC: JSON is posted to `/v3/...`, as etcd's gateway
-//! takes it. Each is made into the call that it stands for, and the answer back.
+//! The JSON gateway. Like etcd's, it transcodes a POST to `/v3/...` into a gRPC call, and the
+//! response back into JSON.
 
 mod schema;
 mod transcode;
@@ -23,19 +23,19 @@ use super::{REQUEST_BYTES_MAX, Router};
 pub(super) use schema::Call;
 use transcode::{ToWire, from_wire};
 
-/// How long a request may take to come.
+/// Time allowed for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Before every message on a stream: whether it is compressed, and its length.
+/// Size of the gRPC message prefix: compression flag and length.
 const HEAD_BYTES: usize = 5;
 
-/// Answers a request for one of the calls.
+/// Serves one gateway request.
 pub(super) async fn serve(
     router: Router,
     call: &'static Call,
     request: http::Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
     if request.method() != Method::POST {
-        return Ok(respond(StatusCode::METHOD_NOT_ALLOWED, Body::new("post it\n".to_owned())));
+        return Ok(respond(StatusCode::METHOD_NOT_ALLOWED, Body::new("use POST\n".to_owned())));
     }
     Ok(invoke(router, call, request.into_body()).await)
 }
@@ -51,7 +51,7 @@ async fn invoke(mut router: Router, call: &'static Call, body: Body) -> Response
     }
     if call.streams {
         let mut frames = BodyStream::new(response.into_body());
-        // A stream that fails at once says so by its code as well.
+        // If the stream fails immediately, reflect that in the HTTP status.
         let first = frames.next().await;
         let trailers = first.as_ref().and_then(|frame| frame.as_ref().ok()?.trailers_ref());
         let failed = trailers.and_then(failure).map(|status| http_code(status.code()));
@@ -59,7 +59,7 @@ async fn invoke(mut router: Router, call: &'static Call, body: Body) -> Response
         return respond(failed.unwrap_or(StatusCode::OK), lines(call, Body::new(frames)));
     }
     let Ok(response) = response.into_body().collect().await else {
-        return error_response(&Status::unavailable("the answer broke off"));
+        return error_response(&Status::unavailable("the response was interrupted"));
     };
     if let Some(status) = response.trailers().and_then(failure) {
         return error_response(&status);
@@ -68,17 +68,19 @@ async fn invoke(mut router: Router, call: &'static Call, body: Body) -> Response
     match from_wire(call.response, response.slice(HEAD_BYTES.min(response.len())..), &mut text) {
         Some(()) => respond(StatusCode::OK, Body::new(text)),
         None => {
-            error_response(&Status::internal("the answer cannot be put into JSON; report this"))
+            error_response(&Status::internal("cannot encode the response as JSON; report this bug"))
         }
     }
 }
 
-/// The call that a request stands for.
+/// Transcodes a JSON body into a gRPC request.
 async fn to_grpc(call: &Call, body: Body) -> Result<http::Request<Body>, Status> {
-    // The longest command has room in Base64 too.
+    // The limit fits the largest command even in Base64.
     let text = timeout(BODY_TIMEOUT, Limited::new(body, REQUEST_BYTES_MAX).collect()).await;
-    let text = text.map_err(|_| Status::deadline_exceeded("the request took too long to come"))?;
-    let text = text.map_err(|_| Status::invalid_argument("the request is too long"))?.to_bytes();
+    let text = text.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
+    let text = text
+        .map_err(|_| Status::invalid_argument("request body is incomplete or exceeds 4 MiB"))?
+        .to_bytes();
     let mut texts = Deserializer::from_slice(&text);
     let mut messages = BytesMut::new();
     while texts.end().is_err() {
@@ -88,7 +90,7 @@ async fn to_grpc(call: &Call, body: Body) -> Result<http::Request<Body>, Status>
         read.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let length = (messages.len() - start) as u32;
         messages[start - 4..start].copy_from_slice(&length.to_be_bytes());
-        // Only a stream has more than one message, or none; what follows the one is not looked at.
+        // A unary call has exactly one message. Trailing input is ignored.
         if !call.streams {
             break;
         }
@@ -143,7 +145,7 @@ fn lines(call: &'static Call, body: Body) -> Body {
     }))
 }
 
-/// Takes the next message of a stream, if all of it is there.
+/// Takes the next gRPC message from the buffer, if it is complete.
 fn message(waiting: &mut BytesMut) -> Option<Bytes> {
     let length = u32::from_be_bytes(waiting.get(1..HEAD_BYTES)?.try_into().ok()?) as usize;
     if waiting.len() < HEAD_BYTES + length {
@@ -166,7 +168,7 @@ fn respond(code: StatusCode, body: Body) -> Response<Body> {
     response
 }
 
-/// What stands for a code of gRPC elsewhere on the web.
+/// Maps a gRPC status code to an HTTP status.
 const fn http_code(code: Code) -> StatusCode {
     match code {
         Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,

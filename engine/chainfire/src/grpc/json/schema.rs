@@ -1,17 +1,17 @@
-//! The calls that can be made with JSON, and the names of what their messages hold: those of etcd.
+//! Routes and message schemas of the JSON gateway, with etcd's field names.
 
 use super::transcode::{Field, Kind};
 use Kind::{Bytes, Flag, Inner, Name, Signed, Small, Text, Unsigned};
 
-/// A call.
+/// A gateway route.
 #[derive(Debug)]
 pub(in super::super) struct Call {
-    /// Behind `/v3/`.
+    /// The path after `/v3/`.
     path: &'static str,
     pub(super) rpc: &'static str,
     pub(super) request: &'static [Field],
     pub(super) response: &'static [Field],
-    /// Whether there may be more than one answer.
+    /// Whether the response is a stream.
     pub(super) streams: bool,
 }
 
@@ -65,7 +65,7 @@ static CALLS: [Call; 31] = [
     call("maintenance/status", "/etcdserverpb.Maintenance/Status", &[], &STATUS),
     call("maintenance/defragment", "/etcdserverpb.Maintenance/Defragment", &[], &DONE),
     call("maintenance/hash", "/etcdserverpb.Maintenance/Hash", &[], &HASH),
-    // So later versions call it; in 3.4 it has no path of its own.
+    // The path used by later etcd versions; 3.4 has none for this call.
     call("maintenance/hashkv", "/etcdserverpb.Maintenance/HashKV", &HASH_AT, &HASH),
     stream("maintenance/snapshot", "/etcdserverpb.Maintenance/Snapshot", &[], &SNAPSHOT),
     call(

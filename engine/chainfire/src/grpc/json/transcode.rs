@@ -1,5 +1,5 @@
-//! Between JSON and the bytes of protocol buffers, by a table of fields: either way at once, since
-//! a tree of values in between may take a hundred times as much as the text.
+//! Table-driven transcoding between JSON and protobuf. Both directions stream, because an
+//! intermediate value tree could take a hundred times the memory of the text.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -79,7 +79,7 @@ impl<'de> Visitor<'de> for ToWire<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a message, which is an object in braces")
+        f.write_str("a JSON object")
     }
 
     fn visit_unit<E: Error>(self) -> Result<(), E> {
@@ -122,7 +122,7 @@ impl Put<'_> {
     }
 
     fn wrong<E: Error>(&self) -> E {
-        E::custom(format_args!("the field `{}` cannot hold what it is given", self.field.name))
+        E::custom(format_args!("invalid value for field `{}`", self.field.name))
     }
 }
 
@@ -138,7 +138,7 @@ impl<'de> Visitor<'de> for Put<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "what the field `{}` can hold", self.field.name)
+        write!(f, "a valid value for field `{}`", self.field.name)
     }
 
     fn visit_unit<E: Error>(self) -> Result<(), E> {

@@ -1,5 +1,5 @@
-//! A member that was removed while it was away, or never heard that its removal was committed. It
-//! would wait for a leader for ever, and its clients with it: so it asks, and ends.
+//! Detects that this node was removed while offline, or never saw its removal commit. Such a node
+//! and its clients would wait for a leader forever, so it queries its peers and stops.
 
 use raft_core::{NodeId, Role};
 
@@ -7,41 +7,41 @@ use super::Host;
 use crate::node::rpc::Rpc;
 use crate::node::state_machine::StateMachine;
 
-/// Looks in a row at which nobody led this member, before it asks.
+/// Consecutive leaderless checks before peers are queried.
 const LEADERLESS_CHECKS_MAX: u32 = 5;
 
 impl<M: StateMachine> Host<M> {
-    /// To be called once a second.
+    /// Call once per second.
     pub(super) fn check_removal(&mut self) {
         let core = self.replica.core();
         let (own, conf) = (self.config.node, core.conf_index());
         let has_leader = core.leader().is_some() && core.conf().contains(own);
-        // One that joins is yet to be added.
+        // A joining node has no configuration until it is added.
         let has_conf = !core.conf().voters.is_empty();
         self.leaderless_checks =
             if has_conf && !has_leader { self.leaderless_checks + 1 } else { 0 };
         if self.leaderless_checks > LEADERLESS_CHECKS_MAX {
             let members = core.conf().voters.iter().chain(self.config.members.keys());
             for member in members.filter(|member| **member != own) {
-                // Only one that leads answers, so most are asked in vain.
+                // Only the leader replies.
                 self.io.transport.send_rpc(*member, &Rpc::CheckMembership { conf });
             }
         }
     }
 
-    /// Takes what members say about that; the rest goes to the replica.
+    /// Handles membership checks and passes other RPCs to the replica.
     pub(super) fn handle_rpc(&mut self, from: NodeId, rpc: Rpc) {
         let core = self.replica.core();
         let known = core.conf_index();
         match rpc {
-            // Who leads knows of all members, but for the entry that may still fall.
+            // The leader's configuration is authoritative only once committed.
             Rpc::CheckMembership { conf } => {
                 let is_committed = known >= conf && known <= core.commit();
                 if core.role() == Role::Leader && is_committed && !core.conf().contains(from) {
                     self.io.transport.send_rpc(from, &Rpc::Removed { conf: known });
                 }
             }
-            // What it was told before it came again, or by one that was cut off, is out of date.
+            // Ignore stale replies, sent before this node rejoined or by a partitioned leader.
             Rpc::Removed { conf } => self.is_removed |= self.leaderless_checks > 0 && conf >= known,
             rpc => self.replica.handle_rpc(from, rpc, &mut self.io),
         }

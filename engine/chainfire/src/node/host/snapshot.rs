@@ -1,4 +1,4 @@
-//! When snapshots are taken, and what the log need not keep after that.
+//! Snapshot scheduling and log compaction.
 
 use raft_core::{Index, SnapshotMeta};
 
@@ -7,7 +7,7 @@ use crate::node::snapshots::SnapshotFile;
 use crate::node::state_machine::StateMachine;
 
 impl<M: StateMachine> Host<M> {
-    /// Goes on with a snapshot that is being taken, or begins the next when it is due.
+    /// Advances the snapshot in progress, or begins one if it is due.
     pub(super) fn advance_snapshot(&mut self) {
         let applied = self.replica.applied_bytes();
         if let Some(snapshot_job) = &mut self.snapshot_job {
@@ -17,7 +17,7 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    /// Begins one now; whoever waits for one is told if it cannot be.
+    /// Begins a snapshot now. Waiters receive `None` if that is not possible.
     pub(super) fn begin_snapshot(&mut self) {
         self.snapshot_schedule.begun(self.replica.applied_bytes());
         match self.replica.begin_snapshot() {
@@ -26,15 +26,15 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    /// Tells all who wanted a snapshot.
+    /// Replies to every caller waiting for the current snapshot.
     pub(super) fn notify_snapshot_waiters(&mut self, file: Option<&SnapshotFile>) {
         for reply_tx in self.snapshot_waiters.drain(..) {
-            // Who wanted it may have gone.
+            // The caller may have dropped its future.
             let _ = reply_tx.send(file.cloned());
         }
     }
 
-    /// A snapshot is durable: the log is kept back to the one before.
+    /// Records a durable snapshot and purges the log up to the previous one.
     pub(super) fn compact(&mut self, meta: SnapshotMeta) {
         if meta.last.index <= self.newest.borrow().last.index {
             return;

@@ -1,4 +1,4 @@
-//! Another member leads on: because a caller wants it, or because this node ends.
+//! Leadership transfer, on request or during shutdown.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use super::Host;
 use crate::node::error::TransferError;
 use crate::node::state_machine::StateMachine;
 
-/// How long a caller waits for another one to lead.
+/// How long a caller waits for the target to become leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<M: StateMachine> Host<M> {
-    /// Hands leadership over, and says when it was taken over, or that it was not.
+    /// Starts a transfer and reports its outcome on `reply_tx`.
     pub(super) fn transfer(
         &mut self,
         to: NodeId,
@@ -23,7 +23,7 @@ impl<M: StateMachine> Host<M> {
     ) {
         let before = self.replica.core().term();
         if let Err(error) = self.replica.transfer(to) {
-            // Who asked may have gone.
+            // The caller may have dropped its future.
             let _ = reply_tx.send(Err(error.into()));
             return;
         }
@@ -39,12 +39,12 @@ impl<M: StateMachine> Host<M> {
         });
     }
 
-    /// Whoever has most of the log leads on, before this node ends.
+    /// Transfers leadership to the active voter with the highest match index.
     pub(super) fn transfer_before_shutdown(&mut self) {
         let core = self.replica.core();
         let voters = core.peers().filter(|peer| peer.voter && peer.active);
         if let Some(target) = voters.max_by_key(|peer| peer.matched).map(|peer| peer.id) {
-            // If it cannot be, the others elect somebody.
+            // If the transfer fails, the remaining voters hold an election.
             let _ = self.replica.transfer(target);
         }
     }

@@ -7,8 +7,8 @@ use raft_core::{ConfStep, Role};
 
 use super::*;
 
-/// What there is to judge. A swap of unknown fate whose value nobody saw explains nothing: whatever
-/// it left behind the next one would have seen. Without them there is less to search.
+/// Shrinks the search by dropping swaps with an unknown outcome whose value was never observed:
+/// they cannot explain any result.
 fn observable(history: Vec<Op>) -> Vec<Op> {
     let seen: BTreeSet<u64> = history.iter().filter(|d| d.ended.is_some()).map(|d| d.saw).collect();
     let is_observable = |op: &Op| op.ended.is_some() || op.wrote.is_some_and(|v| seen.contains(&v));
@@ -41,7 +41,7 @@ fn restarted_node_gets_no_stale_replies() {
     let mut world = World::new(1);
     let mut request_id =
         || (world.boot(0), world.nodes[0].replica.as_mut().unwrap().next_request_id()).1;
-    assert_ne!(request_id(), request_id(), "a number comes again after a start");
+    assert_ne!(request_id(), request_id(), "request ID reused after a restart");
     let led = loop {
         world.now += 1;
         world.pass();

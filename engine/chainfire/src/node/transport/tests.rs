@@ -1,4 +1,4 @@
-//! Members that meet, part, and say too much.
+//! Tests of buffer ownership, version gating and backlog limits on peer connections.
 
 use raft_core::{AppendEntries, EntryKind, Index, LogId, Term};
 use tokio::task::{LocalSet, yield_now};
@@ -64,7 +64,7 @@ async fn peer_that_stops_reading_is_disconnected() {
         let (_, mut stalled) = accept_handshake(&other.0, stream).await.unwrap();
         stalled.try_flush().unwrap();
         assert!(matches!(inbound.recv().await, Some(Inbound::Reset(NodeId(2)))));
-        // What an earlier version does not know it is not told.
+        // An RPC is not sent to a peer whose version predates it.
         let check = Rpc::CheckMembership { conf: Index(1) };
         assert!(one.send_rpc(NodeId(2), &check));
         one.0.connections.borrow()[&NodeId(2)].version.set(0);
