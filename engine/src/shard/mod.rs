@@ -83,7 +83,7 @@ pub(crate) struct Shard<S: Storage> {
     /// Bytes of all parked requests.
     parked_bytes: usize,
     /// Deadlines, in time order, at which a group's pending writes up to a term become `Uncertain`.
-    outcome_deadlines: VecDeque<(Tick, GroupId, raft_core::Term)>,
+    outcome_deadlines: VecDeque<(Tick, GroupId, Term)>,
     persistence: Persistence,
     replays: Replays,
     snapshots: Snapshots,

@@ -76,7 +76,7 @@ impl<S: Storage> Shard<S> {
     /// No replica is created, even if a leader expects one. This node may have lost a replica with
     /// its disk, and an empty one could vote twice in a term, or for a candidate that lacks
     /// acknowledged entries. Only the operator who changes the membership can rule that out, with
-    /// [`AdminOp::Join`]. Until then, callers are redirected to the leader.
+    /// [`crate::AdminOp::Join`]. Until then, callers are redirected to the leader.
     pub(in crate::shard) fn step_unknown(
         &mut self,
         group: GroupId,
