@@ -1,4 +1,4 @@
-//! The command line: one subcommand for each suite.
+//! Command-line interface: one subcommand per suite.
 
 use std::path::PathBuf;
 
@@ -26,7 +26,7 @@ const EXAMPLES: &str = "Examples:
 
 Build first: cargo build --release -p flaredb -p chainfire -p bench --features bench/peers";
 
-/// Measures FlareDB, its peers and this machine.
+/// Benchmark FlareDB against comparable systems and this machine's hardware limits.
 #[derive(Debug, Parser)]
 #[command(version, after_help = EXAMPLES)]
 pub(crate) struct Cli {
@@ -36,35 +36,35 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Suite {
-    /// Everything, and a report to look at.
+    /// Run every suite and write an HTML and JSON report.
     All(AllArgs),
-    /// Whether a build is slower than an earlier one.
+    /// Compare two saved results and report regressions.
     Compare(CompareArgs),
-    /// What the disk, the loopback and a checksum can do here.
+    /// Measure durable disk writes, loopback round trips and checksum speed.
     Limits(LimitsArgs),
-    /// The same durable load on FlareDB and its peers, in alternating rounds.
+    /// Measure client throughput and latency of FlareDB, ChainFire, Redis and etcd.
     Cluster(ClusterArgs),
-    /// What clients notice while a node that was away gets snapshots.
+    /// Measure write latency while a restarted node catches up.
     Catchup(CatchupArgs),
-    /// What clients notice when a node dies or stands still.
+    /// Measure write latency while a node is killed or paused.
     Faults(FaultsArgs),
-    /// What the second core adds: one node with one shard and with two.
+    /// Measure single-node throughput through the library API, by shard count.
     Shards(ShardsArgs),
-    /// The consensus core alone, in one thread without I/O, beside other cores.
+    /// Measure the consensus core in one thread, without I/O.
     Core(CoreArgs),
-    /// Write-ahead logs: ours, others and the bare disk.
+    /// Measure WAL appends, stalls and recovery against other logs and the raw disk.
     Wal(WalArgs),
-    /// What nodes cost whose groups have nothing to do, beside other cores.
+    /// Measure the CPU, memory and network cost of idle groups.
     Idle(IdleArgs),
-    /// How soon the groups of a killed node are led again.
+    /// Measure the time to re-elect leaders after a node is killed.
     Failover(FailoverArgs),
-    /// One node of the suites `idle` and `failover`.
+    /// Run one node (child process of `idle` and `failover`).
     #[command(hide = true)]
     Node(NodeArgs),
-    /// Opens one log: a part of the suite `wal`.
+    /// Open one log and print timings as JSON (child process of `wal`).
     #[command(hide = true)]
     WalOpen(OpenArgs),
-    /// One core commits, and nothing else happens: for a profiler.
+    /// Run only the commit loop of one consensus core, for profiling.
     #[command(hide = true)]
     CoreBare(BareArgs),
 }
@@ -72,13 +72,13 @@ pub(crate) enum Suite {
 /// `bench limits`
 #[derive(Debug, Args)]
 pub(crate) struct LimitsArgs {
-    /// A folder on the disk to measure.
+    /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
-    /// Seconds per figure.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 2)]
     pub(crate) seconds: u64,
-    /// Also write the figures to this file.
+    /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
 }

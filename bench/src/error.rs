@@ -1,9 +1,9 @@
-//! What can go wrong in a measurement: it has no figure then, never a wrong one.
+//! Errors that invalidate a measurement.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why there is no figure.
+/// The reason a measurement has no result.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BenchError {
     /// A program is not on PATH.
@@ -33,13 +33,13 @@ pub(crate) enum BenchError {
         log: PathBuf,
     },
     /// A server answered what it should not have.
-    #[error("unexpected answer: {0}")]
+    #[error("unexpected reply: {0}")]
     Answer(String),
     /// A slot has another leader than when the run began.
     #[error("leaders moved during the run: {0}")]
     Moved(String),
     /// Nothing was answered for a long time.
-    #[error("no answer for {seconds} s with {waiting} operations under way")]
+    #[error("timed out after {seconds} s with {waiting} operations in flight")]
     Stalled {
         /// How long.
         seconds: u64,
@@ -48,8 +48,8 @@ pub(crate) enum BenchError {
     },
     /// The load generator had no time to send more.
     #[error(
-        "the load generator was the bottleneck: {cores:.2} processors for {threads} thread(s); \
-         give it more with --threads, on a machine that has them"
+        "the load generator was the bottleneck: {threads} thread(s) used {cores:.2} cores; raise \
+         --threads on a machine with spare cores"
     )]
     ClientBound {
         /// Processors that it kept busy.
@@ -58,10 +58,10 @@ pub(crate) enum BenchError {
         threads: usize,
     },
     /// A consensus core did not do what it should.
-    #[error("unexpected of a core: {0}")]
+    #[error("consensus core failed: {0}")]
     Core(String),
     /// A write-ahead log did not do what it should.
-    #[error("unexpected of a log: {0}")]
+    #[error("WAL failed: {0}")]
     Log(String),
     /// The command line asks for something that cannot be.
     #[error("{0}")]

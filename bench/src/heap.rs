@@ -1,7 +1,7 @@
-//! Counts what is asked of the heap, by whom, while somebody wants to know.
+//! Counting allocator that attributes heap allocations to parts of a benchmark.
 //!
-//! The allocator is the system's. Unless this thread is counting, an allocation costs one look at a
-//! thread-local byte more than without: well below a nanosecond, the same for everyone measured.
+//! It wraps the system allocator. While a thread is not counting, the overhead is one thread-local
+//! read per allocation: well under a nanosecond, and the same for every system measured.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

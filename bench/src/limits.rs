@@ -1,4 +1,4 @@
-//! What the machine itself can do: the figures that every other figure is held against.
+//! Hardware baselines: durable writes, loopback round trips and checksums.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
@@ -80,7 +80,7 @@ pub(crate) fn disk(
 }
 
 fn fill(path: &Path, bytes: usize) -> Result<(), BenchError> {
-    let mut file = File::create(path).tried(format!("making {}", path.display()))?;
+    let mut file = File::create(path).tried(format!("creating {}", path.display()))?;
     let zeros = vec![0; 1 << 20];
     for _ in 0..bytes / zeros.len() {
         file.write_all(&zeros).tried("filling the test file")?;
@@ -94,12 +94,12 @@ fn write_until(file: &File, region: usize, until: Instant) -> Result<Histogram<u
     let skip = memory.as_ptr().align_offset(BLOCK_BYTES);
     let block = memory
         .get(skip..skip + BLOCK_BYTES)
-        .ok_or_else(|| BenchError::Usage("no aligned block".to_owned()))?;
+        .ok_or_else(|| BenchError::Usage("failed to align a buffer for O_DIRECT".to_owned()))?;
     let mut latency = histogram()?;
     let mut at = 0;
     while Instant::now() < until {
         let started = Instant::now();
-        file.write_all_at(block, (region + at) as u64).tried("writing durably")?;
+        file.write_all_at(block, (region + at) as u64).tried("writing the test file")?;
         let nanos = started.elapsed().as_nanos() as u64;
         latency.saturating_record(nanos);
         at = (at + BLOCK_BYTES) % REGION_BYTES;
@@ -109,8 +109,8 @@ fn write_until(file: &File, region: usize, until: Instant) -> Result<Histogram<u
 
 /// Measures round trips over loopback TCP.
 pub(crate) fn loopback(measured: Duration) -> Result<Loopback, BenchError> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).tried("listening")?;
-    let address = listener.local_addr().tried("listening")?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).tried("listening on loopback")?;
+    let address = listener.local_addr().tried("reading the listener's address")?;
     let echo = thread::spawn(move || -> std::io::Result<()> {
         let (mut stream, _) = listener.accept()?;
         stream.set_nodelay(true)?;
@@ -121,7 +121,7 @@ pub(crate) fn loopback(measured: Duration) -> Result<Loopback, BenchError> {
         Ok(())
     });
     let mut stream = TcpStream::connect(address).tried("connecting over loopback")?;
-    stream.set_nodelay(true).tried("TCP_NODELAY")?;
+    stream.set_nodelay(true).tried("setting TCP_NODELAY")?;
     let mut latency = histogram()?;
     let mut message = [7u8; 64];
     let started = Instant::now();

@@ -1,4 +1,4 @@
-//! Where and when a figure was measured, and what the processors were doing meanwhile.
+//! Machine description for reports, and CPU accounting from `/proc`.
 
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,9 @@
-//! The benchmark harness of FlareDB: figures beside peers and beside what the machine can do.
+//! FlareDB's benchmark harness. It measures FlareDB, comparable systems ("peers") and the
+//! hardware's limits in the same run.
 //!
-//! A figure comes with its command, commit, date and machine, or not at all; a run with an error
-//! answer, a broken connection or a stall has no figure. Nothing is asserted here: tests do that.
+//! Every result records its command, commit, date and machine. A run with an unexpected error
+//! reply, a broken connection or a timeout has no result. A missed goal is reported but is not an
+//! error. See `bench/README.md` for the methods.
 
 mod cli;
 mod cores;

@@ -1,4 +1,4 @@
-//! What a stretch of time cost this process, the rest of the machine and the disk.
+//! CPU and disk usage over an interval, for this process and the rest of the machine.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -1,4 +1,4 @@
-//! Three FlareDB nodes, each a process with its own folder, that can be killed and come back.
+//! A cluster of three FlareDB processes that can be killed, paused and restarted.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -99,7 +99,7 @@ impl Nodes {
     pub(crate) fn wait_until_ready(&mut self, node: usize) -> Result<(), BenchError> {
         let address = self.client(node);
         let Some(server) = self.running[node - 1].as_mut() else {
-            return Err(BenchError::Usage(format!("node {node} does not run")));
+            return Err(BenchError::Usage(format!("node {node} is not running")));
         };
         server.wait_until(|| {
             let info = ask(address, &[b"CLUSTER", b"INFO"]).ok().and_then(|reply| reply.text());

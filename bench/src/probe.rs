@@ -1,5 +1,5 @@
-//! Small writes at a steady rate, timed from when each was due: a stall counts for every write that
-//! it kept waiting.
+//! Fixed-rate write probe. Latency counts from each write's scheduled time, which avoids
+//! coordinated omission.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -57,7 +57,10 @@ impl Probe {
         let groups = nodes.groups(1).unwrap_or_default();
         let others: Vec<_> = groups.range(last + 1..).map(|(_, group)| group.slots).collect();
         if others.is_empty() || rate == 0 {
-            return Err(BenchError::Usage("there is no other group to write to".to_owned()));
+            return Err(BenchError::Usage(
+                "cannot start the write probe: --rate is 0 or node 1 reported no group to write to"
+                    .to_owned(),
+            ));
         }
         let stop = Arc::new(AtomicBool::new(false));
         let (mut samples, mut writers) = (Vec::new(), Vec::new());
@@ -83,7 +86,9 @@ impl Probe {
     /// Whether all writers still write.
     pub(crate) fn check(&self) -> Result<(), BenchError> {
         if self.writers.iter().any(JoinHandle::is_finished) {
-            return Err(BenchError::Answer("a writer gave up: no node took its write".to_owned()));
+            return Err(BenchError::Answer(
+                "no node accepted a probe write before the timeout".to_owned(),
+            ));
         }
         Ok(())
     }
@@ -198,8 +203,8 @@ impl Writer {
                 }
             }
         }
-        let answer = last.unwrap_or_else(|| "only redirections".to_owned());
-        Err(BenchError::Answer(format!("nobody takes a write of {key}: {answer}")))
+        let answer = last.unwrap_or_else(|| "only redirects or error replies".to_owned());
+        Err(BenchError::Answer(format!("no node accepted a write of {key}: {answer}")))
     }
 
     fn ask(&mut self, node: usize, key: &str) -> Result<Reply, BenchError> {

@@ -1,4 +1,4 @@
-//! Servers under measurement: on loopback, in a folder of their own, ended by their own handle.
+//! Server child processes, temporary directories and loopback ports.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,8 +26,8 @@ impl Server {
         command: &mut Command,
         log: PathBuf,
     ) -> Result<Self, BenchError> {
-        let file = File::create(&log).tried(format!("making {}", log.display()))?;
-        let errors = file.try_clone().tried("sharing the log file")?;
+        let file = File::create(&log).tried(format!("creating {}", log.display()))?;
+        let errors = file.try_clone().tried("duplicating the log file handle")?;
         let child = command
             .stdin(Stdio::null())
             .stdout(file)
@@ -58,9 +58,9 @@ impl Server {
     pub(crate) fn wait_until(&mut self, mut ready: impl FnMut() -> bool) -> Result<(), BenchError> {
         let until = Instant::now() + Duration::from_secs(30);
         while !ready() {
-            let ended = self.child.try_wait().tried("looking after a server")?;
+            let ended = self.child.try_wait().tried("checking whether the server is running")?;
             if let Some(status) = ended {
-                return Err(self.failed(format!("ended with {status}")));
+                return Err(self.failed(format!("exited with {status}")));
             }
             if Instant::now() > until {
                 return Err(self.failed("was not ready within 30 s".to_owned()));
@@ -94,7 +94,7 @@ impl Scratch {
             .duration_since(std::time::UNIX_EPOCH)
             .map_or(0, |d| d.as_nanos());
         let path = parent.join(format!("bench-{name}-{}-{stamp}", std::process::id()));
-        fs::create_dir_all(&path).tried(format!("making {}", path.display()))?;
+        fs::create_dir_all(&path).tried(format!("creating {}", path.display()))?;
         Ok(Self(path))
     }
 
@@ -123,10 +123,10 @@ pub(crate) fn on_path(program: &str) -> Option<PathBuf> {
 pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>, BenchError> {
     let held: Result<Vec<TcpListener>, _> =
         (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect();
-    let held = held.tried("asking for free ports")?;
+    let held = held.tried("finding free ports")?;
     let ports: Result<Vec<u16>, _> =
         held.iter().map(|l| l.local_addr().map(|a| a.port())).collect();
-    ports.tried("asking for free ports")
+    ports.tried("finding free ports")
 }
 
 /// The address of a port on loopback.
@@ -150,7 +150,7 @@ mod tests {
         let mut command = Command::new("false");
         let mut server = Server::start("false", &mut command, log).unwrap();
         let error = server.wait_until(|| false).unwrap_err().to_string();
-        assert!(error.contains("ended with"), "{error}");
+        assert!(error.contains("exited with"), "{error}");
     }
 
     #[test]

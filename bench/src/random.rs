@@ -1,4 +1,4 @@
-//! Random numbers that are the same in every run: a load need not be unpredictable, only spread.
+//! Deterministic pseudo-random numbers, so that every run generates the same load.
 
 /// The next number of a xorshift generator; `x` must not be zero.
 pub(crate) fn next_random(mut x: u64) -> u64 {

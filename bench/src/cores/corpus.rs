@@ -1,4 +1,4 @@
-//! The commands that are replicated, and the proof that they arrived.
+//! Command payloads, and verification that every replica delivered them.
 
 use raft_core::Bytes;
 

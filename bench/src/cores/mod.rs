@@ -1,12 +1,11 @@
-//! Consensus cores doing the same work in one thread: ours and, with the feature `peers`, others.
+//! Single-threaded drivers for FlareDB's consensus core and, with the `peers` feature, others.
 //!
-//! The work of a [`Trio`] is one group of three replicas. Everybody takes the same turns: the
-//! leader is given a batch of commands and the messages that have arrived, then each follower its
-//! messages. Messages are moved, not encoded. "Persisting" moves the entries into an array whose
-//! memory is already there, and is over at once. What is committed is handed over on all three
-//! replicas and goes into a [`Ledger`].
+//! A [`Trio`] is one group of three replicas. In each iteration the leader gets a batch of commands
+//! and its messages, then each follower gets its messages. Messages are moved, not encoded.
+//! Persisting appends to a preallocated array and completes at once. Each replica delivers its
+//! committed entries to a [`Ledger`].
 //!
-//! The work of a [`Crowd`] is to have many groups, each with three replicas, and nothing to do.
+//! A [`Crowd`] is many idle groups of three replicas each.
 
 mod corpus;
 mod flaredb;
@@ -195,14 +194,14 @@ fn run<T: Trio, P: Pass>(
         }
         group.turn::<P>(corpus, 0, 0)?;
     }
-    Err(BenchError::Core(format!("of {end} entries were handed over: {:?}", group.ledgers())))
+    Err(BenchError::Core(format!("expected {end} entries, delivered {:?}", group.ledgers())))
 }
 
 fn check<T: Trio, P: Pass>(group: &T, corpus: &Corpus, entries: usize) -> Result<(), BenchError> {
     let expected = corpus.ledger::<P>(entries);
     for (replica, found) in group.ledgers().into_iter().enumerate() {
         if found != expected {
-            let what = format!("replica {replica} was handed {found:?}, not {expected:?}");
+            let what = format!("replica {replica} delivered {found:?}, expected {expected:?}");
             return Err(BenchError::Core(what));
         }
     }

@@ -1,4 +1,4 @@
-//! One load thread: its clients, their connections, one epoll.
+//! One load generator thread, which multiplexes its clients' connections with epoll.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -78,7 +78,9 @@ pub(super) fn drive(
     threads: usize,
     window: Window,
 ) -> Result<Heard, BenchError> {
-    let epoll = epoll::create(CreateFlags::CLOEXEC).map_err(io::Error::from).tried("an epoll")?;
+    let epoll = epoll::create(CreateFlags::CLOEXEC)
+        .map_err(io::Error::from)
+        .tried("creating an epoll instance")?;
     let per_client = match target.routing {
         Routing::PerClient => 1,
         Routing::Slots(_) => target.endpoints.len(),
@@ -146,7 +148,7 @@ impl Driver<'_> {
             let spare = rustix::buffer::spare_capacity(&mut events);
             match epoll::wait(&self.epoll, spare, Some(&patience)) {
                 Err(rustix::io::Errno::INTR) => continue,
-                other => other.map_err(io::Error::from).tried("waiting for answers")?,
+                other => other.map_err(io::Error::from).tried("waiting for replies")?,
             };
             if !events.is_empty() {
                 heard = Instant::now();
@@ -175,7 +177,7 @@ impl Driver<'_> {
         }
         let now = Instant::now();
         if answers > client.waiting {
-            return Err(BenchError::Answer("more answers than questions".to_owned()));
+            return Err(BenchError::Answer("more replies than requests".to_owned()));
         }
         client.waiting -= answers;
         if now >= self.window.from && now < self.window.until {
@@ -258,11 +260,11 @@ fn open(
 ) -> Result<Connection, BenchError> {
     let stream = TcpStream::connect_timeout(&address, Duration::from_secs(5))
         .tried(format!("connecting to {address}"))?;
-    stream.set_nodelay(true).tried("TCP_NODELAY")?;
-    stream.set_nonblocking(true).tried("O_NONBLOCK")?;
+    stream.set_nodelay(true).tried("setting TCP_NODELAY")?;
+    stream.set_nonblocking(true).tried("setting O_NONBLOCK")?;
     epoll::add(epoll, &stream, EventData::new_u64(id), EventFlags::IN)
         .map_err(io::Error::from)
-        .tried("watching a connection")?;
+        .tried("adding a connection to epoll")?;
     let mut connection = Connection {
         stream,
         wire: wire(target.dialect),
@@ -283,7 +285,7 @@ impl Connection {
             Ok(0) => return Err(BenchError::Answer("the connection was closed".to_owned())),
             Ok(read) => self.input.extend_from_slice(&chunk[..read]),
             Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(0),
-            Err(error) => return Err(error).tried("reading an answer"),
+            Err(error) => return Err(error).tried("reading a reply"),
         }
         let decoded = self.wire.decode(&self.input, &mut self.output)?;
         self.input.drain(..decoded.consumed);
@@ -304,7 +306,7 @@ impl Connection {
         if wanted != self.watched {
             epoll::modify(epoll, &self.stream, EventData::new_u64(id), wanted)
                 .map_err(io::Error::from)
-                .tried("watching a connection")?;
+                .tried("updating a connection's epoll events")?;
             self.watched = wanted;
         }
         Ok(())

@@ -1,7 +1,6 @@
-//! etcd's own protocol: gRPC over HTTP/2 without TLS, as much as a load generator needs.
+//! Minimal etcd client for load generation: gRPC over HTTP/2 without TLS.
 //!
-//! Not a general client: header blocks of the server are not decoded, because a unary call that
-//! succeeded is one with a DATA frame and a call that failed is one without.
+//! Response headers are not decoded. A unary call succeeded if its response has a DATA frame.
 
 use super::wire::{Decoded, Op, Wire};
 use crate::error::BenchError;
@@ -111,7 +110,7 @@ impl Grpc {
                         self.answered.swap_remove(place);
                         Ok(true)
                     }
-                    None => refused("a call that failed"),
+                    None => refused("gRPC call failed"),
                 }
             }
             SETTINGS if flags & FLAG_ACK == 0 => {
@@ -122,8 +121,8 @@ impl Grpc {
                 frame(PING, FLAG_ACK, 0, payload, out);
                 Ok(false)
             }
-            RST_STREAM => refused("a call that was reset"),
-            GOAWAY => refused("the connection is closed"),
+            RST_STREAM => refused("gRPC call reset (RST_STREAM)"),
+            GOAWAY => refused("server closed the connection (GOAWAY)"),
             _ => Ok(false),
         }
     }
@@ -155,7 +154,7 @@ fn take_frame(input: &[u8]) -> Result<Option<(Header, &[u8])>, BenchError> {
     };
     let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
     if length > FRAME_BYTES_MAX {
-        return Err(BenchError::Answer(format!("a frame of {length} bytes")));
+        return Err(BenchError::Answer(format!("HTTP/2 frame too large: {length} bytes")));
     }
     let stream = u32::from_be_bytes([header[5] & 0x7f, header[6], header[7], header[8]]);
     let header = Header { kind: header[3], flags: header[4], stream };

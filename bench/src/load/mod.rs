@@ -1,10 +1,9 @@
-//! The load: many clients, few threads, latency of every operation.
+//! Load generator: many clients on a few threads, recording the latency of every operation.
 //!
-//! A client sends a batch of `depth` operations and waits for all their answers. In a closed loop
-//! it sends the next at once, and latency runs from there: that finds out how much a system can do.
-//! With a rate it sends when the next batch is due, and latency runs from when it was due even if
-//! it had to wait for the answers to the last: a system that stalls cannot hold back the clients
-//! that would have noticed.
+//! A client sends a batch of `depth` operations and waits for all replies. In a closed loop it then
+//! sends the next batch at once, which finds peak throughput. At a fixed rate, latency counts from
+//! a batch's scheduled time even if the previous batch delayed it, which avoids coordinated
+//! omission.
 
 mod client;
 mod grpc;

@@ -1,4 +1,4 @@
-//! The Redis protocol, as much as a load generator needs.
+//! Minimal RESP (Redis protocol) client.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -116,7 +116,7 @@ fn line_end(input: &[u8]) -> Option<usize> {
 
 fn number(digits: &[u8]) -> Result<usize, BenchError> {
     let text = String::from_utf8_lossy(digits);
-    text.parse().map_err(|_| BenchError::Answer(format!("a length of {text}")))
+    text.parse().map_err(|_| BenchError::Answer(format!("invalid RESP length {text}")))
 }
 
 /// The reply at the front and its length.
@@ -131,7 +131,9 @@ fn parse(input: &[u8], depth: usize) -> Result<Option<(Reply, usize)>, BenchErro
         b'+' => Reply::Text(rest.to_vec()),
         b'-' => Reply::Error(text()),
         b':' => Reply::Integer(
-            text().parse().map_err(|_| BenchError::Answer(format!("an integer of {}", text())))?,
+            text()
+                .parse()
+                .map_err(|_| BenchError::Answer(format!("invalid integer {}", text())))?,
         ),
         b'_' => Reply::Nil,
         b'$' | b'*' if rest == b"-1" => Reply::Nil,
@@ -184,8 +186,8 @@ impl Conversation {
     pub(crate) fn open(address: SocketAddr, patience: Duration) -> Result<Self, BenchError> {
         let stream = TcpStream::connect_timeout(&address, patience)
             .tried(format!("connecting to {address}"))?;
-        stream.set_nodelay(true).tried("TCP_NODELAY")?;
-        stream.set_read_timeout(Some(patience)).tried("a timeout")?;
+        stream.set_nodelay(true).tried("setting TCP_NODELAY")?;
+        stream.set_read_timeout(Some(patience)).tried("setting the read timeout")?;
         Ok(Self { stream, output: Vec::new(), input: Vec::new() })
     }
 
@@ -193,13 +195,13 @@ impl Conversation {
     pub(crate) fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, BenchError> {
         self.output.clear();
         command(words, &mut self.output);
-        self.stream.write_all(&self.output).tried("asking")?;
+        self.stream.write_all(&self.output).tried("sending a command")?;
         self.answer()
     }
 
     /// Asks many questions at once, each already framed, and waits for so many answers.
     pub(crate) fn ask_all(&mut self, asked: &[u8], count: usize) -> Result<Vec<Reply>, BenchError> {
-        self.stream.write_all(asked).tried("asking")?;
+        self.stream.write_all(asked).tried("sending commands")?;
         (0..count).map(|_| self.answer()).collect()
     }
 
@@ -210,7 +212,7 @@ impl Conversation {
                 self.input.drain(..used);
                 return Ok(reply);
             }
-            let read = self.stream.read(&mut chunk).tried("waiting for an answer")?;
+            let read = self.stream.read(&mut chunk).tried("waiting for a reply")?;
             if read == 0 {
                 return Err(BenchError::Answer("the connection was closed".to_owned()));
             }

@@ -1,4 +1,4 @@
-//! Slots of the Redis Cluster protocol.
+//! Redis Cluster hash slots.
 
 /// How many slots there are.
 pub(crate) const SLOTS: usize = 16_384;

@@ -1,4 +1,4 @@
-//! What a connection speaks: operations to bytes, bytes to a number of answers.
+//! Protocol abstraction of the load generator: encodes operations and counts replies.
 
 use crate::error::BenchError;
 

@@ -1,4 +1,4 @@
-//! What clients do, and to which keys.
+//! Workloads and key distributions.
 
 use serde::Serialize;
 
@@ -10,19 +10,19 @@ use crate::random::next_random;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Workload {
-    /// Write.
+    /// Writes only.
     Set,
-    /// Read, linearizably where the server can.
+    /// Reads only, linearizable where the server supports it.
     Get,
-    /// One half reads, the other writes.
+    /// 50 % reads, 50 % writes.
     YcsbA,
-    /// 95 % reads.
+    /// 95 % reads, 5 % writes.
     YcsbB,
-    /// Reads alone, of popular keys.
+    /// Reads only, with Zipfian keys by default.
     YcsbC,
-    /// 95 % reads of what was written lately, 5 % new keys.
+    /// 95 % reads of recent keys, 5 % inserts.
     YcsbD,
-    /// Reads, half of them followed by a write of the same key.
+    /// 50 % reads, 50 % read-modify-writes.
     YcsbF,
     /// Write every key once, and end.
     #[value(skip)]
@@ -32,11 +32,11 @@ pub(crate) enum Workload {
 /// Which keys are popular.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Access {
-    /// None.
+    /// All keys are equally likely.
     Uniform,
-    /// Few are, most are not: Zipf's law with an exponent of 0.99.
+    /// Zipfian, with exponent 0.99.
     Zipf,
-    /// One gets every second operation.
+    /// One key gets half of the operations.
     Hot,
 }
 

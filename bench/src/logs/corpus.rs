@@ -1,4 +1,4 @@
-//! Payloads that do not compress, and which one belongs where.
+//! Incompressible payloads and their assignment to groups and indexes.
 
 use raft_core::{Bytes, Entry, EntryKind, GroupId, Index, LogId, Term};
 

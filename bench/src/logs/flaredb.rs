@@ -1,4 +1,4 @@
-//! Ours: one thread, the log on a ring of its own.
+//! Driver for FlareDB's WAL: one thread with its own io_uring.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -38,11 +38,11 @@ fn config(folder: &Path) -> WalConfig {
 
 fn append_aged(folder: &Path, load: &Load, corpus: &Corpus) -> Result<Done, BenchError> {
     let config = config(folder);
-    std::fs::create_dir_all(&config.dir).tried("making the folder of the log")?;
+    std::fs::create_dir_all(&config.dir).tried("creating the WAL directory")?;
     let zeros = vec![0; 1 << 20];
     for segment in 1..=SEGMENTS_AGED {
         let path = config.dir.join(SegmentId(segment).to_string());
-        let mut file = File::create(&path).tried(format!("making {}", path.display()))?;
+        let mut file = File::create(&path).tried(format!("creating {}", path.display()))?;
         for _ in 0..config.segment_bytes / zeros.len() as u64 {
             file.write_all(&zeros).tried(format!("filling {}", path.display()))?;
         }

@@ -1,5 +1,5 @@
-//! Write-ahead logs under the same load: durable appends of small units, a fixed number of them
-//! outstanding.
+//! Drivers that put write-ahead logs under the same load: a fixed number of durable appends in
+//! flight.
 
 mod corpus;
 mod flaredb;

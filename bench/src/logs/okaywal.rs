@@ -1,7 +1,7 @@
-//! okaywal, a log of plain chunks of bytes: no groups, no index.
+//! Driver for okaywal, which stores plain byte chunks without groups or an index.
 //!
-//! Its best settings for this work: segments of the length of ours, which it recycles at once
-//! because nobody keeps what is in them, and a buffer that holds a batch.
+//! It is tuned for this load: segments of FlareDB's size, recycled immediately, and a buffer that
+//! holds a whole batch.
 
 use std::path::Path;
 use std::time::Instant;

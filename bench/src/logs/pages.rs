@@ -1,4 +1,4 @@
-//! What the page cache holds of a file.
+//! Evicts a file from the page cache.
 
 use std::fs::File;
 use std::io;

@@ -1,8 +1,8 @@
-//! raft-engine, the log of TiKV.
+//! Driver for raft-engine, TiKV's log.
 //!
-//! Its best settings for this work: files filled with zeros and flushed before the start, as
-//! recycled ones are in a store that has run for a while (a write then changes no metadata of the
-//! file system); no compression, for nothing here compresses; entries that share their bytes.
+//! It is tuned for this load. Files are zero-filled and flushed in advance, like recycled ones, so
+//! writes change no file system metadata. Compression is off, as the payloads are incompressible,
+//! and entries share their payload bytes.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -124,8 +124,8 @@ fn fill(folder: &Path, corpus: &Corpus, entries: u64, payload: usize) -> Result<
 
 /// Its own `sync` does nothing without a batch.
 fn flush(folder: &Path) -> Result<(), BenchError> {
-    for file in fs::read_dir(folder.join("log")).tried("listing the log")? {
-        let path = file.tried("listing the log")?.path();
+    for file in fs::read_dir(folder.join("log")).tried("listing the log directory")? {
+        let path = file.tried("listing the log directory")?.path();
         let flushed = File::open(&path).and_then(|file| file.sync_all());
         flushed.tried(format!("flushing {}", path.display()))?;
     }

@@ -1,4 +1,4 @@
-//! The disk in the place of a log: the blocks that ours would write, and nothing else.
+//! Raw disk baseline: writes the blocks that FlareDB's WAL would write, without a log.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -61,7 +61,7 @@ fn append(folder: &Path, load: &Load, corpus: &Corpus) -> Result<Done, BenchErro
 }
 
 fn fill(path: &Path, bytes: u64, corpus: &Corpus) -> Result<(), BenchError> {
-    let mut file = File::create(path).tried(format!("making {}", path.display()))?;
+    let mut file = File::create(path).tried(format!("creating {}", path.display()))?;
     let piece = corpus.payload(0, 1 << 20);
     for _ in 0..bytes / piece.len() as u64 {
         file.write_all(&piece).tried("filling the test file")?;
@@ -84,7 +84,7 @@ fn write(
     let mut at = 0;
     while stage.is_running() {
         let started = Instant::now();
-        file.write_all_at(memory, region + at).tried("writing durably")?;
+        file.write_all_at(memory, region + at).tried("writing the test file")?;
         tally.record(started.elapsed(), shape.appends as u64);
         at += shape.bytes as u64;
         if at + shape.bytes as u64 > REGION_BYTES {
@@ -99,8 +99,8 @@ fn write(
 pub(crate) fn scan(folder: &Path) -> Result<u64, BenchError> {
     let mut memory = Blocks::zeroed(READ_BYTES);
     let mut total = 0;
-    for entry in std::fs::read_dir(folder.join("log")).tried("listing the log")? {
-        let path = entry.tried("listing the log")?.path();
+    for entry in std::fs::read_dir(folder.join("log")).tried("listing the log directory")? {
+        let path = entry.tried("listing the log directory")?.path();
         if path.extension().is_none_or(|extension| extension != "seg") {
             continue;
         }

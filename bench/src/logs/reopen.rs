@@ -1,4 +1,4 @@
-//! Opening a log that is there, and reading from it.
+//! Interface for reopening and reading an existing log.
 
 use std::path::Path;
 

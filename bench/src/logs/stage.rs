@@ -1,4 +1,4 @@
-//! Workers that do the same from a common start to a common end, and what is measured between.
+//! Runs writer threads over a common measurement interval.
 
 use std::path::Path;
 use std::sync::Barrier;

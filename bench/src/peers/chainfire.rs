@@ -1,4 +1,4 @@
-//! Three ChainFire processes on loopback, driven as etcd is.
+//! Three ChainFire processes on loopback, driven through the etcd API.
 
 use std::fmt::Write;
 use std::fs;
@@ -49,7 +49,7 @@ pub(super) fn start(folder: &Path) -> Result<Running, BenchError> {
          quota_bytes = 8589934592\n{nodes}",
         folder.join("chainfire")
     );
-    fs::write(&config, text).tried("writing a configuration")?;
+    fs::write(&config, text).tried("writing chainfire.toml")?;
     let mut servers = Vec::new();
     for id in 1..=NODES {
         let mut command = Command::new(&program);

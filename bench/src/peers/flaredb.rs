@@ -34,8 +34,8 @@ pub(super) fn start(folder: &Path, options: &FlaredbOptions) -> Result<Running, 
 
 /// A cluster that somebody else has started, and keeps.
 fn running(at: &str) -> Result<Running, BenchError> {
-    let node = at.to_socket_addrs().tried(format!("looking for {at}"))?.next();
-    let node = node.ok_or_else(|| BenchError::Usage(format!("{at} has no address")))?;
+    let node = at.to_socket_addrs().tried(format!("resolving {at}"))?.next();
+    let node = node.ok_or_else(|| BenchError::Usage(format!("{at} resolves to no address")))?;
     Ok(Running { servers: Vec::new(), target: target(node)? })
 }
 

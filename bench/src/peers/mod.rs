@@ -1,4 +1,4 @@
-//! The systems that are measured side by side, each started fresh for every round.
+//! The servers under test, each started with empty data for every round.
 
 mod chainfire;
 mod etcd;
@@ -153,7 +153,7 @@ impl Running {
             }
             before = now;
         }
-        println!("some server writes to its disk without being asked anything");
+        println!("a server is still writing to disk without load; measuring anyway");
     }
 
     /// Processor seconds that all its processes have used so far.

@@ -1,4 +1,4 @@
-//! redis-server with a log and without replicas: one, or three that share the slots.
+//! Unreplicated redis-server with an append-only file: one server or a three-primary cluster.
 
 use std::path::Path;
 use std::process::Command;
@@ -30,7 +30,7 @@ pub(super) fn start_cluster(folder: &Path) -> Result<Running, BenchError> {
     let mut servers = Vec::new();
     for (place, &port) in ports.iter().enumerate() {
         let folder = folder.join(format!("redis-{place}"));
-        std::fs::create_dir(&folder).tried(format!("making {}", folder.display()))?;
+        std::fs::create_dir(&folder).tried(format!("creating {}", folder.display()))?;
         let bus = buses[place].to_string();
         let more = ["--appendfsync", "always", "--cluster-enabled", "yes", "--cluster-port", &bus];
         servers.push(server(&folder, port, &more)?);

@@ -1,4 +1,4 @@
-//! Lines in a frame, as an SVG that stands in the page itself.
+//! Line charts, rendered as inline SVG.
 
 use std::ops::Range;
 

@@ -1,8 +1,7 @@
-//! `bench compare`: whether a build is slower than an earlier one, or only the day.
+//! `bench compare`: regression detection between two saved results.
 //!
-//! A machine is never as fast as it was. So a figure has become worse only if it is worse by
-//! itself, and also beside the peers and limits that were measured in the same rounds; and only if
-//! that is more than chance between rounds explains.
+//! Machine speed drifts, so a figure is a regression only if it is worse both in absolute terms and
+//! relative to the peers and limits of the same rounds, by more than the variation between rounds.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +17,7 @@ const EXAMPLES: &str = "Examples:
   bench compare before/report.json after/report.json
   bench compare --tolerance 0.05 before.json after.json
 
-The exit code is 2 if something has become slower.";
+Exits with code 2 if any figure regressed.";
 
 /// Resamples that an interval is made of, and what is left out of it at either end.
 const RESAMPLES: usize = 2_000;
@@ -28,11 +27,11 @@ const TAIL: usize = RESAMPLES / 200;
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct CompareArgs {
-    /// What `--json` or `bench all` has written, earlier.
+    /// Baseline results, written by `--json` or `bench all`.
     before: PathBuf,
-    /// The same command's file, of the other build.
+    /// Results of the same command for the build under test.
     after: PathBuf,
-    /// A change below this share of the figure is none.
+    /// Smallest change to report, as a fraction of the baseline.
     #[arg(long, default_value_t = 0.1)]
     tolerance: f64,
 }
@@ -67,7 +66,7 @@ pub(crate) fn run(args: &CompareArgs) -> Result<bool, BenchError> {
         println!("{name:<7} commit {}, {}, {}", machine.commit, machine.date, machine.processors);
     }
     println!();
-    println!("{:<56} {:>24} {:>24}  ", "figure", "times as good", "beside others");
+    println!("{:<56} {:>24} {:>24}  ", "figure", "speedup", "normalised speedup");
     let (mut slower, mut compared) = (0, 0);
     for figure in after.figures.0.iter().filter(|figure| figure.role == Role::Ours) {
         let Some(earlier) = before.figures.of(&figure.what, &figure.who) else {
@@ -88,14 +87,15 @@ pub(crate) fn run(args: &CompareArgs) -> Result<bool, BenchError> {
         println!("{what:<56} {:>24} {beside:>24}  {word}", show(own));
     }
     if compared == 0 {
-        return Err(BenchError::Usage("the two files have no figure in common".to_owned()));
+        return Err(BenchError::Usage(
+            "the two files have no figure in common; compare results of the same command"
+                .to_owned(),
+        ));
     }
     println!();
-    println!(
-        "2.00: twice as fast, or half the cost; in brackets: where it lies with 99 % confidence."
-    );
-    println!("Slower is what is so by itself and beside the peers and limits of its own run.");
-    println!("{slower} of {compared} figures have become slower");
+    println!("speedup: 2.00 is twice the rate or half the cost (99 % confidence interval)");
+    println!("normalised: relative to the run's peers and limits; SLOWER: worse by both measures");
+    println!("{slower} of {compared} figures regressed");
     Ok(slower == 0)
 }
 
@@ -103,7 +103,9 @@ fn read(path: &Path) -> Result<Saved, BenchError> {
     let text = std::fs::read(path).tried(format!("reading {}", path.display()))?;
     serde_json::from_slice(&text).map_err(|error| {
         let path = path.display();
-        BenchError::Usage(format!("{path} is no file of figures (--json, bench all): {error}"))
+        BenchError::Usage(format!(
+            "cannot parse {path}: {error}; expected a file from --json or `bench all`"
+        ))
     })
 }
 

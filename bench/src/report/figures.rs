@@ -1,5 +1,6 @@
-//! Figures in one form for all suites: files keep them, goals are held against them, the report
-//! draws them, and `bench compare` compares them.
+//! The result format that all suites, goals and reports share.
+//!
+//! `bench compare` matches saved figures by `what` and `who`, so those strings must not change.
 
 use serde::{Deserialize, Serialize};
 

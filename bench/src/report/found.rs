@@ -1,4 +1,4 @@
-//! What one or several suites found, as far as a report shows it.
+//! The results shown in one section of a report.
 
 use super::charts::Chart;
 use super::figures::Figures;

@@ -1,4 +1,4 @@
-//! What was to be reached, and whether it was.
+//! Performance goals and their verdicts.
 
 use serde::Serialize;
 
@@ -125,14 +125,14 @@ pub(crate) fn print(verdicts: &[Verdict]) {
     }
     println!(
         "\n{:<52} {:<26} {:<18} {:<32} {:<26} verdict",
-        "goal", "asked", "ours", "peer", "limit"
+        "goal", "target", "result", "peer", "limit"
     );
     for Verdict { what, asked, ours, peer, limit, reached } in verdicts {
         let verdict = if *reached == Some(true) { "reached" } else { "not reached" };
         println!("{what:<52} {asked:<26} {ours:<18} {peer:<32} {limit:<26} {verdict}");
     }
     let reached = verdicts.iter().filter(|verdict| verdict.reached == Some(true)).count();
-    println!("×: ours beside theirs, the median of the rounds' own ratios");
+    println!("×: result divided by the peer or limit, median of the per-round ratios");
     println!("goals reached: {reached} of {}", verdicts.len());
 }
 

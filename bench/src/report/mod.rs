@@ -1,4 +1,4 @@
-//! What a measurement leaves behind: figures, verdicts, and the files made of them.
+//! Figures, verdicts and report files.
 
 mod charts;
 mod compare;

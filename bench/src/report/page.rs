@@ -1,4 +1,4 @@
-//! The report as one page that needs nothing else.
+//! The self-contained HTML report.
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
@@ -53,7 +53,7 @@ impl Page<'_> {
                 head {
                     meta charset="utf-8";
                     meta name="viewport" content="width=device-width, initial-scale=1";
-                    title { "FlareDB, measured " (self.machine.date) }
+                    title { "FlareDB benchmark report, " (self.machine.date) }
                     style { (PreEscaped(STYLE)) }
                 }
                 body {
@@ -61,8 +61,8 @@ impl Page<'_> {
                     main {
                         @if self.others > DISTURBED {
                             p class="invalid" {
-                                "This machine had other work to do meanwhile. Ratios are still "
-                                "worth a look, latencies are not."
+                                "Other processes loaded this machine during the run. Ratios are "
+                                "still useful, but latencies are unreliable."
                             }
                         }
                         (self.goals())
@@ -86,14 +86,14 @@ impl Page<'_> {
             ("Commit", commit.clone()),
             ("Date", date.clone()),
             ("Command", command.clone()),
-            ("Took", format!("{} min {} s", self.seconds / 60, self.seconds % 60)),
-            ("Processors that others took", format!("{:.2}", self.others)),
+            ("Duration", format!("{} min {} s", self.seconds / 60, self.seconds % 60)),
+            ("Cores used by other processes", format!("{:.2}", self.others)),
         ];
         html! {
             header {
-                h1 { "FlareDB, measured" }
+                h1 { "FlareDB benchmark report" }
                 p class="lead" {
-                    "Every figure stands beside its peers and beside what this machine can do, "
+                    "FlareDB, comparable systems and this machine's hardware limits, "
                     "all measured in the same run."
                 }
                 dl {
@@ -113,15 +113,15 @@ impl Page<'_> {
             section {
                 h2 { "Goals" }
                 p {
-                    "× is ours beside theirs: the median of the ratios of rounds that were "
-                    "measured in turns, so that a slow minute of the machine changes both."
+                    "× is the result divided by the peer or limit. It is the median ratio of "
+                    "alternating rounds, so a slow period affects both sides."
                 }
                 div class="wide" {
                     table {
                         thead {
                             tr {
-                                th { "Goal" } th { "Asked" } th { "Ours" }
-                                th { "Peer" } th { "This machine" } th {}
+                                th { "Goal" } th { "Target" } th { "Result" }
+                                th { "Peer" } th { "Limit or baseline" } th {}
                             }
                         }
                         @for part in judged {
@@ -142,9 +142,9 @@ impl Page<'_> {
                 h2 { "Files" }
                 p {
                     a href="report.json" { "report.json" }
-                    " has every figure of every round; " code { "bench compare" }
-                    " holds two of them against each other. Whole distributions of latencies, for "
-                    "any plotter of HDR histograms:"
+                    " contains the results of every round; " code { "bench compare" }
+                    " compares two such files. Full latency distributions, in "
+                    "HdrHistogram text format:"
                 }
                 ul class="files" { @for file in self.files { li { a href=(file) { (file) } } } }
             }
@@ -157,7 +157,7 @@ fn row(verdict: &Verdict) -> Markup {
     let (class, word) = match reached {
         Some(true) => ("yes", "reached"),
         Some(false) => ("no", "not reached"),
-        None => ("", "by a test"),
+        None => ("", "covered by a test"),
     };
     html! {
         tr {
@@ -181,7 +181,7 @@ fn part(part: &Part) -> Result<Markup, BenchError> {
         section {
             h2 { (part.title) }
             p { (part.words) }
-            @for invalid in &part.found.invalid { p class="invalid" { "No figure: " (invalid) } }
+            @for invalid in &part.found.invalid { p class="invalid" { "No result: " (invalid) } }
             @for (title, svg) in charts.iter().filter(|(_, svg)| !svg.is_empty()) {
                 figure { figcaption { (title) } (PreEscaped(svg)) }
             }
@@ -198,7 +198,7 @@ fn bars(figures: &Figures, what: &str) -> Markup {
     let longest = all.iter().map(|figure| figure.median()).fold(0.0, f64::max);
     let unit = all.first().map_or("", |figure| figure.unit.as_str());
     let less = all.iter().any(|figure| figure.better == Better::Less);
-    let notes = [unit, if less { "less is better" } else { "" }];
+    let notes = [unit, if less { "lower is better" } else { "" }];
     let note = notes.into_iter().filter(|note| !note.is_empty()).collect::<Vec<_>>().join(", ");
     let mut places = [0; 3];
     html! {

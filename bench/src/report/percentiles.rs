@@ -1,4 +1,4 @@
-//! Latency histograms, and files of them in the text form that HdrHistogram's plotters read.
+//! Latency histograms and their export in HdrHistogram's `.hgrm` text format.
 
 use std::fmt::Write;
 use std::path::Path;

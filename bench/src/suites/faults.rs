@@ -1,4 +1,4 @@
-//! `bench faults`: what clients notice when a node dies or stands still, and when it is back.
+//! `bench faults`: write latency before, during and after a node is killed or paused.
 
 use std::path::PathBuf;
 use std::thread;
@@ -31,9 +31,9 @@ const STEP: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Fault {
-    /// It dies (`SIGKILL`) and is started again.
+    /// Kill the node with `SIGKILL`, then restart it.
     Kill,
-    /// It stands still (`SIGSTOP`) and goes on.
+    /// Pause the node with `SIGSTOP`, then resume it.
     Pause,
 }
 
@@ -50,19 +50,19 @@ impl Fault {
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct FaultsArgs {
-    /// What happens; one cluster for each.
+    /// Faults to inject, comma-separated; each gets a new cluster.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "kill,pause")]
     pub(crate) fault: Vec<Fault>,
-    /// SETs of 128 bytes per second to all groups, each sent when it is due.
+    /// Total rate of 128-byte SETs, per second.
     #[arg(long, default_value_t = 1000)]
     pub(crate) rate: u64,
-    /// Where the nodes keep their data; a real disk, or the figures mean nothing.
+    /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
-    /// The flaredb binary, if not the one beside this one.
+    /// Path of the flaredb binary [default: next to this executable, then on PATH].
     #[arg(long)]
     pub(crate) flaredb: Option<PathBuf>,
-    /// Also write the figures to this file.
+    /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
 }
@@ -94,7 +94,7 @@ pub(crate) fn run(args: &FaultsArgs) -> Result<FaultsReport, BenchError> {
     let (mut courses, mut figures) = (Vec::new(), Figures::default());
     for &fault in &args.fault {
         let course = measure(args, fault)?;
-        println!("a node that leads a third of the groups is {}", fault.title());
+        println!("the node with the most leaders is {}", fault.title());
         println!(
             "  before  {}\n  during  {}\n  after   {}",
             course.before, course.during, course.after
@@ -157,13 +157,13 @@ impl FaultsReport {
             points: course.timeline.clone(),
         };
         Chart {
-            title: "The longest wait of a write, by when it was due".to_owned(),
+            title: "Maximum write latency by scheduled time".to_owned(),
             x: Axis::even("seconds"),
             y: Axis::log("milliseconds"),
             lines: self.courses.iter().map(line).collect(),
             events: vec![
-                (BEFORE.as_secs_f64(), "it happens"),
-                ((BEFORE + DURING).as_secs_f64(), "the node is back"),
+                (BEFORE.as_secs_f64(), "fault injected"),
+                ((BEFORE + DURING).as_secs_f64(), "node returns"),
             ],
         }
     }

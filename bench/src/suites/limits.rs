@@ -1,4 +1,4 @@
-//! `bench limits`: what the disk, the loopback and a checksum can do here.
+//! `bench limits`: measures and prints the hardware baselines.
 
 use std::path::Path;
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub(crate) fn run(folder: &Path, measured: Duration) -> Result<Limits, BenchErro
 /// One line about durable writes.
 pub(crate) fn print_disk(rate: &DiskRate) {
     println!(
-        "durable 4 KiB writes, {} under way      {:>9.0}/s   p50 {:>7.1} us   p99 {:>7.1} us",
+        "durable 4 KiB writes, {} in flight      {:>9.0}/s   p50 {:>7.1} us   p99 {:>7.1} us",
         rate.depth, rate.per_second, rate.p50_micros, rate.p99_micros
     );
 }

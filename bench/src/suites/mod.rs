@@ -1,4 +1,4 @@
-//! What can be run from the command line.
+//! The benchmark suites.
 
 pub(crate) mod all;
 pub(crate) mod catchup;

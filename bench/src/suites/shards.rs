@@ -1,5 +1,5 @@
-//! `bench shards`: what the second core adds. One node, asked on its own shards, durable writes and
-//! linearizable reads, with one shard and with two in alternating rounds.
+//! `bench shards`: durable writes and linearizable reads on one node, by shard count. Requests are
+//! submitted through the library API on the shards' own threads.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,25 +31,25 @@ const WARMUP: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ShardsArgs {
-    /// How many shards.
+    /// Shard counts, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "1,2")]
     shards: Vec<usize>,
-    /// Requests that each shard has under way.
+    /// Requests in flight per shard.
     #[arg(long, default_value_t = 1024)]
     outstanding: usize,
-    /// Bytes of a command; few, so that the cores are what limits.
+    /// Command size, in bytes; small commands keep the run CPU-bound.
     #[arg(long, default_value_t = 16)]
     bytes: usize,
-    /// Seconds that are measured.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 3)]
     seconds: u64,
-    /// Rounds.
+    /// Number of rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Where the node keeps its data; a real disk, or the figures mean nothing.
+    /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// Also write the figures to this file.
+    /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
 }
@@ -115,7 +115,7 @@ impl StateMachine for Counter {
 /// Measures and prints.
 pub(crate) fn run(args: &ShardsArgs) -> Result<ShardsReport, BenchError> {
     if args.shards.contains(&0) || args.outstanding == 0 || args.seconds == 0 {
-        let zero = "shards, outstanding and seconds must not be zero";
+        let zero = "--shards, --outstanding and --seconds must be positive";
         return Err(BenchError::Usage(zero.to_owned()));
     }
     let mut report = ShardsReport {
@@ -151,7 +151,7 @@ fn measure(args: &ShardsArgs, shards: usize, work: Work, round: usize) -> Result
     let engine = Engine::builder(config).state_machine(|_| Box::<Counter>::default()).start();
     let engine = engine.map_err(failed)?;
     if !engine.wait_for_leaders(Duration::from_secs(30)) {
-        return Err(BenchError::Usage("not every group got a leader within 30 s".to_owned()));
+        return Err(BenchError::Usage("not all groups elected a leader within 30 s".to_owned()));
     }
     let asked = Arc::new(Load {
         work,
@@ -261,7 +261,7 @@ impl ShardsReport {
         println!();
         println!(
             "{:>6} {:>6} {:>12} {:>12} {:>6} {:>8}",
-            "work", "shards", "per s", "log w/s", "cores", "x first"
+            "op", "shards", "ops/s", "WAL writes/s", "cores", "speedup"
         );
         for work in [Work::Write, Work::Read] {
             let of = |shards: usize, figure: fn(&Run) -> f64| {
@@ -280,8 +280,8 @@ impl ShardsReport {
             }
         }
         println!();
-        println!("medians of the rounds; every write durable before its answer, every read");
-        println!("linearizable; cores: processors that the node and its client, which runs on the");
-        println!("shards themselves, kept busy");
+        println!("Values are medians of the rounds. Writes are durable, reads linearizable.");
+        println!("cores: CPU use of the node, including the client, which runs on the shards");
+        println!("speedup: ops/s relative to the first shard count");
     }
 }

@@ -76,7 +76,7 @@ impl Trio for Group {
                 return Ok(group);
             }
         }
-        Err(unexpected("nobody was elected"))
+        Err(unexpected("no leader was elected"))
     }
 
     #[inline]

@@ -57,7 +57,7 @@ impl Idle {
         idle.check()?;
         let quiet: usize = idle.nodes.iter().map(quiet).sum();
         if quiet < NODES.len() * groups {
-            return Err(BenchError::Core(format!("only {quiet} replicas came to rest")));
+            return Err(BenchError::Core(format!("only {quiet} replicas quiesced")));
         }
         Ok(idle)
     }
@@ -77,7 +77,7 @@ impl Idle {
                 return Ok(());
             }
         }
-        Err(unexpected("the groups never come to rest"))
+        Err(unexpected("the groups did not become idle"))
     }
 
     /// One node takes what has arrived; whether there was anything to do.

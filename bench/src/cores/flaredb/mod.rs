@@ -1,4 +1,4 @@
-//! Ours: `raft-core` by its door that allocates nothing, `multi-raft` for many groups.
+//! FlareDB: the allocation-free API of `raft-core`, and `multi-raft` for many groups.
 
 mod group;
 mod idle;

@@ -1,4 +1,4 @@
-//! A log in memory.
+//! In-memory storage for omnipaxos.
 
 use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::storage::{Entry, NoSnapshot, StopSign, Storage, StorageOp, StorageResult};
@@ -106,7 +106,7 @@ impl Storage<Command> for Arena {
 
     fn set_stopsign(&mut self, stopsign: Option<StopSign>) -> StorageResult<()> {
         if stopsign.is_some() {
-            Err("nobody asked for another configuration".into())
+            Err("benchmark storage does not support reconfiguration".into())
         } else {
             Ok(())
         }
@@ -117,11 +117,11 @@ impl Storage<Command> for Arena {
     }
 
     fn trim(&mut self, _index: usize) -> StorageResult<()> {
-        Err("nobody asked to trim the log".into())
+        Err("benchmark storage does not support trimming".into())
     }
 
     fn set_compacted_idx(&mut self, _index: usize) -> StorageResult<()> {
-        Err("nobody asked to trim the log".into())
+        Err("benchmark storage does not support trimming".into())
     }
 
     fn get_compacted_idx(&self) -> StorageResult<usize> {
@@ -129,7 +129,7 @@ impl Storage<Command> for Arena {
     }
 
     fn set_snapshot(&mut self, _snapshot: Option<NoSnapshot>) -> StorageResult<()> {
-        Err("nobody asked for a snapshot".into())
+        Err("benchmark storage does not support snapshots".into())
     }
 
     fn get_snapshot(&self) -> StorageResult<Option<NoSnapshot>> {

@@ -68,7 +68,7 @@ impl<const FULL: bool> Trio for Group<FULL> {
                 return Ok(group);
             }
         }
-        Err(unexpected("nobody was elected"))
+        Err(unexpected("no leader was elected"))
     }
 
     fn turn<P: Pass>(
@@ -82,7 +82,7 @@ impl<const FULL: bool> Trio for Group<FULL> {
             let command = Command(corpus.payload(number));
             P::enter(Part::Leader);
             if self.nodes[0].append(command).is_err() {
-                return Err(unexpected("a command was refused"));
+                return Err(unexpected("a proposal was rejected"));
             }
         }
         for at in 0..NODES.len() {

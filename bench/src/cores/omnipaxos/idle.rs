@@ -69,7 +69,7 @@ impl Crowd for Idle {
                 self.inboxes[at] = inbox;
             }
         }
-        Err(unexpected("the groups never come to rest"))
+        Err(unexpected("the groups did not become idle"))
     }
 
     fn trim(&mut self) {

@@ -1,4 +1,4 @@
-//! The crate `omnipaxos`: a replicated log by Sequence Paxos instead of Raft.
+//! Driver for the `omnipaxos` crate, which implements Sequence Paxos.
 
 mod arena;
 mod group;

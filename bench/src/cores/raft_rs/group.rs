@@ -83,7 +83,7 @@ impl Trio for Group {
                 return Ok(group);
             }
         }
-        Err(unexpected("nobody was elected"))
+        Err(unexpected("no leader was elected"))
     }
 
     fn turn<P: Pass>(

@@ -75,7 +75,7 @@ impl Idle {
                 self.inboxes[at] = inbox;
             }
         }
-        Err(unexpected("the groups never come to rest"))
+        Err(unexpected("the groups did not become idle"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! `bench all`: every suite in turn, and a report to look at.
+//! `bench all`: runs every suite and writes the report.
 
 mod parts;
 
@@ -26,13 +26,13 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct AllArgs {
-    /// Shorter and fewer rounds: done within ten minutes, and noisier.
+    /// Use fewer, shorter rounds: under ten minutes, but noisier.
     #[arg(long)]
     quick: bool,
-    /// A folder on the disk to measure; nothing stays behind.
+    /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// Where the report goes: report.html, report.json and latencies as .hgrm files.
+    /// Output directory for report.html, report.json and the .hgrm latency histograms.
     #[arg(long, default_value = "bench-report")]
     out: PathBuf,
 }
@@ -53,7 +53,7 @@ struct Saved<'a> {
 pub(crate) fn run(args: &AllArgs) -> Result<bool, BenchError> {
     let (machine, started) = (Machine::look(), Instant::now());
     let before = taken_by_others();
-    std::fs::create_dir_all(&args.out).tried(format!("making {}", args.out.display()))?;
+    std::fs::create_dir_all(&args.out).tried(format!("creating {}", args.out.display()))?;
     build_what_is_missing()?;
     let (mut parts, mut latencies) = (Vec::new(), Vec::new());
     for (nth, plan) in PARTS.iter().enumerate() {
@@ -76,7 +76,7 @@ pub(crate) fn run(args: &AllArgs) -> Result<bool, BenchError> {
     let files = write_percentiles(&args.out, &latencies)?;
     let page = Page { machine: &machine, seconds, others, parts: &parts, files: &files };
     let valid = write(&args.out, &page)?;
-    println!("\n{} after {seconds} s", args.out.join("report.html").display());
+    println!("\nwrote {} after {seconds} s", args.out.join("report.html").display());
     Ok(valid)
 }
 
@@ -152,7 +152,9 @@ fn measure(line: &str, dir: &Path) -> Result<Found, BenchError> {
             let report = suites::catchup::run(&args)?;
             figures(report.figures, report.verdicts)
         }
-        _ => return Err(BenchError::Usage(format!("no part of a report: {line}"))),
+        _ => {
+            return Err(BenchError::Usage(format!("not a suite that `bench all` can run: {line}")));
+        }
     })
 }
 
@@ -161,7 +163,7 @@ fn build_what_is_missing() -> Result<(), BenchError> {
     if flaredb_program(&FlaredbOptions::default()).is_ok() {
         return Ok(());
     }
-    eprintln!("flaredb is not built yet: cargo build --release -p flaredb -p chainfire");
+    eprintln!("flaredb not found; running cargo build --release -p flaredb -p chainfire");
     let status = Command::new("cargo")
         .args(["build", "--release", "-p", "flaredb", "-p", "chainfire"])
         .status()

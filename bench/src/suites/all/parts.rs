@@ -1,4 +1,4 @@
-//! What belongs into a report, and in which order.
+//! The sections of the report and the commands that produce them.
 
 use crate::report::Verdict;
 
@@ -26,26 +26,26 @@ impl Plan {
 
 pub(super) const PARTS: [Plan; 9] = [
     Plan {
-        title: "This machine",
-        words: "What anybody could reach here at most: durable writes past the page cache, round \
-                trips between two threads, and checksums.",
+        title: "Hardware limits",
+        words: "Upper bounds for any system on this machine: durable writes with direct I/O, \
+                loopback round trips between two threads, and checksums.",
         quick: &["limits --seconds 1"],
         thorough: &["limits --seconds 3"],
         proofs: &[],
     },
     Plan {
-        title: "The consensus core",
-        words: "Three replicas in one thread, no disk and no network: commands of 128 bytes from \
-                the proposal until all three may apply them, and groups that have nothing to do.",
+        title: "Consensus core",
+        words: "Three replicas in one thread, without disk or network. Measures 128-byte commands \
+                from proposal to commit on all replicas, and the cost of idle groups.",
         quick: &["core --quick"],
         thorough: &["core --instructions"],
         proofs: &[],
     },
     Plan {
-        title: "The log",
-        words: "Appends to 1000 groups, each durable before it counts, with a fixed number under \
-                way. The disk is given the blocks that ours would write: the limit of any log that \
-                writes so. Then logs are opened again; ours proves every byte.",
+        title: "Write-ahead log",
+        words: "Durable appends to 1,000 groups with a fixed number in flight, then recovery. The \
+                disk baseline writes the same blocks as FlareDB, without a log. FlareDB verifies \
+                every byte during recovery.",
         quick: &[
             "wal --quick --rounds 2 --payload 128,4096 --outstanding 1,16,1024 \
                  --only FlareDB,raft-engine,okaywal,disk",
@@ -55,31 +55,30 @@ pub(super) const PARTS: [Plan; 9] = [
         thorough: &["wal --all"],
         proofs: &[
             (
-                "space with one needed entry in each segment",
-                "≤ 1.4 × what is needed + 4 segments",
+                "disk space with one live entry per segment",
+                "≤ 1.4 × live data + 4 segments",
                 "cargo test -p wal --test budget",
             ),
             (
-                "crash states: lost, false or missed damage",
+                "crash states with data loss, or false or missed corruption",
                 "0 in 100,000",
                 "cargo test -p wal --test crash",
             ),
         ],
     },
     Plan {
-        title: "One node, asked by its own process",
-        words: "The library API: every shard keeps 1024 small commands under way on its own core. \
-                Writes are durable before their answer, reads are linearizable.",
+        title: "Engine as a library",
+        words: "One node without replication. Each shard keeps 1,024 small commands in flight on \
+                its own core. Writes are durable before the reply, and reads are linearizable.",
         quick: &["shards --seconds 1 --rounds 2"],
         thorough: &["shards --seconds 3 --rounds 5"],
         proofs: &[],
     },
     Plan {
-        title: "Three nodes and their clients",
-        words: "SET and GET of 128 bytes by the same load generator, all on this one machine. \
-                FlareDB, ChainFire and etcd are three nodes that make a write durable on two of \
-                them before the answer; the one Redis is not replicated and flushes its log before \
-                the answer.",
+        title: "Cluster throughput",
+        words: "SET and GET of 128 bytes, with the servers and the load generator on this machine. \
+                FlareDB, ChainFire and etcd run three nodes and reply once a write is durable on \
+                two. Redis is one unreplicated server with appendfsync always.",
         quick: &[
             "cluster --clients 1,256 --pipeline 1 --seconds 2 --rounds 2",
             "cluster --clients 50 --pipeline 16 --seconds 2 --rounds 2",
@@ -95,16 +94,16 @@ pub(super) const PARTS: [Plan; 9] = [
             "cluster --op ycsb-a,ycsb-b,ycsb-c,ycsb-d,ycsb-f --pipeline 1 --seconds 5 --rounds 3",
         ],
         proofs: &[(
-            "flushes of a shard's log",
-            "one per turn, whatever the number of groups",
+            "WAL flushes per shard",
+            "one per loop iteration, for any number of groups",
             "cargo test -p engine",
         )],
     },
     Plan {
-        title: "How late, at which rate",
-        words: "256 clients send at a fixed rate, and latency counts from when an operation was \
-                due, so a system that stalls pays for everything that it kept waiting. The line \
-                turns up where a system has reached its end.",
+        title: "Latency at a fixed rate",
+        words: "256 clients send at a fixed rate. Latency counts from each operation's scheduled \
+                time, so a stall counts against every operation it delays. A curve rises sharply \
+                where the system saturates.",
         quick: &[
             "cluster --clients 256 --pipeline 1 --rate 2000,5000,10000,20000,40000 --seconds 2 \
                   --rounds 1",
@@ -114,25 +113,25 @@ pub(super) const PARTS: [Plan; 9] = [
         proofs: &[],
     },
     Plan {
-        title: "Many groups",
-        words: "Three processes that lead a third of all groups each. First nothing happens; then \
-                the node that leads most is killed.",
+        title: "Idle groups and failover",
+        words: "Three processes each lead a third of the groups. Measures their cost while idle, \
+                then the time to re-elect leaders after the node with the most leaders is killed.",
         quick: &["idle --groups 100000 --seconds 5", "failover --groups 15000 --rounds 1"],
         thorough: &["idle --groups 1000,10000,100000", "failover --groups 15000 --rounds 3"],
         proofs: &[],
     },
     Plan {
-        title: "A node dies, a node stands still",
-        words: "1000 writes a second, timed from when each was due, while the node that leads most \
-                groups is killed or stopped, and when it is back.",
+        title: "Node kill and pause",
+        words: "Latency of 1,000 writes per second, from each write's scheduled time, while the \
+                node with the most leaders is killed or paused and after it returns.",
         quick: &["faults"],
         thorough: &["faults"],
         proofs: &[],
     },
     Plan {
-        title: "A node was away and catches up",
-        words: "While a node is away its groups are given more than their logs keep. When it is \
-                back it gets snapshots; clients of other groups should not notice.",
+        title: "Catch-up after downtime",
+        words: "A node restarts after missing many writes and catches up from log entries or \
+                snapshots. Measures the effect on clients of other groups.",
         quick: &["catchup --mib 256 --seconds 4"],
         thorough: &["catchup --mib 1024 --seconds 10"],
         proofs: &[],

@@ -1,4 +1,4 @@
-//! Much data, in few groups.
+//! Bulk-loads the groups that the stopped node must catch up on.
 
 use std::time::{Duration, Instant};
 

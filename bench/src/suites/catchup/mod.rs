@@ -1,5 +1,4 @@
-//! `bench catchup`: a node that was away while much was written comes back and gets snapshots; what
-//! do the clients of other groups notice?
+//! `bench catchup`: write latency of other groups while a restarted node catches up.
 
 mod fill;
 
@@ -41,29 +40,28 @@ const AT_REST: Duration = Duration::from_secs(3);
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct CatchupArgs {
-    /// MiB written while a node is away, all under different keys.
+    /// Data to write to distinct keys while the node is down, in MiB.
     #[arg(long, default_value_t = 1024)]
     mib: u64,
-    /// Bytes of such a value.
+    /// Value size of that data, in bytes.
     #[arg(long, default_value_t = 4096)]
     bytes: usize,
-    /// SETs of 128 bytes per second to the other groups, each sent when it is due.
+    /// Rate of 128-byte SETs to the other groups, per second.
     #[arg(long, default_value_t = 500)]
     rate: u64,
-    /// Seconds of each stretch that is measured while nothing happens; as long again goes before.
+    /// Duration of the warm-up and of each baseline phase, in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Where the nodes keep their data; a real disk, or the figures mean nothing.
+    /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// The flaredb binary, if not the one beside this one.
+    /// Path of the flaredb binary [default: next to this executable, then on PATH].
     #[arg(long)]
     flaredb: Option<PathBuf>,
-    /// One more line of every node's settings, such as `snapshot_log_bytes = 1000000`; may be
-    /// given several times.
+    /// Extra line for each node's config file, such as `snapshot_log_bytes = 1000000` (repeatable).
     #[arg(long = "setting")]
     settings: Vec<String>,
-    /// Also write the figures to this file.
+    /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
 }
@@ -199,7 +197,7 @@ fn wait_until_caught_up(
         }
     }
     let seconds = PATIENCE.as_secs();
-    Err(BenchError::Answer(format!("the node has not caught up within {seconds} s")))
+    Err(BenchError::Answer(format!("node {AWAY} did not catch up within {seconds} s")))
 }
 
 fn sum(keys: &Option<Vec<u64>>) -> u64 {
@@ -214,15 +212,15 @@ impl CatchupReport {
         };
         println!();
         println!(
-            "caught up in {:.1} s by {} snapshots of {} MiB together ({:.0} MiB/s)",
+            "caught up in {:.1} s: {} snapshots, {} MiB in total ({:.0} MiB/s)",
             self.catchup_seconds,
             self.snapshots_installed,
             self.snapshot_bytes >> 20,
             (self.snapshot_bytes >> 20) as f64 / self.catchup_seconds
         );
         println!(
-            "p99 of the other groups meanwhile: {:.2} x that of three nodes before, {:.2} x that \
-             while one was away (goal: within 2 x)",
+            "p99 of other groups during catch-up: {:.2} x the three-node baseline, {:.2} x the \
+             node-down baseline (goal: at most 2 x)",
             p99(CATCHUP) / p99("three nodes"),
             p99(CATCHUP) / p99(AWAY_PHASE)
         );

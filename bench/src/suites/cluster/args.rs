@@ -1,4 +1,4 @@
-//! The command line of `bench cluster`.
+//! Command-line options of `bench cluster`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,16 +22,19 @@ const EXAMPLES: &str = "Examples:
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum TargetName {
+    /// Three FlareDB nodes in one process (`flaredb dev`).
     Flaredb,
-    /// One server that flushes its log before it answers.
+    /// One Redis server with `appendfsync always`.
     Redis,
-    /// One that flushes it once a second.
+    /// One Redis server with `appendfsync everysec`.
     RedisEverysec,
-    /// Three that share the slots, without replicas: what it costs here to be three.
+    /// A Redis Cluster of three primaries with `appendfsync always` and no replicas.
     RedisCluster,
+    /// Three etcd processes.
     Etcd,
+    /// Three ChainFire processes.
     Chainfire,
-    /// FlareDB, one Redis and etcd.
+    /// Same as `flaredb,redis,etcd`.
     All,
 }
 
@@ -39,60 +42,60 @@ enum TargetName {
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ClusterArgs {
-    /// Whom to measure.
+    /// Systems to measure, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "all")]
     target: Vec<TargetName>,
-    /// A node of a FlareDB cluster that runs already, here or elsewhere (HOST:PORT): measure that
-    /// one alone, and start nothing.
+    /// Measure a running FlareDB cluster through this node instead of starting servers.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "target")]
     at: Option<String>,
-    /// What the clients do.
+    /// Workloads, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "set")]
     op: Vec<Workload>,
-    /// Which keys are popular [default: none for set and get, few for the others].
+    /// Key distribution [default: uniform for set and get, zipf for YCSB].
     #[arg(long, value_enum)]
     access: Option<Access>,
-    /// Clients; for a cluster each has one connection to every node.
+    /// Client counts, comma-separated; a cluster client connects to every node.
     #[arg(long, value_delimiter = ',', default_value = "50")]
     clients: Vec<usize>,
-    /// Operations that a client has under way: one batch after the other.
+    /// Pipeline depths (operations per batch), comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "1,16")]
     pipeline: Vec<usize>,
-    /// Operations per second of all clients together, each timed from when it was due; without
-    /// it, as many as are answered.
+    /// Fixed total rates in operations per second, comma-separated; latency counts from the
+    /// scheduled time [default: closed loop].
     #[arg(long, value_delimiter = ',')]
     rate: Vec<f64>,
-    /// Bytes of a value.
+    /// Value size, in bytes.
     #[arg(long, default_value_t = 128)]
     bytes: usize,
-    /// How many different keys.
+    /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
-    /// Seconds that are measured, after up to one of warming up.
+    /// Duration of each measurement, in seconds, after a warm-up of up to 1 s.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Rounds; each starts every system on fresh data.
+    /// Number of rounds; each starts every system with empty data.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Before every run, wait up to so many seconds until the machine does nothing else.
+    /// Seconds to wait at most for an idle machine before each measurement [default: no wait].
     #[arg(long)]
     quiet: Option<u64>,
-    /// Repeat a run in which other processes and the hypervisor took more processors than this.
+    /// Retry a measurement (up to 8 attempts) if other processes and the hypervisor used more than
+    /// this many cores [default: no retry].
     #[arg(long)]
     lost_max: Option<f64>,
-    /// Threads of the load generator.
+    /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Where the systems keep their data; a real disk, or the figures mean nothing.
+    /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// The flaredb binary, if not the one beside this one.
+    /// Path of the flaredb binary [default: next to this executable, then on PATH].
     #[arg(long)]
     flaredb: Option<PathBuf>,
-    /// One more argument for `flaredb dev`; may be given several times.
+    /// Extra argument for `flaredb dev` (repeatable).
     #[arg(long = "flaredb-arg", allow_hyphen_values = true)]
     flaredb_args: Vec<String>,
-    /// Also write the figures to this file.
+    /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
 }
@@ -102,11 +105,11 @@ impl ClusterArgs {
     pub(crate) fn plan(self) -> Result<ClusterPlan, BenchError> {
         let zero = self.clients.contains(&0) || self.pipeline.contains(&0) || self.seconds == 0;
         if zero || self.keys == 0 || self.rate.iter().any(|rate| rate.is_nan() || *rate <= 0.0) {
-            let zero = "clients, pipeline, rate, keys and seconds must be more than zero";
+            let zero = "--clients, --pipeline, --rate, --keys and --seconds must be positive";
             return Err(BenchError::Usage(zero.to_owned()));
         }
         if self.op.iter().any(|op| op.waits()) && self.pipeline.iter().any(|depth| *depth > 1) {
-            let waits = "ycsb-d and ycsb-f do what follows from earlier answers: use --pipeline 1";
+            let waits = "ycsb-d and ycsb-f depend on earlier replies; use --pipeline 1";
             return Err(BenchError::Usage(waits.to_owned()));
         }
         let all = |name| match name {

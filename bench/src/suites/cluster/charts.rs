@@ -1,4 +1,4 @@
-//! Latencies as lines: all of them under one load, and the 99th percentile at each rate.
+//! Latency charts: the distribution under the heaviest load, and p99 by offered rate.
 
 use hdrhistogram::Histogram;
 
@@ -58,7 +58,7 @@ fn distribution(shape: Shape, latencies: &[Percentiles]) -> Chart {
     };
     Chart {
         title: format!("Latency, {what}"),
-        x: Axis { mark, ..Axis::log("so many operations are no later") },
+        x: Axis { mark, ..Axis::log("percentile") },
         y: Axis::log("milliseconds"),
         lines: same.map(line).collect(),
         events: Vec::new(),
@@ -81,7 +81,7 @@ fn rates(runs: &[Run]) -> Option<Chart> {
     };
     (!shapes.is_empty()).then(|| Chart {
         title: "99th percentile at a fixed rate".to_owned(),
-        x: Axis::log("operations per second, asked"),
+        x: Axis::log("offered rate, operations per second"),
         y: Axis::log("milliseconds"),
         lines: Peer::ALL.into_iter().filter_map(line).collect(),
         events: Vec::new(),

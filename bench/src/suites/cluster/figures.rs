@@ -1,4 +1,4 @@
-//! Runs as figures, and what is asked of them.
+//! Figures and goals of `bench cluster`.
 
 use super::{Run, Shape};
 use crate::limits::{DiskRate, Loopback};

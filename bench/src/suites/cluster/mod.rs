@@ -144,7 +144,7 @@ pub(crate) fn run(plan: &ClusterPlan) -> Result<ClusterReport, BenchError> {
     }
     table::print(&runs, &disk);
     for invalid in &invalid {
-        println!("no figure: {invalid}");
+        println!("no result: {invalid}");
     }
     let figures = figures::of(&runs, &disk, &loopback);
     let verdicts = judge(&figures, &figures::goals(&runs));
@@ -223,7 +223,7 @@ fn undisturbed(
     let mut attempt = 1;
     loop {
         if plan.quiet.is_some_and(|patience| !machine::wait_until_quiet(patience)) {
-            println!("round {round}  the machine is busy with something else");
+            println!("round {round}  machine still busy after the --quiet timeout; continuing");
         }
         let measured = load::run(&running.target, &plan.load(shape), || running.cpu_seconds())?;
         let run = figures(peer, shape, round, measured);
@@ -231,7 +231,10 @@ fn undisturbed(
         if plan.lost_max.is_none_or(|max| lost <= max) || attempt == ATTEMPTS_MAX {
             return Ok(run);
         }
-        println!("round {round}  {:<26} disturbed: others took {lost:.2} cores", peer.title());
+        println!(
+            "round {round}  {:<26} repeating: lost {lost:.2} cores to other work",
+            peer.title()
+        );
         attempt += 1;
     }
 }

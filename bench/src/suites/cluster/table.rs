@@ -1,4 +1,4 @@
-//! Tables: medians over the rounds, beside the limit of the disk.
+//! The result table of `bench cluster`.
 
 use super::Run;
 use super::figures::shapes;
@@ -50,9 +50,9 @@ pub(super) fn print(runs: &[Run], disk: &[DiskRate]) {
         println!("{of_disk:>8.2}");
     }
     println!();
-    println!("medians of the rounds; cores, client, other, stolen: processors that the servers,");
-    println!("the load, everything else and the hypervisor took;");
+    println!("Values are medians of the rounds. cores, client, other, stolen: cores used by the");
+    println!("servers, the load generator, other processes and the hypervisor.");
     println!(
-        "x disk: operations per durable 4 KiB write of this disk, one at a time ({durable:.0}/s)"
+        "x disk: ops/s divided by the disk's rate of serial durable 4 KiB writes ({durable:.0}/s)"
     );
 }

@@ -1,4 +1,4 @@
-//! Propose to commit: how fast, and what it asks of the heap.
+//! Commit throughput and allocations per entry.
 
 use super::table::Table;
 use super::{CoreArgs, Rounds, alternate};

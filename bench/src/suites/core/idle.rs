@@ -1,4 +1,4 @@
-//! What groups cost that have nothing to do.
+//! Tick time and memory of idle groups.
 
 use std::time::Instant;
 

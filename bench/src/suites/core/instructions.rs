@@ -1,4 +1,4 @@
-//! Instructions per entry, as valgrind counts them: what no other process can disturb.
+//! Instructions per entry, counted by valgrind and so independent of machine load.
 
 use std::process::Command;
 
@@ -19,7 +19,7 @@ pub(super) fn measure(
     table: &mut Table,
 ) -> Result<(), BenchError> {
     if Command::new("valgrind").arg("--version").output().is_err() {
-        println!("instructions per entry: valgrind is not on PATH; apt-get install valgrind");
+        println!("skipping --instructions: valgrind is not on PATH (apt-get install valgrind)");
         return Ok(());
     }
     for &batch in batches {
@@ -43,7 +43,7 @@ fn per_entry(system: &System, batch: usize) -> Result<f64, BenchError> {
 
 /// Instructions of one whole run.
 fn counted(core: &str, batch: usize, entries: usize, room: usize) -> Result<u64, BenchError> {
-    let program = std::env::current_exe().tried("looking for the own program")?;
+    let program = std::env::current_exe().tried("locating the bench executable")?;
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
         .arg(program)
@@ -55,7 +55,7 @@ fn counted(core: &str, batch: usize, entries: usize, room: usize) -> Result<u64,
     let said = String::from_utf8_lossy(&output.stderr);
     match collected(&said) {
         Some(instructions) if output.status.success() => Ok(instructions),
-        _ => Err(BenchError::Answer(format!("valgrind said: {said}"))),
+        _ => Err(BenchError::Answer(format!("no instruction count from valgrind: {said}"))),
     }
 }
 

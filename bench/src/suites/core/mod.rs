@@ -29,35 +29,35 @@ const EXAMPLES: &str = "Examples:
   bench core --json core.json
   bench core --batch 1,16 --rounds 15 --instructions
 
-With the other cores: cargo run --release -p bench --features peers -- core
-What is measured how: bench/README.md";
+To include omnipaxos and raft-rs: cargo run --release -p bench --features peers -- core
+Method: bench/README.md";
 
 /// What to measure, and how long.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct CoreArgs {
-    /// Fewer entries, rounds and ticks: done within half a minute, and noisier.
+    /// Use fewer entries, rounds and ticks: under 30 s, but noisier.
     #[arg(long)]
     quick: bool,
-    /// Commands that are proposed together.
+    /// Batch sizes (commands per proposal), comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "1,8,64")]
     batch: Vec<usize>,
-    /// Entries per round.
+    /// Entries per round [default: 200000, or 40000 with --quick].
     #[arg(long)]
     entries: Option<usize>,
-    /// Rounds; each measures every core once.
+    /// Number of rounds; each measures every core once [default: 9, or 5 with --quick].
     #[arg(long)]
     rounds: Option<usize>,
-    /// Idle groups that every core has.
+    /// Number of idle groups for every consensus core.
     #[arg(long, default_value_t = 10_000)]
     groups: usize,
-    /// Idle groups of one more measurement, of ours alone.
+    /// Number of idle groups for an extra FlareDB-only measurement; 0 skips it.
     #[arg(long, default_value_t = 100_000)]
     groups_alone: usize,
     /// Also count instructions per entry; needs valgrind and takes a minute.
     #[arg(long)]
     instructions: bool,
-    /// Also write the figures to this file.
+    /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
 }
@@ -65,16 +65,16 @@ pub(crate) struct CoreArgs {
 /// What `bench core-bare` does.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BareArgs {
-    /// Which core, by its name.
+    /// Name of the consensus core.
     #[arg(long, default_value = "FlareDB")]
     core: String,
-    /// Commands that are proposed together.
+    /// Batch size (commands per proposal).
     #[arg(long, default_value_t = 1)]
     batch: usize,
-    /// Entries after those that warm up.
+    /// Number of entries to commit after the warm-up.
     #[arg(long, default_value_t = 10_000)]
     entries: usize,
-    /// Entries that there is room for.
+    /// Preallocated log capacity, in entries [default: same as --entries].
     #[arg(long)]
     room: Option<usize>,
 }
@@ -103,7 +103,7 @@ pub(crate) fn run(args: &CoreArgs) -> Result<CoreReport, BenchError> {
     let rounds = args.rounds.unwrap_or(choose(ROUNDS));
     let entries = args.entries.unwrap_or(choose(ENTRIES));
     if rounds == 0 || entries == 0 || args.batch.contains(&0) || args.groups == 0 {
-        let zero = "rounds, entries, batch and groups must not be zero";
+        let zero = "--rounds, --entries, --batch and --groups must be positive";
         return Err(BenchError::Usage(zero.to_owned()));
     }
     let systems = cores::systems();
@@ -111,9 +111,9 @@ pub(crate) fn run(args: &CoreArgs) -> Result<CoreReport, BenchError> {
     machine.print();
     println!();
     println!("one thread, no I/O; medians of {rounds} alternating rounds (min..max);");
-    println!("ours/peer: the median of the rounds' own ratios");
+    println!("ratio: FlareDB divided by the peer, median of the per-round ratios");
     if systems.len() == 1 {
-        println!("ours only; beside other cores: cargo run --release -p bench --features peers");
+        println!("FlareDB only; build with --features peers to include omnipaxos and raft-rs");
     }
     println!();
     table::print_head();
@@ -135,9 +135,11 @@ pub(crate) fn run(args: &CoreArgs) -> Result<CoreReport, BenchError> {
 pub(crate) fn bare(args: &BareArgs) -> Result<(), BenchError> {
     let named = |system: &System| system.name.eq_ignore_ascii_case(&args.core);
     let system = cores::systems().into_iter().find(named);
-    let system = system.ok_or_else(|| BenchError::Usage(format!("no core {}", args.core)))?;
+    let system = system.ok_or_else(|| {
+        BenchError::Usage(format!("unknown core {}; peers need --features peers", args.core))
+    })?;
     if args.batch == 0 {
-        return Err(BenchError::Usage("batch must not be zero".to_owned()));
+        return Err(BenchError::Usage("--batch must be positive".to_owned()));
     }
     (system.bare)(args.batch, args.entries, args.room.unwrap_or(args.entries))
 }

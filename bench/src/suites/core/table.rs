@@ -1,4 +1,4 @@
-//! A table in which everything stands beside its peer.
+//! The result table of `bench core`.
 
 use super::Rounds;
 use crate::report::{Asked, Better, Figure, Figures, Goal, Role, shown};
@@ -59,20 +59,18 @@ fn shown_range(figure: &Figure) -> String {
 pub(super) fn print_head() {
     println!(
         "{:<44} {:>24}  {:<10} {:>24} {:>9}",
-        "what", "ours", "peer", "its figure", "ours/peer"
+        "measurement", "FlareDB", "peer", "peer result", "ratio"
     );
 }
 
 /// Prints what the figures mean.
 pub(super) fn print_notes() {
     println!();
-    println!("M/s: million entries per second, committed and handed over on all three replicas;");
-    println!("more is better, of all else less. Allocations are those of the replicas: commands");
-    println!("are slices of one buffer and cost none. ns: of all three replicas of a group, per");
-    println!(
-        "tick, a heartbeat every 10 ticks (omnipaxos: every 100). omnipaxos*: with batch_size,"
-    );
-    println!("it holds commands back until a batch is full. Details: bench/README.md");
+    println!("M/s: million entries per second committed on all three replicas; higher is better.");
+    println!("For all other rows, lower is better. Allocations exclude the commands' payloads.");
+    println!("ns per group: one tick of three replicas; heartbeat every 10 ticks (omnipaxos: 100)");
+    println!("omnipaxos*: with batch_size set, which delays commands until a batch is full");
+    println!("Method: bench/README.md");
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `bench failover`: a node that leads a third of the groups is killed.
+//! `bench failover`: time to re-elect leaders after the node with the most leaders is killed.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -60,7 +60,7 @@ pub(crate) fn run(args: &FailoverArgs) -> Result<FailoverReport, BenchError> {
     let scratch = Scratch::new(&args.dir, "failover")?;
     let mut nodes = Nodes::start(scratch.path(), args.groups)?;
     let (led, rested) = nodes.rest()?;
-    println!("{} groups are led after {led:.1} s and rest after {rested:.1} s", args.groups);
+    println!("{} groups: leaders elected in {led:.1} s, quiesced in {rested:.1} s", args.groups);
     let mut deaths = Vec::new();
     for _ in 0..args.rounds {
         let death = kill(&mut nodes)?;
@@ -84,13 +84,13 @@ fn figures(groups: u64, deaths: &[Death]) -> (Figures, Vec<Goal>) {
 
 fn print(d: &Death) {
     println!(
-        "node {} led {} groups and was killed: led again after {:.0} ms (first), {:.0} (p50), \
-         {:.0} (p99), {:.0} (last); {} never",
+        "killed node {}, leader of {} groups: new leaders after {:.0} ms (first), {:.0} (p50), \
+         {:.0} (p99), {:.0} (last); {} groups still leaderless",
         d.node, d.orphans, d.first, d.p50, d.p99, d.last, d.never_led
     );
     println!(
-        "  {:.1} messages per group; leaders went to {:?}; back it knew all after {:.1} s, and all \
-         rested after {:.1} s",
+        "  {:.1} messages per group; new leaders by node: {:?}; after its restart, all leaders \
+         known in {:.1} s and all groups quiesced in {:.1} s",
         d.messages_per_orphan, d.leaders, d.back_known, d.back_rested
     );
 }

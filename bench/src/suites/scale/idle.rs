@@ -1,4 +1,4 @@
-//! `bench idle`: what nodes cost whose groups have nothing to do.
+//! `bench idle`: CPU, memory and network cost of idle groups.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -122,8 +122,8 @@ pub(crate) fn run(args: &IdleArgs) -> Result<IdleReport, BenchError> {
             if let Some(settle) = system.crowd {
                 let ticked = tick(system.name, settle, groups, args.peer_groups_max)?;
                 println!(
-                    "{groups:>8} groups  {:<24} {:>8.3} % of a core  {:>7.0} B/replica  (in one \
-                     thread, {} groups)",
+                    "{groups:>8} groups  {:<24} {:>8.3} % of a core  {:>7.0} B/replica  (consensus \
+                     core only, measured with {} groups)",
                     ticked.core,
                     ticked.cores_per_node * 100.0,
                     ticked.bytes_per_replica,
@@ -172,7 +172,7 @@ fn measure(args: &IdleArgs, groups: u64, base: u64) -> Result<Cluster, BenchErro
     let began = Instant::now();
     let mut nodes = Nodes::start(scratch.path(), groups)?;
     let started = began.elapsed().as_secs_f64();
-    println!("{groups:>8} groups  three nodes run after {started:.1} s");
+    println!("{groups:>8} groups  three nodes started in {started:.1} s");
     let (led, rested) = nodes.rest()?;
     let cpu = |nodes: &Nodes| nodes.nodes.iter().map(|n| n.cpu_seconds()).sum::<f64>();
     let (before, cpu_before, at) = (nodes.stats()?, cpu(&nodes), Instant::now());

@@ -1,7 +1,7 @@
-//! What many groups cost: `bench idle` and `bench failover`, three real nodes on loopback.
+//! `bench idle` and `bench failover`: many groups on three nodes on loopback.
 //!
-//! A node is this very program, run again as a process of its own: the engine with a state machine
-//! that keeps nothing, so that there may be more groups than a key space has slots.
+//! Each node is a child `bench` process that runs the engine with empty state machines, so the
+//! number of groups is not limited by the number of hash slots.
 
 mod failover;
 mod idle;
@@ -19,19 +19,19 @@ pub(crate) use node::{NodeArgs, run as node};
 /// `bench idle`
 #[derive(Debug, Args)]
 pub(crate) struct IdleArgs {
-    /// How many groups, each with a replica on each of the three nodes; one cluster for each.
+    /// Group counts, comma-separated; each gets a new three-node cluster.
     #[arg(long, value_delimiter = ',', default_value = "1000,10000,100000")]
     pub(crate) groups: Vec<u64>,
-    /// Seconds that are measured, once nobody has anything to do.
+    /// Duration of the measurement once all groups have quiesced, in seconds; at least 6 are used.
     #[arg(long, default_value_t = 10)]
     pub(crate) seconds: u64,
-    /// The peers that are ticked by hand get no more groups than this; the rest is proportional.
+    /// Maximum groups for the core-only comparison; larger counts are extrapolated.
     #[arg(long, default_value_t = 10_000)]
     pub(crate) peer_groups_max: u64,
-    /// Where the nodes keep their data: a real disk.
+    /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
-    /// Also write the figures to this file.
+    /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
 }
@@ -39,16 +39,16 @@ pub(crate) struct IdleArgs {
 /// `bench failover`
 #[derive(Debug, Args)]
 pub(crate) struct FailoverArgs {
-    /// How many groups; each node leads a third.
+    /// Number of groups; each node initially leads about a third.
     #[arg(long, default_value_t = 15_000)]
     pub(crate) groups: u64,
-    /// How often a node is killed, and started again before the next one.
+    /// Number of kill-and-restart rounds.
     #[arg(long, default_value_t = 2)]
     pub(crate) rounds: usize,
-    /// Where the nodes keep their data: a real disk.
+    /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
-    /// Also write the figures to this file.
+    /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
 }

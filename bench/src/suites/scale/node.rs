@@ -1,5 +1,5 @@
-//! One node, as a process: the engine with state machines that keep nothing. It does what it is
-//! told on its standard input, and answers each line with one line of JSON.
+//! The node child process. It runs the engine with empty state machines, reads commands from
+//! standard input and replies with lines of JSON.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write};
@@ -21,14 +21,16 @@ const WATCH_MAX: Duration = Duration::from_secs(60);
 /// A node of a cluster under measurement.
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
-    /// Which node, from 1.
+    /// Node ID, starting at 1.
     #[arg(long)]
     id: u64,
-    /// The port of each node, in order.
+    /// Peer ports of all nodes in ID order, comma-separated.
     #[arg(long, value_delimiter = ',')]
     ports: Vec<u16>,
+    /// Number of groups.
     #[arg(long)]
     groups: u64,
+    /// Data directory.
     #[arg(long)]
     dir: PathBuf,
 }
@@ -69,7 +71,7 @@ impl StateMachine for Nothing {
 
 /// Runs until the standard input ends.
 pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
-    let refused = |error| BenchError::Usage(format!("the node does not start: {error}"));
+    let refused = |error| BenchError::Usage(format!("failed to start the node: {error}"));
     let began = Instant::now();
     let engine = Engine::builder(config(args))
         .state_machine(|_| Box::new(Nothing))
@@ -79,7 +81,7 @@ pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
     let view = engine.view();
     let (stdin, mut stdout) = (std::io::stdin(), std::io::stdout());
     for line in stdin.lock().lines() {
-        let line = line.tried("reading what to do")?;
+        let line = line.tried("reading a command from standard input")?;
         let answer = match line.split_once(' ') {
             Some(("watch", dead)) => {
                 let dead = NodeId(dead.parse().unwrap_or(0));
@@ -90,8 +92,8 @@ pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
             }
             _ => to_json(&stats(&view, start_millis))?,
         };
-        writeln!(stdout, "{answer}").tried("answering")?;
-        stdout.flush().tried("answering")?;
+        writeln!(stdout, "{answer}").tried("writing a reply")?;
+        stdout.flush().tried("writing a reply")?;
     }
     Ok(())
 }
@@ -102,7 +104,7 @@ fn to_json(what: &impl Serialize) -> Result<String, BenchError> {
 
 fn say(out: &mut impl Write, what: &impl Serialize) -> Result<(), BenchError> {
     let line = to_json(what)?;
-    writeln!(out, "{line}").and_then(|()| out.flush()).tried("answering")
+    writeln!(out, "{line}").and_then(|()| out.flush()).tried("writing a reply")
 }
 
 fn config(args: &NodeArgs) -> EngineConfig {

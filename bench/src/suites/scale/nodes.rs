@@ -1,4 +1,4 @@
-//! Three nodes as processes of their own, and what they say of themselves.
+//! Starts and queries the three node child processes.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Lines, Write};
@@ -33,18 +33,20 @@ pub(super) struct Node {
 impl Node {
     /// Asks for something; the answer is read with [`Node::answer`].
     pub(super) fn ask(&mut self, what: &str) -> Result<(), BenchError> {
-        writeln!(self.input, "{what}").and_then(|()| self.input.flush()).tried("asking a node")
+        writeln!(self.input, "{what}")
+            .and_then(|()| self.input.flush())
+            .tried("sending a command to a node")
     }
 
     /// Waits for the next answer.
     pub(super) fn answer<T: DeserializeOwned>(&mut self) -> Result<T, BenchError> {
         let ended = |log: &Path| BenchError::Server {
             server: "a node",
-            what: "ended by itself".to_owned(),
+            what: "exited unexpectedly".to_owned(),
             log: log.to_owned(),
         };
         let line = self.output.next().ok_or_else(|| ended(&self.log))?;
-        let line = line.tried("hearing a node")?;
+        let line = line.tried("reading a node's reply")?;
         serde_json::from_str(&line).map_err(|error| BenchError::Answer(error.to_string()))
     }
 
@@ -98,10 +100,10 @@ impl Nodes {
     }
 
     fn spawn(&self, at: usize) -> Result<Node, BenchError> {
-        let program = std::env::current_exe().tried("finding this program")?;
+        let program = std::env::current_exe().tried("locating the bench executable")?;
         let ports: Vec<String> = self.ports.iter().map(u16::to_string).collect();
         let log = self.folder.join(format!("node{at}.log"));
-        let file = File::create(&log).tried(format!("making {}", log.display()))?;
+        let file = File::create(&log).tried(format!("creating {}", log.display()))?;
         let mut command = Command::new(program);
         command.arg("node").arg("--id").arg((at + 1).to_string());
         command.arg("--ports").arg(ports.join(",")).arg("--groups").arg(self.groups.to_string());
@@ -109,7 +111,7 @@ impl Nodes {
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(file);
         let mut child = pipes.spawn().tried("starting a node")?;
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(BenchError::Usage("a node without pipes".to_owned()));
+            return Err(BenchError::Usage("failed to open pipes to a node".to_owned()));
         };
         Ok(Node { child, input, output: BufReader::new(output).lines(), log })
     }
@@ -150,7 +152,9 @@ impl Nodes {
             if looks % 10 == 9 {
                 let known: Vec<u64> = stats.iter().map(|s| s.known).collect();
                 let led = sum(&stats, "groups_led");
-                println!("  {seconds:>5.1} s: {led} groups led, known {known:?}, {now} messages");
+                println!(
+                    "  {seconds:>5.1} s: {led} leaders, known per node {known:?}, {now} messages"
+                );
             }
             looks += 1;
             thread::sleep(LOOK);

@@ -1,4 +1,4 @@
-//! Durable appends: how many, how late, at what cost; and the longest wait.
+//! Throughput, latency and CPU cost of durable appends, and stalls at segment switches.
 
 use std::path::Path;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub(super) fn measure_stall(args: &WalArgs, corpus: &Corpus) -> Result<Vec<Sampl
     let measured = Duration::from_secs_f64(args.seconds() * STALL_TIMES);
     let (rounds, mut samples) = (args.long_rounds(), Vec::new());
     rounds_of(args, corpus, STALL, measured, rounds, &mut samples)?;
-    println!("\nlongest waits, {rounds} alternating rounds of {measured:?} on fresh logs");
+    println!("\nmaximum latency, {rounds} alternating rounds of {measured:?} on fresh logs");
     table::print_stall(&samples);
     Ok(samples)
 }
@@ -62,7 +62,7 @@ fn rounds_of(
     for round in 0..rounds {
         for turn in 0..systems.len() {
             let system = systems[(turn + round) % systems.len()];
-            let part = format!("wal: {outstanding} outstanding, {payload} bytes");
+            let part = format!("wal: {outstanding} in flight, {payload} bytes");
             progress.say(&part, &format!("round {} of {rounds}, {}", round + 1, system.name));
             samples.push(undisturbed(args, corpus, &load, round + 1, system)?);
         }

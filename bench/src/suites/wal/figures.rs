@@ -1,4 +1,4 @@
-//! What was measured as figures, and what is asked of them.
+//! Figures and goals of `bench wal`.
 
 use super::recovery::{self, Reopened};
 use super::sample::{Cell, Figure, Sample, cells, figures, middle};

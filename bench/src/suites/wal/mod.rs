@@ -1,4 +1,4 @@
-//! `bench wal`: durable appends to write-ahead logs and to the bare disk, in alternating rounds.
+//! `bench wal`: compares write-ahead logs and the raw disk in alternating rounds.
 
 mod append;
 mod figures;
@@ -40,56 +40,59 @@ const EXAMPLES: &str = "Examples:
   bench wal --outstanding 16 --payload 128,4096 --rounds 15
   bench wal --recovery --recovery-mib 512
 
-With the other logs: cargo run --release -p bench --features peers -- wal
-What is measured how: bench/README.md";
+To include raft-engine and okaywal: cargo run --release -p bench --features peers -- wal
+Method: bench/README.md";
 
 /// What to measure, and how long.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct WalArgs {
-    /// A folder on the disk to measure; nothing stays behind.
+    /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// Shorter and fewer rounds, less to recover: done within two minutes, and noisier.
+    /// Use fewer, shorter rounds and a smaller log to recover: under two minutes, but noisier.
     #[arg(long)]
     quick: bool,
-    /// Measure durable appends. The part that runs when none is named.
+    /// Measure durable appends (the default if no part is selected).
     #[arg(long)]
     append: bool,
-    /// Measure the longest wait around changes of segments.
+    /// Measure the maximum latency across segment switches.
     #[arg(long)]
     stall: bool,
-    /// Measure opening, reading, and the memory of the index.
+    /// Measure recovery time, read rate and index memory.
     #[arg(long)]
     recovery: bool,
-    /// All parts.
+    /// Run --append, --stall and --recovery.
     #[arg(long)]
     all: bool,
-    /// Appends under way.
+    /// Numbers of appends in flight, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "1,16,64,1024")]
     outstanding: Vec<usize>,
-    /// Bytes of an entry.
+    /// Entry sizes in bytes, comma-separated; at most 65536.
     #[arg(long, value_delimiter = ',', default_value = "128,1024,4096")]
     payload: Vec<usize>,
-    /// Seconds of one measurement.
+    /// Duration of each measurement, in seconds; --stall runs five times as long [default: 1, or
+    /// 0.3 with --quick].
     #[arg(long)]
     seconds: Option<f64>,
-    /// Rounds; each measures every log and the disk once.
+    /// Number of rounds [default: 7 for --append and 3 for other parts, or 3 and 1 with --quick].
     #[arg(long)]
     rounds: Option<usize>,
-    /// Measure only these, by their names as in the table; for a profiler.
+    /// Logs to measure, comma-separated: FlareDB, "FlareDB new", raft-engine, okaywal, disk
+    /// [default: all in this build].
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Before every measurement, wait up to so many seconds until the machine does nothing else.
+    /// Seconds to wait at most for an idle machine before each measurement [default: no wait].
     #[arg(long)]
     quiet: Option<u64>,
-    /// Repeat a measurement in which others and the hypervisor took more processors than this.
+    /// Retry a measurement (up to 8 attempts) if other processes and the hypervisor used more than
+    /// this many cores [default: no retry].
     #[arg(long)]
     lost_max: Option<f64>,
-    /// MiB of payload that are written to be recovered.
+    /// Payload to write for --recovery, in MiB [default: 1024, or 128 with --quick].
     #[arg(long)]
     recovery_mib: Option<u64>,
-    /// Also write the figures to this file.
+    /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
 }
@@ -127,18 +130,21 @@ impl WalArgs {
 
     fn check(&self) -> Result<(), BenchError> {
         if self.systems().is_empty() {
-            return Err(BenchError::Usage(format!("no log {}", self.only.join(", "))));
+            return Err(BenchError::Usage(format!(
+                "--only {} matches no log; raft-engine and okaywal need --features peers",
+                self.only.join(", ")
+            )));
         }
         let zero = [&self.outstanding, &self.payload].into_iter().flatten().any(|n| *n == 0);
         let long = self.payload.iter().any(|bytes| *bytes > 64 << 10);
         if zero || self.rounds == Some(0) || self.recovery_mib == Some(0) || long {
-            let what = "rounds, outstanding, payload and recovery-mib must not be zero, \
-                        payload at most 65536";
+            let what = "--rounds, --outstanding, --payload and --recovery-mib must be positive, \
+                        and --payload at most 65536";
             return Err(BenchError::Usage(what.to_owned()));
         }
         match Duration::try_from_secs_f64(self.seconds()) {
             Ok(seconds) if seconds > Duration::ZERO => Ok(()),
-            _ => Err(BenchError::Usage("seconds must be more than zero".to_owned())),
+            _ => Err(BenchError::Usage("--seconds must be positive".to_owned())),
         }
     }
 }
@@ -160,7 +166,7 @@ pub(crate) fn run(args: &WalArgs) -> Result<WalReport, BenchError> {
     let machine = Machine::look();
     machine.print();
     if !logs::systems().iter().any(|system| system.name == RAFT_ENGINE) {
-        println!("\nours only; beside other logs: cargo run --release -p bench --features peers");
+        println!("\nFlareDB only; build with --features peers to include raft-engine and okaywal");
     }
     let corpus = Corpus::new();
     let (mut append, mut stall, mut recovery) = (Vec::new(), Vec::new(), Vec::new());

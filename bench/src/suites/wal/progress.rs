@@ -1,4 +1,4 @@
-//! What is going on, on standard error.
+//! Progress output on standard error.
 
 use std::io::{IsTerminal, Write};
 

@@ -1,6 +1,6 @@
-//! Opening a log that is there: how long it takes, what the index weighs, how fast it is read.
+//! Recovery time, index memory and read rate of an existing log.
 //!
-//! Every opening is a process of its own, so that its memory is its own.
+//! Each open runs in a child process, so that its memory can be measured in isolation.
 
 mod child;
 mod table;
@@ -113,8 +113,8 @@ fn measure_one(
 
 /// Makes the page cache forget a log that is on the disk.
 fn forget(folder: &Path) -> Result<(), BenchError> {
-    for entry in fs::read_dir(folder.join("log")).tried("listing the log")? {
-        let path = entry.tried("listing the log")?.path();
+    for entry in fs::read_dir(folder.join("log")).tried("listing the log directory")? {
+        let path = entry.tried("listing the log directory")?.path();
         let file = File::open(&path).tried(format!("opening {}", path.display()))?;
         logs::forget(&file).tried(format!("emptying the page cache of {}", path.display()))?;
     }
@@ -128,7 +128,7 @@ fn child(
     entries: u64,
     read: bool,
 ) -> Result<Look, BenchError> {
-    let program = std::env::current_exe().tried("looking for the own program")?;
+    let program = std::env::current_exe().tried("locating the bench executable")?;
     let seconds = if read { READ_SECONDS } else { 0.0 };
     let output = Command::new(program)
         .args(["wal-open", "--system", system, "--dir"])

@@ -1,4 +1,4 @@
-//! One measurement of one log, and how measurements are compared.
+//! Append samples, and their medians and ratios.
 
 use serde::Serialize;
 

@@ -1,4 +1,4 @@
-//! Tables of appends: medians, ours beside the others and beside the disk.
+//! The result tables of `bench wal --append` and `--stall`.
 
 use super::sample::{Cell, Figure, Sample, cells, figures, middle, ratio};
 use crate::logs::{DISK, Load, OURS, Shape, THREADS_MAX};
@@ -11,7 +11,7 @@ const LOST_CORES: f64 = 0.5;
 pub(super) fn print_head() {
     println!(
         "{:>5} {:>5}  {:<12} {:>9} {:>20} {:>8} {:>8} {:>9} {:>5} {:>5} {:>6} {:>8} {:>8}",
-        "outst",
+        "depth",
         "bytes",
         "system",
         "ops/s",
@@ -23,7 +23,7 @@ pub(super) fn print_head() {
         "lost",
         "MB/s",
         "op/flush",
-        "ours/it"
+        "ratio"
     );
 }
 
@@ -62,18 +62,18 @@ fn print_row(samples: &[Sample], cell: Cell, system: &'static str, first: bool) 
 /// Prints what the figures mean.
 pub(super) fn print_notes(samples: &[Sample]) {
     println!();
-    println!("medians of the rounds; max: of all rounds; ours/it: the median of the rounds' own");
-    println!("ratios of ops/s. cores: this process; lost: everything else, the kernel's threads");
-    println!("and the hypervisor included; '!' where that was more than {LOST_CORES} cores.");
-    println!(
-        "op/flush: appends per flush of the disk by anybody. Up to {THREADS_MAX} outstanding,"
-    );
-    println!("the others have a thread for each; beyond, one thread writes one batch of all.");
-    println!("disk: the blocks of ours with O_DIRECT|O_DSYNC, without a log:");
+    println!("Values are medians of the rounds; max is the maximum over all rounds.");
+    println!("depth: appends in flight; peers use one thread per append up to {THREADS_MAX},");
+    println!("  and one thread with one batch above that");
+    println!("cores: CPU use of this process; lost: of other processes, kernel threads and the");
+    println!("  hypervisor, marked '!' above {LOST_CORES} cores");
+    println!("op/flush: appends per device flush, counting the flushes of all processes");
+    println!("ratio: FlareDB's ops/s divided by this row's, median of the per-round ratios");
+    println!("disk: FlareDB's blocks written with O_DIRECT|O_DSYNC, without a log:");
     for cell in cells(samples) {
         let shape = shape(cell);
         println!(
-            "  {:>4} x {:>4} B: {} at a time of {} KiB with {} appends each",
+            "  {:>4} x {:>4} B: {} write(s) in flight, each {} KiB with {} append(s)",
             cell.outstanding,
             cell.payload,
             shape.depth,
@@ -82,7 +82,7 @@ pub(super) fn print_notes(samples: &[Sample]) {
         );
     }
     let waits: u64 = samples.iter().filter_map(|s| s.segment_waits).sum();
-    println!("times that ours had to wait for a segment, all rounds together: {waits}");
+    println!("FlareDB waited for a new segment {waits} times over all rounds");
 }
 
 /// The writes of the disk in this cell.
@@ -96,7 +96,7 @@ pub(super) fn shape(cell: Cell) -> Shape {
 pub(super) fn print_stall(samples: &[Sample]) {
     println!(
         "{:<12} {:>9} {:>8} {:>8} {:>9} {:>20} {:>6} {:>5}",
-        "system", "ops/s", "p50 us", "p99 us", "p99.9 us", "max us of the rounds", "MB/s", "lost"
+        "system", "ops/s", "p50 us", "p99 us", "p99.9 us", "max us per round", "MB/s", "lost"
     );
     for cell in cells(samples) {
         for system in systems(samples) {
@@ -114,7 +114,7 @@ pub(super) fn print_stall(samples: &[Sample]) {
             );
         }
     }
-    println!("{DISK}: what this machine does to a thread that only writes.");
+    println!("{DISK}: raw writes without a log, which show the machine's own stalls");
 }
 
 /// The logs, ours first.

@@ -1,4 +1,4 @@
-//! The process that opens one log, and what it says about it.
+//! The child process that opens one log and reports its measurements.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,19 +14,19 @@ use crate::random::next_random;
 /// What `bench wal-open` does.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct OpenArgs {
-    /// Which log, by its name; or the disk, whose log is ours.
+    /// Name of the log, or `disk` for a raw scan of FlareDB's segments.
     #[arg(long)]
     system: String,
-    /// Where the log is.
+    /// Parent of the `log` directory.
     #[arg(long)]
     dir: PathBuf,
-    /// Bytes of an entry.
+    /// Entry size, in bytes.
     #[arg(long)]
     payload: usize,
-    /// Entries in it.
+    /// Number of entries in the log.
     #[arg(long)]
     entries: u64,
-    /// Compare every entry with what was written, then read at random for so long.
+    /// Verify every entry, then time random reads for this many seconds; 0 skips both.
     #[arg(long, default_value_t = 0.0)]
     read_seconds: f64,
 }
@@ -92,7 +92,8 @@ fn scan(folder: &Path) -> Result<Look, BenchError> {
 fn look_at(args: &OpenArgs) -> Result<Look, BenchError> {
     let named = logs::systems().into_iter().find(|system| system.name == args.system);
     let reopen = named.and_then(|system| system.reopen);
-    let reopen = reopen.ok_or_else(|| BenchError::Usage(format!("no log {}", args.system)))?;
+    let reopen = reopen
+        .ok_or_else(|| BenchError::Usage(format!("no recovery benchmark for {}", args.system)))?;
     let corpus = (args.read_seconds > 0.0).then(Corpus::new);
     let before = Before::look();
     let mut log = (reopen.open)(&args.dir)?;
@@ -115,7 +116,7 @@ fn compare(log: &mut dyn Opened, corpus: &Corpus, args: &OpenArgs) -> Result<f64
         let expected = corpus.payload(number, args.payload);
         log.read(group, index, &mut |data| same = *data == *expected)?;
         if !same {
-            let what = format!("entry {index} of group {group} is not what was written");
+            let what = format!("entry {index} of group {group} differs from the written data");
             return Err(BenchError::Log(what));
         }
     }
@@ -135,7 +136,9 @@ fn read(log: &mut dyn Opened, args: &OpenArgs) -> Result<f64, BenchError> {
         }
     }
     if bytes != reads * args.payload as u64 {
-        return Err(BenchError::Log(format!("{reads} reads gave {bytes} bytes")));
+        return Err(BenchError::Log(format!(
+            "wrong total size: {reads} reads returned {bytes} bytes"
+        )));
     }
     Ok(reads as f64 / started.elapsed().as_secs_f64())
 }

@@ -1,4 +1,4 @@
-//! The table of openings: medians, ours beside the others.
+//! The result table of `bench wal --recovery`.
 
 use super::{Reopened, figures, middle, ratio};
 use crate::logs::{self, DISK, OURS};
@@ -19,7 +19,7 @@ pub(super) fn print_head() {
         "B/entry",
         "first/s",
         "random/s",
-        "it/ours"
+        "ratio"
     );
 }
 
@@ -66,15 +66,12 @@ fn print_row(found: &[Reopened], payload: usize, system: &str) {
 /// Prints what the figures mean.
 pub(super) fn print_notes() {
     println!();
-    println!(
-        "cold, warm s: to open the log with the page cache empty and full; ours reads past it"
-    );
-    println!("and proves every byte either way. cpu s: processor time of the cold opening. MiB:");
-    println!(
-        "what came from the device. B/entry: memory in use after opening, per entry. first/s:"
-    );
-    println!("entries read for the first time after a warm opening, in the order of the log, each");
-    println!("compared with what was written. random/s: read again, in no order. it/ours: time of");
-    println!("the cold opening beside ours.");
-    println!("{DISK}: the segments of ours read one after the other, looked at by nobody.");
+    println!("cold s, warm s: time to open the log with an empty and a warm page cache;");
+    println!("  FlareDB bypasses the page cache and verifies every byte in both cases");
+    println!("cpu s: CPU time of the cold open; MiB: data read from the device");
+    println!("B/entry: memory per entry after opening");
+    println!("first/s: entries read and verified in log order after a warm open");
+    println!("random/s: entries then read in random order");
+    println!("ratio: cold open time divided by FlareDB's");
+    println!("{DISK}: sequential scan of FlareDB's segments, without verification");
 }
