@@ -1,11 +1,10 @@
-//! Beyond what Raft survives: a majority of the disks is damaged, set back to an earlier time, or
-//! empty, all at once.
+//! Faults outside Raft's fault model: a majority of the disks is corrupted, rolled back or wiped.
 //!
-//! Damage is seen, so every law holds: nodes refuse to start, nobody is served, and when the disks
-//! are restored everything is there. A disk that was set back or emptied looks sound to its node:
-//! acknowledged writes are gone and no node of the majority can know. From then on only what can be
-//! known is judged: nobody panics, whoever asked is answered once, nothing is applied twice, and no
-//! node whose disk is sound gives up what it had committed: it stops.
+//! Corruption is detectable, so every invariant still holds: nodes refuse to start, and no data is
+//! missing once the disks are restored. A rolled-back or wiped disk looks healthy to its node, so
+//! acknowledged writes are lost undetectably. After that the run only checks that nothing panics or
+//! livelocks, each request gets one reply, no entry is applied twice, and a node with an intact
+//! disk stops its replica rather than discard committed entries.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,4 @@
-//! How a shard of a node starts: recovery of its log, its state machines from their snapshots, its
-//! replicas.
+//! Shard start-up: recovers the WAL, restores snapshots and creates the replicas.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

@@ -1,6 +1,6 @@
-//! Clients: each does one thing after the other, follows redirects, tries again what certainly was
-//! not applied, and leaves open what it does not know. Some write in a session: they send again
-//! whatever was not answered, and it must take effect once.
+//! Simulated clients. Each is sequential, follows redirects, retries operations that were
+//! definitely not applied and records other failures as unknown outcomes. Session clients retry
+//! every write that got no reply, and it must take effect once.
 
 use std::collections::BTreeMap;
 

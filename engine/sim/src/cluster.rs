@@ -1,4 +1,4 @@
-//! The cluster and its loop: take the next event, let it happen, look whether the laws still hold.
+//! The simulated cluster and its event loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
-//! Damage to what lies on a disk: rot, sectors that were never written, blocks in the wrong place,
-//! and reads that come back wrong. What is damaged is kept aside, so that a disk can be restored.
+//! Disk corruption: bit rot, lost and misdirected writes, and bad reads. The original data is saved
+//! so that the disk can be restored.
 //!
-//! Only what the log can prove to have been durable is damaged. The last batch of a log, before a
-//! later one or a beacon says that it was durable, cannot be told from a write that a crash cut
-//! short, by this log or any other; a run beyond what Raft survives does that too.
+//! Only data that the WAL can prove was durable is corrupted. Until a later batch or a beacon
+//! confirms the last batch, no log can tell its corruption from a torn write. Runs outside Raft's
+//! fault model also affect that batch.
 
 use wal::op::SegmentId;
 use wal::record::{BLOCK_BYTES, BatchHeader};

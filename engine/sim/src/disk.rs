@@ -1,4 +1,4 @@
-//! The disk of a node: real log bytes, recovered by the real recovery, that a crash may tear.
+//! The simulated disk. It holds real WAL bytes, and a crash may tear its writes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,6 +1,5 @@
-//! What the Redis door does between a client and the shard: requests get a stamp of the node's wall
-//! clock, and a read that finds the group's clock behind its stamp advances that clock and asks
-//! again.
+//! Model of the Redis front end. It stamps requests with the node's wall clock. A read that finds
+//! the group clock behind its timestamp advances that clock and retries.
 
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};

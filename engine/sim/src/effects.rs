@@ -1,5 +1,5 @@
-//! Where the effects of a shard's turn go: the log, the lanes, the snapshots and the door; and what
-//! planted faults make of them.
+//! Routes a shard's effects to the simulated WAL, peer connections, snapshots and clients, and
+//! applies planted bugs to them.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! What goes wrong, how often and for how long: every seed draws its own mix.
+//! Fault kinds, and the cluster size and fault mix derived from a seed.
 
 use engine::{GroupId, shard_of};
 use wal::SyncMethod;
@@ -11,57 +11,57 @@ use crate::{NANOS_PER_MS, Nanos, Options};
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// A process is killed: its connections end at once.
+    /// A process is killed; its connections close immediately.
     Kill,
-    /// A machine loses power: nobody is told.
+    /// A machine loses power; its peers are not notified.
     Power,
-    /// A node dies at a chosen step of its next turns.
+    /// A node crashes at a chosen step of an upcoming loop iteration.
     KillAtStep,
     /// All nodes lose power.
     Blackout,
-    /// A process stands still.
+    /// A process is paused while its clock keeps running.
     Pause,
-    /// A machine sleeps: its clock stands still with it.
+    /// A machine is suspended together with its clock.
     Suspend,
-    /// One way between two nodes is cut.
+    /// The link between two nodes is cut in one direction.
     CutWay,
-    /// A node is cut off from all others, both ways.
+    /// A node is partitioned from all others.
     Isolate,
-    /// Some nodes are cut off from the others, both ways.
+    /// The cluster is partitioned into two sides.
     Split,
-    /// Two nodes do not reach each other, but both reach the others.
+    /// Two nodes cannot reach each other, but both reach the rest.
     Bridge,
-    /// A node hears nobody, but is heard.
+    /// A node can send but not receive.
     Deafen,
-    /// A connection breaks, also in the middle of a frame.
+    /// A connection is reset, possibly in the middle of a frame.
     Reset,
-    /// A way becomes slow, lossy or narrow.
+    /// A link gets high latency, packet loss or low bandwidth.
     BadWay,
-    /// What other replicas say comes in another order, twice, or not at all.
+    /// Raft messages to a node are reordered, duplicated or dropped.
     Shuffle,
     /// A disk becomes slow.
     SlowDisk,
-    /// A disk is full: no new segment can be made.
+    /// A disk is full, so no WAL segment can be created.
     FullDisk,
-    /// A write to the disk fails: the log ends for good, the node with it.
+    /// A disk write fails, which stops the WAL and the node.
     WriteError,
-    /// What lies on a disk is damaged, until the disk is restored.
+    /// WAL data is corrupted at rest, until the disk is restored.
     Rot,
-    /// The newest snapshots on a disk are damaged, until the disk is restored.
+    /// The latest snapshots on a disk are corrupted, until the disk is restored.
     RottenSnapshot,
-    /// A disk gives back wrong bytes, a few times.
+    /// A few disk reads return wrong bytes.
     Misread,
-    /// A leader is told to hand over.
+    /// A leader is told to transfer leadership.
     Transfer,
     /// A replica is told to campaign.
     Campaign,
     /// The wall clock of a node jumps.
     ClockJump,
-    /// A disk is replaced by an empty one, and its node starts as it first did.
+    /// A disk is replaced by an empty one, and its node restarts without `--join`.
     NewDisk,
-    /// Beyond what Raft survives: a disk is as it was some time ago.
+    /// A disk is rolled back to an earlier state (outside Raft's fault model).
     SetBack,
-    /// Beyond what Raft survives: a disk is empty.
+    /// A disk is wiped (outside Raft's fault model).
     Emptied,
 }
 

@@ -1,5 +1,4 @@
-//! The end of a run: everybody serves, everybody agrees, every history is one a single copy could
-//! have had.
+//! End-of-run checks: availability, convergence, membership and linearizability.
 
 use linearizability::{Verdict, check};
 use raft_core::{ConfState, GroupId, RaftCore, Role};

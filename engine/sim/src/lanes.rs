@@ -1,5 +1,5 @@
-//! The lanes of a simulated node: the real hellos, outboxes, inboxes and pauses over made-up
-//! connections. The lower node dials, as the host does.
+//! Peer connections: the real handshake, outbox, inbox and backoff over the simulated network. As
+//! in production, the node with the lower ID dials.
 
 use bytes::BytesMut;
 use net::{

@@ -1,18 +1,24 @@
-//! A deterministic cluster: the real replicas, log bytes, wire frames and state machines of several
-//! nodes on one thread, in virtual time, through bad days that one number repeats.
+//! Deterministic simulation of a FlareDB cluster. All nodes run on one thread in virtual time, with
+//! fault injection, and a seed reproduces a run exactly.
 //!
-//! What is real: `raft-core` and `multi-raft`, the shard's turn ([`engine::bare`]), the write path,
-//! bytes and recovery of `wal`, the hellos, frames and codecs of `net`, the key-value state machine
-//! of `flaredb`. What is made up: time, disks, connections, processes and clients. Nothing here
-//! touches a ring, a file, a socket or a clock.
+//! The simulator runs the production code of `raft-core`, `multi-raft`, the shard loop
+//! ([`engine::bare`]), the write path and recovery of `wal`, the handshake and framing of `net`,
+//! and the state machine of `flaredb`. Time, disks, connections, processes and clients are
+//! simulated: it uses no io_uring, file, socket or system clock.
 //!
-//! A run has two phases. First things go wrong, within what Raft promises to survive: what a disk
-//! has acknowledged stays readable. Then everything heals, and within a bounded time all groups
-//! must be led, serve and agree. Laws are checked at every turn, and at the end every key's
-//! history must be linearizable.
+//! A run first injects faults that Raft must tolerate. It then heals them, and every group must
+//! elect a leader, serve requests and converge within a bounded time. Invariants are checked on
+//! every loop iteration, and each object's history is checked for linearizability at the end.
 //!
-//! Start reading at [`run`], then `cluster.rs` (the loop), `turn.rs` (a node's turn), `oracle.rs`
-//! (the laws), `plant.rs` (faults planted to see whether they are found).
+//! ```
+//! let options = sim::Options { until: 500 * sim::NANOS_PER_MS, ..sim::Options::default() };
+//! let report = sim::run(1, options);
+//! assert_eq!(report.failure, None);
+//! assert_eq!(report.hash, sim::run_elsewhere(1, options).hash);
+//! ```
+//!
+//! Start reading at [`run`], then `cluster.rs` (event loop), `turn.rs` (one iteration of a node),
+//! `oracle.rs` (invariants) and `plant.rs` (planted bugs). See also `engine/docs/TESTING.md`.
 
 mod beyond;
 mod boot;
@@ -56,26 +62,26 @@ pub use plant::Plant;
 /// Virtual time, in nanoseconds since the start of the run.
 pub type Nanos = u64;
 
-/// Nanoseconds of a millisecond.
+/// Nanoseconds per millisecond.
 pub const NANOS_PER_MS: Nanos = 1_000_000;
 
-/// What a run may be told besides its seed.
+/// Settings of a run. The default is a complete run without a planted bug or a text trace.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// A planted fault.
+    /// The bug to plant, if any.
     pub plant: Option<Plant>,
-    /// Lose more disks than Raft survives.
+    /// Corrupt, roll back or wipe a majority of the disks, which exceeds Raft's fault model.
     pub beyond: bool,
-    /// Change members in any case, not only where the seed draws it.
+    /// Force membership changes; otherwise about half of the seeds have them.
     pub members: bool,
-    /// Leaders answer reads on leases.
+    /// Serve reads from leader leases.
     pub leases: bool,
-    /// Nothing goes wrong but this: a node dies at this operation of its log, counted from one over
-    /// all nodes.
+    /// Inject no fault except a crash at this WAL operation, counted from 1 across all nodes.
+    /// `Some(0)` only counts the operations, in [`Report::log_operations`].
     pub dies_at: Option<u64>,
-    /// From when on the trace is kept as text.
+    /// The time from which [`Report::trace`] is recorded.
     pub trace_from: Nanos,
-    /// Until when the trace is kept, and the run goes on.
+    /// The time at which the run and its trace stop.
     pub until: Nanos,
 }
 
@@ -87,17 +93,17 @@ impl Default for Options {
     }
 }
 
-/// A law that was broken.
+/// An invariant violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// When.
+    /// The time at which it was detected.
     pub at: Nanos,
-    /// Which, and how.
+    /// The message, as `Invariant Name: details`.
     pub what: String,
 }
 
 impl Failure {
-    /// The name of the law, or the text without its numbers where no law has a name.
+    /// Returns the invariant's name: the message up to its first colon, without digits.
     #[must_use]
     pub fn law(&self) -> String {
         let law = self.what.split(':').next().unwrap_or_default();
@@ -105,50 +111,50 @@ impl Failure {
     }
 }
 
-/// What a run came to.
+/// The outcome and statistics of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// The hash of everything that happened, in order.
+    /// Hash of the event sequence; equal for equal runs.
     pub hash: u64,
-    /// Virtual time that passed.
+    /// Elapsed virtual time.
     pub simulated: Nanos,
-    /// Events.
+    /// Events processed.
     pub events: u64,
-    /// Faults of each kind.
+    /// Faults injected, by kind.
     pub faults: BTreeMap<Fault, u64>,
-    /// Operations that clients began.
+    /// Client operations started.
     pub operations: u64,
-    /// Operations whose answer is known.
+    /// Client operations with a known outcome.
     pub answered: u64,
     /// Elections won.
     pub elections: u64,
-    /// Snapshots of other nodes installed.
+    /// Snapshots installed from other nodes.
     pub installs: u64,
-    /// Times that other members of a group were wanted.
+    /// Membership changes requested.
     pub wishes: u64,
-    /// Configurations that came to be in force.
+    /// Configuration changes that took effect.
     pub configurations: u64,
-    /// Replicas that ended.
+    /// Replicas removed, counted by durable tombstones.
     pub buried: u64,
-    /// Groups that were destroyed.
+    /// Groups destroyed.
     pub destroyed: u64,
-    /// Starts refused and replicas stopped because of a damaged disk, or of one that forgot.
+    /// Starts refused and replicas stopped because a disk was corrupt or had lost data.
     pub refusals: u64,
-    /// Whether acknowledged writes may be lost: a majority of the disks forgot.
+    /// Whether a majority of the disks lost data, so that acknowledged writes may be lost.
     pub lost: bool,
-    /// Operations of the logs until the faults ended, if a node was to die at one.
+    /// WAL operations during the fault phase; counted only if [`Options::dies_at`] is set.
     pub log_operations: u64,
     /// Entries committed.
     pub committed: u64,
-    /// Facts held against the laws.
+    /// Observations checked against the invariants.
     pub checked: u64,
-    /// Keys whose history was too long to decide.
+    /// Histories for which the linearizability check reached its search limit.
     pub undecided: u64,
-    /// What was broken, if anything.
+    /// The first invariant violation, if any.
     pub failure: Option<Failure>,
-    /// The trace, as far as it was asked for.
+    /// Trace lines between [`Options::trace_from`] and [`Options::until`].
     pub trace: Vec<String>,
 }
 
@@ -156,8 +162,8 @@ thread_local! {
     static PANICKED_AT: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Makes panics say nothing but in reports: a broken assertion is a broken law. For programs that
-/// run seeds and nothing else.
+/// Installs a process-wide panic hook that prints nothing and adds the panic's location to
+/// [`Report::failure`]. Call it only in programs that just run simulations.
 pub fn panic_into_reports() {
     std::panic::set_hook(Box::new(|panic| {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
@@ -165,7 +171,7 @@ pub fn panic_into_reports() {
     }));
 }
 
-/// Runs one seed.
+/// Runs one seed and returns its report. A panic during the run is reported as a [`Failure`].
 #[must_use]
 pub fn run(seed: u64, options: Options) -> Report {
     let mut cluster = cluster::Cluster::new(seed, options);
@@ -179,8 +185,8 @@ pub fn run(seed: u64, options: Options) -> Report {
     cluster.report()
 }
 
-/// Runs one seed on a thread of its own with other addresses and other seeds of hash maps than the
-/// last run had. Its report must be equal to that of [`run`].
+/// Runs one seed on a new thread, with different heap addresses and hash map seeds. A report that
+/// differs from that of [`run`] reveals nondeterminism.
 #[must_use]
 pub fn run_elsewhere(seed: u64, options: Options) -> Report {
     let ran = thread::scope(|scope| {

@@ -1,6 +1,6 @@
-//! Groups that come and go: destroyed with all they hold, and made anew under the same number, in
-//! its next life. The steps are those of `flaredb admin group create` and `destroy`; what a node
-//! does not answer is asked again.
+//! Group lifecycle: destroys groups and recreates them with the same number and a new generation.
+//! It follows the steps of `flaredb admin group create` and `destroy`, retrying requests that get
+//! no reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 

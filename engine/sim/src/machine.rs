@@ -1,4 +1,4 @@
-//! The real key-value state machine, watched: each entry applied is noted for the oracle.
+//! Wraps the real key-value state machine and reports each applied entry to the invariant checker.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

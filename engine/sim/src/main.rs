@@ -1,5 +1,4 @@
-//! The simulator's command line: one seed, many seeds, one seed again with its trace, and planted
-//! faults.
+//! Command-line interface of the simulator.
 
 mod cli;
 
@@ -9,25 +8,24 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand};
 use sim::{NANOS_PER_MS, Nanos, Options, Plant};
 
-/// A deterministic cluster that goes through bad days: the same seed gives the same run, to the
-/// last byte.
+/// Simulate a FlareDB cluster with fault injection. A seed reproduces a run exactly.
 #[derive(Debug, Parser)]
 #[command(
     version,
     after_help = "Examples:
-  sim run --seed 7                       one seed, and the trace around what broke, if anything
-  sim swarm --seeds 0..1000 --jobs 2     a thousand seeds on two cores, each run twice
-  sim replay --seed 7 --until 4200ms     what happened last before that time
+  sim run --seed 7                       run one seed; print the trace if it fails
+  sim swarm --seeds 0..1000 --jobs 2     run 1,000 seeds, twice each, on two threads
+  sim replay --seed 7 --until 4200ms     print the last trace lines before that time
   sim replay --seed 7 --until 4.2s --verbose | less
-                                         everything that happened up to that time
+                                         print the whole trace up to that time
   sim swarm --seeds 0..50 --once --plant forget-vote
-                                         how soon a planted fault is found
-  sim beyond --seeds 0..100              more disks are lost than Raft survives
-  sim deaths --seeds 0..4                a node dies at every operation of the logs
-  sim plants                             whether every planted fault is found in time
+                                         see which seeds detect a planted bug
+  sim beyond --seeds 0..100              lose more disks than Raft tolerates
+  sim deaths --seeds 0..4                crash a node at every WAL operation
+  sim plants                             check that every planted bug is detected
 
-Ends with 1 if a law was broken; what it prints then begins with BROKEN and holds the command
-that shows it again. engine/docs/TESTING.md says what goes wrong and what must hold."
+On an invariant violation, prints a BROKEN line and a replay command, and exits with code 1.
+See engine/docs/TESTING.md for the faults and invariants."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -38,36 +36,36 @@ struct Cli {
 enum Command {
     /// Run one seed.
     Run(One),
-    /// Run many seeds, each with sizes and faults of its own.
+    /// Run a range of seeds, each with its own cluster size and fault mix.
     Swarm(Many),
-    /// Run one seed again and show what happened.
+    /// Run one seed and print its trace.
     Replay(Again),
-    /// Run many seeds in which a majority of the disks is damaged, set back or emptied at once.
+    /// Run seeds that corrupt, roll back or wipe a majority of the disks at once.
     Beyond(Many),
-    /// Run each seed once for every operation of the logs: the node dies right there.
+    /// Run each seed once per WAL operation, crashing the node at that operation.
     Deaths(Sweep),
-    /// Plant each fault in turn and see whether it is found within its number of seeds.
+    /// Plant each known bug and check that it is detected within its seed budget.
     Plants(Hunt),
 }
 
 #[derive(Clone, Debug, Args)]
 struct One {
-    /// The seed: the same one gives the same run, to the last byte.
+    /// Random seed; the same seed reproduces the same run.
     #[arg(long)]
     seed: u64,
-    /// A fault to plant.
+    /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Plant>,
-    /// Change the members of groups in any case, not only where the seed draws it.
+    /// Force membership changes; otherwise about half of the seeds have them.
     #[arg(long)]
     members: bool,
-    /// Lose more disks than Raft survives, as `sim beyond` does.
+    /// Lose more disks than Raft tolerates, as in `sim beyond`.
     #[arg(long)]
     beyond: bool,
-    /// Leaders answer reads on leases.
+    /// Serve reads from leader leases.
     #[arg(long)]
     leases: bool,
-    /// Nothing goes wrong but that a node dies at this operation of its log, as in `sim deaths`.
+    /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
 }
@@ -81,33 +79,33 @@ impl One {
 
 #[derive(Debug, Args)]
 struct Many {
-    /// The seeds, the last one not included.
+    /// Seed range FIRST..END, excluding END.
     #[arg(long, value_parser = seeds, default_value = "0..100")]
     seeds: Range<u64>,
-    /// Threads; each runs one seed at a time.
+    /// Number of worker threads.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Run each seed only once. Else it is run again, with other addresses and hash seeds, and both
-    /// runs must be equal.
+    /// Skip the determinism check, which reruns each seed with different heap addresses and hash
+    /// seeds.
     #[arg(long)]
     once: bool,
-    /// Change the members of groups in any case, not only where the seed draws it.
+    /// Force membership changes; otherwise about half of the seeds have them.
     #[arg(long)]
     members: bool,
-    /// Leaders answer reads on leases.
+    /// Serve reads from leader leases.
     #[arg(long)]
     leases: bool,
-    /// A fault to plant.
+    /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Plant>,
 }
 
 #[derive(Debug, Args)]
 struct Sweep {
-    /// The seeds, the last one not included.
+    /// Seed range FIRST..END, excluding END.
     #[arg(long, value_parser = seeds, default_value = "0..4")]
     seeds: Range<u64>,
-    /// Threads; each runs one seed at a time.
+    /// Number of worker threads.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
 }
@@ -116,38 +114,38 @@ struct Sweep {
 struct Again {
     #[command(flatten)]
     one: One,
-    /// Stop at this virtual time, as in 4200ms or 4.2s.
+    /// Stop at this virtual time, such as 4200ms or 4.2s [default: end of the run].
     #[arg(long, value_parser = time)]
     until: Option<Nanos>,
-    /// Show everything from the start, not only what came last.
+    /// Print the whole trace instead of the last 80 lines.
     #[arg(long)]
     verbose: bool,
 }
 
 #[derive(Debug, Args)]
 struct Hunt {
-    /// Only this fault.
+    /// Bug to check [default: all].
     #[arg(long, value_enum)]
     plant: Option<Plant>,
-    /// Count the seeds among these that find each fault, instead of stopping at the first.
+    /// Count the seeds in FIRST..END that detect each bug, instead of stopping at the first.
     #[arg(long, value_parser = seeds)]
     count: Option<Range<u64>>,
-    /// Threads; each hunts one fault at a time.
+    /// Number of worker threads.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
     let parse = |part: &str| part.parse::<u64>().map_err(|error| format!("{part:?}: {error}"));
-    let (first, end) = text.split_once("..").ok_or("give them as FIRST..END")?;
+    let (first, end) = text.split_once("..").ok_or("expected FIRST..END, such as 0..100")?;
     let seeds = parse(first)?..parse(end)?;
-    if seeds.is_empty() { Err("there is none among these".to_owned()) } else { Ok(seeds) }
+    if seeds.is_empty() { Err("END must be greater than FIRST".to_owned()) } else { Ok(seeds) }
 }
 
 fn time(text: &str) -> Result<Nanos, String> {
     let (number, unit) = match text.strip_suffix("ms") {
         Some(number) => (number, 1.0),
-        None => (text.strip_suffix('s').ok_or("give it as 4200ms or 4.2s")?, 1000.0),
+        None => (text.strip_suffix('s').ok_or("expected a time such as 4200ms or 4.2s")?, 1000.0),
     };
     let number: f64 = number.parse().map_err(|error| format!("{number:?}: {error}"))?;
     Ok((number * unit * NANOS_PER_MS as f64) as Nanos)

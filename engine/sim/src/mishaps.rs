@@ -1,4 +1,4 @@
-//! How things go wrong, and how they heal.
+//! Fault injection and healing.
 
 mod deaths;
 mod disks;

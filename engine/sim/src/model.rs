@@ -1,9 +1,8 @@
-//! What one copy of an object would do, and what a client knows of it afterwards.
+//! The sequential specification used by the linearizability check.
 //!
-//! A key that is to die does so by the clock of its group, which no client sees. What is certain is
-//! a floor (stamps that were applied before the operation began, and its own) and a ceiling (the
-//! newest stamp there was when it ended). Between the two a key may be dead or alive, once: what
-//! was seen dead does not come back.
+//! Keys expire by the group clock, which clients cannot observe. The model knows a lower bound (the
+//! operation's timestamp and those applied before it started) and an upper bound (the latest
+//! timestamp when it ended). A key may expire anywhere between them, but never reappears.
 
 use bytes::Bytes;
 

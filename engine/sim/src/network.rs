@@ -1,7 +1,6 @@
-//! Connections between nodes. Each direction delivers its bytes in order or breaks, as TCP does:
-//! a lost packet is a pause, a narrow way makes everything on it queue, a cut holds everything back
-//! until it heals or the connection ends, a connection that is reset may end in the middle of a
-//! frame. Nothing within a connection is ever reordered or duplicated.
+//! The simulated network. As with TCP, a connection delivers bytes in order, without duplicates, or
+//! breaks. Packet loss causes a delay and low bandwidth causes queueing. A partition holds data
+//! until it heals or the connection closes, and a reset may cut a frame short.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
-//! A disk fails and is replaced, and its node starts as it first did: nobody tells it to join.
+//! Disk replacement: a node restarts with an empty disk and without `--join`.
 //!
-//! It happens when it matters most. Some nodes lag, so that what is committed meanwhile is on the
-//! others and on that disk alone. Then the others are cut off, and those who lag meet the node that
-//! has forgotten. They are a majority, and must not make a leader: one disk is lost, and nobody
-//! else has failed.
+//! The scenario builds the worst case. Some nodes lag, so new commits are only on the doomed disk
+//! and the remaining nodes. Those remaining nodes are then partitioned away. The lagging nodes and
+//! the empty node form a majority, but must not elect a leader: that would lose committed entries
+//! after a single disk failure.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,5 +1,4 @@
-//! A node: a disk that outlives it, a clock of its own, and while it lives a host around the real
-//! shard.
+//! A simulated node: a persistent disk, a clock and, while it runs, a host around the real shard.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

@@ -1,6 +1,5 @@
-//! The operator: asks all nodes how their groups are, lets the real planner say what leads to what
-//! is wanted, and asks for that. Answers take time and may be lost, so it acts on what was true a
-//! moment ago, and asks again for what is under way.
+//! The simulated operator. It polls all nodes, runs the real membership planner and submits its
+//! steps. Replies can be delayed or lost, so it acts on stale state and repeats requests in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The laws, checked while the cluster runs. The oracle sees everything and touches nothing.
+//! The invariant checker. It observes all nodes during a run and never affects them.
 
 use std::collections::BTreeMap;
 

@@ -1,106 +1,106 @@
-//! Planted faults: what a careless host, disk or client would do. Each must be found.
+//! Planted bugs, which verify that the simulator's checks detect real defects.
 
 use clap::ValueEnum;
 
-/// A fault planted into the host, the disk, the state machine or the clients of a simulation.
+/// A deliberate bug in the simulated host, disk, state machine or clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Plant {
-    /// The host hands receipts back as soon as a batch is appended, before it is durable.
+    /// The host acknowledges a WAL batch before it is durable.
     AckBeforeDurable,
-    /// The vote is lost at a restart.
+    /// The vote is lost on restart.
     ForgetVote,
-    /// Term, vote and commit are lost at a restart.
+    /// The term, vote and commit index are lost on restart.
     ForgetHardState,
-    /// The hard state is left out of a unit that also has entries.
+    /// The hard state is omitted from WAL appends that also contain entries.
     SplitUnit,
-    /// Units without entries are not written: terms and votes are only in memory.
+    /// WAL appends without entries are skipped, so terms and votes are not persisted.
     SkipVoteWrite,
-    /// The disk says that a write is done and has not done it, now and then.
+    /// The disk occasionally acknowledges a write without performing it.
     LyingDisk,
-    /// The last block of the log is lost at a restart.
+    /// The last WAL block is lost on restart.
     CutTail,
-    /// An entry is applied twice, now and then.
+    /// An entry is occasionally applied twice.
     ApplyTwice,
-    /// An entry is not applied, now and then.
+    /// An entry is occasionally not applied.
     SkipApply,
-    /// Apply takes the time from the node, not from the entry.
+    /// Apply uses the node's clock instead of the entry's timestamp.
     LocalClock,
-    /// Any replica answers reads from its state.
+    /// Any replica serves reads from its local state.
     AnyReplicaReads,
-    /// Whoever believes to lead answers reads without a round.
+    /// A leader serves reads without confirming its leadership.
     LeaderReadsAtOnce,
-    /// A write is answered when the leader has taken it in.
+    /// A write is acknowledged when the leader accepts it, before it commits.
     EarlyAnswer,
-    /// A write whose fate is unknown is answered as certainly not applied.
+    /// A write with an unknown outcome is reported as not applied.
     UncertainMeansNo,
-    /// A request is answered twice, now and then.
+    /// A request occasionally gets two replies.
     AnswerTwice,
-    /// A request is not answered, now and then.
+    /// A request occasionally gets no reply.
     LoseAnswer,
-    /// A granted vote counts once more, as if from another node.
+    /// A granted vote is counted again, as if from another node.
     CountVoteTwice,
-    /// An acknowledgement counts once more, as if from another node.
+    /// An append acknowledgement is counted again, as if from another node.
     CountAckTwice,
-    /// A follower does not compare the term of the entry before the new ones.
+    /// A follower does not check the term of the preceding entry.
     IgnorePrevTerm,
-    /// One node believes to be the only voter of a group.
+    /// One node considers itself the only voter of a group.
     LoneVoter,
-    /// A lane that went down is never dialled again.
+    /// A failed peer connection is never re-established.
     NeverRedial,
-    /// Once the disk was full no segment is ever made again.
+    /// No WAL segment is ever created again after the disk was full.
     NoRoomForEver,
-    /// A snapshot counts as durable while it is not: a death loses it.
+    /// A snapshot is treated as durable but is lost in a crash.
     SnapshotNotKept,
-    /// A state machine made of a snapshot is taken to end one entry before it does.
+    /// The last entry of a restored snapshot is applied again.
     RepeatAfterSnapshot,
-    /// The log is cut behind the newest snapshot's end, where its followers and it still need it.
+    /// The log is compacted past the latest snapshot, discarding entries that are still needed.
     CutTooFar,
-    /// Entries are read from the disk without a look at their checksums.
+    /// Entries are read from disk without verifying their checksums.
     DamageBelieved,
-    /// A start whose newest snapshot is damaged does not try the one before.
+    /// Recovery does not fall back to the previous snapshot when the latest is corrupt.
     NewestSnapshotOnly,
-    /// Recovery takes damage for the end of the log.
+    /// Recovery treats corruption as the end of the WAL.
     CutAtDamage,
-    /// A node whose log is damaged starts with an empty one.
+    /// A node with a corrupt WAL starts with an empty one.
     StartEmpty,
-    /// A write that the disk failed to do counts as done.
+    /// A failed disk write is treated as successful.
     FailedWriteIgnored,
-    /// While the disk is full the log says that it took what it has no room for.
+    /// The WAL reports success for appends that it drops because the disk is full.
     FullDiskSaysYes,
-    /// Connections of a dead node end in the order of a hash map.
+    /// A crashed node's connections close in hash map order, which is nondeterministic.
     HashOrder,
-    /// Clients take unknown outcomes for failures.
+    /// Clients treat unknown outcomes as failures.
     UnknownMeansNo,
-    /// Clients try an operation whose fate is unknown again, as if it certainly had not happened.
+    /// Clients retry operations with unknown outcomes, as if they had not been applied.
     UnknownMeansAgain,
-    /// A read that finds the clock of its group behind is answered, and the clock stays there.
+    /// A read is served without advancing a group clock that is behind.
     ClockLeftBehind,
-    /// What a learner has counts as if a voter had it.
+    /// A learner's acknowledgement counts towards the quorum.
     LearnerCounts,
-    /// A start takes the members that a group began with for those that its snapshot names.
+    /// Recovery uses a group's initial membership instead of its snapshot's.
     RemovedVotes,
-    /// A start knows no tombstones.
+    /// Recovery ignores tombstones.
     TombstoneForgotten,
-    /// A start does not read the records of the replicas, and goes by the configuration again.
+    /// Recovery ignores the replica catalogue and uses the static configuration.
     CatalogueForgotten,
-    /// A replica is dropped when its removal is asked for, not when that is committed.
+    /// A replica is dropped when its removal is requested, before the removal commits.
     DropTooEarly,
-    /// Of a command over several keys only the first half is applied, now and then.
+    /// A multi-key command is occasionally only half applied.
     HalfCommand,
-    /// A write of a session takes effect each time it is sent.
+    /// A retried session write is applied again.
     OnceMeansAgain,
-    /// The answers that sessions keep are in no snapshot.
+    /// Snapshots omit the cached replies of sessions.
     AnswersNotKept,
-    /// A transaction does not look whether what it watched is still there.
+    /// A transaction does not check whether its watched keys changed.
     WatchedNotCompared,
-    /// A leader that stood still goes on with the lease it had.
+    /// A leader keeps using its lease after a pause.
     LeaseOutlivesStall,
-    /// A node with an empty disk votes as if its groups were as new as that.
+    /// A node with a wiped disk votes as if its groups were new.
     EmptyDiskVotes,
 }
 
 impl Plant {
-    /// Within how many seeds, from zero on, it must be found.
+    /// Returns the seed budget: a seed in `0..seeds()` must detect this bug.
     #[must_use]
     pub fn seeds(self) -> u64 {
         match self {
@@ -126,7 +126,7 @@ impl Plant {
         }
     }
 
-    /// Whether no law is broken, but two runs of a seed differ.
+    /// Returns whether this bug is detected by comparing two runs, not by an invariant.
     #[must_use]
     pub fn is_seen_by_repeating(self) -> bool {
         self == Self::HashOrder

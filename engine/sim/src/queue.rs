@@ -1,4 +1,4 @@
-//! What will happen, in order of time, then of order of entry.
+//! The event queue, ordered by time and then by insertion.
 
 use std::collections::BTreeMap;
 

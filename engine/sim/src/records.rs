@@ -1,4 +1,4 @@
-//! What a shard remembers of its replicas: the real records, in the log of the simulated shard.
+//! Loads a shard's replica catalogue from the simulated WAL.
 
 use engine::EngineConfig;
 use engine::bare::{CATALOGUE, Catalogue, Origin};

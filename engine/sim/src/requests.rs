@@ -1,4 +1,4 @@
-//! How a deed becomes a request, as the Redis door makes it, and what the answer says.
+//! Encodes workload operations as the Redis front end would, and decodes their replies.
 
 use bytes::Bytes;
 use engine::Op;

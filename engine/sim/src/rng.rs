@@ -1,4 +1,4 @@
-//! The only source of chance: SplitMix64 (Steele, Lea, Flood, 2014), one word of state.
+//! The only source of randomness: SplitMix64 (Steele, Lea and Flood, 2014).
 
 /// A stream of numbers that follows from its seed alone.
 #[derive(Clone, Debug)]

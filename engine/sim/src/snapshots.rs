@@ -1,6 +1,6 @@
-//! The snapshots of a simulated node: durable ones outlive it, work on them takes time, and on the
-//! lane all pieces of one leave at once. What the real worker does with files its own tests show;
-//! the real shard decides here when one is taken, sent, built up and installed.
+//! Simulated snapshot storage and transfer. Durable snapshots survive a crash, snapshot work takes
+//! virtual time, and all chunks are sent at once. The real shard decides when to take, send,
+//! restore and install a snapshot. Snapshot files are covered by the engine's own tests.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};

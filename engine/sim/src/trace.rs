@@ -1,4 +1,4 @@
-//! What happened, as a running hash always and as text where somebody wants to read it.
+//! The event trace: always hashed, and recorded as text on request.
 
 use crate::{NANOS_PER_MS, Nanos};
 

@@ -1,5 +1,5 @@
-//! One turn of a node, in the order of the real host: what was completed, what came in, time, the
-//! shard, then the log before the sends.
+//! One loop iteration of a node, in the real host's order: completions, input, timers, the shard,
+//! WAL writes, then sends.
 
 use std::rc::Rc;
 

@@ -1,4 +1,4 @@
-//! What events do: turns, connections, disks and starts.
+//! Event handlers for loop iterations, connections, disks and node starts.
 
 use engine::bare::SnapshotJob;
 

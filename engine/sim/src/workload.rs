@@ -1,5 +1,4 @@
-//! What clients do to objects. An object is one key, a few keys that are written together, or a
-//! hash.
+//! Client operations on objects. An object is one key, a set of keys written together, or a hash.
 
 use bytes::Bytes;
 use engine::GroupId;

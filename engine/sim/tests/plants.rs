@@ -1,5 +1,5 @@
-//! Planted faults that a few seeds must find, each by breaking the law it is known to break. `sim
-//! plants` counts them all.
+//! Checks that a few seeds detect selected planted bugs through the expected invariant. `sim
+//! plants` checks all of them.
 
 use sim::{Options, Plant, run, run_elsewhere};
 

@@ -1,4 +1,4 @@
-//! A few bad days in every test run, and the promise that a seed repeats.
+//! Smoke and regression seeds, and the determinism check.
 
 use sim::{NANOS_PER_MS, Options, Report, run, run_elsewhere};
 

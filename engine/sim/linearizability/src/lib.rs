@@ -1,50 +1,48 @@
-//! Whether one copy of an object could have given all the answers of a history (Wing and Gong,
-//! 1993; the memory of what was reached is Lowe's, 2017).
+//! A linearizability checker (Wing and Gong, 1993, with the memoisation of Lowe, 2017).
 //!
-//! The search walks from the first state: any operation that started before every other one yet to
-//! come had ended may be next. What was reached before (the same operations done, the same state)
-//! is not walked again. Operations whose fate is unknown may take effect at any time after their
-//! start, or never.
+//! It searches for a sequential order that explains every reply. An operation may come next if it
+//! started before every remaining operation ended. Each combination of linearized operations and
+//! state is visited once. An operation with an unknown outcome may take effect at any time after
+//! its start, or never.
 //!
-//! The object is whatever [`Operation`] says it is: a register, a counter, several keys that are
-//! written at once. Histories are judged one object at a time; that is enough, for objects that are
-//! linearizable each for itself are so together (Herlihy and Wing, 1990).
+//! [`Operation`] defines the object: a register, a counter, or keys that are written together.
+//! Check each object separately, as linearizability is compositional (Herlihy and Wing, 1990).
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 
-/// One operation of one client on the object, as its client saw it.
+/// An operation on the object, as observed by its client.
 pub trait Operation {
-    /// What the object holds.
+    /// The state of the object.
     type State: Clone + Eq + Hash;
 
-    /// When it was begun, in any unit of time.
+    /// Returns the invocation time, in any unit.
     fn started(&self) -> u64;
 
-    /// When it was answered, in the same unit; `None` if its fate is unknown.
+    /// Returns the reply time in the same unit, or `None` if the outcome is unknown.
     fn ended(&self) -> Option<u64>;
 
-    /// Adds to `next` each state in which one copy could be after this operation, if it was in
-    /// `state` before and gave the answer that was given; none if it could not have given it. Of
-    /// an operation whose fate is unknown every answer counts.
+    /// Appends to `next` every state that can result from applying this operation to `state` with
+    /// the observed reply. Appends nothing if that reply is impossible. If the outcome is unknown,
+    /// any reply is allowed.
     fn outcomes(&self, state: &Self::State, next: &mut Vec<Self::State>);
 
-    /// Whether an operation that gave this answer leaves whatever state there is as it is, as a
-    /// read does and a removal that found nothing. False is always right, and slower.
+    /// Returns whether this operation, given its reply, leaves every state unchanged, like a read
+    /// or a delete that found nothing. Returning `false` is always correct but slows the search.
     fn changes_nothing(&self) -> bool;
 
-    /// Whether the other does the same, whatever became of either.
+    /// Returns whether `other` is the same request, regardless of timing and outcome.
     fn does_the_same(&self, other: &Self) -> bool;
 }
 
-/// What the search came to.
+/// The result of a linearizability check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order that explains every answer.
+    /// A sequential order explains every reply.
     Linearizable,
-    /// There is none.
+    /// No sequential order explains every reply.
     Violation,
-    /// More to look at than was allowed.
+    /// The search limit was reached.
     Undecided,
 }
 
@@ -84,14 +82,14 @@ impl<S: Clone + Eq + Hash> States<S> {
     }
 }
 
-/// Judges what was done to an object that was in the state `first` when it began. The search looks
-/// at no more than about `places_max` combinations of operations and state.
+/// Checks `history` from the initial state `first`. Returns [`Verdict::Undecided`] after visiting
+/// about `places_max` combinations of operations and state.
 pub fn check<O: Operation>(history: &[O], first: O::State, places_max: usize) -> Verdict {
     check_from(history, &[first], places_max).0
 }
 
-/// As [`check`], of an object that was in one of these states; also tells every state that it may
-/// have come to on the way, as far as the search looked.
+/// Like [`check`], with several possible initial states. Also returns every state that the search
+/// visited.
 pub fn check_from<O: Operation>(
     history: &[O],
     firsts: &[O::State],

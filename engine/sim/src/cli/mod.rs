@@ -1,4 +1,4 @@
-//! What the commands do.
+//! Subcommand implementations.
 
 pub(crate) mod plants;
 pub(crate) mod replay;

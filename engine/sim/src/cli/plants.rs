@@ -1,4 +1,4 @@
-//! Whether planted faults are found: each one within its number of seeds, or how often.
+//! `sim plants`: checks that planted bugs are detected, or counts the seeds that detect them.
 
 use std::ops::Range;
 use std::process::ExitCode;
@@ -37,7 +37,7 @@ pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
         }
     });
     let missed = missed.into_inner();
-    println!("{} of {} planted faults found", plants.len() - missed, plants.len());
+    println!("{} of {} planted bugs found", plants.len() - missed, plants.len());
     ExitCode::from(u8::from(missed > 0))
 }
 
@@ -47,7 +47,7 @@ fn finds(plant: Plant, seed: u64) -> Option<Failure> {
     let failure = match found.failure {
         None if plant.is_seen_by_repeating() => {
             let again = run_elsewhere(seed, planted(Some(plant)));
-            let what = "Determinism: two runs of it differ".to_owned();
+            let what = "Determinism: two runs of the seed differ".to_owned();
             (again.hash != found.hash).then_some(Failure { at: 0, what })
         }
         failure => failure,
@@ -60,7 +60,7 @@ fn finds(plant: Plant, seed: u64) -> Option<Failure> {
 /// A line about the first seed that finds the fault, within its number of seeds.
 fn first(plant: Plant) -> (String, bool) {
     let found = (0..plant.seeds()).find_map(|seed| Some((seed, finds(plant, seed)?)));
-    let line = |what| format!("{:<26} {what} (allowed: {})", name(plant), plant.seeds());
+    let line = |what| format!("{:<26} {what} (budget: {} seeds)", name(plant), plant.seeds());
     match found {
         Some((seed, failure)) => (line(format!("seed {seed:<4} {}", failure.law())), true),
         None => (line("NOT FOUND".to_owned()), false),

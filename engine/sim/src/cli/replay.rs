@@ -1,4 +1,4 @@
-//! One seed again, and what is shown when a law was broken.
+//! `sim replay`, and the output for a failed run.
 
 use std::process::ExitCode;
 
@@ -47,16 +47,16 @@ pub(super) fn tell_failure(report: &Report, given: Options) -> ExitCode {
 
 /// Where two runs of a seed begin to differ.
 pub(super) fn tell_difference(seed: u64, given: Options) -> ExitCode {
-    println!("\nBROKEN by seed {seed}: Determinism: two runs of it differ");
+    println!("\nBROKEN by seed {seed}: Determinism: two runs of the seed differ");
     let options = Options { trace_from: 0, ..given };
     let (one, two) = (run(seed, options).trace, run_elsewhere(seed, options).trace);
     let Some(at) = (0..one.len().max(two.len())).find(|n| one.get(*n) != two.get(*n)) else {
-        println!("  now they are equal, as far as the trace tells");
+        println!("  not reproduced: the text traces of two more runs are equal");
         return ExitCode::FAILURE;
     };
     show(&one[at.saturating_sub(LINES_BEFORE_DIFFERENCE)..at], usize::MAX);
-    for (run, lines) in [("once", &one), ("then", &two)] {
-        println!("  {run}: {}", lines.get(at).map_or("(the end)", |line| line));
+    for (run, lines) in [("run 1", &one), ("run 2", &two)] {
+        println!("  {run}: {}", lines.get(at).map_or("(end of trace)", |line| line));
     }
     ExitCode::FAILURE
 }

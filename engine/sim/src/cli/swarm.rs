@@ -1,4 +1,4 @@
-//! One seed, or many on several threads.
+//! `sim run`, `swarm`, `beyond` and `deaths`: run seeds and summarise the results.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
@@ -97,13 +97,13 @@ fn conclude(mut failed: Vec<(Report, Options)>, mut unequal: Vec<Wanted>) -> Exi
     failed.sort_by_key(|(report, given)| (report.seed, given.dies_at));
     unequal.sort_by_key(|(seed, _)| *seed);
     println!("failed      {} runs", failed.len() + unequal.len());
-    laws(&failed).iter().for_each(|(law, runs)| println!("  {runs} by {law}"));
+    laws(&failed).iter().for_each(|(law, runs)| println!("  {law}: {runs}"));
     for (report, _) in failed.iter().take(LISTED_MAX) {
         let what = report.failure.as_ref().map(|f| f.what.lines().next().unwrap_or_default());
         println!("  seed {}: {}", report.seed, what.unwrap_or_default());
     }
     for (seed, _) in unequal.iter().take(LISTED_MAX) {
-        println!("  seed {seed}: Determinism: two runs of it differ");
+        println!("  seed {seed}: Determinism: two runs of the seed differ");
     }
     match (failed.first(), unequal.first()) {
         (Some((first, given)), _) => tell_failure(first, *given),

@@ -1,4 +1,4 @@
-//! The sums over many runs.
+//! Summary statistics over many runs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -65,18 +65,18 @@ impl fmt::Display for Total {
         }
         writeln!(f, "simulated   {:.1} s", self.simulated as f64 / 1e9)?;
         writeln!(f, "events      {}", self.events)?;
-        writeln!(f, "operations  {} begun, {} answered", self.operations, self.answered)?;
+        writeln!(f, "operations  {} started, {} completed", self.operations, self.answered)?;
         writeln!(f, "elections   {}", self.elections)?;
         writeln!(f, "snapshots   {} installed", self.installs)?;
         let Self { wishes, configurations, buried, destroyed, .. } = self;
-        write!(f, "members     wanted anew {wishes} times, {configurations} configurations, ")?;
-        writeln!(f, "{buried} replicas and {destroyed} groups ended")?;
-        writeln!(f, "refusals    {} by nodes with damaged disks", self.refusals)?;
+        write!(f, "members     {wishes} changes requested, {configurations} configurations, ")?;
+        writeln!(f, "{buried} replicas removed, {destroyed} groups destroyed")?;
+        writeln!(f, "disk damage {} starts refused or replicas stopped", self.refusals)?;
         if self.lost > 0 {
-            writeln!(f, "lost        acknowledged writes, by {} seeds", self.lost)?;
+            writeln!(f, "data loss   {} runs may have lost acknowledged writes", self.lost)?;
         }
         writeln!(f, "committed   {} entries", self.committed)?;
-        writeln!(f, "laws        {} facts checked", self.checked)?;
+        writeln!(f, "invariants  {} checks", self.checked)?;
         writeln!(f, "undecided   {} histories", self.undecided)?;
         write!(f, "faults      {}", self.faults.values().sum::<u64>())?;
         let mut separator = ":";

@@ -1,4 +1,4 @@
-//! How nodes die.
+//! Node crashes.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! What happens to disks, and how they are restored.
+//! Disk faults and disk restoration.
 
 use raft_core::Index;
 

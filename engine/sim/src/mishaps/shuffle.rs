@@ -1,5 +1,5 @@
-//! Messages that reach the replicas in another order than they were sent, twice, or not at all.
-//! Lanes do none of this, but Raft promises to survive it, whoever carries its messages.
+//! Reorders, duplicates and drops Raft messages. A peer connection does not do this, but Raft must
+//! tolerate it on any transport.
 
 use raft_core::{GroupId, Message, NodeId};
 

@@ -1,4 +1,4 @@
-//! What happens to the ways between nodes.
+//! Network partitions and link faults.
 
 use crate::cluster::Cluster;
 use crate::faults::{Ending, Fault};

@@ -1,5 +1,5 @@
-//! The laws about who is a member: quorums are of a configuration that was in force, and what ended
-//! does not come back.
+//! Membership invariants: quorums belong to a valid configuration, and removed replicas never
+//! reappear.
 
 use std::collections::BTreeSet;
 
