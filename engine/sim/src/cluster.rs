@@ -159,7 +159,7 @@ impl Cluster {
             self.now = at;
             self.events += 1;
             if self.events > EVENTS_MAX {
-                return self.fail("Progress: too many events".to_owned());
+                return self.fail(format!("Progress: the run exceeded {EVENTS_MAX} events"));
             }
             self.happen(event);
         }
@@ -269,7 +269,8 @@ impl Cluster {
             }
             if stopped {
                 broken.push(format!(
-                    "Sound Nodes Serve: node {} stops its replica of group {group}",
+                    "Sound Nodes Serve: node {} stopped its replica of group {group} although its \
+                     disk is intact",
                     place + 1
                 ));
             }

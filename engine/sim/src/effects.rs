@@ -93,9 +93,7 @@ impl Surroundings for Effects<'_> {
             // It stopped in this very turn, and the shard does not know yet.
             Err(AppendError::Poisoned(_)) => return Persisted::Failed,
             Err(error) => {
-                self.notes.push(Note::Wrong(format!(
-                    "Log Continuity: the log refuses an append: {error}"
-                )));
+                self.notes.push(Note::Wrong(format!("Log Continuity: WAL append failed: {error}")));
                 return Persisted::Failed;
             }
         };
@@ -136,8 +134,7 @@ impl Surroundings for Effects<'_> {
             // A log that has stopped frees nothing any more.
             Ok(_) | Err(AppendError::Poisoned(_)) => {}
             Err(error) => {
-                self.notes
-                    .push(Note::Wrong(format!("Log Continuity: the log refuses a purge: {error}")));
+                self.notes.push(Note::Wrong(format!("Log Continuity: WAL purge failed: {error}")));
             }
         }
     }
@@ -176,7 +173,7 @@ impl Surroundings for Effects<'_> {
             Some(false) => {}
             None => self
                 .notes
-                .push(Note::Wrong(format!("One Answer: request {ticket} is answered twice"))),
+                .push(Note::Wrong(format!("One Answer: request {ticket} got two replies"))),
         }
         self.replies.push((ticket, outcome.clone()));
         if planted(Plant::AnswerTwice) && self.twice.insert(ticket) {

@@ -20,7 +20,7 @@ impl Cluster {
         let used = |group: &GroupId| group.number() <= self.plan.objects.len() as u64;
         for group in self.groups().into_iter().filter(used) {
             if self.served.get(&group).is_none_or(|at| *at < due) {
-                broken.push(format!("Recovery: group {group} serves nobody after the faults"));
+                broken.push(format!("Recovery: group {group} served no request after healing"));
             }
         }
         broken.extend(self.disagreements());
@@ -29,7 +29,7 @@ impl Cluster {
             let open = node.host.as_ref().and_then(|h| h.asked.keys().next());
             if let Some(ticket) = open {
                 broken.push(format!(
-                    "One Answer: request {ticket} at node {} was never answered",
+                    "One Answer: request {ticket} at node {} got no reply",
                     node.node + 1
                 ));
             }
@@ -53,7 +53,7 @@ impl Cluster {
             let (mut leaders, mut peers) = (0, Vec::new());
             for node in &mut self.nodes {
                 let Some(host) = &mut node.host else {
-                    broken.push(format!("Recovery: node {} does not run", node.node + 1));
+                    broken.push(format!("Recovery: node {} is not running", node.node + 1));
                     continue;
                 };
                 let Some(replica) = host.shard.raft().replica(group) else { continue };
@@ -68,7 +68,8 @@ impl Cluster {
             }
             if states.windows(2).any(|pair| pair[0] != pair[1]) {
                 broken.push(format!(
-                    "Equal States: group {group} ends as {states:?}; its leader knows {peers:?}"
+                    "Equal States: replicas of group {group} did not converge: (applied index, \
+                     digest) = {states:?}; leader's peer progress = {peers:?}"
                 ));
             }
         }
@@ -84,7 +85,9 @@ impl Cluster {
             let there = node.host.iter().flat_map(|host| host.shard.raft().groups());
             for group in there.filter(|group| !self.lives.has(*group)) {
                 let node = node.node + 1;
-                broken.push(format!("The Dead Stay Dead: node {node} ends with group {group}"));
+                broken.push(format!(
+                    "The Dead Stay Dead: node {node} still hosts destroyed group {group}"
+                ));
             }
         }
         for (group, goal) in &self.operator.goals {
@@ -96,8 +99,8 @@ impl Cluster {
                 let expected = Some(&wanted).filter(|_| goal.with.contains(&place.id()));
                 if conf != expected {
                     broken.push(format!(
-                        "Members As Wanted: group {group} is to be on {:?}; node {} ends with \
-                         {conf:?}",
+                        "Members As Wanted: group {group} should be on {:?}, but node {} has \
+                         configuration {conf:?}",
                         goal.with,
                         node + 1
                     ));
@@ -132,7 +135,7 @@ fn until_broken(history: &[Operation]) -> Vec<Operation> {
 
 /// A history that no single copy could have had, for people.
 fn told(object: &str, history: &[Operation]) -> String {
-    let mut text = format!("Linearizability: no order explains the last answers of {object}:");
+    let mut text = format!("Linearizability: no valid order for the history of {object}:");
     let history = until_broken(history);
     let dies = |o: &Operation| matches!(o.action.deed, Deed::SetFor(..) | Deed::Expire(_));
     let mortal = history.iter().any(dies);

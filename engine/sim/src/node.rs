@@ -240,8 +240,8 @@ impl Node {
             let (was, is) = (before.summary(group), now.summary(group));
             if was != is {
                 return Err(format!(
-                    "Recovery Forgets Nothing: node {} had {was:?} of group {group} and starts \
-                     with {is:?}",
+                    "Recovery Forgets Nothing: node {} had durable state {was:?} for group \
+                     {group}, but recovered {is:?}",
                     self.node + 1
                 ));
             }

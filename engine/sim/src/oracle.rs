@@ -104,8 +104,8 @@ impl Oracle {
                 let term = entries.last().map(|(id, _)| id.term).unwrap_or_default();
                 if replace && self.leaders.get(&(group, term)) == Some(&node) {
                     return Err(format!(
-                        "Leader Append-Only: node {} leads group {group} in term {term} and \
-                         replaces entries of its own log",
+                        "Leader Append-Only: node {} overwrote its own entries as leader of group \
+                         {group} in term {term}",
                         node + 1
                     ));
                 }
@@ -114,7 +114,7 @@ impl Oracle {
                     let known = *known.or_insert((data, prev));
                     if known != (data, prev) {
                         return Err(format!(
-                            "Log Matching: node {} has another entry {id} in group {group}",
+                            "Log Matching: node {} has a conflicting entry {id} in group {group}",
                             node + 1
                         ));
                     }
@@ -134,8 +134,8 @@ impl Oracle {
                 ))
             }
             Note::Promised { group, matched, durable } if matched > durable => Err(format!(
-                "Persist Before Send: node {} promised {matched} of group {group}, durable is \
-                 {durable}",
+                "Persist Before Send: node {} acknowledged index {matched} of group {group}, but \
+                 its durable index is {durable}",
                 node + 1
             )),
             Note::Promised { .. } => Ok(()),
@@ -147,7 +147,7 @@ impl Oracle {
                     Some(term) if *term == last.term => Ok(()),
                     chosen => Err(format!(
                         "State Machine Safety: node {} installed a snapshot up to {last} of group \
-                         {group}, chosen is {chosen:?}",
+                         {group}, but the committed term at that index is {chosen:?}",
                         node + 1
                     )),
                 }
@@ -206,8 +206,8 @@ impl Oracle {
         let top = self.top(group);
         let wrong = |index: Index, found: Option<Term>, term: Term| {
             Err(format!(
-                "State Machine Safety: node {} committed term {found:?} at {index} of group \
-                 {group}, but term {term} was chosen",
+                "State Machine Safety: node {} committed term {found:?} at index {index} of group \
+                 {group}, where term {term} was already committed",
                 node + 1
             ))
         };
@@ -219,7 +219,8 @@ impl Oracle {
             let index = Index(index);
             let Some(term) = term_at(index) else {
                 return Err(format!(
-                    "State Machine Safety: node {} committed {index}, which it has not",
+                    "State Machine Safety: node {} committed index {index} of group {group}, which \
+                     is not in its log",
                     node + 1
                 ));
             };
@@ -242,8 +243,8 @@ impl Oracle {
             let before = term_at(known.index).filter(|_| known.index > Index(0));
             if let Some(before) = before.filter(|term| *term != known.term) {
                 return Err(format!(
-                    "Committed Is Final: node {} had committed {known} of group {group} and has \
-                     term {before} there now",
+                    "Committed Is Final: node {} replaced committed entry {known} of group {group} \
+                     with an entry of term {before}",
                     node + 1
                 ));
             }
@@ -291,8 +292,8 @@ impl Oracle {
         let written = self.entries.get(&(group, id.index, id.term)).map(|(hash, _)| *hash);
         if written != Some(data << 2) {
             return Err(format!(
-                "State Machine Safety: node {} applied another {id} of group {group} than was \
-                 written",
+                "State Machine Safety: node {} applied entry {id} of group {group} with data that \
+                 differs from the log",
                 node + 1
             ));
         }
@@ -300,7 +301,7 @@ impl Oracle {
             let known = *self.digests.entry((group, id.index)).or_insert(digest);
             if known != digest {
                 return Err(format!(
-                    "Equal States: node {} differs after {id} of group {group}",
+                    "Equal States: state digest of node {} diverged at entry {id} of group {group}",
                     node + 1
                 ));
             }

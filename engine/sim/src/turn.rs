@@ -178,7 +178,7 @@ impl Cluster {
                 Err(error) => {
                     effect
                         .notes
-                        .push(Note::Wrong(format!("Whole Frames: a lane was damaged: {error}")));
+                        .push(Note::Wrong(format!("Whole Frames: corrupt peer stream: {error}")));
                     return;
                 }
             }
@@ -209,7 +209,11 @@ impl Cluster {
             Some(note) => with_shard(host, own, self.plant, effect, |shard, io| {
                 shard.noted(from, note, io);
             }),
-            None => effect.notes.push(Note::Wrong("Whole Frames: a note means nothing".to_owned())),
+            None => {
+                effect
+                    .notes
+                    .push(Note::Wrong("Whole Frames: malformed control message".to_owned()));
+            }
         }
     }
 

@@ -42,8 +42,8 @@ impl Oracle {
             return Ok(());
         }
         Err(format!(
-            "Committed Is Durable: {} of group {group} is on the disks of {holders:?} only, \
-             committed under {confs:?}",
+            "Committed Is Durable: committed entry {} of group {group} is durable only on \
+             {holders:?}, which is not a quorum (configurations: {confs:?})",
             self.top(group)
         ))
     }
@@ -68,8 +68,8 @@ impl Oracle {
             return Ok(());
         }
         Err(format!(
-            "Elected By Quorum: node {own} leads group {group} in term {term} by the votes of \
-             {grants:?} in {conf:?}"
+            "Elected By Quorum: node {own} leads group {group} in term {term} with votes from \
+             {grants:?}, which is not a quorum of {conf:?}"
         ))
     }
 
@@ -87,7 +87,7 @@ impl Oracle {
             return Ok(());
         }
         Err(format!(
-            "The Dead Stay Dead: node {} has a replica of group {group} in term {term}, behind \
+            "The Dead Stay Dead: node {} has a replica of group {group} in term {term} despite \
              {grave:?}",
             node + 1
         ))
