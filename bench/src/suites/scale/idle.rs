@@ -146,9 +146,9 @@ fn print(c: &Cluster) {
         c.bytes_per_replica
     );
     println!(
-        "                 per pair of nodes and second: {:.1} messages of groups, {:.1} beats and \
-         answers, {:.0} B; {:.0} turns per node; started in {:.1} s, led after {:.1} s, at rest \
-         after {:.1} s",
+        "                 per node pair: {:.1} group messages/s, {:.1} coalesced heartbeats and \
+         replies/s, {:.0} B/s; per node: {:.0} loop iterations/s; started in {:.1} s, leaders \
+         elected in {:.1} s, quiesced in {:.1} s",
         c.messages_per_second,
         c.beats_per_second,
         c.bytes_per_second,
