@@ -1,8 +1,8 @@
-//! Slots: where a key belongs, which group has it, and which nodes have the group.
+//! Maps keys to hash slots, slots to groups, and groups to nodes.
 
 use engine::{GroupId, GroupSpec, NodeId};
 
-/// How many slots there are: fixed by the Redis Cluster specification.
+/// Number of hash slots, fixed by the Redis Cluster specification.
 pub const SLOTS: u16 = 16_384;
 
 /// A range of slots, both ends included.
@@ -18,7 +18,7 @@ impl SlotRange {
     /// All slots.
     pub const ALL: Self = Self { first: 0, last: SLOTS - 1 };
 
-    /// How many slots the range has.
+    /// Returns the number of slots in the range.
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "a range has at least one slot")]
     pub fn len(self) -> usize {
@@ -26,8 +26,8 @@ impl SlotRange {
     }
 }
 
-/// The slot of a key: CRC16 of what is between the first `{` and the next `}`, or of the whole key
-/// if there is nothing between them (Redis Cluster specification, "Hash tags").
+/// Returns the slot of a key: the CRC16 of its hash tag, modulo [`SLOTS`]. The tag is the text
+/// between the first `{` and the next `}`. If it is missing or empty, the whole key is hashed.
 #[must_use]
 pub fn slot_of(key: &[u8]) -> u16 {
     let hashed = match key.iter().position(|b| *b == b'{') {
@@ -84,26 +84,26 @@ pub struct SlotMap {
 }
 
 impl SlotMap {
-    /// A map over so many groups, which is taken to be at least 1 and at most [`SLOTS`].
+    /// Creates a map for `groups` groups, clamped to between 1 and [`SLOTS`].
     #[must_use]
     pub fn new(groups: usize) -> Self {
         Self { groups: u16::try_from(groups).unwrap_or(SLOTS).clamp(1, SLOTS) }
     }
 
-    /// How many groups there are.
+    /// Returns the number of groups.
     #[must_use]
     pub fn groups(self) -> usize {
         usize::from(self.groups)
     }
 
-    /// The group that has a slot.
+    /// Returns the group that owns a slot.
     #[must_use]
     pub fn group_of(self, slot: u16) -> GroupId {
         let ordinal = u32::from(slot % SLOTS) * u32::from(self.groups) / u32::from(SLOTS);
         GroupId(u64::from(ordinal) + 1)
     }
 
-    /// The slots of a group; none if there is no such group.
+    /// Returns the slots of a group, or `None` if the group is not in the map.
     #[must_use]
     pub fn range_of(self, group: GroupId) -> Option<SlotRange> {
         let ordinal = u32::try_from(group.number().checked_sub(1)?).ok()?;

@@ -1,4 +1,4 @@
-//! Connections that the node ends: of clients that say nothing, and of those that others want gone.
+//! Connections that the server closes: idle, killed, unauthenticated, over the limit or malformed.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

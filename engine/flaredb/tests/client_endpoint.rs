@@ -1,4 +1,4 @@
-//! A node whose cores serve clients on ports of their own: to clients each is a node.
+//! With one client port per core, clients see each core as a node.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

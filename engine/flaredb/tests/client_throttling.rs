@@ -1,4 +1,4 @@
-//! A client that never waits for its answers is paced for the sake of others, and loses none.
+//! A client that pipelines without waiting is throttled and still gets every reply.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

@@ -1,5 +1,4 @@
-//! Clients that speak TLS: redis-cli does, and who speaks plainly or shows no certificate where one
-//! is wanted gets nothing.
+//! Client TLS: redis-cli connects; plaintext clients and those without a required certificate fail.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

@@ -1,4 +1,4 @@
-//! Whatever is thrown at a node: one clear sentence, and the node goes on or does not start.
+//! Bad input gets a clear error, and the node either keeps running or refuses to start.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,4 @@
-//! Clients that others wrote drive a cluster, unchanged.
+//! Unmodified third-party Redis clients against a cluster.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,4 @@
-//! Durability is real and grouped, and doing nothing costs nothing.
+//! Durable writes, group commit, and the cost of an idle cluster.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

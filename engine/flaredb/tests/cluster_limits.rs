@@ -1,5 +1,5 @@
-//! Clients that flood, a follower that stands still, a disk that is full: bounded memory, clear
-//! refusals, and everything goes on by itself when the cause is gone.
+//! Client overload, a stalled follower and a full disk: bounded memory, clear errors and automatic
+//! recovery.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

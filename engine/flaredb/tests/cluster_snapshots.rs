@@ -1,5 +1,5 @@
-//! Logs are kept back to a snapshot: a node that was away longer than that catches up all the same,
-//! and leads with everything that was acknowledged.
+//! A node that missed compacted log entries catches up by snapshot and has every acknowledged write
+//! when it becomes leader.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,4 @@
-//! Long values reach whoever takes them, in the order asked, by a real node and real sockets.
+//! Large values are delivered in request order over real sockets.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

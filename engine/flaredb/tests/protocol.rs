@@ -1,4 +1,4 @@
-//! The front door over state machines in memory: order, routing, failures, bad input.
+//! The Redis protocol over in-memory state machines: ordering, routing, failures and bad input.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

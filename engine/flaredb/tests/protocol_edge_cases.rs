@@ -1,5 +1,4 @@
-//! The front door where things go wrong in between: leaders that move, clocks that lag, answers
-//! that are too long.
+//! Protocol edge cases: leader changes, lagging clocks and oversized replies.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

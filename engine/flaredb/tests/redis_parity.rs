@@ -1,5 +1,4 @@
-//! The same commands to a real Redis and to FlareDB's door: the replies must be the same, byte by
-//! byte.
+//! Sends the same commands to Redis and FlareDB and compares the replies byte for byte.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

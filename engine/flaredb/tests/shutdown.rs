@@ -1,4 +1,4 @@
-//! How the program ends: when its log fails, when it is told to, when its load is over.
+//! Process exit after a WAL failure, on request, and at the end of a load run.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

@@ -1,4 +1,4 @@
-//! Clients that said READONLY, and replicas whose state may be old.
+//! Follower reads by READONLY clients.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

@@ -1,4 +1,4 @@
-//! What commands take, which of them were slow, and settings that change while the node runs.
+//! Command statistics, the slow log and runtime parameters.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

@@ -1,4 +1,4 @@
-//! MULTI, EXEC and WATCH at the door: what is not seen by comparing single replies with Redis.
+//! MULTI, EXEC and WATCH behaviour that the comparison with Redis does not cover.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

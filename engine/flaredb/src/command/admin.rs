@@ -1,5 +1,5 @@
-//! FLARE.ADMIN: the single steps of an operator, one node and one group at a time. The program
-//! `flaredb admin` carries out what takes several.
+//! FLARE.ADMIN: low-level operations on one node or group. `flaredb admin` combines them into
+//! multi-step procedures.
 
 use std::net::SocketAddr;
 

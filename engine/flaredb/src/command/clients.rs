@@ -1,4 +1,4 @@
-//! CLIENT: who is connected.
+//! CLIENT: lists, names and closes client connections.
 
 use super::connection::checked_name;
 use super::{Action, Call, Executed, Refusal, Sub};

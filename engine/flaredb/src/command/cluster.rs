@@ -1,6 +1,5 @@
-//! CLUSTER: who owns which slots. SLOTS, SHARDS and NODES tell the same story: only leaders own
-//! slots, and nobody is called a replica, because every node leads some groups and follows in
-//! others.
+//! CLUSTER: reports slot ownership. SLOTS, SHARDS and NODES assign each slot to its group's leader
+//! and list every node as a master, because each node leads some groups and follows others.
 
 use std::fmt::Write as _;
 

@@ -1,5 +1,5 @@
-//! CONFIG: what of Redis's settings has a meaning here. Few can be changed while the node runs; the
-//! others are in the configuration file.
+//! CONFIG: the Redis parameters that apply to FlareDB. A few can be changed at runtime; the rest
+//! are fixed or come from the configuration file.
 
 use super::{Action, Call, Executed, Refusal, Sub};
 use crate::config::tuning::Tuning;

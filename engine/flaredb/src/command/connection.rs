@@ -1,4 +1,4 @@
-//! Commands about the connection itself.
+//! Connection commands: PING, ECHO, HELLO, AUTH, SELECT, READONLY, READWRITE, RESET and QUIT.
 
 use super::{Action, Call, Executed, Refusal, clients};
 use crate::kv::number::parse_i64;

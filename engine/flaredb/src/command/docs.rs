@@ -1,4 +1,4 @@
-//! COMMAND DOCS and HELP: what commands take and do, from how people write it.
+//! COMMAND DOCS and HELP, generated from the syntax strings.
 
 use super::lookup::{find, find_sub};
 use super::spec::{Spec, Topic};

@@ -1,4 +1,4 @@
-//! DUMP and RESTORE: a value on its way from or to a Redis.
+//! DUMP and RESTORE: single values in the Redis serialization format.
 
 use engine::Op;
 

@@ -1,5 +1,5 @@
-//! Why a command is refused before anything is proposed: error replies in Redis's own words, which
-//! clients match.
+//! Errors for commands that are rejected before reaching a group. Where Redis has the same error,
+//! the text is identical, because clients match on it.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! Commands on when fields of hashes die.
+//! Hash field TTL commands: HEXPIRE, HTTL, HGETEX, HSETEX and their variants.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! Commands on hashes.
+//! Hash commands.
 
 use engine::Op;
 

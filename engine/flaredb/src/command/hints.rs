@@ -1,5 +1,5 @@
-//! What COMMAND tells clients and proxies that route by themselves: how a command uses its keys,
-//! and how it goes to several nodes. The words are those of Redis.
+//! Key specifications and command tips, in Redis's terms. COMMAND returns them to clients and
+//! proxies that do their own routing.
 
 use super::spec::{READ, Spec};
 use crate::resp::{Args, Writer};

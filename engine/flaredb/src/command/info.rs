@@ -1,4 +1,4 @@
-//! INFO: how the node is, for people and for tools that know Redis's fields.
+//! INFO: node status and statistics, using Redis's field names where they exist.
 
 use std::fmt::{Display, Write as _};
 

@@ -1,4 +1,4 @@
-//! COMMAND: the table of commands, for clients that read it.
+//! COMMAND: exposes the command table to clients.
 
 use super::lookup::{find, find_sub};
 use super::spec::{FLAG_NAMES, Spec, arity_allows};

@@ -1,4 +1,4 @@
-//! Commands on keys of whatever type, and on all keys.
+//! Generic key commands, and keyspace-wide commands such as SCAN and FLUSHALL.
 
 use engine::{GroupId, NodeView, Op};
 

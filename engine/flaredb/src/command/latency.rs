@@ -1,4 +1,4 @@
-//! SLOWLOG and LATENCY: what took long, and how long commands take.
+//! The SLOWLOG and LATENCY commands.
 
 use std::time::Duration;
 

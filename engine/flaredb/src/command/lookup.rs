@@ -1,4 +1,4 @@
-//! Finds commands by their names.
+//! Command lookup by name.
 
 use super::Sub;
 use super::spec::Spec;

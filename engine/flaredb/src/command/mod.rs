@@ -1,4 +1,5 @@
-//! Commands: from a client's words to a reply, or to a request to a group.
+//! Command handlers. Each validates its arguments, then writes a reply or returns a request for one
+//! or more Raft groups.
 
 mod admin;
 mod clients;

@@ -1,4 +1,4 @@
-//! OBJECT and MEMORY: how a value is kept.
+//! OBJECT and MEMORY: the encoding and memory usage of a value.
 
 use super::{Call, Executed, Refusal, Sub};
 use crate::kv::Query;

@@ -1,5 +1,4 @@
-//! FLARE.SESSION and FLARE.ONCE: writes that take effect once, however often a client has to send
-//! them.
+//! FLARE.SESSION and FLARE.ONCE: deduplicated writes that are safe to retry.
 
 use bytes::Bytes;
 use engine::Op;

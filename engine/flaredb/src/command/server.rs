@@ -1,4 +1,4 @@
-//! Commands about the server.
+//! Server commands: INFO, ROLE, TIME, MODULE, WAIT and WAITAOF.
 
 use super::{Action, Call, Executed, Refusal, Sub};
 use crate::command::info;

@@ -1,4 +1,4 @@
-//! What a connection remembers about its client.
+//! Per-client state: authentication, protocol version, open transaction and watched keys.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -1,4 +1,4 @@
-//! What is known of a command: its arity, its flags, where its keys are.
+//! Command metadata: arity, flags and key positions.
 
 use super::{Call, Executed, Sub};
 

@@ -1,4 +1,4 @@
-//! Commands on string values.
+//! String commands.
 
 use super::{Action, Call, Executed, Refusal};
 use crate::kv::entry::{Life, Presence, SetAnswer, delete, set_many};

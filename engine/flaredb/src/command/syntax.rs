@@ -1,7 +1,7 @@
-//! What may follow a command's name, as people write it: COMMAND DOCS and HELP tell it.
+//! Argument syntax and subcommand summaries for COMMAND DOCS and HELP.
 //!
-//! Small words stand for what a client gives, capital ones for themselves; `[` and `]` enclose what
-//! may be left out, `|` stands between alternatives, and `...` follows what may come again.
+//! Lower-case words are placeholders and upper-case words are literals. `[]` marks optional
+//! arguments, `{}` groups, `|` separates alternatives, and `...` follows a repeatable argument.
 
 /// Of each command.
 pub(super) static COMMANDS: [(&str, &str); 108] = [

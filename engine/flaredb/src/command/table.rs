@@ -1,6 +1,6 @@
-//! The table of commands: names, arities, flags, where the keys are, what is executed.
+//! The command table: name, arity, flags, key positions, summary and handler.
 //!
-//! Clients read it through COMMAND and refuse to send what is not in it.
+//! Clients read it through COMMAND, and some refuse to send commands that it does not list.
 
 use super::spec::{
     AT_ONCE, BUSY, DANGEROUS, FAST, GIVES, LOADING, MEMORY, NO_AUTH, NO_SCRIPT, READ, STALE, Spec,

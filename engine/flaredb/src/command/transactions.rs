@@ -1,4 +1,4 @@
-//! MULTI and its kin. What is queued goes into the log as one entry.
+//! MULTI, EXEC, DISCARD, WATCH and UNWATCH. A transaction is replicated as one log entry.
 
 use engine::Op;
 

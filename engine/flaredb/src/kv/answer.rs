@@ -1,4 +1,4 @@
-//! Answers of the state machine: typed, so that the door can render them for RESP2 and RESP3 alike.
+//! State machine replies, in a typed encoding that can be rendered as RESP2 or RESP3.
 
 use bytes::Bytes;
 
@@ -23,46 +23,46 @@ const OLD: u8 = b'?';
 /// No item of an array may be this long; it stands for nil.
 const NIL_LENGTH: u64 = u32::MAX as u64;
 
-/// An answer, borrowed from its bytes.
+/// A reply from the state machine, borrowed from its encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer<'a> {
-    /// A word such as `OK`.
+    /// A simple string such as `OK`.
     Status(&'a [u8]),
     /// An error with its code.
     Error(&'a [u8]),
-    /// A number.
+    /// An integer.
     Integer(i64),
     /// A byte string.
     Bulk(&'a [u8]),
-    /// Nothing.
+    /// The null reply.
     Nil,
     /// Byte strings and nils.
     Array(Items<'a>),
-    /// A page of a scan and the place to go on from; none at the end.
+    /// One page of a scan.
     Page {
-        /// The place to go on from.
+        /// Cursor of the next page, or `None` at the end of the scan.
         next: Option<u64>,
         /// The keys.
         items: Items<'a>,
     },
-    /// Names and values by turns.
+    /// Alternating field names and values.
     Map(Items<'a>),
-    /// The same, but in an order of their own, and some may come twice.
+    /// Alternating field names and values, ordered and possibly repeated.
     Pairs(Items<'a>),
-    /// Answers, each to be decoded; none is nil.
+    /// Nested replies, each to be passed to [`Answer::decode`].
     Answers(Items<'a>),
-    /// Nothing was done: what a transaction depended on has changed.
+    /// The transaction was aborted because a watched key changed.
     Changed,
-    /// The state is older than the query allows.
+    /// The replica is too stale for a [`Query::Recent`](super::Query::Recent).
     Old,
-    /// A reply in the words of the client's protocol, known before.
+    /// A reply that is already encoded as RESP.
     Written(&'a [u8]),
-    /// The group clock is behind the query's stamp, and that matters: advance it and ask this query
-    /// again.
+    /// The result depends on an expiry between the group clock and the query's timestamp. Advance
+    /// the clock and retry the query.
     Behind {
         /// The query.
         query: &'a [u8],
-        /// What its answer would be now if the clock were not behind.
+        /// The reply that the query would get at this log position with the clock advanced.
         then: &'a [u8],
     },
 }
@@ -75,19 +75,19 @@ pub struct Items<'a> {
 }
 
 impl<'a> Items<'a> {
-    /// How many items there are.
+    /// Returns the number of items.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no items.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The items in order; none is nil.
+    /// Iterates over the items. `None` stands for nil.
     pub fn iter(&self) -> impl Iterator<Item = Option<&'a [u8]>> + use<'a> {
         let mut reader = Reader(self.bytes);
         (0..self.len).map(move |_| item(&mut reader).flatten())
@@ -104,14 +104,14 @@ fn item<'a>(reader: &mut Reader<'a>) -> Option<Option<&'a [u8]>> {
 }
 
 impl<'a> Answer<'a> {
-    /// Whether an answer is for the client. If not the door has to act first: the clock is behind,
-    /// or the state too old. To be asked of every answer, so it looks at no more than a byte.
+    /// Returns whether the reply can go to the client: false for [`Self::Behind`] and
+    /// [`Self::Old`]. Reads only the first byte, since it runs for every reply.
     #[must_use]
     pub fn is_final(bytes: &[u8]) -> bool {
         !matches!(bytes.first(), Some(&(BEHIND | OLD)))
     }
 
-    /// The answer in these bytes; none if they are no answer.
+    /// Decodes a reply. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(bytes);

@@ -1,4 +1,4 @@
-//! What each write does to the state.
+//! Applies writes to the state machine.
 
 use engine::ApplyBatch;
 

@@ -1,5 +1,4 @@
-//! The primitives of the state machine's entries, queries and answers: bytes, varints, byte
-//! strings.
+//! Encoding primitives for entries, queries and replies: integers, varints and byte strings.
 
 use bytes::Bytes;
 
@@ -120,7 +119,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Byte strings, one after the other.
+/// A borrowed list of length-prefixed byte strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct List<'a> {
     bytes: &'a [u8],
@@ -128,19 +127,19 @@ pub struct List<'a> {
 }
 
 impl<'a> List<'a> {
-    /// How many strings there are.
+    /// Returns the number of items.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no items.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The strings in order.
+    /// Iterates over the items.
     pub fn iter(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let mut reader = Reader(self.bytes);
         std::iter::from_fn(move || reader.bytes())

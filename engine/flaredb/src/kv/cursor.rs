@@ -1,8 +1,8 @@
-//! The table as it was when a snapshot began, drawn from it while it goes on changing.
+//! Copy-on-write iteration over a table as it was when a snapshot began.
 //!
-//! Nothing is copied at the beginning. A record is copied when its turn has come, or just before it
-//! changes, and marked then with the number of the snapshot; one that was added since has the mark
-//! from the start. So a change never costs more than the record that changes.
+//! Nothing is copied up front. A record is copied when the cursor reaches it or just before it
+//! changes, and is then marked with the snapshot's number. New records start out marked. A write
+//! therefore copies at most the record that it changes.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! All that a group holds, for who takes it elsewhere.
+//! Exports keys and values, for backups and DUMP.
 
 use std::io::{self, Write};
 
@@ -8,21 +8,21 @@ use super::read::ANSWER_BYTES_MAX;
 use super::record::Record;
 use crate::rdb::{Writer, payload};
 
-/// What a key holds.
+/// A value borrowed from the state machine for export.
 pub enum Held<'a> {
     /// A string.
     String(&'a [u8]),
-    /// A hash: how many fields it has, and their names and values.
+    /// A hash: the field count and an iterator over names and values.
     Hash(u64, Box<dyn Iterator<Item = (&'a [u8], &'a [u8])> + 'a>),
-    /// A hash of which a field ever was to die: names, values, and when they do.
+    /// A hash that has or had field TTLs: names, values and expiry times in Unix milliseconds.
     Fading(Vec<(&'a [u8], &'a [u8], Option<u64>)>),
 }
 
 impl Held<'_> {
-    /// Writes it as Redis would.
+    /// Writes the value to an RDB file under `key`.
     ///
     /// # Errors
-    /// What writing says.
+    /// Returns any I/O error from the underlying writer.
     pub fn write<W: Write>(
         self,
         writer: &mut Writer<W>,
@@ -38,8 +38,7 @@ impl Held<'_> {
 }
 
 impl Kv {
-    /// Every key that lives, the date on which it dies in milliseconds since 1970, and what it
-    /// holds.
+    /// Iterates over all unexpired keys with their expiry, in Unix milliseconds, and value.
     pub fn contents(&self) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> {
         let now = self.clock.now;
         self.table

@@ -1,9 +1,9 @@
-//! The fields of all hashes of a group.
+//! Storage for the fields of all hashes in a group.
 //!
-//! At its key a hash has a head with a number of its own; each of its fields is a record in a table
-//! that all hashes share, under that number and the field's name. So a hash of any size never costs
-//! its group a long step: it is removed and renamed at once, and drawn into a snapshot piece by
-//! piece like the keys. The fields of a hash that is gone are freed a few with each entry.
+//! A hash's key holds a header with a unique hash ID. Each field is a record in one shared table,
+//! keyed by that ID and the field name. Deleting or renaming a hash therefore takes constant time,
+//! and snapshots copy fields in chunks, like keys. The fields of a deleted hash are freed a few per
+//! applied entry.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

@@ -1,6 +1,6 @@
-//! Floats as Redis has them on x86: 80 bits, of which 64 are digits, shown with up to 17 decimals.
+//! The 80-bit floats that Redis uses on x86: a 64-bit significand, printed with up to 17 decimals.
 //!
-//! They are added in software, so that every replica comes to the same sum on whatever processor.
+//! Arithmetic is done in software, so all replicas get the same result on any CPU.
 
 use rustc_apfloat::ieee::X87DoubleExtended;
 use rustc_apfloat::{Float as _, Round, Status};

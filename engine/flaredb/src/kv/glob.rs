@@ -1,6 +1,6 @@
 //! Glob patterns of KEYS, SCAN and CONFIG GET: `*`, `?`, `[a-c]`, `[^x]` and `\` before a literal.
 
-/// Whether the whole text matches the pattern. Takes time in the product of the lengths at worst.
+/// Returns whether the whole text matches the pattern, in O(pattern × text) time at worst.
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     matches_within(pattern, text, &mut { u64::MAX }).unwrap_or(false)

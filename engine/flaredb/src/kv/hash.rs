@@ -1,4 +1,4 @@
-//! A fast keyed hash with a fixed result: the same on every replica and in every build.
+//! A fast seeded hash function that is stable across replicas and builds.
 
 const K0: u64 = 0x9e37_79b9_7f4a_7c15;
 const K1: u64 = 0xd6e8_feb8_6659_fd93;

@@ -1,4 +1,4 @@
-//! Writes on hashes. A hash that has lost its last field is no key any more.
+//! Applies hash writes. Removing the last field deletes the key.
 
 use super::answer::{ArrayWriter, error, integer, status};
 use super::apply::Found;

@@ -1,4 +1,4 @@
-//! Writes that add to a number, at a key or in a field of a hash.
+//! Integer and float increments of strings and hash fields.
 
 use super::answer::{bulk, error, integer};
 use super::apply::{deadline_of, is_hash};

@@ -1,16 +1,20 @@
-//! The key-value state machine of a group: strings and hashes with deadlines, applied from the log.
+//! The key-value state machine of a Raft group: strings and hashes with optional expiry.
 //!
 //! # Time
-//! Every entry carries the clock of the leader that made it. The group clock follows the
-//! stamps, and a key is dead once its deadline is behind the group clock: so a key dies for
-//! everybody at the same place of the log, and apply reads no clock. A query carries a clock too.
-//! If a key's deadline lies between the group clock and the query's, the state machine neither
-//! serves the value nor says it is gone: it answers [`Answer::Behind`], the door writes an entry
-//! that advances the clock, and asks again.
+//! Every entry carries its leader's timestamp, and the group clock follows these timestamps. A key
+//! expires when the group clock passes its deadline, so it expires at the same log index on every
+//! replica and apply never reads a local clock. Queries carry a timestamp too. If a key's deadline
+//! lies between the group clock and that timestamp, the result is [`Answer::Behind`]: the
+//! connection proposes an entry that advances the clock, then retries.
 //!
 //! # Invariants
-//! Every key in the table with a deadline is in the deadline index, and nothing else is. What apply
-//! does depends on the entries alone, never on how they were batched.
+//! - The deadline index contains exactly the keys that have a deadline.
+//! - The result of apply depends only on the entries, not on how they are batched.
+//!
+//! # Error texts are replicated state
+//! [`Write::Once`] caches the reply to a write or transaction, including the replies to its reads.
+//! Cached replies are part of snapshots and the digest, and count towards size limits. Rewording
+//! such an error would make replicas of different versions diverge.
 
 mod answer;
 mod apply;
@@ -85,27 +89,28 @@ const BURIED_PER_ADVANCE: usize = 1024;
 /// What a record costs in the table, on average, beyond its own bytes.
 const SLOT_BYTES: usize = 32;
 
-/// What a group's state machine tells about itself, for INFO. Gauges, stored once per applied
-/// batch.
+/// Statistics of one group's state machine, read by INFO. Sizes are updated once per applied batch.
 #[derive(Debug, Default)]
 pub struct KvGauges {
-    /// Keys, dead ones included until they are buried.
+    /// Number of keys, including expired keys that have not been removed yet.
     pub keys: Counter,
-    /// Keys with a deadline.
+    /// Number of keys with an expiry.
     pub keys_with_deadline: Counter,
     /// Bytes of keys, values and the table.
     pub bytes: Counter,
-    /// Keys that were asked for and there, since the start.
+    /// Key lookups that found the key, since startup.
     pub hits: Counter,
-    /// Keys that were asked for and not there.
+    /// Key lookups that did not find the key, since startup.
     pub misses: Counter,
-    /// Keys that died and were buried since the start.
+    /// Expired keys removed so far.
     pub keys_expired: Counter,
-    /// The group clock, in milliseconds since 1970.
+    /// The group clock, in Unix milliseconds.
     pub clock: Counter,
 }
 
-/// The state machine of one group.
+/// The key-value [`StateMachine`] of one Raft group.
+///
+/// It applies encoded [`Write`]s and evaluates encoded [`Query`]s. Both produce an [`Answer`].
 #[derive(Debug)]
 pub struct Kv {
     table: Table,
@@ -131,8 +136,11 @@ pub struct Kv {
 }
 
 impl Kv {
-    /// An empty state machine for the keys of these slots. `seed` keys the hash and with it the
-    /// order of a scan: give all replicas of a group the same, and do not let strangers know it.
+    /// Creates an empty state machine for a slot range.
+    ///
+    /// `seed` keys the hash function, which determines the scan order. It must be the same on all
+    /// replicas of a group, and hidden from untrusted clients, who could otherwise force
+    /// collisions.
     #[must_use]
     pub fn new(range: SlotRange, seed: u64, gauges: Arc<KvGauges>) -> Self {
         Self {
@@ -155,8 +163,8 @@ impl Kv {
         }
     }
 
-    /// The group clock: the largest stamp applied, in milliseconds since 1970, unless a clock was
-    /// wrong.
+    /// Returns the group clock in Unix milliseconds: the highest timestamp applied. It runs ahead
+    /// of the timestamps after they have jumped back by more than a minute.
     #[must_use]
     pub fn clock(&self) -> u64 {
         self.clock.now

@@ -1,7 +1,6 @@
-//! Decimal integers as bytes: reading them as strictly as Redis does, and writing them.
+//! Decimal integer formatting, and parsing that is as strict as Redis's.
 
-/// The integer these bytes spell: no sign but a leading minus, no leading zeros, no spaces, in
-/// range.
+/// Parses a canonical decimal integer: an optional minus, no leading zeros, no spaces, no overflow.
 #[must_use]
 pub fn parse_i64(bytes: &[u8]) -> Option<i64> {
     let (negative, digits) = match bytes.split_first()? {
@@ -23,7 +22,7 @@ pub fn parse_i64(bytes: &[u8]) -> Option<i64> {
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
-/// The unsigned integer these bytes spell, as a cursor is read.
+/// Parses an unsigned decimal integer, such as a scan cursor.
 #[must_use]
 pub fn parse_u64(bytes: &[u8]) -> Option<u64> {
     if bytes.is_empty() || bytes.len() > 20 || !bytes.iter().all(u8::is_ascii_digit) {
@@ -32,7 +31,7 @@ pub fn parse_u64(bytes: &[u8]) -> Option<u64> {
     bytes.iter().try_fold(0u64, |n, digit| n.checked_mul(10)?.checked_add(u64::from(digit - b'0')))
 }
 
-/// Decimal digits of a number, made without allocating.
+/// An integer formatted in decimal, without allocation.
 #[derive(Clone, Copy, Debug)]
 pub struct Decimal {
     bytes: [u8; 20],
@@ -46,7 +45,7 @@ const PAIRS: &[u8; 200] = b"0001020304050607080910111213141516171819\
 8081828384858687888990919293949596979899";
 
 impl Decimal {
-    /// The digits of `n`.
+    /// Formats a signed integer.
     #[must_use]
     pub fn new(n: i64) -> Self {
         let mut digits = Self::unsigned(n.unsigned_abs());
@@ -57,7 +56,7 @@ impl Decimal {
         digits
     }
 
-    /// The digits of `n`.
+    /// Formats an unsigned integer.
     #[must_use]
     pub fn unsigned(n: u64) -> Self {
         let mut bytes = [0; 20];

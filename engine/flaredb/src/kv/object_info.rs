@@ -1,4 +1,4 @@
-//! How a key is kept: what OBJECT and MEMORY ask.
+//! Evaluates OBJECT and MEMORY queries.
 
 use super::answer::{bulk, error, integer};
 use super::fields::field;

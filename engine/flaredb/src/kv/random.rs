@@ -1,7 +1,7 @@
-//! Fields of a hash drawn at random, from a seed that comes with the query.
+//! Random sampling of hash fields, seeded by the query.
 //!
-//! Of a hash that is not large each field is as likely as any other. Of a large one only some
-//! fields behind a random place are looked at: going through all would hold up everybody else.
+//! Small hashes are sampled uniformly. For a large hash only a window of fields after a random
+//! position is examined, since a full pass would stall the shard.
 
 use std::ops::ControlFlow;
 

@@ -1,10 +1,10 @@
-//! One key with its value and deadline, packed into a single allocation.
+//! A key, its value and its deadline, packed into one allocation.
 //!
-//! Layout: one byte (bit 0: there is a deadline; bits 1..8: the key's length, or 127 if it follows
-//! in four bytes), the deadline if there is one, the key, the value. The top bit of the four bytes
-//! says that the value is the head of a hash, whose fields are elsewhere.
+//! Layout: a header byte (bit 0: has a deadline; bits 1..8: key length, or 127 if a 4-byte length
+//! follows), the optional deadline, the key, the value. The top bit of the 4-byte length marks the
+//! value as a hash header, whose fields are stored separately.
 //!
-//! A long record can be handed out without a copy: who holds it keeps what it was.
+//! Large records are shared with replies without copying. Later writes do not affect those replies.
 
 use bytes::Bytes;
 

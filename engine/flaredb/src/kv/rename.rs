@@ -1,4 +1,4 @@
-//! Writes that give a value another key: renaming and copying.
+//! Applies RENAME and COPY.
 
 use super::Kv;
 use super::answer::{error, integer, status};

@@ -1,4 +1,4 @@
-//! Searches by pattern that hold nobody up: the time to compare is bounded, for a page and a name.
+//! Pattern matching for scans, with a work limit per page and per name.
 
 use std::ops::ControlFlow;
 

@@ -1,10 +1,9 @@
-//! Writes that take effect once, however often they are sent.
+//! Client sessions, which deduplicate retried writes.
 //!
-//! A client that asks for it numbers its writes within a session. The state machine keeps the
-//! answer to each until the client says that it has it, and gives it again when the write comes
-//! again. A session that nobody used for [`IDLE_MS`] is forgotten. Later sessions have higher
-//! numbers, so one that is not known here and began before one that was forgotten is called lost
-//! instead of being taken for new.
+//! A client numbers its writes within a session. The state machine caches each reply until the
+//! client acknowledges it, and returns the cached reply on a retry. A session expires after
+//! [`IDLE_MS`] without use. Session IDs increase with time, so an unknown ID no higher than an
+//! expired one is reported as lost instead of starting a new session.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +34,7 @@ const NOT_KEPT: &str = "ERR this write took effect, and its answer was too long 
 const FULL: &str = "ERR too many answers wait to be acknowledged in this group; acknowledge some, \
                     or close sessions";
 
-/// The number of a session that begins at this time; `low` tells those of one millisecond apart.
+/// Builds a session ID from its creation time. `low` separates sessions of the same millisecond.
 #[must_use]
 pub const fn session_number(unix_ms: u64, low: u64) -> u64 {
     unix_ms << SESSION_BITS | low & ((1 << SESSION_BITS) - 1)

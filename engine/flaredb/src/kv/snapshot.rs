@@ -1,18 +1,18 @@
-//! A group's keys as pieces of a snapshot, and back.
+//! Serializes the state machine into snapshot chunks and restores it from them.
 //!
-//! | piece | bytes |
-//! |---|---|
-//! | head | 1, group clock 8, keys that died 8, first slot 2, last slot 2, numbers of hashes |
-//! | times | 6, how far the clock is ahead of stamps 8, the latest session forgotten 8 |
-//! | mortals | 7 alone, if fields have deadlines: a program that knows of none refuses it |
-//! | keys | 2, then for each record its length 4 and the record as it lies in memory |
-//! | fields of hashes | 4, then records likewise |
-//! | a session | 5, then its number, its last use, what it has acknowledged, and its answers |
-//! | end | 3, number of records 8, digest 8 |
+//! | tag | chunk | contents (bytes) |
+//! |---|---|---|
+//! | 1 | header | group clock (8), expired keys (8), first slot (2), last slot (2), hash IDs |
+//! | 6 | times | group clock offset (8), highest expired session ID (8) |
+//! | 7 | field TTL marker | empty; makes versions without field TTLs reject the snapshot |
+//! | 2 | keys | per record: length (4), the record in its in-memory layout |
+//! | 4 | hash fields | records, as for keys |
+//! | 5 | session | ID, last use, first unacknowledged write, cached replies |
+//! | 3 | end | record count (8), digest (8) |
 //!
-//! The first piece is the head, the last one the end. Numbers are little-endian. Those of
-//! hashes have 8 bytes each: the next one's, then those of hashes that are gone and still have
-//! fields.
+//! The header comes first and the end chunk last. The marker is written only if field TTLs are in
+//! use. Integers are little-endian. The hash IDs (8 bytes each) are the next ID to assign, then
+//! those of deleted hashes whose fields have not been freed yet.
 
 use bytes::Buf;
 use engine::RestoreError;

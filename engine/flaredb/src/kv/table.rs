@@ -1,9 +1,8 @@
-//! The key table: extendible hashing over the top bits of a key's place.
+//! The key table: extendible hashing on the top bits of a key's hash, called its *place*.
 //!
-//! A directory of `2^depth` words names the segment of each prefix of the place; a segment is a
-//! small open-addressed table that splits in two when it is full. So no operation ever moves more
-//! than one segment, and the order of places, which is the order of a scan, does not depend on the
-//! table's size.
+//! A directory of `2^depth` entries maps each prefix to a segment, a small open-addressed table
+//! that splits in two when full. No operation moves more than one segment. Scans run in order of
+//! place, which does not depend on the table's size.
 
 use std::ops::ControlFlow;
 

@@ -1,11 +1,9 @@
-//! The time of a group: it follows the stamps of its entries, never goes back and never stands
-//! still for long.
+//! The group clock: a monotonic clock driven by the timestamps of log entries.
 //!
-//! A stamp that is a little behind changes nothing. One that is far behind says that a clock is or
-//! was wrong. Were the group to wait until that stamp has caught up, nothing with a deadline would
-//! die for as long: after a leader whose clock was a year ahead for a second, for a year. So the
-//! group goes on from where it is, ahead of the stamps by what they lack, until they are with it
-//! again.
+//! A timestamp slightly in the past is ignored. One far in the past means that some node's clock is
+//! or was wrong. Waiting for timestamps to catch up would suspend expiry: for a year, if a leader's
+//! clock was briefly a year ahead. Instead the group clock keeps running at an offset from the
+//! timestamps until they agree with it again.
 
 /// Clocks that differ by more, in milliseconds, are not both right.
 const STEP_MS: u64 = 60_000;

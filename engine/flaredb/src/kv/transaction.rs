@@ -1,4 +1,4 @@
-//! Transactions: many steps in one entry, so that nobody sees a part of them.
+//! Applies a transaction: several steps in one entry, so no reader sees a partial result.
 
 use bytes::Bytes;
 

@@ -1,7 +1,7 @@
-//! Which fields of hashes are to die, and when.
+//! The index of hash field TTLs.
 //!
-//! A hash of which any field ever was to die is noted for as long as it is there, together with the
-//! place of its key: when a field is buried, the hash has one less.
+//! Once a hash has had a field TTL, the index keeps the position of its key until the hash is
+//! deleted, so that expiring a field can decrement the hash's field count.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
-//! Since which version commands are understood. Nodes are upgraded one after the other, and until
-//! the last one is no replica may meet an entry that means nothing to it.
+//! Command versions. During a rolling upgrade, no replica may receive an entry that it cannot
+//! apply.
 //!
-//! What an entry does never changes. What is to be done in another way gets an operation of its
-//! own, at the end of its list, and the next version in [`COMMAND_VERSION`].
+//! The meaning of an entry never changes. New behaviour needs a new operation code at the end of
+//! its list and a higher [`COMMAND_VERSION`].
 
 use std::cmp::Ordering;
 
@@ -10,7 +10,7 @@ use super::codec::{Reader, VERSION};
 use super::entry::{self, Step};
 use super::query;
 
-/// The newest version of commands that this program understands.
+/// The highest command version that this build can apply.
 pub const COMMAND_VERSION: u8 = 1;
 
 /// The version of what a later program has written.

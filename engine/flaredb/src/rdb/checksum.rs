@@ -1,5 +1,4 @@
-//! The checksum at the end of a dump. A backup has gigabytes, hence the large tables, which take
-//! sixteen bytes at a time.
+//! The CRC-64 at the end of an RDB file. Uses slice-by-16 tables, since backups can be gigabytes.
 
 use crc::{CRC_64_REDIS, Crc, Digest, Table};
 

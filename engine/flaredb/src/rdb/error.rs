@@ -1,91 +1,92 @@
-//! Why a dump cannot be read.
+//! RDB read errors.
 
 use std::io;
 
 use super::STRING_BYTES_MAX;
 
-/// Why a dump cannot be read to its end. Nothing more comes from it; what came before is only
-/// known to be whole where the variant says so. Places are counted in bytes from the start.
+/// An error while reading an RDB file.
+///
+/// The reader yields nothing after an error. Each variant says whether the entries read so far can
+/// be trusted. Offsets are in bytes from the start of the file.
 #[derive(Debug, thiserror::Error)]
 pub enum RdbError {
-    /// The system cannot read it. What came before was read as it stands in the file.
+    /// An I/O error. Earlier entries are as stored in the file, but unverified.
     #[error("reading it fails at byte {at}: {error}")]
     Io {
-        /// Where.
+        /// Offset of the failed read.
         at: u64,
-        /// What the system says.
+        /// The underlying error.
         #[source]
         error: io::Error,
     },
-    /// It is another kind of file. Nothing of it was read.
+    /// The file is not an RDB file. No entries were read.
     #[error("it begins with neither REDIS nor VALKEY and a version: it is no dump of a dataset")]
     Foreign,
-    /// It ends too early. What came before may be damaged too: the checksum is missing.
+    /// The file is truncated. Earlier entries are unverified, because the checksum is missing.
     #[error("it ends at byte {at}, before its end mark: it was cut short, so copy it again")]
     CutShort {
-        /// Where it ends.
+        /// Offset of the end of the file.
         at: u64,
     },
-    /// It contradicts itself. What came before may be damaged too.
+    /// The file is malformed. Earlier entries may be corrupt too.
     #[error("it is damaged at byte {at}: {what}")]
     Damaged {
-        /// Where the part that is wrong begins.
+        /// Offset of the malformed data.
         at: u64,
-        /// What is wrong.
+        /// Description of the corruption.
         what: &'static str,
     },
-    /// A string is longer than any may be. What came before may be damaged too.
+    /// A string exceeds the size limit. Earlier entries may be corrupt too.
     #[error(
         "at byte {at} a string of {bytes} bytes is announced, but {STRING_BYTES_MAX} are the most \
          that is read: it is damaged, or holds larger values than fit here"
     )]
     TooLong {
-        /// Where the string begins.
+        /// Offset of the string.
         at: u64,
-        /// How long it is said to be.
+        /// Declared length of the string.
         bytes: u64,
     },
-    /// A record of a kind that this program cannot read, nor read over. What came before is as
-    /// good as the file.
+    /// A record has an unknown type and cannot be skipped. Earlier entries are unverified.
     #[error(
         "at byte {at} a record of the unknown type {code} begins: a server newer than this program \
          wrote it (the file has version {version}), or it is damaged"
     )]
     Unknown {
-        /// Where it begins.
+        /// Offset of the record.
         at: u64,
-        /// Its type.
+        /// The type byte.
         code: u8,
         /// The version of the file.
         version: u32,
     },
-    /// The server was taking over slots of another node, so some of its keys were incomplete.
+    /// The file was saved during a slot import, so some slots are incomplete.
     #[error(
         "at byte {at} it says that its server was taking over slots from another node, and had \
          only a part of their keys: save it again when the slots have moved"
     )]
     SlotImport {
-        /// Where it says so.
+        /// Offset of the record.
         at: u64,
     },
-    /// The checksum does not match: any byte may be wrong, also of what came before.
+    /// The checksum does not match. Any earlier entry may be corrupt.
     #[error(
         "its checksum is {written:016x}, but its bytes have {computed:016x}: it is damaged, and \
          nobody can say where"
     )]
     Checksum {
-        /// What the file says.
+        /// The checksum stored in the file.
         written: u64,
-        /// What its bytes come to.
+        /// The checksum of the bytes read.
         computed: u64,
     },
-    /// It is the first part of an append-only file. What came before is whole, but old.
+    /// The file is an AOF with an RDB preamble. Earlier entries are intact but out of date.
     #[error(
         "commands follow its end at byte {at}: it is an append-only file, and later writes are in \
          those commands; let the server write a dump with SAVE"
     )]
     Commands {
-        /// Where they begin.
+        /// Offset of the first command.
         at: u64,
     },
 }

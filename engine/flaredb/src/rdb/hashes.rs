@@ -1,4 +1,4 @@
-//! The forms in which hashes were and are saved.
+//! Decodes the current and legacy hash encodings.
 
 use std::collections::BTreeMap;
 use std::io::Read;

@@ -1,5 +1,4 @@
-//! The bytes of a dump: counted, so that an error can say where it is, and summed up for the
-//! checksum.
+//! Buffered RDB input that tracks the offset, for errors, and the running checksum.
 
 use std::io::{ErrorKind, Read};
 

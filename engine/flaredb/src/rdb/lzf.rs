@@ -1,9 +1,8 @@
-//! LZF, which Redis compresses longer strings with. The crate for it is deprecated by its author,
-//! and expanding is little work.
+//! Decompression of LZF, which Redis uses for long strings. The `lzf` crate is deprecated.
 //!
-//! The data is a row of parts. A first byte below 32 announces that many bytes and one more, as
-//! they are. Any other repeats what came out before: its upper three bits are how much (7: add the
-//! next byte) less 2, its lower five with the next byte how far back, less 1.
+//! The input is a sequence of runs. A control byte `n` below 32 is followed by `n + 1` literal
+//! bytes. Any other is a back-reference: its top three bits are the length minus 2 (if 7, add the
+//! next byte), and its low five bits with the following byte are the distance minus 1.
 
 /// Expands to exactly this many bytes; none if the data is not such.
 pub(super) fn expand(mut data: &[u8], length: usize) -> Option<Vec<u8>> {

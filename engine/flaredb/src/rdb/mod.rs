@@ -1,19 +1,19 @@
-//! The file in which Redis keeps a dataset (RDB), written and read. Backups are such files because
-//! everybody's tools know them: a backup loads into Redis and Valkey, and their dumps load here.
+//! Reads and writes Redis RDB files. Backups use this format, so they load into Redis and Valkey,
+//! and dumps from those servers load into FlareDB.
 //!
 //! ```text
-//! magic      REDIS and four digits of a version, or VALKEY and three
-//! records    each begins with a byte: an operation (database, deadline of the next key, end, ...)
-//!            or the type of a value, which its key and the value itself follow
-//! checksum   CRC-64 of all before it, little-endian; zero if whoever wrote it left it out
+//! magic      REDIS and a four-digit version, or VALKEY and a three-digit version
+//! records    an opcode (database, expiry of the next key, end, ...) with its operands,
+//!            or a value type followed by the key and the value
+//! checksum   CRC-64 of all preceding bytes, little-endian; zero if disabled
 //! ```
 //!
-//! [`Writer`] writes strings and hashes in their plainest form, the one that every version reads.
-//! [`Reader`] reads what Redis 2.8 to 8.8 and Valkey up to 9.1 write. FlareDB has strings and
-//! hashes: values of other types are read over and named, so that nothing gets lost in silence.
+//! [`Writer`] uses the plain string and hash encodings, which all versions read. [`Reader`] reads
+//! files from Redis 2.8 to 8.8 and Valkey up to 9.1. It reports values of unsupported types as
+//! [`Value::Other`] instead of dropping them silently.
 //!
-//! Both are streams that hold one key at a time. A file may come from anywhere, so the reader
-//! believes no length in it: memory grows with what really arrives.
+//! Both stream one key at a time. The reader does not trust declared lengths: it allocates memory
+//! as the data arrives.
 
 mod checksum;
 mod error;
@@ -37,35 +37,35 @@ pub use writer::Writer;
 /// The Redis version that FlareDB is compatible with, as reported in RDB files, INFO and HELLO.
 pub(crate) const REDIS_VERSION: &str = "7.0.15";
 
-/// The longest string that is read, in bytes: what Redis takes unless it is told otherwise.
+/// Maximum string length that is read, in bytes: the default `proto-max-bulk-len` of Redis.
 pub const STRING_BYTES_MAX: u64 = 512 << 20;
 
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The number of the database that it was in.
+    /// The Redis database number.
     pub db: u64,
     /// The key.
     pub key: Vec<u8>,
-    /// When the key dies, in milliseconds since 1970. It may be over already.
+    /// Expiry time in Unix milliseconds, possibly in the past.
     pub deadline: Option<u64>,
-    /// What it holds.
+    /// The value.
     pub value: Value,
 }
 
-/// What a key holds.
+/// A value read from an RDB file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// A string.
     String(Vec<u8>),
     /// A hash, which has at least one field.
     Hash(Vec<Field>),
-    /// A value of another type, by its name in plain English: it was read over and is not kept.
+    /// The type name of an unsupported value, whose contents were skipped.
     Other(&'static str),
 }
 
 impl Value {
-    /// How long its longest string is, in bytes.
+    /// Returns the length of the longest string, field name or field value, in bytes.
     #[must_use]
     pub fn longest(&self) -> usize {
         let of_field = |field: &Field| field.name.len().max(field.value.len());
@@ -80,11 +80,11 @@ impl Value {
 /// A field of a hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// Its name.
+    /// The field name.
     pub name: Vec<u8>,
-    /// Its value.
+    /// The value.
     pub value: Vec<u8>,
-    /// When this field alone dies, in milliseconds since 1970: Redis 7.4 and Valkey 9 have such
-    /// fields. It may be over already.
+    /// Expiry time of the field in Unix milliseconds, possibly in the past. Written by Redis 7.4,
+    /// Valkey 9 and later.
     pub deadline: Option<u64>,
 }

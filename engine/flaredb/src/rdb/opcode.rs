@@ -1,4 +1,4 @@
-//! The bytes that records begin with.
+//! RDB opcodes and value type codes.
 
 /// A set of templates' field names: Redis 8.10 writes it before the hashes that refer to it.
 pub(super) const HASH_TEMPLATE: u8 = 242;

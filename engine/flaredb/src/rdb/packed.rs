@@ -1,5 +1,5 @@
-//! Small hashes, which Redis keeps and saves as one string each. The form changed twice: zipmap up
-//! to 2.4, ziplist up to 6, listpack since. Each comes out as its items in order: name, value, ...
+//! Compact encodings of small hashes: zipmap (up to Redis 2.4), ziplist (up to 6) and listpack.
+//! Each decodes to a flat list of items: name, value, ...
 
 /// The most items that are read: only small hashes are packed. A compressed string of a few
 /// megabytes can expand to hundreds of millions of items, each of which would take memory.

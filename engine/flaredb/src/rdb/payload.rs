@@ -1,5 +1,4 @@
-//! One value by itself, as DUMP gives it and RESTORE takes it: its type and what it holds as in a
-//! file, the version of the format in two bytes, and the checksum of all that.
+//! The DUMP and RESTORE payload: an RDB type and value, a 2-byte RDB version, and a checksum.
 
 use std::io;
 
@@ -20,10 +19,10 @@ const VALKEY: u16 = 80;
 /// else would wait.
 const EXPANDED_BYTES_MAX: u64 = 8 << 20;
 
-/// The payload of what `write` writes at an empty key without a deadline.
+/// Builds a DUMP payload. `write` must write one value, with an empty key and no expiry.
 ///
 /// # Errors
-/// What `write` says.
+/// Returns any error from `write`.
 pub fn payload(write: impl FnOnce(&mut Writer<Vec<u8>>) -> io::Result<()>) -> io::Result<Vec<u8>> {
     let mut writer = Writer::bare(Vec::new());
     write(&mut writer)?;
@@ -36,7 +35,7 @@ pub fn payload(write: impl FnOnce(&mut Writer<Vec<u8>>) -> io::Result<()>) -> io
     Ok(payload)
 }
 
-/// The value in a payload; none if it is damaged, or not of a version that is known.
+/// Parses a DUMP payload. Returns `None` if it is corrupt or has an unsupported version.
 #[must_use]
 pub fn parse_payload(payload: &[u8]) -> Option<Value> {
     let (value, end) = payload.split_at_checked(payload.len().checked_sub(END_BYTES)?)?;

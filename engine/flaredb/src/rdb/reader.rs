@@ -1,4 +1,4 @@
-//! From the start of a dump to its end, key by key.
+//! The streaming RDB reader.
 
 use std::io::Read;
 
@@ -6,11 +6,10 @@ use super::hashes::{self, Templates};
 use super::input::Input;
 use super::{Entry, RdbError, Value, opcode, skip};
 
-/// Reads a dump, one key after the other, in the order of the file. It needs memory for one key.
+/// A streaming RDB reader that holds one key in memory at a time.
 ///
-/// As an iterator it gives entries until the end, where it checks the checksum, or until an error,
-/// after which it gives nothing more. An [`RdbError`] says what it means for the entries that came
-/// before it. Hashes without a field, which an old fault of Redis left behind, are passed over.
+/// The iterator yields entries in file order and verifies the checksum at the end. It stops after
+/// the first [`RdbError`]. Empty hashes, left behind by an old Redis bug, are skipped.
 pub struct Reader<R> {
     input: Input<R>,
     version: u32,
@@ -23,10 +22,11 @@ pub struct Reader<R> {
 }
 
 impl<R: Read> Reader<R> {
-    /// Reads the start of a dump. It reads in large parts, so `source` needs no buffer.
+    /// Reads the file header. The reader buffers its input.
     ///
     /// # Errors
-    /// [`RdbError::Foreign`] for a file of another kind, [`RdbError::CutShort`] for a shorter one.
+    /// [`RdbError::Foreign`] if this is not an RDB file, [`RdbError::CutShort`] if the header is
+    /// truncated, [`RdbError::Io`] if reading fails.
     pub fn new(source: R) -> Result<Self, RdbError> {
         let mut input = Input::new(source);
         let magic: [u8; 9] = input.array()?;
@@ -39,7 +39,7 @@ impl<R: Read> Reader<R> {
         Ok(Self { input, version, is_valkey, db: 0, templates, functions: 0, over: false })
     }
 
-    /// How many libraries of functions were read over so far: they are not kept.
+    /// Returns the number of Redis function libraries skipped so far.
     #[must_use]
     pub const fn functions(&self) -> u64 {
         self.functions

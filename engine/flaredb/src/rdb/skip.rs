@@ -1,5 +1,4 @@
-//! Values that FlareDB has no type for. They say nowhere how long they are, so all their parts are
-//! read over.
+//! Skips values of unsupported types. They have no overall length, so each element must be parsed.
 
 use std::io::Read;
 

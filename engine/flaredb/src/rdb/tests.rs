@@ -1,4 +1,4 @@
-//! Round trips, and records that servers of today no longer write.
+//! Round trips and legacy encodings.
 
 use std::io::Write as _;
 

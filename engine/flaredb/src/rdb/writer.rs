@@ -1,4 +1,4 @@
-//! A dump, written key by key.
+//! The streaming RDB writer.
 
 use std::io::{self, ErrorKind, Write};
 
@@ -12,10 +12,9 @@ const MAGIC: &[u8] = b"REDIS0009";
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Writes a dump that Redis since 5 and Valkey load, one key after the other. It needs memory for
-/// a small buffer only.
+/// A streaming RDB writer whose output loads into Valkey and Redis 5 or later.
 ///
-/// The file is whole after [`Writer::finish`]. After an error it is of no use.
+/// The file is complete only after [`Writer::finish`]. Discard it after any error.
 pub struct Writer<W> {
     out: W,
     buffer: Vec<u8>,
@@ -35,11 +34,10 @@ impl<W: Write> Writer<W> {
         Ok(self.out)
     }
 
-    /// Begins a dump that was made at this time, in seconds since 1970. It writes in large parts,
-    /// so `out` needs no buffer.
+    /// Writes the file header. `created` is a Unix time in seconds. The writer buffers its output.
     ///
     /// # Errors
-    /// What writing to `out` says.
+    /// Returns any I/O error from the underlying writer.
     pub fn new(out: W, created: u64) -> io::Result<Self> {
         let mut writer = Self::bare(out);
         writer.buffer.reserve(BUFFER_BYTES);
@@ -60,20 +58,19 @@ impl<W: Write> Writer<W> {
         Ok(writer)
     }
 
-    /// Writes a key that holds a string, with its deadline in milliseconds since 1970.
+    /// Writes a string key. `deadline` is its expiry in Unix milliseconds.
     ///
     /// # Errors
-    /// What writing says.
+    /// Returns any I/O error from the underlying writer.
     pub fn string(&mut self, key: &[u8], value: &[u8], deadline: Option<u64>) -> io::Result<()> {
         self.put_key(opcode::STRING, key, deadline)?;
         self.put_string(value)
     }
 
-    /// Writes a key that holds a hash of so many fields, with its deadline in milliseconds since
-    /// 1970. Without a field there is no key: then it writes nothing.
+    /// Writes a hash key, or nothing if the hash is empty. `deadline` is in Unix milliseconds.
     ///
     /// # Errors
-    /// What writing says. Fails too if there are more or fewer pairs than said.
+    /// Fails on an I/O error, or if the number of pairs differs from the declared field count.
     pub fn hash<N: AsRef<[u8]>, V: AsRef<[u8]>>(
         &mut self,
         key: &[u8],
@@ -96,11 +93,11 @@ impl<W: Write> Writer<W> {
         if left == 0 { Ok(()) } else { Err(miscounted()) }
     }
 
-    /// Writes a key that holds a hash some of whose fields may have deadlines, each a name, a value
-    /// and when it dies in milliseconds since 1970. If one has, Redis loads it since 7.4.
+    /// Writes a hash whose fields are (name, value, expiry in Unix milliseconds). If any field has
+    /// an expiry, loading the file needs Redis 7.4 or later.
     ///
     /// # Errors
-    /// What writing says.
+    /// Returns any I/O error from the underlying writer.
     pub fn fading_hash(
         &mut self,
         key: &[u8],
@@ -123,10 +120,10 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// Writes the end with the checksum, and gives back what was written to.
+    /// Writes the end marker and checksum, and returns the underlying writer.
     ///
     /// # Errors
-    /// What writing says.
+    /// Returns any I/O error from the underlying writer.
     pub fn finish(mut self) -> io::Result<W> {
         self.put(&[opcode::END])?;
         self.flush()?;

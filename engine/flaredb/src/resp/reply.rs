@@ -1,22 +1,22 @@
-//! Replies as a client reads them: for the load generator and the tests.
+//! The client side of RESP, used by the command-line tools and tests.
 
 use crate::kv::number::parse_i64;
 
 /// Replies nested deeper than this are refused.
 const DEPTH_MAX: usize = 8;
 
-/// A reply.
+/// A parsed RESP2 or RESP3 reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// A word.
+    /// A simple string such as `OK`.
     Status(Vec<u8>),
     /// An error.
     Error(Vec<u8>),
-    /// A number.
+    /// An integer.
     Integer(i64),
     /// A byte string, verbatim text included.
     Bulk(Vec<u8>),
-    /// Nothing.
+    /// The null reply.
     Nil,
     /// An array or a set.
     Array(Vec<Reply>),
@@ -24,16 +24,17 @@ pub enum Reply {
     Map(Vec<(Reply, Reply)>),
 }
 
-/// The bytes are no reply. The connection cannot go on.
+/// A malformed reply. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("what the server sent is not RESP")]
 pub struct BadReply;
 
 impl Reply {
-    /// The reply at the front of `input` and its length; none if it is unfinished.
+    /// Parses the reply at the start of `input` and returns it with its length, or `None` if it is
+    /// incomplete.
     ///
     /// # Errors
-    /// The bytes are no reply.
+    /// The input is not valid RESP or is nested too deeply.
     pub fn parse(input: &[u8]) -> Result<Option<(Self, usize)>, BadReply> {
         let mut at = 0;
         match parse(input, &mut at, 0) {
@@ -43,7 +44,7 @@ impl Reply {
         }
     }
 
-    /// The text of a byte string or a word.
+    /// Returns the contents of a simple string or bulk string.
     #[must_use]
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
@@ -99,7 +100,7 @@ fn parse(input: &[u8], at: &mut usize, depth: usize) -> Result<Reply, Stop> {
     })
 }
 
-/// Appends a command as a client sends it.
+/// Appends a command, encoded as an array of bulk strings.
 pub fn put_command(out: &mut Vec<u8>, args: &[&[u8]]) {
     let mut writer = super::Writer::new(out, super::Version::Two);
     writer.array(args.len());

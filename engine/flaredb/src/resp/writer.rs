@@ -1,4 +1,4 @@
-//! Replies, appended to a buffer.
+//! Encodes replies into a buffer.
 
 use crate::kv::number::Decimal;
 
@@ -13,7 +13,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// The version's number.
+    /// Returns 2 or 3.
     #[must_use]
     pub fn number(self) -> i64 {
         if self == Self::Two { 2 } else { 3 }
@@ -23,34 +23,34 @@ impl Version {
 /// Appends replies in one version of the protocol.
 #[derive(Debug)]
 pub struct Writer<'a> {
-    /// Where they go.
+    /// The output buffer.
     pub out: &'a mut Vec<u8>,
-    /// The version.
+    /// The protocol version.
     pub version: Version,
 }
 
 impl<'a> Writer<'a> {
-    /// A writer to this buffer.
+    /// Creates a writer that appends to `out`.
     pub fn new(out: &'a mut Vec<u8>, version: Version) -> Self {
         Self { out, version }
     }
 
-    /// A word such as `OK`.
+    /// Writes a simple string such as `OK`.
     pub fn status(&mut self, word: &str) {
         self.line(b'+', word.as_bytes());
     }
 
-    /// A word that is not known to be text.
+    /// Writes a simple string that need not be UTF-8.
     pub fn status_bytes(&mut self, word: &[u8]) {
         self.line(b'+', word);
     }
 
-    /// An error, which starts with its code. Line breaks in it become spaces.
+    /// Writes an error. `text` starts with the error code; line breaks become spaces.
     pub fn error(&mut self, text: &str) {
         self.error_bytes(text.as_bytes());
     }
 
-    /// An error that may quote what a client sent.
+    /// Like [`Writer::error`], for text that need not be UTF-8.
     pub fn error_bytes(&mut self, text: &[u8]) {
         self.out.push(b'-');
         let clean = |b: &u8| if matches!(b, b'\r' | b'\n') { b' ' } else { *b };
@@ -58,24 +58,24 @@ impl<'a> Writer<'a> {
         self.end();
     }
 
-    /// A number.
+    /// Writes an integer.
     pub fn integer(&mut self, n: i64) {
         self.line(b':', Decimal::new(n).as_bytes());
     }
 
-    /// A byte string.
+    /// Writes a bulk string.
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.bulk_start(bytes.len());
         self.out.extend_from_slice(bytes);
         self.end();
     }
 
-    /// The start of a byte string of so many bytes: they follow, then [`Writer::end`].
+    /// Writes a bulk string header. Append `length` bytes, then call [`Writer::end`].
     pub fn bulk_start(&mut self, length: usize) {
         self.length(b'$', length);
     }
 
-    /// Text for people: RESP3 says so, RESP2 has no word for it.
+    /// Writes a verbatim string, or a bulk string in RESP2.
     pub fn verbatim(&mut self, text: &str) {
         if self.version == Version::Two {
             return self.bulk(text.as_bytes());
@@ -86,7 +86,7 @@ impl<'a> Writer<'a> {
         self.end();
     }
 
-    /// Nothing.
+    /// Writes a null, or a null bulk string in RESP2.
     pub fn nil(&mut self) {
         self.out.extend_from_slice(if self.version == Version::Two {
             b"$-1\r\n"
@@ -95,7 +95,7 @@ impl<'a> Writer<'a> {
         });
     }
 
-    /// No array: RESP2 tells it from no byte string.
+    /// Writes a null, or a null array in RESP2.
     pub fn nil_array(&mut self) {
         self.out.extend_from_slice(if self.version == Version::Two {
             b"*-1\r\n"
@@ -104,7 +104,7 @@ impl<'a> Writer<'a> {
         });
     }
 
-    /// A byte string or nothing.
+    /// Writes a bulk string, or a null for `None`.
     pub fn bulk_or_nil(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             Some(bytes) => self.bulk(bytes),
@@ -112,17 +112,17 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The start of an array of so many replies.
+    /// Writes the header of an array of `len` elements.
     pub fn array(&mut self, len: usize) {
         self.length(b'*', len);
     }
 
-    /// The start of a set of so many replies: an array in RESP2.
+    /// Writes the header of a set of `len` elements, or of an array in RESP2.
     pub fn set(&mut self, len: usize) {
         self.length(if self.version == Version::Two { b'*' } else { b'~' }, len);
     }
 
-    /// The start of a map of so many pairs: an array of keys and values by turns in RESP2.
+    /// Writes the header of a map, or of an array of alternating keys and values in RESP2.
     pub fn map(&mut self, pairs: usize) {
         match self.version {
             Version::Two => self.length(b'*', pairs * 2),
@@ -142,7 +142,7 @@ impl<'a> Writer<'a> {
         self.end();
     }
 
-    /// The end of a line, and of a byte string.
+    /// Writes the terminating CRLF.
     pub fn end(&mut self) {
         self.out.extend_from_slice(b"\r\n");
     }

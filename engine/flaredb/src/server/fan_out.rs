@@ -1,4 +1,4 @@
-//! A request to many groups whose answers become one reply.
+//! Collects the results of a request sent to several groups, to be merged into one reply.
 
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};

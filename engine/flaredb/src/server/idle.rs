@@ -1,6 +1,5 @@
-//! Cuts off clients that are of no use: who says nothing for longer than the setting `timeout`, who
-//! has been asked for a password and does not give it, and who may not connect from where it is. A
-//! thread looks for them once a second.
+//! A thread that, once a second, disconnects clients that have been idle for longer than `timeout`,
+//! have not authenticated in time, or are denied by protected mode.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};

@@ -1,4 +1,4 @@
-//! A running node: the engine with the key-value state machine and the Redis door in it.
+//! Assembles a node from the engine, the key-value state machine and the Redis protocol.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node; returns when its shards run.
+    /// Starts a node and returns once its shards are running. Groups may not have leaders yet.
     ///
     /// # Errors
-    /// [`StartError`], one sentence. Nothing runs then.
+    /// [`StartError`] if the engine or the HTTP listener cannot start. Nothing is left running.
     pub fn start(config: &Config) -> Result<Self, StartError> {
         // First: a port that is taken is known before anything runs.
         let listener = config.http.map(engine::bind_listener).transpose()?;
@@ -49,13 +49,13 @@ impl Node {
         Ok(Self { http: http.map_err(no_thread)?, engine, server, _idle: idle })
     }
 
-    /// Where the http port listens, if there is one.
+    /// Returns the address of the HTTP listener, if one is configured.
     #[must_use]
     pub fn http_addr(&self) -> Option<SocketAddr> {
         self.http.as_ref().map(Http::addr)
     }
 
-    /// What the node knows of itself, the cluster and the leaders.
+    /// Returns this node's live view of cluster membership and group leaders.
     #[must_use]
     pub fn view(&self) -> Arc<NodeView> {
         self.engine.view()
@@ -69,25 +69,25 @@ impl Node {
         )
     }
 
-    /// Counters, gauges and timings of the engine, also as text for Prometheus.
+    /// Returns the engine's metrics, which can be rendered in Prometheus text format.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         self.engine.metrics()
     }
 
-    /// What the connections of the node share.
+    /// Returns the state shared by the client connections.
     #[must_use]
     pub fn server(&self) -> &Server {
         &self.server
     }
 
-    /// Whether all shards still run.
+    /// Returns whether all shards are still running.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.engine.is_running()
     }
 
-    /// Ends the node: what is under way is finished or answered. Blocks until done.
+    /// Stops the node, blocking until requests in flight have completed or received an error.
     pub fn shutdown(self) {
         drop(self.http);
         self.engine.shutdown();

@@ -1,4 +1,4 @@
-//! How long each command took: from when it was taken in to its answer, as its client waits.
+//! Per-command latency, measured from parsing a command until its result is available.
 
 use std::sync::OnceLock;
 
@@ -7,7 +7,7 @@ use engine::{Durations, Histogram};
 /// Number of commands. It is the array length of the command table, so the compiler checks it.
 pub(crate) const COMMAND_COUNT: usize = 108;
 
-/// The commands of one shard's clients. Written by the shard's thread only.
+/// Per-command latency histograms of one shard. Written only by the shard's thread.
 #[derive(Debug)]
 pub struct CommandTimes(Box<[OnceLock<Histogram>]>);
 

@@ -1,4 +1,4 @@
-//! How often clients were told which error.
+//! Error reply counts by error code.
 
 use engine::Counter;
 
@@ -24,7 +24,7 @@ const CODES: [&str; 15] = [
 /// How many errors there were of each code.
 pub(crate) type ErrorTotals = [u64; CODES.len()];
 
-/// The errors that one shard's clients were told. Written by the shard's thread only.
+/// Error replies of one shard, counted by error code. Written only by the shard's thread.
 #[derive(Debug, Default)]
 pub struct ErrorCounts([Counter; CODES.len()]);
 

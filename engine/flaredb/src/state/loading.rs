@@ -1,5 +1,4 @@
-//! Whether a node still replays its log after a start, and how far it is: until then it may have to
-//! tell clients that it is `LOADING`.
+//! Progress of WAL replay after startup, during which clients may get `LOADING`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the connections of a node share: its settings, its counters, the list of its clients.
+//! State shared by the client connections of a node: settings, statistics and the client list.
 
 pub(crate) mod command_stats;
 pub(crate) mod error_stats;
@@ -32,20 +32,20 @@ const WEIGH_EVERY_MS: u64 = 100;
 /// While commands come, totals are noted this often, for rates.
 const SAMPLE_EVERY_MS: u64 = 1000;
 
-/// What each shard counts about its connections. Written by the shard's thread only.
+/// Client statistics of one shard. Written only by the shard's thread.
 #[derive(Debug, Default)]
 pub struct DoorCounters {
-    /// Commands taken from clients.
+    /// Commands received from clients.
     pub commands: Counter,
-    /// Error replies given.
+    /// Error replies sent.
     pub errors: ErrorCounts,
     /// Commands redirected to another node.
     pub redirects: Counter,
-    /// Connections closed because what they sent was not RESP.
+    /// Connections closed because of a protocol error.
     pub protocol_errors: Counter,
-    /// How long each command took.
+    /// Latency by command.
     pub times: CommandTimes,
-    /// When a slow one was noted last, in milliseconds since 1970.
+    /// When a slow command was last recorded, in Unix milliseconds.
     pub slow_ms: Counter,
 }
 
@@ -81,7 +81,10 @@ struct Baseline {
     times: Vec<Durations>,
 }
 
-/// What the connections of a node share.
+/// State shared by all client connections of a node: settings, slot map, client list and
+/// statistics.
+///
+/// It owns no sockets or threads. Use `node::Node` to run a server.
 #[derive(Debug)]
 pub struct Server {
     settings: Settings,
@@ -110,7 +113,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// The shared part of a node with these settings.
+    /// Creates the shared state of a node.
     #[must_use]
     pub fn new(settings: Settings) -> Arc<Self> {
         let slots = SlotMap::new(settings.groups);
@@ -134,37 +137,37 @@ impl Server {
         })
     }
 
-    /// The settings.
+    /// Returns the settings that the node was started with.
     #[must_use]
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Which group has which slot.
+    /// Returns the mapping of slots to groups.
     #[must_use]
     pub fn slots(&self) -> SlotMap {
         self.slots
     }
 
-    /// What an authenticated client may send.
+    /// Returns the request size limits for authenticated clients.
     #[must_use]
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
 
-    /// The counters of a shard's connections.
+    /// Returns the client statistics of one shard.
     #[must_use]
     pub fn door(&self, shard: usize) -> &DoorCounters {
         &self.doors[shard % self.doors.len()]
     }
 
-    /// The counters of all shards' connections.
+    /// Returns the client statistics of all shards, indexed by shard.
     #[must_use]
     pub fn doors(&self) -> &[DoorCounters] {
         &self.doors
     }
 
-    /// What a group's state machine tells about itself; none if there is no such group.
+    /// Returns the statistics of a group's state machine, or `None` for an unknown group.
     #[must_use]
     pub fn gauges(&self, group: GroupId) -> Option<&Arc<KvGauges>> {
         self.gauges.get(place_of(group)?)
@@ -181,7 +184,8 @@ impl Server {
         last.is_some_and(|last| is_due(last, unix_ms, still_ms))
     }
 
-    /// The state machine of a group: what the engine's builder asks for.
+    /// Creates a group's empty state machine. Call it from the engine builder's `state_machine`
+    /// factory.
     #[must_use]
     pub fn state_machine(&self, group: GroupId, cluster_id: u128) -> Kv {
         let range = self.slots.range_of(group).unwrap_or(crate::slots::SlotRange::ALL);

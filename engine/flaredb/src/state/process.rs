@@ -1,4 +1,4 @@
-//! What the kernel tells of this process and its machine; 0 where it tells nothing.
+//! Process and machine statistics from `/proc`. Unavailable values are reported as 0.
 
 use std::fs::read_to_string;
 

@@ -1,4 +1,4 @@
-//! What SLOWLOG and LATENCY tell: the latest slow commands, and the worst second by second.
+//! Data for SLOWLOG and LATENCY: recent slow commands and the worst latency of each second.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -1,8 +1,8 @@
-//! The cluster as clients are told of it: who owns which slots. Leaders own slots; between leaders
-//! the node that is asked does.
+//! The slot ownership advertised to clients. A group's leader owns its slots; while there is no
+//! leader, a node with a replica advertises itself.
 //!
-//! What clients take for a node is an [`Endpoint`]: a node of ours, or one of its cores if clients
-//! reach each on a port of its own.
+//! Clients see each [`Endpoint`] as a Redis node: a FlareDB node, or one of its cores if each core
+//! has its own port.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! What a node counts in all, and how fast that grows.
+//! Node-wide counter totals and their rates.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! A real node that is alone, and plain connections to it.
+//! A real single-node cluster and plain TCP clients.
 
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "shared by tests")]
 

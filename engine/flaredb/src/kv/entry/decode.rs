@@ -1,4 +1,4 @@
-//! From entries to writes.
+//! Decodes log entries.
 
 use super::{
     ADD, ADD_FLOAT, ADVANCE, APPEND, CLEAR, COPY, DELETE, DELETE_IF, EXPIRE, ExpireIf, FORGET,
@@ -19,8 +19,8 @@ fn life(reader: &mut Reader<'_>) -> Option<Life> {
 }
 
 impl<'a> Write<'a> {
-    /// The stamp and the write in these bytes; none if they are not an entry of a version this
-    /// build knows.
+    /// Decodes a log entry into its timestamp and write. Returns `None` if the entry is malformed
+    /// or has an unsupported version.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<(u64, Self)> {
         let mut reader = Reader(bytes);

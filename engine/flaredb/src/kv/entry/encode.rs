@@ -1,4 +1,4 @@
-//! From writes to entries.
+//! Encodes log entries.
 
 use std::iter::once;
 
@@ -25,12 +25,12 @@ fn put_life(out: &mut Vec<u8>, life: Life) {
     }
 }
 
-/// An entry that removes these keys.
+/// Encodes a [`Write::Delete`].
 pub fn delete<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
     listing(DELETE, stamp, &[], keys)
 }
 
-/// An entry that sets these keys and values, which come by turns.
+/// Encodes a [`Write::SetMany`] from alternating keys and values.
 pub fn set_many<'k>(
     stamp: u64,
     pairs: impl Iterator<Item = &'k [u8]> + Clone,
@@ -39,7 +39,7 @@ pub fn set_many<'k>(
     listing(SET_MANY, stamp, &[only_if_none.into()], pairs)
 }
 
-/// An entry that sets these fields, whose names and values come by turns.
+/// Encodes a [`Write::HashSet`] from alternating field names and values.
 pub fn hash_set<'k>(
     stamp: u64,
     key: &'k [u8],
@@ -49,8 +49,7 @@ pub fn hash_set<'k>(
     listing(HASH_SET, stamp, &[how as u8], once(key).chain(pairs))
 }
 
-/// An entry that sets these fields, whose names and values come by turns, and when they die. All of
-/// them must be `present`, or none.
+/// Encodes a [`Write::HashSetFor`] from alternating field names and values.
 pub fn hash_set_for<'k>(
     stamp: u64,
     key: &'k [u8],
@@ -63,7 +62,7 @@ pub fn hash_set_for<'k>(
     listing(HASH_SET_FOR, stamp, &head, once(key).chain(pairs))
 }
 
-/// An entry that sets when these fields die.
+/// Encodes a [`Write::HashExpire`].
 pub fn hash_expire<'k>(
     stamp: u64,
     key: &'k [u8],
@@ -77,7 +76,7 @@ pub fn hash_expire<'k>(
     listing(HASH_EXPIRE, stamp, &head, once(key).chain(fields))
 }
 
-/// An entry that removes these fields.
+/// Encodes a [`Write::HashRemove`].
 pub fn hash_remove<'k>(
     stamp: u64,
     key: &'k [u8],
@@ -86,8 +85,7 @@ pub fn hash_remove<'k>(
     listing(HASH_REMOVE, stamp, &[], once(key).chain(fields))
 }
 
-/// An entry that takes these steps if these keys, which come by turns with their versions, have not
-/// changed.
+/// Encodes a [`Write::Transaction`]. `watched` alternates keys and their versions.
 pub fn transaction<'k>(
     stamp: u64,
     watched: impl Iterator<Item = &'k [u8]>,
@@ -102,7 +100,7 @@ pub fn transaction<'k>(
 }
 
 impl Write<'_> {
-    /// The entry of this write, stamped with the leader's clock.
+    /// Encodes this write as a log entry. `stamp` is the leader's clock in Unix milliseconds.
     #[must_use]
     pub fn encode(&self, stamp: u64) -> Bytes {
         let mut out;

@@ -1,7 +1,7 @@
-//! Log entries: what a write command is once the door has understood it.
+//! Log entries: the replicated form of write commands.
 //!
-//! Layout: version (1), operation (1), the leader's clock in milliseconds (8, little endian),
-//! operands. All that a replica needs to apply the entry is in it, limits and times included.
+//! Layout, with sizes in bytes: version (1), operation (1), the leader's clock in milliseconds (8,
+//! little-endian), operands. An entry carries every limit and time needed to apply it.
 
 mod decode;
 mod encode;
@@ -41,7 +41,7 @@ pub(super) const HASH_SET_FOR: u8 = 24;
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Write<'a> {
-    /// Only moves the group clock on, and buries what that kills.
+    /// Advances the group clock and removes a batch of expired keys and fields.
     AdvanceClock,
     /// Sets a value.
     Set {
@@ -49,183 +49,181 @@ pub enum Write<'a> {
         key: &'a [u8],
         /// Its new value.
         value: &'a [u8],
-        /// When it dies.
+        /// The new expiry.
         life: Life,
-        /// Under what condition it is set.
+        /// The condition for the change.
         presence: Presence<'a>,
-        /// What is answered.
+        /// The form of the reply.
         answer: SetAnswer,
     },
-    /// Removes keys; answers how many there were.
+    /// Deletes keys and returns the number deleted.
     Delete(List<'a>),
-    /// Removes a key if it has this value, or if it has another one; answers how many it removed.
+    /// Deletes a key depending on its value and returns the number deleted.
     DeleteIf {
         /// The key.
         key: &'a [u8],
-        /// What its value is compared with.
+        /// The value to compare with.
         value: &'a [u8],
-        /// Whether they are to be equal.
+        /// True deletes on a match, false on a mismatch.
         equal: bool,
     },
-    /// Removes a key; answers its value.
+    /// Deletes a key and returns its value (GETDEL).
     Take(&'a [u8]),
-    /// Adds to an integer value; answers the sum.
+    /// Increments an integer and returns the result.
     Add {
         /// The key.
         key: &'a [u8],
-        /// What to add.
+        /// The increment.
         delta: i64,
     },
-    /// Adds to a value that spells a float; answers the sum.
+    /// Increments a float and returns the result.
     AddFloat {
         /// The key.
         key: &'a [u8],
-        /// What to add, as the client spelt it.
+        /// The increment, as the text that the client sent.
         delta: &'a [u8],
     },
-    /// Appends to a value; answers the new length.
+    /// Appends to a value and returns the new length.
     Append {
         /// The key.
         key: &'a [u8],
-        /// What to append.
+        /// The bytes to append.
         tail: &'a [u8],
-        /// How many bytes the value may have.
+        /// Maximum length of the resulting value, in bytes.
         bytes_max: u64,
     },
-    /// Overwrites a part of a value, with zero bytes up to it if need be; answers the new length.
+    /// Overwrites part of a value, padding with zero bytes if needed. Returns the new length.
     SetRange {
         /// The key.
         key: &'a [u8],
-        /// Where the part starts.
+        /// Byte offset of the overwrite.
         offset: u64,
-        /// The part.
+        /// The bytes to write.
         part: &'a [u8],
-        /// How many bytes the value may have.
+        /// Maximum length of the resulting value, in bytes.
         bytes_max: u64,
     },
-    /// Sets many values: keys and values by turns.
+    /// Sets several keys atomically.
     SetMany {
-        /// Keys and values.
+        /// Alternating keys and values.
         pairs: List<'a>,
-        /// Whether to do nothing and answer 0 if one of the keys is there (MSETNX).
+        /// Sets nothing and returns 0 if any of the keys exists (MSETNX).
         only_if_none: bool,
     },
-    /// Sets when a key dies; answers 1 if it did.
+    /// Sets the expiry of a key. Returns 1 if it was set.
     Expire {
         /// The key.
         key: &'a [u8],
-        /// When it dies.
+        /// The new expiry.
         life: Life,
-        /// Under what condition.
+        /// The condition for the change.
         when: ExpireIf,
     },
-    /// Answers a value and sets when the key dies.
+    /// Returns a value and sets the expiry of its key (GETEX).
     GetExpire {
         /// The key.
         key: &'a [u8],
-        /// When it dies.
+        /// The new expiry.
         life: Life,
     },
-    /// Lets a key live for ever; answers 1 if it was to die.
+    /// Removes the expiry of a key. Returns 1 if it had one.
     Persist(&'a [u8]),
     /// Removes all keys of the group.
     Clear,
-    /// Gives a value, of whatever type, another key.
+    /// Renames a key of any type.
     Rename {
         /// The key.
         key: &'a [u8],
-        /// The key it is to have.
+        /// The destination key.
         to: &'a [u8],
-        /// Whether to do nothing and answer 0 if that key is there (RENAMENX).
+        /// Does nothing and returns 0 if the destination exists (RENAMENX).
         only_if_absent: bool,
     },
-    /// Gives another key the same value and deadline; answers 1 if it did.
+    /// Copies a value and its expiry to another key. Returns 1 if it was copied.
     Copy {
         /// The key.
         key: &'a [u8],
-        /// The key that is to have the same.
+        /// The destination key.
         to: &'a [u8],
-        /// Whether to do so if that key is there.
+        /// Whether to overwrite an existing destination.
         replace: bool,
     },
     /// Sets fields of a hash.
     HashSet {
         /// The key.
         key: &'a [u8],
-        /// Names and values by turns.
+        /// Alternating field names and values.
         pairs: List<'a>,
-        /// In which way.
+        /// The condition and the form of the reply.
         how: HashSet,
     },
-    /// Sets fields of a hash, and when they die; answers 1 if it did, else 0.
+    /// Sets hash fields and their expiry (HSETEX). Returns 1 if they were set, otherwise 0.
     HashSetFor {
         /// The key.
         key: &'a [u8],
-        /// Names and values by turns.
+        /// Alternating field names and values.
         pairs: List<'a>,
-        /// When they die.
+        /// The new expiry.
         life: Life,
-        /// Whether all of them must be there, or none of them.
+        /// `Some(true)` requires that all fields exist (FXX), `Some(false)` that none does (FNX).
         present: Option<bool>,
     },
-    /// Sets when fields of a hash die; one that is not to live any more is removed. Answers for
-    /// each of them.
+    /// Sets the expiry of hash fields; a time in the past deletes them. Returns one item per field.
     HashExpire {
         /// The key.
         key: &'a [u8],
-        /// Their names.
+        /// The field names.
         fields: List<'a>,
-        /// When they die.
+        /// The new expiry.
         life: Life,
-        /// Under what condition.
+        /// The condition for the change.
         when: ExpireIf,
-        /// What is answered.
+        /// The form of the reply.
         answer: FieldAnswer,
     },
-    /// Removes fields of a hash; answers how many there were.
+    /// Deletes hash fields and returns the number deleted.
     HashRemove {
         /// The key.
         key: &'a [u8],
-        /// Their names.
+        /// The field names.
         fields: List<'a>,
     },
-    /// Adds to an integer in a hash; answers the sum.
+    /// Increments an integer field and returns the result.
     HashAdd {
         /// The key.
         key: &'a [u8],
         /// The field.
         field: &'a [u8],
-        /// What to add.
+        /// The increment.
         delta: i64,
     },
-    /// Adds to a field of a hash that spells a float; answers the sum.
+    /// Increments a float field and returns the result.
     HashAddFloat {
         /// The key.
         key: &'a [u8],
         /// The field.
         field: &'a [u8],
-        /// What to add, as the client spelt it.
+        /// The increment, as the text that the client sent.
         delta: &'a [u8],
     },
-    /// Takes many steps at once, if what was watched has not changed; answers the answers of all,
-    /// or nothing.
+    /// Runs steps atomically and returns their replies. Aborts if a watched key has changed.
     Transaction {
-        /// Keys and their versions by turns, see [`super::Query::Versions`].
+        /// Alternating keys and versions, see [`super::Query::Versions`].
         watched: List<'a>,
         /// The steps, see [`Step`].
         steps: List<'a>,
     },
-    /// Does a write unless this session did it before; then answers what it was answered.
+    /// Applies a write at most once. A retry within the session returns the cached reply.
     Once {
-        /// The session.
+        /// The session ID.
         session: u64,
-        /// The number of the write in it.
+        /// Sequence number of the write within the session.
         write: u64,
-        /// The client has the answers to all writes before this one.
+        /// The lowest sequence number whose reply the client has not received.
         first: u64,
-        /// The entry of the write.
+        /// The encoded write.
         entry: &'a [u8],
     },
-    /// Ends a session: none of its writes will come again.
+    /// Closes a session. The client must not retry its writes afterwards.
     Forget(u64),
 }

@@ -1,22 +1,22 @@
-//! What entries say beside keys and values.
+//! Operands of writes: expiry, conditions, reply forms and transaction steps.
 
-/// When a key is to die.
+/// The expiry of a key or hash field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
-    /// Never.
+    /// No expiry.
     Forever,
-    /// When it would have died anyway.
+    /// Keeps the current expiry (KEEPTTL).
     Keep,
-    /// So many milliseconds after the group clock at apply.
+    /// A TTL in milliseconds, counted from the group clock when the entry is applied.
     In(i64),
-    /// At this millisecond since 1970.
+    /// A Unix time in milliseconds.
     At(i64),
 }
 
-/// What must be at a key.
+/// The condition of a SET.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence<'a> {
-    /// Either way.
+    /// Unconditional.
     Any,
     /// Only if the key is absent (NX).
     Absent,
@@ -26,10 +26,10 @@ pub enum Presence<'a> {
     Equal(&'a [u8]),
 }
 
-/// What SET and its kin answer.
+/// The form of the reply to a SET-family command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetAnswer {
-    /// `OK`, or nil if the presence forbade it.
+    /// `OK`, or nil if the condition was not met.
     Status,
     /// The old value or nil.
     Old,
@@ -37,28 +37,28 @@ pub enum SetAnswer {
     Flag,
 }
 
-/// How fields of a hash are set, and what is answered.
+/// The variant of an HSET-family command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HashSet {
-    /// All; answers how many are new (HSET).
+    /// Sets all fields and returns the number added (HSET).
     Count,
-    /// All; answers `OK` (HMSET).
+    /// Sets all fields and returns `OK` (HMSET).
     Status,
-    /// Only if the first is absent; answers 1 if so, else 0 (HSETNX).
+    /// Sets the field only if it is absent. Returns 1 if it was set, otherwise 0 (HSETNX).
     Absent,
 }
 
-/// What is answered for each field that is given a deadline.
+/// The per-field reply to a change of expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldAnswer {
-    /// 1 if it has it now, 2 if that removed it, 0 if the condition forbade it, -2 if there is no
-    /// such field. -1 if it is to live for ever and was to anyway.
+    /// A status code: 1 expiry updated, 2 field deleted, 0 condition not met, -1 no expiry to
+    /// remove, -2 no such field.
     Fate,
-    /// Its value or nil.
+    /// The field's value, or nil.
     Value,
 }
 
-/// Whether an expiry may replace the one there is: a set of flags.
+/// The condition flags of an EXPIRE-family command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExpireIf(pub u8);
 
@@ -72,7 +72,7 @@ impl ExpireIf {
     /// Only if the new expiry is earlier; no expiry counts as the latest.
     pub const LT: u8 = 8;
 
-    /// The condition that a client's word means.
+    /// Parses `NX`, `XX`, `GT` or `LT`, ignoring case.
     #[must_use]
     pub fn of(word: &[u8]) -> Option<Self> {
         let all = [("nx", Self::NX), ("xx", Self::XX), ("gt", Self::GT), ("lt", Self::LT)];
@@ -80,7 +80,7 @@ impl ExpireIf {
         found.map(|(_, flag)| Self(flag))
     }
 
-    /// Whether a deadline may follow another one.
+    /// Returns whether the expiry `after` may replace `before`. `None` means no expiry.
     #[must_use]
     pub fn allows(self, before: Option<u64>, after: Option<u64>) -> bool {
         let latest = |deadline: Option<u64>| deadline.unwrap_or(u64::MAX);
@@ -101,16 +101,16 @@ impl ExpireIf {
 /// A step of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
-    /// An entry, but no transaction.
+    /// An encoded write. Transactions and session operations cannot be nested.
     Write(&'a [u8]),
-    /// A query.
+    /// An encoded query.
     Read(&'a [u8]),
-    /// A reply that was known before: it is given back as it is.
+    /// A RESP reply computed before the proposal and returned unchanged.
     Known(&'a [u8]),
 }
 
 impl<'a> Step<'a> {
-    /// The step's bytes.
+    /// Encodes the step.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let (kind, bytes) = match *self {
@@ -121,7 +121,7 @@ impl<'a> Step<'a> {
         [&[kind][..], bytes].concat()
     }
 
-    /// The step in these bytes; none if they are not one.
+    /// Decodes a step. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         match bytes.split_first()? {

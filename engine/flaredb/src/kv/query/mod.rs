@@ -1,4 +1,4 @@
-//! Queries: what a read command is once the door has understood it. The same layout as an entry's.
+//! Queries: the encoded form of read commands. They have the same layout as log entries.
 
 mod operands;
 
@@ -34,24 +34,24 @@ pub(super) const DUMP: u8 = 23;
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Query<'a> {
-    /// A value or nil.
+    /// The value of a key, or nil (GET).
     Get(&'a [u8]),
-    /// Values or nils.
+    /// The value or nil for each key (MGET).
     Many(List<'a>),
-    /// How many of the keys are there, counting repeated ones again.
+    /// The number of given keys that exist, counting duplicates (EXISTS).
     Count(List<'a>),
     /// The length of a value.
     Length(&'a [u8]),
-    /// When a key dies; -1 if never, -2 if it is not there.
+    /// The TTL or expiry time of a key: -1 if it has none, -2 if the key does not exist.
     Life {
         /// The key.
         key: &'a [u8],
-        /// In which unit.
+        /// The unit of the reply.
         unit: LifeUnit,
     },
-    /// The type's name.
+    /// The type name of a value (TYPE).
     Kind(&'a [u8]),
-    /// A part of a value, both ends included, negative ones counted from the end.
+    /// A substring. Both offsets are inclusive; negative offsets count from the end.
     Range {
         /// The key.
         key: &'a [u8],
@@ -60,28 +60,28 @@ pub enum Query<'a> {
         /// The last byte.
         end: i64,
     },
-    /// How many keys the group has.
+    /// The number of keys in the group.
     Size,
     /// A page of keys.
     Scan {
-        /// The place to go on from.
+        /// The cursor to resume from; 0 starts a scan.
         from: u64,
-        /// About how many keys to look at.
+        /// Approximate number of keys to examine.
         count: u64,
-        /// Which of them are looked at.
+        /// Filter by type or slot.
         only: Only,
-        /// Which of them to give.
+        /// Glob pattern that the returned names must match.
         pattern: &'a [u8],
     },
-    /// How many keys a slot has.
+    /// The number of keys in a slot.
     SlotSize(u16),
-    /// About one field of a hash.
+    /// A property of one hash field.
     HashField {
         /// The key.
         key: &'a [u8],
         /// The field.
         field: &'a [u8],
-        /// What is asked.
+        /// The property to return.
         ask: FieldAsk,
     },
     /// Values of fields of a hash, or nils.
@@ -91,11 +91,11 @@ pub enum Query<'a> {
         /// The fields.
         fields: List<'a>,
     },
-    /// When fields of a hash die, each as of [`Query::Life`].
+    /// The TTL or expiry time of each hash field, as in [`Query::Life`].
     HashLives {
         /// The key.
         key: &'a [u8],
-        /// In which unit.
+        /// The unit of the reply.
         unit: LifeUnit,
         /// The fields.
         fields: List<'a>,
@@ -104,66 +104,67 @@ pub enum Query<'a> {
     HashAll {
         /// The key.
         key: &'a [u8],
-        /// What of them.
+        /// Whether to return names, values or both.
         part: HashPart,
     },
-    /// How many fields a hash has.
+    /// The number of fields in a hash.
     HashSize(&'a [u8]),
     /// A page of the fields of a hash.
     HashScan {
         /// The key.
         key: &'a [u8],
-        /// The place to go on from.
+        /// The cursor to resume from; 0 starts a scan.
         from: u64,
-        /// About how many fields to look at.
+        /// Approximate number of fields to examine.
         count: u64,
-        /// Which of them to give.
+        /// Glob pattern that the returned names must match.
         pattern: &'a [u8],
     },
-    /// Fields of a hash, drawn at random.
+    /// Random fields of a hash (HRANDFIELD).
     HashRandom {
         /// The key.
         key: &'a [u8],
-        /// Which of them.
+        /// The sample size and mode.
         drawn: Drawn,
-        /// Whether their values are given as well.
+        /// Whether to include the values.
         values: bool,
-        /// What the drawing begins with.
+        /// The random seed.
         seed: u64,
     },
-    /// This query, answered at the time of the group clock if that has reached the stamp.
+    /// A bounded-staleness read: evaluates the inner query at the group clock, provided the clock
+    /// has reached this query's timestamp.
     Recent(&'a [u8]),
-    /// For each key eight bytes that are others once its value or its deadline has changed.
+    /// An 8-byte version per key, which changes with the key's value or expiry (WATCH).
     Versions(List<'a>),
-    /// What a key holds as DUMP gives it, or nil.
+    /// The DUMP payload of a key, or nil.
     Dump(&'a [u8]),
-    /// A key at or behind this place, or the first one; nil if there are none.
+    /// The first key at or after this scan position, wrapping around; nil if the group is empty.
     Random(u64),
-    /// How a key is kept, or nil.
+    /// An OBJECT or MEMORY property of a key, or nil.
     Fact {
         /// The key.
         key: &'a [u8],
-        /// What is asked.
+        /// The property to return.
         fact: KeyFact,
     },
 }
 
-/// A query for the values of these keys.
+/// Encodes a [`Query::Many`].
 pub fn many<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
     listing(MANY, stamp, &[], keys)
 }
 
-/// A query for how many of these keys are there.
+/// Encodes a [`Query::Count`].
 pub fn count<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
     listing(COUNT, stamp, &[], keys)
 }
 
-/// A query for the versions of these keys.
+/// Encodes a [`Query::Versions`].
 pub fn versions<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
     listing(VERSIONS, stamp, &[], keys)
 }
 
-/// A query for values of these fields of a hash.
+/// Encodes a [`Query::HashMany`].
 pub fn hash_many<'k>(
     stamp: u64,
     key: &'k [u8],
@@ -172,7 +173,7 @@ pub fn hash_many<'k>(
     listing(HASH_MANY, stamp, &[], std::iter::once(key).chain(fields))
 }
 
-/// A query for when these fields of a hash die.
+/// Encodes a [`Query::HashLives`].
 pub fn hash_lives<'k>(
     stamp: u64,
     key: &'k [u8],
@@ -183,7 +184,7 @@ pub fn hash_lives<'k>(
 }
 
 impl<'a> Query<'a> {
-    /// The query's bytes, stamped with the clock of the node that asks.
+    /// Encodes the query. `stamp` is the requesting node's clock in Unix milliseconds.
     #[must_use]
     pub fn encode(&self, stamp: u64) -> Bytes {
         let of_key = |operation, key: &[u8]| {
@@ -294,7 +295,7 @@ impl<'a> Query<'a> {
         .into()
     }
 
-    /// The stamp and the query in these bytes; none if they are not a query.
+    /// Decodes a query and its timestamp. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<(u64, Self)> {
         let mut reader = Reader(bytes);

@@ -1,11 +1,11 @@
-//! What queries say beside keys.
+//! Operands of queries: units, filters and selectors.
 
-/// How a remaining life is answered.
+/// The unit in which an expiry is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LifeUnit {
-    /// In milliseconds, else in seconds, rounded.
+    /// Milliseconds if true, otherwise rounded seconds.
     pub millis: bool,
-    /// As a point in time, else as time left.
+    /// A Unix time if true, otherwise the remaining TTL.
     pub absolute: bool,
 }
 
@@ -29,10 +29,10 @@ pub enum KeyKind {
 }
 
 impl KeyKind {
-    /// All of them.
+    /// All value types.
     pub const ALL: [Self; 2] = [Self::String, Self::Hash];
 
-    /// The name that clients know.
+    /// Returns the name that TYPE reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -42,14 +42,14 @@ impl KeyKind {
     }
 }
 
-/// Which keys a scan looks at.
+/// The key filter of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Only {
-    /// All.
+    /// All keys.
     All,
-    /// Those of this type.
+    /// Keys of this type.
     Kind(KeyKind),
-    /// Those of this slot.
+    /// Keys in this slot.
     Slot(u16),
 }
 
@@ -74,18 +74,18 @@ impl Only {
     }
 }
 
-/// What is asked about a field of a hash.
+/// The property of a hash field that a query returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldAsk {
-    /// Its value or nil.
+    /// The field's value, or nil.
     Value,
-    /// 1 if it is there, else 0.
+    /// 1 if the field exists, otherwise 0.
     Presence,
-    /// The length of its value, 0 if it is not there.
+    /// The length of the value, or 0 if the field does not exist.
     Length,
 }
 
-/// What is asked of all fields of a hash.
+/// The parts of a hash that a query returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HashPart {
     /// Names and values.
@@ -96,31 +96,31 @@ pub enum HashPart {
     Values,
 }
 
-/// Which fields of a hash are drawn.
+/// The sampling mode of HRANDFIELD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drawn {
-    /// One, without its value.
+    /// One field name.
     One,
-    /// So many different ones.
+    /// Up to this many distinct fields.
     Different(u64),
-    /// So many, of which some may be the same.
+    /// This many fields, with repeats allowed.
     Any(u64),
 }
 
-/// What is asked about how a key is kept.
+/// A property of a key, reported by OBJECT or MEMORY.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyFact {
-    /// The encoding that Redis would have for it.
+    /// The encoding that Redis would use for the value.
     Encoding,
-    /// How many keys share the value: always this one alone.
+    /// The reference count, always 1.
     References,
-    /// How long it was not used, which nobody notes.
+    /// The idle time. It is not tracked, so the reply is an error.
     Idleness,
-    /// How often it is used, which nobody notes.
+    /// The access frequency. It is not tracked, so the reply is an error.
     Frequency,
-    /// What it takes in memory, in bytes.
+    /// Estimated memory usage, in bytes.
     Memory {
-        /// Of how many fields of a hash the size is taken for that of all; 0 means of many.
+        /// Number of hash fields to sample; 0 means the maximum.
         samples: u64,
     },
 }

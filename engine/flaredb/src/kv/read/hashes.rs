@@ -1,4 +1,4 @@
-//! Queries about the fields of hashes.
+//! Evaluates hash queries.
 
 use super::{FIELDS_AT_ONCE, SCAN_COUNT_MAX, Stop, Times, check_length};
 use crate::kv::Kv;

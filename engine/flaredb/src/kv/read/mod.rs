@@ -1,4 +1,4 @@
-//! Queries answered from the state, at a stamp.
+//! Evaluates queries against the state at a timestamp.
 
 mod hashes;
 

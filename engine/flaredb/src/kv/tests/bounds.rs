@@ -1,4 +1,4 @@
-//! What is wanted no more is freed as fast as anything comes, and no answer is endless.
+//! Garbage collection keeps up with writes, and reply sizes are bounded.
 
 use super::*;
 use crate::kv::entry::{FieldAnswer, HashSet, Step, hash_expire, hash_set, transaction};

@@ -1,4 +1,4 @@
-//! The state machine against a simple model, against itself, and against nonsense.
+//! Tests the state machine against a reference model, for determinism, and with malformed input.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Writes that take effect once.
+//! Deduplication of retried writes.
 
 use super::*;
 use crate::kv::sessions::IDLE_MS;

@@ -1,4 +1,4 @@
-//! A snapshot is the state at its beginning, whatever happens while it is drawn.
+//! A snapshot captures the state at its start, regardless of concurrent writes.
 
 use super::*;
 use engine::RestoreError;

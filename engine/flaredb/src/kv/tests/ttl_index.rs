@@ -1,4 +1,4 @@
-//! Fields of hashes that die by themselves, in great numbers.
+//! Expiry of large numbers of hash fields.
 
 use super::*;
 use crate::kv::entry::{HashSet, Step, hash_set, hash_set_for, transaction};

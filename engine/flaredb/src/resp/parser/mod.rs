@@ -1,9 +1,8 @@
-//! Requests: arrays of bulk strings, or words on a line ("inline").
+//! Parses requests: arrays of bulk strings, or inline commands.
 //!
-//! The parser borrows: it notes where the arguments of the command at the front of the input are,
-//! and the caller removes the command from the input when it has used them. An unfinished command
-//! is gone on with where it ended, so a command that arrives byte by byte costs no more than one
-//! that arrives whole.
+//! The parser records argument offsets instead of copying; the caller consumes the input after
+//! executing the command. Parsing resumes where an incomplete command ended, so the work stays
+//! linear even if a command arrives byte by byte.
 
 use crate::kv::number::parse_i64;
 
@@ -20,19 +19,19 @@ const COMMAND_BYTES_MAX: usize = 6 << 20;
 /// Places of arguments kept allocated between commands.
 const PLACES_KEPT: usize = 1024;
 
-/// What a client may send.
+/// Size limits for client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of one argument.
+    /// Maximum size of one argument, in bytes.
     pub bulk_bytes_max: usize,
-    /// Arguments of one command.
+    /// Maximum number of arguments per command.
     pub arguments_max: usize,
-    /// Bytes of one command.
+    /// Maximum size of one command, in bytes.
     pub command_bytes_max: usize,
 }
 
 impl Limits {
-    /// What a client may send before it has authenticated.
+    /// Limits for unauthenticated clients.
     pub const STRANGER: Self =
         Self { bulk_bytes_max: 16 * 1024, arguments_max: 10, command_bytes_max: 64 * 1024 };
 
@@ -47,25 +46,25 @@ impl Limits {
     }
 }
 
-/// Why the input is not RESP or is more than a client may send. The connection must be closed.
+/// Malformed RESP or an exceeded [`Limits`] value. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The number of arguments is no number or too large. State unchanged.
+    /// The argument count is invalid or too large. State unchanged.
     #[error("invalid multibulk length")]
     ArrayLength,
     /// Too many arguments before authentication. State unchanged.
     #[error("unauthenticated multibulk length")]
     StrangerArrayLength,
-    /// The length of an argument is no number. State unchanged.
+    /// An argument length is invalid. State unchanged.
     #[error("invalid bulk length")]
     BulkLength,
-    /// An argument is longer than a value may be. State unchanged.
+    /// An argument exceeds this size limit. State unchanged.
     #[error("invalid bulk length: value_bytes_max is {0}")]
     ValueLength(usize),
     /// An argument is too long before authentication. State unchanged.
     #[error("unauthenticated bulk length")]
     StrangerBulkLength,
-    /// An argument does not start as one. State unchanged.
+    /// An argument starts with this byte instead of `$`. State unchanged.
     #[error("expected '$', got '{}'", printable(*.0))]
     NotBulk(u8),
     /// An inline command is too long. State unchanged.
@@ -95,19 +94,19 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
-    /// How many there are, the name included.
+    /// Returns the number of arguments, including the command name.
     #[must_use]
     pub fn len(&self) -> usize {
         self.places.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no arguments.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.places.is_empty()
     }
 
-    /// An argument; empty if there are not so many.
+    /// Returns the argument at this index, or an empty slice if it is out of range.
     #[must_use]
     pub fn at(&self, number: usize) -> &'a [u8] {
         match self.places.get(number) {
@@ -116,20 +115,20 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// Those that follow so many.
+    /// Returns the arguments without the first `number`.
     #[must_use]
     pub fn after(&self, number: usize) -> Self {
         Self { places: self.places.get(number..).unwrap_or_default(), ..*self }
     }
 
-    /// The arguments from this one on.
+    /// Iterates over the arguments from this index.
     pub fn from(&self, number: usize) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
         let bytes = self.bytes;
         let places = self.places.get(number..).unwrap_or_default();
         places.iter().map(move |&(start, end)| &bytes[start as usize..end as usize])
     }
 
-    /// The same, to be had when the client's bytes are gone.
+    /// Copies the arguments so that they outlive the input buffer.
     #[must_use]
     pub fn keep(&self) -> KeptArgs {
         let (mut bytes, mut places) = (Vec::new(), Vec::with_capacity(self.len()));
@@ -142,7 +141,7 @@ impl<'a> Args<'a> {
     }
 }
 
-/// The arguments of a command that is executed later.
+/// Owned arguments, for a command that is executed later.
 #[derive(Clone, Debug)]
 pub struct KeptArgs {
     bytes: Vec<u8>,
@@ -150,20 +149,20 @@ pub struct KeptArgs {
 }
 
 impl KeptArgs {
-    /// The arguments.
+    /// Borrows the arguments.
     #[must_use]
     pub fn args(&self) -> Args<'_> {
         Args { bytes: &self.bytes, places: &self.places }
     }
 
-    /// What they take in memory, in bytes.
+    /// Returns the memory usage, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.bytes.len() + size_of_val(&self.places[..])
     }
 }
 
-/// Finds the command at the front of the input.
+/// An incremental parser of RESP requests.
 #[derive(Debug, Default)]
 pub struct Parser {
     places: Vec<(u32, u32)>,
@@ -179,11 +178,11 @@ pub struct Parser {
 }
 
 impl Parser {
-    /// Looks for a whole command at the front of `input`, which must begin with what the last call
-    /// left unfinished. Gives the number of bytes it takes up, or none if more are needed.
+    /// Parses the command at the start of `input`. Returns its length in bytes, or `None` if it is
+    /// incomplete; the next call must then pass the same bytes with more appended.
     ///
     /// # Errors
-    /// The input breaks the protocol or a limit: the connection cannot go on.
+    /// The input is malformed or exceeds a limit. The connection must be closed.
     pub fn next(&mut self, input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
         if self.at == 0 {
             self.start();
@@ -201,8 +200,8 @@ impl Parser {
         Ok(Some(std::mem::take(&mut self.at)))
     }
 
-    /// The arguments that the last successful call of [`Parser::next`] found. `input` begins as it
-    /// did then.
+    /// Returns the arguments of the command last parsed by [`Parser::next`], given the same
+    /// `input`.
     #[must_use]
     pub fn args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
         let bytes = if self.inline { &self.words } else { input };

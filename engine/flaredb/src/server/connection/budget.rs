@@ -1,4 +1,4 @@
-//! How much the answers under way on a connection may come to.
+//! Limits the expected total size of the replies in flight on a connection.
 
 /// Parsing pauses while the answers under way are expected to have this many bytes together.
 const ANSWERS_BYTES_MAX: usize = 4 << 20;

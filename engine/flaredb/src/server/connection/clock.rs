@@ -1,10 +1,10 @@
-//! Reads that find the group clock behind: it is advanced by an entry, then they are answered.
+//! Retries reads that need the group clock to advance.
 //!
-//! A read whose answer depends on what died between the group clock and the read's stamp can be
-//! answered only when the clock is there by the log. It is asked again then, unless this connection
-//! has meanwhile written to the group: asked again it would see what was sent after it. What the
-//! answer would have been at its place had the clock been there came with the first answer, and
-//! holds: the later write has moved the clock at least as far.
+//! If a read depends on an expiry between the group clock and the read's timestamp, the connection
+//! first advances the clock through the log and then retries. It must not retry if it has since
+//! sent a write to the group, because the read would see that later write. It then uses the
+//! provisional reply from the first attempt, which is valid because the write has advanced the
+//! clock at least as far.
 
 use bytes::Bytes;
 use engine::{Door, Op, Outcome, RequestError, Ticket};

@@ -1,7 +1,7 @@
-//! A client's connection: commands in, requests to groups, replies out in the order asked.
+//! A client connection: parses commands, submits them to groups and replies in request order.
 //!
-//! A reply that is ready while nothing before it is outstanding goes straight to the output.
-//! Otherwise it takes its place in a queue, whose front is always a request still outstanding.
+//! A reply is written straight to the output if no earlier reply is pending. Otherwise it waits in
+//! a queue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ const BURY_EVERY_MS: u64 = 100;
 /// A ticket is the number of the request in its connection, then the group's place in so many bits.
 const GROUP_BITS: u32 = 16;
 
-/// The protocol of one connection.
+/// The Redis [`Protocol`] of one client connection. It parses pipelined commands, submits them to
+/// their Raft groups and writes the replies in request order.
 #[derive(Debug)]
 pub struct Connection {
     server: Arc<Server>,
@@ -101,7 +102,7 @@ enum State {
 }
 
 impl Connection {
-    /// The protocol of a new connection: what the engine's builder asks for.
+    /// Creates the state of a new connection. Call it from the engine builder's `protocol` factory.
     #[must_use]
     pub fn new(info: ConnectionInfo, server: Arc<Server>) -> Self {
         let denied = server.settings().password.is_none() && !is_local(info.peer);

@@ -1,4 +1,4 @@
-//! Outcomes as replies.
+//! Renders request outcomes as RESP replies.
 
 use engine::{GroupId, NodeView, Outcome, RequestError};
 

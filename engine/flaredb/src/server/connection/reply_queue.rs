@@ -1,7 +1,7 @@
-//! Replies on their way out: in the order asked, and no faster than the client takes them.
+//! Flushes queued replies in request order, no faster than the client reads them.
 //!
-//! Until then an answer stays as the group gave it, and a long value is where it always was, in the
-//! state. So what many long answers cost at once is nothing.
+//! A reply is not rendered until it can be sent. Large values share memory with the state machine,
+//! so queueing them does not copy them.
 
 use bytes::{Buf, Bytes};
 use engine::{Door, Outcome};

@@ -1,9 +1,8 @@
-//! Reads of clients that said READONLY: a replica answers them that need not lead, if its state is
-//! not too old.
+//! Bounded-staleness follower reads for READONLY clients.
 //!
-//! How old it is tells the group clock: everything answered before the time that it shows was
-//! applied. That is as exact as the clocks of the nodes agree. Where nothing is written the clock
-//! stands still; the leader moves it on as long as such clients come to it.
+//! Staleness is measured by the replica's group clock: every write acknowledged before that time
+//! has been applied, up to the clock skew between nodes. An idle group's clock stands still, so the
+//! leader advances it while READONLY clients read from the leader.
 
 use bytes::Bytes;
 use engine::{Door, GroupId, NodeView, Op, Outcome, RequestError, Ticket};

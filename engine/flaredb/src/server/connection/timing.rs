@@ -1,4 +1,4 @@
-//! What a command was and when it came, for those who want to know what takes long.
+//! Measures command latency for the statistics, SLOWLOG and LATENCY.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! What becomes of commands between MULTI and EXEC, and of WATCH.
+//! Queues commands between MULTI and EXEC, and fetches key versions for WATCH.
 
 use bytes::Bytes;
 use engine::{Door, Op, Outcome, Ticket};

@@ -1,8 +1,7 @@
-//! The http port: health, metrics, the state of the node as JSON, and a page that draws it.
+//! The HTTP port: health checks, metrics, node state as JSON, and a status page.
 //!
-//! It runs on a thread of its own and only reads, so the cores do not notice who looks. It shows
-//! no keys and no values, and asks for no password: let only those reach it who may see the shape
-//! of the cluster.
+//! It is read-only and runs on its own thread, off the data path. It exposes no keys or values, but
+//! it shows the cluster topology and has no authentication: bind it to a trusted network.
 
 pub(crate) mod state;
 

@@ -1,4 +1,4 @@
-//! What `/v1/state` tells: the cluster as this node sees it.
+//! The `/v1/state` document and the server's own Prometheus metrics.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
