@@ -173,7 +173,7 @@ fn a_node_shows_how_it_is() {
     match rendered(addr) {
         None => println!("skipped: chromium is not installed"),
         Some(page) => {
-            assert!(page.contains("every slot is served"), "{page}");
+            assert!(page.contains("all slots available"), "{page}");
             assert!(page.contains("8192–16383"), "the table of groups is filled: {page}");
         }
     }

@@ -132,7 +132,10 @@ fn failures_say_what_may_have_happened() {
         (RequestError::NotLeader { leader: OTHER }, "MOVED 12182 127.0.0.1:7002"),
         (RequestError::Uncertain { id }, "UNCERTAIN 7 42"),
         (busy, "OVERLOADED retry_after_ms=25 reason=requests"),
-        (RequestError::TooLarge, "ERR the command is larger than a log entry may be"),
+        (
+            RequestError::TooLarge,
+            "ERR command exceeds the maximum log entry size; split it into smaller commands",
+        ),
     ] {
         client.feed(&host, b"SET foo 1\r\n");
         let (_, _, ticket) = client.requests.pop_front().unwrap();
@@ -407,7 +410,8 @@ fn subcommands_are_found_by_both_names() {
     let about = client.text(&mut host, "COMMAND INFO Config|GET config|nosuch get|get");
     assert!(about.starts_with("[['config|get' :-3 [") && about.ends_with("] nil nil]"), "{about}");
     let docs = client.text(&mut host, "COMMAND DOCS config|get nosuch");
-    assert!(docs.starts_with("['config|get' ['summary' 'Gives settings.'"), "{docs}");
+    let start = "['config|get' ['summary' 'Returns the parameters that match a pattern.'";
+    assert!(docs.starts_with(start), "{docs}");
     let listed = client.text(&mut host, "COMMAND LIST FILTERBY PATTERN CLIENT|I*");
     assert_eq!(listed, "['client|id' 'client|info']");
     assert!(client.text(&mut host, "COMMAND LIST").contains("'config' 'config|get'"));
@@ -420,5 +424,5 @@ fn an_answer_that_is_none_is_an_error() {
     client.feed(&host, b"GET k\r\n");
     let (_, _, ticket) = client.requests.pop_front().unwrap();
     client.settle(&host, ticket, Ok(Bytes::from_static(b"nothing known")));
-    assert_eq!(client.output, b"-ERR the group's answer was not understood\r\n");
+    assert_eq!(client.output, b"-ERR internal error: malformed reply from the state machine\r\n");
 }

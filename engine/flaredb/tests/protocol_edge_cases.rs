@@ -78,7 +78,7 @@ fn a_partly_done_write_is_never_told_to_be_sent_again() {
         let (_, _, ticket) = take(&mut client);
         client.settle(&host, ticket, Err(failure));
         let said = finish(&mut client, &mut host);
-        assert!(said.starts_with("-UNCERTAIN only 2 of 3 groups did it: "), "{said}");
+        assert!(said.starts_with("-UNCERTAIN only 2 of 3 groups confirmed the write: "), "{said}");
         // Nothing was done: it may be sent again.
         client.feed(&host, b"FLUSHALL\r\n");
         while let Some((_, _, ticket)) = client.requests.pop_front() {
@@ -139,7 +139,10 @@ fn a_scan_whose_group_moves_is_not_quietly_cut_short() {
     // Now it is known who leads.
     host.view.note_leader(GroupId(1), Some(OTHER));
     let told = client.text(&mut host, &format!("SCAN {cursor} COUNT 5"));
-    assert!(told.starts_with("-ERR the cursor is of keys that another node leads"), "{told}");
+    assert!(
+        told.starts_with("-ERR SCAN cursor refers to slots that another node now leads"),
+        "{told}"
+    );
     // A group that had not been begun is its new leader's to scan.
     host.view.note_leader(GroupId(1), Some(NODE));
     client.feed(&host, b"SCAN 0 COUNT 5\r\n");
@@ -458,7 +461,7 @@ fn a_restore_that_is_refused_leaves_the_key() {
     client.raw(&mut host, &[b"SET", &key, b"v"]);
     let empty = vec![4, 0];
     let many_deadlines = [&[24][..], &[1; 5], &[0; 3], &[60], &[1, 0, 0].repeat(60)].concat();
-    for (hash, why) in [(empty, "payload"), (many_deadlines, "larger than a log entry")] {
+    for (hash, why) in [(empty, "payload"), (many_deadlines, "exceeds the 4 MiB log entry limit")] {
         let told = client.raw(&mut host, &[b"RESTORE", &key, b"0", &payload(&hash), b"REPLACE"]);
         assert!(String::from_utf8_lossy(&told).contains(why), "{}", told.escape_ascii());
         assert_eq!(client.raw(&mut host, &[b"GET", &key]), b"$1\r\nv\r\n");

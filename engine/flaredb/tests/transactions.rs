@@ -114,7 +114,7 @@ fn a_transaction_never_grows_beyond_an_entry() {
     let mut refused = 0;
     for _ in 0..10 {
         let reply = client.raw(&mut host, &[b"SET", b"a", &value]);
-        refused += usize::from(reply.starts_with(b"-ERR the transaction is larger"));
+        refused += usize::from(reply.starts_with(b"-ERR transaction exceeds the 4 MiB"));
     }
     assert!(refused >= 1, "it is told when it happens");
     assert!(client.text(&mut host, "EXEC").starts_with("-EXECABORT"));
@@ -170,7 +170,7 @@ fn a_command_in_a_session_takes_effect_once() {
     // A transaction as well: the number goes with EXEC.
     for _ in 0..2 {
         client.text(&mut host, "MULTI");
-        assert!(client.text(&mut host, &incr).starts_with("-ERR FLARE.ONCE goes with"));
+        assert!(client.text(&mut host, &incr).starts_with("-ERR FLARE.ONCE can only wrap"));
         client.text(&mut host, "DISCARD");
         client.text(&mut host, "MULTI");
         client.text(&mut host, "INCR n");

@@ -43,7 +43,8 @@ impl Refusal {
         NO_PROTO = "NOPROTO unsupported protocol version";
         BAD_PROTO = "ERR Protocol version is not an integer or out of range";
         BAD_CURSOR = "ERR invalid cursor";
-        SCAN_MOVED = "ERR the cursor is of keys that another node leads now; start the scan over";
+        SCAN_MOVED = "ERR SCAN cursor refers to slots that another node now leads; restart the \
+            scan from cursor 0";
         BAD_COUNT_SLOT = "ERR Invalid slot";
         BAD_SLOT_KEYS = "ERR Invalid slot or number of keys";
         BAD_CLIENT_NAME =
@@ -61,7 +62,7 @@ impl Refusal {
         BAD_DB = "ERR DB index is out of range";
         FULL_EXEC = "EXECABORT Transaction discarded because of: OOM command not allowed when used \
             memory > 'maxmemory'.";
-        BAD_ADDRESS = "ERR an address has the form 10.0.0.1:7000";
+        BAD_ADDRESS = "ERR invalid address: expected IP:port, such as 10.0.0.1:7000";
         BAD_OFFSET = "ERR offset is out of range";
         DECREMENT = "ERR decrement would overflow";
         EXPIRE_NX = "ERR NX and XX, GT or LT options at the same time are not compatible";
@@ -93,14 +94,15 @@ impl Refusal {
         EXEC_ALONE = "ERR EXEC without MULTI";
         DISCARD_ALONE = "ERR DISCARD without MULTI";
         WATCH_INSIDE = "ERR WATCH inside MULTI is not allowed";
-        MANY_WATCHED = "ERR too many keys are watched for one transaction; UNWATCH them first";
+        MANY_WATCHED = "ERR too many keys watched (limit 2 MiB); run UNWATCH and watch fewer keys";
         ABORTED = "EXECABORT Transaction discarded because of previous errors.";
         EXEC_ARITY = "EXECABORT Transaction discarded because of: wrong number of arguments for \
             'exec' command";
         NO_STEP = "ERR Command not allowed inside a transaction";
-        LONG_TRANSACTION = "ERR the transaction is larger than a log entry may be";
-        ONCE_ORDER = "ERR the write's number is below the first unacknowledged one";
-        NOT_ONCE = "ERR FLARE.ONCE goes with commands on keys of one slot, and with EXEC";
+        LONG_TRANSACTION = "ERR transaction exceeds the 4 MiB log entry limit; split it into \
+            smaller transactions";
+        ONCE_ORDER = "ERR FLARE.ONCE sequence number is below the first unacknowledged number";
+        NOT_ONCE = "ERR FLARE.ONCE can only wrap EXEC or a single-slot command outside MULTI";
         TIMEOUT = "ERR timeout is negative";
         BAD_TIMEOUT = "ERR timeout is not an integer or out of range";
         BAD_SLOW_GET = "ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG \
@@ -108,8 +110,8 @@ impl Refusal {
         BAD_COMMAND = "ERR Invalid command specified";
         NO_KEYS = "ERR The command has no key arguments";
         BAD_KEYS = "ERR Invalid number of arguments specified for command";
-        DENIED = "DENIED This server runs in protected mode: no password is set, and so it only \
-            serves clients on its own machine. Set a password, or connect from there.";
+        DENIED = "DENIED This server runs in protected mode: no password is set, so only loopback \
+            clients are accepted. Set a password or connect over loopback.";
     }
 
     const fn of(text: &'static str) -> Self {
@@ -134,7 +136,10 @@ impl Refusal {
     }
 
     pub(crate) fn other_type(kind: &str) -> Self {
-        Self::made(format!("ERR the payload is of the type {kind}, which is not served here"))
+        Self::made(format!(
+            "ERR unsupported value type in RESTORE payload: {kind}; only strings \
+            and hashes are supported"
+        ))
     }
 
     pub(crate) fn unknown_argument(given: &[u8]) -> Self {

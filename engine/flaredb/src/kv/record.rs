@@ -33,7 +33,10 @@ enum Memory {
     Shared(Box<Bytes>),
 }
 
-const _: () = assert!(size_of::<Record>() == size_of::<Box<[u8]>>(), "tables are full of them");
+const _: () = assert!(
+    size_of::<Record>() == size_of::<Box<[u8]>>(),
+    "Record must stay small: there is one per key"
+);
 
 impl PartialEq for Record {
     fn eq(&self, other: &Self) -> bool {

@@ -27,12 +27,13 @@ const OVERHEAD_BYTES: usize = 64;
 /// Forgotten sessions freed with each entry.
 const FORGOTTEN_PER_ENTRY: usize = 8;
 
-const LOST: &str = "SESSIONLOST this session is too old or was not used for an hour; whether this \
-                    write took effect before is not known any more. Open a new one";
-const ACKNOWLEDGED: &str = "ERR this write took effect, and its answer was acknowledged before";
+const LOST: &str = "SESSIONLOST session expired (too old, or idle for an hour); this write may or \
+    may not have been applied earlier. Open a new session";
+const ACKNOWLEDGED: &str = "ERR this write was already applied and its reply acknowledged";
+/// Cached in the session, and therefore replicated state: this text must not change.
 const NOT_KEPT: &str = "ERR this write took effect, and its answer was too long to be kept";
-const FULL: &str = "ERR too many answers wait to be acknowledged in this group; acknowledge some, \
-                    or close sessions";
+const FULL: &str = "ERR too many unacknowledged replies in this group (limit 16 MiB); acknowledge \
+    replies or close sessions";
 
 /// Builds a session ID from its creation time. `low` separates sessions of the same millisecond.
 #[must_use]

@@ -153,7 +153,7 @@ impl Kv {
 
     pub(super) fn take_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
         let Some((&kind, mut rest)) = piece.split_first() else {
-            return Err(RestoreError("a piece is empty"));
+            return Err(RestoreError("empty chunk"));
         };
         match (kind, self.restoring) {
             (HEAD, Restoring::Head) if rest.len() >= HEAD_BYTES && rest.len() % 8 == 4 => {
@@ -161,7 +161,7 @@ impl Kv {
                 self.sessions.assume_forgotten(self.clock.now);
                 self.expired = rest.get_u64_le();
                 if (rest.get_u16_le(), rest.get_u16_le()) != (self.range.first, self.range.last) {
-                    return Err(RestoreError("it is of a group with other slots"));
+                    return Err(RestoreError("slot range does not match this group"));
                 }
                 self.fields.resume(rest.chunks_exact(8).map(|mut number| number.get_u64_le()));
                 self.restoring = Restoring::Records { sum: 0 };
@@ -175,7 +175,7 @@ impl Kv {
             (KEYS | FIELDS, Restoring::Records { mut sum }) => {
                 while !rest.is_empty() {
                     let Some((record, next)) = next_record(rest) else {
-                        return Err(RestoreError("a record is not one"));
+                        return Err(RestoreError("malformed record"));
                     };
                     rest = next;
                     sum = sum.wrapping_add(hash(0, record.packed()));
@@ -184,14 +184,16 @@ impl Kv {
                         _ => self.fields.restore(record),
                     };
                     if !new {
-                        return Err(RestoreError("a key is there twice, or of another group"));
+                        return Err(RestoreError(
+                            "duplicate key, or key outside this group's slots",
+                        ));
                     }
                 }
                 self.restoring = Restoring::Records { sum };
             }
             (SESSION, Restoring::Records { sum }) => {
                 if !self.sessions.restore(rest) {
-                    return Err(RestoreError("a session is none, or there twice"));
+                    return Err(RestoreError("malformed or duplicate session"));
                 }
                 self.restoring = Restoring::Records { sum: sum.wrapping_add(sum_of(rest)) };
             }
@@ -199,11 +201,11 @@ impl Kv {
                 let (records, found) = (rest.get_u64_le(), rest.get_u64_le());
                 let restored = self.table.len() + self.fields.table.len() + self.sessions.len();
                 if records != restored as u64 || found != digest(self.clock.now, sum) {
-                    return Err(RestoreError("its records are not those it began with"));
+                    return Err(RestoreError("record count or digest mismatch"));
                 }
                 self.restoring = Restoring::Over;
             }
-            _ => return Err(RestoreError("a piece is of another kind than due")),
+            _ => return Err(RestoreError("unexpected chunk type or length")),
         }
         Ok(())
     }

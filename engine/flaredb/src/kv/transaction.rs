@@ -19,6 +19,7 @@ const GROWTH_MAX: usize = 64 << 20;
 /// every replica makes them, one after the other, and only the leader has somebody to tell.
 const READ_BYTES_MAX: usize = sessions::ANSWER_BYTES_MAX;
 
+// Sessions cache these replies, so the texts are replicated state and must not change.
 const TOO_MUCH: &str = "ERR the reply would be longer than 4 MiB with those before it in the \
                         transaction; ask for less at once";
 const TOO_LARGE: &str = "ERR the step was not taken: the transaction needs more than 64 MiB";

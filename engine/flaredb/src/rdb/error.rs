@@ -11,7 +11,7 @@ use super::STRING_BYTES_MAX;
 #[derive(Debug, thiserror::Error)]
 pub enum RdbError {
     /// An I/O error. Earlier entries are as stored in the file, but unverified.
-    #[error("reading it fails at byte {at}: {error}")]
+    #[error("failed to read RDB file at byte {at}: {error}")]
     Io {
         /// Offset of the failed read.
         at: u64,
@@ -20,16 +20,16 @@ pub enum RdbError {
         error: io::Error,
     },
     /// The file is not an RDB file. No entries were read.
-    #[error("it begins with neither REDIS nor VALKEY and a version: it is no dump of a dataset")]
+    #[error("not an RDB file: expected a REDIS or VALKEY header with a version")]
     Foreign,
     /// The file is truncated. Earlier entries are unverified, because the checksum is missing.
-    #[error("it ends at byte {at}, before its end mark: it was cut short, so copy it again")]
+    #[error("RDB file is truncated at byte {at}; copy it again")]
     CutShort {
         /// Offset of the end of the file.
         at: u64,
     },
     /// The file is malformed. Earlier entries may be corrupt too.
-    #[error("it is damaged at byte {at}: {what}")]
+    #[error("RDB file is corrupt at byte {at}: {what}")]
     Damaged {
         /// Offset of the malformed data.
         at: u64,
@@ -38,8 +38,8 @@ pub enum RdbError {
     },
     /// A string exceeds the size limit. Earlier entries may be corrupt too.
     #[error(
-        "at byte {at} a string of {bytes} bytes is announced, but {STRING_BYTES_MAX} are the most \
-         that is read: it is damaged, or holds larger values than fit here"
+        "RDB string at byte {at} declares {bytes} bytes, above the limit of {STRING_BYTES_MAX}: \
+         the file is corrupt or the value is too large"
     )]
     TooLong {
         /// Offset of the string.
@@ -49,8 +49,8 @@ pub enum RdbError {
     },
     /// A record has an unknown type and cannot be skipped. Earlier entries are unverified.
     #[error(
-        "at byte {at} a record of the unknown type {code} begins: a server newer than this program \
-         wrote it (the file has version {version}), or it is damaged"
+        "unknown RDB record type {code} at byte {at} (RDB version {version}): the file is corrupt \
+         or was written by a newer server"
     )]
     Unknown {
         /// Offset of the record.
@@ -62,8 +62,8 @@ pub enum RdbError {
     },
     /// The file was saved during a slot import, so some slots are incomplete.
     #[error(
-        "at byte {at} it says that its server was taking over slots from another node, and had \
-         only a part of their keys: save it again when the slots have moved"
+        "RDB file was saved during a slot import (record at byte {at}) and may lack keys; save it \
+         again after the migration finishes"
     )]
     SlotImport {
         /// Offset of the record.
@@ -71,8 +71,7 @@ pub enum RdbError {
     },
     /// The checksum does not match. Any earlier entry may be corrupt.
     #[error(
-        "its checksum is {written:016x}, but its bytes have {computed:016x}: it is damaged, and \
-         nobody can say where"
+        "RDB file is corrupt: checksum mismatch (stored {written:016x}, computed {computed:016x})"
     )]
     Checksum {
         /// The checksum stored in the file.
@@ -82,8 +81,8 @@ pub enum RdbError {
     },
     /// The file is an AOF with an RDB preamble. Earlier entries are intact but out of date.
     #[error(
-        "commands follow its end at byte {at}: it is an append-only file, and later writes are in \
-         those commands; let the server write a dump with SAVE"
+        "file is an AOF: later writes follow the RDB preamble at byte {at}; run SAVE on the \
+         source server and use that RDB file"
     )]
     Commands {
         /// Offset of the first command.

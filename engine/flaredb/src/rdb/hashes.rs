@@ -18,7 +18,7 @@ pub(super) fn read<R: Read>(
     templates: &Templates,
 ) -> Result<Option<Vec<Field>>, RdbError> {
     let at = input.position();
-    let damaged = RdbError::Damaged { at, what: "the items of a hash do not fit together" };
+    let damaged = RdbError::Damaged { at, what: "malformed hash encoding" };
     let fields = match (code, is_valkey) {
         (opcode::HASH, _) => Some(plain(input)?),
         (9, _) => pairs(packed::zipmap(&input.string()?)),

@@ -151,7 +151,7 @@ impl<R: Read> Input<R> {
             0x80 => u32::from_be_bytes(self.array()?).into(),
             0x81 => u64::from_be_bytes(self.array()?),
             0x82..=0xbf => {
-                return Err(RdbError::Damaged { at, what: "no length begins like this" });
+                return Err(RdbError::Damaged { at, what: "invalid length encoding" });
             }
             _ => return Ok(Length::Form(first & 0x3f)),
         }))
@@ -163,7 +163,7 @@ impl<R: Read> Input<R> {
         match self.length_or_form()? {
             Length::Plain(length) => Ok(length),
             Length::Form(_) => {
-                Err(RdbError::Damaged { at, what: "a string is where a count is due" })
+                Err(RdbError::Damaged { at, what: "expected a length, found an encoded string" })
             }
         }
     }
@@ -183,7 +183,7 @@ impl<R: Read> Input<R> {
             Length::Form(2) => i32::from_le_bytes(self.array()?),
             Length::Form(3) => return self.compressed(at),
             Length::Form(_) => {
-                return Err(RdbError::Damaged { at, what: "no string is kept in such a form" });
+                return Err(RdbError::Damaged { at, what: "unknown string encoding" });
             }
         };
         Ok(number.to_string().into_bytes())
@@ -194,12 +194,12 @@ impl<R: Read> Input<R> {
         self.check(at, length)?;
         self.surplus += length.saturating_sub(packed.saturating_mul(USUAL_RATIO));
         if self.surplus > SURPLUS_MAX {
-            let what = "a few compressed strings would fill the memory";
+            let what = "compressed strings exceed the decompression limit";
             return Err(RdbError::Damaged { at, what });
         }
         let packed = self.bytes(at, packed)?;
         lzf::expand(&packed, length as usize)
-            .ok_or(RdbError::Damaged { at, what: "a compressed string does not expand" })
+            .ok_or(RdbError::Damaged { at, what: "invalid LZF data" })
     }
 
     /// Reads over a string, however long it is.
@@ -213,9 +213,7 @@ impl<R: Read> Input<R> {
                 self.length()?;
                 self.skip(packed)
             }
-            Length::Form(_) => {
-                Err(RdbError::Damaged { at, what: "no string is kept in such a form" })
-            }
+            Length::Form(_) => Err(RdbError::Damaged { at, what: "unknown string encoding" }),
         }
     }
 

@@ -72,7 +72,7 @@ pub(super) fn skip_module_parts<R: Read>(input: &mut Input<R>) -> Result<(), Rdb
             3 => input.skip(4)?,
             4 => input.skip(8)?,
             5 => input.skip_string()?,
-            _ => return Err(RdbError::Damaged { at, what: "no part of a module is of this type" }),
+            _ => return Err(RdbError::Damaged { at, what: "unknown module data opcode" }),
         }
     }
 }
@@ -148,7 +148,7 @@ fn skip_array<R: Read>(input: &mut Input<R>) -> Result<(), RdbError> {
         match input.length()? {
             0 | 3 => input.skip_string()?,
             1 | 2 => input.skip(8)?,
-            _ => return Err(RdbError::Damaged { at, what: "no item of an array is of this type" }),
+            _ => return Err(RdbError::Damaged { at, what: "unknown array element type" }),
         }
     }
     Ok(())

@@ -82,7 +82,7 @@ impl<W: Write> Writer<W> {
             self.put_key(opcode::HASH, key, deadline)?;
             self.put_length(fields)?;
         }
-        let what = "a hash has more or fewer fields than announced";
+        let what = "hash field count differs from the declared count";
         let miscounted = || io::Error::new(ErrorKind::InvalidInput, what);
         let mut left = fields;
         for (name, value) in pairs {

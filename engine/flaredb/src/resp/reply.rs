@@ -26,7 +26,7 @@ pub enum Reply {
 
 /// A malformed reply. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("what the server sent is not RESP")]
+#[error("malformed RESP reply from the server")]
 pub struct BadReply;
 
 impl Reply {

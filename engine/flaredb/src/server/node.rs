@@ -64,7 +64,7 @@ impl Node {
     /// How long a durable write takes, for people.
     pub(crate) fn fsync_text(&self) -> String {
         self.engine.view().fsync().map_or_else(
-            || "an unknown time: the disk is full".to_owned(),
+            || "unknown (disk full)".to_owned(),
             |time| format!("{} us", time.as_micros()),
         )
     }

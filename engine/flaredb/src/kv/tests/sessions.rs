@@ -26,7 +26,7 @@ fn a_write_that_comes_again_is_answered_and_not_repeated() {
     assert_eq!(number(&one(&mut kv, add(0, 0, BORN))), 1);
     assert_eq!(number(&one(&mut kv, add(1, 1, BORN))), 2);
     let late = one(&mut kv, add(0, 0, BORN));
-    assert!(late.starts_with(b"-ERR this write took effect"), "{late:?}");
+    assert!(late.starts_with(b"-ERR this write was already applied"), "{late:?}");
     assert_eq!(ask(&mut kv, &Query::Get(b"n"), BORN), b"$2");
 
     // After a snapshot, and when the keys are gone, it is still known.

@@ -11,11 +11,12 @@ use crate::slots::SlotMap;
 use crate::state::DoorCounters;
 use crate::state::topology::{Endpoint, elsewhere};
 
-const NOT_AN_ANSWER: &str = "ERR the group's answer was not understood";
+const NOT_AN_ANSWER: &str = "ERR internal error: malformed reply from the state machine";
 const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served: its group has no leader at the moment";
 const STOPPED: &str = "CLUSTERDOWN Hash slot not served: this replica of its group has stopped";
-const REPLAYING: &str = "LOADING FlareDB replays the log of the hash slot's group";
-const TOO_LARGE: &str = "ERR the command is larger than a log entry may be";
+const REPLAYING: &str = "LOADING FlareDB is replaying the WAL for this hash slot; retry shortly";
+const TOO_LARGE: &str =
+    "ERR command exceeds the maximum log entry size; split it into smaller commands";
 
 /// The reply to a request for one group.
 pub(super) fn outcome(
@@ -118,8 +119,8 @@ pub(super) fn error(
         RequestError::Stopped => STOPPED.to_owned(),
         RequestError::TooLarge => TOO_LARGE.to_owned(),
         RequestError::TooNew { node } => format!(
-            "ERR node {node} is of an earlier version, which does not know this command; upgrade \
-             it first"
+            "ERR node {node} runs an older version that does not support this command; upgrade it \
+             first"
         ),
         RequestError::Busy { retry_after } => {
             let millis = retry_after.as_millis();
@@ -148,7 +149,8 @@ pub(super) fn gathered(
             // Part of the write is in a log: nothing may be said that makes clients send it again
             // unasked.
             let all = gather.expected();
-            let text = format!("UNCERTAIN only {done} of {all} groups did it: {failure}");
+            let text =
+                format!("UNCERTAIN only {done} of {all} groups confirmed the write: {failure}");
             return fail(text.as_bytes(), writer, counters);
         }
         let (slot, failure) = match failure {

@@ -63,7 +63,7 @@ impl Http {
         };
         let run = move || {
             if let Err(error) = runtime.block_on(serve) {
-                tracing::error!(%error, "the http port has failed; the node goes on without it");
+                tracing::error!(%error, "HTTP server failed; the node continues without it");
             }
         };
         let thread = std::thread::Builder::new().name("http".into()).spawn(run)?;
@@ -113,7 +113,7 @@ fn readiness_of(health: Health, loading: Option<Loading>) -> (StatusCode, String
     let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let mut text = format!("{} of {} slots have a leader\n", health.reachable, crate::slots::SLOTS);
     if let Some(Loading { total, loaded }) = loading {
-        text += &format!("{loaded} of {total} bytes of the log are replayed\n");
+        text += &format!("WAL replay in progress: {loaded} of {total} bytes\n");
     }
     (status, text)
 }
@@ -125,8 +125,8 @@ async fn metrics(State(source): State<Source>) -> impl IntoResponse {
 
 async fn state(State(source): State<Source>, headers: HeaderMap) -> Response {
     if !is_asked_by_friends(&headers) {
-        let text = "the state of the node is not shown under a name with dots, as pages of \
-                    strangers could read it then: ask for it by the node's IP address\n";
+        let text = "/v1/state rejects host names that contain a dot, to prevent DNS rebinding; \
+            use the node's IP address\n";
         return (StatusCode::FORBIDDEN, text).into_response();
     }
     let seen = state::NodeState::of(&source).await;
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(readiness_of(health(1), None).0, StatusCode::SERVICE_UNAVAILABLE);
         let (status, text) = readiness_of(health(SLOTS), Some(loading));
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-        assert!(text.ends_with("\n7 of 20 bytes of the log are replayed\n"), "{text}");
+        assert!(text.ends_with("\nWAL replay in progress: 7 of 20 bytes\n"), "{text}");
     }
 
     #[test]

@@ -151,10 +151,16 @@ fn stages(source: &Source) -> BTreeMap<String, StageState> {
 pub(super) fn server_metrics(Source { view, server, .. }: &Source) -> String {
     type Read = fn(&DoorCounters) -> u64;
     let all: [(&str, &str, Read); 4] = [
-        ("commands", "Commands taken from clients.", |door| door.commands.read()),
-        ("error_replies", "Error replies given.", |door| door.errors.read()),
+        ("commands", "Commands received from clients.", |door| door.commands.read()),
+        ("error_replies", "Error replies sent, excluding redirects and protocol errors.", |door| {
+            door.errors.read()
+        }),
         ("redirects", "Commands redirected to another node.", |door| door.redirects.read()),
-        ("protocol_errors", "Connections that sent no RESP.", |door| door.protocol_errors.read()),
+        (
+            "protocol_errors",
+            "Client connections closed because of a RESP protocol error.",
+            |door| door.protocol_errors.read(),
+        ),
     ];
     let mut text = String::new();
     for (name, help, read) in all {
@@ -170,8 +176,12 @@ pub(super) fn server_metrics(Source { view, server, .. }: &Source) -> String {
     let served = Health::of(view, server.slots()).reachable;
     for (name, help, value) in [
         ("slots_served", "Slots whose leader this node can reach.", u64::from(served)),
-        ("memory_bytes", "Memory that keys take.", server.memory(view)),
-        ("resident_bytes", "Memory of the process that is resident.", resident_bytes()),
+        (
+            "memory_bytes",
+            "Memory used by keys and values on this node, in bytes.",
+            server.memory(view),
+        ),
+        ("resident_bytes", "Resident set size of the process, in bytes.", resident_bytes()),
     ] {
         let _ = write!(
             text,
