@@ -311,6 +311,21 @@ fn without_a_password_only_this_machine_is_served() {
 }
 
 #[test]
+fn a_protocol_error_requests_a_lingering_close_and_quit_does_not() {
+    let host = Host::new(1);
+    for (input, lingers) in [("*x\r\n", true), ("QUIT\r\n", false)] {
+        let info = engine::ConnectionInfo { id: 1, peer: ([127, 0, 0, 1], 1).into(), shard: 0 };
+        let mut connection = flaredb::Connection::new(info, host.server.clone());
+        let (mut output, mut requests, mut closed) = (Vec::new(), Vec::new(), false);
+        let mut context = engine::Door::new(&mut output, &mut requests, &mut closed, &host.view, 0);
+        engine::Protocol::on_bytes(&mut connection, &mut input.into(), &mut context);
+        // The flag has no accessor.
+        assert!(format!("{context:?}").contains(&format!("dismissed: {lingers}")), "{input}");
+        assert!(closed, "{input}");
+    }
+}
+
+#[test]
 fn bad_input_is_answered_in_its_turn_and_ends_the_connection() {
     let mut host = Host::new(1);
     let mut client = host.connect();
