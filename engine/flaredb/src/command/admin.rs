@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use engine::{AdminOp, ConfChange, ConfStep, GroupId, Index, NodeId, NodeRecord, NodeSpec, Op};
 
-use super::{Action, Call, Executed, Refusal, Sub};
+use super::{Action, Call, CommandError, CommandResult, Sub};
 
 pub(super) static ADMIN: [Sub; 16] = [
     Sub { name: "me", arity: 2, run: me },
@@ -27,7 +27,7 @@ pub(super) static ADMIN: [Sub; 16] = [
 ];
 
 /// Who answers here, for programs that must not mistake one cluster for another.
-fn me(call: &mut Call<'_>) -> Executed {
+fn me(call: &mut Call<'_>) -> CommandResult {
     let view = call.view;
     let (node, cluster, shards) = (view.node(), view.cluster_id(), view.shards().len());
     let groups = call.server().slots().groups();
@@ -38,38 +38,38 @@ fn me(call: &mut Call<'_>) -> Executed {
 }
 
 /// Asks every shard, by a number of which the shard is known.
-fn everywhere(call: &Call<'_>, op: AdminOp) -> Executed {
+fn everywhere(call: &Call<'_>, op: AdminOp) -> CommandResult {
     let all = (0..call.view.shards().len() as u64).map(GroupId).collect();
     Ok(Action::Admin(all, Op::Admin(Box::new(op))))
 }
 
-fn at(group: GroupId, op: AdminOp) -> Executed {
+fn at(group: GroupId, op: AdminOp) -> CommandResult {
     Ok(Action::Admin(vec![group], Op::Admin(Box::new(op))))
 }
 
-fn number(call: &Call<'_>, place: usize) -> Result<u64, Refusal> {
-    u64::try_from(call.integer(place)?).map_err(|_| Refusal::NOT_AN_INTEGER)
+fn number(call: &Call<'_>, place: usize) -> Result<u64, CommandError> {
+    u64::try_from(call.integer(place)?).map_err(|_| CommandError::NOT_AN_INTEGER)
 }
 
-fn group(call: &Call<'_>) -> Result<GroupId, Refusal> {
+fn group(call: &Call<'_>) -> Result<GroupId, CommandError> {
     number(call, 2).map(GroupId)
 }
 
-fn groups(call: &mut Call<'_>) -> Executed {
+fn groups(call: &mut Call<'_>) -> CommandResult {
     everywhere(call, AdminOp::Groups)
 }
 
-fn nodes(_: &mut Call<'_>) -> Executed {
+fn nodes(_: &mut Call<'_>) -> CommandResult {
     at(GroupId(0), AdminOp::Nodes)
 }
 
-fn status(call: &mut Call<'_>) -> Executed {
+fn status(call: &mut Call<'_>) -> CommandResult {
     at(group(call)?, AdminOp::Status)
 }
 
 /// CHANGE group [AT entry] (VOTER node | LEARNER node | REMOVE node)... or CHANGE group LEAVE. With
 /// AT only if this entry holds the newest configuration.
-fn change(call: &mut Call<'_>) -> Executed {
+fn change(call: &mut Call<'_>) -> CommandResult {
     let group = group(call)?;
     if call.is(3, "leave") && call.args.len() == 4 {
         return at(group, AdminOp::Change { change: ConfChange::Leave, epoch: None });
@@ -83,55 +83,55 @@ fn change(call: &mut Call<'_>) -> Executed {
             b"voter" => ConfStep::AddVoter(node),
             b"learner" => ConfStep::AddLearner(node),
             b"remove" => ConfStep::Remove(node),
-            _ => return Err(Refusal::SYNTAX),
+            _ => return Err(CommandError::SYNTAX),
         });
     }
     if steps.is_empty() {
-        return Err(Refusal::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     at(group, AdminOp::Change { change: ConfChange::new(steps), epoch })
 }
 
-fn transfer(call: &mut Call<'_>) -> Executed {
+fn transfer(call: &mut Call<'_>) -> CommandResult {
     at(group(call)?, AdminOp::Transfer(NodeId(number(call, 3)?)))
 }
 
-fn life(call: &mut Call<'_>) -> Executed {
+fn life(call: &mut Call<'_>) -> CommandResult {
     at(group(call)?, AdminOp::Life)
 }
 
-fn create(call: &mut Call<'_>) -> Executed {
+fn create(call: &mut Call<'_>) -> CommandResult {
     let voters = (3..call.args.len()).map(|place| number(call, place).map(NodeId));
     at(group(call)?, AdminOp::Create(voters.collect::<Result<_, _>>()?))
 }
 
-fn join(call: &mut Call<'_>) -> Executed {
+fn join(call: &mut Call<'_>) -> CommandResult {
     at(group(call)?, AdminOp::Join)
 }
 
-fn drop_replica(call: &mut Call<'_>) -> Executed {
+fn drop_replica(call: &mut Call<'_>) -> CommandResult {
     at(group(call)?, AdminOp::Drop { epoch: Index(number(call, 3)?), gone: false })
 }
 
-fn destroy(call: &mut Call<'_>) -> Executed {
+fn destroy(call: &mut Call<'_>) -> CommandResult {
     at(group(call)?, AdminOp::Drop { epoch: Index(0), gone: true })
 }
 
-fn campaign(call: &mut Call<'_>) -> Executed {
+fn campaign(call: &mut Call<'_>) -> CommandResult {
     at(group(call)?, AdminOp::Campaign)
 }
 
-fn addr(call: &Call<'_>, place: usize) -> Result<SocketAddr, Refusal> {
-    let text = std::str::from_utf8(call.args.at(place)).map_err(|_| Refusal::BAD_ADDRESS)?;
-    text.parse().map_err(|_| Refusal::BAD_ADDRESS)
+fn addr(call: &Call<'_>, place: usize) -> Result<SocketAddr, CommandError> {
+    let text = std::str::from_utf8(call.args.at(place)).map_err(|_| CommandError::BAD_ADDRESS)?;
+    text.parse().map_err(|_| CommandError::BAD_ADDRESS)
 }
 
 /// NODE id version peer client [REMOVED]; a client address of `-` is none.
-fn node(call: &mut Call<'_>) -> Executed {
+fn node(call: &mut Call<'_>) -> CommandResult {
     let id = NodeId(number(call, 2)?);
     let removed = call.args.len() == 7 && call.is(6, "removed");
     if id == NodeId(0) || call.args.len() > 6 && !removed {
-        return Err(Refusal::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     let client_addr = if call.is(5, "-") { None } else { Some(addr(call, 5)?) };
     let spec = NodeSpec { id, peer_addr: addr(call, 4)?, client_addr };
@@ -139,22 +139,22 @@ fn node(call: &mut Call<'_>) -> Executed {
     at(GroupId(0), AdminOp::Node(record))
 }
 
-fn drain(call: &mut Call<'_>) -> Executed {
+fn drain(call: &mut Call<'_>) -> CommandResult {
     let draining = match () {
         () if call.is(2, "on") => true,
         () if call.is(2, "off") => false,
-        () => return Err(Refusal::SYNTAX),
+        () => return Err(CommandError::SYNTAX),
     };
     everywhere(call, AdminOp::Drain(draining))
 }
 
 /// SNAPSHOT group entry: has one taken that covers this entry.
-fn snapshot(call: &mut Call<'_>) -> Executed {
+fn snapshot(call: &mut Call<'_>) -> CommandResult {
     at(group(call)?, AdminOp::Snapshot(Index(number(call, 3)?)))
 }
 
 /// PART group index offset: a part of the file of the snapshot that ends at this index.
-fn part(call: &mut Call<'_>) -> Executed {
+fn part(call: &mut Call<'_>) -> CommandResult {
     let (index, offset) = (Index(number(call, 3)?), number(call, 4)?);
     at(group(call)?, AdminOp::SnapshotPart { index, offset })
 }

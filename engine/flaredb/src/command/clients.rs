@@ -1,7 +1,7 @@
 //! CLIENT: lists, names and closes client connections.
 
 use super::connection::checked_name;
-use super::{Action, Call, Executed, Refusal, Sub};
+use super::{Action, Call, CommandError, CommandResult, Sub};
 use crate::kv::number::parse_i64;
 use crate::state::ClientEntry;
 
@@ -23,33 +23,33 @@ pub(super) static CLIENT: [Sub; 9] = [
     Sub { name: "no-touch", arity: 3, run: on_or_off },
 ];
 
-fn client_id(call: &mut Call<'_>) -> Executed {
+fn client_id(call: &mut Call<'_>) -> CommandResult {
     let id = call.session.id as i64;
     call.reply_integer(id)
 }
 
-fn client_setname(call: &mut Call<'_>) -> Executed {
+fn client_setname(call: &mut Call<'_>) -> CommandResult {
     let name = checked_name(call.args.at(2))?;
     rename(call, name);
     call.status("OK")
 }
 
-fn client_getname(call: &mut Call<'_>) -> Executed {
+fn client_getname(call: &mut Call<'_>) -> CommandResult {
     let name = call.session.name.clone();
     call.writer().bulk_or_nil((!name.is_empty()).then_some(&name[..]));
     Ok(Action::Replied)
 }
 
-fn client_setinfo(call: &mut Call<'_>) -> Executed {
+fn client_setinfo(call: &mut Call<'_>) -> CommandResult {
     let option = call.args.at(2);
-    let value = checked_name(call.args.at(3)).map_err(|_| Refusal::bad_client_info(option))?;
+    let value = checked_name(call.args.at(3)).map_err(|_| CommandError::bad_client_info(option))?;
     let text = String::from_utf8_lossy(value).into_owned();
     if call.is(2, "lib-name") {
         call.session.note(|entry| entry.lib_name = text);
     } else if call.is(2, "lib-ver") {
         call.session.note(|entry| entry.lib_ver = text);
     } else {
-        return Err(Refusal::unrecognised_client_option(call.args.at(2)));
+        return Err(CommandError::unrecognised_client_option(call.args.at(2)));
     }
     call.status("OK")
 }
@@ -69,7 +69,7 @@ fn line(id: u64, entry: &ClientEntry, now: u64) -> String {
     )
 }
 
-fn client_list(call: &mut Call<'_>) -> Executed {
+fn client_list(call: &mut Call<'_>) -> CommandResult {
     let mut only: Option<Vec<i64>> = None;
     if call.args.len() == 4 && call.is(2, "type") {
         if !is_normal(call, 3)? {
@@ -77,9 +77,9 @@ fn client_list(call: &mut Call<'_>) -> Executed {
         }
     } else if call.args.len() >= 4 && call.is(2, "id") {
         let ids = call.args.from(3).map(parse_i64);
-        only = Some(ids.collect::<Option<_>>().ok_or(Refusal::BAD_CLIENT_ID)?);
+        only = Some(ids.collect::<Option<_>>().ok_or(CommandError::BAD_CLIENT_ID)?);
     } else if call.args.len() > 2 {
-        return Err(Refusal::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     let now = call.now / 1000;
     let text: String = {
@@ -92,7 +92,7 @@ fn client_list(call: &mut Call<'_>) -> Executed {
     Ok(Action::Replied)
 }
 
-fn client_info(call: &mut Call<'_>) -> Executed {
+fn client_info(call: &mut Call<'_>) -> CommandResult {
     let (id, now) = (call.session.id, call.now / 1000);
     let text = call.server().clients().get(&id).map(|entry| line(id, entry, now));
     let text = text.unwrap_or_default();
@@ -101,92 +101,93 @@ fn client_info(call: &mut Call<'_>) -> Executed {
 }
 
 /// Whether clients of this type are the normal ones: there are no others here.
-fn is_normal(call: &Call<'_>, word: usize) -> Result<bool, Refusal> {
+fn is_normal(call: &Call<'_>, word: usize) -> Result<bool, CommandError> {
     let others = ["master", "replica", "slave", "pubsub"];
     match call.is(word, "normal") {
         false if others.iter().all(|kind| !call.is(word, kind)) => {
-            Err(Refusal::unknown_client_type(call.args.at(word)))
+            Err(CommandError::unknown_client_type(call.args.at(word)))
         }
         normal => Ok(normal),
     }
 }
 
-/// Whose connections are to end.
+/// The filters of CLIENT KILL.
 #[derive(Default)]
-struct Doomed {
+struct KillFilter {
     id: Option<u64>,
     addr: Option<String>,
     /// For so many seconds they have been connected at least.
     age: u64,
     /// A filter that nobody passes was given.
-    nobody: bool,
-    spare_me: bool,
+    matches_none: bool,
+    skip_me: bool,
 }
 
-fn doomed(call: &Call<'_>) -> Result<Doomed, Refusal> {
+fn kill_filter(call: &Call<'_>) -> Result<KillFilter, CommandError> {
     let text = |place| String::from_utf8_lossy(call.args.at(place)).into_owned();
     if call.args.len() == 3 {
-        return Ok(Doomed { addr: Some(text(2)), ..Doomed::default() });
+        return Ok(KillFilter { addr: Some(text(2)), ..KillFilter::default() });
     }
     if call.args.len() % 2 == 1 {
-        return Err(Refusal::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
-    let mut doomed = Doomed { spare_me: true, ..Doomed::default() };
+    let mut filter = KillFilter { skip_me: true, ..KillFilter::default() };
     for place in (2..call.args.len()).step_by(2) {
         let value = place + 1;
         if call.is(place, "id") {
             let id = call.integer(value).ok().and_then(|id| u64::try_from(id).ok());
-            doomed.id = Some(id.filter(|id| *id > 0).ok_or(Refusal::BAD_KILL_ID)?);
+            filter.id = Some(id.filter(|id| *id > 0).ok_or(CommandError::BAD_KILL_ID)?);
         } else if call.is(place, "type") {
-            doomed.nobody |= !is_normal(call, value)?;
+            filter.matches_none |= !is_normal(call, value)?;
         } else if call.is(place, "addr") {
-            doomed.addr = Some(text(value));
+            filter.addr = Some(text(value));
         } else if call.is(place, "laddr") {
             let own = call.view.node_spec(call.view.node()).and_then(|node| node.client_addr);
-            doomed.nobody |= own.is_none_or(|own| own.to_string() != text(value));
+            filter.matches_none |= own.is_none_or(|own| own.to_string() != text(value));
         } else if call.is(place, "user") {
             if call.args.at(value) != b"default" {
-                return Err(Refusal::no_such_user(call.args.at(value)));
+                return Err(CommandError::no_such_user(call.args.at(value)));
             }
         } else if call.is(place, "maxage") {
-            let age = call.integer(value).map_err(|_| Refusal::BAD_AGE)?;
-            doomed.age = u64::try_from(age).ok().filter(|age| *age > 0).ok_or(Refusal::NO_AGE)?;
+            let age = call.integer(value).map_err(|_| CommandError::BAD_AGE)?;
+            filter.age =
+                u64::try_from(age).ok().filter(|age| *age > 0).ok_or(CommandError::NO_AGE)?;
         } else if call.is(place, "skipme") && (call.is(value, "yes") || call.is(value, "no")) {
-            doomed.spare_me = call.is(value, "yes");
+            filter.skip_me = call.is(value, "yes");
         } else {
-            return Err(Refusal::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
     }
-    Ok(doomed)
+    Ok(filter)
 }
 
-fn client_kill(call: &mut Call<'_>) -> Executed {
-    let Doomed { id, addr, age, nobody, spare_me } = doomed(call)?;
+fn client_kill(call: &mut Call<'_>) -> CommandResult {
+    let KillFilter { id, addr, age, matches_none, skip_me } = kill_filter(call)?;
     let me = call.session.id;
     let found: Vec<u64> = {
         let clients = call.server().clients();
         let matching = clients.iter().filter(|(other, entry)| {
-            !nobody
+            !matches_none
                 && id.is_none_or(|id| id == **other)
                 && addr.as_ref().is_none_or(|addr| *addr == entry.addr.to_string())
                 && entry.since.elapsed().as_secs() >= age
-                && !(spare_me && **other == me)
+                && !(skip_me && **other == me)
         });
         matching.map(|(id, _)| *id).collect()
     };
     let others = found.iter().filter(|id| **id != me);
     others.for_each(|id| call.server().disconnect(*id));
     match (call.args.len(), found.len()) {
-        (3, 0) => return Err(Refusal::NO_SUCH_CLIENT),
+        (3, 0) => return Err(CommandError::NO_SUCH_CLIENT),
         (3, _) => call.writer().status("OK"),
         (_, count) => call.writer().integer(count as i64),
     }
     Ok(if found.contains(&me) { Action::Close } else { Action::Replied })
 }
 
-fn on_or_off(call: &mut Call<'_>) -> Executed {
+fn on_or_off(call: &mut Call<'_>) -> CommandResult {
     if !call.is(2, "on") && !call.is(2, "off") {
-        return Err(Refusal::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     call.status("OK")
 }

@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 
 use engine::Op;
 
-use super::{Action, Call, Executed, Refusal, Sub, Walk};
+use super::{Action, Call, CommandError, CommandResult, KeyScan, Sub};
 use crate::kv::Query;
 use crate::kv::query::Only;
 use crate::resp::Writer;
 use crate::slots::{SLOTS, slot_of};
-use crate::state::topology::{Endpoint, Health, Owned, elsewhere, owners, serving};
+use crate::state::topology::{Endpoint, Health, OwnedRange, endpoints, owners, remote_leader};
 
 /// The gap between a client port and the bus port that Redis would have.
 const BUS_PORT_GAP: u16 = 10_000;
@@ -28,7 +28,7 @@ pub(super) static CLUSTER: [Sub; 10] = [
     Sub { name: "links", arity: 2, run: links },
 ];
 
-fn known_owners(call: &Call<'_>) -> Vec<Owned> {
+fn known_owners(call: &Call<'_>) -> Vec<OwnedRange> {
     owners(call.view, call.server().slots())
 }
 
@@ -38,7 +38,7 @@ fn myself(call: &Call<'_>) -> Endpoint {
     Endpoint { node: call.view.node(), core }
 }
 
-fn slots(call: &mut Call<'_>) -> Executed {
+fn slots(call: &mut Call<'_>) -> CommandResult {
     let (view, owners) = (call.view, known_owners(call));
     let mut writer = call.writer();
     writer.array(owners.len());
@@ -63,11 +63,11 @@ fn field(writer: &mut Writer<'_>, key: &str, value: &str) {
     writer.bulk(value.as_bytes());
 }
 
-fn shards(call: &mut Call<'_>) -> Executed {
+fn shards(call: &mut Call<'_>) -> CommandResult {
     let (view, owners) = (call.view, known_owners(call));
     let mut writer = call.writer();
-    writer.array(serving(view).len());
-    for (endpoint, addr) in serving(view) {
+    writer.array(endpoints(view).len());
+    for (endpoint, addr) in endpoints(view) {
         let owned = owners.iter().filter(|owned| owned.endpoint == endpoint);
         writer.map(2);
         writer.bulk(b"slots");
@@ -93,10 +93,10 @@ fn shards(call: &mut Call<'_>) -> Executed {
     Ok(Action::Replied)
 }
 
-fn nodes(call: &mut Call<'_>) -> Executed {
+fn nodes(call: &mut Call<'_>) -> CommandResult {
     let (view, owners, myself) = (call.view, known_owners(call), myself(call));
     let mut text = String::new();
-    for (endpoint, addr) in serving(view) {
+    for (endpoint, addr) in endpoints(view) {
         let node = endpoint.node;
         let up = view.is_connected(node);
         let (port, bus) = (addr.port(), addr.port().saturating_add(BUS_PORT_GAP));
@@ -122,9 +122,9 @@ fn nodes(call: &mut Call<'_>) -> Executed {
 }
 
 /// To each node and from it; who made a connection does not matter here, nor do its buffers.
-fn links(call: &mut Call<'_>) -> Executed {
+fn links(call: &mut Call<'_>) -> CommandResult {
     let view = call.view;
-    let others: Vec<Endpoint> = serving(view)
+    let others: Vec<Endpoint> = endpoints(view)
         .into_iter()
         .map(|(endpoint, _)| endpoint)
         .filter(|endpoint| endpoint.node != view.node() && view.is_connected(endpoint.node))
@@ -149,7 +149,7 @@ fn links(call: &mut Call<'_>) -> Executed {
     Ok(Action::Replied)
 }
 
-fn info(call: &mut Call<'_>) -> Executed {
+fn info(call: &mut Call<'_>) -> CommandResult {
     let health = Health::of(call.view, call.server().slots());
     let state = if health.is_ok() { "ok" } else { "fail" };
     let text = [
@@ -158,7 +158,7 @@ fn info(call: &mut Call<'_>) -> Executed {
         format!("cluster_slots_ok:{}", health.reachable),
         format!("cluster_slots_pfail:{}", health.assigned - health.reachable),
         format!("cluster_slots_fail:{}", SLOTS - health.assigned),
-        format!("cluster_known_nodes:{}", serving(call.view).len()),
+        format!("cluster_known_nodes:{}", endpoints(call.view).len()),
         format!("cluster_size:{}", health.leaders),
         "cluster_current_epoch:1".to_owned(),
         "cluster_my_epoch:1".to_owned(),
@@ -168,45 +168,45 @@ fn info(call: &mut Call<'_>) -> Executed {
     Ok(Action::Replied)
 }
 
-fn keyslot(call: &mut Call<'_>) -> Executed {
+fn keyslot(call: &mut Call<'_>) -> CommandResult {
     let slot = slot_of(call.args.at(2));
     call.reply_integer(i64::from(slot))
 }
 
-fn myid(call: &mut Call<'_>) -> Executed {
+fn myid(call: &mut Call<'_>) -> CommandResult {
     let name = myself(call).name(call.view);
     call.writer().bulk(name.as_bytes());
     Ok(Action::Replied)
 }
 
-fn myshardid(call: &mut Call<'_>) -> Executed {
-    let name = myself(call).part_name(call.view);
+fn myshardid(call: &mut Call<'_>) -> CommandResult {
+    let name = myself(call).shard_id(call.view);
     call.writer().bulk(name.as_bytes());
     Ok(Action::Replied)
 }
 
-fn given_slot(call: &Call<'_>, wrong: Refusal) -> Result<u16, Refusal> {
+fn given_slot(call: &Call<'_>, wrong: CommandError) -> Result<u16, CommandError> {
     let given = call.integer(2)?;
     u16::try_from(given).ok().filter(|slot| *slot < SLOTS).ok_or(wrong)
 }
 
-fn countkeysinslot(call: &mut Call<'_>) -> Executed {
-    let slot = given_slot(call, Refusal::BAD_COUNT_SLOT)?;
+fn countkeysinslot(call: &mut Call<'_>) -> CommandResult {
+    let slot = given_slot(call, CommandError::BAD_COUNT_SLOT)?;
     let group = call.server().slots().group_of(slot);
-    if elsewhere(call.view, group).is_some() {
+    if remote_leader(call.view, group).is_some() {
         return call.reply_integer(0);
     }
     Ok(Action::Slot(slot, Op::Read(Query::SlotSize(slot).encode(call.now))))
 }
 
-fn getkeysinslot(call: &mut Call<'_>) -> Executed {
+fn getkeysinslot(call: &mut Call<'_>) -> CommandResult {
     call.integer(2)?;
-    let limit = usize::try_from(call.integer(3)?).map_err(|_| Refusal::BAD_SLOT_KEYS)?;
-    let slot = given_slot(call, Refusal::BAD_SLOT_KEYS)?;
-    if limit == 0 || elsewhere(call.view, call.server().slots().group_of(slot)).is_some() {
+    let limit = usize::try_from(call.integer(3)?).map_err(|_| CommandError::BAD_SLOT_KEYS)?;
+    let slot = given_slot(call, CommandError::BAD_SLOT_KEYS)?;
+    if limit == 0 || remote_leader(call.view, call.server().slots().group_of(slot)).is_some() {
         call.writer().array(0);
         return Ok(Action::Replied);
     }
     let (only, pattern) = (Only::Slot(slot), b"*".to_vec());
-    Ok(Action::Walk(Walk { only, pattern, limit, stamp: call.now }))
+    Ok(Action::KeyScan(KeyScan { only, pattern, limit, stamp: call.now }))
 }

@@ -1,7 +1,7 @@
 //! CONFIG: the Redis parameters that apply to FlareDB. A few can be changed at runtime; the rest
 //! are fixed or come from the configuration file.
 
-use super::{Action, Call, Executed, Refusal, Sub};
+use super::{Action, Call, CommandError, CommandResult, Sub};
 use crate::config::tuning::Tuning;
 use crate::kv::glob::matches;
 
@@ -34,7 +34,7 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
     all
 }
 
-fn get(call: &mut Call<'_>) -> Executed {
+fn get(call: &mut Call<'_>) -> CommandResult {
     let (args, mut found) = (call.args, Vec::new());
     for (name, value) in settings(call) {
         let wanted = |p: &&[u8]| matches(&p.to_ascii_lowercase(), name.as_bytes());
@@ -55,16 +55,16 @@ fn get(call: &mut Call<'_>) -> Executed {
 
 /// Changes all of the settings given or none. One that cannot be changed may be set to what it is:
 /// tools do so to be sure.
-fn set(call: &mut Call<'_>) -> Executed {
+fn set(call: &mut Call<'_>) -> CommandResult {
     let args = call.args;
     if args.len() % 2 == 1 {
-        return Err(Refusal::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     let (all, mut named, mut changes) = (settings(call), Vec::new(), Vec::new());
     for place in (2..args.len()).step_by(2) {
-        let unusable = |why: &str| Refusal::unusable_setting(args.at(place), why);
+        let unusable = |why: &str| CommandError::unusable_setting(args.at(place), why);
         let Some((name, value)) = all.iter().find(|(name, _)| call.is(place, name)) else {
-            return Err(Refusal::unknown_setting(args.at(place)));
+            return Err(CommandError::unknown_setting(args.at(place)));
         };
         let change = Tuning::read(args.at(place), args.at(place + 1));
         if change.is_none() && !call.is(place + 1, value) {
@@ -82,7 +82,7 @@ fn set(call: &mut Call<'_>) -> Executed {
     call.status("OK")
 }
 
-fn resetstat(call: &mut Call<'_>) -> Executed {
+fn resetstat(call: &mut Call<'_>) -> CommandResult {
     call.server().reset_statistics(call.view);
     call.status("OK")
 }

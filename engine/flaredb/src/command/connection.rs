@@ -1,76 +1,78 @@
 //! Connection commands: PING, ECHO, HELLO, AUTH, SELECT, READONLY, READWRITE, RESET and QUIT.
 
-use super::{Action, Call, Executed, Refusal, clients};
+use super::{Action, Call, CommandError, CommandResult, clients};
 use crate::kv::number::parse_i64;
 use crate::rdb::REDIS_VERSION;
 use crate::resp::Version;
 
-pub(super) fn ok(call: &mut Call<'_>) -> Executed {
+pub(super) fn ok(call: &mut Call<'_>) -> CommandResult {
     call.status("OK")
 }
 
-pub(super) fn readonly(call: &mut Call<'_>) -> Executed {
+pub(super) fn readonly(call: &mut Call<'_>) -> CommandResult {
     call.session.read_only = true;
     call.status("OK")
 }
 
-pub(super) fn readwrite(call: &mut Call<'_>) -> Executed {
+pub(super) fn readwrite(call: &mut Call<'_>) -> CommandResult {
     call.session.read_only = false;
     call.status("OK")
 }
 
-pub(super) fn ping(call: &mut Call<'_>) -> Executed {
+pub(super) fn ping(call: &mut Call<'_>) -> CommandResult {
     match call.args.len() {
         1 => call.status("PONG"),
         2 => echo(call),
-        _ => Err(Refusal::arity("ping")),
+        _ => Err(CommandError::arity("ping")),
     }
 }
 
-pub(super) fn echo(call: &mut Call<'_>) -> Executed {
+pub(super) fn echo(call: &mut Call<'_>) -> CommandResult {
     let word = call.args.at(1);
     call.writer().bulk(word);
     Ok(Action::Replied)
 }
 
-pub(super) fn quit(call: &mut Call<'_>) -> Executed {
+pub(super) fn quit(call: &mut Call<'_>) -> CommandResult {
     call.writer().status("OK");
     Ok(Action::Close)
 }
 
-pub(super) fn reset(call: &mut Call<'_>) -> Executed {
+pub(super) fn reset(call: &mut Call<'_>) -> CommandResult {
     call.session.reset();
     call.status("RESET")
 }
 
-pub(super) fn select(call: &mut Call<'_>) -> Executed {
+pub(super) fn select(call: &mut Call<'_>) -> CommandResult {
     if call.database(1)? != 0 {
-        return Err(Refusal::SELECT);
+        return Err(CommandError::SELECT);
     }
     call.status("OK")
 }
 
-pub(super) fn auth(call: &mut Call<'_>) -> Executed {
+pub(super) fn auth(call: &mut Call<'_>) -> CommandResult {
     let (user, password) = match call.args.len() {
-        2 if call.server().settings().password.is_none() => return Err(Refusal::NO_PASSWORD_SET),
+        2 if call.server().settings().password.is_none() => {
+            return Err(CommandError::NO_PASSWORD_SET);
+        }
         2 => (&b"default"[..], call.args.at(1)),
         3 => (call.args.at(1), call.args.at(2)),
-        _ => return Err(Refusal::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     };
     if !call.session.authenticate(user, password) {
-        return Err(Refusal::WRONG_PASS);
+        return Err(CommandError::WRONG_PASS);
     }
     call.status("OK")
 }
 
-pub(super) fn hello(call: &mut Call<'_>) -> Executed {
+pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
     let mut version = None;
     if call.args.len() > 1 {
         version = match parse_i64(call.args.at(1)) {
             Some(2) => Some(Version::Two),
             Some(3) => Some(Version::Three),
-            Some(_) => return Err(Refusal::NO_PROTO),
-            None => return Err(Refusal::BAD_PROTO),
+            Some(_) => return Err(CommandError::NO_PROTO),
+            None => return Err(CommandError::BAD_PROTO),
         };
     }
     let mut credentials = None;
@@ -85,22 +87,22 @@ pub(super) fn hello(call: &mut Call<'_>) -> Executed {
             name = Some(checked_name(call.args.at(number + 1))?);
             number += 2;
         } else {
-            return Err(Refusal::hello_option(call.args.at(number)));
+            return Err(CommandError::hello_option(call.args.at(number)));
         }
     }
     if let Some((user, password)) = credentials {
         if !call.session.authenticate(user, password) {
-            return Err(Refusal::WRONG_PASS);
+            return Err(CommandError::WRONG_PASS);
         }
     }
     if !call.session.authenticated {
-        return Err(Refusal::HELLO_NO_AUTH);
+        return Err(CommandError::HELLO_NO_AUTH);
     }
     if let Some(name) = name {
         clients::rename(call, name);
     }
     if let Some(version) = version {
-        call.session.speak(version);
+        call.session.set_version(version);
     }
     greet(call);
     Ok(Action::Replied)
@@ -128,7 +130,7 @@ fn greet(call: &mut Call<'_>) {
 }
 
 /// A name without spaces, line breaks and other characters that would garble the list of clients.
-pub(super) fn checked_name(name: &[u8]) -> Result<&[u8], Refusal> {
+pub(super) fn checked_name(name: &[u8]) -> Result<&[u8], CommandError> {
     let plain = name.iter().all(|b| (b'!'..=b'~').contains(b));
-    if plain { Ok(name) } else { Err(Refusal::BAD_CLIENT_NAME) }
+    if plain { Ok(name) } else { Err(CommandError::BAD_CLIENT_NAME) }
 }

@@ -1,10 +1,10 @@
 //! COMMAND DOCS and HELP, generated from the syntax strings.
 
 use super::lookup::{find, find_sub};
-use super::spec::{Spec, Topic};
+use super::spec::{Category, Spec};
 use super::syntax::{COMMANDS, SUBCOMMANDS};
 use super::table::SPECS;
-use super::{Action, Call, Executed};
+use super::{Action, Call, CommandResult};
 use crate::resp::Writer;
 
 /// The first version with these commands.
@@ -192,16 +192,16 @@ fn syntax_of(name: &str) -> &'static str {
 }
 
 /// The name of a subcommand, without its command's, its syntax, and what it does.
-type Told = (&'static str, &'static str, &'static str);
+type SubcommandDoc = (&'static str, &'static str, &'static str);
 
-fn subcommands(name: &str) -> impl Iterator<Item = Told> {
+fn subcommands(name: &str) -> impl Iterator<Item = SubcommandDoc> {
     SUBCOMMANDS.iter().filter_map(move |(full, syntax, summary)| {
         let (command, sub) = full.split_once('|')?;
         (command == name).then_some((sub, *syntax, *summary))
     })
 }
 
-impl Topic {
+impl Category {
     fn name(self) -> &'static str {
         match self {
             Self::String => "string",
@@ -215,12 +215,18 @@ impl Topic {
     }
 }
 
-fn explain(summary: &str, topic: Topic, syntax: &str, has_subs: bool, writer: &mut Writer<'_>) {
+fn explain(
+    summary: &str,
+    category: Category,
+    syntax: &str,
+    has_subs: bool,
+    writer: &mut Writer<'_>,
+) {
     let arguments = parse(&mut &*syntax);
     writer.map(3 + usize::from(!arguments.is_empty()) + usize::from(has_subs));
     field(writer, "summary", summary);
     field(writer, "since", SINCE);
-    field(writer, "group", topic.name());
+    field(writer, "group", category.name());
     if !arguments.is_empty() {
         writer.bulk(b"arguments");
         write_all(&arguments, writer);
@@ -230,31 +236,31 @@ fn explain(summary: &str, topic: Topic, syntax: &str, has_subs: bool, writer: &m
 fn explain_command(spec: &Spec, writer: &mut Writer<'_>) {
     let subs = subcommands(spec.name).count();
     writer.bulk(spec.name.as_bytes());
-    explain(spec.summary, spec.topic, syntax_of(spec.name), subs > 0, writer);
+    explain(spec.summary, spec.category, syntax_of(spec.name), subs > 0, writer);
     if subs > 0 {
         writer.bulk(b"subcommands");
         writer.map(subs);
-        subcommands(spec.name).for_each(|told| explain_sub(spec, told, writer));
+        subcommands(spec.name).for_each(|doc| explain_sub(spec, doc, writer));
     }
 }
 
-fn explain_sub(spec: &Spec, (sub, syntax, summary): Told, writer: &mut Writer<'_>) {
+fn explain_sub(spec: &Spec, (sub, syntax, summary): SubcommandDoc, writer: &mut Writer<'_>) {
     writer.bulk(format!("{}|{sub}", spec.name).as_bytes());
-    explain(summary, spec.topic, syntax, false, writer);
+    explain(summary, spec.category, syntax, false, writer);
 }
 
 /// A command, and what is told of its subcommand if the name is like `config|get`.
-fn named(name: &[u8]) -> Option<(&'static Spec, Option<Told>)> {
+fn named(name: &[u8]) -> Option<(&'static Spec, Option<SubcommandDoc>)> {
     if let Some(spec) = find(name) {
         return Some((spec, None));
     }
     let (spec, sub) = find_sub(name)?;
-    let told = subcommands(spec.name).find(|(name, ..)| *name == sub.name)?;
-    Some((spec, Some(told)))
+    let doc = subcommands(spec.name).find(|(name, ..)| *name == sub.name)?;
+    Some((spec, Some(doc)))
 }
 
 /// COMMAND DOCS [command ...]
-pub(super) fn docs(call: &mut Call<'_>) -> Executed {
+pub(super) fn docs(call: &mut Call<'_>) -> CommandResult {
     let args = call.args;
     let found: Vec<_> = if args.len() == 2 {
         SPECS.iter().map(|spec| (spec, None)).collect()
@@ -263,9 +269,9 @@ pub(super) fn docs(call: &mut Call<'_>) -> Executed {
     };
     let mut writer = call.writer();
     writer.map(found.len());
-    for (spec, told) in found {
-        match told {
-            Some(told) => explain_sub(spec, told, &mut writer),
+    for (spec, doc) in found {
+        match doc {
+            Some(doc) => explain_sub(spec, doc, &mut writer),
             None => explain_command(spec, &mut writer),
         }
     }
@@ -273,7 +279,7 @@ pub(super) fn docs(call: &mut Call<'_>) -> Executed {
 }
 
 /// What a command's subcommands are, for `CLIENT HELP` and its kin.
-pub(super) fn help(call: &mut Call<'_>) -> Executed {
+pub(super) fn help(call: &mut Call<'_>) -> CommandResult {
     let name = call.spec.name;
     let mut lines = vec![format!("{} <subcommand> ...", name.to_ascii_uppercase())];
     for (sub, syntax, summary) in subcommands(name) {
@@ -316,10 +322,10 @@ mod tests {
         for spec in &SPECS {
             let listed = COMMANDS.iter().any(|(name, _)| *name == spec.name);
             assert!(listed, "{} has no syntax", spec.name);
-            let told: Vec<_> = subcommands(spec.name).map(|(sub, ..)| sub).collect();
+            let doc: Vec<_> = subcommands(spec.name).map(|(sub, ..)| sub).collect();
             let mut known: Vec<_> = spec.subs.iter().map(|sub| sub.name).collect();
             known.sort_unstable();
-            assert_eq!(told, known, "{}", spec.name);
+            assert_eq!(doc, known, "{}", spec.name);
             if !known.is_empty() {
                 continue;
             }

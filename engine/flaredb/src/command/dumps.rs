@@ -2,7 +2,7 @@
 
 use engine::Op;
 
-use super::{Action, Call, Executed, Refusal, Retold};
+use super::{Action, Call, CommandError, CommandResult, Transform};
 use crate::command::session::Transaction;
 use crate::kv::entry::{
     ExpireIf, FieldAnswer, HashSet, Life, Presence, SetAnswer, Step, delete, hash_expire, hash_set,
@@ -11,13 +11,13 @@ use crate::kv::entry::{
 use crate::kv::{ABSENT, Query, Write};
 use crate::rdb::{Value, parse_payload};
 
-pub(super) fn dump(call: &mut Call<'_>) -> Executed {
+pub(super) fn dump(call: &mut Call<'_>) -> CommandResult {
     call.read(&Query::Dump(call.args.at(1)))
 }
 
 /// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]: nobody notes how
 /// often a key is used, so the last two only have to be right.
-pub(super) fn restore(call: &mut Call<'_>) -> Executed {
+pub(super) fn restore(call: &mut Call<'_>) -> CommandResult {
     let (mut replace, mut absolute, mut place) = (false, false, 4);
     while place < call.args.len() {
         if call.is(place, "replace") {
@@ -27,29 +27,29 @@ pub(super) fn restore(call: &mut Call<'_>) -> Executed {
         } else if call.is(place, "idletime") && place + 1 < call.args.len() {
             place += 1;
             if call.integer(place)? < 0 {
-                return Err(Refusal::BAD_IDLENESS);
+                return Err(CommandError::BAD_IDLE_TIME);
             }
         } else if call.is(place, "freq") && place + 1 < call.args.len() {
             place += 1;
             if !(0..=255).contains(&call.integer(place)?) {
-                return Err(Refusal::BAD_FREQUENCY);
+                return Err(CommandError::BAD_FREQUENCY);
             }
         } else {
-            return Err(Refusal::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
         place += 1;
     }
     let life = match call.integer(2)? {
         0 => Life::Forever,
-        ..0 => return Err(Refusal::BAD_TTL),
+        ..0 => return Err(CommandError::BAD_TTL),
         ms if absolute => Life::At(ms),
         ms => Life::In(ms),
     };
     let (key, now) = (call.args.at(1), call.now);
     let mut steps = vec![delete(now, [key].into_iter())];
-    let value = parse_payload(call.args.at(3)).ok_or(Refusal::BAD_PAYLOAD)?;
+    let value = parse_payload(call.args.at(3)).ok_or(CommandError::BAD_PAYLOAD)?;
     if value.longest() > call.server().settings().value_bytes_max {
-        return Err(Refusal::LONG_VALUE);
+        return Err(CommandError::LONG_VALUE);
     }
     match value {
         Value::String(value) => {
@@ -58,12 +58,12 @@ pub(super) fn restore(call: &mut Call<'_>) -> Executed {
             steps
                 .push(Write::Set { key, value, life: Life::Forever, presence, answer }.encode(now));
         }
-        Value::Hash(fields) if fields.is_empty() => return Err(Refusal::BAD_PAYLOAD),
+        Value::Hash(fields) if fields.is_empty() => return Err(CommandError::BAD_PAYLOAD),
         Value::Hash(fields) => {
             // Each deadline is a step that names the key: known before they take the memory.
-            let dying = fields.iter().filter(|field| field.deadline.is_some()).count();
-            if dying * key.len() > Transaction::BYTES_MAX {
-                return Err(Refusal::LONG_TRANSACTION);
+            let expiring = fields.iter().filter(|field| field.deadline.is_some()).count();
+            if expiring * key.len() > Transaction::BYTES_MAX {
+                return Err(CommandError::LONG_TRANSACTION);
             }
             let pairs = fields.iter().flat_map(|field| [&field.name[..], &field.value]);
             steps.push(hash_set(now, key, pairs, HashSet::Status));
@@ -74,7 +74,7 @@ pub(super) fn restore(call: &mut Call<'_>) -> Executed {
                 steps.push(hash_expire(now, key, name, at, when, FieldAnswer::Fate));
             }
         }
-        Value::Other(kind) => return Err(Refusal::other_type(kind)),
+        Value::Other(kind) => return Err(CommandError::other_type(kind)),
     }
     if life != Life::Forever {
         steps.push(Write::Expire { key, life, when: ExpireIf::default() }.encode(now));
@@ -83,5 +83,5 @@ pub(super) fn restore(call: &mut Call<'_>) -> Executed {
     let absent = [key, &ABSENT];
     let watched = if replace { &absent[..0] } else { &absent };
     let entry = transaction(now, watched.iter().copied(), steps.iter().map(Vec::as_slice));
-    Ok(Action::Retold(Op::Write(entry), Retold::Restored))
+    Ok(Action::Transform(Op::Write(entry), Transform::Restored))
 }

@@ -10,20 +10,20 @@ const QUOTED_BYTES_MAX: usize = 128;
 
 /// An error reply, its code included. Nothing has been done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct CommandError {
     text: Cow<'static, [u8]>,
     /// Whether there is no such command, so that a transaction it was meant for fails.
     pub(crate) is_unknown: bool,
 }
 
-macro_rules! refusals {
+macro_rules! errors {
     ($($name:ident = $text:expr;)+) => {
         $(pub(crate) const $name: Self = Self::of($text);)+
     };
 }
 
-impl Refusal {
-    refusals! {
+impl CommandError {
+    errors! {
         SYNTAX = "ERR syntax error";
         NOT_AN_INTEGER = "ERR value is not an integer or out of range";
         NOT_AN_INT =
@@ -69,9 +69,9 @@ impl Refusal {
         EXPIRE_GT = "ERR GT and LT options at the same time are not compatible";
         CONDITIONS = "ERR Multiple condition flags specified";
         FNX_FXX = "ERR Only one of FXX or FNX arguments can be specified";
-        TWO_LIVES_GET =
+        GETEX_TTL_CONFLICT =
             "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified";
-        TWO_LIVES_SET =
+        SETEX_TTL_CONFLICT =
             "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
         NO_EXPIRE_TIME = "ERR missing expire time";
         NEGATIVE_EXPIRE = "ERR invalid expire time, must be >= 0";
@@ -85,7 +85,7 @@ impl Refusal {
         FIELDS_MISCOUNTED = "ERR The `numfields` parameter must match the number of arguments";
         ARGUMENTS = "ERR wrong number of arguments";
         BAD_TTL = "ERR Invalid TTL value, must be >= 0";
-        BAD_IDLENESS = "ERR Invalid IDLETIME value, must be >= 0";
+        BAD_IDLE_TIME = "ERR Invalid IDLETIME value, must be >= 0";
         BAD_FREQUENCY = "ERR Invalid FREQ value, must be >= 0 and <= 255";
         LONG_VALUE = LONG_STRING;
         BAD_PAYLOAD = "ERR DUMP payload version or checksum are wrong";
@@ -98,7 +98,7 @@ impl Refusal {
         ABORTED = "EXECABORT Transaction discarded because of previous errors.";
         EXEC_ARITY = "EXECABORT Transaction discarded because of: wrong number of arguments for \
             'exec' command";
-        NO_STEP = "ERR Command not allowed inside a transaction";
+        NOT_IN_MULTI = "ERR Command not allowed inside a transaction";
         LONG_TRANSACTION = "ERR transaction exceeds the 4 MiB log entry limit; split it into \
             smaller transactions";
         ONCE_ORDER = "ERR FLARE.ONCE sequence number is below the first unacknowledged number";
@@ -124,7 +124,7 @@ impl Refusal {
     }
 
     pub(crate) fn arity(command: &str) -> Self {
-        Self::made(format!("ERR wrong number of arguments for '{command}' command"))
+        Self::formatted(format!("ERR wrong number of arguments for '{command}' command"))
     }
 
     pub(crate) fn sub_arity(command: &str, sub: &str) -> Self {
@@ -132,11 +132,11 @@ impl Refusal {
     }
 
     pub(crate) fn bad_expire(command: &str) -> Self {
-        Self::made(format!("ERR invalid expire time in '{command}' command"))
+        Self::formatted(format!("ERR invalid expire time in '{command}' command"))
     }
 
     pub(crate) fn other_type(kind: &str) -> Self {
-        Self::made(format!(
+        Self::formatted(format!(
             "ERR unsupported value type in RESTORE payload: {kind}; only strings \
             and hashes are supported"
         ))
@@ -205,7 +205,7 @@ impl Refusal {
         Self::owned(text)
     }
 
-    fn made(text: String) -> Self {
+    fn formatted(text: String) -> Self {
         Self::owned(text.into_bytes())
     }
 

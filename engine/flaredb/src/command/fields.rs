@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use super::strings::Timing;
-use super::{Call, Executed, Refusal};
+use super::strings::ExpiryUnit;
+use super::{Call, CommandError, CommandResult};
 use crate::kv::entry::{ExpireIf, FieldAnswer, Life, hash_expire, hash_set_for};
 use crate::kv::number::parse_i64;
 use crate::kv::query::{LifeUnit, hash_lives, hash_many};
@@ -11,9 +11,9 @@ use crate::kv::query::{LifeUnit, hash_lives, hash_many};
 /// Redis takes no deadline of a field behind this millisecond since 1970.
 const DEADLINE_MAX: u64 = (1 << 46) - 1;
 
-/// Whose options are read.
+/// The command whose options are being parsed.
 #[derive(Clone, Copy, PartialEq)]
-enum Of {
+enum FieldCommand {
     /// HEXPIRE and its kin.
     Expire,
     /// HGETEX.
@@ -22,18 +22,26 @@ enum Of {
     Set,
 }
 
-impl Of {
+impl FieldCommand {
     /// What a field comes with.
     const fn width(self) -> usize {
         if matches!(self, Self::Set) { 2 } else { 1 }
     }
 
-    const fn bad_number(self) -> Refusal {
-        if matches!(self, Self::Expire) { Refusal::NO_FIELD_COUNT } else { Refusal::FIELD_COUNT }
+    const fn bad_number(self) -> CommandError {
+        if matches!(self, Self::Expire) {
+            CommandError::NO_FIELD_COUNT
+        } else {
+            CommandError::FIELD_COUNT
+        }
     }
 
-    const fn two_lives(self) -> Refusal {
-        if matches!(self, Self::Set) { Refusal::TWO_LIVES_SET } else { Refusal::TWO_LIVES_GET }
+    const fn two_lives(self) -> CommandError {
+        if matches!(self, Self::Set) {
+            CommandError::SETEX_TTL_CONFLICT
+        } else {
+            CommandError::GETEX_TTL_CONFLICT
+        }
     }
 }
 
@@ -47,38 +55,38 @@ struct Options {
 }
 
 /// Reads the options from an argument on, in whatever order they come.
-fn options(call: &Call<'_>, from: usize, of: Of) -> Result<Options, Refusal> {
+fn options(call: &Call<'_>, from: usize, of: FieldCommand) -> Result<Options, CommandError> {
     let (mut options, mut number) = (Options::default(), from);
     while number < call.args.len() {
         let word = call.args.at(number);
-        let condition = ExpireIf::of(word).filter(|_| of == Of::Expire);
-        let timing = Timing::of(word).filter(|_| of != Of::Expire);
+        let condition = ExpireIf::of(word).filter(|_| of == FieldCommand::Expire);
+        let timing = ExpiryUnit::of(word).filter(|_| of != FieldCommand::Expire);
         let lives = match of {
-            Of::Expire => None,
-            Of::Get => call.is(number, "persist").then_some(Life::Forever),
-            Of::Set => call.is(number, "keepttl").then_some(Life::Keep),
+            FieldCommand::Expire => None,
+            FieldCommand::Get => call.is(number, "persist").then_some(Life::Forever),
+            FieldCommand::Set => call.is(number, "keepttl").then_some(Life::Keep),
         };
         let present = match of {
-            Of::Set if call.is(number, "fnx") => Some(false),
-            Of::Set if call.is(number, "fxx") => Some(true),
+            FieldCommand::Set if call.is(number, "fnx") => Some(false),
+            FieldCommand::Set if call.is(number, "fxx") => Some(true),
             _ => None,
         };
         if call.is(number, "fields") {
             let fields = fields(call, number, of)?;
             if !options.fields.is_empty() {
-                return Err(Refusal::FIELDS_AGAIN);
+                return Err(CommandError::FIELDS_AGAIN);
             }
             number = fields.end;
             options.fields = fields;
             continue;
         } else if let Some(when) = condition {
             if options.when != ExpireIf::default() {
-                return Err(Refusal::CONDITIONS);
+                return Err(CommandError::CONDITIONS);
             }
             options.when = when;
         } else if present.is_some() {
             if options.present.is_some() {
-                return Err(Refusal::FNX_FXX);
+                return Err(CommandError::FNX_FXX);
             }
             options.present = present;
         } else if timing.is_some() || lives.is_some() {
@@ -89,37 +97,37 @@ fn options(call: &Call<'_>, from: usize, of: Of) -> Result<Options, Refusal> {
             if let Some(timing) = timing {
                 number += 1;
                 if number == call.args.len() {
-                    return Err(Refusal::NO_EXPIRE_TIME);
+                    return Err(CommandError::NO_EXPIRE_TIME);
                 }
                 options.life = Some(life(call, number, timing)?);
             }
         } else {
-            return Err(Refusal::unknown_argument(word));
+            return Err(CommandError::unknown_argument(word));
         }
         number += 1;
     }
-    if options.fields.is_empty() { Err(Refusal::NO_FIELDS) } else { Ok(options) }
+    if options.fields.is_empty() { Err(CommandError::NO_FIELDS) } else { Ok(options) }
 }
 
 /// Reads how many fields there are behind a word, and says where.
-fn fields(call: &Call<'_>, word: usize, of: Of) -> Result<Range<usize>, Refusal> {
+fn fields(call: &Call<'_>, word: usize, of: FieldCommand) -> Result<Range<usize>, CommandError> {
     let first = word + 2;
     if first >= call.args.len() {
-        return Err(Refusal::FEW_FIELDS);
+        return Err(CommandError::FEW_FIELDS);
     }
     let count = parse_i64(call.args.at(word + 1)).and_then(|count| i32::try_from(count).ok());
     let count = count.filter(|count| *count > 0).ok_or(of.bad_number())?;
     let end = first + count.unsigned_abs() as usize * of.width();
-    if end > call.args.len() { Err(Refusal::ARGUMENTS) } else { Ok(first..end) }
+    if end > call.args.len() { Err(CommandError::ARGUMENTS) } else { Ok(first..end) }
 }
 
 /// The life that an argument gives.
-fn life(call: &Call<'_>, number: usize, timing: Timing) -> Result<Life, Refusal> {
-    let given = u64::try_from(call.integer(number)?).map_err(|_| Refusal::NEGATIVE_EXPIRE)?;
+fn life(call: &Call<'_>, number: usize, timing: ExpiryUnit) -> Result<Life, CommandError> {
+    let given = u64::try_from(call.integer(number)?).map_err(|_| CommandError::NEGATIVE_EXPIRE)?;
     let from = if timing.absolute { 0 } else { call.now };
     let millis = given.checked_mul(timing.unit.unsigned_abs());
     let fits = |millis: &u64| millis.checked_add(from).is_some_and(|at| at <= DEADLINE_MAX);
-    let millis = millis.filter(fits).ok_or_else(|| Refusal::bad_expire(call.spec.name))?;
+    let millis = millis.filter(fits).ok_or_else(|| CommandError::bad_expire(call.spec.name))?;
     Ok(if timing.absolute { Life::At(millis as i64) } else { Life::In(millis as i64) })
 }
 
@@ -130,96 +138,96 @@ fn put(
     life: Life,
     when: ExpireIf,
     tell: FieldAnswer,
-) -> Executed {
+) -> CommandResult {
     let (key, names) = (call.args.at(1), call.args.from(fields.start).take(fields.len()));
-    call.written(hash_expire(call.now, key, names, life, when, tell))
+    call.write_encoded(hash_expire(call.now, key, names, life, when, tell))
 }
 
 /// HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field ...
-fn expire(call: &mut Call<'_>, unit: i64, absolute: bool) -> Executed {
-    let life = life(call, 2, Timing { unit, absolute })?;
-    let Options { when, fields, .. } = options(call, 3, Of::Expire)?;
+fn expire(call: &mut Call<'_>, unit: i64, absolute: bool) -> CommandResult {
+    let life = life(call, 2, ExpiryUnit { unit, absolute })?;
+    let Options { when, fields, .. } = options(call, 3, FieldCommand::Expire)?;
     put(call, fields, life, when, FieldAnswer::Fate)
 }
 
-pub(super) fn hexpire(call: &mut Call<'_>) -> Executed {
+pub(super) fn hexpire(call: &mut Call<'_>) -> CommandResult {
     expire(call, 1000, false)
 }
 
-pub(super) fn hpexpire(call: &mut Call<'_>) -> Executed {
+pub(super) fn hpexpire(call: &mut Call<'_>) -> CommandResult {
     expire(call, 1, false)
 }
 
-pub(super) fn hexpireat(call: &mut Call<'_>) -> Executed {
+pub(super) fn hexpireat(call: &mut Call<'_>) -> CommandResult {
     expire(call, 1000, true)
 }
 
-pub(super) fn hpexpireat(call: &mut Call<'_>) -> Executed {
+pub(super) fn hpexpireat(call: &mut Call<'_>) -> CommandResult {
     expire(call, 1, true)
 }
 
 /// FIELDS count field ..., and nothing else.
-fn only_fields(call: &Call<'_>) -> Result<Range<usize>, Refusal> {
+fn only_fields(call: &Call<'_>) -> Result<Range<usize>, CommandError> {
     if !call.is(2, "fields") {
-        return Err(Refusal::FIELDS_MISPLACED);
+        return Err(CommandError::FIELDS_MISPLACED);
     }
     let count = parse_i64(call.args.at(3)).filter(|count| *count > 0);
     let fields = 4..call.args.len();
-    match count.ok_or(Refusal::FIELDS_POSITIVE)?.unsigned_abs() == fields.len() as u64 {
+    match count.ok_or(CommandError::FIELDS_POSITIVE)?.unsigned_abs() == fields.len() as u64 {
         true => Ok(fields),
-        false => Err(Refusal::FIELDS_MISCOUNTED),
+        false => Err(CommandError::FIELDS_MISCOUNTED),
     }
 }
 
-pub(super) fn hpersist(call: &mut Call<'_>) -> Executed {
+pub(super) fn hpersist(call: &mut Call<'_>) -> CommandResult {
     let fields = only_fields(call)?;
     put(call, fields, Life::Forever, ExpireIf::default(), FieldAnswer::Fate)
 }
 
 /// A field that dies at once is removed.
-pub(super) fn hgetdel(call: &mut Call<'_>) -> Executed {
+pub(super) fn hgetdel(call: &mut Call<'_>) -> CommandResult {
     let fields = only_fields(call)?;
     put(call, fields, Life::At(0), ExpireIf::default(), FieldAnswer::Value)
 }
 
-fn lives(call: &mut Call<'_>, millis: bool, absolute: bool) -> Executed {
+fn lives(call: &mut Call<'_>, millis: bool, absolute: bool) -> CommandResult {
     let fields = only_fields(call)?;
     let (unit, names) = (LifeUnit { millis, absolute }, call.args.from(fields.start));
-    call.asked(hash_lives(call.now, call.args.at(1), unit, names))
+    call.read_encoded(hash_lives(call.now, call.args.at(1), unit, names))
 }
 
-pub(super) fn httl(call: &mut Call<'_>) -> Executed {
+pub(super) fn httl(call: &mut Call<'_>) -> CommandResult {
     lives(call, false, false)
 }
 
-pub(super) fn hpttl(call: &mut Call<'_>) -> Executed {
+pub(super) fn hpttl(call: &mut Call<'_>) -> CommandResult {
     lives(call, true, false)
 }
 
-pub(super) fn hexpiretime(call: &mut Call<'_>) -> Executed {
+pub(super) fn hexpiretime(call: &mut Call<'_>) -> CommandResult {
     lives(call, false, true)
 }
 
-pub(super) fn hpexpiretime(call: &mut Call<'_>) -> Executed {
+pub(super) fn hpexpiretime(call: &mut Call<'_>) -> CommandResult {
     lives(call, true, true)
 }
 
 /// HGETEX key [EX seconds | ... | PERSIST] FIELDS count field ...
-pub(super) fn hgetex(call: &mut Call<'_>) -> Executed {
-    let Options { life, fields, .. } = options(call, 2, Of::Get)?;
+pub(super) fn hgetex(call: &mut Call<'_>) -> CommandResult {
+    let Options { life, fields, .. } = options(call, 2, FieldCommand::Get)?;
     match life {
         Some(life) => put(call, fields, life, ExpireIf::default(), FieldAnswer::Value),
         None => {
             let names = call.args.from(fields.start).take(fields.len());
-            call.asked(hash_many(call.now, call.args.at(1), names))
+            call.read_encoded(hash_many(call.now, call.args.at(1), names))
         }
     }
 }
 
 /// HSETEX key [FNX | FXX] [EX seconds | ... | KEEPTTL] FIELDS count {field value} ...
-pub(super) fn hsetex(call: &mut Call<'_>) -> Executed {
-    let Options { life, present, fields, .. } = options(call, 2, Of::Set)?;
+pub(super) fn hsetex(call: &mut Call<'_>) -> CommandResult {
+    let Options { life, present, fields, .. } = options(call, 2, FieldCommand::Set)?;
     let (key, pairs) = (call.args.at(1), call.args.from(fields.start).take(fields.len()));
     let life = life.unwrap_or(Life::Forever);
-    call.written(hash_set_for(call.now, key, pairs, life, present))
+    call.write_encoded(hash_set_for(call.now, key, pairs, life, present))
 }

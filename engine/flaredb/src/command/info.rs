@@ -345,9 +345,9 @@ impl Page<'_> {
     }
 
     fn keyspace(&mut self) {
-        let [keys, mortal, _] = self.keys_led();
+        let [keys, expiring, _] = self.keys_led();
         if keys > 0 {
-            self.line("db0", format_args!("keys={keys},expires={mortal},avg_ttl=0"));
+            self.line("db0", format_args!("keys={keys},expires={expiring},avg_ttl=0"));
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::lookup::{find, find_sub};
 use super::spec::{FLAG_NAMES, Spec, arity_allows};
 use super::table::SPECS;
-use super::{Action, Call, Executed, Refusal, Sub, dispatch, docs, hints};
+use super::{Action, Call, CommandError, CommandResult, Sub, dispatch, docs, hints};
 use crate::kv::glob::matches;
 use crate::resp::{Args, Writer};
 
@@ -16,7 +16,7 @@ pub(super) static COMMAND: [Sub; 6] = [
     Sub { name: "getkeysandflags", arity: -4, run: getkeysandflags },
 ];
 
-pub(super) fn command(call: &mut Call<'_>) -> Executed {
+pub(super) fn command(call: &mut Call<'_>) -> CommandResult {
     if call.args.len() > 1 {
         return dispatch(call);
     }
@@ -26,7 +26,7 @@ pub(super) fn command(call: &mut Call<'_>) -> Executed {
     Ok(Action::Replied)
 }
 
-fn count(call: &mut Call<'_>) -> Executed {
+fn count(call: &mut Call<'_>) -> CommandResult {
     call.reply_integer(SPECS.len() as i64)
 }
 
@@ -38,7 +38,7 @@ fn names() -> impl Iterator<Item = (&'static Spec, String)> {
     })
 }
 
-fn list(call: &mut Call<'_>) -> Executed {
+fn list(call: &mut Call<'_>) -> CommandResult {
     let mut found: Vec<_> = names().collect();
     if call.args.len() == 5 && call.is(2, "filterby") {
         let word = call.args.at(4).to_ascii_lowercase();
@@ -52,11 +52,11 @@ fn list(call: &mut Call<'_>) -> Executed {
         };
         let known = ["pattern", "aclcat", "module"].iter().any(|word| call.is(3, word));
         if !known {
-            return Err(Refusal::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
         found.retain(keep);
     } else if call.args.len() > 2 {
-        return Err(Refusal::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     let mut writer = call.writer();
     writer.array(found.len());
@@ -64,7 +64,7 @@ fn list(call: &mut Call<'_>) -> Executed {
     Ok(Action::Replied)
 }
 
-fn info(call: &mut Call<'_>) -> Executed {
+fn info(call: &mut Call<'_>) -> CommandResult {
     let args = call.args;
     let mut writer = call.writer();
     if args.len() == 2 {
@@ -84,21 +84,21 @@ fn info(call: &mut Call<'_>) -> Executed {
 }
 
 /// A command and its keys.
-fn keys_of<'c>(args: &Args<'c>) -> Result<(&'static Spec, Vec<&'c [u8]>), Refusal> {
-    let spec = find(args.at(0)).ok_or(Refusal::BAD_COMMAND)?;
+fn keys_of<'c>(args: &Args<'c>) -> Result<(&'static Spec, Vec<&'c [u8]>), CommandError> {
+    let spec = find(args.at(0)).ok_or(CommandError::BAD_COMMAND)?;
     let mut arity = spec.arity;
     if !spec.subs.is_empty() && args.len() > 1 {
-        arity = spec.sub_named(args.at(1)).ok_or(Refusal::BAD_COMMAND)?.arity;
+        arity = spec.sub_named(args.at(1)).ok_or(CommandError::BAD_COMMAND)?.arity;
     }
     if spec.first_key == 0 {
-        return Err(Refusal::NO_KEYS);
+        return Err(CommandError::NO_KEYS);
     }
     let range = spec.key_range(args.len()).filter(|_| arity_allows(arity, args.len()));
-    let (first, last) = range.ok_or(Refusal::BAD_KEYS)?;
+    let (first, last) = range.ok_or(CommandError::BAD_KEYS)?;
     Ok((spec, (first..=last).step_by(spec.key_step).map(|at| args.at(at)).collect()))
 }
 
-fn getkeys(call: &mut Call<'_>) -> Executed {
+fn getkeys(call: &mut Call<'_>) -> CommandResult {
     let (_, keys) = keys_of(&call.args.after(2))?;
     let mut writer = call.writer();
     writer.array(keys.len());
@@ -106,7 +106,7 @@ fn getkeys(call: &mut Call<'_>) -> Executed {
     Ok(Action::Replied)
 }
 
-fn getkeysandflags(call: &mut Call<'_>) -> Executed {
+fn getkeysandflags(call: &mut Call<'_>) -> CommandResult {
     let args = call.args.after(2);
     let (spec, keys) = keys_of(&args)?;
     let mut writer = call.writer();

@@ -2,53 +2,53 @@
 
 use engine::{GroupId, NodeView, Op};
 
-use super::{Action, Call, Executed, Merge, Refusal, Walk};
+use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge};
 use crate::kv::entry::{ExpireIf, Life, delete};
 use crate::kv::number::parse_u64;
 use crate::kv::query::{KeyKind, LifeUnit, Only, count};
 use crate::kv::{PLACE_BITS, Query, Write, hash};
-use crate::state::topology::may_answer;
+use crate::state::topology::serves_locally;
 
 /// So many databases a Redis has if nothing else is said; all but the first are refused.
 const DATABASES: i64 = 16;
 
-pub(super) fn del(call: &mut Call<'_>) -> Executed {
-    call.written(delete(call.now, call.args.from(1)))
+pub(super) fn del(call: &mut Call<'_>) -> CommandResult {
+    call.write_encoded(delete(call.now, call.args.from(1)))
 }
 
-pub(super) fn exists(call: &mut Call<'_>) -> Executed {
-    call.asked(count(call.now, call.args.from(1)))
+pub(super) fn exists(call: &mut Call<'_>) -> CommandResult {
+    call.read_encoded(count(call.now, call.args.from(1)))
 }
 
-pub(super) fn kind(call: &mut Call<'_>) -> Executed {
+pub(super) fn kind(call: &mut Call<'_>) -> CommandResult {
     call.read(&Query::Kind(call.args.at(1)))
 }
 
-fn life(call: &Call<'_>, millis: bool, absolute: bool) -> Executed {
+fn life(call: &Call<'_>, millis: bool, absolute: bool) -> CommandResult {
     call.read(&Query::Life { key: call.args.at(1), unit: LifeUnit { millis, absolute } })
 }
 
-pub(super) fn ttl(call: &mut Call<'_>) -> Executed {
+pub(super) fn ttl(call: &mut Call<'_>) -> CommandResult {
     life(call, false, false)
 }
 
-pub(super) fn pttl(call: &mut Call<'_>) -> Executed {
+pub(super) fn pttl(call: &mut Call<'_>) -> CommandResult {
     life(call, true, false)
 }
 
-pub(super) fn expiretime(call: &mut Call<'_>) -> Executed {
+pub(super) fn expiretime(call: &mut Call<'_>) -> CommandResult {
     life(call, false, true)
 }
 
-pub(super) fn pexpiretime(call: &mut Call<'_>) -> Executed {
+pub(super) fn pexpiretime(call: &mut Call<'_>) -> CommandResult {
     life(call, true, true)
 }
 
 /// EXPIRE and its kin: `unit` milliseconds each, from now on or since 1970.
-fn expire_in(call: &mut Call<'_>, unit: i64, absolute: bool) -> Executed {
+fn expire_in(call: &mut Call<'_>, unit: i64, absolute: bool) -> CommandResult {
     let when = expire_if(call)?;
     let given = call.integer(2)?;
-    let bad = || Refusal::bad_expire(call.spec.name);
+    let bad = || CommandError::bad_expire(call.spec.name);
     let millis = given.checked_mul(unit).ok_or_else(bad)?;
     if !absolute {
         millis.checked_add_unsigned(call.now).ok_or_else(bad)?;
@@ -57,55 +57,55 @@ fn expire_in(call: &mut Call<'_>, unit: i64, absolute: bool) -> Executed {
     call.write(&Write::Expire { key: call.args.at(1), life, when })
 }
 
-fn expire_if(call: &Call<'_>) -> Result<ExpireIf, Refusal> {
+fn expire_if(call: &Call<'_>) -> Result<ExpireIf, CommandError> {
     let mut flags = 0;
     for word in call.args.from(3) {
-        flags |= ExpireIf::of(word).ok_or_else(|| Refusal::unsupported_option(word))?.0;
+        flags |= ExpireIf::of(word).ok_or_else(|| CommandError::unsupported_option(word))?.0;
     }
     let when = ExpireIf(flags);
     if when.has(ExpireIf::NX) && when.has(ExpireIf::XX | ExpireIf::GT | ExpireIf::LT) {
-        return Err(Refusal::EXPIRE_NX);
+        return Err(CommandError::EXPIRE_NX);
     }
     if when.has(ExpireIf::GT) && when.has(ExpireIf::LT) {
-        return Err(Refusal::EXPIRE_GT);
+        return Err(CommandError::EXPIRE_GT);
     }
     Ok(when)
 }
 
-pub(super) fn expire(call: &mut Call<'_>) -> Executed {
+pub(super) fn expire(call: &mut Call<'_>) -> CommandResult {
     expire_in(call, 1000, false)
 }
 
-pub(super) fn pexpire(call: &mut Call<'_>) -> Executed {
+pub(super) fn pexpire(call: &mut Call<'_>) -> CommandResult {
     expire_in(call, 1, false)
 }
 
-pub(super) fn expireat(call: &mut Call<'_>) -> Executed {
+pub(super) fn expireat(call: &mut Call<'_>) -> CommandResult {
     expire_in(call, 1000, true)
 }
 
-pub(super) fn pexpireat(call: &mut Call<'_>) -> Executed {
+pub(super) fn pexpireat(call: &mut Call<'_>) -> CommandResult {
     expire_in(call, 1, true)
 }
 
-pub(super) fn persist(call: &mut Call<'_>) -> Executed {
+pub(super) fn persist(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::Persist(call.args.at(1)))
 }
 
-fn give_key(call: &mut Call<'_>, only_if_absent: bool) -> Executed {
+fn rename_key(call: &mut Call<'_>, only_if_absent: bool) -> CommandResult {
     call.write(&Write::Rename { key: call.args.at(1), to: call.args.at(2), only_if_absent })
 }
 
-pub(super) fn rename(call: &mut Call<'_>) -> Executed {
-    give_key(call, false)
+pub(super) fn rename(call: &mut Call<'_>) -> CommandResult {
+    rename_key(call, false)
 }
 
-pub(super) fn renamenx(call: &mut Call<'_>) -> Executed {
-    give_key(call, true)
+pub(super) fn renamenx(call: &mut Call<'_>) -> CommandResult {
+    rename_key(call, true)
 }
 
 /// COPY key to [DB n] [REPLACE]
-pub(super) fn copy(call: &mut Call<'_>) -> Executed {
+pub(super) fn copy(call: &mut Call<'_>) -> CommandResult {
     let (mut replace, mut database, mut place) = (false, 0, 3);
     while place < call.args.len() {
         if call.is(place, "replace") {
@@ -114,41 +114,41 @@ pub(super) fn copy(call: &mut Call<'_>) -> Executed {
             place += 1;
             database = call.database(place)?;
         } else {
-            return Err(Refusal::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
         place += 1;
     }
     let (key, to) = (call.args.at(1), call.args.at(2));
     match database {
-        0 if key == to => Err(Refusal::SAME_KEY),
+        0 if key == to => Err(CommandError::SAME_KEY),
         0 => call.write(&Write::Copy { key, to, replace }),
-        1..DATABASES => Err(Refusal::COPY_DB),
-        _ => Err(Refusal::BAD_DB),
+        1..DATABASES => Err(CommandError::COPY_DB),
+        _ => Err(CommandError::BAD_DB),
     }
 }
 
 /// Asks all groups: nobody else knows in which of them a key is alive.
-pub(super) fn randomkey(call: &mut Call<'_>) -> Executed {
+pub(super) fn randomkey(call: &mut Call<'_>) -> CommandResult {
     let random = hash(call.now, &call.session.id.to_le_bytes());
     let query = Query::Random(random >> 16).encode(call.now);
-    Ok(Action::Gather(Merge::Any(random), Op::Read(query)))
+    Ok(Action::FanOut(Merge::Any(random), Op::Read(query)))
 }
 
-pub(super) fn dbsize(call: &mut Call<'_>) -> Executed {
-    Ok(Action::Gather(Merge::Sum, Op::Read(Query::Size.encode(call.now))))
+pub(super) fn dbsize(call: &mut Call<'_>) -> CommandResult {
+    Ok(Action::FanOut(Merge::Sum, Op::Read(Query::Size.encode(call.now))))
 }
 
-pub(super) fn keys(call: &mut Call<'_>) -> Executed {
+pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
     let pattern = call.args.at(1).to_vec();
-    Ok(Action::Walk(Walk { only: Only::All, pattern, limit: usize::MAX, stamp: call.now }))
+    Ok(Action::KeyScan(KeyScan { only: Only::All, pattern, limit: usize::MAX, stamp: call.now }))
 }
 
-pub(super) fn flush(call: &mut Call<'_>) -> Executed {
+pub(super) fn flush(call: &mut Call<'_>) -> CommandResult {
     let mode = call.args.len() == 1 || call.is(1, "async") || call.is(1, "sync");
     if call.args.len() > 2 || !mode {
-        return Err(Refusal::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
-    Ok(Action::Gather(Merge::All, Op::Write(Write::Clear.encode(call.now))))
+    Ok(Action::FanOut(Merge::All, Op::Write(Write::Clear.encode(call.now))))
 }
 
 /// Which keys or fields a scan gives, and how many at a time.
@@ -166,7 +166,7 @@ pub(super) fn scan_options<'c>(
     call: &Call<'c>,
     from: usize,
     keys: bool,
-) -> Result<ScanOptions<'c>, Refusal> {
+) -> Result<ScanOptions<'c>, CommandError> {
     let mut options = ScanOptions { count: 10, pattern: b"*", names: false, only: Some(Only::All) };
     let mut number = from;
     while number < call.args.len() {
@@ -177,32 +177,33 @@ pub(super) fn scan_options<'c>(
         }
         let value = number + 1;
         if value == call.args.len() {
-            return Err(Refusal::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
         if call.is(number, "count") {
             let given = call.integer(value)?;
-            options.count = u64::try_from(given).ok().filter(|n| *n > 0).ok_or(Refusal::SYNTAX)?;
+            options.count =
+                u64::try_from(given).ok().filter(|n| *n > 0).ok_or(CommandError::SYNTAX)?;
         } else if call.is(number, "match") {
             options.pattern = call.args.at(value);
         } else if keys && call.is(number, "type") {
             let known = KeyKind::ALL.into_iter().find(|kind| call.is(value, kind.name()));
             options.only = known.map(Only::Kind);
         } else {
-            return Err(Refusal::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
         number += 2;
     }
     Ok(options)
 }
 
-pub(super) fn scan(call: &mut Call<'_>) -> Executed {
-    let cursor = parse_u64(call.args.at(1)).ok_or(Refusal::BAD_CURSOR)?;
+pub(super) fn scan(call: &mut Call<'_>) -> CommandResult {
+    let cursor = parse_u64(call.args.at(1)).ok_or(CommandError::BAD_CURSOR)?;
     let ScanOptions { count, pattern, only, .. } = scan_options(call, 2, true)?;
     let (first, from) = split_cursor(cursor);
     let group = next_group(call.view, first);
     if from > 0 && group != Some(first) && only.is_some() {
         // To go on with another group would pass over keys that were there all the time.
-        return Err(Refusal::SCAN_MOVED);
+        return Err(CommandError::SCAN_MOVED);
     }
     let (Some(group), Some(only)) = (group, only) else {
         let mut writer = call.writer();
@@ -220,7 +221,7 @@ pub(crate) fn next_group(view: &NodeView, from: GroupId) -> Option<GroupId> {
     view.groups()
         .iter()
         .filter(|g| g.id.number() >= from.number())
-        .find(|g| may_answer(view, g))
+        .find(|g| serves_locally(view, g))
         .map(|g| g.id)
 }
 

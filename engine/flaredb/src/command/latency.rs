@@ -6,7 +6,7 @@ use engine::Durations;
 
 use super::lookup::find;
 use super::table::SPECS;
-use super::{Action, Call, Executed, Refusal, Sub};
+use super::{Action, Call, CommandError, CommandResult, Sub};
 
 /// Slow commands given if no number is.
 const SLOW_COMMANDS_GIVEN: usize = 10;
@@ -21,13 +21,14 @@ pub(super) static SLOWLOG: [Sub; 3] = [
     Sub { name: "reset", arity: 2, run: slow_reset },
 ];
 
-fn slow_get(call: &mut Call<'_>) -> Executed {
+fn slow_get(call: &mut Call<'_>) -> CommandResult {
     let mut count = SLOW_COMMANDS_GIVEN;
     if call.args.len() > 3 {
-        return Err(Refusal::BAD_SLOW_GET);
+        return Err(CommandError::BAD_SLOW_GET);
     }
     if call.args.len() == 3 {
-        let given = call.integer(2).ok().filter(|n| *n >= -1).ok_or(Refusal::BAD_SLOW_COUNT)?;
+        let given =
+            call.integer(2).ok().filter(|n| *n >= -1).ok_or(CommandError::BAD_SLOW_COUNT)?;
         count = usize::try_from(given).unwrap_or(usize::MAX);
     }
     let found: Vec<_> = call.server().slow().commands().take(count).cloned().collect();
@@ -46,13 +47,13 @@ fn slow_get(call: &mut Call<'_>) -> Executed {
     Ok(Action::Replied)
 }
 
-fn slow_len(call: &mut Call<'_>) -> Executed {
+fn slow_len(call: &mut Call<'_>) -> CommandResult {
     let length = call.server().slow().commands().len();
     call.reply_integer(length as i64)
 }
 
-fn slow_reset(call: &mut Call<'_>) -> Executed {
-    call.server().slow().forget_commands();
+fn slow_reset(call: &mut Call<'_>) -> CommandResult {
+    call.server().slow().clear_commands();
     call.status("OK")
 }
 
@@ -63,7 +64,7 @@ pub(super) static LATENCY: [Sub; 4] = [
     Sub { name: "histogram", arity: -2, run: histogram },
 ];
 
-fn latest(call: &mut Call<'_>) -> Executed {
+fn latest(call: &mut Call<'_>) -> CommandResult {
     let (last, worst) = {
         let slow = call.server().slow();
         (slow.spikes().last().copied(), slow.worst_millis())
@@ -80,7 +81,7 @@ fn latest(call: &mut Call<'_>) -> Executed {
     Ok(Action::Replied)
 }
 
-fn history(call: &mut Call<'_>) -> Executed {
+fn history(call: &mut Call<'_>) -> CommandResult {
     let known = call.is(2, EVENT);
     let spikes: Vec<_> = call.server().slow().spikes().copied().filter(|_| known).collect();
     let mut writer = call.writer();
@@ -93,14 +94,14 @@ fn history(call: &mut Call<'_>) -> Executed {
     Ok(Action::Replied)
 }
 
-fn reset(call: &mut Call<'_>) -> Executed {
+fn reset(call: &mut Call<'_>) -> CommandResult {
     let all = call.args.len() == 2;
     let meant = all || (2..call.args.len()).any(|word| call.is(word, EVENT));
-    let forgotten = meant && call.server().slow().forget_spikes();
+    let forgotten = meant && call.server().slow().clear_spikes();
     call.reply_integer(i64::from(forgotten))
 }
 
-fn histogram(call: &mut Call<'_>) -> Executed {
+fn histogram(call: &mut Call<'_>) -> CommandResult {
     let times = call.server().times();
     let args = call.args;
     let of = |number: u8| times.get(usize::from(number)).filter(|times| times.count() > 0);

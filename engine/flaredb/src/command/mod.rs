@@ -38,15 +38,15 @@ use crate::resp::{Args, Writer};
 use crate::slots::slot_of;
 use crate::state::Server;
 
-pub(crate) use error::Refusal;
+pub(crate) use error::CommandError;
 pub(crate) use keys::{cursor, next_group, split_cursor};
 pub(crate) use lookup::find;
 pub(crate) use once::Once;
-pub(crate) use spec::{AT_ONCE, MEMORY, NO_AUTH, READ, Spec, Topic};
+pub(crate) use spec::{Category, MEMORY, NO_AUTH, NO_QUEUE, READ, Spec};
 pub(crate) use table::SPECS;
 
 /// Keys that a group looks at before others on its core have their turn.
-const WALK_PAGE_KEYS: u64 = 2000;
+const SCAN_PAGE_KEYS: u64 = 2000;
 
 /// A command being executed.
 pub(crate) struct Call<'c> {
@@ -62,7 +62,7 @@ pub(crate) struct Call<'c> {
     pub(crate) out: &'c mut Vec<u8>,
 }
 
-/// What is to be done after a command was executed.
+/// The connection's next step after a command handler has run.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Nothing: the reply has been written.
@@ -72,7 +72,7 @@ pub(crate) enum Action {
     /// Ask the group of the command's keys.
     Keyed(Op),
     /// Ask the group of the command's keys, and tell the client something else than it answers.
-    Retold(Op, Retold),
+    Transform(Op, Transform),
     /// Ask the group of this slot.
     Slot(u16, Op),
     /// Ask the group of the command's keys for their versions, and watch them.
@@ -89,22 +89,22 @@ pub(crate) enum Action {
     /// Ask the shards of these groups, and make one text of what they say.
     Admin(Vec<GroupId>, Op),
     /// Ask all groups led here, and make one reply of theirs.
-    Gather(Merge, Op),
+    FanOut(Merge, Op),
     /// Gather keys page by page.
-    Walk(Walk),
+    KeyScan(KeyScan),
 }
 
-/// What a client is told in place of a group's answer.
+/// A conversion applied to a group's reply before it is sent to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Retold {
+pub(crate) enum Transform {
     /// Of a page of fields only their names: so members of every version understand the question.
     Names,
     /// What RESTORE says of the transaction that it is.
     Restored,
 }
 
-impl Retold {
-    pub(crate) fn tell(self, answer: Bytes) -> Bytes {
+impl Transform {
+    pub(crate) fn apply(self, answer: Bytes) -> Bytes {
         match self {
             Self::Names => names_of(answer),
             Self::Restored => restored(answer),
@@ -112,9 +112,9 @@ impl Retold {
     }
 }
 
-/// Keys that are gathered page by page, so that no core is held up by how many there are.
+/// A key listing that is fetched page by page, so that a large keyspace cannot stall a shard.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Walk {
+pub(crate) struct KeyScan {
     /// Those of one slot are all in one group.
     pub(crate) only: Only,
     pub(crate) pattern: Vec<u8>,
@@ -124,16 +124,16 @@ pub(crate) struct Walk {
     pub(crate) stamp: u64,
 }
 
-impl Walk {
+impl KeyScan {
     /// Asks a group for the page that begins at a place.
     pub(crate) fn page(&self, from: u64) -> Op {
         let Self { only, pattern, stamp, .. } = self;
-        let query = Query::Scan { from, count: WALK_PAGE_KEYS, only: *only, pattern };
+        let query = Query::Scan { from, count: SCAN_PAGE_KEYS, only: *only, pattern };
         Op::Read(query.encode(*stamp))
     }
 }
 
-/// How the answers of many groups become one reply.
+/// How the replies of several groups are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Merge {
     /// Numbers are added.
@@ -153,8 +153,8 @@ pub(crate) enum Merge {
     },
 }
 
-/// What executing a command comes to.
-pub(crate) type Executed = Result<Action, Refusal>;
+/// The result of a command handler.
+pub(crate) type CommandResult = Result<Action, CommandError>;
 
 impl Call<'_> {
     pub(crate) fn server(&self) -> &Server {
@@ -166,39 +166,39 @@ impl Call<'_> {
     }
 
     /// An argument as an integer.
-    pub(crate) fn integer(&self, number: usize) -> Result<i64, Refusal> {
-        parse_i64(self.args.at(number)).ok_or(Refusal::NOT_AN_INTEGER)
+    pub(crate) fn integer(&self, number: usize) -> Result<i64, CommandError> {
+        parse_i64(self.args.at(number)).ok_or(CommandError::NOT_AN_INTEGER)
     }
 
     /// The number of a database, whether there is one of that number or not.
-    pub(crate) fn database(&self, number: usize) -> Result<i64, Refusal> {
+    pub(crate) fn database(&self, number: usize) -> Result<i64, CommandError> {
         let given = self.integer(number)?;
-        i32::try_from(given).map(i64::from).map_err(|_| Refusal::NOT_AN_INT)
+        i32::try_from(given).map(i64::from).map_err(|_| CommandError::NOT_AN_INT)
     }
 
-    pub(crate) fn status(&mut self, word: &str) -> Executed {
+    pub(crate) fn status(&mut self, word: &str) -> CommandResult {
         self.writer().status(word);
         Ok(Action::Replied)
     }
 
-    pub(crate) fn reply_integer(&mut self, n: i64) -> Executed {
+    pub(crate) fn reply_integer(&mut self, n: i64) -> CommandResult {
         self.writer().integer(n);
         Ok(Action::Replied)
     }
 
-    pub(crate) fn write(&self, write: &Write<'_>) -> Executed {
+    pub(crate) fn write(&self, write: &Write<'_>) -> CommandResult {
         Ok(Action::Keyed(Op::Write(write.encode(self.now))))
     }
 
-    pub(crate) fn read(&self, query: &Query<'_>) -> Executed {
+    pub(crate) fn read(&self, query: &Query<'_>) -> CommandResult {
         Ok(Action::Keyed(Op::Read(query.encode(self.now))))
     }
 
-    pub(crate) fn written(&self, entry: Bytes) -> Executed {
+    pub(crate) fn write_encoded(&self, entry: Bytes) -> CommandResult {
         Ok(Action::Keyed(Op::Write(entry)))
     }
 
-    pub(crate) fn asked(&self, query: Bytes) -> Executed {
+    pub(crate) fn read_encoded(&self, query: Bytes) -> CommandResult {
         Ok(Action::Keyed(Op::Read(query)))
     }
 
@@ -209,14 +209,14 @@ impl Call<'_> {
 }
 
 /// The slot that all keys of a command have; none if it has no keys.
-pub(crate) fn slot(spec: &Spec, args: &Args<'_>) -> Result<Option<u16>, Refusal> {
+pub(crate) fn slot(spec: &Spec, args: &Args<'_>) -> Result<Option<u16>, CommandError> {
     let Some((first, last)) = spec.key_range(args.len()) else {
         return Ok(None);
     };
     let slot = slot_of(args.at(first));
     for number in (first..=last).step_by(spec.key_step).skip(1) {
         if slot_of(args.at(number)) != slot {
-            return Err(Refusal::CROSS_SLOT);
+            return Err(CommandError::CROSS_SLOT);
         }
     }
     Ok(Some(slot))
@@ -227,7 +227,7 @@ pub(crate) struct Sub {
     pub(crate) name: &'static str,
     /// As of [`Spec::arity`], the command's own name included.
     pub(crate) arity: i8,
-    pub(crate) run: fn(&mut Call<'_>) -> Executed,
+    pub(crate) run: fn(&mut Call<'_>) -> CommandResult,
 }
 
 /// What every command has that has subcommands.
@@ -242,24 +242,24 @@ impl Spec {
     }
 
     /// The subcommand that the second of these words names; none if none is asked for.
-    pub(crate) fn sub(&self, args: &Args<'_>) -> Result<Option<&'static Sub>, Refusal> {
+    pub(crate) fn sub(&self, args: &Args<'_>) -> Result<Option<&'static Sub>, CommandError> {
         if self.subs.is_empty() || args.len() == 1 {
             return Ok(None);
         }
         let Some(sub) = self.sub_named(args.at(1)) else {
-            return Err(Refusal::unknown_subcommand(self.name, args.at(1)));
+            return Err(CommandError::unknown_subcommand(self.name, args.at(1)));
         };
         if !spec::arity_allows(sub.arity, args.len()) {
-            return Err(Refusal::sub_arity(self.name, sub.name));
+            return Err(CommandError::sub_arity(self.name, sub.name));
         }
         Ok(Some(sub))
     }
 }
 
 /// Executes the subcommand that the second word names.
-fn dispatch(call: &mut Call<'_>) -> Executed {
+fn dispatch(call: &mut Call<'_>) -> CommandResult {
     match call.spec.sub(&call.args)? {
         Some(sub) => (sub.run)(call),
-        None => Err(Refusal::arity(call.spec.name)),
+        None => Err(CommandError::arity(call.spec.name)),
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use engine::Op;
 
-use super::{Action, Call, Executed, Merge, Refusal, Sub};
+use super::{Action, Call, CommandError, CommandResult, Merge, Sub};
 use crate::kv::Write;
 use crate::kv::number::parse_u64;
 use crate::resp::Args;
@@ -22,32 +22,34 @@ pub(crate) struct Once {
 
 impl Once {
     /// Takes the head off a command, if it has one.
-    pub(crate) fn strip(args: &mut Args<'_>) -> Result<Option<Self>, Refusal> {
+    pub(crate) fn strip(args: &mut Args<'_>) -> Result<Option<Self>, CommandError> {
         if !args.at(0).eq_ignore_ascii_case(b"flare.once") {
             return Ok(None);
         }
         if args.len() <= HEAD_WORDS {
-            return Err(Refusal::arity("flare.once"));
+            return Err(CommandError::arity("flare.once"));
         }
-        let number = |at| parse_u64(args.at(at)).ok_or(Refusal::NOT_AN_INTEGER);
+        let number = |at| parse_u64(args.at(at)).ok_or(CommandError::NOT_AN_INTEGER);
         let once = Self { session: number(1)?, write: number(2)?, first: number(3)? };
         if once.write < once.first {
-            return Err(Refusal::ONCE_ORDER);
+            return Err(CommandError::ONCE_ORDER);
         }
         *args = args.after(HEAD_WORDS);
         Ok(Some(once))
     }
 
     /// Makes a write take effect once. What only reads may be repeated as it is.
-    pub(crate) fn wrap(self, action: Action, now: u64) -> Executed {
+    pub(crate) fn wrap(self, action: Action, now: u64) -> CommandResult {
         let Self { session, write, first } = self;
         let wrap =
             |entry: &Bytes| Op::Write(Write::Once { session, write, first, entry }.encode(now));
         Ok(match action {
             Action::Keyed(Op::Write(entry)) => Action::Keyed(wrap(&entry)),
-            Action::Retold(Op::Write(entry), retold) => Action::Retold(wrap(&entry), retold),
+            Action::Transform(Op::Write(entry), transform) => {
+                Action::Transform(wrap(&entry), transform)
+            }
             Action::Slot(slot, Op::Write(entry)) => Action::Slot(slot, wrap(&entry)),
-            Action::Gather(_, Op::Write(_)) => return Err(Refusal::NOT_ONCE),
+            Action::FanOut(_, Op::Write(_)) => return Err(CommandError::NOT_ONCE),
             other => other,
         })
     }
@@ -56,19 +58,19 @@ impl Once {
 pub(super) static SESSION: [Sub; 2] =
     [Sub { name: "open", arity: 2, run: open }, Sub { name: "close", arity: 3, run: close }];
 
-fn open(call: &mut Call<'_>) -> Executed {
+fn open(call: &mut Call<'_>) -> CommandResult {
     let number = call.server().new_session(call.now, call.view.node());
     call.reply_integer(number as i64)
 }
 
 /// Groups led elsewhere forget it by themselves.
-fn close(call: &mut Call<'_>) -> Executed {
-    let session = parse_u64(call.args.at(2)).ok_or(Refusal::NOT_AN_INTEGER)?;
-    Ok(Action::Gather(Merge::All, Op::Write(Write::Forget(session).encode(call.now))))
+fn close(call: &mut Call<'_>) -> CommandResult {
+    let session = parse_u64(call.args.at(2)).ok_or(CommandError::NOT_AN_INTEGER)?;
+    Ok(Action::FanOut(Merge::All, Op::Write(Write::Forget(session).encode(call.now))))
 }
 
 /// The head was taken off before the command was looked up: it comes here only if it stood there
 /// twice.
-pub(super) fn once(_: &mut Call<'_>) -> Executed {
-    Err(Refusal::NOT_ONCE)
+pub(super) fn once(_: &mut Call<'_>) -> CommandResult {
+    Err(CommandError::NOT_ONCE)
 }

@@ -72,7 +72,7 @@ pub(crate) struct Transaction {
     /// Whether a command was refused, so that EXEC does nothing.
     pub(crate) failed: bool,
     /// Whether its keys are of more than one slot.
-    pub(crate) crossed: bool,
+    pub(crate) cross_slot: bool,
     /// Whether one of its steps may need more memory.
     pub(crate) grows: bool,
 }
@@ -137,7 +137,7 @@ impl Session {
     }
 
     /// Changes the version of the protocol.
-    pub(crate) fn speak(&mut self, version: Version) {
+    pub(crate) fn set_version(&mut self, version: Version) {
         self.version = version;
         self.note(|entry| entry.resp = version.number());
     }
@@ -145,7 +145,7 @@ impl Session {
     /// Checks credentials; lets the client in if they are right.
     pub(crate) fn authenticate(&mut self, user: &[u8], password: &[u8]) -> bool {
         let right = match &self.server.settings().password {
-            Some(expected) => user == b"default" && same(expected.as_bytes(), password),
+            Some(expected) => user == b"default" && constant_time_eq(expected.as_bytes(), password),
             None => user == b"default",
         };
         if right && !self.authenticated {
@@ -162,7 +162,7 @@ impl Session {
         self.transaction = None;
         self.watched = Watched::default();
         self.note(|entry| entry.name.clear());
-        self.speak(Version::Two);
+        self.set_version(Version::Two);
         self.authenticated = self.server.settings().password.is_none();
     }
 }
@@ -173,8 +173,8 @@ impl Drop for Session {
     }
 }
 
-/// Whether two secrets are the same, in a time that tells nothing of where they differ.
-fn same(expected: &[u8], given: &[u8]) -> bool {
+/// Compares secrets in a time that does not reveal where they differ.
+fn constant_time_eq(expected: &[u8], given: &[u8]) -> bool {
     let differing = expected.iter().zip(given).fold(0u8, |all, (a, b)| all | (a ^ b));
     expected.len() == given.len() && differing == 0
 }

@@ -1,6 +1,6 @@
 //! Command metadata: arity, flags and key positions.
 
-use super::{Call, Executed, Sub};
+use super::{Call, CommandResult, Sub};
 
 pub(crate) const WRITE: u16 = 1;
 pub(crate) const READ: u16 = 1 << 1;
@@ -12,10 +12,10 @@ pub(crate) const FAST: u16 = 1 << 6;
 pub(crate) const NO_AUTH: u16 = 1 << 7;
 pub(crate) const BUSY: u16 = 1 << 8;
 pub(crate) const DANGEROUS: u16 = 1 << 9;
-/// Done at once in a transaction too, instead of becoming a step.
-pub(crate) const AT_ONCE: u16 = 1 << 10;
-/// Writes, and may give a value all the same.
-pub(crate) const GIVES: u16 = 1 << 11;
+/// Runs immediately inside MULTI instead of being queued.
+pub(crate) const NO_QUEUE: u16 = 1 << 10;
+/// A write that may return a stored value.
+pub(crate) const RETURNS: u16 = 1 << 11;
 
 /// The flags that COMMAND shows, in the order Redis shows them.
 pub(crate) const FLAG_NAMES: [(u16, &str); 9] = [
@@ -30,9 +30,9 @@ pub(crate) const FLAG_NAMES: [(u16, &str); 9] = [
     (BUSY, "allow_busy"),
 ];
 
-/// What a command is about.
+/// The command group reported by COMMAND DOCS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Topic {
+pub(crate) enum Category {
     String,
     Hash,
     Transactions,
@@ -59,13 +59,13 @@ pub(crate) struct Spec {
     /// From one key to the next.
     pub(crate) key_step: usize,
     /// What it is about.
-    pub(crate) topic: Topic,
+    pub(crate) category: Category,
     /// One sentence about it.
     pub(crate) summary: &'static str,
     /// Its subcommands.
     pub(crate) subs: &'static [Sub],
     /// What it does.
-    pub(crate) run: fn(&mut Call<'_>) -> Executed,
+    pub(crate) run: fn(&mut Call<'_>) -> CommandResult,
 }
 
 impl std::fmt::Debug for Spec {
@@ -96,7 +96,7 @@ impl Spec {
     pub(crate) fn values(&self, words: usize) -> usize {
         // SET gives the old value only if it is told to.
         let plain = self.flags & MEMORY != 0 && self.arity < 0 && !self.allows(words - 1);
-        let gives = self.flags & READ != 0 || self.flags & GIVES != 0 && !plain;
+        let gives = self.flags & READ != 0 || self.flags & RETURNS != 0 && !plain;
         if gives { self.keys(words) } else { 0 }
     }
 
@@ -107,17 +107,17 @@ impl Spec {
 
     /// The access control categories, as COMMAND shows them.
     pub(crate) fn categories(&self) -> impl Iterator<Item = &'static str> {
-        let topic = match self.topic {
-            Topic::String => "@string",
-            Topic::Hash => "@hash",
-            Topic::Transactions => "@transaction",
-            Topic::Generic => "@keyspace",
-            Topic::Connection => "@connection",
-            Topic::Server | Topic::Cluster => "",
+        let category = match self.category {
+            Category::String => "@string",
+            Category::Hash => "@hash",
+            Category::Transactions => "@transaction",
+            Category::Generic => "@keyspace",
+            Category::Connection => "@connection",
+            Category::Server | Category::Cluster => "",
         };
         let has = |flag: u16, name: &'static str| if self.flags & flag != 0 { name } else { "" };
         let speed = if self.flags & FAST != 0 { "@fast" } else { "@slow" };
-        let all = [has(WRITE, "@write"), has(READ, "@read"), topic, speed];
+        let all = [has(WRITE, "@write"), has(READ, "@read"), category, speed];
         all.into_iter().chain([has(DANGEROUS, "@dangerous")]).filter(|name| !name.is_empty())
     }
 }

@@ -1,25 +1,25 @@
 //! String commands.
 
-use super::{Action, Call, Executed, Refusal};
+use super::{Action, Call, CommandError, CommandResult};
 use crate::kv::entry::{Life, Presence, SetAnswer, delete, set_many};
 use crate::kv::query::many;
 use crate::kv::{Query, Write};
 
-pub(super) fn get(call: &mut Call<'_>) -> Executed {
+pub(super) fn get(call: &mut Call<'_>) -> CommandResult {
     call.read(&Query::Get(call.args.at(1)))
 }
 
-pub(super) fn strlen(call: &mut Call<'_>) -> Executed {
+pub(super) fn strlen(call: &mut Call<'_>) -> CommandResult {
     call.read(&Query::Length(call.args.at(1)))
 }
 
-pub(super) fn getrange(call: &mut Call<'_>) -> Executed {
+pub(super) fn getrange(call: &mut Call<'_>) -> CommandResult {
     let (start, end) = (call.integer(2)?, call.integer(3)?);
     call.read(&Query::Range { key: call.args.at(1), start, end })
 }
 
-pub(super) fn mget(call: &mut Call<'_>) -> Executed {
-    call.asked(many(call.now, call.args.from(1)))
+pub(super) fn mget(call: &mut Call<'_>) -> CommandResult {
+    call.read_encoded(many(call.now, call.args.from(1)))
 }
 
 /// The options of SET and GETEX.
@@ -27,13 +27,13 @@ pub(super) fn mget(call: &mut Call<'_>) -> Executed {
 struct Options<'c> {
     life: Option<Life>,
     /// The option that gives a time, and where its argument is.
-    timing: Option<(Timing, usize)>,
+    timing: Option<(ExpiryUnit, usize)>,
     presence: Presence<'c>,
     old: bool,
 }
 
 /// Reads options from argument `from` on; `SET` has more of them than `GETEX`.
-fn options<'c>(call: &Call<'c>, from: usize, is_set: bool) -> Result<Options<'c>, Refusal> {
+fn options<'c>(call: &Call<'c>, from: usize, is_set: bool) -> Result<Options<'c>, CommandError> {
     let mut options = Options { life: None, timing: None, presence: Presence::Any, old: false };
     let mut number = from;
     while number < call.args.len() {
@@ -55,17 +55,17 @@ fn options<'c>(call: &Call<'c>, from: usize, is_set: bool) -> Result<Options<'c>
             options.life = Some(Life::Keep);
         } else if !is_set && is("persist") && unset {
             options.life = Some(Life::Forever);
-        } else if let (Some(kind), true) = (Timing::of(word), has_next) {
+        } else if let (Some(kind), true) = (ExpiryUnit::of(word), has_next) {
             // The same option may come again, and the last counts.
             let other = options.timing.is_some_and(|(before, _)| before != kind);
             if other || options.life.is_some() {
-                return Err(Refusal::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
             // Read only when all options are known to be well-formed, as Redis does.
             options.timing = Some((kind, number + 1));
             number += 1;
         } else {
-            return Err(Refusal::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
         number += 1;
     }
@@ -75,16 +75,16 @@ fn options<'c>(call: &Call<'c>, from: usize, is_set: bool) -> Result<Options<'c>
     Ok(options)
 }
 
-/// A way to say when something dies.
+/// The unit of an expiry argument, and whether it is absolute.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) struct Timing {
+pub(super) struct ExpiryUnit {
     /// In so many milliseconds each.
     pub(super) unit: i64,
     /// Since 1970, else from now on.
     pub(super) absolute: bool,
 }
 
-impl Timing {
+impl ExpiryUnit {
     /// The way that an option means.
     pub(super) fn of(word: &[u8]) -> Option<Self> {
         let all = [("ex", 1000, false), ("px", 1, false), ("exat", 1000, true), ("pxat", 1, true)];
@@ -93,8 +93,8 @@ impl Timing {
     }
 
     /// The life of a key that an argument gives; it must be positive and must not overflow.
-    fn life(self, call: &Call<'_>, number: usize) -> Result<Life, Refusal> {
-        let bad = || Refusal::bad_expire(call.spec.name);
+    fn life(self, call: &Call<'_>, number: usize) -> Result<Life, CommandError> {
+        let bad = || CommandError::bad_expire(call.spec.name);
         let millis = call.integer(number)?.checked_mul(self.unit).ok_or_else(bad)?;
         if millis <= 0 {
             return Err(bad());
@@ -107,7 +107,7 @@ impl Timing {
     }
 }
 
-pub(super) fn set(call: &mut Call<'_>) -> Executed {
+pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
     let (key, value) = (call.args.at(1), call.args.at(2));
     let (mut life, mut presence, mut answer) = (Life::Forever, Presence::Any, SetAnswer::Status);
     if call.args.len() > 3 {
@@ -119,7 +119,7 @@ pub(super) fn set(call: &mut Call<'_>) -> Executed {
     call.write(&Write::Set { key, value, life, presence, answer })
 }
 
-pub(super) fn setnx(call: &mut Call<'_>) -> Executed {
+pub(super) fn setnx(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::Set {
         key: call.args.at(1),
         value: call.args.at(2),
@@ -129,25 +129,25 @@ pub(super) fn setnx(call: &mut Call<'_>) -> Executed {
     })
 }
 
-pub(super) fn setex(call: &mut Call<'_>) -> Executed {
+pub(super) fn setex(call: &mut Call<'_>) -> CommandResult {
     set_for(call, 1000)
 }
 
-pub(super) fn psetex(call: &mut Call<'_>) -> Executed {
+pub(super) fn psetex(call: &mut Call<'_>) -> CommandResult {
     set_for(call, 1)
 }
 
-fn set_for(call: &mut Call<'_>, unit: i64) -> Executed {
+fn set_for(call: &mut Call<'_>, unit: i64) -> CommandResult {
     call.write(&Write::Set {
         key: call.args.at(1),
         value: call.args.at(3),
-        life: Timing { unit, absolute: false }.life(call, 2)?,
+        life: ExpiryUnit { unit, absolute: false }.life(call, 2)?,
         presence: Presence::Any,
         answer: SetAnswer::Status,
     })
 }
 
-pub(super) fn getset(call: &mut Call<'_>) -> Executed {
+pub(super) fn getset(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::Set {
         key: call.args.at(1),
         value: call.args.at(2),
@@ -157,29 +157,29 @@ pub(super) fn getset(call: &mut Call<'_>) -> Executed {
     })
 }
 
-pub(super) fn getdel(call: &mut Call<'_>) -> Executed {
+pub(super) fn getdel(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::Take(call.args.at(1)))
 }
 
 /// DELEX key [IFEQ value | IFNE value]: how a lock is given up by who holds it.
-pub(super) fn delex(call: &mut Call<'_>) -> Executed {
+pub(super) fn delex(call: &mut Call<'_>) -> CommandResult {
     let args = call.args;
     let equal = match args.len() {
-        2 => return call.written(delete(call.now, args.from(1))),
+        2 => return call.write_encoded(delete(call.now, args.from(1))),
         4 if call.is(2, "ifeq") => true,
         4 if call.is(2, "ifne") => false,
-        4 => return Err(Refusal::BAD_CONDITION),
-        _ => return Err(Refusal::arity(call.spec.name)),
+        4 => return Err(CommandError::BAD_CONDITION),
+        _ => return Err(CommandError::arity(call.spec.name)),
     };
     call.write(&Write::DeleteIf { key: args.at(1), value: args.at(3), equal })
 }
 
 /// What Valkey has for the same.
-pub(super) fn delifeq(call: &mut Call<'_>) -> Executed {
+pub(super) fn delifeq(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::DeleteIf { key: call.args.at(1), value: call.args.at(2), equal: true })
 }
 
-pub(super) fn getex(call: &mut Call<'_>) -> Executed {
+pub(super) fn getex(call: &mut Call<'_>) -> CommandResult {
     let key = call.args.at(1);
     match options(call, 2, false)?.life {
         None => call.read(&Query::Get(key)),
@@ -187,55 +187,55 @@ pub(super) fn getex(call: &mut Call<'_>) -> Executed {
     }
 }
 
-pub(super) fn append(call: &mut Call<'_>) -> Executed {
+pub(super) fn append(call: &mut Call<'_>) -> CommandResult {
     let bytes_max = call.server().settings().value_bytes_max as u64;
     call.write(&Write::Append { key: call.args.at(1), tail: call.args.at(2), bytes_max })
 }
 
-pub(super) fn setrange(call: &mut Call<'_>) -> Executed {
-    let offset = u64::try_from(call.integer(2)?).map_err(|_| Refusal::BAD_OFFSET)?;
+pub(super) fn setrange(call: &mut Call<'_>) -> CommandResult {
+    let offset = u64::try_from(call.integer(2)?).map_err(|_| CommandError::BAD_OFFSET)?;
     let (key, part) = (call.args.at(1), call.args.at(3));
     let bytes_max = call.server().settings().value_bytes_max as u64;
     call.write(&Write::SetRange { key, offset, part, bytes_max })
 }
 
-fn add(call: &mut Call<'_>, delta: i64) -> Executed {
+fn add(call: &mut Call<'_>, delta: i64) -> CommandResult {
     call.write(&Write::Add { key: call.args.at(1), delta })
 }
 
-pub(super) fn incr(call: &mut Call<'_>) -> Executed {
+pub(super) fn incr(call: &mut Call<'_>) -> CommandResult {
     add(call, 1)
 }
 
-pub(super) fn decr(call: &mut Call<'_>) -> Executed {
+pub(super) fn decr(call: &mut Call<'_>) -> CommandResult {
     add(call, -1)
 }
 
-pub(super) fn incrby(call: &mut Call<'_>) -> Executed {
+pub(super) fn incrby(call: &mut Call<'_>) -> CommandResult {
     let delta = call.integer(2)?;
     add(call, delta)
 }
 
-pub(super) fn decrby(call: &mut Call<'_>) -> Executed {
-    let delta = call.integer(2)?.checked_neg().ok_or(Refusal::DECREMENT)?;
+pub(super) fn decrby(call: &mut Call<'_>) -> CommandResult {
+    let delta = call.integer(2)?.checked_neg().ok_or(CommandError::DECREMENT)?;
     add(call, delta)
 }
 
-pub(super) fn incrbyfloat(call: &mut Call<'_>) -> Executed {
+pub(super) fn incrbyfloat(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::AddFloat { key: call.args.at(1), delta: call.args.at(2) })
 }
 
-pub(super) fn mset(call: &mut Call<'_>) -> Executed {
+pub(super) fn mset(call: &mut Call<'_>) -> CommandResult {
     set_pairs(call, false)
 }
 
-pub(super) fn msetnx(call: &mut Call<'_>) -> Executed {
+pub(super) fn msetnx(call: &mut Call<'_>) -> CommandResult {
     set_pairs(call, true)
 }
 
-fn set_pairs(call: &mut Call<'_>, only_if_none: bool) -> Result<Action, Refusal> {
+fn set_pairs(call: &mut Call<'_>, only_if_none: bool) -> Result<Action, CommandError> {
     if call.args.len() % 2 == 0 {
-        return Err(Refusal::arity(call.spec.name));
+        return Err(CommandError::arity(call.spec.name));
     }
-    call.written(set_many(call.now, call.args.from(1), only_if_none))
+    call.write_encoded(set_many(call.now, call.args.from(1), only_if_none))
 }

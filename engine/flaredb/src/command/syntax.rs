@@ -3,7 +3,7 @@
 //! Lower-case words are placeholders and upper-case words are literals. `[]` marks optional
 //! arguments, `{}` groups, `|` separates alternatives, and `...` follows a repeatable argument.
 
-/// Of each command.
+/// The name and syntax of each command.
 pub(super) static COMMANDS: [(&str, &str); 108] = [
     ("get", "key"),
     (
@@ -127,7 +127,7 @@ pub(super) static COMMANDS: [(&str, &str); 108] = [
     ("flare.admin", ""),
 ];
 
-/// Of each subcommand, and what it does.
+/// The name, syntax and summary of each subcommand.
 pub(super) static SUBCOMMANDS: [(&str, &str, &str); 59] = [
     ("client|getname", "", "Returns this connection's name."),
     ("client|id", "", "Returns this connection's ID."),

@@ -3,11 +3,11 @@
 //! Clients read it through COMMAND, and some refuse to send commands that it does not list.
 
 use super::spec::{
-    AT_ONCE, BUSY, DANGEROUS, FAST, GIVES, LOADING, MEMORY, NO_AUTH, NO_SCRIPT, READ, STALE, Spec,
-    Topic, WRITE,
+    BUSY, Category, DANGEROUS, FAST, LOADING, MEMORY, NO_AUTH, NO_QUEUE, NO_SCRIPT, READ, RETURNS,
+    STALE, Spec, WRITE,
 };
 use super::{
-    Call, Executed, Sub, admin, clients, cluster, config, connection, dispatch, dumps, fields,
+    Call, CommandResult, Sub, admin, clients, cluster, config, connection, dispatch, dumps, fields,
     hashes, introspection, keys, latency, objects, once, server, strings, transactions,
 };
 use crate::state::command_stats::COMMAND_COUNT;
@@ -20,13 +20,13 @@ const ALL: Keys = (1, -1, 1);
 const PAIRS: Keys = (1, -1, 2);
 
 const SESSION: u16 = NO_SCRIPT | LOADING | STALE | FAST | NO_AUTH | BUSY;
-const MULTI: u16 = NO_SCRIPT | LOADING | STALE | FAST | BUSY | AT_ONCE;
+const MULTI: u16 = NO_SCRIPT | LOADING | STALE | FAST | BUSY | NO_QUEUE;
 const STORE: u16 = WRITE | MEMORY;
 
-type Run = fn(&mut Call<'_>) -> Executed;
+type Run = fn(&mut Call<'_>) -> CommandResult;
 
 const fn spec(
-    topic: Topic,
+    category: Category,
     name: &'static str,
     arity: i8,
     flags: u16,
@@ -43,7 +43,7 @@ const fn spec(
         first_key,
         last_key,
         key_step,
-        topic,
+        category,
         summary,
         subs: &[],
         run,
@@ -58,11 +58,11 @@ const fn string(
     summary: &'static str,
     run: Run,
 ) -> Spec {
-    spec(Topic::String, name, arity, flags, keys, summary, run)
+    spec(Category::String, name, arity, flags, keys, summary, run)
 }
 
 const fn hash(name: &'static str, arity: i8, flags: u16, summary: &'static str, run: Run) -> Spec {
-    spec(Topic::Hash, name, arity, flags, ONE, summary, run)
+    spec(Category::Hash, name, arity, flags, ONE, summary, run)
 }
 
 const fn generic(
@@ -73,30 +73,30 @@ const fn generic(
     summary: &'static str,
     run: Run,
 ) -> Spec {
-    spec(Topic::Generic, name, arity, flags, keys, summary, run)
+    spec(Category::Generic, name, arity, flags, keys, summary, run)
 }
 
 const fn other(
-    topic: Topic,
+    category: Category,
     name: &'static str,
     arity: i8,
     flags: u16,
     summary: &'static str,
     run: Run,
 ) -> Spec {
-    spec(topic, name, arity, flags, NONE, summary, run)
+    spec(category, name, arity, flags, NONE, summary, run)
 }
 
 /// A command that is the name of several.
 const fn family(
-    topic: Topic,
+    category: Category,
     name: &'static str,
     flags: u16,
     keys: Keys,
     summary: &'static str,
     subs: &'static [Sub],
 ) -> Spec {
-    Spec { subs, ..spec(topic, name, -2, flags, keys, summary, dispatch) }
+    Spec { subs, ..spec(category, name, -2, flags, keys, summary, dispatch) }
 }
 
 /// Gives each command its place.
@@ -109,14 +109,14 @@ const fn numbered<const N: usize>(mut specs: [Spec; N]) -> [Spec; N] {
     specs
 }
 
-use Topic::{Cluster, Connection, Server, Transactions};
+use Category::{Cluster, Connection, Server, Transactions};
 
 pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
     string("get", 2, READ | FAST, ONE, "Returns the string stored at a key.", strings::get),
     string(
         "set",
         -3,
-        STORE | GIVES,
+        STORE | RETURNS,
         ONE,
         "Stores a string, with an optional condition and expiry.",
         strings::set,
@@ -127,7 +127,7 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
     string(
         "getset",
         3,
-        STORE | FAST | GIVES,
+        STORE | FAST | RETURNS,
         ONE,
         "Sets a key and returns its previous value.",
         strings::getset,
@@ -135,7 +135,7 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
     string(
         "getdel",
         2,
-        WRITE | FAST | GIVES,
+        WRITE | FAST | RETURNS,
         ONE,
         "Deletes a key and returns its value.",
         strings::getdel,
@@ -143,7 +143,7 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
     string(
         "getex",
         -2,
-        WRITE | FAST | GIVES,
+        WRITE | FAST | RETURNS,
         ONE,
         "Returns a key's value and optionally changes its expiry.",
         strings::getex,
@@ -239,7 +239,7 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
         Transactions,
         "unwatch",
         1,
-        MULTI & !AT_ONCE,
+        MULTI & !NO_QUEUE,
         NONE,
         "Stops watching all keys.",
         transactions::unwatch,
@@ -272,7 +272,7 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
     ),
     generic("copy", -3, STORE, (1, 2, 1), "Copies a key within its slot.", keys::copy),
     family(
-        Topic::Generic,
+        Category::Generic,
         "object",
         READ,
         (2, 2, 1),
@@ -361,12 +361,12 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
         connection::hello,
     ),
     other(Connection, "auth", -2, SESSION, "Authenticates with a password.", connection::auth),
-    other(Connection, "quit", -1, SESSION | AT_ONCE, "Closes the connection.", connection::quit),
+    other(Connection, "quit", -1, SESSION | NO_QUEUE, "Closes the connection.", connection::quit),
     other(
         Connection,
         "reset",
         1,
-        SESSION | AT_ONCE,
+        SESSION | NO_QUEUE,
         "Restores the connection's initial state.",
         connection::reset,
     ),

@@ -2,7 +2,7 @@
 
 use engine::Op;
 
-use super::{Action, Call, Executed, Refusal, Spec};
+use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::command::session::{Queued, Transaction, Watched};
 use crate::kv::entry::{Step, transaction};
 use crate::kv::query::versions;
@@ -12,42 +12,42 @@ use crate::slots::slot_of;
 /// Watched keys go into the entry of the transaction: they may take so many bytes.
 const WATCHED_BYTES_MAX: usize = 2 << 20;
 
-pub(super) fn multi(call: &mut Call<'_>) -> Executed {
+pub(super) fn multi(call: &mut Call<'_>) -> CommandResult {
     if call.session.transaction.is_some() {
-        return Err(Refusal::NESTED);
+        return Err(CommandError::NESTED);
     }
     let slot = call.session.watched.slot();
     call.session.transaction = Some(Transaction { slot, ..Transaction::default() });
     call.status("OK")
 }
 
-pub(super) fn discard(call: &mut Call<'_>) -> Executed {
+pub(super) fn discard(call: &mut Call<'_>) -> CommandResult {
     if call.session.transaction.take().is_none() {
-        return Err(Refusal::DISCARD_ALONE);
+        return Err(CommandError::DISCARD_ALONE);
     }
     call.session.watched = Watched::default();
     call.status("OK")
 }
 
-pub(super) fn exec(call: &mut Call<'_>) -> Executed {
-    let Some(Transaction { slot, steps, failed, crossed, grows, .. }) =
+pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
+    let Some(Transaction { slot, steps, failed, cross_slot, grows, .. }) =
         call.session.transaction.take()
     else {
-        return Err(Refusal::EXEC_ALONE);
+        return Err(CommandError::EXEC_ALONE);
     };
     let watched = std::mem::take(&mut call.session.watched);
-    if crossed {
-        return Err(Refusal::CROSS_SLOT);
+    if cross_slot {
+        return Err(CommandError::CROSS_SLOT);
     }
     if failed {
-        return Err(Refusal::ABORTED);
+        return Err(CommandError::ABORTED);
     }
     if grows && call.server().is_full(call.view, call.now) {
-        return Err(Refusal::FULL_EXEC);
+        return Err(CommandError::FULL_EXEC);
     }
     // Nothing of it is for a group.
     let alone = slot.is_none() && steps.iter().all(|step| matches!(step, Queued::Command(..)));
-    let steps = taken(call, steps, alone)?;
+    let steps = encode_steps(call, steps, alone)?;
     if alone {
         call.writer().array(steps.len());
         call.out.extend(steps.into_iter().flatten());
@@ -61,7 +61,11 @@ pub(super) fn exec(call: &mut Call<'_>) -> Executed {
 /// The steps as they go into the log. What is about the connection or the server is done before,
 /// and is the reply that it has; that a watched key has changed is not known by then. If nothing
 /// goes into the log, as the transaction is `alone`, the replies are as the client gets them.
-fn taken(call: &mut Call<'_>, queued: Vec<Queued>, alone: bool) -> Result<Vec<Vec<u8>>, Refusal> {
+fn encode_steps(
+    call: &mut Call<'_>,
+    queued: Vec<Queued>,
+    alone: bool,
+) -> Result<Vec<Vec<u8>>, CommandError> {
     let (mut steps, mut bytes) = (Vec::with_capacity(queued.len()), 0);
     for step in queued {
         let step = match step {
@@ -71,7 +75,7 @@ fn taken(call: &mut Call<'_>, queued: Vec<Queued>, alone: bool) -> Result<Vec<Ve
         };
         bytes += step.len();
         if bytes > Transaction::BYTES_MAX {
-            return Err(Refusal::LONG_TRANSACTION);
+            return Err(CommandError::LONG_TRANSACTION);
         }
         steps.push(step);
     }
@@ -84,36 +88,36 @@ fn reply(call: &mut Call<'_>, spec: &'static Spec, args: Args<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     let session = &mut *call.session;
     let executed = (spec.run)(&mut Call { args, spec, now, micros, view, session, out: &mut out });
-    let refusal = match executed {
+    let error = match executed {
         Ok(Action::Replied) => return out,
         Ok(Action::Close) => {
             call.server().disconnect(call.session.id);
             return out;
         }
-        Ok(_) => Refusal::NO_STEP,
-        Err(refusal) => refusal,
+        Ok(_) => CommandError::NOT_IN_MULTI,
+        Err(error) => error,
     };
-    Writer::new(&mut out, call.session.version).error_bytes(refusal.text());
+    Writer::new(&mut out, call.session.version).error_bytes(error.text());
     out
 }
 
-pub(super) fn watch(call: &mut Call<'_>) -> Executed {
+pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
     if call.session.transaction.is_some() {
-        return Err(Refusal::WATCH_INSIDE);
+        return Err(CommandError::WATCH_INSIDE);
     }
     let slot = slot_of(call.args.at(1));
     if call.session.watched.slot().is_some_and(|watched| watched != slot) {
-        return Err(Refusal::CROSS_SLOT);
+        return Err(CommandError::CROSS_SLOT);
     }
     let bytes = call.args.from(1).map(|key| key.len() + Watched::KEY_OVERHEAD).sum::<usize>();
     if call.session.watched.bytes + bytes > WATCHED_BYTES_MAX {
-        return Err(Refusal::MANY_WATCHED);
+        return Err(CommandError::MANY_WATCHED);
     }
     let keys = call.args.from(1).map(<[u8]>::to_vec).collect();
     Ok(Action::Watch(keys, Op::Read(versions(call.now, call.args.from(1)))))
 }
 
-pub(super) fn unwatch(call: &mut Call<'_>) -> Executed {
+pub(super) fn unwatch(call: &mut Call<'_>) -> CommandResult {
     call.session.watched = Watched::default();
     call.status("OK")
 }

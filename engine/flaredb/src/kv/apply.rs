@@ -5,7 +5,7 @@ use engine::ApplyBatch;
 use super::answer::{bulk_or_nil, error, integer, nil, status};
 use super::entry::{ExpireIf, Life, Presence, SetAnswer, Write};
 use super::record::Record;
-use super::{BURIED_PER_ADVANCE, BURIED_PER_ENTRY, Kv, List, WRONG_TYPE};
+use super::{EXPIRED_PER_ADVANCE, EXPIRED_PER_ENTRY, Kv, List, WRONG_TYPE};
 
 /// Places in the indexes of cleared tables freed with each entry.
 const INDEX_FREED_PER_ENTRY: usize = 256;
@@ -66,7 +66,7 @@ impl Kv {
         };
         self.clock.advance(stamp);
         let advance = matches!(write, Write::AdvanceClock);
-        self.tidy(if advance { BURIED_PER_ADVANCE } else { BURIED_PER_ENTRY });
+        self.collect_garbage(if advance { EXPIRED_PER_ADVANCE } else { EXPIRED_PER_ENTRY });
         self.sessions.forget_idle(self.clock.now, stamp);
         let records = |kv: &Self| kv.table.len() + kv.fields.table.len();
         let (before, fields) = (records(self), self.fields.table.len());
@@ -75,13 +75,13 @@ impl Kv {
         // One entry may bring many: what was cleared goes as fast, and so do fields that died.
         let added = records(self).saturating_sub(before);
         (0..added / INDEX_FREED_PER_ENTRY).for_each(|_| self.free_cleared());
-        self.bury_fields(self.fields.table.len().saturating_sub(fields));
+        self.remove_expired_fields(self.fields.table.len().saturating_sub(fields));
     }
 
-    /// Removes some of what is dead, and frees some of what is wanted no more.
-    pub(super) fn tidy(&mut self, dead: usize) {
-        self.bury(dead);
-        self.bury_fields(dead);
+    /// Removes a bounded number of expired keys and fields, and frees some deleted data.
+    pub(super) fn collect_garbage(&mut self, dead: usize) {
+        self.remove_expired(dead);
+        self.remove_expired_fields(dead);
         self.free_garbage();
     }
 
@@ -97,7 +97,7 @@ impl Kv {
                 integer(reply, gone as i64);
             }
             Write::DeleteIf { key, value, equal } => self.delete_if(key, value, equal, reply),
-            Write::Take(key) => self.give_up(key, reply),
+            Write::Take(key) => self.get_delete(key, reply),
             Write::Add { key, delta } => self.add_to(key, delta, reply),
             Write::AddFloat { key, delta } => self.add_float(key, delta, reply),
             Write::Append { key, tail, bytes_max } => self.append(key, tail, bytes_max, reply),
@@ -169,7 +169,7 @@ impl Kv {
         integer(reply, i64::from(same == equal));
     }
 
-    fn give_up(&mut self, key: &[u8], reply: &mut Vec<u8>) {
+    fn get_delete(&mut self, key: &[u8], reply: &mut Vec<u8>) {
         let place = self.table.place(key);
         if is_hash(self.live(place, key)) {
             return error(reply, WRONG_TYPE);
@@ -323,11 +323,11 @@ impl Kv {
 
     fn persist(&mut self, key: &[u8], reply: &mut Vec<u8>) {
         let place = self.table.place(key);
-        let mortal = deadline_of(self.live(place, key)).is_some();
-        if mortal {
+        let has_ttl = deadline_of(self.live(place, key)).is_some();
+        if has_ttl {
             self.set_deadline(place, key, None);
         }
-        integer(reply, i64::from(mortal));
+        integer(reply, i64::from(has_ttl));
     }
 
     /// Gives a live key another deadline; one that is not ahead of the clock removes the key.
@@ -366,7 +366,7 @@ impl Kv {
     pub(super) fn discard_indexes(&mut self) {
         self.old_indexes.push(std::mem::take(&mut self.deadlines));
         self.old_indexes.push(self.fields.take_index());
-        self.old_mortals.push(std::mem::take(&mut self.fields.mortals));
+        self.old_ttl_indexes.push(std::mem::take(&mut self.fields.ttl_index));
     }
 
     /// Frees some of what is wanted no more.
@@ -379,14 +379,14 @@ impl Kv {
     fn free_cleared(&mut self) {
         self.garbage.pop();
         for _ in 0..INDEX_FREED_PER_ENTRY {
-            if self.old_indexes.is_empty() && self.old_mortals.is_empty() {
+            if self.old_indexes.is_empty() && self.old_ttl_indexes.is_empty() {
                 return;
             }
             if self.old_indexes.last_mut().is_some_and(|index| index.pop_first().is_none()) {
                 self.old_indexes.pop();
             }
-            if self.old_mortals.last_mut().is_some_and(|mortals| !mortals.free_one()) {
-                self.old_mortals.pop();
+            if self.old_ttl_indexes.last_mut().is_some_and(|ttl_index| !ttl_index.free_one()) {
+                self.old_ttl_indexes.pop();
             }
         }
     }

@@ -16,7 +16,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// A piece comes from no more segments than this: of what was added since, nothing is due.
 const SEGMENTS_PER_PIECE: usize = 64;
 
-/// What is still to be drawn from a table.
+/// The part of a table that a snapshot has not copied yet.
 #[derive(Debug)]
 pub(crate) struct Cursor {
     /// The number of the snapshot.
@@ -76,7 +76,7 @@ impl Cursor {
     }
 
     /// Appends the next records to `out`, about so many bytes. Whether there are more.
-    pub(crate) fn draw(
+    pub(crate) fn copy_next(
         &mut self,
         segments: &mut [Segment],
         bytes: usize,
@@ -90,12 +90,12 @@ impl Cursor {
                 }
             }
             if let Some(mut segment) = self.detached.pop() {
-                if !self.draw_some(&mut segment, bytes, out) {
+                if !self.copy_segment(&mut segment, bytes, out) {
                     self.detached.push(segment);
                     return true;
                 }
             } else if let Some(segment) = segments.get_mut(self.next) {
-                if !self.draw_some(segment, bytes, out) {
+                if !self.copy_segment(segment, bytes, out) {
                     return true;
                 }
                 self.next += 1;
@@ -114,7 +114,7 @@ impl Cursor {
     }
 
     /// Appends what is due of the next segment until `out` has so many bytes. Whether that was all.
-    fn draw_some(&mut self, segment: &mut Segment, bytes: usize, out: &mut Vec<u8>) -> bool {
+    fn copy_segment(&mut self, segment: &mut Segment, bytes: usize, out: &mut Vec<u8>) -> bool {
         while let Some(slot) = segment.without_mark(self.slot, self.snapshot) {
             self.slot = slot;
             if out.len() >= bytes {
@@ -161,7 +161,7 @@ mod tests {
         }
         assert_eq!(cursor.chunks.iter().map(Vec::len).sum::<usize>(), 4 + 1 + 2 + 1000);
         let (mut segments, mut out) = ([segment], Vec::new());
-        assert!(!cursor.draw(&mut segments, usize::MAX, &mut out));
+        assert!(!cursor.copy_next(&mut segments, usize::MAX, &mut out));
         assert_eq!(out.len(), 500 * (4 + 1 + 2 + 1000), "each record once");
     }
 }

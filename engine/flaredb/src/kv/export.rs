@@ -57,7 +57,7 @@ impl Kv {
             return Held::String(record.value());
         };
         let fields = self.fields.of(head.hash);
-        if head.mortal {
+        if head.has_ttl {
             let live = fields.filter(|f| f.lives_at(now));
             return Held::Fading(live.map(|f| (field(f), f.value(), self.date(f))).collect());
         }

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 
 use super::record::Record;
 use super::table::Table;
-use super::ttl_index::Mortals;
+use super::ttl_index::TtlIndex;
 
 /// Bytes of a hash's number before a field's name.
 const NUMBER_BYTES: usize = 8;
@@ -30,7 +30,7 @@ pub(super) struct Fields {
     /// Hash and place of every field: finds all of one hash, in the order of a scan.
     index: BTreeSet<(u64, u64)>,
     /// Those of them that are to die.
-    pub(super) mortals: Mortals,
+    pub(super) ttl_index: TtlIndex,
     /// Hashes that are gone and still have fields here.
     gone: BTreeSet<u64>,
     /// The number of the next hash.
@@ -58,7 +58,7 @@ impl Fields {
         Self {
             table: Table::new(seed),
             index: BTreeSet::new(),
-            mortals: Mortals::default(),
+            ttl_index: TtlIndex::default(),
             gone: BTreeSet::new(),
             next: 1,
             bytes: 0,
@@ -98,28 +98,28 @@ impl Fields {
         }
         self.bytes = self.bytes - size + record.packed().len();
         if before != deadline {
-            self.forget_death(hash, place, before);
-            deadline.iter().for_each(|at| self.mortals.add(hash, *at, place));
+            self.unindex_deadline(hash, place, before);
+            deadline.iter().for_each(|at| self.ttl_index.add(hash, *at, place));
         }
         false
     }
 
     /// A field at this place dies at this time no more, if it was to. Another one at the same place
     /// still may.
-    fn forget_death(&mut self, hash: u64, place: u64, deadline: Option<u64>) {
+    fn unindex_deadline(&mut self, hash: u64, place: u64, deadline: Option<u64>) {
         let Some(at) = deadline else { return };
-        self.mortals.count_down(hash);
+        self.ttl_index.count_down(hash);
         let same = |record: &Record| record.deadline() == deadline;
         if !self.at(hash, place).any(same) {
-            self.mortals.remove_of(hash, at, place);
+            self.ttl_index.remove_of(hash, at, place);
         }
         if !self.table.at(place).any(same) {
-            self.mortals.remove(at, place);
+            self.ttl_index.remove(at, place);
         }
     }
 
     fn add(&mut self, hash: u64, place: u64, record: Record) {
-        record.deadline().iter().for_each(|at| self.mortals.add(hash, *at, place));
+        record.deadline().iter().for_each(|at| self.ttl_index.add(hash, *at, place));
         self.bytes += record.packed().len();
         self.index.insert((hash, place));
         self.table.insert(place, record);
@@ -136,7 +136,7 @@ impl Fields {
             return false;
         };
         self.bytes -= record.packed().len();
-        self.forget_death(hash, place, record.deadline());
+        self.unindex_deadline(hash, place, record.deadline());
         // Another field of the hash may have the same place.
         if !self.table.at(place).any(|other| hash_of(other) == Some(hash)) {
             self.index.remove(&(hash, place));
@@ -145,8 +145,8 @@ impl Fields {
     }
 
     /// Removes the field that died first of all, if one did before this time. Gives its hash.
-    pub(super) fn bury(&mut self, clock: u64) -> Option<u64> {
-        let (deadline, place) = self.mortals.first().filter(|(deadline, _)| *deadline < clock)?;
+    pub(super) fn remove_expired(&mut self, clock: u64) -> Option<u64> {
+        let (deadline, place) = self.ttl_index.first().filter(|(deadline, _)| *deadline < clock)?;
         let dead = self.table.at(place).find(|record| record.deadline() == Some(deadline))?;
         let (hash, name) = (hash_of(dead)?, dead.key().to_vec());
         self.take(hash, place, &name);
@@ -197,7 +197,7 @@ impl Fields {
     /// A hash is gone: its fields are freed by and by.
     pub(super) fn abandon(&mut self, hash: u64) {
         self.gone.insert(hash);
-        self.mortals.forget_key(hash);
+        self.ttl_index.forget_key(hash);
     }
 
     /// Frees some fields of hashes that are gone.
@@ -236,8 +236,8 @@ impl Fields {
 
     /// What all fields take in memory, in bytes.
     pub(super) fn memory(&self, slot_bytes: usize) -> usize {
-        let dying = self.mortals.len() * DEADLINE_BYTES;
-        self.bytes + self.table.overhead_bytes() + self.table.len() * slot_bytes + dying
+        let expiring = self.ttl_index.len() * DEADLINE_BYTES;
+        self.bytes + self.table.overhead_bytes() + self.table.len() * slot_bytes + expiring
     }
 
     /// What a snapshot must say beside the records: the number of the next hash, then those that

@@ -30,7 +30,7 @@ impl Kv {
             return Ok(None);
         };
         let before = head.fields;
-        if head.mortal {
+        if head.has_ttl {
             let now = self.clock.now;
             for name in names {
                 let dead = self.fields.get(head.hash, name).is_some_and(|r| !r.lives_at(now));
@@ -58,8 +58,8 @@ impl Kv {
         match self.table.find_mut(place, key) {
             Some(record) => {
                 record.set_head(head);
-                if head.mortal {
-                    self.fields.mortals.note_key(head.hash, place);
+                if head.has_ttl {
+                    self.fields.ttl_index.note_key(head.hash, place);
                 }
             }
             None => self.add(place, Record::hash(key, head, None)),
@@ -67,7 +67,7 @@ impl Kv {
     }
 
     pub(super) fn new_hash(&mut self) -> Head {
-        Head { hash: self.fields.number(), fields: 0, version: 0, mortal: false }
+        Head { hash: self.fields.number(), fields: 0, version: 0, has_ttl: false }
     }
 
     pub(super) fn hash_set(
@@ -130,7 +130,7 @@ impl Kv {
             head.fields -= u64::from(self.fields.remove(head.hash, field));
         } else {
             head.fields += u64::from(self.fields.set(head.hash, field, value, deadline));
-            head.mortal |= deadline.is_some();
+            head.has_ttl |= deadline.is_some();
         }
     }
 

@@ -75,17 +75,17 @@ use fields::Fields;
 use record::{Head, Record};
 use segment::Segment;
 use sessions::{Sessions, sum_of};
-use snapshot::{Drawing, Restoring};
+use snapshot::{RestoreState, SnapshotWriter};
 use table::Table;
 use time::GroupClock;
-use ttl_index::Mortals;
+use ttl_index::TtlIndex;
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// Dead keys buried with each entry.
-const BURIED_PER_ENTRY: usize = 16;
-/// Dead keys buried with an entry that only advances the clock.
-const BURIED_PER_ADVANCE: usize = 1024;
+/// Maximum number of expired keys removed per entry.
+const EXPIRED_PER_ENTRY: usize = 16;
+/// Maximum number of expired keys removed by an entry that only advances the clock.
+const EXPIRED_PER_ADVANCE: usize = 1024;
 /// What a record costs in the table, on average, beyond its own bytes.
 const SLOT_BYTES: usize = 32;
 
@@ -129,9 +129,9 @@ pub struct Kv {
     /// What CLEAR took out of the table, freed a segment per entry so that no entry takes long.
     garbage: Vec<Segment>,
     old_indexes: Vec<BTreeSet<(u64, u64)>>,
-    old_mortals: Vec<Mortals>,
-    drawing: Option<Drawing>,
-    restoring: Restoring,
+    old_ttl_indexes: Vec<TtlIndex>,
+    snapshot_writer: Option<SnapshotWriter>,
+    restoring: RestoreState,
     gauges: Arc<KvGauges>,
 }
 
@@ -156,9 +156,9 @@ impl Kv {
             expired: 0,
             garbage: Vec::new(),
             old_indexes: Vec::new(),
-            old_mortals: Vec::new(),
-            drawing: None,
-            restoring: Restoring::default(),
+            old_ttl_indexes: Vec::new(),
+            snapshot_writer: None,
+            restoring: RestoreState::default(),
             gauges,
         }
     }
@@ -193,8 +193,8 @@ impl Kv {
         if let Some(deadline) = record.deadline() {
             self.deadlines.insert((deadline, place));
         }
-        if let Some(head) = record.head().filter(|head| head.mortal) {
-            self.fields.mortals.note_key(head.hash, place);
+        if let Some(head) = record.head().filter(|head| head.has_ttl) {
+            self.fields.ttl_index.note_key(head.hash, place);
         }
         self.record_bytes += record.packed().len();
         self.count_in_slot(record.key(), true);
@@ -244,7 +244,7 @@ impl Kv {
     }
 
     /// Removes up to `limit` dead keys, in the order they died.
-    fn bury(&mut self, limit: usize) {
+    fn remove_expired(&mut self, limit: usize) {
         for _ in 0..limit {
             let Some(&(deadline, place)) = self.deadlines.first() else {
                 return;
@@ -265,11 +265,11 @@ impl Kv {
         }
     }
 
-    /// The same for fields of hashes.
-    fn bury_fields(&mut self, limit: usize) {
+    /// Removes up to `limit` expired hash fields.
+    fn remove_expired_fields(&mut self, limit: usize) {
         for _ in 0..limit {
-            let Some(hash) = self.fields.bury(self.clock.now) else { return };
-            let Some(place) = self.fields.mortals.key_of(hash) else { continue };
+            let Some(hash) = self.fields.remove_expired(self.clock.now) else { return };
+            let Some(place) = self.fields.ttl_index.key_of(hash) else { continue };
             let owns = |record: &&Record| record.head().is_some_and(|head| head.hash == hash);
             let owner = self.table.at(place).find(owns).map(|r| (r.key().to_vec(), r.head()));
             if let Some((key, Some(head))) = owner {
@@ -340,16 +340,16 @@ impl StateMachine for Kv {
     }
 
     fn begin_snapshot(&mut self) -> bool {
-        self.begin_drawing();
+        self.start_snapshot();
         true
     }
 
     fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
-        self.draw_piece(bytes, piece)
+        self.write_chunk(bytes, piece)
     }
 
     fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        self.take_piece(piece)
+        self.load_chunk(piece)
     }
 
     fn installed(&mut self) {

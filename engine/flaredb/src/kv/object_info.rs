@@ -19,7 +19,7 @@ const FREQUENCY_UNKNOWN: &str = "ERR An LFU maxmemory policy is not selected, ac
     take some time to adjust.";
 
 impl Kv {
-    pub(super) fn tell(&self, record: &Record, fact: KeyFact, reply: &mut Vec<u8>) {
+    pub(super) fn object_info(&self, record: &Record, fact: KeyFact, reply: &mut Vec<u8>) {
         match fact {
             KeyFact::Encoding => bulk(reply, self.encoding(record).as_bytes()),
             KeyFact::References => integer(reply, 1),

@@ -17,8 +17,8 @@ const NEIGHBOURS: usize = 64;
 /// So many dead fields are passed over at most: a great many may not be buried yet.
 const DEAD_MAX: usize = 100_000;
 
-/// What is drawn from.
-pub(super) struct Draw<'a> {
+/// The hash that fields are sampled from.
+pub(super) struct Sampler<'a> {
     fields: &'a Fields,
     head: Head,
     /// All fields, unless the hash is large.
@@ -34,7 +34,7 @@ pub(super) struct Draw<'a> {
     drawn: u64,
 }
 
-impl<'a> Draw<'a> {
+impl<'a> Sampler<'a> {
     pub(super) fn new(fields: &'a Fields, head: Head, seed: u64, clock: u64) -> Self {
         let all = if head.fields > FIELDS_MIXED_MAX {
             Vec::new()

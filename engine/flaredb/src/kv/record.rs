@@ -21,7 +21,7 @@ pub(super) const SHARED: u8 = b'@';
 /// A record of so many bytes can be handed out: to copy a shorter one costs next to nothing.
 const SHARED_BYTES_MIN: usize = 16 << 10;
 
-/// A key, its value and when it dies.
+/// A key, its value and its optional deadline.
 #[derive(Clone, Debug)]
 pub(crate) struct Record(Memory);
 
@@ -46,7 +46,7 @@ impl PartialEq for Record {
 
 impl Eq for Record {}
 
-/// What stands for a hash at its key.
+/// The header stored at a hash's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     /// The hash's own number, under which its fields are.
@@ -56,17 +56,17 @@ pub(crate) struct Head {
     /// How often it has changed.
     pub(crate) version: u64,
     /// Whether a field of it ever was to die.
-    pub(crate) mortal: bool,
+    pub(crate) has_ttl: bool,
 }
 
 impl Head {
     const BYTES: usize = 24;
     /// Above the number of fields.
-    const MORTAL: u64 = 1 << 63;
+    const HAS_TTL: u64 = 1 << 63;
 
     fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
-        let fields = self.fields | if self.mortal { Self::MORTAL } else { 0 };
+        let fields = self.fields | if self.has_ttl { Self::HAS_TTL } else { 0 };
         for (place, word) in [self.hash, fields, self.version].into_iter().enumerate() {
             bytes[place * 8..place * 8 + 8].copy_from_slice(&word.to_le_bytes());
         }
@@ -78,8 +78,8 @@ impl Head {
             .chunks_exact(8)
             .filter_map(|word| Some(u64::from_le_bytes(word.try_into().ok()?)));
         let (hash, fields, version) = (words.next()?, words.next()?, words.next()?);
-        let mortal = fields & Self::MORTAL != 0;
-        Some(Self { hash, fields: fields & !Self::MORTAL, version, mortal })
+        let has_ttl = fields & Self::HAS_TTL != 0;
+        Some(Self { hash, fields: fields & !Self::HAS_TTL, version, has_ttl })
     }
 }
 
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn a_hash_is_no_string_and_keeps_its_head_where_it_goes() {
-        let head = Head { hash: 7, fields: 2, version: 9, mortal: true };
+        let head = Head { hash: 7, fields: 2, version: 9, has_ttl: true };
         let mut record = Record::hash(b"key", head, None);
         assert!(!record.overwrite(&[0; Head::BYTES], None));
         let moved = record.moved(b"another", Some(5));
@@ -321,7 +321,7 @@ mod tests {
         assert!(!record.overwrite(&vec![b'w'; value.len()], Some(5)), "somebody holds it");
         assert_eq!(Record::from_packed(record.packed()), Some(record));
         assert_eq!(Record::new(b"key", b"short", b"", None).shared(), None);
-        let head = Head { hash: 1, fields: 2, version: 3, mortal: false };
+        let head = Head { hash: 1, fields: 2, version: 3, has_ttl: false };
         let mut hash = Record::hash(&vec![b'k'; SHARED_BYTES_MIN], head, None);
         hash.set_head(Head { fields: 9, ..head });
         assert_eq!((hash.shared(), hash.head().map(|head| head.fields)), (None, Some(9)));

@@ -30,14 +30,14 @@ const END: u8 = 3;
 const FIELDS: u8 = 4;
 const SESSION: u8 = 5;
 const TIMES: u8 = 6;
-const MORTALS: u8 = 7;
+const FIELD_TTLS: u8 = 7;
 
 /// Bytes of a head that all have.
 const HEAD_BYTES: usize = 28;
 
 /// A snapshot being taken.
 #[derive(Debug)]
-pub(super) struct Drawing {
+pub(super) struct SnapshotWriter {
     clock: u64,
     /// How many records there were at the beginning, fields of hashes and sessions included.
     records: u64,
@@ -50,7 +50,7 @@ pub(super) struct Drawing {
     next: Part,
 }
 
-/// What is drawn next.
+/// The next section of the snapshot.
 #[derive(Debug)]
 enum Part {
     /// The head and the times, as they were at the beginning.
@@ -61,9 +61,9 @@ enum Part {
     Sessions,
 }
 
-/// How far a snapshot being restored has come.
+/// Progress of a snapshot restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Restoring {
+pub(super) enum RestoreState {
     #[default]
     Head,
     Records {
@@ -73,7 +73,7 @@ pub(super) enum Restoring {
 }
 
 impl Kv {
-    pub(super) fn begin_drawing(&mut self) {
+    pub(super) fn start_snapshot(&mut self) {
         self.table.begin_cursor();
         self.fields.table.begin_cursor();
         let mut head = vec![HEAD];
@@ -89,11 +89,12 @@ impl Kv {
             sessions.iter().fold(sum_of(&times), |sum, one| sum.wrapping_add(sum_of(one)));
         let (clock, fields) = (self.clock.now, self.fields.table.len() > 0);
         let mut first = vec![head, [&[TIMES][..], &times].concat()];
-        if !self.fields.mortals.is_empty() {
-            first.push(vec![MORTALS]);
+        if !self.fields.ttl_index.is_empty() {
+            first.push(vec![FIELD_TTLS]);
         }
         let next = Part::First(first.into_iter());
-        self.drawing = Some(Drawing { clock, records, sessions, sessions_sum, fields, next });
+        self.snapshot_writer =
+            Some(SnapshotWriter { clock, records, sessions, sessions_sum, fields, next });
     }
 
     /// What the state knows of times beside the clock.
@@ -101,40 +102,41 @@ impl Kv {
         [self.clock.ahead, self.sessions.forgotten].map(u64::to_le_bytes).concat()
     }
 
-    pub(super) fn draw_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
-        let Some(drawing) = &mut self.drawing else {
+    pub(super) fn write_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+        let Some(snapshot_writer) = &mut self.snapshot_writer else {
             return false;
         };
-        match &mut drawing.next {
+        match &mut snapshot_writer.next {
             Part::First(pieces) => {
-                piece.extend(pieces.next().into_iter().flatten());
+                chunk.extend(pieces.next().into_iter().flatten());
                 if pieces.len() == 0 {
-                    drawing.next = Part::Keys;
+                    snapshot_writer.next = Part::Keys;
                 }
             }
             Part::Keys => {
-                piece.push(KEYS);
-                if !self.table.draw(bytes, piece) {
-                    drawing.next = if drawing.fields { Part::Fields } else { Part::Sessions };
+                chunk.push(KEYS);
+                if !self.table.copy_next(bytes, chunk) {
+                    snapshot_writer.next =
+                        if snapshot_writer.fields { Part::Fields } else { Part::Sessions };
                 }
             }
             Part::Fields => {
-                piece.push(FIELDS);
-                if !self.fields.table.draw(bytes, piece) {
-                    drawing.next = Part::Sessions;
+                chunk.push(FIELDS);
+                if !self.fields.table.copy_next(bytes, chunk) {
+                    snapshot_writer.next = Part::Sessions;
                 }
             }
-            Part::Sessions if !drawing.sessions.is_empty() => {
-                piece.push(SESSION);
-                piece.extend_from_slice(&drawing.sessions.pop().unwrap_or_default());
+            Part::Sessions if !snapshot_writer.sessions.is_empty() => {
+                chunk.push(SESSION);
+                chunk.extend_from_slice(&snapshot_writer.sessions.pop().unwrap_or_default());
             }
             Part::Sessions => {
                 let records = self.table.end_cursor().wrapping_add(self.fields.table.end_cursor());
-                let sum = records.wrapping_add(drawing.sessions_sum);
-                piece.push(END);
-                piece.extend_from_slice(&drawing.records.to_le_bytes());
-                piece.extend_from_slice(&digest(drawing.clock, sum).to_le_bytes());
-                self.drawing = None;
+                let sum = records.wrapping_add(snapshot_writer.sessions_sum);
+                chunk.push(END);
+                chunk.extend_from_slice(&snapshot_writer.records.to_le_bytes());
+                chunk.extend_from_slice(&digest(snapshot_writer.clock, sum).to_le_bytes());
+                self.snapshot_writer = None;
                 return false;
             }
         }
@@ -143,20 +145,20 @@ impl Kv {
 
     /// Frees a part of a state machine that is wanted no more. Whether there is more.
     pub(super) fn free_some(&mut self) -> bool {
-        self.drawing = None;
+        self.snapshot_writer = None;
         self.garbage.extend(self.table.take_all());
         self.garbage.extend(self.fields.table.take_all());
         self.discard_indexes();
         self.free_garbage();
-        !(self.garbage.is_empty() && self.old_indexes.is_empty() && self.old_mortals.is_empty())
+        !(self.garbage.is_empty() && self.old_indexes.is_empty() && self.old_ttl_indexes.is_empty())
     }
 
-    pub(super) fn take_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        let Some((&kind, mut rest)) = piece.split_first() else {
+    pub(super) fn load_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        let Some((&kind, mut rest)) = chunk.split_first() else {
             return Err(RestoreError("empty chunk"));
         };
         match (kind, self.restoring) {
-            (HEAD, Restoring::Head) if rest.len() >= HEAD_BYTES && rest.len() % 8 == 4 => {
+            (HEAD, RestoreState::Head) if rest.len() >= HEAD_BYTES && rest.len() % 8 == 4 => {
                 self.clock.now = rest.get_u64_le();
                 self.sessions.assume_forgotten(self.clock.now);
                 self.expired = rest.get_u64_le();
@@ -164,15 +166,15 @@ impl Kv {
                     return Err(RestoreError("slot range does not match this group"));
                 }
                 self.fields.resume(rest.chunks_exact(8).map(|mut number| number.get_u64_le()));
-                self.restoring = Restoring::Records { sum: 0 };
+                self.restoring = RestoreState::Records { sum: 0 };
             }
-            (TIMES, Restoring::Records { sum }) if rest.len() == 16 => {
-                self.restoring = Restoring::Records { sum: sum.wrapping_add(sum_of(rest)) };
+            (TIMES, RestoreState::Records { sum }) if rest.len() == 16 => {
+                self.restoring = RestoreState::Records { sum: sum.wrapping_add(sum_of(rest)) };
                 self.clock.ahead = rest.get_u64_le();
                 self.sessions.forgotten = rest.get_u64_le();
             }
-            (MORTALS, Restoring::Records { .. }) if rest.is_empty() => {}
-            (KEYS | FIELDS, Restoring::Records { mut sum }) => {
+            (FIELD_TTLS, RestoreState::Records { .. }) if rest.is_empty() => {}
+            (KEYS | FIELDS, RestoreState::Records { mut sum }) => {
                 while !rest.is_empty() {
                     let Some((record, next)) = next_record(rest) else {
                         return Err(RestoreError("malformed record"));
@@ -189,21 +191,21 @@ impl Kv {
                         ));
                     }
                 }
-                self.restoring = Restoring::Records { sum };
+                self.restoring = RestoreState::Records { sum };
             }
-            (SESSION, Restoring::Records { sum }) => {
+            (SESSION, RestoreState::Records { sum }) => {
                 if !self.sessions.restore(rest) {
                     return Err(RestoreError("malformed or duplicate session"));
                 }
-                self.restoring = Restoring::Records { sum: sum.wrapping_add(sum_of(rest)) };
+                self.restoring = RestoreState::Records { sum: sum.wrapping_add(sum_of(rest)) };
             }
-            (END, Restoring::Records { sum }) if rest.len() == 16 => {
+            (END, RestoreState::Records { sum }) if rest.len() == 16 => {
                 let (records, found) = (rest.get_u64_le(), rest.get_u64_le());
                 let restored = self.table.len() + self.fields.table.len() + self.sessions.len();
                 if records != restored as u64 || found != digest(self.clock.now, sum) {
                     return Err(RestoreError("record count or digest mismatch"));
                 }
-                self.restoring = Restoring::Over;
+                self.restoring = RestoreState::Over;
             }
             _ => return Err(RestoreError("unexpected chunk type or length")),
         }

@@ -181,9 +181,9 @@ impl Table {
     }
 
     /// Appends the next records to `out`, about so many bytes. Whether there are more.
-    pub(crate) fn draw(&mut self, bytes: usize, out: &mut Vec<u8>) -> bool {
+    pub(crate) fn copy_next(&mut self, bytes: usize, out: &mut Vec<u8>) -> bool {
         match &mut self.cursor {
-            Some(cursor) => cursor.draw(&mut self.segments, bytes, out),
+            Some(cursor) => cursor.copy_next(&mut self.segments, bytes, out),
             None => false,
         }
     }
@@ -332,12 +332,12 @@ mod tests {
         }
         let mut first = Vec::new();
         table.begin_cursor();
-        assert!(table.draw(10_000, &mut first), "the rest of it is given up");
+        assert!(table.copy_next(10_000, &mut first), "the rest of it is given up");
         table.snapshot = u16::MAX;
         let mut all = Vec::new();
         table.begin_cursor();
         assert_eq!(table.snapshot, 1);
-        while table.draw(usize::MAX, &mut all) {}
+        while table.copy_next(usize::MAX, &mut all) {}
         assert_eq!(all.len(), (0..3_000).map(|i| 4 + 1 + key(i).len() + 1).sum::<usize>());
     }
 }

@@ -9,7 +9,7 @@ use super::hash::hash;
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::record::{Head, Record};
 use super::sessions;
-use super::{BURIED_PER_ENTRY, Kv, List, Query, Write};
+use super::{EXPIRED_PER_ENTRY, Kv, List, Query, Write};
 
 /// What a transaction may add to the memory of every replica, in bytes, before no more of its
 /// writes are done: its own length says little, as a few bytes may copy or extend a long value.
@@ -42,7 +42,7 @@ impl Kv {
         let mut answers = ArrayWriter::answers(reply);
         // Once there was too much to read nothing more is read: every replica would go through it.
         let (mut answer, mut too_much) = (Vec::new(), false);
-        let mut sifted = 0;
+        let mut scanned = 0;
         for step in steps.iter() {
             answer.clear();
             if too_much && !is_write(step) {
@@ -50,7 +50,7 @@ impl Kv {
             } else if self.bytes() > bytes_max && is_write(step) {
                 error(&mut answer, TOO_LARGE);
             } else {
-                sifted += self.sifted_by(step).unwrap_or(0);
+                scanned += self.fields_scanned(step).unwrap_or(0);
                 self.step(step, &mut answer);
                 too_much |= Answer::decode(&answer) == Some(Answer::Error(TOO_LONG.as_bytes()));
             }
@@ -59,14 +59,14 @@ impl Kv {
                 error(&mut answer, TAKEN);
             }
             answers.item(Some(&answer));
-            too_much |= answers.bytes() + sifted > READ_BYTES_MAX;
+            too_much |= answers.bytes() + scanned > READ_BYTES_MAX;
         }
         answers.finish_array();
     }
 
     /// Through how many fields a step may go, if it reads a hash that has dead ones. They are in no
     /// answer but take their time, so each counts as a byte of one.
-    fn sifted_by(&self, step: &[u8]) -> Option<usize> {
+    fn fields_scanned(&self, step: &[u8]) -> Option<usize> {
         let Step::Read(query) = Step::decode(step)? else { return None };
         let (Query::HashAll { key, .. } | Query::HashRandom { key, .. } | Query::Dump(key)) =
             Query::decode(query)?.1
@@ -74,7 +74,7 @@ impl Kv {
             return None;
         };
         let head = self.table.find(self.table.place(key), key)?.head()?;
-        self.fields.mortals.dies(head.hash, 0, self.clock.now).then_some(head.fields as usize)
+        self.fields.ttl_index.expires(head.hash, 0, self.clock.now).then_some(head.fields as usize)
     }
 
     /// Bytes of all records: the same on every replica.
@@ -86,12 +86,12 @@ impl Kv {
     /// changed and then changed back counts as the same: whoever watched it acts on what is there.
     /// A hash is another one when a field dies, but not when that field is buried.
     pub(super) fn version_of(&self, record: Option<&Record>, clock: u64) -> [u8; 8] {
-        let seen = |record: &Record| match record.head().filter(|head| head.mortal) {
+        let seen = |record: &Record| match record.head().filter(|head| head.has_ttl) {
             None => hash(1, record.packed()),
             Some(head) => {
                 let mut record = record.clone();
                 record.set_head(Head { fields: 0, ..head });
-                let next = self.fields.mortals.next_death(head.hash, clock);
+                let next = self.fields.ttl_index.next_expiry(head.hash, clock);
                 hash(next.unwrap_or(1), record.packed())
             }
         };
@@ -108,7 +108,7 @@ impl Kv {
                     error(answer, UNKNOWN_ENTRY);
                 }
                 Some((_, write)) => {
-                    self.tidy(BURIED_PER_ENTRY);
+                    self.collect_garbage(EXPIRED_PER_ENTRY);
                     self.write(write, answer);
                 }
             },

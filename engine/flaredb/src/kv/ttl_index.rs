@@ -6,9 +6,9 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Fields that are to die.
+/// Hash fields with a TTL, ordered by deadline.
 #[derive(Debug, Default)]
-pub(super) struct Mortals {
+pub(super) struct TtlIndex {
     /// Deadline and place of each field.
     order: BTreeSet<(u64, u64)>,
     /// The same for each hash: its number, then deadline and place.
@@ -19,7 +19,7 @@ pub(super) struct Mortals {
     keys: BTreeMap<u64, u64>,
 }
 
-impl Mortals {
+impl TtlIndex {
     /// Notes where the key of a hash is.
     pub(super) fn note_key(&mut self, hash: u64, place: u64) {
         self.keys.insert(hash, place);
@@ -65,34 +65,32 @@ impl Mortals {
         self.order.first().copied()
     }
 
-    /// Whether any field dies at one of these times.
-    pub(super) fn any_dies(&self, from: u64, until: u64) -> bool {
+    /// Whether any field expires in `from..until`.
+    pub(super) fn any_expires(&self, from: u64, until: u64) -> bool {
         self.order.range((from, 0)..(until.max(from), 0)).next().is_some()
     }
 
-    /// Whether any field of a hash dies at one of these times.
-    pub(super) fn dies(&self, hash: u64, from: u64, until: u64) -> bool {
+    /// Whether any field of this hash expires in `from..until`.
+    pub(super) fn expires(&self, hash: u64, from: u64, until: u64) -> bool {
         self.by_hash.range((hash, from, 0)..(hash, until.max(from), 0)).next().is_some()
     }
 
-    /// Whether all fields of a hash, which has so many, died before this time. It costs the same
-    /// however many did.
-    pub(super) fn all_died(&self, hash: u64, fields: u64, clock: u64) -> bool {
+    /// Whether all `fields` fields of a hash expired before `clock`. Does not iterate over them.
+    pub(super) fn all_expired(&self, hash: u64, fields: u64, clock: u64) -> bool {
         let mut all = self.by_hash.range((hash, 0, 0)..=(hash, u64::MAX, u64::MAX));
         self.counts.get(&hash) == Some(&fields)
             && all.next_back().is_some_and(|(_, last, _)| *last < clock)
     }
 
-    /// When the next field of a hash dies, from this time on.
-    pub(super) fn next_death(&self, hash: u64, clock: u64) -> Option<u64> {
+    /// The earliest field deadline of a hash at or after `clock`.
+    pub(super) fn next_expiry(&self, hash: u64, clock: u64) -> Option<u64> {
         let mut later = self.by_hash.range((hash, clock, 0)..=(hash, u64::MAX, u64::MAX));
         later.next().map(|(_, deadline, _)| *deadline)
     }
 
-    /// How many fields of a hash died before this time and are not buried. Only so many are gone
-    /// through, of the dead or of those that are still to die; if there are more of both, it is so
-    /// many.
-    pub(super) fn dead(&self, hash: u64, clock: u64, most: usize) -> u64 {
+    /// Counts the fields of a hash that expired before `clock` and are not removed yet. Visits at
+    /// most `most` expired and `most` unexpired fields; returns `most` if both limits are reached.
+    pub(super) fn count_expired(&self, hash: u64, clock: u64, most: usize) -> u64 {
         let count = |from, until| self.by_hash.range((hash, from, 0)..until).take(most).count();
         let dead = count(0, (hash, clock, 0));
         if dead < most {

@@ -71,7 +71,7 @@ impl<R: Read> Reader<R> {
                     let ms = i64::from_le_bytes(self.input.array()?);
                     deadline = Some(ms.max(0).unsigned_abs());
                 }
-                code if code > opcode::TYPE_MAX => self.aside(at, code)?,
+                code if code > opcode::TYPE_MAX => self.read_metadata(at, code)?,
                 code => {
                     let surplus = self.input.surplus;
                     let key = self.input.string()?;
@@ -99,7 +99,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// A record that is neither a key nor about one that FlareDB could use.
-    fn aside(&mut self, at: u64, code: u8) -> Result<(), RdbError> {
+    fn read_metadata(&mut self, at: u64, code: u8) -> Result<(), RdbError> {
         let input = &mut self.input;
         match code {
             opcode::IDLE => input.skip_lengths(1)?,

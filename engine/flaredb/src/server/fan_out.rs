@@ -3,40 +3,40 @@
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
-use crate::command::{Merge, Walk};
+use crate::command::{KeyScan, Merge};
 use crate::kv::{ANSWER_BYTES_MAX, Answer, too_long};
 
-/// The answers so far.
+/// The results received so far for a request sent to several groups.
 #[derive(Debug)]
-pub(crate) struct Gather {
+pub(crate) struct FanOut {
     merge: Merge,
     expected: usize,
     /// Groups that have said all they have to say.
     done: usize,
     outcomes: Vec<(GroupId, Outcome)>,
     /// Keys are gathered, page by page.
-    walk: Option<Walk>,
+    key_scan: Option<KeyScan>,
     /// Bytes and keys of these pages.
     bytes: usize,
     keys: usize,
 }
 
-impl Gather {
+impl FanOut {
     /// No answers yet, of so many.
     pub(crate) fn new(merge: Merge, expected: usize) -> Self {
         let outcomes = Vec::with_capacity(expected);
-        Self { merge, expected, done: 0, outcomes, walk: None, bytes: 0, keys: 0 }
+        Self { merge, expected, done: 0, outcomes, key_scan: None, bytes: 0, keys: 0 }
     }
 
     /// The same for keys, of which each group has many pages.
-    pub(crate) fn of_keys(walk: Walk, expected: usize) -> Self {
-        Self { walk: Some(walk), ..Self::new(Merge::Join, expected) }
+    pub(crate) fn of_keys(key_scan: KeyScan, expected: usize) -> Self {
+        Self { key_scan: Some(key_scan), ..Self::new(Merge::Join, expected) }
     }
 
     /// Whether many pages of keys are gathered: what is sent to the groups meanwhile would be seen
     /// by some of them.
-    pub(crate) fn is_walk(&self) -> bool {
-        self.walk.is_some()
+    pub(crate) fn is_key_scan(&self) -> bool {
+        self.key_scan.is_some()
     }
 
     /// How the answers become one reply.
@@ -66,14 +66,14 @@ impl Gather {
     }
 
     fn next_page(&mut self, answer: &Bytes) -> Option<Op> {
-        let walk = self.walk.as_ref()?;
+        let key_scan = self.key_scan.as_ref()?;
         let Some(Answer::Page { next, items }) = Answer::decode(answer) else {
             return None;
         };
         self.bytes += answer.len();
         self.keys += items.len();
-        let more = self.keys < walk.limit && self.bytes <= ANSWER_BYTES_MAX;
-        next.filter(|_| more).map(|from| walk.page(from))
+        let more = self.keys < key_scan.limit && self.bytes <= ANSWER_BYTES_MAX;
+        next.filter(|_| more).map(|from| key_scan.page(from))
     }
 
     /// All keys that were gathered, no more than were wanted.
@@ -84,7 +84,7 @@ impl Gather {
                 _ => None,
             }
         });
-        let limit = self.walk.as_ref().map_or(0, |walk| walk.limit);
+        let limit = self.key_scan.as_ref().map_or(0, |key_scan| key_scan.limit);
         let keys: Vec<&[u8]> = pages.flat_map(|items| items.iter().flatten()).take(limit).collect();
         keys.into_iter()
     }

@@ -9,18 +9,18 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::config::tuning::Tunable;
 use crate::state::{ClientEntry, Server};
 
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// So long a client may take to log in.
 const LOGIN_SECONDS: u64 = 5;
 
-/// The thread. Dropping this ends it.
+/// Handle of the thread that disconnects idle clients. Dropping it stops the thread.
 #[derive(Debug)]
-pub(crate) struct IdleWatch {
+pub(crate) struct IdleReaper {
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl IdleWatch {
+impl IdleReaper {
     /// Begins to look.
     ///
     /// # Errors
@@ -28,7 +28,7 @@ impl IdleWatch {
     pub(crate) fn start(server: Arc<Server>) -> std::io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
         let run = move || {
-            while stopped.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                 let idle = idle(&server, now.as_secs());
                 idle.into_iter().for_each(|id| server.disconnect(id));
@@ -39,7 +39,7 @@ impl IdleWatch {
     }
 }
 
-impl Drop for IdleWatch {
+impl Drop for IdleReaper {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
@@ -52,12 +52,12 @@ impl Drop for IdleWatch {
 /// The clients to be cut off at this second since 1970.
 fn idle(server: &Server, now: u64) -> Vec<u64> {
     let limit = server.tuning().get(Tunable::IdleSeconds).unsigned_abs();
-    let useless = |entry: &ClientEntry| {
+    let timed_out = |entry: &ClientEntry| {
         limit > 0 && entry.idle(now) > limit
             || !entry.known && entry.since.elapsed().as_secs() > LOGIN_SECONDS
     };
     let clients = server.clients();
-    clients.iter().filter(|(_, entry)| useless(entry)).map(|(id, _)| *id).collect()
+    clients.iter().filter(|(_, entry)| timed_out(entry)).map(|(id, _)| *id).collect()
 }
 
 #[cfg(test)]

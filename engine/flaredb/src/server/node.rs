@@ -8,7 +8,7 @@ use engine::{Engine, Metrics, NodeView, StartError};
 use crate::config::Config;
 use crate::server::connection::Connection;
 use crate::server::http::{Http, Source};
-use crate::server::idle::IdleWatch;
+use crate::server::idle::IdleReaper;
 use crate::state::Server;
 
 /// A running node. Dropping it shuts it down.
@@ -18,7 +18,7 @@ pub struct Node {
     http: Option<Http>,
     engine: Engine,
     server: Arc<Server>,
-    _idle: IdleWatch,
+    _idle: IdleReaper,
 }
 
 impl Node {
@@ -36,7 +36,7 @@ impl Node {
             .state_machine(move |group| Box::new(machines.state_machine(group, cluster_id)))
             .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))))
             .start()?;
-        server.running(engine.client());
+        server.set_client(engine.client());
         let source = Source {
             view: engine.view(),
             server: Arc::clone(&server),
@@ -44,7 +44,7 @@ impl Node {
             client: engine.client(),
         };
         let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
-        let idle = IdleWatch::start(Arc::clone(&server)).map_err(no_thread)?;
+        let idle = IdleReaper::start(Arc::clone(&server)).map_err(no_thread)?;
         let http = listener.map(|listener| Http::start(listener, source)).transpose();
         Ok(Self { http: http.map_err(no_thread)?, engine, server, _idle: idle })
     }

@@ -28,7 +28,7 @@ use crate::slots::SlotMap;
 /// So many bits of a session's number are the node's.
 const SESSION_NODE_BITS: u32 = 8;
 /// While commands come, the memory of keys is added up this often.
-const WEIGH_EVERY_MS: u64 = 100;
+const MEMORY_CHECK_EVERY_MS: u64 = 100;
 /// While commands come, totals are noted this often, for rates.
 const SAMPLE_EVERY_MS: u64 = 1000;
 
@@ -105,7 +105,7 @@ pub struct Server {
     /// When totals were noted last, in milliseconds since 1970.
     sampled: AtomicU64,
     /// When the memory of keys was added up last, likewise.
-    weighed: AtomicU64,
+    memory_checked_ms: AtomicU64,
     /// How many sessions were opened here.
     sessions: AtomicU64,
     /// Whether it was more than allowed.
@@ -130,7 +130,7 @@ impl Server {
             baseline: Mutex::default(),
             client: OnceLock::new(),
             sampled: AtomicU64::new(0),
-            weighed: AtomicU64::new(0),
+            memory_checked_ms: AtomicU64::new(0),
             sessions: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
             settings,
@@ -173,9 +173,9 @@ impl Server {
         self.gauges.get(place_of(group)?)
     }
 
-    /// Whether the clock of a group should be moved on now, having stood still for so long: true
-    /// once in that time, however many ask.
-    pub(crate) fn refreshes(&self, group: GroupId, unix_ms: u64, still_ms: u64) -> bool {
+    /// Whether the caller should advance a group clock that has been idle for `still_ms`. Returns
+    /// true for one caller per interval.
+    pub(crate) fn claim_clock_advance(&self, group: GroupId, unix_ms: u64, still_ms: u64) -> bool {
         let clock = self.gauges(group).map_or(u64::MAX, |gauges| gauges.clock.read());
         if still_ms == 0 || clock.saturating_add(still_ms) >= unix_ms {
             return false;
@@ -214,7 +214,7 @@ impl Server {
     /// Makes a changed setting count at once.
     pub(crate) fn tune(&self, tunable: Tunable, value: i64) {
         self.tuning.set(tunable, value);
-        self.weighed.store(0, Ordering::Relaxed);
+        self.memory_checked_ms.store(0, Ordering::Relaxed);
     }
 
     /// What was slow.
@@ -222,8 +222,8 @@ impl Server {
         lock(&self.slow)
     }
 
-    /// The shards run, and can be reached like this.
-    pub(crate) fn running(&self, client: Client) {
+    /// Stores the engine client once the shards are running.
+    pub(crate) fn set_client(&self, client: Client) {
         let _ = self.client.set(client);
     }
 
@@ -300,7 +300,7 @@ impl Server {
         if limit == 0 {
             return false;
         }
-        if is_due(&self.weighed, unix_ms, WEIGH_EVERY_MS) {
+        if is_due(&self.memory_checked_ms, unix_ms, MEMORY_CHECK_EVERY_MS) {
             self.is_full.store(self.memory(view) > limit, Ordering::Relaxed);
         }
         self.is_full.load(Ordering::Relaxed)

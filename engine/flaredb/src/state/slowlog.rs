@@ -75,12 +75,12 @@ impl SlowLog {
         self.worst_millis
     }
 
-    pub(crate) fn forget_commands(&mut self) {
+    pub(crate) fn clear_commands(&mut self) {
         self.commands.clear();
     }
 
     /// Whether there were any.
-    pub(crate) fn forget_spikes(&mut self) -> bool {
+    pub(crate) fn clear_spikes(&mut self) -> bool {
         self.worst_millis = 0;
         !std::mem::take(&mut self.spikes).is_empty()
     }
@@ -104,7 +104,7 @@ mod tests {
         (0..5).for_each(|micros| log.note(slow(micros), 3));
         let seen: Vec<_> = log.commands().map(|command| (command.id, command.micros)).collect();
         assert_eq!(seen, [(4, 4), (3, 3), (2, 2)]);
-        log.forget_commands();
+        log.clear_commands();
         log.note(slow(9), 3);
         assert_eq!(log.commands().map(|command| command.id).collect::<Vec<_>>(), [5]);
     }
@@ -120,6 +120,6 @@ mod tests {
         assert_eq!(log.worst_millis(), 9);
         (4..1000).for_each(|at| log.spike(at, 1));
         assert_eq!((log.spikes().len(), log.worst_millis()), (SPIKES_MAX, 9));
-        assert!(log.forget_spikes() && !log.forget_spikes());
+        assert!(log.clear_spikes() && !log.clear_spikes());
     }
 }

@@ -38,15 +38,15 @@ impl Endpoint {
         name(view.cluster_id(), self, b"node")
     }
 
-    /// The name of its part of the slots: as many digits, but another name.
-    pub(crate) fn part_name(self, view: &NodeView) -> String {
+    /// The Redis Cluster shard ID: 40 hexadecimal digits, distinct from the node ID.
+    pub(crate) fn shard_id(self, view: &NodeView) -> String {
         name(view.cluster_id(), self, b"part")
     }
 }
 
-/// A range of slots and where their groups are led.
+/// A slot range and the endpoint that serves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Owned {
+pub(crate) struct OwnedRange {
     pub(crate) first: u16,
     pub(crate) last: u16,
     pub(crate) endpoint: Endpoint,
@@ -54,8 +54,8 @@ pub(crate) struct Owned {
 
 /// Who owns what, in the order of slots; neighbouring ranges of one node are joined. Slots of nodes
 /// that do not serve clients are left out.
-pub(crate) fn owners(view: &NodeView, slots: SlotMap) -> Vec<Owned> {
-    let mut owners: Vec<Owned> = Vec::new();
+pub(crate) fn owners(view: &NodeView, slots: SlotMap) -> Vec<OwnedRange> {
+    let mut owners: Vec<OwnedRange> = Vec::new();
     for group in view.groups().iter() {
         let Some(range) = slots.range_of(group.id) else {
             continue;
@@ -71,7 +71,7 @@ pub(crate) fn owners(view: &NodeView, slots: SlotMap) -> Vec<Owned> {
             Some(last) if last.endpoint == endpoint && last.last + 1 == range.first => {
                 last.last = range.last;
             }
-            _ => owners.push(Owned { first: range.first, last: range.last, endpoint }),
+            _ => owners.push(OwnedRange { first: range.first, last: range.last, endpoint }),
         }
     }
     owners
@@ -96,22 +96,21 @@ fn owner(view: &NodeView, group: &GroupSpec) -> Option<NodeId> {
 }
 
 /// The other node that leads a group, if one does and can be reached.
-pub(crate) fn elsewhere(view: &NodeView, group: GroupId) -> Option<NodeId> {
+pub(crate) fn remote_leader(view: &NodeView, group: GroupId) -> Option<NodeId> {
     if view.leader(group) == Some(view.node()) {
         return None;
     }
     view.with_group(group, |spec| leader(view, spec))?.filter(|node| *node != view.node())
 }
 
-/// Whether a group may be asked here: it is led here, or nobody leads it yet and this node may come
-/// to.
-pub(crate) fn may_answer(view: &NodeView, group: &GroupSpec) -> bool {
+/// Whether this node serves a group: it has a replica and no other reachable node is the leader.
+pub(crate) fn serves_locally(view: &NodeView, group: &GroupSpec) -> bool {
     group.replicas.contains(&view.node())
         && leader(view, group).is_none_or(|node| node == view.node())
 }
 
 /// All endpoints with their addresses.
-pub(crate) fn serving(view: &NodeView) -> Vec<(Endpoint, SocketAddr)> {
+pub(crate) fn endpoints(view: &NodeView) -> Vec<(Endpoint, SocketAddr)> {
     let cores = if view.has_port_per_shard() { view.shards().len() } else { 1 };
     let nodes = view.nodes();
     let endpoints =

@@ -5,7 +5,7 @@ use crate::kv::Kv;
 use crate::kv::answer::{ArrayWriter, bulk_or_nil, integer};
 use crate::kv::fields::field;
 use crate::kv::query::{Drawn, FieldAsk, HashPart, Query};
-use crate::kv::random::Draw;
+use crate::kv::random::Sampler;
 use crate::kv::record::{Head, Record};
 use crate::kv::search::Search;
 
@@ -49,7 +49,7 @@ impl Kv {
                 let mut array = ArrayWriter::answers(reply);
                 for field in fields.iter() {
                     let record = self.field_at(times, head, field);
-                    array.integer(self.life_left(record, unit, times, FIELD_ROUNDING));
+                    array.integer(self.remaining_ttl(record, unit, times, FIELD_ROUNDING));
                 }
                 array.finish_array();
             }
@@ -72,7 +72,7 @@ impl Kv {
             }
             Query::HashSize(key) => {
                 let head = self.head_at(times, key)?;
-                let dead = |head: Head| self.dead_fields(head, times.clock);
+                let dead = |head: Head| self.expired_fields(head, times.clock);
                 integer(
                     reply,
                     head.map_or(0, |head| head.fields.saturating_sub(dead(head)) as i64),
@@ -80,9 +80,9 @@ impl Kv {
             }
             Query::HashRandom { key, drawn, values, seed } => {
                 let head = self.head_at(times, key)?;
-                let mut draw = head.map(|head| Draw::new(&self.fields, head, seed, times.clock));
+                let mut draw = head.map(|head| Sampler::new(&self.fields, head, seed, times.clock));
                 if drawn == Drawn::One {
-                    let one = draw.as_mut().and_then(Draw::one);
+                    let one = draw.as_mut().and_then(Sampler::one);
                     bulk_or_nil(reply, one.map(field));
                     return Ok(());
                 }
@@ -145,8 +145,12 @@ impl Kv {
         record.filter(|record| record.lives_at(times.clock))
     }
 
-    /// How many fields of a hash are dead and not buried yet.
-    pub(super) fn dead_fields(&self, head: Head, clock: u64) -> u64 {
-        if head.mortal { self.fields.mortals.dead(head.hash, clock, SCAN_COUNT_MAX) } else { 0 }
+    /// Counts the fields of a hash that have expired and are not removed yet.
+    pub(super) fn expired_fields(&self, head: Head, clock: u64) -> u64 {
+        if head.has_ttl {
+            self.fields.ttl_index.count_expired(head.hash, clock, SCAN_COUNT_MAX)
+        } else {
+            0
+        }
     }
 }

@@ -162,7 +162,7 @@ impl Kv {
             }
             Query::Life { key, unit } => {
                 let record = self.live_at(times, key)?;
-                integer(reply, self.life_left(record, unit, times, KEY_ROUNDING));
+                integer(reply, self.remaining_ttl(record, unit, times, KEY_ROUNDING));
             }
             Query::Kind(key) => {
                 let record = self.live_at(times, key)?;
@@ -191,7 +191,7 @@ impl Kv {
                 let place = slot.checked_sub(self.range.first);
                 let size = place.and_then(|p| self.slot_sizes.get(usize::from(p)));
                 let size = i64::from(size.copied().unwrap_or(0));
-                integer(reply, size - self.dead(times.clock, slot));
+                integer(reply, size - self.count_expired(times.clock, slot));
             }
             Query::Versions(keys) => {
                 let mut array = ArrayWriter::array(reply);
@@ -202,7 +202,7 @@ impl Kv {
             }
             Query::Random(from) => {
                 self.check_clock(times)?;
-                bulk_or_nil(reply, self.live_behind(times.clock, from).map(Record::key));
+                bulk_or_nil(reply, self.first_live_from(times.clock, from).map(Record::key));
             }
             // Only by itself.
             Query::Recent(_) => error(reply, UNKNOWN_QUERY),
@@ -212,7 +212,7 @@ impl Kv {
                 bulk_or_nil(reply, record.map(dump).transpose()?.as_deref());
             }
             Query::Fact { key, fact } => match self.live_at(times, key)? {
-                Some(record) => self.tell(record, fact, reply),
+                Some(record) => self.object_info(record, fact, reply),
                 None => nil(reply),
             },
             Query::HashField { .. }
@@ -236,13 +236,14 @@ impl Kv {
 
     /// Whether a key is alive: a hash is not when all its fields are dead.
     pub(super) fn is_live(&self, record: &Record, clock: u64) -> bool {
-        let mortals = &self.fields.mortals;
-        let dies = |head: Head| head.mortal && mortals.all_died(head.hash, head.fields, clock);
+        let ttl_index = &self.fields.ttl_index;
+        let dies =
+            |head: Head| head.has_ttl && ttl_index.all_expired(head.hash, head.fields, clock);
         record.lives_at(clock) && !record.head().is_some_and(dies)
     }
 
     /// The first live key at or behind a place, else the first of all.
-    fn live_behind(&self, clock: u64, from: u64) -> Option<&Record> {
+    fn first_live_from(&self, clock: u64, from: u64) -> Option<&Record> {
         let mut found = None;
         for start in [from & ((1 << PLACE_BITS) - 1), 0] {
             let mut next = Some(start);
@@ -259,7 +260,7 @@ impl Kv {
     }
 
     /// Seconds are milliseconds with `rounding` added, without the rest.
-    fn life_left(
+    fn remaining_ttl(
         &self,
         record: Option<&Record>,
         unit: LifeUnit,
@@ -281,9 +282,9 @@ impl Kv {
     fn live_at(&self, times: Times, key: &[u8]) -> Result<Option<&Record>, Stop> {
         let found = self.table.find(self.table.place(key), key);
         let deadline = found.and_then(Record::deadline).unwrap_or(u64::MAX);
-        let mortal = found.and_then(Record::head).filter(|head| head.mortal);
-        let loses = |h: Head| self.fields.mortals.dies(h.hash, times.clock, times.stamp);
-        if (times.clock..times.stamp).contains(&deadline) || mortal.is_some_and(loses) {
+        let ttl_hash = found.and_then(Record::head).filter(|head| head.has_ttl);
+        let loses = |h: Head| self.fields.ttl_index.expires(h.hash, times.clock, times.stamp);
+        if (times.clock..times.stamp).contains(&deadline) || ttl_hash.is_some_and(loses) {
             return Err(Stop::Behind);
         }
         let live = found.filter(|record| self.is_live(record, times.clock));
@@ -295,7 +296,7 @@ impl Kv {
     /// Whether no key dies between the group clock and the stamp, and no field, with which its key
     /// may be gone.
     fn check_clock(&self, times: Times) -> Result<(), Stop> {
-        if self.fields.mortals.any_dies(times.clock, times.stamp) {
+        if self.fields.ttl_index.any_expires(times.clock, times.stamp) {
             return Err(Stop::Behind);
         }
         match self.deadlines.range((times.clock, 0)..).next() {
@@ -304,9 +305,9 @@ impl Kv {
         }
     }
 
-    /// How many keys of a slot are dead and not buried yet. If a great many of the group are, only
-    /// the first are looked at: the others count as keys until entries come that bury some.
-    fn dead(&self, clock: u64, slot: u16) -> i64 {
+    /// Counts the fields of a hash that expired before `clock` and are not removed yet. Visits at
+    /// most `most` expired and `most` unexpired fields; returns `most` if both limits are reached.
+    fn count_expired(&self, clock: u64, slot: u16) -> i64 {
         let late = self.deadlines.iter().take_while(|(deadline, _)| *deadline < clock);
         let records = late.take(SCAN_COUNT_MAX).flat_map(|(deadline, place)| {
             self.table.at(*place).filter(|record| record.deadline() == Some(*deadline))

@@ -99,7 +99,7 @@ fn entry_of(act: &Act, now: u64) -> Bytes {
 }
 
 /// Removes what is dead.
-fn bury(model: &mut BTreeMap<u8, Value>, now: u64) {
+fn remove_expired(model: &mut BTreeMap<u8, Value>, now: u64) {
     for value in model.values_mut() {
         if let Value::Hash(hash) = value {
             hash.retain(|_, (_, deadline)| deadline.is_none_or(|at| at >= now));
@@ -109,7 +109,7 @@ fn bury(model: &mut BTreeMap<u8, Value>, now: u64) {
 }
 
 fn apply_to(model: &mut BTreeMap<u8, Value>, act: &Act, now: u64) {
-    bury(model, now);
+    remove_expired(model, now);
     let clock = Model { clock: now, ..Model::default() };
     // What is not to live any more is removed at once.
     let put = |hash: &mut Hash, name: Vec<u8>, value: Vec<u8>, deadline: Option<u64>| {
@@ -247,7 +247,7 @@ proptest! {
             apply_to(&mut model, act, now);
             for later in [now, now + 7] {
                 let mut model = model.clone();
-                bury(&mut model, later);
+                remove_expired(&mut model, later);
                 for k in 0..4 {
                     let seen = look(&mut kv, k, later);
                     prop_assert_eq!(seen, model.get(&k).cloned(), "at {} after {:?}", later, act);
@@ -267,7 +267,7 @@ proptest! {
             one(&mut copy, Write::AdvanceClock.encode(now));
             prop_assert_eq!(copy.digest(), kv.digest());
         }
-        bury(&mut model, now);
+        remove_expired(&mut model, now);
         let fields: usize = model.values().map(|value| match value {
             Value::Hash(hash) => hash.len(),
             Value::String(_) => 0,
@@ -335,7 +335,7 @@ fn many_fields_die_at_once_and_nobody_sees_them() {
         one(&mut kv, Write::AdvanceClock.encode(1011));
     }
     assert_eq!((kv.fields.table.len(), kv.table.len()), (8, 2));
-    assert!(!kv.fields.mortals.any_dies(0, u64::MAX));
+    assert!(!kv.fields.ttl_index.any_expires(0, u64::MAX));
 }
 
 #[test]

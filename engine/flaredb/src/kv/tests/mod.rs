@@ -102,12 +102,12 @@ fn the_dead_are_buried_in_bounded_steps_and_never_counted() {
         assert!(matches!(Answer::decode(&late), Some(Answer::Behind { .. })));
     }
     one(&mut kv, Write::AdvanceClock.encode(2001));
-    assert_eq!(kv.table.len(), 5000 - BURIED_PER_ADVANCE);
+    assert_eq!(kv.table.len(), 5000 - EXPIRED_PER_ADVANCE);
     for size in [Query::Size, Query::SlotSize(slot_of(b"k7"))] {
         assert_eq!(Answer::decode(&ask(&mut kv, &size, 2001)), Some(Answer::Integer(0)));
     }
     one(&mut kv, set(b"other", b"v", Life::Forever, 2001));
-    assert_eq!(kv.table.len(), 5001 - BURIED_PER_ADVANCE - BURIED_PER_ENTRY);
+    assert_eq!(kv.table.len(), 5001 - EXPIRED_PER_ADVANCE - EXPIRED_PER_ENTRY);
     for _ in 0..4 {
         one(&mut kv, Write::AdvanceClock.encode(2001));
     }
@@ -219,7 +219,7 @@ impl Model {
         }
     }
 
-    fn bury(&mut self) {
+    fn remove_expired(&mut self) {
         let clock = self.clock;
         self.keys.retain(|_, (_, deadline)| deadline.is_none_or(|d| d >= clock));
     }
@@ -227,7 +227,7 @@ impl Model {
     fn apply(&mut self, entry: &[u8]) {
         let (stamp, write) = Write::decode(entry).expect("an entry");
         self.clock = self.clock.max(stamp);
-        self.bury();
+        self.remove_expired();
         let found = |key: &[u8]| self.keys.get(key).cloned();
         match write {
             Write::AdvanceClock => {}
@@ -312,7 +312,7 @@ impl Model {
                     && (!when.has(ExpireIf::GT) || late(after) > late(before))
                     && (!when.has(ExpireIf::LT) || late(after) < late(before) || before.is_none());
                 if allowed {
-                    self.put_mortal(key, value, after);
+                    self.put_expiring(key, value, after);
                 }
             }
             Write::GetExpire { key, life } => {
@@ -321,7 +321,7 @@ impl Model {
                 };
                 let after = self.deadline(life, before);
                 if after != before {
-                    self.put_mortal(key, value, after);
+                    self.put_expiring(key, value, after);
                 }
             }
             Write::Persist(key) => {
@@ -340,10 +340,10 @@ impl Model {
             | Write::Once { .. }
             | Write::Forget(_) => panic!("the model has strings only"),
         }
-        self.bury();
+        self.remove_expired();
     }
 
-    fn put_mortal(&mut self, key: &[u8], value: Vec<u8>, deadline: Option<u64>) {
+    fn put_expiring(&mut self, key: &[u8], value: Vec<u8>, deadline: Option<u64>) {
         if deadline.is_some_and(|d| d <= self.clock) {
             self.keys.remove(key);
         } else {
@@ -380,8 +380,8 @@ proptest! {
         }
         let bytes: usize = kv.table.iter().map(|record| record.packed().len()).sum();
         prop_assert_eq!(kv.record_bytes, bytes);
-        let mortal = kv.table.iter().filter(|record| record.deadline().is_some()).count();
-        prop_assert_eq!(kv.deadlines.len(), mortal);
+        let expiring = kv.table.iter().filter(|record| record.deadline().is_some()).count();
+        prop_assert_eq!(kv.deadlines.len(), expiring);
     }
 
     #[test]

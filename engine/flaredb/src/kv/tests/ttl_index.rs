@@ -5,7 +5,7 @@ use crate::kv::entry::{HashSet, Step, hash_set, hash_set_for, transaction};
 use crate::kv::query::{HashPart, versions};
 
 /// An entry that sets so many fields that live for ten milliseconds.
-fn dying(key: &[u8], count: usize, now: u64) -> Bytes {
+fn expiring(key: &[u8], count: usize, now: u64) -> Bytes {
     let names: Vec<_> = (0..count).map(|n| format!("{now} {n}").into_bytes()).collect();
     let pairs = names.iter().flat_map(|name| [&name[..], b"v"]);
     hash_set_for(now, key, pairs, Life::In(10), None)
@@ -18,7 +18,7 @@ fn lasting(key: &[u8], now: u64) -> Bytes {
 #[test]
 fn a_hash_is_gone_with_its_last_field_however_many_it_had() {
     let mut kv = kv();
-    one(&mut kv, dying(b"h", 30_000, 1000));
+    one(&mut kv, expiring(b"h", 30_000, 1000));
     one(&mut kv, set(b"other", b"v", Life::Forever, 1011));
     assert!(kv.fields.table.len() > 20_000, "they are buried by and by");
     assert_eq!(ask(&mut kv, &Query::Kind(b"h"), 1011), b"+none");
@@ -34,22 +34,22 @@ fn fields_that_come_many_at_once_are_buried_as_fast() {
     let mut kv = kv();
     one(&mut kv, lasting(b"h", 1000));
     for turn in 0..50 {
-        one(&mut kv, dying(b"h", 1000, 1000 + 20 * turn));
+        one(&mut kv, expiring(b"h", 1000, 1000 + 20 * turn));
     }
     assert!(kv.fields.table.len() <= 3000, "{} fields are left", kv.fields.table.len());
     for turn in 0..50 {
-        one(&mut kv, dying(b"h", 1000, 3000 + turn));
+        one(&mut kv, expiring(b"h", 1000, 3000 + turn));
         one(&mut kv, Write::Clear.encode(3000 + turn));
     }
-    let left: usize = kv.old_mortals.iter().map(ttl_index::Mortals::len).sum();
+    let left: usize = kv.old_ttl_indexes.iter().map(ttl_index::TtlIndex::len).sum();
     assert!(left <= 3000, "{left} places in indexes are left");
 }
 
 #[test]
 fn a_watched_hash_changes_when_a_field_dies_and_not_when_it_is_buried() {
     let mut kv = kv();
-    one(&mut kv, dying(b"h", 5000, 1000));
-    one(&mut kv, dying(b"h", 1, 1005));
+    one(&mut kv, expiring(b"h", 5000, 1000));
+    one(&mut kv, expiring(b"h", 1, 1005));
     one(&mut kv, lasting(b"h", 1011));
     let version = |kv: &mut Kv, now| {
         let mut asked = Vec::new();
@@ -70,7 +70,7 @@ fn a_watched_hash_changes_when_a_field_dies_and_not_when_it_is_buried() {
 #[test]
 fn what_lives_among_many_dead_is_drawn_and_once_only() {
     let mut kv = kv();
-    one(&mut kv, dying(b"h", 30_000, 1000));
+    one(&mut kv, expiring(b"h", 30_000, 1000));
     let names: Vec<_> = (0..2000).map(|n: u32| n.to_string().into_bytes()).collect();
     let pairs = names.iter().flat_map(|name| [&name[..], b"v"]);
     one(&mut kv, hash_set(1011, b"h", pairs, HashSet::Count));
@@ -90,7 +90,7 @@ fn what_lives_among_many_dead_is_drawn_and_once_only() {
 fn no_more_are_drawn_of_a_small_hash_than_live() {
     let mut kv = kv();
     one(&mut kv, lasting(b"h", 1000));
-    one(&mut kv, dying(b"h", 99, 1000));
+    one(&mut kv, expiring(b"h", 99, 1000));
     one(&mut kv, lasting(b"h", 1011));
     let drawn = Drawn::Different(100);
     let reply = ask(&mut kv, &Query::HashRandom { key: b"h", drawn, values: false, seed: 1 }, 1011);
@@ -102,7 +102,7 @@ fn no_more_are_drawn_of_a_small_hash_than_live() {
 fn a_transaction_does_not_go_through_the_dead_again_and_again() {
     let mut kv = kv();
     one(&mut kv, lasting(b"h", 1000));
-    one(&mut kv, dying(b"h", 30_000, 1000));
+    one(&mut kv, expiring(b"h", 30_000, 1000));
     let query = Query::HashAll { key: b"h", part: HashPart::Names }.encode(1011);
     let step = Step::Read(&query).encode();
     let steps = std::iter::repeat_n(&step[..], 200);
@@ -115,7 +115,7 @@ fn a_transaction_does_not_go_through_the_dead_again_and_again() {
 #[test]
 fn a_snapshot_with_dying_fields_has_a_piece_that_earlier_programs_refuse() {
     let mut kv = kv();
-    for (entry, is_new) in [(lasting(b"h", 1000), false), (dying(b"h", 1, 1000), true)] {
+    for (entry, is_new) in [(lasting(b"h", 1000), false), (expiring(b"h", 1, 1000), true)] {
         one(&mut kv, entry);
         kv.begin_snapshot();
         let pieces = snapshots::drawn(&mut kv, 1000, |_| {});

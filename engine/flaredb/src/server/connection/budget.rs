@@ -6,22 +6,22 @@ const ANSWERS_BYTES_MAX: usize = 4 << 20;
 /// are as long as a value may be, what it asks for first does not get it cut off.
 const ANSWER_BYTES_FIRST: usize = 256 << 10;
 
-/// The reads under way, and how long an answer has been of late.
+/// Estimates the size of the replies in flight from the size of recent replies.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct ReplyBudget {
     /// Keys that are being read.
     keys: usize,
     /// How long the answer about one key is expected to be: a maximum that fades.
     expected: usize,
 }
 
-impl Default for Budget {
+impl Default for ReplyBudget {
     fn default() -> Self {
         Self { keys: 0, expected: ANSWER_BYTES_FIRST }
     }
 }
 
-impl Budget {
+impl ReplyBudget {
     /// A request about so many keys is under way; none if its answer is short whatever they hold.
     pub(super) fn add(&mut self, keys: u32) {
         self.keys += keys as usize;

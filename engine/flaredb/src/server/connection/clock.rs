@@ -15,7 +15,7 @@ use crate::kv::{Answer, Write, query};
 
 /// A read that waits for the group clock to be advanced.
 #[derive(Debug)]
-pub(super) struct Advance {
+pub(super) struct DeferredRead {
     ticket: Ticket,
     query: Bytes,
     /// What the answer was at the read's place in the log, had the clock been there.
@@ -31,8 +31,9 @@ impl Connection {
         outcome: Outcome,
         door: &mut Door<'_>,
     ) -> Option<Outcome> {
-        if let Some(place) = self.advancing.iter().position(|waiting| waiting.ticket == ticket) {
-            let Advance { query, then, .. } = self.advancing.swap_remove(place);
+        if let Some(place) = self.deferred_reads.iter().position(|waiting| waiting.ticket == ticket)
+        {
+            let DeferredRead { query, then, .. } = self.deferred_reads.swap_remove(place);
             return match outcome {
                 Ok(_) if self.wrote_after(ticket) => Some(Ok(then)),
                 Ok(_) => {
@@ -55,7 +56,7 @@ impl Connection {
         };
         let stamp = query::stamp(query).unwrap_or(0).max(door.unix_ms());
         let (query, then) = (answer.slice_ref(query), answer.slice_ref(then));
-        self.advancing.push(Advance { ticket, query, then });
+        self.deferred_reads.push(DeferredRead { ticket, query, then });
         door.submit(group_of(ticket), Op::Write(Write::AdvanceClock.encode(stamp)), ticket);
         None
     }
@@ -63,7 +64,7 @@ impl Connection {
     /// Whether an outcome is an operator's: that is no [`Answer`], whatever it begins with.
     fn is_for_operator(&self, ticket: Ticket) -> bool {
         let pending = self.queue.get(self.place_of(ticket)).map(|pending| &pending.state);
-        matches!(pending, Some(State::Gathering(gather)) if gather.merge() == Merge::Text)
+        matches!(pending, Some(State::FanOut(fan_out)) if fan_out.merge() == Merge::Text)
     }
 
     /// Whether something was sent to the group of this request after it that may have changed the
@@ -72,7 +73,7 @@ impl Connection {
         let group = group_of(ticket);
         let after = self.place_of(ticket).saturating_add(1);
         self.queue.iter().skip(after).any(|pending| {
-            let all_groups = matches!(pending.state, State::Gathering(_));
+            let all_groups = matches!(pending.state, State::FanOut(_));
             pending.writes && (all_groups || self.server.slots().group_of(pending.slot) == group)
         })
     }

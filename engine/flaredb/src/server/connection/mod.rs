@@ -12,19 +12,19 @@ use engine::{
 };
 
 use crate::command::session::{Session, is_local};
-use crate::command::{self, Action, Call, Merge, Once, Refusal, Topic};
+use crate::command::{self, Action, Call, Category, CommandError, Merge, Once};
 use crate::kv::later;
 use crate::kv::query::Only;
 use crate::resp::{Limits, Parser, ProtocolError, Version, Writer};
-use crate::server::fan_out::Gather;
+use crate::server::fan_out::FanOut;
 use crate::slots::SlotMap;
-use crate::state::topology::{elsewhere, may_answer};
+use crate::state::topology::{remote_leader, serves_locally};
 use crate::state::{DoorCounters, Server};
-use budget::Budget;
-use clock::Advance;
+use budget::ReplyBudget;
+use clock::DeferredRead;
 use reply_queue::{LONG_BYTES_MIN, is_behind};
-use timing::Asked;
-use transaction::Watching;
+use timing::CommandTrace;
+use transaction::PendingWatch;
 
 mod budget;
 mod clock;
@@ -38,8 +38,8 @@ mod transaction;
 const WAITING_BYTES_MAX: usize = 1 << 20;
 /// Commands that are taken in one go: those that ask no group would meet no other limit.
 const COMMANDS_MAX: u64 = 1024;
-/// How often the dead of a group are buried for want of memory.
-const BURY_EVERY_MS: u64 = 100;
+/// Minimum interval between expiry passes while over the memory limit.
+const EXPIRE_EVERY_MS: u64 = 100;
 /// A ticket is the number of the request in its connection, then the group's place in so many bits.
 const GROUP_BITS: u32 = 16;
 
@@ -56,28 +56,28 @@ pub struct Connection {
     /// The number of the request at the front of the queue.
     front: u64,
     /// Reads that wait for the group clock to be advanced.
-    advancing: Vec<Advance>,
+    deferred_reads: Vec<DeferredRead>,
     /// A WATCH that has no answer yet.
-    watching: Option<Watching>,
+    watching: Option<PendingWatch>,
     /// The latest clock that a request was stamped with: a clock set back a little must not
     /// reorder requests.
     now: u64,
-    budget: Budget,
+    budget: ReplyBudget,
     /// The command that was taken in last.
-    asked: Asked,
+    trace: CommandTrace,
     /// Bytes of finished replies in the queue.
     waiting_bytes: usize,
     scratch: Vec<u8>,
     /// Whether the client may not connect from where it is.
     denied: bool,
     /// Whether it has said what is no command.
-    garbled: bool,
+    protocol_error: bool,
     closing: bool,
 }
 
 #[derive(Debug)]
 struct Pending {
-    asked: Asked,
+    trace: CommandTrace,
     slot: u16,
     version: Version,
     /// Keys it asks about.
@@ -92,13 +92,13 @@ enum State {
     /// A group has not answered yet.
     Outstanding,
     /// Not all groups have answered yet.
-    Gathering(Box<Gather>),
+    FanOut(Box<FanOut>),
     /// The outcome is known, but an earlier one is not.
     Known(Outcome),
     /// The reply itself is known, but an earlier one is not.
     Written(Vec<u8>),
     /// The rest of a byte string whose beginning has left.
-    Leaving(Bytes),
+    Streaming(Bytes),
 }
 
 impl Connection {
@@ -113,15 +113,15 @@ impl Connection {
             shard: info.shard,
             queue: VecDeque::new(),
             front: 0,
-            advancing: Vec::new(),
+            deferred_reads: Vec::new(),
             watching: None,
             now: 0,
-            budget: Budget::default(),
-            asked: Asked::default(),
+            budget: ReplyBudget::default(),
+            trace: CommandTrace::default(),
             waiting_bytes: 0,
             scratch: Vec::new(),
             denied,
-            garbled: false,
+            protocol_error: false,
             closing: false,
         }
     }
@@ -136,31 +136,31 @@ impl Connection {
         let (view, now) = (door.view(), self.now);
         let once = match Once::strip(&mut args) {
             Ok(once) => once,
-            Err(refusal) => return self.reject(&refusal, door),
+            Err(error) => return self.reject(&error, door),
         };
         let Some(spec) = command::find(args.at(0)) else {
-            let refusal = Refusal::unknown_command(args.at(0), args.from(1));
+            let error = CommandError::unknown_command(args.at(0), args.from(1));
             // What a browser sends first: somebody is made to talk to us who does not know it.
             self.closing |=
                 [&b"post"[..], b"host:"].iter().any(|word| args.at(0).eq_ignore_ascii_case(word));
-            return self.reject(&refusal, door);
+            return self.reject(&error, door);
         };
         if !spec.allows(args.len()) {
-            return self.miscounted(spec, door);
+            return self.reject_arity(spec, door);
         }
         if !self.session.authenticated && spec.flags & command::NO_AUTH == 0 {
-            return self.reject(&Refusal::NO_AUTH, door);
+            return self.reject(&CommandError::NO_AUTH, door);
         }
         let slot = match command::slot(spec, &args) {
             Ok(slot) => slot.or_else(|| self.slot_of_exec(spec)),
-            Err(refusal) => return self.reject(&refusal, door),
+            Err(error) => return self.reject(&error, door),
         };
         let micros = door.unix_micros();
-        self.asked = Asked::new(spec, &args, micros);
+        self.trace = CommandTrace::new(spec, &args, micros);
         let group = self.server.slots().group_of(slot.unwrap_or(0));
         let mut here = false;
         if let Some(slot) = slot {
-            let leader = elsewhere(view, group);
+            let leader = remote_leader(view, group);
             here = leader.is_some() && self.may_read_here(spec, view, group);
             if let Some(leader) = leader.filter(|_| !here) {
                 let error = RequestError::NotLeader { leader };
@@ -175,15 +175,15 @@ impl Connection {
         }
         if spec.flags & command::MEMORY != 0 && self.server.is_full(view, now) {
             // What is dead goes with entries, and there may be no others.
-            self.move_clock(group, BURY_EVERY_MS, door);
-            return self.reject(&Refusal::FULL, door);
+            self.advance_idle_clock(group, EXPIRE_EVERY_MS, door);
+            return self.reject(&CommandError::FULL, door);
         }
-        if self.session.transaction.is_some() && spec.flags & command::AT_ONCE == 0 {
+        if self.session.transaction.is_some() && spec.flags & command::NO_QUEUE == 0 {
             if once.is_some() {
-                return self.reject(&Refusal::NOT_ONCE, door);
+                return self.reject(&CommandError::NOT_ONCE, door);
             }
-            if slot.is_none() && spec.topic != Topic::Generic {
-                return self.postpone(spec, args.keep(), door);
+            if slot.is_none() && spec.category != Category::Generic {
+                return self.defer_until_exec(spec, args.keep(), door);
             }
             let mut out = Vec::new();
             let mut call =
@@ -200,45 +200,45 @@ impl Connection {
             Some(once) => once.wrap(action, now),
             None => Ok(action),
         });
-        self.asked.retold = match executed {
-            Ok(Action::Retold(_, retold)) => Some(retold),
+        self.trace.transform = match executed {
+            Ok(Action::Transform(_, transform)) => Some(transform),
             _ => None,
         };
         match executed {
-            Ok(Action::Keyed(mut op) | Action::Retold(mut op, _)) => {
+            Ok(Action::Keyed(mut op) | Action::Transform(mut op, _)) => {
                 let values = spec.values(args.len());
                 if let Op::Read(query) = &op {
                     if here {
                         op = self.read_here(query);
                     } else if self.session.read_only {
                         // So other replicas know that they are up to date.
-                        self.move_clock(group, self.staleness_max() / 2, door);
+                        self.advance_idle_clock(group, self.staleness_max() / 2, door);
                     }
                 }
-                self.ask(slot.unwrap_or(0), group, values, op, door);
+                self.submit(slot.unwrap_or(0), group, values, op, door);
             }
             Ok(Action::Slot(slot, op)) => {
                 let group = self.server.slots().group_of(slot);
-                self.ask(slot, group, steps, op, door);
+                self.submit(slot, group, steps, op, door);
             }
             Ok(Action::Watch(keys, op)) => self.watch(slot.unwrap_or(0), keys, op, door),
             Ok(Action::Page { cursor, group, op }) => {
-                self.submit_all(Gather::new(Merge::Page { cursor }, 1), &[group], &op, door);
+                self.submit_all(FanOut::new(Merge::Page { cursor }, 1), &[group], &op, door);
             }
             Ok(Action::Admin(groups, op)) => {
-                self.submit_all(Gather::new(Merge::Text, groups.len()), &groups, &op, door);
+                self.submit_all(FanOut::new(Merge::Text, groups.len()), &groups, &op, door);
             }
-            Ok(Action::Gather(merge, op)) => {
-                let groups = answering(door.view());
-                self.submit_all(Gather::new(merge, groups.len()), &groups, &op, door);
+            Ok(Action::FanOut(merge, op)) => {
+                let groups = local_groups(door.view());
+                self.submit_all(FanOut::new(merge, groups.len()), &groups, &op, door);
             }
-            Ok(Action::Walk(walk)) => {
-                let groups = match walk.only {
+            Ok(Action::KeyScan(key_scan)) => {
+                let groups = match key_scan.only {
                     Only::Slot(slot) => vec![self.server.slots().group_of(slot)],
-                    _ => answering(door.view()),
+                    _ => local_groups(door.view()),
                 };
-                let first = walk.page(0);
-                self.submit_all(Gather::of_keys(walk, groups.len()), &groups, &first, door);
+                let first = key_scan.page(0);
+                self.submit_all(FanOut::of_keys(key_scan, groups.len()), &groups, &first, door);
             }
             Ok(Action::Replied) => {
                 self.server.door(self.shard).times.record(spec.number, 0);
@@ -248,12 +248,12 @@ impl Connection {
                 self.queue_scratch(direct);
                 self.closing = true;
             }
-            Err(refusal) => self.refuse(&refusal, door),
+            Err(error) => self.refuse(&error, door),
         }
     }
 
     /// Asks the group of a slot.
-    fn ask(&mut self, slot: u16, group: GroupId, keys: usize, op: Op, door: &mut Door<'_>) {
+    fn submit(&mut self, slot: u16, group: GroupId, keys: usize, op: Op, door: &mut Door<'_>) {
         let ticket = self.ticket(group);
         let writes = matches!(op, Op::Write(_));
         self.push(slot, keys, writes, State::Outstanding);
@@ -261,18 +261,18 @@ impl Connection {
     }
 
     /// Asks groups for what becomes one reply.
-    fn submit_all(&mut self, gather: Gather, groups: &[GroupId], op: &Op, door: &mut Door<'_>) {
+    fn submit_all(&mut self, fan_out: FanOut, groups: &[GroupId], op: &Op, door: &mut Door<'_>) {
         if groups.is_empty() {
             let view = door.view();
             return self.reply(door, |writer, counters, slots| {
-                render::gathered(&gather, view, slots, writer, counters);
+                render::merged(&fan_out, view, slots, writer, counters);
             });
         }
         for group in groups {
             door.submit(*group, op.clone(), self.ticket(*group));
         }
         let writes = matches!(op, Op::Write(_));
-        self.push(0, 0, writes, State::Gathering(Box::new(gather)));
+        self.push(0, 0, writes, State::FanOut(Box::new(fan_out)));
     }
 
     /// The ticket of the next request, to this group.
@@ -290,8 +290,8 @@ impl Connection {
     fn push(&mut self, slot: u16, keys: usize, writes: bool, state: State) {
         let (version, keys) = (self.session.version, u32::try_from(keys).unwrap_or(u32::MAX));
         self.budget.add(keys);
-        let asked = self.asked;
-        self.queue.push_back(Pending { asked, slot, version, keys, writes, state });
+        let trace = self.trace;
+        self.queue.push_back(Pending { trace, slot, version, keys, writes, state });
     }
 
     /// Writes a reply in its turn.
@@ -321,9 +321,9 @@ impl Connection {
         self.push(0, 0, false, State::Written(bytes));
     }
 
-    fn refuse(&mut self, refusal: &Refusal, door: &mut Door<'_>) {
+    fn refuse(&mut self, error: &CommandError, door: &mut Door<'_>) {
         self.reply(door, |writer, counters, _| {
-            render::fail(refusal.text(), writer, counters);
+            render::fail(error.text(), writer, counters);
         });
     }
 
@@ -332,7 +332,7 @@ impl Connection {
             counters.protocol_errors.add(1);
             writer.error(&format!("ERR Protocol error: {error}"));
         });
-        self.garbled = true;
+        self.protocol_error = true;
         self.closing = true;
     }
 
@@ -344,22 +344,22 @@ impl Connection {
     fn is_full(&self, door: &mut Door<'_>) -> bool {
         door.is_full()
             || self.watching.is_some()
-            || self.is_walking()
+            || self.is_scanning_keys()
             || self.waiting_bytes > WAITING_BYTES_MAX
             || self.budget.is_spent()
             || door.output().len() > WAITING_BYTES_MAX
     }
 
     /// Whether keys are being gathered: what came after would be seen by some of the groups.
-    fn is_walking(&self) -> bool {
+    fn is_scanning_keys(&self) -> bool {
         let last = self.queue.back().map(|pending| &pending.state);
-        matches!(last, Some(State::Gathering(gather)) if gather.is_walk())
+        matches!(last, Some(State::FanOut(fan_out)) if fan_out.is_key_scan())
     }
 }
 
-/// The groups that may be asked here.
-fn answering(view: &NodeView) -> Vec<GroupId> {
-    view.groups().iter().filter(|group| may_answer(view, group)).map(|group| group.id).collect()
+/// The groups whose requests this node serves.
+fn local_groups(view: &NodeView) -> Vec<GroupId> {
+    view.groups().iter().filter(|group| serves_locally(view, group)).map(|group| group.id).collect()
 }
 
 /// The place that a ticket has room for; there are no more slots than that.
@@ -374,7 +374,7 @@ fn group_of(ticket: Ticket) -> GroupId {
 impl Protocol for Connection {
     fn on_bytes(&mut self, input: &mut BytesMut, door: &mut Door<'_>) {
         if self.denied && !self.closing {
-            self.refuse(&Refusal::DENIED, door);
+            self.refuse(&CommandError::DENIED, door);
             self.closing = true;
         }
         self.flush(door);
@@ -393,7 +393,7 @@ impl Protocol for Connection {
             }
         }
         if commands > 0 {
-            self.active(door);
+            self.mark_active(door);
         }
         self.server.door(self.shard).commands.add(commands);
         self.server.sample(door.view(), door.unix_ms());
@@ -417,21 +417,21 @@ impl Protocol for Connection {
         let Some(pending) = self.queue.get_mut(number) else {
             return;
         };
-        if let State::Gathering(gather) = &mut pending.state {
+        if let State::FanOut(fan_out) = &mut pending.state {
             let group = group_of(ticket);
-            if let Some(next) = gather.add(group, outcome) {
+            if let Some(next) = fan_out.add(group, outcome) {
                 return door.submit(group, next, ticket);
             }
-            if gather.is_complete() {
+            if fan_out.is_complete() {
                 self.budget.done(pending.keys, 0);
-                let asked = pending.asked;
-                self.answered(&asked, door);
+                let trace = pending.trace;
+                self.record_latency(&trace, door);
             }
             return self.flush(door);
         }
-        let asked = pending.asked;
-        let outcome = match asked.retold {
-            Some(retold) => outcome.map(|answer| retold.tell(answer)),
+        let trace = pending.trace;
+        let outcome = match trace.transform {
+            Some(transform) => outcome.map(|answer| transform.apply(answer)),
             None => outcome,
         };
         let length = outcome.as_ref().map_or(0, Bytes::len);
@@ -449,7 +449,7 @@ impl Protocol for Connection {
             self.waiting_bytes += length;
             pending.state = State::Known(outcome);
         }
-        self.answered(&asked, door);
+        self.record_latency(&trace, door);
         self.flush(door);
     }
 

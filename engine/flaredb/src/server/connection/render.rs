@@ -6,12 +6,12 @@ use crate::command::{Merge, cursor, next_group, split_cursor};
 use crate::kv::number::Decimal;
 use crate::kv::{Answer, Items};
 use crate::resp::{Version, Writer};
-use crate::server::fan_out::Gather;
+use crate::server::fan_out::FanOut;
 use crate::slots::SlotMap;
 use crate::state::DoorCounters;
-use crate::state::topology::{Endpoint, elsewhere};
+use crate::state::topology::{Endpoint, remote_leader};
 
-const NOT_AN_ANSWER: &str = "ERR internal error: malformed reply from the state machine";
+const MALFORMED_REPLY: &str = "ERR internal error: malformed reply from the state machine";
 const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served: its group has no leader at the moment";
 const STOPPED: &str = "CLUSTERDOWN Hash slot not served: this replica of its group has stopped";
 const REPLAYING: &str = "LOADING FlareDB is replaying the WAL for this hash slot; retry shortly";
@@ -74,7 +74,7 @@ fn answer(answered: Option<Answer<'_>>, writer: &mut Writer<'_>, counters: &Door
         Some(Answer::Changed) => writer.nil_array(),
         Some(Answer::Written(reply)) => writer.out.extend_from_slice(reply),
         Some(Answer::Behind { .. } | Answer::Old) | None => {
-            fail(NOT_AN_ANSWER.as_bytes(), writer, counters);
+            fail(MALFORMED_REPLY.as_bytes(), writer, counters);
         }
     }
 }
@@ -102,7 +102,7 @@ pub(super) fn error(
     let moved_to = match *error {
         // Clients give up on a node that is gone sooner than on a group without a leader.
         RequestError::NotLeader { leader } => Some(leader).filter(|node| view.is_connected(*node)),
-        RequestError::UnknownGroup(group) => elsewhere(view, group),
+        RequestError::UnknownGroup(group) => remote_leader(view, group),
         _ => None,
     };
     let addr = |node| Endpoint::of(view, node, slots.group_of(slot)).addr(view);
@@ -133,22 +133,22 @@ pub(super) fn error(
 
 /// The reply to a request for many groups. A group that is not led here any more counts for
 /// nothing; any other failure is the reply.
-pub(super) fn gathered(
-    gather: &Gather,
+pub(super) fn merged(
+    fan_out: &FanOut,
     view: &NodeView,
     slots: SlotMap,
     writer: &mut Writer<'_>,
     counters: &DoorCounters,
 ) {
-    if gather.merge() == Merge::Text {
-        return text(gather, writer, counters);
+    if fan_out.merge() == Merge::Text {
+        return text(fan_out, writer, counters);
     }
-    if let Some((group, failure)) = gather.failure() {
-        let done = gather.answers().count();
-        if gather.merge() == Merge::All && done > 0 {
+    if let Some((group, failure)) = fan_out.failure() {
+        let done = fan_out.answers().count();
+        if fan_out.merge() == Merge::All && done > 0 {
             // Part of the write is in a log: nothing may be said that makes clients send it again
             // unasked.
-            let all = gather.expected();
+            let all = fan_out.expected();
             let text =
                 format!("UNCERTAIN only {done} of {all} groups confirmed the write: {failure}");
             return fail(text.as_bytes(), writer, counters);
@@ -162,18 +162,19 @@ pub(super) fn gathered(
         };
         return error(&failure, slot, slots, view, writer, counters);
     }
-    let refused = gather.answers().find(|(_, a)| matches!(a, Answer::Error(_)));
+    let refused = fan_out.answers().find(|(_, a)| matches!(a, Answer::Error(_)));
     if let Some((_, Answer::Error(text))) = refused {
         return fail(text, writer, counters);
     }
-    match gather.merge() {
+    match fan_out.merge() {
         Merge::Sum => {
-            let sum = gather.answers().map(|(_, a)| if let Answer::Integer(n) = a { n } else { 0 });
+            let sum =
+                fan_out.answers().map(|(_, a)| if let Answer::Integer(n) = a { n } else { 0 });
             writer.integer(sum.sum());
         }
         Merge::All => writer.status("OK"),
         Merge::Any(random) => {
-            let keys = gather.answers().filter_map(|(_, answer)| match answer {
+            let keys = fan_out.answers().filter_map(|(_, answer)| match answer {
                 Answer::Bulk(key) => Some(key),
                 _ => None,
             });
@@ -181,19 +182,19 @@ pub(super) fn gathered(
             writer.bulk_or_nil(keys.get(random as usize % keys.len().max(1)).copied());
         }
         Merge::Join => {
-            let keys = gather.keys();
+            let keys = fan_out.keys();
             writer.array(keys.len());
             keys.for_each(|key| writer.bulk(key));
         }
-        Merge::Page { cursor } => page(cursor, gather, view, writer),
+        Merge::Page { cursor } => page(cursor, fan_out, view, writer),
         Merge::Text => {}
     }
 }
 
 /// What became of an operator's step.
-fn text(gather: &Gather, writer: &mut Writer<'_>, counters: &DoorCounters) {
-    match gather.failure() {
-        None => writer.bulk(&gather.text()),
+fn text(fan_out: &FanOut, writer: &mut Writer<'_>, counters: &DoorCounters) {
+    match fan_out.failure() {
+        None => writer.bulk(&fan_out.text()),
         Some((_, failure)) => {
             let text = match failure {
                 RequestError::NotLeader { leader } => format!("NOTLEADER {leader}"),
@@ -205,11 +206,11 @@ fn text(gather: &Gather, writer: &mut Writer<'_>, counters: &DoorCounters) {
 }
 
 /// A page of one group's keys, and the cursor: a place in that group, or the next group led here.
-fn page(asked: u64, gather: &Gather, view: &NodeView, writer: &mut Writer<'_>) {
-    let Some(group) = gather.last_group() else {
-        return writer.error(NOT_AN_ANSWER);
+fn page(asked: u64, fan_out: &FanOut, view: &NodeView, writer: &mut Writer<'_>) {
+    let Some(group) = fan_out.last_group() else {
+        return writer.error(MALFORMED_REPLY);
     };
-    let page = gather.answers().next();
+    let page = fan_out.answers().next();
     let place = match &page {
         Some((_, Answer::Page { next: Some(place), .. })) => cursor(group, *place),
         // In the midst of a group that is led elsewhere now: the next call finds out what that

@@ -44,15 +44,15 @@ impl Connection {
             let mut writer = Writer::new(door.output(), pending.version);
             match &mut pending.state {
                 State::Outstanding => break,
-                State::Gathering(gather) => {
-                    render::gathered(gather, view, self.server.slots(), &mut writer, counters);
+                State::FanOut(fan_out) => {
+                    render::merged(fan_out, view, self.server.slots(), &mut writer, counters);
                 }
                 State::Known(outcome) => {
                     self.waiting_bytes -= outcome.as_ref().map_or(0, Bytes::len);
                     if let Some(value) = long_value(outcome) {
                         writer.bulk_start(value.len());
                         self.waiting_bytes += value.len();
-                        pending.state = State::Leaving(value);
+                        pending.state = State::Streaming(value);
                         continue;
                     }
                     let slots = self.server.slots();
@@ -62,7 +62,7 @@ impl Connection {
                     self.waiting_bytes -= bytes.len();
                     writer.out.extend_from_slice(bytes);
                 }
-                State::Leaving(rest) => {
+                State::Streaming(rest) => {
                     let piece = rest.len().min(OUTPUT_BYTES_MAX - writer.out.len());
                     writer.out.extend_from_slice(&rest[..piece]);
                     rest.advance(piece);
@@ -77,7 +77,7 @@ impl Connection {
             self.front += 1;
         }
         if self.closing && self.queue.is_empty() {
-            if self.garbled { door.dismiss() } else { door.close() }
+            if self.protocol_error { door.dismiss() } else { door.close() }
         }
     }
 
@@ -97,15 +97,15 @@ impl Pending {
     fn is_known(&self) -> bool {
         match &self.state {
             State::Outstanding => false,
-            State::Gathering(gather) => gather.is_complete(),
-            State::Known(_) | State::Written(_) | State::Leaving(_) => true,
+            State::FanOut(fan_out) => fan_out.is_complete(),
+            State::Known(_) | State::Written(_) | State::Streaming(_) => true,
         }
     }
 
     /// Memory that goes when the reply has left.
     fn own_bytes(&self) -> usize {
         match &self.state {
-            State::Known(Ok(bytes)) | State::Leaving(bytes) if bytes.is_unique() => bytes.len(),
+            State::Known(Ok(bytes)) | State::Streaming(bytes) if bytes.is_unique() => bytes.len(),
             State::Written(bytes) => bytes.len(),
             _ => 0,
         }

@@ -11,7 +11,7 @@ use super::Connection;
 use crate::command::{READ, Spec};
 use crate::config::tuning::Tunable;
 use crate::kv::{Query, Write};
-use crate::state::topology::elsewhere;
+use crate::state::topology::remote_leader;
 
 impl Connection {
     /// Whether a command may be answered here although another node leads its group.
@@ -33,15 +33,15 @@ impl Connection {
     }
 
     /// Moves the clock of a group on if nothing else has done so for a while.
-    pub(super) fn move_clock(&self, group: GroupId, still_ms: u64, door: &mut Door<'_>) {
-        if self.server.refreshes(group, self.now, still_ms) {
+    pub(super) fn advance_idle_clock(&self, group: GroupId, still_ms: u64, door: &mut Door<'_>) {
+        if self.server.claim_clock_advance(group, self.now, still_ms) {
             door.submit(group, Op::Write(Write::AdvanceClock.encode(self.now)), Ticket::NOBODY);
         }
     }
 
     /// The state here was too old: sends the client to the leader.
     pub(super) fn too_old(group: GroupId, view: &NodeView) -> Outcome {
-        let leader = elsewhere(view, group);
+        let leader = remote_leader(view, group);
         Err(leader.map_or(RequestError::NoLeader, |leader| RequestError::NotLeader { leader }))
     }
 }

@@ -6,7 +6,7 @@ use engine::Door;
 
 use super::Connection;
 use crate::command::session::Session;
-use crate::command::{MEMORY, Retold, SPECS, Spec};
+use crate::command::{MEMORY, SPECS, Spec, Transform};
 use crate::config::tuning::Tunable;
 use crate::resp::Args;
 use crate::state::Server;
@@ -15,9 +15,9 @@ use crate::state::slowlog::SlowCommand;
 /// Of a command's first key, this beginning is kept.
 const KEY_BYTES: usize = 32;
 
-/// A command that was taken in.
+/// The start time and a summary of a command, kept until its result arrives.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Asked {
+pub(super) struct CommandTrace {
     micros: u64,
     words: u32,
     key_length: u32,
@@ -25,23 +25,23 @@ pub(super) struct Asked {
     /// Its number in the table.
     command: u8,
     /// What the client is told in place of the answer.
-    pub(super) retold: Option<Retold>,
+    pub(super) transform: Option<Transform>,
 }
 
-impl Asked {
+impl CommandTrace {
     pub(super) fn new(spec: &Spec, args: &Args<'_>, micros: u64) -> Self {
         let key = spec.key_range(args.len()).map_or(&b""[..], |(first, _)| args.at(first));
-        let mut asked = Self {
+        let mut trace = Self {
             micros,
             words: args.len() as u32,
             key_length: key.len() as u32,
             key: [0; KEY_BYTES],
             command: spec.number,
-            retold: None,
+            transform: None,
         };
         let kept = key.len().min(KEY_BYTES);
-        asked.key[..kept].copy_from_slice(&key[..kept]);
-        asked
+        trace.key[..kept].copy_from_slice(&key[..kept]);
+        trace
     }
 
     /// Whether the command may need more memory.
@@ -72,20 +72,20 @@ impl Asked {
 }
 
 impl Connection {
-    /// A command has its answer.
-    pub(super) fn answered(&self, asked: &Asked, door: &Door<'_>) {
+    /// Records the latency of a command whose result has arrived.
+    pub(super) fn record_latency(&self, trace: &CommandTrace, door: &Door<'_>) {
         let (now, counters) = (door.unix_micros(), self.server.door(self.shard));
-        let took = now.saturating_sub(asked.micros);
-        counters.times.record(asked.command, took);
+        let took = now.saturating_sub(trace.micros);
+        counters.times.record(trace.command, took);
         // Of many that were slow at the same time one tells enough.
         if took >= SLOW_MICROS_MIN && counters.slow_ms.read() != now / 1000 {
             counters.slow_ms.set(now / 1000);
-            note_slow(&self.server, &self.session, asked, now, took);
+            note_slow(&self.server, &self.session, trace, now, took);
         }
     }
 
-    /// The client is there.
-    pub(super) fn active(&self, door: &Door<'_>) {
+    /// Resets the client's idle time.
+    pub(super) fn mark_active(&self, door: &Door<'_>) {
         self.session.active.store(door.unix_ms() / 1000, Ordering::Relaxed);
     }
 }
@@ -93,13 +93,13 @@ impl Connection {
 /// Nothing shorter is looked at, whatever is set.
 const SLOW_MICROS_MIN: u64 = 1000;
 
-fn note_slow(server: &Server, session: &Session, asked: &Asked, now: u64, took: u64) {
+fn note_slow(server: &Server, session: &Session, trace: &CommandTrace, now: u64, took: u64) {
     let (at, tuning) = (now / 1_000_000, server.tuning());
     let limit = |tunable| u64::try_from(tuning.get(tunable)).ok();
     if limit(Tunable::SlowMicros).is_some_and(|limit| took >= limit) {
         let length = usize::try_from(tuning.get(Tunable::SlowCommands)).unwrap_or(0);
         let (client, client_name) = (session.addr, session.name.clone());
-        let words = asked.words();
+        let words = trace.words();
         let slow = SlowCommand { id: 0, at, micros: took, words, client, client_name };
         server.slow().note(slow, length);
     }

@@ -5,7 +5,7 @@ use engine::{Door, Op, Outcome, Ticket};
 
 use super::{Connection, State};
 use crate::command::session::{Queued, Transaction, Watched};
-use crate::command::{Action, Executed, Refusal, Spec};
+use crate::command::{Action, CommandError, CommandResult, Spec};
 use crate::kv::Answer;
 use crate::kv::entry::Step;
 use crate::resp::{KeptArgs, Writer};
@@ -16,9 +16,9 @@ const REPLY_BYTES: usize = 1 << 10;
 /// How the state machine says OK.
 const OK: &[u8] = b"+OK";
 
-/// Keys whose versions are being asked for.
+/// A WATCH that is waiting for its key versions.
 #[derive(Debug)]
-pub(super) struct Watching {
+pub(super) struct PendingWatch {
     ticket: Ticket,
     keys: Vec<Vec<u8>>,
 }
@@ -28,7 +28,7 @@ impl Connection {
     pub(super) fn enqueue(
         &mut self,
         slot: Option<u16>,
-        executed: Executed,
+        executed: CommandResult,
         mut replied: Vec<u8>,
         door: &mut Door<'_>,
     ) {
@@ -36,19 +36,19 @@ impl Connection {
             Ok(Action::Keyed(Op::Write(entry))) => Step::Write(entry),
             Ok(Action::Keyed(Op::Read(query))) => Step::Read(query),
             Ok(Action::Replied) => Step::Known(&replied),
-            Err(refusal) if refusal.is_unknown => return self.reject(refusal, door),
+            Err(error) if error.is_unknown => return self.reject(error, door),
             // What is wrong with its arguments is told by EXEC, and hinders no other step.
-            Err(refusal) => {
-                Writer::new(&mut replied, self.session.version).error_bytes(refusal.text());
+            Err(error) => {
+                Writer::new(&mut replied, self.session.version).error_bytes(error.text());
                 Step::Known(&replied)
             }
-            Ok(_) => return self.reject(&Refusal::NO_STEP, door),
+            Ok(_) => return self.reject(&CommandError::NOT_IN_MULTI, door),
         };
-        let grows = matches!(step, Step::Write(_)) && self.asked.grows();
+        let grows = matches!(step, Step::Write(_)) && self.trace.grows();
         let Some(transaction) = &mut self.session.transaction else {
             return;
         };
-        transaction.crossed |=
+        transaction.cross_slot |=
             slot.is_some() && transaction.slot.is_some() && slot != transaction.slot;
         transaction.slot = transaction.slot.or(slot);
         transaction.grows |= grows;
@@ -58,9 +58,14 @@ impl Connection {
     }
 
     /// Keeps a command that is about the connection or the server for EXEC.
-    pub(super) fn postpone(&mut self, spec: &'static Spec, args: KeptArgs, door: &mut Door<'_>) {
-        if let Err(refusal) = spec.sub(&args.args()) {
-            return self.reject(&refusal, door);
+    pub(super) fn defer_until_exec(
+        &mut self,
+        spec: &'static Spec,
+        args: KeptArgs,
+        door: &mut Door<'_>,
+    ) {
+        if let Err(error) = spec.sub(&args.args()) {
+            return self.reject(&error, door);
         }
         let bytes = args.size() + REPLY_BYTES;
         self.queue_up(Queued::Command(spec, args), bytes, door);
@@ -73,19 +78,19 @@ impl Connection {
         transaction.bytes += bytes;
         if transaction.bytes > Transaction::BYTES_MAX {
             transaction.steps.clear();
-            return self.reject(&Refusal::LONG_TRANSACTION, door);
+            return self.reject(&CommandError::LONG_TRANSACTION, door);
         }
         transaction.steps.push(step);
         self.reply(door, |writer, _, _| writer.status("QUEUED"));
     }
 
     /// Refuses a command that has too few words or too many. If it is EXEC the transaction is over.
-    pub(super) fn miscounted(&mut self, spec: &Spec, door: &mut Door<'_>) {
+    pub(super) fn reject_arity(&mut self, spec: &Spec, door: &mut Door<'_>) {
         if spec.name != "exec" {
-            return self.reject(&Refusal::arity(spec.name), door);
+            return self.reject(&CommandError::arity(spec.name), door);
         }
         self.end_transaction();
-        self.refuse(&Refusal::EXEC_ARITY, door);
+        self.refuse(&CommandError::EXEC_ARITY, door);
     }
 
     /// The transaction is over and has done nothing.
@@ -101,9 +106,9 @@ impl Connection {
     }
 
     /// Refuses a command that could not even become a step: an open transaction has failed.
-    pub(super) fn reject(&mut self, refusal: &Refusal, door: &mut Door<'_>) {
+    pub(super) fn reject(&mut self, error: &CommandError, door: &mut Door<'_>) {
         self.fail_transaction();
-        self.refuse(refusal, door);
+        self.refuse(error, door);
     }
 
     pub(super) fn fail_transaction(&mut self) {
@@ -116,14 +121,14 @@ impl Connection {
     pub(super) fn watch(&mut self, slot: u16, keys: Vec<Vec<u8>>, op: Op, door: &mut Door<'_>) {
         let group = self.server.slots().group_of(slot);
         let ticket = self.ticket(group);
-        self.watching = Some(Watching { ticket, keys });
+        self.watching = Some(PendingWatch { ticket, keys });
         self.push(slot, 0, false, State::Outstanding);
         door.submit(group, op, ticket);
     }
 
     /// Notes the versions of watched keys if that is what the outcome is about.
     pub(super) fn settle_watch(&mut self, ticket: Ticket, outcome: Outcome) -> Outcome {
-        let Some(Watching { keys, .. }) = self.watching.take_if(|w| w.ticket == ticket) else {
+        let Some(PendingWatch { keys, .. }) = self.watching.take_if(|w| w.ticket == ticket) else {
             return outcome;
         };
         let answer = outcome?;

@@ -24,7 +24,7 @@ use crate::state::topology::Health;
 
 const PAGE: &str = include_str!("page.html");
 
-/// What the answers are made of.
+/// The data sources of the HTTP handlers.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
     pub(crate) view: Arc<NodeView>,
@@ -124,7 +124,7 @@ async fn metrics(State(source): State<Source>) -> impl IntoResponse {
 }
 
 async fn state(State(source): State<Source>, headers: HeaderMap) -> Response {
-    if !is_asked_by_friends(&headers) {
+    if !is_trusted_host(&headers) {
         let text = "/v1/state rejects host names that contain a dot, to prevent DNS rebinding; \
             use the node's IP address\n";
         return (StatusCode::FORBIDDEN, text).into_response();
@@ -136,11 +136,11 @@ async fn state(State(source): State<Source>, headers: HeaderMap) -> Response {
     }
 }
 
-/// Whether a request names the node as no stranger can.
+/// Whether the Host header rules out DNS rebinding.
 ///
-/// Whoever owns a name on the internet can let it lead here. A browser then takes the node for a
-/// part of that site, and lets the site's pages read the answers.
-fn is_asked_by_friends(headers: &HeaderMap) -> bool {
+/// The owner of a public domain can point it at this node. A browser would then treat the node as
+/// the same origin and let that site's pages read its responses.
+fn is_trusted_host(headers: &HeaderMap) -> bool {
     // Browsers always say whom they ask.
     let Some(host) = headers.get(header::HOST) else { return true };
     let authority = Authority::try_from(host.as_bytes());
@@ -169,7 +169,7 @@ mod tests {
     fn names_that_strangers_can_own_are_told_apart() {
         let asks = |host: &str| {
             let headers = [(header::HOST, host.parse().unwrap())].into_iter().collect();
-            is_asked_by_friends(&headers)
+            is_trusted_host(&headers)
         };
         for host in ["10.0.0.1:9700", "10.0.0.1", "[::1]:9700", "localhost:9700", "node-1"] {
             assert!(asks(host), "{host}");
@@ -177,6 +177,6 @@ mod tests {
         for host in ["example.org:9700", "localhost.example.org", "10.0.0.1.example.org", ""] {
             assert!(!asks(host), "{host}");
         }
-        assert!(is_asked_by_friends(&HeaderMap::new()));
+        assert!(is_trusted_host(&HeaderMap::new()));
     }
 }
