@@ -1,9 +1,10 @@
-//! The command line: mistakes get one sentence and exit code 2, and the example is valid.
+//! Tests the command line: errors, help, aliases, `--check` and generated files.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 use std::process::{Command, Output};
 
 fn flaredb(args: &[&str]) -> Output {
@@ -31,7 +32,7 @@ fn mistakes_get_one_sentence() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("node.toml");
     let path = path.to_str().unwrap();
-    assert!(refused(&flaredb(&["check-config", path])).contains("cannot be read"));
+    assert!(refused(&flaredb(&["check-config", path])).contains("cannot read configuration file"));
     std::fs::write(path, "node = 1\nnoode = 2\n").unwrap();
     let said = refused(&flaredb(&["check-config", path]));
     assert!(said.contains("line 2: unknown field `noode`"), "{said}");
@@ -40,7 +41,7 @@ fn mistakes_get_one_sentence() {
     let name = "nodes = [{ id = 1, peer = \"127.0.0.1:1\", client = \"localhost:2\" }]\n";
     std::fs::write(path, name).unwrap();
     let said = refused(&flaredb(&["check-config", path]));
-    assert!(said.contains("line 1: an address has the form IP:port"), "{said}");
+    assert!(said.contains("line 1: expected IP:port"), "{said}");
     assert!(refused(&flaredb(&["start"])).contains("`node` is missing"));
     assert_eq!(flaredb(&["frobnicate"]).status.code(), Some(2));
 }
@@ -52,9 +53,9 @@ fn check_tells_each_value_and_its_origin() {
     let output = flaredb(&["start", "--config", example, "--cores", "2", "--check"]);
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success());
-    assert!(said.contains("cores            flag         2\n"), "{said}");
-    assert!(said.contains("cluster          file         example\n"), "{said}");
-    assert!(said.contains("groups           default      12\n"), "{said}");
+    assert!(said.contains("cores              flag           2\n"), "{said}");
+    assert!(said.contains("cluster            file           example\n"), "{said}");
+    assert!(said.contains("groups             default        12\n"), "{said}");
 }
 
 #[test]
@@ -94,8 +95,113 @@ fn a_disk_is_measured_and_left_as_it_was() {
     let path = folder.path().to_str().unwrap();
     let output = flaredb(&["selftest", "disk", path]);
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success() && said.contains("the log would"), "{said}");
+    assert!(output.status.success() && said.contains("the WAL would"), "{said}");
     assert_eq!(std::fs::read_dir(path).unwrap().count(), 0);
     let output = flaredb(&["selftest", "disk", "/nowhere"]);
     assert_eq!(output.status.code(), Some(1));
+}
+
+/// Returns `start --check` for a file in `dir` with the required settings and `extra`.
+fn check(dir: &Path, extra: &str) -> Command {
+    let node = |id| format!("{{ id = {id}, peer = '[::1]:1{id}', client = '[::1]:{id}0000' }}");
+    let nodes = [1, 2, 3].map(node).join(", ");
+    let text = format!("node = 1\ncluster = 'c'\ndata = 'data'\nnodes = [{nodes}]\n{extra}");
+    std::fs::write(dir.join("node.toml"), text).unwrap();
+    let mut command = command(&["start", "--check", "--config", "node.toml"]);
+    command.current_dir(dir);
+    command
+}
+
+/// Runs `start --check` and returns the source and value of `key`, such as `default 3`.
+fn effective(check: &mut Command, key: &str) -> String {
+    let output = check.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let rest = text.lines().find_map(|line| line.strip_prefix(&format!("{key} "))).unwrap();
+    rest.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn start_help_shows_the_real_defaults_and_environment_variables() {
+    let dir = tempfile::tempdir().unwrap();
+    let reference = include_str!("../../docs/CONFIGURATION.md").replace('`', "");
+    let help = String::from_utf8(flaredb(&["start", "--help"]).stdout).unwrap();
+    let cores = std::thread::available_parallelism().unwrap().get();
+    let mut settings = 0;
+    for entry in help.split("\n      --").skip(1) {
+        let words: Vec<&str> = entry.split_whitespace().collect();
+        let (key, entry) = (words[0].replace('-', "_"), words.join(" "));
+        if key == "config" || key == "check" {
+            continue;
+        }
+        settings += 1;
+        let tag = |name: &str| Some(entry.split_once(name)?.1.split_once(']')?.0);
+        let default = tag("[default: ");
+        assert_eq!(default.is_none(), entry.contains("(required)"), "{entry}");
+        let row = format!("| {key} | {} ", default.unwrap_or("required"));
+        assert!(reference.contains(&row), "CONFIGURATION.md lacks {row}");
+        if let Some(default) = default {
+            let expected = match (key.as_str(), default) {
+                ("cores", "auto") => cores.to_string(),
+                (_, "2 x cores x nodes") => (2 * cores * 3).to_string(),
+                (_, "none" | "no limit") => format!("({default})"),
+                _ => default.to_owned(),
+            };
+            let actual = effective(&mut check(dir.path(), ""), &key);
+            assert_eq!(actual, format!("default {expected}"), "{key}");
+        }
+        let value = match key.as_str() {
+            "nodes" => "1=[::1]:1/[::1]:2",
+            "http" => "[::1]:3",
+            "cores" | "groups" | "log_bytes_max" | "memory_bytes_max" => "1",
+            _ => default.unwrap_or("1"),
+        };
+        let actual = effective(check(dir.path(), "").env(tag("[env: ").unwrap(), value), &key);
+        assert_eq!(actual, format!("environment {value}"), "{key}");
+    }
+    assert_eq!(settings, 21, "{help}");
+}
+
+const KEYS: [&str; 2] = ["on_wal_corruption", "on_log_damage"];
+const VARIABLES: [&str; 2] = ["FLAREDB_ON_WAL_CORRUPTION", "FLAREDB_ON_LOG_DAMAGE"];
+const FLAGS: [&str; 2] = ["--on-wal-corruption=isolate", "--on-log-damage=isolate"];
+
+#[test]
+fn precedence_holds_across_spellings() {
+    let dir = tempfile::tempdir().unwrap();
+    for key in KEYS {
+        for variable in VARIABLES {
+            for flag in FLAGS {
+                let mut check = check(dir.path(), &format!("{key} = 'isolate'"));
+                assert_eq!(effective(&mut check, KEYS[0]), "file isolate");
+                assert_eq!(effective(check.env(variable, "fail"), KEYS[0]), "environment fail");
+                assert_eq!(effective(check.arg(flag), KEYS[0]), "flag isolate");
+            }
+        }
+    }
+}
+
+#[test]
+fn both_spellings_in_one_source_are_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let both = KEYS.map(|key| format!("{key} = 'fail'\n")).concat();
+    let error = refused(&check(dir.path(), &both).output().unwrap());
+    assert!(error.contains("`on_wal_corruption` and its alias `on_log_damage`"), "{error}");
+    let both = VARIABLES.map(|name| (name, "fail"));
+    let error = refused(&check(dir.path(), "").envs(both).output().unwrap());
+    assert!(VARIABLES.iter().all(|name| error.contains(name)), "{error}");
+    assert_eq!(check(dir.path(), "").args(FLAGS).output().unwrap().status.code(), Some(2));
+}
+
+#[test]
+fn patience_is_an_alias_of_timeout() {
+    for words in [&["admin"][..], &["admin", "node", "list"], &["backup"], &["restore"]] {
+        for flag in ["--timeout", "--patience"] {
+            // clap parses the value, then exits at --help without connecting.
+            let parse = |value| command(words).args([flag, value, "--help"]).output().unwrap();
+            assert!(parse("5s").status.success(), "{words:?} {flag}");
+            let error = String::from_utf8(parse("soon").stderr).unwrap();
+            assert!(error.contains("invalid value 'soon' for '--timeout"), "{error}");
+        }
+    }
 }

@@ -136,7 +136,7 @@ fn three_nodes_become_four_and_three_again_under_load() {
     let (peer, client) = (cluster.peer(4), cluster.client(4));
     let add = format!("node add 4 --peer {peer} --client {client}");
     let wrong = cluster.admin(1, &format!("node add 4 --peer {client} --client {client}"));
-    assert!(wrong.unwrap_err().contains(&format!("say --peer {peer}")));
+    assert!(wrong.unwrap_err().contains(&format!("use --peer {peer}")));
     cluster.admin(1, &add).unwrap();
     cluster.admin(2, &add).unwrap();
     wait_for_map(&cluster, &[1, 2, 3, 4]);
@@ -151,7 +151,7 @@ fn three_nodes_become_four_and_three_again_under_load() {
     });
     println!("{}", cluster.admin(4, "node drain 3 --leaders-only").unwrap());
     let unwilling = cluster.admin(1, "group transfer 1 3").unwrap_err();
-    assert!(unwilling.contains("node 3 wants to lead nothing"), "{unwilling}");
+    assert!(unwilling.contains("node 3 cannot accept leadership"), "{unwilling}");
     println!("{}", cluster.admin(4, "group remove-replica all 3").unwrap());
     wait_for_voters(&cluster, &[1, 2, 4], "1,2,4");
     let held = cluster.admin(1, "node remove 1").unwrap_err();
@@ -209,7 +209,7 @@ fn a_replacement_is_finished_whoever_is_killed_in_the_midst_of_it() {
     // The joiner and leaders, at different moments, and who conducts at every one.
     for (round, killed) in [4usize, 1, 2, 4].into_iter().enumerate() {
         let (old, new) = if round % 2 == 0 { (3, 4) } else { (4, 3) };
-        let words = format!("node replace {old} {new} --patience 3s");
+        let words = format!("node replace {old} {new} --timeout 3s");
         let mut command = Command::new(support::node::PROGRAM);
         command.args(["admin", "--at", &cluster.client(1).to_string()]).args(words.split(' '));
         let mut conducting = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -249,7 +249,7 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
     let (peer, client) = (cluster.peer(4), cluster.client(4));
     let add = format!("node add 4 --peer {peer} --client {client}");
     let down = cluster.admin(1, &add).unwrap_err();
-    assert!(down.contains("does not answer"), "{down}");
+    assert!(down.contains("is unreachable"), "{down}");
     cluster.start_node(4);
     insist(&cluster, &[1], &add);
     // Two want different replicas gone at the same time.
@@ -334,10 +334,10 @@ fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
     // One of them does not hear of it.
     cluster.kill(3);
     let silent = cluster.admin(1, "group destroy 6 --yes").unwrap_err();
-    assert!(silent.contains("does not answer"), "{silent}");
+    assert!(silent.contains("is unreachable"), "{silent}");
     assert!(voters(&cluster, 1, 6).is_none() && voters(&cluster, 2, 6).is_none());
     let unsure = cluster.admin(1, "group create 6 --on 1,2,3").unwrap_err();
-    assert!(unsure.contains("node 3 does not answer"), "{unsure}");
+    assert!(unsure.contains("node 3 is unreachable"), "{unsure}");
     for node in [1, 2] {
         cluster.kill(node);
         cluster.start_node(node);
@@ -356,7 +356,7 @@ fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
     assert_eq!(client.read(&["GET", &key], PATIENCE), Reply::Nil);
     assert_eq!(client.call(&["INCR", &key], PATIENCE), Fate::Done(Reply::Integer(1)));
     let there = cluster.admin(1, "group create 6 --on 1,2").unwrap_err();
-    assert!(there.contains("is there already"), "{there}");
+    assert!(there.contains("already exists"), "{there}");
     let status = cluster.admin(3, "status").unwrap();
     assert!(status.lines().any(|line| line.starts_with("6.1 ")), "{status}");
     for node in 1..=3 {
@@ -406,7 +406,7 @@ fn leaders_spread_again_and_are_handed_over_before_a_node_ends() {
     cluster.admin(2, "node drain 2 --undo").unwrap();
     println!("{}", cluster.admin(3, "group transfer 4 2").unwrap());
     let room = cluster.admin(3, "node drain 2").unwrap_err();
-    assert!(room.contains("no node is left that could take"), "{room}");
+    assert!(room.contains("no node is available to take"), "{room}");
     assert!(!room.contains("draining is on"), "it was refused only when it was half done: {room}");
     assert!(led(&cluster, &[2])[0] > 0);
 }

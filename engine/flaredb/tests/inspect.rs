@@ -1,4 +1,4 @@
-//! `flaredb inspect wal` on the log of a real node: whole, in use, damaged, taken apart.
+//! Tests `flaredb inspect wal` on a real node's WAL: intact, in use, corrupt and quarantined.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -160,16 +160,16 @@ fn damage_is_named_and_taken_away_only_when_asked() {
     assert!(code == 2 && why.contains("is damaged at offset"), "{why}");
     let (code, said, _) = inspect("dump", &dir, &[]);
     assert!(
-        code == 0 && said.contains("\n-- segment ") && said.contains("(behind a gap)"),
+        code == 0 && said.contains("\n-- segment ") && said.contains("(after a gap)"),
         "{said}"
     );
 
     let (code, said, _) = inspect("quarantine", &dir, &[]);
     assert!(code == 2 && said.contains("Nothing was changed. Repeat with --yes"), "{said}");
-    assert!(said.contains("What this means") && !dir.join("quarantine").exists(), "{said}");
+    assert!(said.contains("Warning: the node") && !dir.join("quarantine").exists(), "{said}");
     assert_eq!(json("verify", &dir).1, report);
     let (code, said, _) = inspect("quarantine", &dir, &["--yes"]);
-    assert!(code == 0 && said.contains("Done. What is left:\nsound: "), "{said}");
+    assert!(code == 0 && said.contains("Done. Remaining WAL:\nsound: "), "{said}");
     assert!(dir.join("quarantine/0000000000000001.seg").exists());
     let (code, left) = json("verify", &dir);
     assert_eq!((code, &left["verdict"]), (0, &"sound".into()));

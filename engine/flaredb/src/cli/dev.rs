@@ -1,4 +1,4 @@
-//! `flaredb dev`: a whole cluster in one process, on loopback.
+//! `flaredb dev`: runs a local cluster in one process, on loopback.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -17,35 +17,36 @@ const HTTP_PORT_GAP: u16 = 1_000;
 /// From a node's client port to its peer port.
 const PEER_PORT_GAP: u16 = 10_000;
 /// How long the cluster may take to elect leaders.
-const ELECTION_PATIENCE: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(50);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How the cluster is set up.
+/// Arguments of `flaredb dev`.
 #[derive(Clone, Debug, Args)]
 pub struct DevOptions {
-    /// How many nodes
+    /// Number of nodes, 1 to 9
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// Cores per node [default: the machine's, shared among the nodes, at most 4]
+    /// Cores per node [default: available CPUs divided by nodes, from 1 to 4]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
     pub cores: Option<u64>,
-    /// The client port of the first node
+    /// Client port of the first node; the others use the following ports. A node's HTTP port is its
+    /// client port + 1000, and its peer port is its client port + 10000
     #[arg(long, default_value_t = 7001)]
     pub port: u16,
-    /// Groups of the whole cluster [default: two per core and node]
+    /// Number of Raft groups in the cluster [default: 2 x cores x nodes]
     #[arg(long)]
     pub groups: Option<usize>,
-    /// Let leaders answer reads without asking, as `read_leases` in a node's settings does
+    /// Serve reads under a leader lease, without a quorum round trip
     #[arg(long)]
     pub read_leases: bool,
-    /// Where to keep the data [default: a temporary folder, removed at the end]
-    #[arg(long)]
+    /// Data directory [default: a temporary directory, removed on exit]
+    #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Drive the cluster for so long, tell how it went, and end: 10s, 2m
-    #[arg(long, value_parser = load::duration)]
+    /// Run a SET/GET load for this long (ms, s or m), print a report and exit
+    #[arg(long, value_parser = load::duration, value_name = "DURATION")]
     pub load: Option<Duration>,
-    /// What is logged
-    #[arg(long, default_value = "warn")]
+    /// Log level (error, warn, info, debug, trace) or a filter such as info,engine=debug
+    #[arg(long, default_value = "warn", value_name = "FILTER")]
     pub log: String,
 }
 
@@ -56,38 +57,41 @@ impl DevOptions {
     }
 }
 
-/// Why the cluster did not run. What was started has been ended.
+/// Why `flaredb dev` failed. Any nodes it started have been stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
-    /// A setting cannot be used. Nothing was started.
+    /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A node does not start. The others have been ended.
-    #[error("node {node} does not start: {error}")]
+    /// A node failed to start.
+    #[error("node {node} failed to start: {error}")]
     Start {
         /// The node.
         node: u64,
-        /// Why.
+        /// The cause.
         error: engine::StartError,
     },
-    /// The temporary folder cannot be made. Nothing was started.
-    #[error("the folder {path} cannot be made: {error}")]
+    /// The data directory cannot be created.
+    #[error("cannot create directory {path}: {error}")]
     Folder {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         error: std::io::Error,
     },
-    /// The ports do not fit below 65536. Nothing was started.
-    #[error("the client port {0} is too high: peers need ports {PEER_PORT_GAP} above the clients'")]
+    /// The peer ports derived from this client port are out of range.
+    #[error(
+        "--port {0} is too high: peer ports are {PEER_PORT_GAP} above client ports and must be \
+         below 65535"
+    )]
     Port(u16),
-    /// The cluster does not become ready. The nodes have been ended.
-    #[error("the cluster has no leaders after {} s; see the log", ELECTION_PATIENCE.as_secs())]
+    /// Some groups did not elect a leader in time.
+    #[error("leader election timed out after {} s; see the log", READY_TIMEOUT.as_secs())]
     NotReady,
-    /// A node has failed. The others have been ended.
+    /// A core of this node failed.
     #[error("a core of node {0} has failed; see the log")]
     Failed(u64),
-    /// The load could not be driven. The nodes have been ended.
+    /// The load generator failed.
     #[error(transparent)]
     Load(#[from] LoadError),
 }
@@ -102,13 +106,13 @@ fn temporary_root() -> PathBuf {
     std::env::temp_dir()
 }
 
-/// A folder that is removed at the end if nobody asked to keep it.
-struct Folder {
+/// The data directory, removed on drop if it is temporary.
+struct DataDir {
     path: PathBuf,
     temporary: bool,
 }
 
-impl Folder {
+impl DataDir {
     fn open(asked: Option<&Path>) -> Result<Self, DevError> {
         let temporary = asked.is_none();
         let path = asked.map_or_else(
@@ -123,7 +127,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for DataDir {
     fn drop(&mut self) {
         if self.temporary {
             // It is in the folder for temporary files: if it stays, the system clears it away.
@@ -132,18 +136,18 @@ impl Drop for Folder {
     }
 }
 
-/// Runs the cluster until it is told to stop, or until the load has been driven.
+/// Runs the cluster until `stop` is set or the requested load has finished.
 ///
 /// # Errors
-/// [`DevError`], one sentence.
+/// See [`DevError`].
 pub fn run(options: &DevOptions, stop: &AtomicBool) -> Result<(), DevError> {
-    let folder = Folder::open(options.data.as_deref())?;
+    let dir = DataDir::open(options.data.as_deref())?;
     let ids = 1..=u64::from(options.nodes);
-    let configs = ids.map(|id| config(options, id, &folder.path)).collect::<Result<Vec<_>, _>>()?;
+    let configs = ids.map(|id| config(options, id, &dir.path)).collect::<Result<Vec<_>, _>>()?;
     let nodes = start(&configs)?;
     wait_until_ready(&nodes, stop)?;
     if !stop.load(Ordering::Relaxed) {
-        announce(options, &nodes, &folder);
+        announce(options, &nodes, &dir);
     }
     let driven = match options.load {
         Some(duration) => load::drive(&nodes, duration, stop)
@@ -176,7 +180,7 @@ fn start(configs: &[Config]) -> Result<Vec<Node>, DevError> {
     })
 }
 
-fn config(options: &DevOptions, id: u64, folder: &Path) -> Result<Config, DevError> {
+fn config(options: &DevOptions, id: u64, dir: &Path) -> Result<Config, DevError> {
     let last = options.port.checked_add(options.nodes).ok_or(DevError::Port(options.port))?;
     last.checked_add(PEER_PORT_GAP).ok_or(DevError::Port(options.port))?;
     let local = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -189,7 +193,7 @@ fn config(options: &DevOptions, id: u64, folder: &Path) -> Result<Config, DevErr
         node: Some(id),
         cluster: Some("dev".into()),
         nodes: Some(nodes.collect()),
-        data: Some(folder.join(format!("node-{id}"))),
+        data: Some(dir.join(format!("node-{id}"))),
         cores: Some(NumberOrWord::Number(options.cores_per_node())),
         groups: options.groups,
         read_leases: Some(options.read_leases),
@@ -207,16 +211,16 @@ fn wait_until_ready(nodes: &[Node], stop: &AtomicBool) -> Result<(), DevError> {
     let ready = |node: &Node| Health::of(&node.view(), node.server().slots()).is_ok();
     while !nodes.iter().all(ready) && !stop.load(Ordering::Relaxed) {
         check_running(nodes)?;
-        if started.elapsed() > ELECTION_PATIENCE {
+        if started.elapsed() > READY_TIMEOUT {
             return Err(DevError::NotReady);
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
 
-fn announce(options: &DevOptions, nodes: &[Node], folder: &Folder) {
-    println!("{} nodes of {} core(s) are up:", nodes.len(), options.cores_per_node());
+fn announce(options: &DevOptions, nodes: &[Node], dir: &DataDir) {
+    println!("cluster is up: {} node(s), {} core(s) each", nodes.len(), options.cores_per_node());
     for node in nodes {
         let view = node.view();
         let Some(addr) = view.node_spec(view.node()).and_then(|spec| spec.client_addr) else {
@@ -226,19 +230,19 @@ fn announce(options: &DevOptions, nodes: &[Node], folder: &Folder) {
         let fsync = node.fsync_text();
         println!("  node {}  {addr}  leads {led} groups, fsync {fsync}", view.node());
     }
-    let kept = if folder.temporary { ", removed at the end" } else { "" };
-    println!("data: {}{kept}", folder.path.display());
+    let kept = if dir.temporary { " (removed on exit)" } else { "" };
+    println!("data:    {}{kept}", dir.path.display());
     println!("connect: redis-cli -c -p {}", options.port);
     if let Some(addr) = nodes.first().and_then(Node::http_addr) {
-        println!("look:    http://{addr}/");
+        println!("status:  http://{addr}/");
     }
 }
 
 fn wait(nodes: &[Node], stop: &AtomicBool) -> Result<(), DevError> {
-    println!("end it with Ctrl-C");
+    println!("press Ctrl-C to stop");
     while !stop.load(Ordering::Relaxed) {
         check_running(nodes)?;
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }

@@ -1,5 +1,4 @@
-//! Connections of the operator's programs to the client ports of nodes: plain or with TLS, and
-//! logged in where there is a password.
+//! Blocking connections from the CLI to a node's client port, with optional TLS and password.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -13,53 +12,57 @@ use engine::{NodeTls, Secure, TlsError};
 use crate::resp::reply::{Reply, put_command};
 
 /// How long a node may take to accept a connection.
-const CONNECT_WAIT: Duration = Duration::from_millis(800);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long a node may take to answer. A change is answered when it is committed.
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest answer, in bytes.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const REPLY_BYTES_MAX: usize = 256 << 20;
 /// What the first byte is where TLS is spoken: somebody refuses plain words.
 const TLS_ALERT: u8 = 0x15;
 /// What the first bytes are where HTTP is spoken.
-const HTTP_ANSWER: &[u8] = b"HTTP/";
+const HTTP_RESPONSE: &[u8] = b"HTTP/";
 
-/// How nodes are spoken to: the options are those of redis-cli.
+/// TLS options for connecting to nodes, named as in `redis-cli`.
 #[derive(Clone, Debug, Args)]
 pub struct DialOptions {
-    /// Speak TLS, with nodes whose certificates these authorities signed, in PEM
+    /// Connect with TLS and verify nodes against these CA certificates (PEM)
     #[arg(long, value_name = "FILE", global = true)]
+    #[arg(help_heading = "TLS options")]
     cacert: Option<PathBuf>,
-    /// The certificate to show where nodes want to see one
+    /// Client certificate (PEM), for nodes that require one; needs --key and --cacert
     #[arg(long, value_name = "FILE", global = true)]
+    #[arg(help_heading = "TLS options")]
     cert: Option<PathBuf>,
-    /// Its key
+    /// Private key (PEM) for --cert
     #[arg(long, value_name = "FILE", global = true)]
+    #[arg(help_heading = "TLS options")]
     key: Option<PathBuf>,
-    /// The names in the nodes' certificates, where these are not the nodes' addresses: a,b,c
+    /// Comma-separated names to accept in node certificates [default: the node's IP address]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', global = true)]
+    #[arg(help_heading = "TLS options")]
     sni: Vec<String>,
 }
 
-/// Why nodes cannot be spoken to like this. Nobody was asked anything.
+/// Why the TLS options are unusable. No connection was attempted.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// Options are missing that belong to those given. Nobody was asked anything.
-    #[error("--cert and --key go together, and they and --sni with --cacert")]
+    /// An option was given without another that it requires.
+    #[error("--cert and --key must be given together, and --cert and --sni require --cacert")]
     Options,
-    /// A file cannot be read. Nobody was asked anything.
-    #[error("the file {path} that TLS needs cannot be read: {error}")]
+    /// A certificate or key file cannot be read.
+    #[error("cannot read TLS file {path}: {error}")]
     File {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// The files or the names cannot be used. Nobody was asked anything.
-    #[error("TLS cannot be used: {0}")]
+    /// A certificate, key or server name is invalid.
+    #[error("invalid TLS configuration: {0}")]
     Tls(#[from] TlsError),
 }
 
-/// Makes connections that are all of one kind. Cheap to clone.
+/// Opens connections with a fixed TLS configuration and password. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Dialer {
     password: Option<String>,
@@ -67,10 +70,10 @@ pub struct Dialer {
 }
 
 impl DialOptions {
-    /// What dials like this, with the password in the environment.
+    /// Builds a dialer from these options and the `FLAREDB_PASSWORD` environment variable.
     ///
     /// # Errors
-    /// [`DialError`].
+    /// See [`DialError`].
     pub fn dialer(&self) -> Result<Dialer, DialError> {
         let read = |path: &Path| {
             let failed = |error| DialError::File { path: path.to_owned(), error };
@@ -90,15 +93,15 @@ impl DialOptions {
 }
 
 impl Dialer {
-    /// Connects to the client port of a node, and logs in.
+    /// Connects to a node's client port, and authenticates if a password is set.
     ///
     /// # Errors
-    /// The node cannot be reached, speaks otherwise, or refuses the password.
+    /// Fails if the node is unreachable, uses another protocol or rejects the password.
     pub fn dial(&self, addr: SocketAddr) -> io::Result<Dialed> {
-        let stream = TcpStream::connect_timeout(&addr, CONNECT_WAIT)?;
+        let stream = TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_WAIT))?;
-        stream.set_write_timeout(Some(ANSWER_WAIT))?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
         let secure = self.tls.as_ref().map(|tls| tls.dial(addr.ip())).transpose();
         let secure = secure.map_err(io::Error::other)?;
         let mut dialed = Dialed { stream, secure, input: BytesMut::new() };
@@ -115,11 +118,11 @@ impl Dialer {
     }
 }
 
-/// What the system says of a wait that was too long means nothing to people.
-fn silent(error: io::Error) -> io::Error {
+/// Reports a read timeout as such, rather than as `EAGAIN`.
+fn explain_timeout(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::WouldBlock => {
-            io::Error::other(format!("it has said nothing for {} s", ANSWER_WAIT.as_secs()))
+            io::Error::other(format!("no reply within {} s", REPLY_TIMEOUT.as_secs()))
         }
         _ => error,
     }
@@ -139,10 +142,10 @@ pub struct Dialed {
 }
 
 impl Dialed {
-    /// Sends a command and waits for its reply.
+    /// Sends a command and waits for its reply, which may be an error reply.
     ///
     /// # Errors
-    /// The connection cannot go on. The command may have been carried out.
+    /// Fails if the connection breaks or times out. The command may have been applied.
     pub fn ask(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
         let mut output = Vec::new();
         put_command(&mut output, words);
@@ -150,10 +153,10 @@ impl Dialed {
         self.hear()
     }
 
-    /// Waits for the next reply to what was sent.
+    /// Waits for the next reply to commands written with [`Self::send`].
     ///
     /// # Errors
-    /// The connection cannot go on.
+    /// Fails if the connection breaks or times out, or the reply is malformed.
     pub fn hear(&mut self) -> io::Result<Reply> {
         let mut chunk = Vec::new();
         loop {
@@ -162,18 +165,18 @@ impl Dialed {
                 return Ok(reply);
             }
             chunk.resize(64 << 10, 0);
-            let length = self.stream.read(&mut chunk).map_err(silent)?;
-            if length == 0 || self.input.len() > ANSWER_BYTES_MAX {
+            let length = self.stream.read(&mut chunk).map_err(explain_timeout)?;
+            if length == 0 || self.input.len() > REPLY_BYTES_MAX {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             self.take(&chunk[..length])?;
         }
     }
 
-    /// The same where the reply says nothing unless it is a refusal.
+    /// Sends a command and discards a successful reply.
     ///
     /// # Errors
-    /// The node refused, or the connection cannot go on.
+    /// Fails on an error reply or a connection failure.
     pub fn tell(&mut self, words: &[&[u8]]) -> io::Result<()> {
         match self.ask(words)? {
             Reply::Error(text) => Err(refused(&text)),
@@ -181,10 +184,10 @@ impl Dialed {
         }
     }
 
-    /// Sends commands as they are written on the wire.
+    /// Writes RESP-encoded commands without waiting for replies.
     ///
     /// # Errors
-    /// The connection cannot go on.
+    /// Fails if the connection breaks or times out.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(secure) = &mut self.secure else { return self.stream.write_all(bytes) };
         let mut sealed = Vec::new();
@@ -195,11 +198,11 @@ impl Dialed {
     fn take(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(secure) = &mut self.secure else {
             if self.input.is_empty() && bytes.first() == Some(&TLS_ALERT) {
-                let text = "it speaks TLS; name the authority of its certificate with --cacert";
+                let text = "the node requires TLS; pass its CA certificate with --cacert";
                 return Err(io::Error::other(text));
             }
-            if self.input.is_empty() && bytes.starts_with(HTTP_ANSWER) {
-                let text = "it is an http port, for `flaredb status`; name the port for clients";
+            if self.input.is_empty() && bytes.starts_with(HTTP_RESPONSE) {
+                let text = "this is an HTTP port, used by `flaredb status`; use the client port";
                 return Err(io::Error::other(text));
             }
             self.input.extend_from_slice(bytes);
@@ -209,8 +212,8 @@ impl Dialed {
         // The other side is told what is wrong, or what it needs to go on.
         let sent = self.send(&[]);
         opened.map_err(|error| match bytes.first() {
-            Some(b'-') => io::Error::other("it speaks no TLS; leave out --cacert"),
-            _ => io::Error::other(format!("{error}; see --cacert, --cert and --sni")),
+            Some(b'-') => io::Error::other("the node has no TLS on this port; omit --cacert"),
+            _ => io::Error::other(format!("{error}; check --cacert, --cert and --sni")),
         })?;
         sent
     }
@@ -247,8 +250,8 @@ mod tests {
         assert_eq!(dial(&[b"-NOAUTH Log in\r\n", b"+OK\r\n"]), (true, "well".into()));
         assert_eq!(dial(&[b"-DENIED Go away\r\n"]), (false, "DENIED Go away".into()));
         let (told, error) = dial(&[&[TLS_ALERT, 3, 3, 0, 2, 2, 10]]);
-        assert!(!told && error.contains("speaks TLS") && error.contains("--cacert"), "{error}");
+        assert!(!told && error.contains("requires TLS") && error.contains("--cacert"), "{error}");
         let (told, error) = dial(&[b"HTTP/1.1 400 Bad Request\r\n\r\n"]);
-        assert!(!told && error.contains("port for clients"), "{error}");
+        assert!(!told && error.contains("use the client port"), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! The command line.
+//! The `flaredb` command line: argument parsing and one module per subcommand.
 
 pub(crate) mod admin;
 pub(crate) mod backup;
@@ -9,16 +9,16 @@ pub(crate) mod generate;
 mod inspect;
 pub(crate) mod load;
 pub(crate) mod selftest;
+mod start;
 
 use std::io::{IsTerminal, Write as _};
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
 use self::admin::AdminOptions;
@@ -28,109 +28,129 @@ use self::dev::DevOptions;
 use self::generate::GenerateOptions;
 use self::inspect::InspectOptions;
 use self::selftest::SelftestOptions;
-use crate::config::{Config, ConfigError, Partial, nodes, number_or_word};
+use self::start::StartOptions;
+use crate::config::{Config, Partial};
 use crate::server::node::Node;
 
 const EXAMPLES: &str = "\
 Examples:
-  flaredb dev                          three nodes on this machine, clients on 7001 to 7003
-  flaredb dev --load 10s               the same, driven for ten seconds
-  flaredb start --config node.toml     one node of a cluster
-  flaredb top                          what it does, drawn on the terminal
-  flaredb admin status                 who holds and leads what
-  flaredb inspect wal verify DIR       whether the log of a core is whole
+  flaredb dev                          Run three local nodes on client ports 7001 to 7003
+  flaredb dev --load 10s               Run them under load for ten seconds
+  flaredb start --config node.toml     Run one node of a cluster
+  flaredb top                          Watch cluster activity
+  flaredb admin status                 Show replica placement and leaders
+  flaredb inspect wal verify DIR       Check a core's WAL for corruption
   redis-cli -c -p 7001 set greeting hello";
 
-/// How long the main thread sleeps between looks at what may end the program.
-const LOOK: Duration = Duration::from_millis(50);
+/// Interval between checks for a signal or a failed core.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Parser)]
-#[command(name = "flaredb", version, about, after_help = EXAMPLES)]
+#[command(name = "flaredb", version, after_help = EXAMPLES)]
+#[command(about = "A sharded, replicated, Redis-compatible key-value server")]
 struct Cli {
     #[command(subcommand)]
-    command: Verb,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
-    /// Run a whole cluster in this process, on loopback, to try things
+enum Command {
+    /// Run a local development cluster in one process
     #[command(after_help = "Examples:
   flaredb dev
   flaredb dev --nodes 5 --port 7101 --data ./flaredb-data
   flaredb dev --cores 2 --groups 12 --load 10s")]
     Dev(DevOptions),
     /// Run one node of a cluster
-    #[command(after_help = "Examples:
+    #[command(after_help = "\
+Flags override environment variables, which override the configuration file. `node`, `cluster`,
+`nodes` and `data` must be set in one of the three. The [tls], [client_tls], [limits] and [tuning]
+tables can be set only in the file.
+
+Environment:
+  FLAREDB_PASSWORD  Client password (`password` in the file). Without it, only local clients
+                    are served
+
+Examples:
   flaredb start --config node.toml
   flaredb start --config node.toml --check
   flaredb start --config node4.toml --join
   FLAREDB_CORES=4 flaredb start --config node.toml --node 2")]
     Start(Box<StartOptions>),
-    /// Check a configuration file and say what is wrong with it
+    /// Validate a configuration file, ignoring environment variables
     CheckConfig {
-        /// The file
-        #[arg(default_value = "node.toml")]
+        /// Configuration file (TOML)
+        #[arg(default_value = "node.toml", value_name = "FILE")]
         config: PathBuf,
     },
-    /// Change who is of a running cluster, and who holds what
-    #[command(after_help = "Examples:
+    /// Manage cluster membership and replica placement
+    #[command(after_help = "\
+To resume an interrupted command, run it again.
+
+Examples:
   flaredb admin status
   flaredb admin --at 10.0.0.1:7000 node add 4 --peer 10.0.0.4:7100 --client 10.0.0.4:7000
   flaredb admin node replace 3 4
   flaredb admin group transfer 7 2
-  flaredb admin --cacert ca.pem status                 where clients speak TLS
-The password is taken from FLAREDB_PASSWORD.
-A command that was stopped is finished by the same command.")]
+  flaredb admin --cacert ca.pem status                 Connect with TLS
+
+Environment:
+  FLAREDB_PASSWORD  Client password, if the nodes require one")]
     Admin(AdminOptions),
-    /// Write all keys of a cluster to a file that Redis can load as well
+    /// Back up a running cluster to a Redis-compatible RDB file
     #[command(after_help = "\
-Each group is in it as it was at one moment, with every write that was acknowledged before the
-backup began. The cluster goes on meanwhile.
+The backup contains every write acknowledged before it started. Each group is captured at its own
+point in time. The cluster keeps serving requests.
 
 Examples:
   flaredb backup nightly.rdb
   flaredb backup --at 10.0.0.1:7000 nightly.rdb
   flaredb backup - | zstd > nightly.rdb.zst
-The password is taken from FLAREDB_PASSWORD.")]
+
+Environment:
+  FLAREDB_PASSWORD  Client password, if the nodes require one")]
     Backup(BackupOptions),
-    /// Write the keys of such a file, or of one that Redis has saved, to a cluster
+    /// Restore a backup or a Redis RDB file into a running cluster
     #[command(after_help = "\
-The cluster may have other nodes and another number of groups than the one that was saved.
+The target cluster may have different nodes and a different group count than the source.
 
 Examples:
   flaredb restore nightly.rdb
-  flaredb restore --replace nightly.rdb                over the keys that are there
+  flaredb restore --replace nightly.rdb                Overwrite existing keys
   zstd -dc nightly.rdb.zst | flaredb restore -
-  redis-cli -h old --rdb dump.rdb && flaredb restore dump.rdb")]
+  redis-cli -h old --rdb dump.rdb && flaredb restore dump.rdb
+
+Environment:
+  FLAREDB_PASSWORD  Client password, if the nodes require one")]
     Restore(RestoreOptions),
-    /// Write the keys that stopped nodes hold to such a file, when too few are left to run
+    /// Recover keys from stopped nodes to an RDB file after quorum is lost
     #[command(after_help = "\
-For the day on which most nodes are lost for good. Nothing in the folders is changed. Of each group
-the replica counts that came furthest: what was acknowledged last may be missing if most replicas
-are on other nodes, and a write may be there that was not acknowledged.
+Use this when a majority of nodes is permanently lost. The data directories are not modified. Each
+group is read from its most up-to-date replica. Recent acknowledged writes may be missing if a
+majority of the group's replicas was on other nodes, and unacknowledged writes may be included.
 
 Examples:
   flaredb salvage rest.rdb /var/lib/flaredb
-  flaredb salvage rest.rdb /mnt/node-1 /mnt/node-3     the folders of two nodes
-  flaredb restore --at 10.0.0.9:7000 rest.rdb          into a new cluster")]
+  flaredb salvage rest.rdb /mnt/node-1 /mnt/node-3     Combine two surviving nodes
+  flaredb restore --at 10.0.0.9:7000 rest.rdb          Load the result into a new cluster")]
     Salvage(SalvageOptions),
-    /// Look into the files of a node that is stopped
+    /// Inspect a node's data files
     Inspect(InspectOptions),
-    /// Tell how a cluster is; the exit code is 1 if a node or a leader is missing
+    /// Show cluster health; exit with code 1 if a node or a leader is missing
     Status(StatusOptions),
-    /// Show what a cluster does: nodes, cores, log, groups
+    /// Show live activity of nodes, cores, WALs and groups
     #[command(after_help = "Examples:
   flaredb top
   flaredb top --at 10.0.0.1:9700
   flaredb top --once --json --at 10.0.0.1:9700,10.0.0.2:9701")]
     Top(TopOptions),
-    /// Measure the disk and the network that a node is to have
+    /// Measure disk or network performance
     #[command(after_help = "Examples:
   flaredb selftest disk /var/lib/flaredb
   flaredb selftest net 10.0.0.1:7000 10.0.0.2:7000
-  flaredb selftest net --cacert ca.pem 10.0.0.1:7000   where clients speak TLS")]
+  flaredb selftest net --cacert ca.pem 10.0.0.1:7000   Connect with TLS")]
     Selftest(SelftestOptions),
-    /// Write files for other programs
+    /// Generate a systemd unit, Grafana dashboard, alert rules or shell completions
     #[command(after_help = "Examples:
   flaredb generate systemd > /etc/systemd/system/flaredb.service
   flaredb generate grafana > flaredb.json
@@ -138,136 +158,25 @@ Examples:
     Generate(GenerateOptions),
 }
 
-#[derive(Debug, Args)]
-struct StartOptions {
-    /// The configuration file
-    #[arg(long)]
-    config: Option<PathBuf>,
-    /// Print the settings in force and where they come from, and start nothing
-    #[arg(long)]
-    check: bool,
-    /// Which of the nodes this is
-    #[arg(long)]
-    node: Option<u64>,
-    /// The name of the cluster
-    #[arg(long)]
-    cluster: Option<String>,
-    /// All nodes: 1=peer:port/client:port,2=...
-    #[arg(long)]
-    nodes: Option<String>,
-    /// Come to a cluster that runs, and hold nothing until told to with `flaredb admin`
-    #[arg(long)]
-    join: bool,
-    /// The data folder
-    #[arg(long)]
-    data: Option<PathBuf>,
-    /// Cores to use, or auto
-    #[arg(long)]
-    cores: Option<String>,
-    /// Groups of the whole cluster
-    #[arg(long)]
-    groups: Option<usize>,
-    /// Replicas of each group
-    #[arg(long)]
-    replicas: Option<usize>,
-    /// Whether each core's thread is pinned
-    #[arg(long)]
-    pin: Option<bool>,
-    /// Whether leaders serve reads on leases
-    #[arg(long)]
-    read_leases: Option<bool>,
-    /// How the log becomes durable: auto, dsync, flush or blocking
-    #[arg(long)]
-    log_sync: Option<String>,
-    /// What to do about damage of the log: fail or isolate
-    #[arg(long)]
-    on_log_damage: Option<String>,
-    /// Bytes of a log segment
-    #[arg(long)]
-    segment_bytes: Option<u64>,
-    /// Bytes that the log of a core should not take more than
-    #[arg(long)]
-    log_bytes_max: Option<u64>,
-    /// Bytes of a group's log between two snapshots
-    #[arg(long)]
-    snapshot_log_bytes: Option<u64>,
-    /// Bytes of the longest value
-    #[arg(long)]
-    value_bytes_max: Option<usize>,
-    /// Bytes that keys may take in memory; beyond it writes are refused that need more
-    #[arg(long)]
-    memory_bytes_max: Option<u64>,
-    /// What clients take for a node: node, or core for a port and a part of the slots each
-    #[arg(long)]
-    client_endpoint: Option<String>,
-    /// Where health, metrics and the page of the node are served: 127.0.0.1:9700
-    #[arg(long)]
-    http: Option<SocketAddr>,
-    /// What is logged
-    #[arg(long)]
-    log: Option<String>,
-    /// Whether it is logged as JSON
-    #[arg(long)]
-    log_json: Option<bool>,
-}
-
-impl StartOptions {
-    fn config(&self) -> Result<Config, ConfigError> {
-        let file = self.config.as_deref().map(Partial::from_file).transpose()?.unwrap_or_default();
-        let environment = Partial::from_environment(std::env::vars_os())?;
-        let flags = Partial {
-            node: self.node,
-            cluster: self.cluster.clone(),
-            nodes: self.nodes.as_deref().map(nodes).transpose()?,
-            join: self.join.then_some(true),
-            data: self.data.clone(),
-            cores: self.cores.as_deref().map(number_or_word),
-            groups: self.groups,
-            replicas: self.replicas,
-            pin: self.pin,
-            read_leases: self.read_leases,
-            log_sync: self.log_sync.clone(),
-            on_log_damage: self.on_log_damage.clone(),
-            segment_bytes: self.segment_bytes,
-            log_bytes_max: self.log_bytes_max,
-            snapshot_log_bytes: self.snapshot_log_bytes,
-            value_bytes_max: self.value_bytes_max,
-            memory_bytes_max: self.memory_bytes_max,
-            // A password on the command line could be read by every user of the machine.
-            password: None,
-            client_endpoint: self.client_endpoint.clone(),
-            http: self.http,
-            log: self.log.clone(),
-            log_json: self.log_json,
-            // What belongs together stands together, in the file.
-            tls: None,
-            client_tls: None,
-            limits: None,
-            tuning: None,
-        };
-        Config::merge(&file, &environment, &flags)
-    }
-}
-
-/// Runs the program: the exit code is 0 if all went well, 1 if it did not, 2 if it was called
-/// wrongly.
+/// Runs the `flaredb` command line. Returns exit code 0 on success, 1 on failure, and 2 on a usage
+/// or configuration error or a failed `inspect`.
 #[must_use]
 pub fn run() -> ExitCode {
-    let verb = Cli::parse().command;
-    if !matches!(verb, Verb::Dev(_) | Verb::Start(_)) {
+    let command = Cli::parse().command;
+    if !matches!(command, Command::Dev(_) | Command::Start(_)) {
         // Who reads the output may have seen enough: `flaredb admin status | head`.
         // SAFETY: no other thread runs yet, and the usual action of a signal needs nothing.
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     }
-    match verb {
-        Verb::Dev(options) => {
+    match command {
+        Command::Dev(options) => {
             log_to_stderr(&options.log, false);
             match dev::run(&options, &stop_flag()) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => fail(1, &error),
             }
         }
-        Verb::Start(options) => match options.config() {
+        Command::Start(options) => match options.config() {
             Ok(config) if options.check => {
                 print!("{}", config.describe());
                 ExitCode::SUCCESS
@@ -275,7 +184,7 @@ pub fn run() -> ExitCode {
             Ok(config) => start(&config),
             Err(error) => fail(2, &error),
         },
-        Verb::CheckConfig { config } => {
+        Command::CheckConfig { config } => {
             let none = Partial::default();
             let checked =
                 Partial::from_file(&config).and_then(|file| Config::merge(&file, &none, &none));
@@ -287,30 +196,32 @@ pub fn run() -> ExitCode {
                 Err(error) => fail(2, &error),
             }
         }
-        Verb::Admin(options) => ended(admin::run(&options)),
-        Verb::Backup(options) => ended(backup::backup(&options)),
-        Verb::Restore(options) => ended(backup::restore(&options)),
-        Verb::Salvage(options) => ended(backup::salvage(&options)),
-        Verb::Inspect(options) => match inspect::run(&options) {
+        Command::Admin(options) => exit_code(admin::run(&options)),
+        Command::Backup(options) => exit_code(backup::backup(&options)),
+        Command::Restore(options) => exit_code(backup::restore(&options)),
+        Command::Salvage(options) => exit_code(backup::salvage(&options)),
+        Command::Inspect(options) => match inspect::run(&options) {
             Ok(code) => code,
             Err(error) => fail(2, &error),
         },
-        Verb::Status(options) => console::status(&options).unwrap_or_else(|error| fail(1, &error)),
-        Verb::Top(options) => console::top(&options).unwrap_or_else(|error| fail(1, &error)),
-        Verb::Selftest(options) => ended(selftest::run(&options)),
-        Verb::Generate(options) => {
-            say(&generate::text(&options, &mut Cli::command()));
+        Command::Status(options) => {
+            console::status(&options).unwrap_or_else(|error| fail(1, &error))
+        }
+        Command::Top(options) => console::top(&options).unwrap_or_else(|error| fail(1, &error)),
+        Command::Selftest(options) => exit_code(selftest::run(&options)),
+        Command::Generate(options) => {
+            print_stdout(&generate::text(&options, &mut Cli::command()));
             ExitCode::SUCCESS
         }
     }
 }
 
-/// Prints a text; who has stopped reading does not want the rest.
-pub(crate) fn say(text: &str) {
+/// Writes to standard output, ignoring errors such as a closed pipe.
+pub(crate) fn print_stdout(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
-fn ended<E: std::error::Error>(result: Result<(), E>) -> ExitCode {
+fn exit_code<E: std::error::Error>(result: Result<(), E>) -> ExitCode {
     result.map_or_else(|error| fail(1, &error), |()| ExitCode::SUCCESS)
 }
 
@@ -322,16 +233,16 @@ fn start(config: &Config) -> ExitCode {
         Err(error) => return fail(1, &error),
     };
     let fsync = node.fsync_text();
-    println!("node {} of cluster {} is up; an fsync takes {fsync}", config.node, config.cluster);
+    println!("node {} of cluster {} is up; fsync latency: {fsync}", config.node, config.cluster);
     if let Some(addr) = node.http_addr() {
-        println!("page, metrics and health: http://{addr}/");
+        println!("status page, metrics and health: http://{addr}/");
     }
     while !stop.load(Ordering::Relaxed) && node.is_running() {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     if !node.is_running() {
         eprintln!(
-            "flaredb: a core of node {} has failed and the node ends; see the log",
+            "flaredb: a core of node {} has failed, so the node is stopping; see the log",
             config.node
         );
         return ExitCode::FAILURE;
@@ -351,7 +262,9 @@ fn stop_flag() -> Arc<AtomicBool> {
     let stop = Arc::new(AtomicBool::new(false));
     let set = Arc::clone(&stop);
     if let Err(error) = ctrlc::set_handler(move || set.store(true, Ordering::Relaxed)) {
-        eprintln!("flaredb: signals cannot be caught ({error}); end it with SIGKILL");
+        eprintln!(
+            "flaredb: cannot install the signal handler: {error}; stop the process with SIGKILL"
+        );
     }
     stop
 }

@@ -1,5 +1,4 @@
-//! `flaredb selftest`: whether this machine's disk and network are good enough, before anything
-//! depends on them.
+//! `flaredb selftest`: measures disk and network performance before a deployment relies on them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,64 +20,66 @@ const SLOW_DISK: Duration = Duration::from_millis(10);
 /// A round trip beyond this comes near to the time after which a leader is given up.
 const SLOW_NET: Duration = Duration::from_millis(50);
 
-/// What `flaredb selftest` is given.
+/// Arguments of `flaredb selftest`.
 #[derive(Clone, Debug, Args)]
 pub struct SelftestOptions {
     #[command(subcommand)]
-    verb: Test,
+    command: Test,
 }
 
 #[derive(Clone, Debug, Subcommand)]
 enum Test {
-    /// Measure durable writes where the data is to be
+    /// Measure the latency and throughput of durable writes
     Disk {
-        /// A folder on that disk
-        #[arg(default_value = ".")]
+        /// Writable directory on the disk to measure
+        #[arg(default_value = ".", value_name = "DIR")]
         folder: PathBuf,
     },
-    /// Measure round trips and throughput to running nodes
+    /// Measure round-trip time and throughput to running nodes
+    #[command(after_help = "Environment:
+  FLAREDB_PASSWORD  Client password, if the nodes require one")]
     Net {
-        /// Client addresses; the password is taken from FLAREDB_PASSWORD
-        #[arg(required = true)]
+        /// Client addresses of the nodes
+        #[arg(required = true, value_name = "IP:PORT")]
         nodes: Vec<SocketAddr>,
         #[command(flatten)]
         dial: DialOptions,
     },
 }
 
-/// Why a test could not be made.
+/// Why a measurement failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SelftestError {
-    /// The folder cannot be written to.
-    #[error("{folder} cannot be written to: {error}")]
+    /// The directory is not writable.
+    #[error("cannot write to directory {folder}: {error}")]
     Folder {
-        /// The folder.
+        /// The directory.
         folder: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// The disk cannot be measured.
     #[error(transparent)]
     Disk(#[from] ProbeError),
-    /// Nodes cannot be spoken to as they should be.
+    /// The TLS options are invalid.
     #[error(transparent)]
     Dial(#[from] DialError),
-    /// A node does not answer as it should.
-    #[error("{addr} does not answer as a node: {error}")]
+    /// A node is unreachable or rejected a command.
+    #[error("network test to {addr} failed: {error}")]
     Net {
         /// The node.
         addr: SocketAddr,
-        /// What went wrong.
+        /// The cause.
         error: io::Error,
     },
 }
 
-/// Makes a test and prints what it found.
+/// Runs a measurement and prints the result.
 ///
 /// # Errors
-/// [`SelftestError`], one sentence.
+/// See [`SelftestError`].
 pub fn run(options: &SelftestOptions) -> Result<(), SelftestError> {
-    match &options.verb {
+    match &options.command {
         Test::Disk { folder } => disk(folder),
         Test::Net { nodes, dial } => {
             let dialer = dial.dialer()?;
@@ -101,8 +102,8 @@ fn disk(folder: &Path) -> Result<(), SelftestError> {
     let measured = match measured {
         Err(ProbeError::NoDirectIo { .. }) => {
             println!(
-                "{} has no direct I/O: the log would be written through the page cache, which is \
-                 slow, and in memory nothing survives. Use ext4 or xfs on a local disk.",
+                "{} does not support direct I/O: the WAL would use the page cache, which is slow, \
+                 and an in-memory file system is not durable. Use ext4 or XFS on a local disk.",
                 folder.display()
             );
             return Ok(());
@@ -112,13 +113,13 @@ fn disk(folder: &Path) -> Result<(), SelftestError> {
     let (dsync, flush) = measured.measured.unwrap_or_default();
     let line = |name: &str, speed: &SyncSpeed| {
         let (lone, many) = (speed.lone.as_micros(), speed.per_second);
-        println!("{name:<28} {lone:>8} us alone {many:>8} per second together");
+        println!("{name:<24} {lone:>8} us median (1 writer) {many:>8} entries/s (64 writers)");
     };
-    line("each write durable by itself", &dsync);
-    line("one flush for several", &flush);
-    println!("the log would use: {}", measured.method);
+    line("dsync (sync each write)", &dsync);
+    line("flush (shared flush)", &flush);
+    println!("the WAL would use: {}", measured.method);
     if dsync.lone.min(flush.lone) > SLOW_DISK {
-        println!("this disk is slow: every write will wait at least that long");
+        println!("warning: slow disk; every write will take at least the latency shown above");
     }
     Ok(())
 }
@@ -139,11 +140,11 @@ fn net(addr: SocketAddr, dialer: &Dialer) -> io::Result<String> {
         bytes += 2 * MESSAGE_BYTES;
     }
     let rate = bytes as f64 / begun.elapsed().as_secs_f64() / 1e6;
-    let [half, most, all] = [0.5, 0.99, 1.0].map(|part| trips.value_at_quantile(part) as f64 / 1e3);
+    let [p50, p99, max] = [0.5, 0.99, 1.0].map(|part| trips.value_at_quantile(part) as f64 / 1e3);
     let slow = trips.value_at_quantile(0.99) > SLOW_NET.as_nanos() as u64;
-    let warning = if slow { "\n  slow: leaders may be given up that are well" } else { "" };
+    let warning = if slow { "\n  warning: high latency may cause needless elections" } else { "" };
     Ok(format!(
-        "{addr}: round trip {half:.0} us, 99 of 100 within {most:.0} us, all within {all:.0} us; \
-         {rate:.0} MB/s both ways together{warning}"
+        "{addr}: round trip p50 {p50:.0} us, p99 {p99:.0} us, max {max:.0} us; throughput \
+         {rate:.0} MB/s (sent + received){warning}"
     ))
 }

@@ -1,4 +1,4 @@
-//! The settings in force as text.
+//! Formats the effective configuration for `flaredb start --check`.
 
 use std::path::PathBuf;
 
@@ -7,12 +7,12 @@ use engine::OnDamage;
 use super::{Config, NodeEntry, Origin};
 
 impl Config {
-    /// Every setting, its value and where it came from, a line each. The password is not shown.
+    /// Returns one line per setting with its name, source and value. The password is redacted.
     #[must_use]
     pub fn describe(&self) -> String {
         let one = |n: &NodeEntry| format!("{}={}/{}", n.id, n.peer, n.client);
         let nodes: Vec<String> = self.nodes.iter().map(one).collect();
-        let damage = match self.on_log_damage {
+        let on_corruption = match self.on_log_damage {
             OnDamage::Fail => "fail",
             OnDamage::Isolate => "isolate",
         };
@@ -31,7 +31,7 @@ impl Config {
         let http = self.http.map_or_else(|| "(none)".to_owned(), |addr| addr.to_string());
         let tuned = self.tuning.iter().map(|(name, value)| format!("{name}={value}"));
         let tuned = tuned.collect::<Vec<_>>().join(",");
-        let tuning = if tuned.is_empty() { "(usual)".to_owned() } else { tuned };
+        let tuning = if tuned.is_empty() { "(defaults)".to_owned() } else { tuned };
         let lines = [
             ("node", self.node.to_string()),
             ("cluster", self.cluster.clone()),
@@ -44,7 +44,7 @@ impl Config {
             ("pin", self.pin.to_string()),
             ("read_leases", self.read_leases.to_string()),
             ("log_sync", self.log_sync.name().to_owned()),
-            ("on_log_damage", damage.to_owned()),
+            ("on_wal_corruption", on_corruption.to_owned()),
             ("segment_bytes", self.segment_bytes.to_string()),
             ("log_bytes_max", space),
             ("snapshot_log_bytes", self.snapshot_log_bytes.to_string()),
@@ -62,7 +62,7 @@ impl Config {
         ];
         let line = |(key, value): &(&'static str, String)| {
             let origin = self.origins.get(key).copied().unwrap_or(Origin::Default);
-            format!("{key:<16} {origin:<12} {value}\n")
+            format!("{key:<18} {origin:<14} {value}\n")
         };
         lines.iter().map(line).collect()
     }

@@ -1,54 +1,57 @@
-//! What can be wrong with settings.
+//! Configuration errors.
 
 use std::path::PathBuf;
 
-/// Why there is no usable configuration: each variant one sentence. Nothing was started.
+/// Why the configuration is invalid. The node was not started.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read. Nothing was started.
-    #[error("the configuration {path} cannot be read: {error}")]
+    /// The file cannot be read.
+    #[error("cannot read configuration file {path}: {error}")]
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         error: std::io::Error,
     },
-    /// The file is not what it should be. Nothing was started.
-    #[error("the configuration {path} is wrong: {message}")]
+    /// The file has a syntax error, an unknown or duplicate key, or a value of the wrong type.
+    #[error("invalid configuration file {path}: {message}")]
     Toml {
         /// The file.
         path: PathBuf,
-        /// What is wrong and where.
+        /// The error and its location.
         message: String,
     },
-    /// A setting is missing. Nothing was started.
-    #[error("the setting `{0}` is missing: give it in the file, in the environment or as a flag")]
+    /// A required setting is missing.
+    #[error(
+        "required setting `{0}` is missing: set it in the --config file, in the environment or \
+         with --{0}"
+    )]
     Missing(&'static str),
-    /// A setting that has a default is needed here all the same. Nothing was started.
-    #[error("the setting `{key}` is missing: {why}")]
+    /// A normally optional setting is required in this situation.
+    #[error("setting `{key}` is missing: {why}")]
     Needed {
         /// The setting.
         key: &'static str,
-        /// Why the default will not do.
+        /// The reason the default cannot be used.
         why: &'static str,
     },
-    /// An environment variable is not one of ours. Nothing was started.
-    #[error("the environment variable {0} is no setting of FlareDB")]
+    /// A `FLAREDB_` environment variable does not name a setting.
+    #[error("unknown environment variable {0}; unset it, or see `flaredb start --help`")]
     UnknownVariable(String),
-    /// The value of an environment variable is no text. Nothing was started.
-    #[error("the value of the environment variable {0} is not UTF-8: set it again, or unset it")]
+    /// The value of a `FLAREDB_` environment variable is not UTF-8.
+    #[error("environment variable {0} is not UTF-8; correct it or unset it")]
     NotText(String),
-    /// A value cannot be used. Nothing was started.
-    #[error("the setting `{key}` cannot be `{value}`: {why}")]
+    /// A value is invalid.
+    #[error("invalid value `{value}` for `{key}`: {why}")]
     Value {
         /// The setting.
         key: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What it should be.
+        /// The requirement that it violates.
         why: &'static str,
     },
-    /// The engine would not start with these settings. Nothing was started.
+    /// The engine rejects these settings.
     #[error(transparent)]
     Engine(#[from] engine::StartError),
 }

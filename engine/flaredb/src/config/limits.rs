@@ -1,19 +1,21 @@
-//! The budgets of a node in its file: whatever is left out is as the engine has it.
+//! The `[limits]` table. Omitted keys keep the engine's defaults.
 
 use engine::Limits;
 use serde::Deserialize;
 
+use super::aliases::standard_name;
+
 macro_rules! limits {
-    ($($(#[$doc:meta])* $key:ident => $field:ident: $type:ty),+ $(,)?) => {
-        /// Budgets that differ from the usual ones.
+    ($($(#[$attribute:meta])* $key:ident => $field:ident: $type:ty),+ $(,)?) => {
+        /// Overrides of the default resource limits.
         #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
         #[serde(deny_unknown_fields)]
         pub struct LimitsEntry {
-            $($(#[$doc])* pub $key: Option<$type>,)+
+            $($(#[$attribute])* pub $key: Option<$type>,)+
         }
 
         impl LimitsEntry {
-            /// All budgets, these among them.
+            /// Returns the default limits with these overrides applied.
             #[must_use]
             pub fn limits(&self) -> Limits {
                 let mut limits = Limits::default();
@@ -23,44 +25,51 @@ macro_rules! limits {
                 limits
             }
 
-            /// These, as words.
+            /// Formats the overrides as `key=value` pairs.
             pub(super) fn describe(&self) -> String {
-                let given = [$(self.$key.map(|value| format!("{}={value}", stringify!($key)))),+];
+                let pair = |key, value: String| format!("{}={value}", standard_name(key));
+                let given = [$(self.$key.map(|value| pair(stringify!($key), value.to_string()))),+];
                 let given: Vec<String> = given.into_iter().flatten().collect();
-                if given.is_empty() { "(usual)".to_owned() } else { given.join(",") }
+                if given.is_empty() { "(defaults)".to_owned() } else { given.join(",") }
             }
         }
     };
 }
 
 limits! {
-    /// Client connections of the node.
+    /// Client connections per node.
     connections_max => connections: usize,
-    /// Requests under way of one client connection.
+    /// In-flight requests per client connection.
     connection_requests_max => connection_requests: usize,
-    /// Bytes of these requests.
+    /// Bytes of in-flight requests per client connection.
     connection_bytes_max => connection_bytes: usize,
-    /// What a core takes from connections that flood while others ask; 0 for no limit.
+    /// `throttle_bytes_per_second`: rate per core for throttled clients; 0 for no limit.
+    #[serde(rename = "throttle_bytes_per_second", alias = "flood_bytes_per_second")]
     flood_bytes_per_second => flood_bytes_per_second: u64,
-    /// Requests under way of all clients of a core.
+    /// `core_client_requests_max`: in-flight client requests per core.
+    #[serde(rename = "core_client_requests_max", alias = "door_requests_max")]
     door_requests_max => door_requests: usize,
-    /// Bytes of these requests.
+    /// `core_client_bytes_max`: bytes of in-flight client requests per core.
+    #[serde(rename = "core_client_bytes_max", alias = "door_bytes_max")]
     door_bytes_max => door_bytes: usize,
-    /// Bytes of commands that have come in part only, per core.
+    /// `core_client_input_bytes_max`: bytes of partially received commands per core.
+    #[serde(rename = "core_client_input_bytes_max", alias = "door_input_bytes_max")]
     door_input_bytes_max => door_input_bytes: usize,
-    /// Answers that one client has not taken, in bytes, beyond which it is cut off.
+    /// Bytes of unsent replies per connection, above which the client is disconnected.
     connection_output_bytes_max => connection_output_bytes_max: usize,
-    /// The same of all clients of a core, beyond which those are cut off that have taken least.
+    /// `core_client_output_bytes_max`: bytes of unsent replies per core, above which slow readers
+    /// are disconnected.
+    #[serde(rename = "core_client_output_bytes_max", alias = "door_output_bytes_max")]
     door_output_bytes_max => door_output_bytes: usize,
-    /// Answers to reads that a core gives at once, in bytes; reads beyond are refused.
+    /// Bytes of read replies per core and event loop iteration; further reads are rejected.
     answer_bytes_max => answer_bytes: usize,
-    /// Payload of a group that is not committed, in bytes.
+    /// Bytes of uncommitted entries per group.
     group_uncommitted_bytes_max => group_uncommitted_bytes: usize,
-    /// Bytes on their way to the log of a core.
+    /// Bytes submitted to a core's WAL that are not yet durable.
     log_fill_bytes_max => log_fill_bytes: usize,
-    /// Bytes that wait for one peer, per core.
+    /// Bytes queued for one peer, per core.
     peer_bytes_max => peer_bytes: usize,
-    /// The longest file of a snapshot that is taken from a peer, in bytes.
+    /// Maximum size of a snapshot file received from a peer, in bytes.
     snapshot_file_bytes_max => snapshot_file_bytes: u64,
 }
 
@@ -75,7 +84,7 @@ mod tests {
         let usual = Limits::default();
         let expected = Limits { door_requests: 7, snapshot_file_bytes: 9, ..usual.clone() };
         assert_eq!(given.limits(), expected);
-        assert_eq!(given.describe(), "door_requests_max=7,snapshot_file_bytes_max=9");
+        assert_eq!(given.describe(), "core_client_requests_max=7,snapshot_file_bytes_max=9");
         assert_eq!(LimitsEntry::default().limits(), usual);
         assert!(toml::from_str::<LimitsEntry>("door_request_max = 7").is_err());
     }

@@ -1,17 +1,20 @@
-//! The settings of a node: a TOML file, then the environment, then flags, each over the one before.
+//! Node configuration. Flags override environment variables, which override the TOML file.
+//!
+//! Each source is parsed into a [`Partial`]; [`Config::merge`] combines and validates them.
 
+mod aliases;
 mod describe;
 mod error;
 mod limits;
 pub(crate) mod settings;
+mod sources;
 mod tls;
 pub(crate) mod tuning;
 mod values;
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use engine::{EngineConfig, LogSync, NodeId, NodeSpec, OnDamage};
 use serde::Deserialize;
@@ -19,11 +22,9 @@ use serde::Deserialize;
 pub use self::error::ConfigError;
 pub use self::limits::LimitsEntry;
 use self::settings::Settings;
+pub use self::sources::Partial;
 pub use self::tls::{ClientTlsEntry, TlsEntry};
-use self::values::{
-    bad, check_tuning, cores, explained, is_auto, log_sync, number, on_damage, port_per_core,
-    secret,
-};
+use self::values::{check_tuning, cores, invalid, is_auto, log_sync, on_corruption, port_per_core};
 pub use self::values::{nodes, number_or_word};
 use crate::kv::{COMMAND_VERSION, hash};
 use crate::slots::{SLOTS, placement};
@@ -33,99 +34,40 @@ const ENTRY_ROOM_BYTES: usize = 1 << 20;
 /// The longest value that can be allowed: an entry of the log has at most 4 MiB.
 const VALUE_BYTES_MAX: usize = (4 << 20) - ENTRY_ROOM_BYTES;
 
-/// One node as the file lists it.
+/// One entry of the `nodes` list.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct NodeEntry {
-    /// Its number.
+    /// Node ID, 1 or greater.
     pub id: u64,
-    /// Where peers reach it.
+    /// Address for connections from other nodes.
     pub peer: SocketAddr,
-    /// Where clients reach it.
+    /// Address for client connections.
     pub client: SocketAddr,
 }
 
-/// A number or a word.
+/// A setting that takes a number or a keyword, such as `cores`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(untagged)]
 pub enum NumberOrWord {
     /// A number.
     Number(u64),
-    /// A word.
+    /// A keyword, such as `auto`.
     Word(String),
 }
 
-/// The settings of one origin: whatever is none comes from another.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
-#[serde(deny_unknown_fields)]
-pub struct Partial {
-    /// This node's number.
-    pub node: Option<u64>,
-    /// The name of the cluster.
-    pub cluster: Option<String>,
-    /// All nodes.
-    pub nodes: Option<Vec<NodeEntry>>,
-    /// Whether the node comes to a cluster that runs.
-    pub join: Option<bool>,
-    /// The data folder.
-    pub data: Option<PathBuf>,
-    /// Cores to use, or `auto`.
-    pub cores: Option<NumberOrWord>,
-    /// Groups of the whole cluster.
-    pub groups: Option<usize>,
-    /// Replicas of each group.
-    pub replicas: Option<usize>,
-    /// Whether each core's thread is pinned.
-    pub pin: Option<bool>,
-    /// Whether leaders serve reads on leases.
-    pub read_leases: Option<bool>,
-    /// How the log becomes durable.
-    pub log_sync: Option<String>,
-    /// What to do about damage of the log.
-    pub on_log_damage: Option<String>,
-    /// Bytes of a log segment.
-    pub segment_bytes: Option<u64>,
-    /// Bytes that the log of a core should not take more than.
-    pub log_bytes_max: Option<u64>,
-    /// Bytes of a group's log between two snapshots.
-    pub snapshot_log_bytes: Option<u64>,
-    /// Bytes of the longest value.
-    pub value_bytes_max: Option<usize>,
-    /// Bytes that keys may take in memory.
-    pub memory_bytes_max: Option<u64>,
-    /// The clients' password.
-    #[serde(default, deserialize_with = "secret")]
-    pub password: Option<String>,
-    /// What clients take for a node: `node` or `core`.
-    pub client_endpoint: Option<String>,
-    /// Where the http port listens.
-    pub http: Option<SocketAddr>,
-    /// What is logged.
-    pub log: Option<String>,
-    /// Whether it is logged as JSON.
-    pub log_json: Option<bool>,
-    /// TLS between nodes. Only in the file.
-    pub tls: Option<TlsEntry>,
-    /// TLS with clients. Only in the file.
-    pub client_tls: Option<ClientTlsEntry>,
-    /// Budgets. Only in the file.
-    pub limits: Option<LimitsEntry>,
-    /// What CONFIG SET changes as well, under the same names. Only in the file.
-    pub tuning: Option<BTreeMap<String, i64>>,
-}
-
-/// Where a value came from.
+/// The source of a setting's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody gave it.
+    /// The built-in default.
     Default,
-    /// The data folder, which remembers it.
+    /// The value recorded in the data directory at first start.
     Folder,
-    /// The file.
+    /// The configuration file.
     File,
-    /// The environment.
+    /// An environment variable.
     Environment,
-    /// A flag.
+    /// A command-line flag.
     Flag,
 }
 
@@ -133,7 +75,7 @@ impl std::fmt::Display for Origin {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(match self {
             Self::Default => "default",
-            Self::Folder => "data folder",
+            Self::Folder => "data directory",
             Self::File => "file",
             Self::Environment => "environment",
             Self::Flag => "flag",
@@ -141,132 +83,62 @@ impl std::fmt::Display for Origin {
     }
 }
 
-/// The settings of a node, complete and checked.
+/// The complete, validated configuration of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// This node's number.
+    /// ID of this node.
     pub node: u64,
-    /// The name of the cluster.
+    /// Cluster name.
     pub cluster: String,
-    /// All nodes, in ascending order of their numbers.
+    /// All nodes, sorted by ID.
     pub nodes: Vec<NodeEntry>,
-    /// The node comes to a cluster that runs, and holds nothing until it is told to.
+    /// Whether the node joins a running cluster, starting without replicas.
     pub join: bool,
-    /// The data folder.
+    /// Data directory.
     pub data: PathBuf,
-    /// Cores to use.
+    /// Number of cores, each with its own thread and WAL.
     pub cores: usize,
-    /// Groups of the whole cluster.
+    /// Number of Raft groups in the cluster.
     pub groups: usize,
-    /// Replicas of each group.
+    /// Initial number of replicas per group.
     pub replicas: usize,
-    /// Whether each core's thread is pinned.
+    /// Whether each core's thread is pinned to a CPU.
     pub pin: bool,
-    /// Leaders serve reads on leases.
+    /// Whether leaders serve reads under a lease.
     pub read_leases: bool,
-    /// How the log becomes durable.
+    /// WAL sync method.
     pub log_sync: LogSync,
-    /// What to do about damage of the log.
+    /// Action on WAL corruption: the `on_wal_corruption` setting.
     pub on_log_damage: OnDamage,
-    /// Bytes of a log segment.
+    /// Size of a WAL segment file, in bytes.
     pub segment_bytes: u64,
-    /// Bytes that the log of a core should not take more than.
+    /// Soft limit on WAL size per core, in bytes.
     pub log_bytes_max: u64,
-    /// Bytes of a group's log between two snapshots.
+    /// Growth of a group's log that triggers a snapshot, in bytes.
     pub snapshot_log_bytes: u64,
-    /// Bytes of the longest value.
+    /// Maximum size of a value, in bytes.
     pub value_bytes_max: usize,
-    /// Bytes that keys may take in memory; none if there is no limit.
+    /// Memory limit for keys and values, in bytes; `None` for no limit.
     pub memory_bytes_max: Option<u64>,
-    /// The clients' password.
+    /// Client password.
     pub password: Option<String>,
-    /// Each core serves clients on a port of its own, and is a node to them.
+    /// Whether each core has its own client port and is advertised as a Redis Cluster node.
     pub port_per_core: bool,
-    /// Where the http port listens; none if there is to be none.
+    /// HTTP listen address; `None` disables HTTP.
     pub http: Option<SocketAddr>,
-    /// What is logged.
+    /// Log level or filter, such as `info,engine=debug`.
     pub log: String,
-    /// It is logged as JSON, an object a line.
+    /// Whether log messages are written as JSON Lines.
     pub log_json: bool,
     /// TLS between nodes.
     pub tls: Option<TlsEntry>,
     /// TLS with clients.
     pub client_tls: Option<ClientTlsEntry>,
-    /// Budgets.
+    /// Resource limits.
     pub limits: LimitsEntry,
-    /// What CONFIG SET changes as well, under the same names.
+    /// Initial values of `CONFIG SET` parameters, by name.
     pub tuning: BTreeMap<String, i64>,
     origins: BTreeMap<&'static str, Origin>,
-}
-
-impl Partial {
-    /// The settings in a file.
-    ///
-    /// # Errors
-    /// The file cannot be read, is no TOML, or has a key that is no setting.
-    pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
-        toml::from_str(&text).map_err(|error| {
-            let before = error.span().and_then(|span| text.get(..span.start));
-            let line = before.unwrap_or_default().matches('\n').count() + 1;
-            let message = explained(error.message());
-            ConfigError::Toml { path: path.to_owned(), message: format!("line {line}: {message}") }
-        })
-    }
-
-    /// The settings among these environment variables: those that begin with `FLAREDB_`.
-    ///
-    /// # Errors
-    /// A variable is no setting, or its value cannot be used.
-    pub fn from_environment(
-        variables: impl Iterator<Item = (OsString, OsString)>,
-    ) -> Result<Self, ConfigError> {
-        let mut all = Self::default();
-        for (name, value) in variables {
-            let name = name.to_string_lossy();
-            // Those of other programs may hold anything.
-            let Some(key) = name.strip_prefix("FLAREDB_") else {
-                continue;
-            };
-            let not_text = |_| ConfigError::NotText(name.clone().into_owned());
-            let value = value.into_string().map_err(not_text)?;
-            match key {
-                "NODE" => all.node = Some(number("node", &value)?),
-                "CLUSTER" => all.cluster = Some(value),
-                "NODES" => all.nodes = Some(nodes(&value)?),
-                "JOIN" => all.join = Some(number("join", &value)?),
-                "DATA" => all.data = Some(value.into()),
-                "CORES" => all.cores = Some(number_or_word(&value)),
-                "GROUPS" => all.groups = Some(number("groups", &value)?),
-                "REPLICAS" => all.replicas = Some(number("replicas", &value)?),
-                "PIN" => all.pin = Some(number("pin", &value)?),
-                "READ_LEASES" => all.read_leases = Some(number("read_leases", &value)?),
-                "LOG_SYNC" => all.log_sync = Some(value),
-                "ON_LOG_DAMAGE" => all.on_log_damage = Some(value),
-                "SEGMENT_BYTES" => all.segment_bytes = Some(number("segment_bytes", &value)?),
-                "LOG_BYTES_MAX" => {
-                    all.log_bytes_max = Some(number("log_bytes_max", &value)?);
-                }
-                "SNAPSHOT_LOG_BYTES" => {
-                    all.snapshot_log_bytes = Some(number("snapshot_log_bytes", &value)?);
-                }
-                "VALUE_BYTES_MAX" => {
-                    all.value_bytes_max = Some(number("value_bytes_max", &value)?);
-                }
-                "MEMORY_BYTES_MAX" => {
-                    all.memory_bytes_max = Some(number("memory_bytes_max", &value)?);
-                }
-                "CLIENT_ENDPOINT" => all.client_endpoint = Some(value),
-                "HTTP" => all.http = Some(number("http", &value)?),
-                "PASSWORD" => all.password = Some(value),
-                "LOG" => all.log = Some(value),
-                "LOG_JSON" => all.log_json = Some(number("log_json", &value)?),
-                _ => return Err(ConfigError::UnknownVariable(name.into_owned())),
-            }
-        }
-        Ok(all)
-    }
 }
 
 /// Takes each setting from the last origin that has it, and notes which that was.
@@ -288,10 +160,13 @@ impl Merge<'_> {
 }
 
 impl Config {
-    /// The settings that these origins make together.
+    /// Merges the three sources, applies defaults and validates the result.
+    ///
+    /// `flags` overrides `environment`, which overrides `file`. Unless they are set to a number,
+    /// `cores` and `groups` are read from an existing data directory.
     ///
     /// # Errors
-    /// A setting is missing or cannot be used.
+    /// Fails if a required setting is missing or a value is invalid.
     pub fn merge(
         file: &Partial,
         environment: &Partial,
@@ -316,8 +191,8 @@ impl Config {
             // More nodes must not make it another number: keys would be looked for elsewhere.
             groups = engine::key_groups_of(&data).map(|groups| groups as usize);
             if groups == Some(0) {
-                let why = "the data folder does not say with how many it was begun: say it once; \
-                           unless it was given, it was two per core and node of the first start";
+                let why = "the data directory does not record the group count; set it once to \
+                           the value at first start (by default 2 x cores x nodes)";
                 return Err(ConfigError::Needed { key: "groups", why });
             }
             merge.origins.extend(groups.map(|_| ("groups", Origin::Folder)));
@@ -334,7 +209,9 @@ impl Config {
             pin: merge.take("pin", |p| p.pin.as_ref()).unwrap_or(true),
             read_leases: merge.take("read_leases", |p| p.read_leases.as_ref()).unwrap_or(false),
             log_sync: log_sync(merge.take("log_sync", |p| p.log_sync.as_ref()))?,
-            on_log_damage: on_damage(merge.take("on_log_damage", |p| p.on_log_damage.as_ref()))?,
+            on_log_damage: on_corruption(
+                merge.take("on_wal_corruption", |p| p.on_log_damage.as_ref()),
+            )?,
             segment_bytes: merge
                 .take("segment_bytes", |p| p.segment_bytes.as_ref())
                 .unwrap_or(64 << 20),
@@ -368,20 +245,20 @@ impl Config {
 
     fn check(&self) -> Result<(), ConfigError> {
         if self.nodes.iter().all(|node| node.id != self.node) {
-            let why = "none of the `nodes` has this id; add one, with its addresses";
-            return Err(bad("node", self.node, why));
+            let why = "this ID is not in `nodes`; add an entry with its addresses";
+            return Err(invalid("node", self.node, why));
         }
         if self.nodes.iter().any(|node| node.id == 0) {
-            return Err(bad("nodes", 0, "ids of nodes start from 1"));
+            return Err(invalid("nodes", 0, "node IDs start at 1"));
         }
         if let Some(twice) = self.nodes.windows(2).find(|pair| pair[0].id == pair[1].id) {
-            return Err(bad("nodes", twice[0].id, "two nodes have this id"));
+            return Err(invalid("nodes", twice[0].id, "duplicate node ID"));
         }
         if self.groups == 0 || self.groups > usize::from(SLOTS) {
-            return Err(bad("groups", self.groups, "it must be from 1 to 16384"));
+            return Err(invalid("groups", self.groups, "expected 1 to 16384"));
         }
         if self.join && self.origins.get("groups") == Some(&Origin::Default) {
-            let why = "a node that joins needs the cluster's; `flaredb admin status` lists them";
+            let why = "`join` requires the cluster's group count; see `flaredb admin status`";
             return Err(ConfigError::Needed { key: "groups", why });
         }
         let ports = if self.port_per_core { self.cores } else { 1 };
@@ -390,37 +267,50 @@ impl Config {
             a.id < b.id && a.client.ip() == b.client.ip() && gap < ports
         };
         if let Some(one) = self.nodes.iter().find(|a| self.nodes.iter().any(|b| near(a, b))) {
-            let why = "another node has one of its client ports, of which there is one per core";
-            return Err(bad("nodes", one.id, why));
+            let why = "this node shares a client port with another node (with \
+                       client_endpoint = \"core\", each node uses one port per core)";
+            return Err(invalid("nodes", one.id, why));
         }
         if self.replicas == 0 {
-            return Err(bad("replicas", self.replicas, "it must be at least 1"));
+            return Err(invalid("replicas", self.replicas, "expected at least 1"));
         }
         if self.segment_bytes == 0 || self.segment_bytes % 4096 != 0 {
-            return Err(bad("segment_bytes", self.segment_bytes, "a multiple of 4096 is needed"));
+            return Err(invalid(
+                "segment_bytes",
+                self.segment_bytes,
+                "expected a positive multiple of 4096",
+            ));
         }
         if self.snapshot_log_bytes < 4096 {
-            let why = "it must be at least 4096";
-            return Err(bad("snapshot_log_bytes", self.snapshot_log_bytes, why));
+            let why = "expected at least 4096";
+            return Err(invalid("snapshot_log_bytes", self.snapshot_log_bytes, why));
         }
         if self.value_bytes_max < 1024 || self.value_bytes_max > VALUE_BYTES_MAX {
-            return Err(bad("value_bytes_max", self.value_bytes_max, "1024 to 3145728 will do"));
+            return Err(invalid(
+                "value_bytes_max",
+                self.value_bytes_max,
+                "expected 1024 to 3145728",
+            ));
         }
         if self.password.as_ref().is_some_and(String::is_empty) {
-            return Err(bad("password", "", "leave it out to have none"));
+            return Err(invalid(
+                "password",
+                "",
+                "must not be empty; omit it to run without a password",
+            ));
         }
         check_tuning(&self.tuning)?;
         Ok(self.engine().validate()?)
     }
 
-    /// The identity of the cluster, from its name.
+    /// Returns the cluster ID, a hash of the cluster name.
     #[must_use]
     pub fn cluster_id(&self) -> u128 {
         let halves = [1, 2].map(|seed| u128::from(hash(seed, self.cluster.as_bytes())));
         halves[0] << 64 | halves[1]
     }
 
-    /// What the engine is to be started with.
+    /// Returns the engine configuration for this node.
     #[must_use]
     pub fn engine(&self) -> EngineConfig {
         // Who joins is no member of what there is: the others hold it.
@@ -456,7 +346,7 @@ impl Config {
         config
     }
 
-    /// How the front door is to be set up.
+    /// Returns the settings of the Redis protocol server.
     #[must_use]
     pub fn settings(&self) -> Settings {
         Settings {

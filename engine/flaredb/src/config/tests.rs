@@ -1,3 +1,7 @@
+//! Tests of configuration parsing, precedence and validation.
+
+use std::path::Path;
+
 use super::*;
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
@@ -27,10 +31,10 @@ fn later_origins_win_and_are_told() {
     let config = Config::merge(&file(), &environment, &flags).unwrap();
     assert_eq!((config.node, config.cores, config.groups), (3, 2, 12));
     let told = config.describe();
-    assert!(told.contains("node             flag         3\n"), "{told}");
-    assert!(told.contains("cores            environment  2\n"), "{told}");
-    assert!(told.contains("replicas         file         3\n"), "{told}");
-    assert!(told.contains("groups           default      12\n"), "{told}");
+    assert!(told.contains("node               flag           3\n"), "{told}");
+    assert!(told.contains("cores              environment    2\n"), "{told}");
+    assert!(told.contains("replicas           file           3\n"), "{told}");
+    assert!(told.contains("groups             default        12\n"), "{told}");
 }
 
 fn tuned(name: &str, value: i64) -> Option<BTreeMap<String, i64>> {
@@ -48,7 +52,7 @@ fn the_data_folder_remembers_the_number_of_cores() {
         Config::merge(&file(), &Partial::default(), &flags).unwrap()
     };
     assert_eq!((of(None).cores, of(Some("auto")).cores), (1000, 1000));
-    assert!(of(None).describe().contains("cores            data folder  1000\n"));
+    assert!(of(None).describe().contains("cores              data directory 1000\n"));
     // What is said is checked when the folder is opened.
     assert_eq!(of(Some("3")).cores, 3);
 }
@@ -63,7 +67,7 @@ fn the_data_folder_remembers_the_number_of_groups() {
     let usual = groups(&few);
     std::fs::write(folder.path().join("NODE"), "").unwrap();
     let unknown = Config::merge(&few, &none, &flags).unwrap_err().to_string();
-    assert!(unknown.contains("say it once"), "{unknown}");
+    assert!(unknown.contains("set it once"), "{unknown}");
     std::fs::write(folder.path().join("GROUPS"), "77\n").unwrap();
     assert_eq!((usual != 77, groups(&few)), (true, 77));
     assert_eq!(groups(&Partial { groups: Some(5), ..few }), 5, "the start refuses that");
@@ -84,8 +88,8 @@ fn mistakes_are_named() {
         change(&mut flags);
         Config::merge(&file(), &none, &flags).unwrap_err().to_string()
     };
-    assert!(with(|p| p.node = Some(9)).contains("`node` cannot be `9`"));
-    assert!(with(|p| p.groups = Some(20_000)).contains("`groups` cannot be `20000`"));
+    assert!(with(|p| p.node = Some(9)).contains("invalid value `9` for `node`"));
+    assert!(with(|p| p.groups = Some(20_000)).contains("invalid value `20000` for `groups`"));
     assert!(with(|p| p.cores = Some(number_or_word("many"))).contains("`cores`"));
     assert!(with(|p| p.segment_bytes = Some(5)).contains("`segment_bytes`"));
     assert!(with(|p| p.log_sync = Some("never".into())).contains("auto, dsync, flush or blocking"));
@@ -137,9 +141,54 @@ fn certificates_are_named_after_the_cluster_unless_told_otherwise() {
     let config = of(files);
     let tls = config.engine().tls.unwrap();
     assert_eq!((tls.domain.as_str(), tls.key.to_str()), (config.cluster.as_str(), Some("k.pem")));
-    assert!(config.describe().contains("tls              file         c.pem\n"));
+    assert!(config.describe().contains("tls                file           c.pem\n"));
     let tls = of(&format!("{files}domain = \"example.org\"")).engine().tls.unwrap();
     assert_eq!(tls.domain, "example.org");
     assert_eq!(Config::merge(&file(), &none, &none).unwrap().engine().tls, None);
     assert!(parse("[tls]\ncert = \"c.pem\"").is_err(), "all three belong together");
+}
+
+#[test]
+fn both_spellings_of_a_limit_set_the_same_field() {
+    type Field = fn(engine::Limits) -> usize;
+    let cases: [(&str, &str, Field); 5] = [
+        ("core_client_requests_max", "door_requests_max", |l| l.door_requests),
+        ("core_client_bytes_max", "door_bytes_max", |l| l.door_bytes),
+        ("core_client_input_bytes_max", "door_input_bytes_max", |l| l.door_input_bytes),
+        ("core_client_output_bytes_max", "door_output_bytes_max", |l| l.door_output_bytes),
+        ("throttle_bytes_per_second", "flood_bytes_per_second", |l| {
+            l.flood_bytes_per_second as usize
+        }),
+    ];
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let read = |keys: String| {
+        std::fs::write(&file, format!("[limits]\n{keys}")).unwrap();
+        Partial::from_file(file.path())
+    };
+    for (name, alias, field) in cases {
+        for key in [name, alias] {
+            let entry = read(format!("{key} = 7")).unwrap().limits.unwrap();
+            assert_eq!(field(entry.limits()), 7, "{key}");
+            assert_eq!(entry.describe(), format!("{name}=7"));
+        }
+        let error = read(format!("{alias} = 7\n{name} = 7")).unwrap_err().to_string();
+        assert!(error.contains(&format!("`{name}` and its alias `{alias}` are both")), "{error}");
+    }
+}
+
+#[test]
+fn the_example_and_the_reference_show_the_default_limits_and_tuning() {
+    let example = std::fs::read_to_string(EXAMPLE).unwrap();
+    let tables = example.lines().skip_while(|line| *line != "# [limits]");
+    let tables = tables.filter(|line| line.starts_with("# [") || line.contains(" = "));
+    let lines: Vec<&str> = tables.map(|line| line.split('#').nth(1).unwrap().trim()).collect();
+    let shown = parse(&lines.join("\n")).unwrap();
+    assert_eq!(shown.limits.unwrap().limits(), engine::Limits::default());
+    let values = |given| tuning::Tuning::new(None, &given).each().collect::<Vec<_>>();
+    assert_eq!(values(shown.tuning.unwrap()), values(BTreeMap::new()));
+
+    let reference = include_str!("../../../docs/CONFIGURATION.md");
+    for (key, value) in lines.iter().filter_map(|line| line.split_once(" = ")) {
+        assert!(reference.contains(&format!("| `{key}` | `{value}`")), "{key}");
+    }
 }

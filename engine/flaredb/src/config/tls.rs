@@ -1,33 +1,33 @@
-//! The files that TLS needs: between nodes, and with clients.
+//! The `[tls]` and `[client_tls]` tables.
 
 use std::path::PathBuf;
 
 use engine::{ClientTlsFiles, TlsFiles};
 use serde::Deserialize;
 
-/// The files for TLS between nodes.
+/// The `[tls]` table: mutual TLS between nodes.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct TlsEntry {
     /// This node's certificate, in PEM.
     pub cert: PathBuf,
-    /// Its key.
+    /// The certificate's private key, in PEM.
     pub key: PathBuf,
-    /// The authority that signed the certificates of all nodes.
+    /// The certificate of the CA that signed all node certificates, in PEM.
     pub ca: PathBuf,
-    /// Node 3 shows a certificate for `node-3.<domain>`; the name of the cluster if left out.
+    /// Node 3 presents a certificate for `node-3.<domain>`. Defaults to the cluster name.
     pub domain: Option<String>,
 }
 
-/// The files for TLS with clients.
+/// The `[client_tls]` table: TLS on the client port.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct ClientTlsEntry {
-    /// The certificate that clients are shown, in PEM.
+    /// The server certificate presented to clients, in PEM.
     pub cert: PathBuf,
-    /// Its key.
+    /// The certificate's private key, in PEM.
     pub key: PathBuf,
-    /// If given, clients must show a certificate that this authority signed.
+    /// If set, clients must present a certificate signed by this CA.
     pub ca: Option<PathBuf>,
 }
 

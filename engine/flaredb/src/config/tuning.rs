@@ -1,4 +1,4 @@
-//! Settings that CONFIG SET changes while the node runs. What was changed lasts until it ends.
+//! Parameters that `CONFIG SET` changes at run time. Changes last until the node stops.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -8,76 +8,82 @@ use crate::kv::number::parse_i64;
 /// A setting that can be changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tunable {
-    /// What keys may take in memory, in bytes; 0 for no limit.
+    /// Memory limit for keys, in bytes; 0 for no limit.
     MemoryBytes,
-    /// How long a command takes that is slow, in microseconds; -1 for none.
+    /// Slow log threshold, in microseconds; -1 disables.
     SlowMicros,
-    /// How many slow commands are remembered.
+    /// Number of slow log entries kept.
     SlowCommands,
-    /// How long a command takes that is a spike, in milliseconds; 0 for none.
+    /// Latency monitor threshold, in milliseconds; 0 disables.
     SpikeMillis,
-    /// After how many seconds without a command a client is cut off; 0 for never.
+    /// Idle time before a client is disconnected, in seconds; 0 disables.
     IdleSeconds,
-    /// How old the state may be that a READONLY client is answered from, in milliseconds.
+    /// Maximum staleness of `READONLY` reads, in milliseconds.
     StaleMillis,
 }
 
-/// What a setting may be.
-struct Range {
+/// A parameter's name, valid range and default.
+struct Parameter {
     tunable: Tunable,
     name: &'static str,
-    least: i64,
-    most: i64,
-    usual: i64,
+    min: i64,
+    max: i64,
+    default: i64,
 }
 
 /// Where Redis keeps a setting in so many bits.
 const INT_MAX: i64 = i32::MAX as i64;
 
-const RANGES: [Range; 6] = [
-    Range { tunable: Tunable::MemoryBytes, name: "maxmemory", least: 0, most: i64::MAX, usual: 0 },
-    Range {
+const PARAMETERS: [Parameter; 6] = [
+    Parameter {
+        tunable: Tunable::MemoryBytes,
+        name: "maxmemory",
+        min: 0,
+        max: i64::MAX,
+        default: 0,
+    },
+    Parameter {
         tunable: Tunable::SlowMicros,
         name: "slowlog-log-slower-than",
-        least: -1,
-        most: i64::MAX,
-        usual: 100_000,
+        min: -1,
+        max: i64::MAX,
+        default: 100_000,
     },
-    Range {
+    Parameter {
         tunable: Tunable::SlowCommands,
         name: "slowlog-max-len",
-        least: 0,
-        most: 100_000,
-        usual: 128,
+        min: 0,
+        max: 100_000,
+        default: 128,
     },
-    Range {
+    Parameter {
         tunable: Tunable::SpikeMillis,
         name: "latency-monitor-threshold",
-        least: 0,
-        most: i64::MAX,
-        usual: 100,
+        min: 0,
+        max: i64::MAX,
+        default: 100,
     },
-    Range { tunable: Tunable::IdleSeconds, name: "timeout", least: 0, most: INT_MAX, usual: 0 },
-    Range {
+    Parameter { tunable: Tunable::IdleSeconds, name: "timeout", min: 0, max: INT_MAX, default: 0 },
+    Parameter {
         tunable: Tunable::StaleMillis,
         name: "readonly-staleness-max",
-        least: 0,
-        most: INT_MAX,
-        usual: 1000,
+        min: 0,
+        max: INT_MAX,
+        default: 1000,
     },
 ];
 
 /// The values in force.
 #[derive(Debug)]
-pub(crate) struct Tuning([AtomicI64; RANGES.len()]);
+pub(crate) struct Tuning([AtomicI64; PARAMETERS.len()]);
 
-/// Why a value cannot be used, in Redis's words.
-pub(crate) type Misfit = String;
+/// The reason a value is invalid, worded as in Redis.
+pub(crate) type ValueError = String;
 
 impl Tuning {
     /// The usual values, but for memory and what is given by name.
     pub(crate) fn new(memory_bytes_max: Option<u64>, given: &BTreeMap<String, i64>) -> Self {
-        let tuning = Self(RANGES.map(|range| AtomicI64::new(range.usual)));
+        let tuning = Self(PARAMETERS.map(|parameter| AtomicI64::new(parameter.default)));
         let bytes = memory_bytes_max.map_or(0, |max| i64::try_from(max).unwrap_or(i64::MAX));
         tuning.set(Tunable::MemoryBytes, bytes);
         for (name, value) in given {
@@ -102,24 +108,24 @@ impl Tuning {
 
     /// All settings by name.
     pub(crate) fn each(&self) -> impl Iterator<Item = (&'static str, String)> {
-        RANGES.iter().map(|range| (range.name, self.get(range.tunable).to_string()))
+        PARAMETERS.iter().map(|parameter| (parameter.name, self.get(parameter.tunable).to_string()))
     }
 
     /// The setting of this name and the value that a word means for it; none if it is no setting
     /// that can be changed.
-    pub(crate) fn read(name: &[u8], word: &[u8]) -> Option<Result<(Tunable, i64), Misfit>> {
-        let range = RANGES.iter().find(|r| name.eq_ignore_ascii_case(r.name.as_bytes()))?;
-        let memory = range.tunable == Tunable::MemoryBytes;
+    pub(crate) fn read(name: &[u8], word: &[u8]) -> Option<Result<(Tunable, i64), ValueError>> {
+        let parameter = PARAMETERS.iter().find(|r| name.eq_ignore_ascii_case(r.name.as_bytes()))?;
+        let memory = parameter.tunable == Tunable::MemoryBytes;
         let text = String::from_utf8_lossy(word);
         let value = if memory { bytes(&text) } else { parse_i64(word) };
         Some(match value {
             None if memory => Err("argument must be a memory value".into()),
             None => Err("argument couldn't be parsed into an integer".into()),
-            Some(value) if !(range.least..=range.most).contains(&value) => {
-                let Range { least, most, .. } = range;
-                Err(format!("argument must be between {least} and {most} inclusive"))
+            Some(value) if !(parameter.min..=parameter.max).contains(&value) => {
+                let Parameter { min, max, .. } = parameter;
+                Err(format!("argument must be between {min} and {max} inclusive"))
             }
-            Some(value) => Ok((range.tunable, value)),
+            Some(value) => Ok((parameter.tunable, value)),
         })
     }
 }
@@ -149,8 +155,8 @@ mod tests {
     fn every_setting_has_the_place_of_its_range() {
         let given = BTreeMap::from([("timeout".to_owned(), 60)]);
         let tuning = Tuning::new(Some(7), &given);
-        for (place, range) in RANGES.iter().enumerate() {
-            assert_eq!(range.tunable as usize, place);
+        for (place, parameter) in PARAMETERS.iter().enumerate() {
+            assert_eq!(parameter.tunable as usize, place);
         }
         assert_eq!(tuning.get(Tunable::MemoryBytes), 7);
         assert_eq!(tuning.get(Tunable::SlowCommands), 128);
@@ -163,8 +169,8 @@ mod tests {
         for (word, bytes) in [("100", 100), ("1kb", 1024), ("2G", 2_000_000_000), ("0", 0)] {
             assert_eq!(read("MAXMEMORY", word), Some(Ok((Tunable::MemoryBytes, bytes))), "{word}");
         }
-        for bad in ["bla", "-1", "+1", "1tb", "", "9999999999gb"] {
-            assert!(matches!(read("maxmemory", bad), Some(Err(_))), "{bad}");
+        for invalid in ["bla", "-1", "+1", "1tb", "", "9999999999gb"] {
+            assert!(matches!(read("maxmemory", invalid), Some(Err(_))), "{invalid}");
         }
         assert_eq!(read("slowlog-log-slower-than", "-1"), Some(Ok((Tunable::SlowMicros, -1))));
         assert!(matches!(read("slowlog-max-len", "-1"), Some(Err(_))));

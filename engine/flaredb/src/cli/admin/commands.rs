@@ -1,4 +1,4 @@
-//! What each command does.
+//! Implementation of the `flaredb admin` subcommands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,33 +11,33 @@ use super::goals::{GoalError, Goals, changed, chosen, drained};
 use super::plan::Seen;
 use super::remote::{AskError, Cluster, Me};
 use super::run::reach;
-use super::{GroupVerb, NodeVerb};
+use super::{GroupCommand, NodeCommand};
 use crate::cli::dial::Dialer;
 
-/// Between looks at what leads.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between polls of group leadership.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-type Done = Result<(), AdminError>;
+type AdminResult = Result<(), AdminError>;
 
-/// A command under way.
-pub(super) struct Work {
+/// Cluster connections and settings of one admin command.
+pub(super) struct AdminSession {
     cluster: Cluster,
     me: Me,
-    patience: Duration,
+    timeout: Duration,
 }
 
-impl Work {
-    pub(super) fn begin(
+impl AdminSession {
+    pub(super) fn connect(
         at: SocketAddr,
         dialer: Dialer,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Self, AdminError> {
         let cluster = Cluster::find(at, dialer)?;
         let me = cluster.who(at)?;
-        Ok(Self { cluster, me, patience })
+        Ok(Self { cluster, me, timeout })
     }
 
-    pub(super) fn status(&mut self) -> Done {
+    pub(super) fn status(&mut self) -> AdminResult {
         let seen = self.cluster.look();
         self.list(&seen);
         println!("\n{:<10} {:>6} {:>8} {:>10}  members", "group", "leader", "term", "commit");
@@ -68,10 +68,7 @@ impl Work {
             );
         }
         for group in self.unseen(&seen) {
-            println!(
-                "{group:<10} {:>6} {:>8} {:>10}  no node that answers holds it",
-                "-", "-", "-"
-            );
+            println!("{group:<10} {:>6} {:>8} {:>10}  no reachable replica", "-", "-", "-");
         }
         Ok(())
     }
@@ -83,7 +80,7 @@ impl Work {
     }
 
     /// Fails if a node that does not answer may hold the last replica of a group.
-    fn check_last(&self, seen: &BTreeMap<GroupId, Seen>, node: NodeId) -> Done {
+    fn check_last(&self, seen: &BTreeMap<GroupId, Seen>, node: NodeId) -> AdminResult {
         let answers = seen.values().any(|seen| seen.reachable.contains(&node));
         match self.unseen(seen).first() {
             Some(&group) if !answers => Err(AdminError::Last { node, group }),
@@ -93,8 +90,8 @@ impl Work {
 
     fn list(&self, seen: &BTreeMap<GroupId, Seen>) {
         println!(
-            "{:<6} {:<22} {:<22} {:<8} {:>8} {:>6}",
-            "node", "peers", "clients", "state", "replicas", "leads"
+            "{:<6} {:<22} {:<22} {:<11} {:>8} {:>6}",
+            "node", "peer address", "client address", "state", "replicas", "leads"
         );
         for record in self.cluster.records().values() {
             let NodeRecord { spec, removed, .. } = record;
@@ -103,11 +100,11 @@ impl Work {
             let state = match (removed, answers || spec.id == self.me.node) {
                 (true, _) => "removed",
                 (false, true) => "up",
-                (false, false) => "silent",
+                (false, false) => "unreachable",
             };
             let client = spec.client_addr.map_or_else(|| "-".to_owned(), |addr| addr.to_string());
             println!(
-                "{:<6} {:<22} {client:<22} {state:<8} {:>8} {:>6}",
+                "{:<6} {:<22} {client:<22} {state:<11} {:>8} {:>6}",
                 spec.id,
                 spec.peer_addr.to_string(),
                 reports().count(),
@@ -116,46 +113,46 @@ impl Work {
         }
     }
 
-    pub(super) fn group(&mut self, verb: &GroupVerb) -> Done {
-        match verb {
-            GroupVerb::AddReplica { group, node } => {
+    pub(super) fn group(&mut self, command: &GroupCommand) -> AdminResult {
+        match command {
+            GroupCommand::AddReplica { group, node } => {
                 let node = self.known(*node)?;
                 let (seen, groups) = self.named(group)?;
                 self.reach(changed(&seen, &groups, Some(node), None)?)
             }
-            GroupVerb::RemoveReplica { group, node } => {
+            GroupCommand::RemoveReplica { group, node } => {
                 let (seen, groups) = self.named(group)?;
                 self.reach(changed(&seen, &groups, None, Some(NodeId(*node)))?)
             }
-            GroupVerb::Transfer { group, node } => {
+            GroupCommand::Transfer { group, node } => {
                 let node = self.known(*node)?;
                 let (_, groups) = self.named(group)?;
                 groups.into_iter().try_for_each(|group| self.transfer(group, node))
             }
-            GroupVerb::Create { group, on } => self.create(GroupId(*group), on),
-            GroupVerb::Destroy { group, yes: false } => Err(AdminError::Sure(*group)),
-            GroupVerb::Destroy { group, yes: true } => self.destroy(GroupId(*group)),
+            GroupCommand::Create { group, on } => self.create(GroupId(*group), on),
+            GroupCommand::Destroy { group, yes: false } => Err(AdminError::Sure(*group)),
+            GroupCommand::Destroy { group, yes: true } => self.destroy(GroupId(*group)),
         }
     }
 
-    pub(super) fn node(&mut self, verb: &NodeVerb) -> Done {
-        match verb {
-            NodeVerb::List => {
+    pub(super) fn node(&mut self, command: &NodeCommand) -> AdminResult {
+        match command {
+            NodeCommand::List => {
                 let seen = self.cluster.look();
                 self.list(&seen);
                 Ok(())
             }
-            NodeVerb::Add { node, peer, client } => self.add(NodeId(*node), *peer, *client),
-            NodeVerb::Drain { node, undo: true, .. } => self.draining(self.known(*node)?, "OFF"),
-            NodeVerb::Drain { node, leaders_only, shrink, .. } => {
+            NodeCommand::Add { node, peer, client } => self.add(NodeId(*node), *peer, *client),
+            NodeCommand::Drain { node, undo: true, .. } => self.draining(self.known(*node)?, "OFF"),
+            NodeCommand::Drain { node, leaders_only, shrink, .. } => {
                 self.drain(self.known(*node)?, *leaders_only, *shrink)
             }
-            NodeVerb::Replace { old, new, shrink } => {
+            NodeCommand::Replace { old, new, shrink } => {
                 let new = self.known(*new)?;
                 let goals = self.drained(NodeId(*old), Some(new), *shrink)?;
                 self.leave(NodeId(*old), goals)
             }
-            NodeVerb::Remove { node, lost } => self.remove(NodeId(*node), *lost),
+            NodeCommand::Remove { node, lost } => self.remove(NodeId(*node), *lost),
         }
     }
 
@@ -174,14 +171,14 @@ impl Work {
         Ok((seen, groups))
     }
 
-    fn reach(&mut self, goals: Goals) -> Done {
-        let done = reach(&mut self.cluster, goals, self.patience)?;
-        println!("{done} groups are as wanted");
+    fn reach(&mut self, goals: Goals) -> AdminResult {
+        let done = reach(&mut self.cluster, goals, self.timeout)?;
+        println!("done: {done} groups have the requested placement");
         Ok(())
     }
 
-    fn transfer(&mut self, group: GroupId, node: NodeId) -> Done {
-        let until = Instant::now() + self.patience;
+    fn transfer(&mut self, group: GroupId, node: NodeId) -> AdminResult {
+        let until = Instant::now() + self.timeout;
         loop {
             let seen = self.cluster.look();
             if seen.get(&group).is_some_and(|seen| seen.draining.contains(&node)) {
@@ -191,7 +188,7 @@ impl Work {
             let leader = leader.ok_or(GoalError::NoLeader(group));
             match leader {
                 Ok(leader) if leader == node => {
-                    println!("group {}: node {node} leads", name(group));
+                    println!("group {}: node {node} is the leader", name(group));
                     return Ok(());
                 }
                 Ok(leader) => {
@@ -206,11 +203,11 @@ impl Work {
                 Err(error) if Instant::now() > until => return Err(error.into()),
                 Err(_) => {}
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    fn create(&mut self, number: GroupId, on: &[u64]) -> Done {
+    fn create(&mut self, number: GroupId, on: &[u64]) -> AdminResult {
         let voters: Vec<NodeId> = on.iter().map(|id| self.known(*id)).collect::<Result<_, _>>()?;
         let seen = self.cluster.look();
         let wanted: BTreeSet<NodeId> = voters.iter().copied().collect();
@@ -239,16 +236,16 @@ impl Work {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         for node in &voters {
             self.cluster.ask(*node, &words)?;
-            println!("group {}: node {node} has its replica", name(group));
+            println!("group {}: replica created on node {node}", name(group));
         }
         if let Some(first) = voters.first() {
             self.cluster.ask(*first, &["CAMPAIGN", &id])?;
-            println!("group {} is there; node {first} campaigns", name(group));
+            println!("group {} created; node {first} is starting an election", name(group));
         }
         Ok(())
     }
 
-    fn destroy(&mut self, number: GroupId) -> Done {
+    fn destroy(&mut self, number: GroupId) -> AdminResult {
         let seen = self.cluster.look();
         let group = chosen(&seen, Some(number.number()))?.into_iter().next().unwrap_or(number);
         let holders: BTreeSet<NodeId> =
@@ -258,20 +255,20 @@ impl Work {
         let mut silent = None;
         for node in holders.iter().copied().chain(others.collect::<Vec<_>>()) {
             match self.cluster.ask(node, &["DESTROY", &group.to_string()]) {
-                Ok(_) => println!("group {}: node {node} has destroyed it", name(group)),
+                Ok(_) => println!("group {}: destroyed on node {node}", name(group)),
                 Err(error) => silent = silent.or(Some(error)),
             }
         }
         match silent {
             None => Ok(()),
             Some(error) => {
-                println!("the nodes that did not answer learn it when they meet the others");
+                println!("unreachable nodes will destroy the group when they reconnect");
                 Err(error.into())
             }
         }
     }
 
-    fn add(&mut self, node: NodeId, peer: SocketAddr, client: SocketAddr) -> Done {
+    fn add(&mut self, node: NodeId, peer: SocketAddr, client: SocketAddr) -> AdminResult {
         let found = self.cluster.who(client)?;
         if (found.node, &found.cluster, found.cores) != (node, &self.me.cluster, self.me.cores) {
             let Me { node: found, cluster, cores, .. } = found;
@@ -304,19 +301,19 @@ impl Work {
         for record in records {
             let taken = self.cluster.declare(&record)?;
             if record.spec.id == node {
-                println!("node {node} is known to {taken} nodes");
+                println!("node {node} added; acknowledged by {taken} nodes");
             }
         }
         Ok(())
     }
 
-    fn draining(&mut self, node: NodeId, word: &str) -> Done {
+    fn draining(&mut self, node: NodeId, word: &str) -> AdminResult {
         self.cluster.ask(node, &["DRAIN", word])?;
         println!("node {node}: draining is {}", word.to_lowercase());
         Ok(())
     }
 
-    fn drain(&mut self, node: NodeId, leaders_only: bool, shrink: bool) -> Done {
+    fn drain(&mut self, node: NodeId, leaders_only: bool, shrink: bool) -> AdminResult {
         // What cannot be is refused before anything is done.
         if !leaders_only {
             self.drained(node, None, shrink)?;
@@ -332,13 +329,13 @@ impl Work {
         }
         // By now everybody can see that it drains. Others may have begun to do so as well.
         let goals = self.drained(node, None, shrink).inspect_err(|_| {
-            println!("node {node} leads nothing until `flaredb admin node drain {node} --undo`");
+            println!("node {node} is still draining; undo: flaredb admin node drain {node} --undo");
         })?;
         self.leave(node, goals)
     }
 
     /// Moves what a node holds away, and says if there may be more that nobody can move.
-    fn leave(&mut self, node: NodeId, goals: Goals) -> Done {
+    fn leave(&mut self, node: NodeId, goals: Goals) -> AdminResult {
         self.reach(goals)?;
         let seen = self.cluster.look();
         self.check_last(&seen, node)
@@ -348,23 +345,25 @@ impl Work {
     fn drained(
         &mut self,
         node: NodeId,
-        heir: Option<NodeId>,
+        replacement: Option<NodeId>,
         shrink: bool,
     ) -> Result<Goals, AdminError> {
-        let until = Instant::now() + self.patience;
+        let until = Instant::now() + self.timeout;
         loop {
             let (seen, groups) = self.named("all")?;
             let up = seen.values().flat_map(|seen| seen.reachable.difference(&seen.draining));
-            let takers = up.copied().filter(|other| *other != node).collect();
-            match drained(&seen, &groups, node, heir, &takers, shrink) {
-                Err(GoalError::NoLeader(_)) if Instant::now() < until => std::thread::sleep(LOOK),
+            let candidates = up.copied().filter(|other| *other != node).collect();
+            match drained(&seen, &groups, node, replacement, &candidates, shrink) {
+                Err(GoalError::NoLeader(_)) if Instant::now() < until => {
+                    std::thread::sleep(POLL_INTERVAL)
+                }
                 goals => return Ok(goals?),
             }
         }
     }
 
-    fn wait_until_led_elsewhere(&mut self, node: NodeId) -> Done {
-        let until = Instant::now() + self.patience;
+    fn wait_until_led_elsewhere(&mut self, node: NodeId) -> AdminResult {
+        let until = Instant::now() + self.timeout;
         loop {
             let seen = self.cluster.look();
             let leads = |seen: &&Seen| {
@@ -373,23 +372,24 @@ impl Work {
             };
             match seen.values().filter(leads).count() {
                 0 => {
-                    println!("node {node} leads nothing that others can lead");
+                    println!(
+                        "node {node}: leadership transferred for all groups with other voters"
+                    );
                     return Ok(());
                 }
                 left if Instant::now() > until => {
-                    let patience = self.patience;
-                    return Err(AdminError::Leads { node, left, patience });
+                    return Err(AdminError::Leads { node, left, patience: self.timeout });
                 }
-                _ => std::thread::sleep(LOOK),
+                _ => std::thread::sleep(POLL_INTERVAL),
             }
         }
     }
 
-    fn remove(&mut self, node: NodeId, lost: bool) -> Done {
+    fn remove(&mut self, node: NodeId, lost: bool) -> AdminResult {
         let known = self.cluster.records().get(&node).cloned();
         let known = known.ok_or(AdminError::NoNode(node))?;
         if known.removed {
-            println!("node {node} is removed already");
+            println!("node {node} was already removed");
             return Ok(());
         }
         let seen = self.cluster.look();
@@ -406,12 +406,12 @@ impl Work {
         }
         let record = NodeRecord { version: known.version + 1, removed: true, ..known };
         let taken = self.cluster.declare(&record)?;
-        println!("node {node} is unknown to {taken} nodes from now on; stop it");
+        println!("node {node} removed; acknowledged by {taken} nodes. You can stop it now");
         Ok(())
     }
 }
 
-/// A group as people call it: its number, and its life if it is not the first.
+/// Formats a group as `ID`, or as `ID.GENERATION` after the first generation.
 fn name(group: GroupId) -> String {
     match group.life() {
         0 => group.number().to_string(),

@@ -1,5 +1,5 @@
-//! Many groups on their way to what is wanted: some at a time, and one at a time from a leader's
-//! node to the node that state is moved to.
+//! Schedules placement changes across groups. It bounds the number of concurrent changes and allows
+//! one state transfer at a time from any leader's node to any target node.
 
 use std::collections::BTreeMap;
 
@@ -8,57 +8,57 @@ use engine::{ConfStep, GroupId, NodeId, Term};
 use super::goals::Goals;
 use super::plan::{Seen, Step};
 
-/// Groups that may be moving state at the same time.
+/// Maximum number of concurrent state transfers.
 const MOVING_MAX: usize = 4;
-/// Groups that are looked after at the same time.
+/// Maximum number of groups with a change in progress.
 const ACTIVE_MAX: usize = 16;
 
-/// Groups on their way.
+/// Scheduler for the placement changes of many groups. Performs no I/O.
 #[derive(Debug, Default)]
 pub struct Conductor {
-    /// What is wanted of each group.
+    /// Target placement of each unfinished group.
     wanted: Goals,
-    /// The terms in which replicas began that were made here.
+    /// Initial term of each replica created by this command.
     joined: BTreeMap<GroupId, BTreeMap<NodeId, Term>>,
     done: usize,
 }
 
-/// What one round has come to.
+/// The result of one scheduling round.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Round {
-    /// What to do, each for a group.
+    /// Steps to execute now, at most one per group.
     pub steps: Vec<(GroupId, Step)>,
-    /// What is waited for.
+    /// Groups that are waiting, with the reason.
     pub waiting: Vec<(GroupId, String)>,
-    /// What cannot be done.
+    /// Groups that need operator action, with the reason.
     pub blocked: Vec<(GroupId, String)>,
 }
 
 impl Conductor {
-    /// Nobody has got anywhere yet.
+    /// Creates a scheduler for these target placements.
     #[must_use]
     pub fn new(wanted: Goals) -> Self {
         Self { wanted, ..Self::default() }
     }
 
-    /// Groups that are as they should be.
+    /// Returns the number of groups that have reached their target.
     #[must_use]
     pub fn done(&self) -> usize {
         self.done
     }
 
-    /// Groups that are not yet.
+    /// Returns the number of unfinished groups.
     #[must_use]
     pub fn left(&self) -> usize {
         self.wanted.len()
     }
 
-    /// A node has made a replica, which began in this term.
+    /// Records the initial term of a new replica. Call after a [`Step::Join`] succeeds.
     pub fn note_joined(&mut self, group: GroupId, node: NodeId, began: Term) {
         self.joined.entry(group).or_default().insert(node, began);
     }
 
-    /// Decides what to do next for each group. `seen` is what all groups look like now.
+    /// Returns the next steps, given the current state `seen` of all groups.
     pub fn round(&mut self, seen: &BTreeMap<GroupId, Seen>) -> Round {
         let mut round = Round::default();
         let mut moving: Vec<(NodeId, NodeId)> = seen.values().flat_map(Seen::catching_up).collect();
@@ -81,7 +81,7 @@ impl Conductor {
                     let same = moving.iter().find(|pair| begins.contains(pair));
                     let full = !begins.is_empty() && moving.len() >= MOVING_MAX;
                     if let Some((from, to)) = same.or(moving.first().filter(|_| full)) {
-                        let why = format!("state moves from node {from} to node {to} first");
+                        let why = format!("waiting for a transfer from node {from} to node {to}");
                         round.waiting.push((*group, why));
                         continue;
                     }

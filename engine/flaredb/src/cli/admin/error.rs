@@ -1,4 +1,4 @@
-//! Why a command failed: each variant one sentence that says what is wrong and what to do.
+//! Errors of `flaredb admin`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,101 +9,111 @@ use super::goals::GoalError;
 use super::remote::AskError;
 use super::run::RunError;
 
-/// Why a command failed. What was done stays; the same command goes on from there.
+/// Why an admin command failed. Completed steps are kept; repeating the command resumes it.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
-    /// A node does not answer, or refuses.
+    /// A node is unreachable or rejected a request.
     #[error(transparent)]
     Ask(#[from] AskError),
-    /// There is nothing to strive for.
+    /// The requested placement is not possible.
     #[error(transparent)]
     Goal(#[from] GoalError),
-    /// The groups are not as wanted.
+    /// The placement change did not complete.
     #[error(transparent)]
     Run(#[from] RunError),
-    /// A word is neither a number nor `all`.
-    #[error("`{0}` is no group: give its number, or all")]
+    /// The group argument is neither a number nor `all`.
+    #[error("invalid group `{0}`: expected a group ID or `all`")]
     Group(String),
-    /// A node is not of the cluster.
-    #[error("node {0} is not of the cluster; `flaredb admin node list` shows who is")]
+    /// The node is not a member of the cluster.
+    #[error("node {0} is not a member of the cluster; see `flaredb admin node list`")]
     NoNode(NodeId),
-    /// Another node is at the address.
-    #[error("at {at} is node {found} of cluster {cluster} with {cores} cores; it does not fit")]
+    /// The node to add has an unexpected ID, cluster or core count.
+    #[error(
+        "node mismatch at {at}: found node {found}, cluster {cluster}, {cores} cores; its `node` \
+         must be the ID being added, and its `cluster` and `cores` must match the other nodes"
+    )]
     Other {
-        /// The address.
+        /// The client address that was queried.
         at: SocketAddr,
-        /// Who is there.
+        /// The node ID it reported.
         found: NodeId,
-        /// Its cluster.
+        /// The cluster ID it reported, in hexadecimal.
         cluster: String,
-        /// Its cores.
+        /// The core count it reported.
         cores: u64,
     },
-    /// The other node would look for keys where they are not.
+    /// The node to add has a different group count, so it would route keys incorrectly.
     #[error(
-        "node {node} spreads keys over {found} groups and the cluster over {wanted}: set its \
-         `groups` to {wanted}, and start it with an empty data folder"
+        "group count mismatch: node {node} has {found} groups and the cluster has {wanted}; set \
+         its `groups` to {wanted} and restart it with an empty data directory"
     )]
     Groups {
         /// The node.
         node: NodeId,
-        /// Its number of groups.
+        /// The node's group count.
         found: u64,
-        /// The cluster's.
+        /// The cluster's group count.
         wanted: u64,
     },
-    /// Its peers would look for the other node in the wrong place.
-    #[error("node {node} listens for peers at {found}, not at {given}; say --peer {found}")]
+    /// `--peer` differs from the address the node listens on.
+    #[error("node {node} listens for peers at {found}, not at {given}; use --peer {found}")]
     Peer {
         /// The node.
         node: NodeId,
-        /// Where it listens.
+        /// The peer address the node reported.
         found: SocketAddr,
-        /// Where it was said to be.
+        /// The value of `--peer`.
         given: SocketAddr,
     },
-    /// The node gives away what it leads.
+    /// The transfer target is draining or its disk is full.
     #[error(
-        "node {0} wants to lead nothing: its disk is full, or it is drained, which \
-         `flaredb admin node drain {0} --undo` ends"
+        "node {0} cannot accept leadership: its disk is full or it is draining; free disk space \
+         or run `flaredb admin node drain {0} --undo`"
     )]
     Unwilling(NodeId),
-    /// Nobody can say what a silent node holds.
+    /// An unreachable node may hold the last replica of a group.
     #[error(
-        "node {node} does not answer, and no node that does holds group {group}: it may be the \
-         last. Start it; if it never comes back, `flaredb admin node remove {node} --lost`"
+        "node {node} is unreachable and may hold the last replica of group {group}; start it, or \
+         if it is permanently lost, run `flaredb admin node remove {node} --lost`"
     )]
     Last {
         /// The node.
         node: NodeId,
-        /// The first such group.
+        /// The first group without a reachable replica.
         group: GroupId,
     },
-    /// A node holds replicas still.
+    /// The node to remove still holds replicas.
     #[error("node {node} holds replicas of {groups} groups; drain it first")]
     Holds {
         /// The node.
         node: NodeId,
-        /// How many.
+        /// The number of groups.
         groups: usize,
     },
-    /// Nodes must answer before a number can be used again.
-    #[error("node {0} does not answer, and may know of an earlier group of this number; start it")]
+    /// Creating a group requires every node to be reachable.
+    #[error(
+        "cannot create the group: node {0} is unreachable and may know an earlier generation of \
+         this group ID; start the node and retry"
+    )]
     Silent(NodeId),
-    /// The group is there already.
-    #[error("group {0} is there already; see `flaredb admin status`")]
+    /// The group already exists.
+    #[error("group {0} already exists; see `flaredb admin status`")]
     There(GroupId),
-    /// Leadership does not move.
-    #[error("node {node} still leads {left} groups after {} s", patience.as_secs())]
+    /// A draining node did not transfer all leadership before the timeout.
+    #[error(
+        "drain timed out: node {node} still leads {left} groups after {} s; check the other \
+         replicas with `flaredb admin status`",
+        patience.as_secs()
+    )]
     Leads {
         /// The node.
         node: NodeId,
-        /// How many.
+        /// The number of groups.
         left: usize,
-        /// How long was waited.
+        /// The timeout that expired.
         patience: Duration,
     },
-    /// It cannot be undone.
-    #[error("group {0} and all its data would be gone for good; say --yes if that is wanted")]
+    /// `group destroy` was run without `--yes`.
+    #[error("destroying group {0} permanently deletes its data; pass --yes to confirm")]
     Sure(u64),
 }

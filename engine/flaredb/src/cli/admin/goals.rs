@@ -1,5 +1,5 @@
-//! What an operator wants of each group: who is to hold it, and who is not. Of the others nothing
-//! is said, so that two who want different things at the same time both get them. Pure.
+//! Computes target placements, without I/O. A goal names only the nodes to add and to remove, so
+//! concurrent commands that concern different nodes do not undo each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,17 +7,17 @@ use engine::{GroupId, NodeId};
 
 use super::plan::Seen;
 
-/// What is wanted of a group.
+/// The target placement of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Goal {
-    /// They are to vote.
+    /// Nodes that must be voters.
     pub with: BTreeSet<NodeId>,
-    /// They are to hold nothing.
+    /// Nodes that must not hold a replica.
     pub without: BTreeSet<NodeId>,
 }
 
 impl Goal {
-    /// The voters that a group with these is to have.
+    /// Returns the target voters, given the current voters `now`.
     #[must_use]
     pub fn voters(&self, now: &[NodeId]) -> BTreeSet<NodeId> {
         let all = now.iter().chain(&self.with).filter(|node| !self.without.contains(node));
@@ -25,33 +25,33 @@ impl Goal {
     }
 }
 
-/// What is wanted of each group.
+/// Target placements by group.
 pub type Goals = BTreeMap<GroupId, Goal>;
 
-/// Why there is nothing to strive for. Nothing was done.
+/// Why a target placement cannot be computed. No replica was changed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GoalError {
-    /// There is no such group. Nothing was done.
-    #[error("there is no group {0}; `flaredb admin status` lists them")]
+    /// The group does not exist.
+    #[error("group {0} not found; `flaredb admin status` lists the groups")]
     NoGroup(GroupId),
-    /// Nobody who answers leads the group. Nothing was done.
-    #[error("group {0} has no leader that answers; wait for an election, then ask again")]
+    /// The group has no reachable leader.
+    #[error("group {0} has no reachable leader; wait for an election and retry")]
     NoLeader(GroupId),
-    /// The group would have no voter. Nothing was done.
-    #[error("group {0} would have no replica left; add one elsewhere first, or destroy it")]
+    /// The change would remove the last voter.
+    #[error("cannot remove the last replica of group {0}; add another first, or destroy the group")]
     Empty(GroupId),
-    /// No other node can take a replica. Nothing was done.
+    /// No other node can take the replica.
     #[error(
-        "no node is left that could take the replica of group {0}; add a node, or say --shrink \
-         to have fewer replicas"
+        "no node is available to take the replica of group {0}; add a node, or pass --shrink to \
+         reduce the replica count"
     )]
     NoRoom(GroupId),
 }
 
-/// The groups that are meant: one, by its number, or all.
+/// Returns the latest generation of group `number`, or of every group for `None`.
 ///
 /// # Errors
-/// There is no such group.
+/// Fails if the group is not in `seen`.
 pub fn chosen(
     seen: &BTreeMap<GroupId, Seen>,
     number: Option<u64>,
@@ -67,10 +67,10 @@ pub fn chosen(
     }
 }
 
-/// The voters of a group as it is.
+/// Returns the group's current voters, as reported by its leader.
 ///
 /// # Errors
-/// Nobody who answers leads it.
+/// Fails if the group has no reachable leader.
 pub fn voters(
     seen: &BTreeMap<GroupId, Seen>,
     group: GroupId,
@@ -79,10 +79,10 @@ pub fn voters(
     Ok(leader.1.conf.voters.iter().copied().collect())
 }
 
-/// Each of these groups with a replica on `added`, and none on `removed`.
+/// Returns goals that give each group a replica on `added` and none on `removed`.
 ///
 /// # Errors
-/// [`GoalError`].
+/// Fails if a group has no reachable leader or would lose its last voter.
 pub fn changed(
     seen: &BTreeMap<GroupId, Seen>,
     groups: &[GroupId],
@@ -103,22 +103,23 @@ pub fn changed(
     Ok(goals)
 }
 
-/// All replicas of a node elsewhere: each goes to `heir`, if one is named and has none yet, or to
-/// the taker that would hold the fewest. With `shrink` a group has fewer replicas where no node is
-/// left.
+/// Returns goals that move every replica off `node`.
+///
+/// A replica goes to `replacement` unless that node is already a voter, and otherwise to the
+/// candidate with the fewest replicas. With `shrink`, a replica that no node can take is removed.
 ///
 /// # Errors
-/// [`GoalError`].
+/// Fails if a group has no reachable leader or a replica cannot be placed.
 pub fn drained(
     seen: &BTreeMap<GroupId, Seen>,
     groups: &[GroupId],
     node: NodeId,
-    heir: Option<NodeId>,
-    takers: &BTreeSet<NodeId>,
+    replacement: Option<NodeId>,
+    candidates: &BTreeSet<NodeId>,
     shrink: bool,
 ) -> Result<Goals, GoalError> {
     let mut goals = Goals::new();
-    let mut held: BTreeMap<NodeId, usize> = takers.iter().map(|id| (*id, 0)).collect();
+    let mut held: BTreeMap<NodeId, usize> = candidates.iter().map(|id| (*id, 0)).collect();
     for group in groups {
         for voter in voters(seen, *group)? {
             held.entry(voter).and_modify(|count| *count += 1);
@@ -135,10 +136,10 @@ pub fn drained(
         if voters.remove(&node) {
             let free = held.iter().filter(|(id, _)| **id != node && !voters.contains(id));
             let fewest = free.min_by_key(|(id, count)| (**count, **id)).map(|(id, _)| *id);
-            match heir.filter(|heir| !voters.contains(heir)).or(fewest) {
-                Some(taker) => {
-                    held.entry(taker).and_modify(|count| *count += 1);
-                    goal.with.insert(taker);
+            match replacement.filter(|replacement| !voters.contains(replacement)).or(fewest) {
+                Some(target) => {
+                    held.entry(target).and_modify(|count| *count += 1);
+                    goal.with.insert(target);
                 }
                 None if shrink && !voters.is_empty() => {}
                 None => return Err(GoalError::NoRoom(*group)),
@@ -238,8 +239,8 @@ mod tests {
     fn a_node_that_is_replaced_leaves_no_group_with_fewer_replicas() {
         let all = seen(&[(1, &[1, 2, 3]), (2, &[1, 3, 4]), (3, &[2, 4, 5])]);
         let groups = chosen(&all, None).unwrap();
-        let takers = ids(&[1, 2, 4, 5]);
-        let goals = drained(&all, &groups, NodeId(3), Some(NodeId(2)), &takers, false).unwrap();
+        let candidates = ids(&[1, 2, 4, 5]);
+        let goals = drained(&all, &groups, NodeId(3), Some(NodeId(2)), &candidates, false).unwrap();
         let goals = voters_of(&all, &goals);
         assert_eq!(goals[&GroupId(1)], ids(&[1, 2, 5]), "node 2 has its own");
         assert_eq!(goals[&GroupId(2)], ids(&[1, 2, 4]));

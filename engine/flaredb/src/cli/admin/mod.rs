@@ -1,8 +1,8 @@
-//! `flaredb admin`: who is of the cluster, and who holds what, changed while it runs.
+//! `flaredb admin`: manages membership and replica placement of a running cluster.
 //!
-//! [`goals`] says what is wanted, [`plan`] and [`conductor`] which steps lead there, [`run()`]
-//! takes them, on the nodes that [`remote`] reaches. The steps are looked up from what is there,
-//! so a command that was stopped is finished by the same command.
+//! [`goals`] computes the target placement, [`plan`] the next step for one group, and [`conductor`]
+//! schedules steps across groups. [`run()`] executes them through [`remote`]. Steps are derived
+//! from the observed state, so repeating an interrupted command resumes it.
 
 mod commands;
 pub mod conductor;
@@ -21,26 +21,27 @@ use crate::cli::dial::DialOptions;
 use crate::cli::load;
 pub use error::AdminError;
 
-/// Where to ask, and for what.
+/// Arguments of `flaredb admin`.
 #[derive(Clone, Debug, Args)]
 pub struct AdminOptions {
-    /// The client address of any node; the others are found from it
-    #[arg(long, default_value = "127.0.0.1:7001", global = true)]
+    /// Client address of any node; the other nodes are discovered from it
+    #[arg(long, default_value = "127.0.0.1:7001", global = true, value_name = "IP:PORT")]
     at: SocketAddr,
-    /// Give up when nothing has moved for so long: 30s, 2m
-    #[arg(long, default_value = "60s", value_parser = load::duration, global = true)]
-    patience: Duration,
+    /// Fail after this long without progress (ms, s or m)
+    #[arg(long, alias = "patience", value_name = "DURATION", global = true)]
+    #[arg(default_value = "60s", value_parser = load::duration)]
+    timeout: Duration,
     #[command(flatten)]
     dial: DialOptions,
     #[command(subcommand)]
-    verb: AdminVerb,
+    command: AdminCommand,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum AdminVerb {
-    /// Show nodes and groups as they are
+enum AdminCommand {
+    /// Show all nodes, and the leader and members of each group (+N is a learner)
     Status,
-    /// Change who holds and leads groups
+    /// Manage Raft groups, their replicas and their leaders
     #[command(
         subcommand,
         after_help = "Examples:
@@ -49,10 +50,11 @@ enum AdminVerb {
   flaredb admin group transfer 7 2
   flaredb admin group create 13 --on 1,2,3
   flaredb admin group destroy 13 --yes
-Each may be given again: what is done already is left as it is."
+
+These commands are safe to repeat: completed steps are skipped."
     )]
-    Group(GroupVerb),
-    /// Change who is of the cluster
+    Group(GroupCommand),
+    /// List, add, drain, replace or remove nodes
     #[command(
         subcommand,
         after_help = "Examples:
@@ -60,111 +62,113 @@ Each may be given again: what is done already is left as it is."
   flaredb admin node drain 3
   flaredb admin node replace 3 4
   flaredb admin node remove 3
-A node that is added must be up, started with --join. Each may be given again."
+
+Start a new node with --join before adding it. These commands are safe to repeat."
     )]
-    Node(NodeVerb),
+    Node(NodeCommand),
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum GroupVerb {
-    /// Give a node a replica: it learns first, and gets a vote when it is caught up
+enum GroupCommand {
+    /// Add a replica as a learner, and promote it to voter once it has caught up
     AddReplica {
-        /// The group, or `all`
+        /// Group ID, or `all`
         group: String,
-        /// The node
+        /// Node ID
         node: u64,
     },
-    /// Take the replica of a node away
+    /// Remove a group's replica from a node
     RemoveReplica {
-        /// The group, or `all`
+        /// Group ID, or `all`
         group: String,
-        /// The node
+        /// Node ID
         node: u64,
     },
-    /// Let a node lead
+    /// Transfer leadership to a node
     Transfer {
-        /// The group, or `all`
+        /// Group ID, or `all`
         group: String,
-        /// The node
+        /// Node ID
         node: u64,
     },
-    /// Make a group, in the next life of its number if there was one before
+    /// Create a group; reusing the ID of a destroyed group starts a new generation
     Create {
-        /// Its number
+        /// Group ID
         group: u64,
-        /// The nodes that are to hold it: 1,2,3
-        #[arg(long, value_delimiter = ',', required = true)]
+        /// Nodes to place the replicas on, such as 1,2,3
+        #[arg(long, value_delimiter = ',', required = true, value_name = "NODES")]
         on: Vec<u64>,
     },
-    /// Destroy a group and all its data, for good
+    /// Permanently delete a group and all its data
     Destroy {
-        /// Its number
+        /// Group ID
         group: u64,
-        /// Do it
+        /// Confirm the deletion
         #[arg(long)]
         yes: bool,
     },
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum NodeVerb {
-    /// Show what is known of nodes
+enum NodeCommand {
+    /// List nodes with their addresses, state, and replica and leader counts
     List,
-    /// Make a node known that was started with --join
+    /// Add a node that was started with --join; it gets no replicas yet
     Add {
-        /// Its number
+        /// Node ID
         node: u64,
-        /// Where peers reach it
-        #[arg(long)]
+        /// Peer address of the new node
+        #[arg(long, value_name = "IP:PORT")]
         peer: SocketAddr,
-        /// Where clients reach it
-        #[arg(long)]
+        /// Client address of the new node
+        #[arg(long, value_name = "IP:PORT")]
         client: SocketAddr,
     },
-    /// Move leaders, then replicas, from a node to others
+    /// Move leadership, then replicas, off a node
     Drain {
-        /// The node
+        /// Node ID
         node: u64,
-        /// Leave the replicas where they are
+        /// Transfer leadership only, and keep the replicas
         #[arg(long)]
         leaders_only: bool,
-        /// Have fewer replicas where no node is left that could take one
+        /// Reduce a group's replica count if no other node can take the replica
         #[arg(long)]
         shrink: bool,
-        /// Let it lead again
+        /// Stop draining, so that the node can lead again; replicas are not moved back
         #[arg(long)]
         undo: bool,
     },
     /// Move all replicas of one node to another
     Replace {
-        /// From this one
+        /// ID of the node to move replicas from
         old: u64,
-        /// To this one; those of groups that it holds already go to others
+        /// ID of the node to move them to; for groups it already hosts, another node is chosen
         new: u64,
-        /// Have fewer replicas where no node is left that could take one
+        /// Reduce a group's replica count if no other node can take the replica
         #[arg(long)]
         shrink: bool,
     },
-    /// Make a node unknown that holds nothing any more
+    /// Remove a drained node from the cluster
     Remove {
-        /// The node
+        /// Node ID
         node: u64,
-        /// Do it though it does not answer, and what it alone may hold is lost
+        /// Remove an unreachable node even if it may hold the last replica of a group, whose data
+        /// is then lost
         #[arg(long)]
         lost: bool,
     },
 }
 
-/// Does what was asked.
+/// Runs an admin command and prints its progress.
 ///
 /// # Errors
-/// [`AdminError`], one sentence.
+/// See [`AdminError`].
 pub fn run(options: &AdminOptions) -> Result<(), AdminError> {
     let dialer = options.dial.dialer().map_err(remote::AskError::from)?;
-    let mut work = commands::Work::begin(options.at, dialer, options.patience)?;
-    match &options.verb {
-        AdminVerb::Status => work.status(),
-        AdminVerb::Group(verb) => work.group(verb),
-        AdminVerb::Node(verb) => work.node(verb),
+    let mut work = commands::AdminSession::connect(options.at, dialer, options.timeout)?;
+    match &options.command {
+        AdminCommand::Status => work.status(),
+        AdminCommand::Group(command) => work.group(command),
+        AdminCommand::Node(command) => work.node(command),
     }
 }

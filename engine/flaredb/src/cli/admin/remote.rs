@@ -1,4 +1,4 @@
-//! The nodes of a cluster, asked one step at a time over their client ports.
+//! Blocking admin client: discovers the nodes and sends requests to their client ports.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,52 +11,52 @@ use super::plan::Seen;
 use crate::cli::dial::{DialError, Dialed, Dialer};
 use crate::resp::reply::Reply;
 
-/// How long a node that did not answer is left alone.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Backoff before an unreachable node is contacted again.
+const BACKOFF: Duration = Duration::from_secs(1);
 
-/// Why a node did not do what it was asked.
+/// Why a request to a node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
-    /// Nodes cannot be spoken to as they should be. State unchanged.
+    /// The TLS options are invalid. No request was sent.
     #[error(transparent)]
     Dial(#[from] DialError),
-    /// It cannot be reached, or its answer was lost. The step may have been taken.
-    #[error("node {addr} does not answer: {error}")]
+    /// The node is unreachable or its reply was lost. The request may have been applied.
+    #[error("node {addr} is unreachable: {error}")]
     Unreachable {
-        /// Where it should be.
+        /// The node's client address.
         addr: SocketAddr,
-        /// What the system said.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// Nobody is told anything without the password. State unchanged.
-    #[error("the nodes ask for a password: set FLAREDB_PASSWORD to it")]
+    /// The node requires a password. The request was not applied.
+    #[error("authentication required: set FLAREDB_PASSWORD to the cluster's password")]
     Password,
-    /// It refused. State unchanged, unless it says UNCERTAIN.
+    /// The request was rejected. It was not applied, unless the message starts with `UNCERTAIN`.
     #[error("{0}")]
     Refused(String),
 }
 
-/// A connection to a node, made when it is needed.
+/// A connection to one node, opened on first use and reopened after a failure.
 #[derive(Debug)]
 pub struct Remote {
     addr: SocketAddr,
     dialer: Dialer,
     dialed: Option<Dialed>,
-    /// It did not answer: until then it is not asked.
-    again: Option<Instant>,
+    /// End of the backoff after a failed request.
+    retry_at: Option<Instant>,
 }
 
 impl Remote {
-    /// The node whose clients connect to this address.
+    /// Creates a client for the node at this client address, without connecting.
     #[must_use]
     pub fn new(addr: SocketAddr, dialer: Dialer) -> Self {
-        Self { addr, dialer, dialed: None, again: None }
+        Self { addr, dialer, dialed: None, retry_at: None }
     }
 
-    /// Asks for a step.
+    /// Sends `FLARE.ADMIN` with these arguments and returns the reply as text.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// See [`AskError`].
     pub fn ask(&mut self, words: &[&str]) -> Result<String, AskError> {
         let words: Vec<&[u8]> = std::iter::once(&b"FLARE.ADMIN"[..])
             .chain(words.iter().map(|w| w.as_bytes()))
@@ -65,17 +65,17 @@ impl Remote {
         Ok(lossy(reply.as_bytes().unwrap_or_default()))
     }
 
-    /// Does a command.
+    /// Sends a command and returns its reply.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Fails on an error reply or a connection failure, and for one second after the latter.
     pub fn command(&mut self, words: &[&[u8]]) -> Result<Reply, AskError> {
-        if self.again.is_some_and(|again| Instant::now() < again) {
-            let error = io::Error::other("it did not answer a moment ago");
+        if self.retry_at.is_some_and(|retry_at| Instant::now() < retry_at) {
+            let error = io::Error::other("backing off after a failed request");
             return Err(AskError::Unreachable { addr: self.addr, error });
         }
         let reply = self.exchange(words).map_err(|error| {
-            self.again = Some(Instant::now() + PAUSE);
+            self.retry_at = Some(Instant::now() + BACKOFF);
             AskError::Unreachable { addr: self.addr, error }
         })?;
         match reply {
@@ -101,22 +101,22 @@ fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// What a node says of itself.
+/// A node's identity, as reported by `FLARE.ADMIN ME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Me {
-    /// Its number.
+    /// The node ID.
     pub node: NodeId,
-    /// Its cluster, in hexadecimal digits.
+    /// The cluster ID, in hexadecimal.
     pub cluster: String,
-    /// Its cores.
+    /// The core count.
     pub cores: u64,
-    /// Over how many groups its cluster spreads keys; zero if it does not say.
+    /// The number of groups that keys are partitioned over; zero if not reported.
     pub groups: u64,
-    /// Where it believes that peers reach it.
+    /// The node's configured peer address.
     pub peer: Option<SocketAddr>,
 }
 
-/// All nodes of a cluster that can be found from one of them.
+/// Connections to all nodes of a cluster, discovered from one of them.
 #[derive(Debug)]
 pub struct Cluster {
     remotes: BTreeMap<NodeId, Remote>,
@@ -125,22 +125,22 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Finds the nodes from the one at this address.
+    /// Discovers the cluster from the node at client address `at`.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Fails if that node is unreachable or rejects the request.
     pub fn find(at: SocketAddr, dialer: Dialer) -> Result<Self, AskError> {
         let mut first = Remote::new(at, dialer.clone());
         let mut cluster = Self { remotes: BTreeMap::new(), records: BTreeMap::new(), dialer };
         for record in first.ask(&["NODES"])?.lines().filter_map(parse_node) {
-            cluster.know(record);
+            cluster.merge_record(record);
         }
         // Others may know of more.
         cluster.refresh();
         Ok(cluster)
     }
 
-    /// Learns what the nodes know of nodes.
+    /// Merges the node records of all known nodes. Failures are printed to standard error.
     pub fn refresh(&mut self) {
         for node in self.remotes.keys().copied().collect::<Vec<_>>() {
             let text = self.ask(node, &["NODES"]).unwrap_or_else(|error| {
@@ -148,11 +148,11 @@ impl Cluster {
                 eprintln!("flaredb: {error}");
                 String::new()
             });
-            text.lines().filter_map(parse_node).for_each(|record| self.know(record));
+            text.lines().filter_map(parse_node).for_each(|record| self.merge_record(record));
         }
     }
 
-    fn know(&mut self, record: NodeRecord) {
+    fn merge_record(&mut self, record: NodeRecord) {
         let id = record.spec.id;
         if self.records.get(&id).is_some_and(|known| known.version >= record.version) {
             return;
@@ -168,54 +168,54 @@ impl Cluster {
         self.records.insert(id, record);
     }
 
-    /// Everything that is known of nodes, removed ones included.
+    /// Returns all node records, including those of removed nodes.
     #[must_use]
     pub fn records(&self) -> &BTreeMap<NodeId, NodeRecord> {
         &self.records
     }
 
-    /// The nodes that may answer.
+    /// Returns the nodes that have a client address and have not been removed.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeId> {
         self.remotes.keys().copied().collect()
     }
 
-    /// Asks a node for a step.
+    /// Calls [`Remote::ask`] on `node`.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Fails if the node is unknown or the request fails.
     pub fn ask(&mut self, node: NodeId, words: &[&str]) -> Result<String, AskError> {
         self.remote(node)?.ask(words)
     }
 
-    /// Has a node do a command.
+    /// Calls [`Remote::command`] on `node`.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Fails if the node is unknown or the request fails.
     pub fn command(&mut self, node: NodeId, words: &[&[u8]]) -> Result<Reply, AskError> {
         self.remote(node)?.command(words)
     }
 
     fn remote(&mut self, node: NodeId) -> Result<&mut Remote, AskError> {
-        let unknown = || AskError::Refused(format!("node {node} is not of the cluster"));
+        let unknown = || AskError::Refused(format!("node {node} is not a member of the cluster"));
         self.remotes.get_mut(&node).ok_or_else(unknown)
     }
 
-    /// Who is at an address.
+    /// Returns the identity of the node at a client address. It need not be a member.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// Fails if the request fails or the server is not a FlareDB node.
     pub fn who(&self, at: SocketAddr) -> Result<Me, AskError> {
         let text = Remote::new(at, self.dialer.clone()).ask(&["ME"])?;
-        let bad = || AskError::Refused(format!("{at} is no node of FlareDB"));
+        let bad = || AskError::Refused(format!("{at} is not a FlareDB node"));
         parse_me(&text).ok_or_else(bad)
     }
 
-    /// Tells all nodes what is true of one from now on. Returns how many keep it by now; the others
-    /// learn it when they meet one of them.
+    /// Sends a node record to all nodes and returns how many stored it. The rest receive it when
+    /// they reconnect to one of those.
     ///
     /// # Errors
-    /// No node took it; the first refusal.
+    /// Returns the first error if no node stored the record.
     pub fn declare(&mut self, record: &NodeRecord) -> Result<usize, AskError> {
         let NodeRecord { spec, version, removed } = record;
         let [id, version] = [spec.id.to_string(), version.to_string()];
@@ -223,7 +223,7 @@ impl Cluster {
         let client = spec.client_addr.map_or_else(|| "-".to_owned(), |addr| addr.to_string());
         let mut words = vec!["NODE", &id, &version, &peer, &client];
         words.extend(removed.then_some("REMOVED"));
-        self.know(record.clone());
+        self.merge_record(record.clone());
         let (mut taken, mut failed) = (0, None);
         for node in self.nodes().into_iter().filter(|node| !removed || *node != spec.id) {
             match self.ask(node, &words) {
@@ -237,7 +237,7 @@ impl Cluster {
         }
     }
 
-    /// What all groups look like now.
+    /// Polls every node and returns the state of all groups. Unreachable nodes are skipped.
     pub fn look(&mut self) -> BTreeMap<GroupId, Seen> {
         let mut answers = Vec::new();
         for node in self.nodes() {

@@ -1,4 +1,4 @@
-//! Carrying steps out: asks the nodes, says what is done, and goes on until all is as wanted.
+//! Executes planned steps and prints progress until every group reaches its target placement.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,48 +10,48 @@ use super::goals::Goals;
 use super::plan::{Seen, Step};
 use super::remote::{AskError, Cluster};
 
-/// Between looks at the groups.
-const LOOK: Duration = Duration::from_millis(100);
-/// Between words about what is waited for.
-const WORD: Duration = Duration::from_secs(2);
+/// Interval between polls of the groups' state.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between progress messages while waiting.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Why the groups are not as wanted. What was done stays; asking again goes on from there.
+/// Why a placement change did not complete. Completed steps are kept; a retry resumes it.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// Something must be mended first.
-    #[error("group {group}: {why}. What was done stays, and the same command goes on from there")]
+    /// A group cannot proceed without operator action.
+    #[error("group {group}: {why}. Completed steps are kept; repeat the command to resume")]
     Blocked {
-        /// The first group.
+        /// The first affected group.
         group: GroupId,
-        /// What.
+        /// The cause.
         why: String,
     },
-    /// Nothing has moved for too long.
+    /// No group made progress before the timeout.
     #[error(
-        "{left} groups are not as wanted and nothing has moved for {} s; group {group}: {why}. \
-         What was done stays, and the same command goes on from there",
+        "timed out after {} s without progress, {left} groups remaining; group {group}: {why}. \
+         Completed steps are kept; repeat the command to resume",
         patience.as_secs()
     )]
     Stuck {
-        /// Groups that are left.
+        /// The number of unfinished groups.
         left: usize,
-        /// How long was waited.
+        /// The timeout that expired.
         patience: Duration,
-        /// The first group.
+        /// The first affected group.
         group: GroupId,
-        /// What is waited for.
+        /// The condition the group was waiting for, or its last error.
         why: String,
     },
 }
 
-/// Brings all groups to what is wanted.
+/// Moves every group in `goals` to its target placement and returns the number of groups.
 ///
 /// # Errors
-/// [`RunError`].
-pub fn reach(cluster: &mut Cluster, goals: Goals, patience: Duration) -> Result<usize, RunError> {
+/// Fails if the remaining groups are blocked, or if none makes progress for `timeout`.
+pub fn reach(cluster: &mut Cluster, goals: Goals, timeout: Duration) -> Result<usize, RunError> {
     let mut conductor = Conductor::new(goals);
     let mut moved = Instant::now();
-    let mut spoke = Instant::now();
+    let mut last_printed = Instant::now();
     let mut before = BTreeMap::new();
     loop {
         let seen = cluster.look();
@@ -64,18 +64,18 @@ pub fn reach(cluster: &mut Cluster, goals: Goals, patience: Duration) -> Result<
         before = progress;
         let mut refused = None;
         for (group, step) in &round.steps {
-            match take(cluster, *group, step) {
-                Ok(said) => {
+            match execute(cluster, *group, step) {
+                Ok(reply) => {
                     // A leader that changes is no progress: it may change for ever.
                     moves |= !matches!(step, Step::Transfer(..));
                     println!("group {group}: {}", describe(step));
-                    if let (Step::Join(node), Ok(began)) = (step, said.parse()) {
+                    if let (Step::Join(node), Ok(began)) = (step, reply.parse()) {
                         conductor.note_joined(*group, *node, Term(began));
                     }
                 }
                 // Nothing depends on it: the next look shows what it came to.
                 Err(error) => {
-                    println!("group {group}: {} is to be asked again: {error}", describe(step));
+                    println!("group {group}: {} failed, retrying: {error}", describe(step));
                     refused = refused.or(Some((*group, error.to_string())));
                 }
             }
@@ -83,33 +83,33 @@ pub fn reach(cluster: &mut Cluster, goals: Goals, patience: Duration) -> Result<
         if moves {
             moved = Instant::now();
         }
-        give_up(&conductor, &round, refused, moved, patience)?;
-        if round.steps.is_empty() && spoke.elapsed() > WORD {
-            spoke = Instant::now();
+        check_progress(&conductor, &round, refused, moved, timeout)?;
+        if round.steps.is_empty() && last_printed.elapsed() > PROGRESS_INTERVAL {
+            last_printed = Instant::now();
             if let Some((group, why)) = round.waiting.first() {
                 let (done, left) = (conductor.done(), conductor.left());
-                println!("{done} groups done, {left} to go; group {group}: {why}");
+                println!("{done} groups done, {left} remaining; group {group}: {why}");
             }
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn give_up(
+fn check_progress(
     conductor: &Conductor,
     round: &Round,
     refused: Option<(GroupId, String)>,
     moved: Instant,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), RunError> {
     let idle = round.steps.is_empty();
     if let Some((group, why)) = round.blocked.first().filter(|_| idle && round.waiting.is_empty()) {
         return Err(RunError::Blocked { group: *group, why: why.clone() });
     }
-    if moved.elapsed() > patience {
+    if moved.elapsed() > timeout {
         let first = round.waiting.first().or(round.blocked.first()).cloned();
         let (group, why) = refused.or(first).unwrap_or_default();
-        return Err(RunError::Stuck { left: conductor.left(), patience, group, why });
+        return Err(RunError::Stuck { left: conductor.left(), patience: timeout, group, why });
     }
     Ok(())
 }
@@ -128,7 +128,7 @@ fn progress(seen: &BTreeMap<GroupId, Seen>) -> BTreeMap<(GroupId, NodeId), u64> 
     all
 }
 
-fn take(cluster: &mut Cluster, group: GroupId, step: &Step) -> Result<String, AskError> {
+fn execute(cluster: &mut Cluster, group: GroupId, step: &Step) -> Result<String, AskError> {
     let id = group.to_string();
     match step {
         Step::Join(node) => cluster.ask(*node, &["JOIN", &id]),
@@ -153,15 +153,17 @@ fn take(cluster: &mut Cluster, group: GroupId, step: &Step) -> Result<String, As
 
 fn describe(step: &Step) -> String {
     match step {
-        Step::Join(node) => format!("node {node} makes an empty replica"),
-        Step::Drop(node, _) => format!("node {node} drops its replica"),
-        Step::Leave(leader) => format!("node {leader} leaves the joint configuration"),
-        Step::Transfer(leader, to) => format!("node {leader} hands over to node {to}"),
+        Step::Join(node) => format!("create an empty replica on node {node}"),
+        Step::Drop(node, _) => format!("delete the replica on node {node}"),
+        Step::Leave(leader) => format!("leave the joint configuration (leader {leader})"),
+        Step::Transfer(leader, to) => {
+            format!("transfer leadership from node {leader} to node {to}")
+        }
         Step::Change(_, _, steps) => {
             let words = steps.iter().map(|step| match step {
-                ConfStep::AddVoter(node) => format!("node {node} gets a vote"),
-                ConfStep::AddLearner(node) => format!("node {node} learns"),
-                ConfStep::Remove(node) => format!("node {node} is removed"),
+                ConfStep::AddVoter(node) => format!("promote node {node} to voter"),
+                ConfStep::AddLearner(node) => format!("add node {node} as a learner"),
+                ConfStep::Remove(node) => format!("remove node {node}"),
             });
             words.collect::<Vec<_>>().join(", ")
         }

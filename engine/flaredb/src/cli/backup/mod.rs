@@ -1,10 +1,10 @@
-//! `flaredb backup` and `flaredb restore`: all keys of a cluster in one file, and back into one.
+//! `flaredb backup`, `restore` and `salvage`: export and import all keys as one RDB file.
 //!
-//! The file is one of Redis's own (RDB): Redis loads it, and what Redis has saved is restored here.
-//! `save` reads the groups, `load` writes the keys like any client. `salvage` has the groups from
-//! the folders of stopped nodes instead.
+//! Redis can load a backup, and a Redis dump can be restored. A backup reads a snapshot of each
+//! group from its leader, a restore writes keys as an ordinary client, and a salvage reads the data
+//! directories of stopped nodes.
 
-mod load;
+mod restore;
 mod salvage;
 mod save;
 
@@ -27,162 +27,164 @@ use crate::cli::load::duration;
 use crate::rdb::RdbError;
 use crate::resp::reply::Reply;
 use crate::slots::SlotMap;
-use load::Loader;
+use restore::Loader;
 
-/// Says how far it is, now and then.
+/// Rate-limited progress output.
 struct Progress {
-    spoke: Instant,
+    last_printed: Instant,
 }
 
 impl Progress {
-    const PAUSE: Duration = Duration::from_secs(2);
+    const INTERVAL: Duration = Duration::from_secs(2);
 
     fn new() -> Self {
-        Self { spoke: Instant::now() }
+        Self { last_printed: Instant::now() }
     }
 
-    fn say(&mut self, what: impl FnOnce() -> String) {
-        if self.spoke.elapsed() > Self::PAUSE {
-            self.spoke = Instant::now();
+    fn print(&mut self, what: impl FnOnce() -> String) {
+        if self.last_printed.elapsed() > Self::INTERVAL {
+            self.last_printed = Instant::now();
             eprintln!("{}", what());
         }
     }
 }
 
-/// How the cluster is reached.
+/// Connection options shared by `backup` and `restore`.
 #[derive(Clone, Debug, Args)]
-struct Reach {
-    /// The client address of any node; the others are found from it
-    #[arg(long, default_value = "127.0.0.1:7001")]
+struct ConnectOptions {
+    /// Client address of any node; the other nodes are discovered from it
+    #[arg(long, default_value = "127.0.0.1:7001", value_name = "IP:PORT")]
     at: SocketAddr,
-    /// Give up when nothing has moved for so long: 30s, 10m
-    #[arg(long, default_value = "10m", value_parser = duration)]
-    patience: Duration,
+    /// Fail after this long without progress (ms, s or m)
+    #[arg(long, alias = "patience", value_name = "DURATION")]
+    #[arg(default_value = "10m", value_parser = duration)]
+    timeout: Duration,
     #[command(flatten)]
     dial: DialOptions,
 }
 
-/// What `flaredb backup` is to do.
+/// Arguments of `flaredb backup`.
 #[derive(Clone, Debug, Args)]
 pub struct BackupOptions {
-    /// The file to write, or - for the standard output
+    /// RDB file to write, or - for standard output
     file: PathBuf,
     #[command(flatten)]
-    reach: Reach,
+    connect: ConnectOptions,
 }
 
-/// What `flaredb restore` is to do.
+/// Arguments of `flaredb restore`.
 #[derive(Clone, Debug, Args)]
 pub struct RestoreOptions {
-    /// The file to read, or - for the standard input
+    /// RDB file to read, or - for standard input
     file: PathBuf,
     #[command(flatten)]
-    reach: Reach,
-    /// Write although there are keys, and over those of the same names
+    connect: ConnectOptions,
+    /// Restore into a non-empty cluster, overwriting keys of the same name
     #[arg(long)]
     replace: bool,
-    /// Which database of the file
-    #[arg(long, default_value_t = 0)]
+    /// Redis database to restore from the file
+    #[arg(long, default_value_t = 0, value_name = "N")]
     database: u64,
 }
 
-/// Why there is no backup, or why it was not restored as a whole.
+/// Why a backup, restore or salvage failed or is incomplete.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// A node does not answer, or refuses.
+    /// A node is unreachable or rejected a request.
     #[error(transparent)]
     Ask(#[from] AskError),
     /// The file cannot be read or written.
-    #[error("{path}: {error}")]
+    #[error("cannot access {path}: {error}")]
     File {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// What was read is no backup. Keys before the damage were restored.
-    #[error("the file cannot be restored: {0}")]
+    /// The input is not a valid RDB file. Keys before the error may have been restored.
+    #[error("restore failed: {0}")]
     Rdb(#[from] RdbError),
-    /// The output ended.
-    #[error("the backup cannot be written: {0}")]
+    /// Writing the output failed.
+    #[error("cannot write the backup: {0}")]
     Write(#[from] io::Error),
-    /// The node is of an earlier version.
-    #[error(
-        "the nodes do not say over how many groups they spread keys; they are too old for this"
-    )]
+    /// The node is too old to report its group count.
+    #[error("the node does not report its group count; upgrade it to use backup and restore")]
     Groups,
-    /// A group could not be read. There is no backup.
-    #[error("there is no backup: group {group} could not be read for {patience:?}: {why}")]
+    /// A group could not be read before the timeout. No backup was created.
+    #[error("backup failed: could not read group {group} within {patience:?}: {why}")]
     Group {
         /// The group.
         group: GroupId,
-        /// How long was waited.
+        /// The timeout that expired.
         patience: Duration,
-        /// What was wrong last.
+        /// The last error.
         why: String,
     },
-    /// A folder holds nothing that can be used.
+    /// A data directory cannot be opened.
     #[error(transparent)]
     Remains(#[from] RemainsError),
-    /// The folders are not of one cluster.
-    #[error("the folders {0} and {1} are of different clusters")]
+    /// The data directories belong to different clusters.
+    #[error("data directories {0} and {1} belong to different clusters")]
     Strangers(PathBuf, PathBuf),
-    /// A folder does not say how keys are spread.
-    #[error("none of the folders says over how many groups keys are spread: say it with --groups")]
+    /// No data directory records the group count.
+    #[error("no data directory records the cluster's group count; pass it with --groups")]
     Unsaid,
-    /// What there is was written.
+    /// The salvage file was written, but some groups are missing or out of date.
     #[error(
-        "the file is not all there was. Groups of which nothing was found: {missing}. Groups whose \
-         last writes are missing: {stale}"
+        "the file was written but is incomplete. Groups with no readable replica: {missing}. \
+         Groups missing their latest writes: {stale}"
     )]
     Incomplete {
-        /// Groups of which there is nothing.
+        /// Groups with no readable replica.
         missing: String,
         /// Groups whose newest replica cannot be read to its end.
         stale: String,
     },
-    /// Keys might be lost that nobody meant.
-    #[error("the cluster holds {0} keys; say --replace to write over those that the file has too")]
-    NotEmpty(u64),
-    /// Nothing moves. What was restored stays; the same command with --replace does all again.
+    /// The cluster holds this many keys and `--replace` was not given. Nothing was written.
     #[error(
-        "nothing was taken for {patience:?}: {why}. What was restored stays; begin again with \
-         --replace"
+        "the cluster is not empty ({0} keys); pass --replace to overwrite keys that are also in \
+         the file"
+    )]
+    NotEmpty(u64),
+    /// The restore made no progress before the timeout. Keys already restored are kept.
+    #[error(
+        "restore timed out after {patience:?} without progress: {why}. Restored keys are kept; \
+         retry with --replace"
     )]
     Stuck {
-        /// How long was waited.
+        /// The timeout that expired.
         patience: Duration,
-        /// What was said last.
+        /// The last error.
         why: String,
     },
-    /// All others were restored.
-    #[error("{count} keys were not restored, the first, {key}, because: {why}")]
+    /// Some keys were rejected. The rest were restored.
+    #[error("{count} keys were not restored; the first was `{key}`: {why}")]
     Partial {
-        /// How many.
+        /// The number of rejected keys.
         count: u64,
-        /// The first of them.
+        /// The first rejected key.
         key: String,
-        /// What was wrong with it.
+        /// The reason it was rejected.
         why: String,
     },
 }
 
-/// What became of the keys of a file.
+/// Key counts of a restore, by outcome.
 #[derive(Clone, Debug, Default)]
-struct Restored {
+struct RestoreStats {
     /// Written.
     keys: u64,
-    /// Dead by now.
+    /// Already expired.
     expired: u64,
     /// In other databases.
     elsewhere: u64,
-    /// How many hold what, that cannot be held here.
+    /// Keys of unsupported types, by type.
     others: BTreeMap<&'static str, u64>,
     /// How many were refused, the first, and why.
     refused: Option<(u64, String, String)>,
 }
 
-impl Restored {
+impl RestoreStats {
     fn refuse(&mut self, key: &[u8], why: &str) {
         let first = || (0, key.escape_ascii().to_string(), why.to_owned());
         self.refused.get_or_insert_with(first).0 += 1;
@@ -193,30 +195,31 @@ fn at_path(path: &Path) -> impl Fn(io::Error) -> BackupError {
     move |error| BackupError::File { path: path.to_owned(), error }
 }
 
-fn connect(reach: &Reach) -> Result<(Cluster, SlotMap, Dialer), BackupError> {
-    let dialer = reach.dial.dialer().map_err(AskError::from)?;
-    let cluster = Cluster::find(reach.at, dialer.clone())?;
-    let groups = usize::try_from(cluster.who(reach.at)?.groups).unwrap_or(0);
+fn connect(connect: &ConnectOptions) -> Result<(Cluster, SlotMap, Dialer), BackupError> {
+    let dialer = connect.dial.dialer().map_err(AskError::from)?;
+    let cluster = Cluster::find(connect.at, dialer.clone())?;
+    let groups = usize::try_from(cluster.who(connect.at)?.groups).unwrap_or(0);
     if groups == 0 {
         return Err(BackupError::Groups);
     }
     Ok((cluster, SlotMap::new(groups), dialer))
 }
 
-/// Writes a backup.
+/// Writes all keys of a running cluster to an RDB file.
 ///
 /// # Errors
-/// [`BackupError`]: then there is no new file, and an old one of the name is as it was.
+/// See [`BackupError`]. On failure no file is created and an existing file is unchanged.
 pub fn backup(options: &BackupOptions) -> Result<(), BackupError> {
-    let (mut cluster, slots, _) = connect(&options.reach)?;
-    let patience = options.reach.patience;
-    let keys = write_whole(&options.file, |out| save::save(&mut cluster, slots, patience, out))?;
-    eprintln!("{keys} keys of {} groups are in {}", slots.groups(), options.file.display());
+    let (mut cluster, slots, _) = connect(&options.connect)?;
+    let timeout = options.connect.timeout;
+    let keys =
+        write_atomically(&options.file, |out| save::save(&mut cluster, slots, timeout, out))?;
+    eprintln!("saved {keys} keys from {} groups to {}", slots.groups(), options.file.display());
     Ok(())
 }
 
-/// Has something written to the standard output, or to a file that takes its name when it is whole.
-fn write_whole(
+/// Runs `write` on standard output, or on a temporary file that is renamed to `path` on success.
+fn write_atomically(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> Result<u64, BackupError>,
 ) -> Result<u64, BackupError> {
@@ -240,37 +243,37 @@ fn write_whole(
     named
 }
 
-/// Restores a backup, or what Redis has saved.
+/// Loads a FlareDB backup or a Redis dump into a running cluster.
 ///
 /// # Errors
-/// [`BackupError`].
+/// See [`BackupError`]. Keys restored before a failure are kept.
 pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
-    let (mut cluster, slots, dialer) = connect(&options.reach)?;
+    let (mut cluster, slots, dialer) = connect(&options.connect)?;
     if !options.replace {
-        let there = keys_of(&mut cluster, slots, options.reach.patience)?;
+        let there = keys_of(&mut cluster, slots, options.connect.timeout)?;
         if there > 0 {
             return Err(BackupError::NotEmpty(there));
         }
     }
     let records = cluster.records().values().filter(|record| !record.removed);
     let others = records.filter_map(|record| record.spec.client_addr);
-    let nodes = std::iter::once(options.reach.at).chain(others).collect();
+    let nodes = std::iter::once(options.connect.at).chain(others).collect();
     let input: Box<dyn Read> = if options.file.as_os_str() == "-" {
         Box::new(io::stdin().lock())
     } else {
         Box::new(File::open(&options.file).map_err(at_path(&options.file))?)
     };
-    let patience = options.reach.patience;
-    let longest = value_bytes_max(&options.reach, &dialer)?;
-    let loader = Loader::new(dialer, slots, nodes, patience, options.replace, longest);
+    let timeout = options.connect.timeout;
+    let longest = value_bytes_max(&options.connect, &dialer)?;
+    let loader = Loader::new(dialer, slots, nodes, timeout, options.replace, longest);
     let restored = loader.load(input, options.database)?;
     report(restored)
 }
 
 /// How many keys there are in the cluster. What a node led that is gone, another one leads soon:
 /// until then nobody counts it.
-fn keys_of(cluster: &mut Cluster, slots: SlotMap, patience: Duration) -> Result<u64, BackupError> {
-    let until = Instant::now() + patience;
+fn keys_of(cluster: &mut Cluster, slots: SlotMap, timeout: Duration) -> Result<u64, BackupError> {
+    let until = Instant::now() + timeout;
     let leaders = loop {
         match leaders_of(cluster, slots) {
             Ok(leaders) => break leaders,
@@ -292,32 +295,32 @@ fn leaders_of(cluster: &mut Cluster, slots: SlotMap) -> Result<BTreeSet<NodeId>,
     let seen = cluster.look();
     let leader_of = |group| {
         let leader = seen.get(&group).and_then(|seen| seen.leader()).map(|(node, _)| node);
-        let none = || AskError::Refused(format!("group {group} has no leader that can be reached"));
+        let none = || AskError::Refused(format!("group {group} has no reachable leader"));
         leader.ok_or_else(none)
     };
     (1..=slots.groups()).map(|number| leader_of(GroupId(number as u64))).collect()
 }
 
 /// The longest value that the nodes take.
-fn value_bytes_max(reach: &Reach, dialer: &Dialer) -> Result<usize, AskError> {
-    let mut node = Remote::new(reach.at, dialer.clone());
+fn value_bytes_max(connect: &ConnectOptions, dialer: &Dialer) -> Result<usize, AskError> {
+    let mut node = Remote::new(connect.at, dialer.clone());
     let told = node.command(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
     let number = |value: &Reply| std::str::from_utf8(value.as_bytes()?).ok()?.parse().ok();
     let Reply::Array(pair) = told else { return Ok(usize::MAX) };
     Ok(pair.last().and_then(number).unwrap_or(usize::MAX))
 }
 
-fn report(restored: Restored) -> Result<(), BackupError> {
-    let Restored { keys, expired, elsewhere, others, refused } = restored;
-    eprintln!("{keys} keys are restored");
+fn report(restored: RestoreStats) -> Result<(), BackupError> {
+    let RestoreStats { keys, expired, elsewhere, others, refused } = restored;
+    eprintln!("restored {keys} keys");
     if expired > 0 {
-        eprintln!("{expired} had expired by now");
+        eprintln!("skipped {expired} expired keys");
     }
     if elsewhere > 0 {
-        eprintln!("{elsewhere} are in other databases of the file; see --database");
+        eprintln!("skipped {elsewhere} keys in other databases; select one with --database");
     }
     for (kind, count) in others {
-        eprintln!("{count} hold a {kind}, which FlareDB does not, and are left out");
+        eprintln!("skipped {count} keys of unsupported type {kind}");
     }
     match refused {
         Some((count, key, why)) => Err(BackupError::Partial { count, key, why }),

@@ -1,4 +1,4 @@
-//! `flaredb salvage`: what stopped nodes still hold, when too few are left for a cluster.
+//! `flaredb salvage`: recovers keys from stopped nodes after a permanent loss of quorum.
 
 use std::cmp::Reverse;
 use std::path::PathBuf;
@@ -8,43 +8,44 @@ use clap::Args;
 use engine::{GroupId, Remains, Replayed};
 
 use super::save::write_groups;
-use super::{BackupError, write_whole};
+use super::{BackupError, write_atomically};
 use crate::kv::{COMMAND_VERSION, Kv, KvGauges};
 use crate::slots::{SlotMap, SlotRange};
 
-/// What `flaredb salvage` is to do.
+/// Arguments of `flaredb salvage`.
 #[derive(Clone, Debug, Args)]
 pub struct SalvageOptions {
-    /// The file to write, or - for the standard output
+    /// RDB file to write, or - for standard output
     file: PathBuf,
-    /// The data folders of all nodes that are left, none of them running
-    #[arg(required = true)]
-    folders: Vec<PathBuf>,
-    /// Over how many groups the cluster spreads keys, if the folders do not say
-    #[arg(long)]
+    /// Data directories of all surviving nodes, which must be stopped
+    #[arg(required = true, value_name = "DIR")]
+    dirs: Vec<PathBuf>,
+    /// Group count of the cluster [default: read from the data directories]
+    #[arg(long, value_name = "N")]
     groups: Option<u32>,
 }
 
-/// Writes what the folders of stopped nodes hold, as [`super::backup`] does for a cluster. Nothing
-/// in them is changed.
+/// Writes the keys in the data directories of stopped nodes to an RDB file, in the format of
+/// [`super::backup`]. The directories are not modified.
 ///
 /// # Errors
-/// [`BackupError`]; after [`BackupError::Incomplete`] there is a file nevertheless.
+/// See [`BackupError`]. After [`BackupError::Incomplete`] the file has still been written.
 pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
     let mut nodes: Vec<Remains> = Vec::new();
-    for folder in &options.folders {
-        eprintln!("reading {}", folder.display());
-        let node = Remains::open(folder)?;
-        node.failures().iter().for_each(|error| eprintln!("passed over: {error}"));
+    for dir in &options.dirs {
+        eprintln!("reading {}", dir.display());
+        let node = Remains::open(dir)?;
+        node.failures().iter().for_each(|error| eprintln!("skipped: {error}"));
         if let Some(first) = nodes.first().filter(|first| first.cluster() != node.cluster()) {
             return Err(BackupError::Strangers(first.path().to_owned(), node.path().to_owned()));
         }
         nodes.push(node);
     }
-    let said = nodes.iter().map(Remains::key_groups).find(|groups| *groups > 0);
-    let groups = options.groups.or(said).filter(|groups| *groups > 0).ok_or(BackupError::Unsaid)?;
+    let recorded = nodes.iter().map(Remains::key_groups).find(|groups| *groups > 0);
+    let groups =
+        options.groups.or(recorded).filter(|groups| *groups > 0).ok_or(BackupError::Unsaid)?;
     let (slots, mut missing, mut stale) = (SlotMap::new(groups as usize), Vec::new(), Vec::new());
-    let keys = write_whole(&options.file, |out| {
+    let keys = write_atomically(&options.file, |out| {
         write_groups(slots, out, |group| {
             let found = newest(&mut nodes, group, slots);
             match &found {
@@ -56,8 +57,8 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
         })
     })?;
     eprintln!(
-        "{keys} keys are in {}; what was written last may be missing where most replicas of a \
-         group were on other nodes",
+        "salvaged {keys} keys to {}; recent writes may be missing from groups that had a majority \
+         of their replicas on other nodes",
         options.file.display()
     );
     if missing.is_empty() && stale.is_empty() {
@@ -78,8 +79,8 @@ fn newest(nodes: &mut [Remains], number: GroupId, slots: SlotMap) -> Option<Repl
     let replicas = nodes.iter_mut().filter_map(|node| Some((node.replica(number.0)?, node)));
     let mut replicas: Vec<_> = replicas.collect();
     // What was destroyed on purpose stays so.
-    let life = replicas.iter().map(|(replica, _)| replica.group).max()?;
-    replicas.retain(|(replica, _)| replica.group == life);
+    let generation = replicas.iter().map(|(replica, _)| replica.group).max()?;
+    replicas.retain(|(replica, _)| replica.group == generation);
     replicas.sort_by_key(|(replica, _)| Reverse(*replica));
     let (mut best, mut wrong) = (None::<Replayed<Kv>>, None);
     for (replica, node) in replicas {

@@ -1,7 +1,7 @@
-//! From the groups of a cluster to a file: each group as it was at one entry of its log.
+//! Writes the groups of a cluster to an RDB file, each as of one log index.
 //!
-//! The leader has a snapshot taken, as it does for its own log, and its file is read from there.
-//! What stands in it is put into a state machine here, one group at a time.
+//! For one group at a time, the leader takes a regular snapshot, which is downloaded and loaded
+//! into a local state machine.
 
 use std::error::Error;
 use std::io::{self, Cursor, Read, Write};
@@ -19,19 +19,19 @@ use crate::rdb::Writer;
 use crate::resp::reply::Reply;
 use crate::slots::{SlotMap, SlotRange, slot_of};
 
-/// Between looks at whether a snapshot is there.
-const LOOK: Duration = Duration::from_millis(20);
+/// Interval between polls for a finished snapshot.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Before a group is tried again.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Writes all keys to `out`. Gives how many there were.
 pub(super) fn save(
     cluster: &mut Cluster,
     slots: SlotMap,
-    patience: Duration,
+    timeout: Duration,
     out: &mut dyn Write,
 ) -> Result<u64, BackupError> {
-    write_groups(slots, out, |group| fetch(cluster, group, slots, patience).map(Some))
+    write_groups(slots, out, |group| fetch(cluster, group, slots, timeout).map(Some))
 }
 
 /// Writes the keys of all groups to `out`, but of those of which there is nothing. Gives how many
@@ -51,32 +51,32 @@ pub(super) fn write_groups(
                 keys += 1;
             }
         }
-        progress.say(|| format!("{number} of {} groups, {keys} keys", slots.groups()));
+        progress.print(|| format!("saved {number} of {} groups, {keys} keys", slots.groups()));
     }
     writer.finish()?;
     Ok(keys)
 }
 
-/// The state of a group, with every write that was acknowledged before this was called. Leaders
-/// change and nodes end: it is tried again until the patience is over.
+/// Fetches a group's state, including every write acknowledged before this call. Retries across
+/// leader changes and node failures until `timeout` expires.
 fn fetch(
     cluster: &mut Cluster,
     group: GroupId,
     slots: SlotMap,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Kv, BackupError> {
     let range = slots.range_of(group).unwrap_or(SlotRange::ALL);
-    let until = Instant::now() + patience;
+    let until = Instant::now() + timeout;
     let mut progress = Progress::new();
     loop {
         match try_to_fetch(cluster, group, range, until) {
             Ok(kv) => return Ok(kv),
             Err(why) if Instant::now() > until => {
-                return Err(BackupError::Group { group, patience, why: why.to_string() });
+                return Err(BackupError::Group { group, patience: timeout, why: why.to_string() });
             }
             Err(why) => {
-                progress.say(|| format!("group {group} is tried again: {why}"));
-                thread::sleep(PAUSE);
+                progress.print(|| format!("retrying group {group}: {why}"));
+                thread::sleep(RETRY_DELAY);
             }
         }
     }
@@ -89,24 +89,31 @@ fn try_to_fetch(
     until: Instant,
 ) -> Result<Kv, Box<dyn Error>> {
     let seen = cluster.look().remove(&group).unwrap_or_default();
-    let (leader, _) = seen.leader().ok_or("it has no leader that can be reached")?;
+    let (leader, _) = seen.leader().ok_or("no reachable leader")?;
     // Who answers this leads, and has applied whatever was acknowledged before.
     cluster.command(leader, &[b"EXISTS", &key_of(range)])?;
     let id = group.to_string();
     let report = cluster.ask(leader, &["STATUS", &id])?;
-    let applied = GroupReport::parse(report.trim_end()).ok_or("its report is none")?.applied;
+    let applied = GroupReport::parse(report.trim_end()).ok_or("malformed group report")?.applied;
     let index = loop {
         let newest = cluster.ask(leader, &["SNAPSHOT", &id, &applied.to_string()])?;
         if newest.parse::<u64>()? >= applied.0 {
             break newest;
         }
         if Instant::now() > until {
-            return Err("its leader has not written a snapshot in time; see its log".into());
+            return Err("timed out waiting for a snapshot; see the leader's log".into());
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     };
-    let parts =
-        Parts { cluster, leader, id, index, offset: 0, part: Cursor::default(), over: false };
+    let parts = SnapshotReader {
+        cluster,
+        leader,
+        id,
+        index,
+        offset: 0,
+        part: Cursor::default(),
+        over: false,
+    };
     let mut reader = FileReader::new(parts)?;
     let mut kv = Kv::new(range, 0, Arc::<KvGauges>::default());
     let mut piece = Vec::new();
@@ -122,8 +129,8 @@ fn key_of(range: SlotRange) -> Vec<u8> {
     (0u64..).map(|n| n.to_string().into_bytes()).find(is_in).unwrap_or_default()
 }
 
-/// The file of a snapshot at a node.
-struct Parts<'c> {
+/// Reads a snapshot file from a node, chunk by chunk.
+struct SnapshotReader<'c> {
     cluster: &'c mut Cluster,
     leader: NodeId,
     id: String,
@@ -133,7 +140,7 @@ struct Parts<'c> {
     over: bool,
 }
 
-impl Read for Parts<'_> {
+impl Read for SnapshotReader<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if self.part.position() == self.part.get_ref().len() as u64 && !self.over {
             let offset = self.offset.to_string();

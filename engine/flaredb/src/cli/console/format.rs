@@ -1,4 +1,4 @@
-//! Numbers as people read them.
+//! Human-readable formatting of counts, sizes and durations.
 
 /// A number with a unit of thousands: `980`, `12.3k`, `4.56M`.
 pub(super) fn count(n: u64) -> String {

@@ -1,4 +1,4 @@
-//! `flaredb status` and `flaredb top`: a cluster at a glance, from the http ports of its nodes.
+//! `flaredb status` and `flaredb top`: cluster health and activity, read from the HTTP ports.
 
 mod format;
 mod poll;
@@ -12,75 +12,76 @@ use std::time::Duration;
 
 use clap::Args;
 
-use poll::Look;
+use poll::Sample;
 use stats::Overview;
 
 use crate::cli::load;
-use crate::cli::say;
+use crate::cli::print_stdout;
 
-/// The terminal of those who have none.
+/// Output width of `top --once`.
 const COLUMNS: u16 = 110;
 
-/// Which nodes to look at.
+/// Options shared by `status` and `top`.
 #[derive(Clone, Debug, Args)]
-struct Nodes {
-    /// Http ports of nodes, their setting `http`. One is enough where these are as far apart as the
-    /// client ports [default: those of `flaredb dev`]
-    #[arg(long, value_delimiter = ',')]
+struct CommonOptions {
+    /// Comma-separated HTTP addresses of nodes (their `http` setting). One is enough if every node
+    /// has the same offset between its client and HTTP ports
+    /// [default: 127.0.0.1:8001 to 8003, as in `flaredb dev`]
+    #[arg(long, value_delimiter = ',', value_name = "IP:PORT")]
     at: Vec<SocketAddr>,
-    /// Print JSON
+    /// Print one report as JSON and exit
     #[arg(long)]
     json: bool,
 }
 
-/// What `flaredb status` is given.
+/// Arguments of `flaredb status`.
 #[derive(Clone, Debug, Args)]
 pub struct StatusOptions {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: CommonOptions,
 }
 
-/// What `flaredb top` is given.
+/// Arguments of `flaredb top`.
 #[derive(Clone, Debug, Args)]
 pub struct TopOptions {
     #[command(flatten)]
-    nodes: Nodes,
-    /// Look once and print it
+    nodes: CommonOptions,
+    /// Print one report and exit; the exit code is 1 if a node or a leader is missing
     #[arg(long)]
     once: bool,
-    /// How often to look: 500ms, 2s
-    #[arg(long, default_value = "1s", value_parser = load::duration)]
+    /// Sampling interval (ms, s or m)
+    #[arg(long, default_value = "1s", value_parser = load::duration, value_name = "DURATION")]
     every: Duration,
 }
 
-/// Why there is nothing to show.
+/// Why `status` or `top` failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsoleError {
-    /// Nobody answered.
-    #[error("{addr} tells nothing: {why}. --at takes http ports, the setting `http` of nodes")]
+    /// No node returned its state.
+    #[error("cannot get status from {addr}: {why}. Pass a running node's `http` address with --at")]
     Nobody {
-        /// The first that was asked.
+        /// The first address that was tried.
         addr: SocketAddr,
-        /// What went wrong.
+        /// The cause.
         why: String,
     },
     /// The terminal cannot be used.
-    #[error("the terminal cannot be used ({0}); try --once")]
+    #[error("cannot use the terminal: {0}; try --once")]
     Terminal(#[from] std::io::Error),
-    /// The figures cannot be written.
-    #[error("the figures cannot be written: {0}")]
+    /// The report cannot be encoded as JSON.
+    #[error("cannot encode the report as JSON: {0}")]
     Json(#[from] serde_json::Error),
 }
 
-/// Prints how the cluster is. The exit code is 1 if a node or a leader is missing.
+/// Prints cluster health. Returns exit code 1 if a node or a leader is missing.
 ///
 /// # Errors
-/// [`ConsoleError`], one sentence.
+/// See [`ConsoleError`].
 pub fn status(options: &StatusOptions) -> Result<ExitCode, ConsoleError> {
     let nodes = poll::find(&options.nodes.at)?;
-    let look = Look::at(&nodes);
-    let overview = Overview::between(&look, &look);
-    say(&match options.nodes.json {
+    let sample = Sample::at(&nodes);
+    let overview = Overview::between(&sample, &sample);
+    print_stdout(&match options.nodes.json {
         true => serde_json::to_string_pretty(&overview)? + "\n",
         false => status::text(&overview),
     });
@@ -88,24 +89,24 @@ pub fn status(options: &StatusOptions) -> Result<ExitCode, ConsoleError> {
 }
 
 fn exit_code(overview: &Overview) -> ExitCode {
-    if overview.is_well() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if overview.is_healthy() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Shows what the cluster does, again and again or once. The exit code of a single look is 1 if a
-/// node or a leader is missing.
+/// Shows cluster activity until the user quits. With `--once` or `--json`, prints one report and
+/// returns exit code 1 if a node or a leader is missing.
 ///
 /// # Errors
-/// [`ConsoleError`], one sentence.
+/// See [`ConsoleError`].
 pub fn top(options: &TopOptions) -> Result<ExitCode, ConsoleError> {
     let nodes = poll::find(&options.nodes.at)?;
     if !options.once && !options.nodes.json {
         top::run(&nodes, options.every)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let before = Look::at(&nodes);
+    let before = Sample::at(&nodes);
     std::thread::sleep(options.every);
-    let overview = Overview::between(&before, &Look::at(&nodes));
-    say(&match options.nodes.json {
+    let overview = Overview::between(&before, &Sample::at(&nodes));
+    print_stdout(&match options.nodes.json {
         true => serde_json::to_string_pretty(&overview)? + "\n",
         false => top::text(&overview, COLUMNS)?,
     });

@@ -1,4 +1,4 @@
-//! One look at all nodes: their `/v1/state`, asked for at the same time.
+//! Discovers the nodes' HTTP addresses and samples `/v1/state` from all of them concurrently.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -9,29 +9,31 @@ use super::ConsoleError;
 use crate::server::http::state::{NodeState, PeerState};
 
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest answer that is taken, in bytes.
-const ANSWER_BYTES_MAX: u64 = 256 << 20;
+const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 /// The http ports of `flaredb dev`, which has more if it has more nodes.
 const DEV_PORTS: [u16; 3] = [8001, 8002, 8003];
 
-/// What the nodes said, and when.
+/// The state of every node at one time.
 #[derive(Debug)]
-pub(super) struct Look {
+pub(super) struct Sample {
     pub(super) at: Instant,
     pub(super) nodes: Vec<(SocketAddr, Result<NodeState, String>)>,
 }
 
-impl Look {
+impl Sample {
     /// Asks all of them.
     pub(super) fn at(nodes: &[SocketAddr]) -> Self {
         let answers = thread::scope(|scope| {
             let asked: Vec<_> = nodes
                 .iter()
-                .map(|addr| (*addr, scope.spawn(|| ask(*addr).map_err(|error| error.to_string()))))
+                .map(|addr| {
+                    (*addr, scope.spawn(|| fetch_state(*addr).map_err(|error| error.to_string())))
+                })
                 .collect();
             let answer = |asked: thread::ScopedJoinHandle<'_, _>| {
-                asked.join().unwrap_or_else(|_| Err("asking it failed".into()))
+                asked.join().unwrap_or_else(|_| Err("request thread panicked".into()))
             };
             asked.into_iter().map(|(addr, asked)| (addr, answer(asked))).collect()
         });
@@ -39,16 +41,16 @@ impl Look {
     }
 }
 
-fn ask(addr: SocketAddr) -> io::Result<NodeState> {
-    let mut stream = TcpStream::connect_timeout(&addr, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+fn fetch_state(addr: SocketAddr) -> io::Result<NodeState> {
+    let mut stream = TcpStream::connect_timeout(&addr, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     write!(stream, "GET /v1/state HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n\r\n")?;
     let mut answer = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
+    stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut answer)?;
     let head = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n");
     let body = head.and_then(|end| answer.get(end + 4..)).unwrap_or_default();
-    let other = "it is no http port of FlareDB; the client port is for `flaredb admin`";
+    let other = "not a FlareDB HTTP port; the client port is for `flaredb admin`";
     serde_json::from_slice(body).map_err(|_| io::Error::other(other))
 }
 
@@ -63,11 +65,11 @@ pub(super) fn find(given: &[SocketAddr]) -> Result<Vec<SocketAddr>, ConsoleError
         [one] => (*one, &[][..]),
         _ => return Ok(given.to_vec()),
     };
-    let nobody = match ask(first) {
+    let nobody = match fetch_state(first) {
         Ok(state) => return Ok(neighbours(first, &state)),
         Err(error) => ConsoleError::Nobody { addr: first, why: error.to_string() },
     };
-    let found = others.iter().find_map(|addr| Some(neighbours(*addr, &ask(*addr).ok()?)));
+    let found = others.iter().find_map(|addr| Some(neighbours(*addr, &fetch_state(*addr).ok()?)));
     found.ok_or(nobody)
 }
 

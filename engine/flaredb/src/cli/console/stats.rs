@@ -1,17 +1,17 @@
-//! What two looks at a cluster tell of the time between them.
+//! Rates and health computed from two samples of a cluster. Field names are the `--json` keys.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::poll::Look;
+use super::poll::Sample;
 use crate::server::http::state::{GroupState, NodeState, StageState};
 
-/// A cluster: what it does, per second, and how it is.
+/// Health and per-second activity of a cluster.
 #[derive(Debug, Serialize)]
 pub(super) struct Overview {
-    pub(super) nodes: Vec<NodeFigures>,
-    pub(super) groups: Vec<GroupFigures>,
+    pub(super) nodes: Vec<NodeStats>,
+    pub(super) groups: Vec<GroupStats>,
     /// Addresses that do not answer, and why.
     pub(super) silent: BTreeMap<String, String>,
     /// Nodes of the cluster that were not asked or do not answer, and where clients reach them.
@@ -19,7 +19,7 @@ pub(super) struct Overview {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct NodeFigures {
+pub(super) struct NodeStats {
     pub(super) node: u64,
     pub(super) version: String,
     pub(super) client_addr: Option<String>,
@@ -28,7 +28,7 @@ pub(super) struct NodeFigures {
     pub(super) ok: bool,
     /// What a durable write took when it started.
     pub(super) fsync_micros: Option<u64>,
-    /// Below so much were 99 of 100 writes to the log lately.
+    /// Upper bound on the p99 WAL write latency between the samples.
     pub(super) log_p99_micros: u64,
     /// The same, from proposal to commit.
     pub(super) commit_p99_micros: u64,
@@ -37,11 +37,11 @@ pub(super) struct NodeFigures {
     pub(super) keys: u64,
     /// Of all replicas it has.
     pub(super) bytes: u64,
-    pub(super) cores: Vec<CoreFigures>,
+    pub(super) cores: Vec<CoreStats>,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct CoreFigures {
+pub(super) struct CoreStats {
     pub(super) core: usize,
     pub(super) groups_led: u64,
     pub(super) clients: u64,
@@ -54,7 +54,7 @@ pub(super) struct CoreFigures {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct GroupFigures {
+pub(super) struct GroupStats {
     pub(super) group: u64,
     pub(super) first_slot: u16,
     pub(super) last_slot: u16,
@@ -67,7 +67,7 @@ pub(super) struct GroupFigures {
 }
 
 impl Overview {
-    pub(super) fn between(before: &Look, now: &Look) -> Self {
+    pub(super) fn between(before: &Sample, now: &Sample) -> Self {
         let seconds = now.at.saturating_duration_since(before.at).as_secs_f64();
         let (mut nodes, mut silent) = (Vec::new(), BTreeMap::new());
         for (addr, state) in &now.nodes {
@@ -94,13 +94,13 @@ impl Overview {
     }
 
     /// Whether every node of the cluster answers and every group has a leader.
-    pub(super) fn is_well(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         self.nodes_expected() == self.nodes.len()
             && self.nodes.iter().all(|node| node.ok)
             && !self.nodes.is_empty()
     }
 
-    pub(super) fn cores(&self) -> impl Iterator<Item = (&NodeFigures, &CoreFigures)> {
+    pub(super) fn cores(&self) -> impl Iterator<Item = (&NodeStats, &CoreStats)> {
         self.nodes.iter().flat_map(|node| node.cores.iter().map(move |core| (node, core)))
     }
 
@@ -110,7 +110,7 @@ impl Overview {
     }
 }
 
-fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeFigures {
+fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeStats {
     let led = |group: &&GroupState| group.leader == Some(now.node);
     let own = now.nodes.iter().find(|node| node.id == now.node);
     let recent = |stage: &str| recent_p99(before.stages.get(stage), now.stages.get(stage));
@@ -118,7 +118,7 @@ fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeFigures {
     let core = |(core, counters): (usize, &BTreeMap<String, u64>)| {
         self::core(core, before.cores.get(core).unwrap_or(&idle), counters, seconds)
     };
-    NodeFigures {
+    NodeStats {
         node: now.node,
         version: now.version.clone(),
         client_addr: own.and_then(|node| node.client_addr.clone()),
@@ -139,11 +139,11 @@ fn core(
     before: &BTreeMap<String, u64>,
     now: &BTreeMap<String, u64>,
     seconds: f64,
-) -> CoreFigures {
+) -> CoreStats {
     let value = |name: &str| now.get(name).copied().unwrap_or(0);
     let grown = |name| value(name).saturating_sub(before.get(name).copied().unwrap_or(0));
     let rate = |name| if seconds > 0.0 { (grown(name) as f64 / seconds) as u64 } else { 0 };
-    CoreFigures {
+    CoreStats {
         core,
         groups_led: value("groups_led"),
         clients: value("connections"),
@@ -156,8 +156,8 @@ fn core(
     }
 }
 
-/// The power of two below which 99 of 100 lie that came between two looks, in microseconds; 0 if
-/// none came.
+/// Returns the p99 between two samples in microseconds, rounded up to a power of two; 0 if there
+/// were no observations.
 fn recent_p99(before: Option<&StageState>, now: Option<&StageState>) -> u64 {
     let Some(now) = now else { return 0 };
     let earlier = |power: usize| before.and_then(|stage| stage.below.get(power)).copied();
@@ -173,7 +173,7 @@ fn recent_p99(before: Option<&StageState>, now: Option<&StageState>) -> u64 {
 }
 
 /// The nodes that others know of and that say nothing themselves.
-fn missing(now: &Look) -> BTreeMap<u64, Option<String>> {
+fn missing(now: &Sample) -> BTreeMap<u64, Option<String>> {
     let states = || now.nodes.iter().filter_map(|(_, state)| state.as_ref().ok());
     let known = states().flat_map(|state| &state.nodes);
     let is_silent = |id| states().all(|state| state.node != id);
@@ -182,13 +182,13 @@ fn missing(now: &Look) -> BTreeMap<u64, Option<String>> {
 }
 
 /// Every group, as its leader sees it if that answers.
-fn groups(now: &Look) -> Vec<GroupFigures> {
-    let mut all: BTreeMap<u64, GroupFigures> = BTreeMap::new();
+fn groups(now: &Sample) -> Vec<GroupStats> {
+    let mut all: BTreeMap<u64, GroupStats> = BTreeMap::new();
     let states = now.nodes.iter().filter_map(|(_, state)| state.as_ref().ok());
     for (state, group) in states.flat_map(|state| state.groups.iter().map(move |g| (state, g))) {
         let leads = group.leader == Some(state.node);
         if leads || !all.contains_key(&group.id) {
-            let figures = GroupFigures {
+            let stats = GroupStats {
                 group: group.id,
                 first_slot: group.first_slot,
                 last_slot: group.last_slot,
@@ -198,7 +198,7 @@ fn groups(now: &Look) -> Vec<GroupFigures> {
                 bytes: group.bytes,
                 lag: group.lag.clone().filter(|_| leads),
             };
-            all.insert(group.id, figures);
+            all.insert(group.id, stats);
         }
     }
     all.into_values().collect()

@@ -1,9 +1,9 @@
-//! `flaredb status`: how the cluster is, on a few lines.
+//! Text output of `flaredb status`.
 
 use std::fmt::Write as _;
 
 use super::format::{age, bytes, count, micros};
-use super::stats::{GroupFigures, NodeFigures, Overview};
+use super::stats::{GroupStats, NodeStats, Overview};
 
 /// Groups with trouble that are named.
 const GROUPS_NAMED: usize = 10;
@@ -17,18 +17,18 @@ pub(super) fn text(overview: &Overview) -> String {
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
-        "{up} of {all} nodes answer, {led} of {} groups have a leader",
+        "{up} of {all} nodes reachable, {led} of {} groups have a leader",
         groups.len()
     );
     if !nodes.is_empty() {
         let _ = writeln!(
             text,
             "\n{:<5} {:<21} {:>8} {:>6} {:>8} {:>10} {:>8} {:>9}",
-            "node", "clients connect to", "up for", "leads", "keys", "memory", "clients", "fsync"
+            "node", "client address", "uptime", "leads", "keys", "memory", "clients", "fsync"
         );
     }
     for node in nodes {
-        let NodeFigures { client_addr, fsync_micros, .. } = node;
+        let NodeStats { client_addr, fsync_micros, .. } = node;
         let clients: u64 = node.cores.iter().map(|core| core.clients).sum();
         let _ = writeln!(
             text,
@@ -44,19 +44,18 @@ pub(super) fn text(overview: &Overview) -> String {
         );
     }
     for (addr, why) in silent {
-        let _ = writeln!(text, "\nno answer from {addr}: {why}");
+        let _ = writeln!(text, "\nno reply from {addr}: {why}");
     }
     if !missing.is_empty() {
         let names: Vec<String> = missing.keys().map(u64::to_string).collect();
         let _ = writeln!(text, "\nmissing nodes: {}", names.join(", "));
     }
     if missing.len() > silent.len() {
-        text += "not all were asked: name the http port of each with --at\n";
+        text += "some nodes were not queried; pass every node's HTTP address with --at\n";
     }
-    let trouble: Vec<&GroupFigures> =
-        groups.iter().filter(|group| group.leader.is_none()).collect();
+    let trouble: Vec<&GroupStats> = groups.iter().filter(|group| group.leader.is_none()).collect();
     for group in trouble.iter().take(GROUPS_NAMED) {
-        let GroupFigures { group, first_slot, last_slot, .. } = group;
+        let GroupStats { group, first_slot, last_slot, .. } = group;
         let _ = writeln!(text, "\ngroup {group} (slots {first_slot}-{last_slot}) has no leader");
     }
     if trouble.len() > GROUPS_NAMED {

@@ -1,4 +1,4 @@
-//! `flaredb top`: what the cluster does, drawn on a terminal.
+//! The terminal interface of `flaredb top`.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -15,10 +15,10 @@ use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
 
 use super::ConsoleError;
 use super::format::{age, bytes, count, micros};
-use super::poll::Look;
-use super::stats::{GroupFigures, Overview};
+use super::poll::Sample;
+use super::stats::{GroupStats, Overview};
 
-/// Looks whose throughput is drawn.
+/// Number of samples in the throughput chart.
 const HISTORY: usize = 400;
 /// Cells between two columns of a table.
 const GAP: u16 = 2;
@@ -37,12 +37,12 @@ fn draw(
     every: Duration,
 ) -> std::io::Result<()> {
     let mut history = VecDeque::new();
-    let mut before = Look::at(nodes);
+    let mut before = Sample::at(nodes);
     loop {
-        if leaves(every)? {
+        if wait_for_quit(every)? {
             return Ok(());
         }
-        let now = Look::at(nodes);
+        let now = Sample::at(nodes);
         let overview = Overview::between(&before, &now);
         before = now;
         history.push_front(overview.commands());
@@ -52,8 +52,8 @@ fn draw(
 }
 
 /// Waits for a key; whether it is one of those that end this.
-fn leaves(patience: Duration) -> std::io::Result<bool> {
-    let until = Instant::now() + patience;
+fn wait_for_quit(timeout: Duration) -> std::io::Result<bool> {
+    let until = Instant::now() + timeout;
     while event::poll(until.saturating_duration_since(Instant::now()))? {
         if let Event::Key(key) = event::read()? {
             let interrupt =
@@ -108,12 +108,12 @@ fn screen(frame: &mut Frame<'_>, overview: &Overview, history: &VecDeque<u64>) {
 fn headline(overview: &Overview, has_keys: bool) -> Paragraph<'_> {
     let led = overview.groups.iter().filter(|group| group.leader.is_some()).count();
     let health = format!(
-        "{} of {} nodes, {led} of {} groups led",
+        "{} of {} nodes, {led} of {} groups have a leader",
         overview.nodes.len(),
         overview.nodes_expected(),
         overview.groups.len()
     );
-    let colour = if overview.is_well() { Color::Green } else { Color::Red };
+    let colour = if overview.is_healthy() { Color::Green } else { Color::Red };
     Paragraph::new(Line::from(vec![
         Span::from("FlareDB  ").bold(),
         Span::from(health).fg(colour),
@@ -150,7 +150,7 @@ fn table<'t, const N: usize>(
 
 fn node_table(overview: &Overview, room: u16) -> Table<'static> {
     let head =
-        ["node", "address", "up for", "leads", "keys", "memory", "commit p99", "log p99", "fsync"];
+        ["node", "address", "uptime", "leads", "keys", "memory", "commit p99", "WAL p99", "fsync"];
     let answering = overview.nodes.iter().map(|node| {
         let style = if node.ok { Style::new() } else { Style::new().fg(Color::Yellow) };
         let texts = [
@@ -187,9 +187,9 @@ fn core_table(overview: &Overview, room: u16) -> Table<'static> {
         "writes/s",
         "reads/s",
         "clients",
-        "log writes/s",
-        "per write",
-        "log bytes/s",
+        "WAL writes/s",
+        "avg batch",
+        "WAL bytes/s",
         "leads",
     ];
     let rows = overview.cores().map(|(node, core)| {
@@ -211,8 +211,8 @@ fn core_table(overview: &Overview, room: u16) -> Table<'static> {
 
 /// The groups that need a look first; then the others, as far as there is room.
 fn group_table(frame: &mut Frame<'_>, overview: &Overview, area: Rect) {
-    let lag = |group: &GroupFigures| group.lag.iter().flat_map(|lag| lag.values()).max().copied();
-    let mut groups: Vec<&GroupFigures> = overview.groups.iter().collect();
+    let lag = |group: &GroupStats| group.lag.iter().flat_map(|lag| lag.values()).max().copied();
+    let mut groups: Vec<&GroupStats> = overview.groups.iter().collect();
     groups.sort_by_key(|group| (group.leader.is_some(), group.group));
     let rows = groups.into_iter().map(|group| {
         let style = match group.leader {
@@ -229,8 +229,8 @@ fn group_table(frame: &mut Frame<'_>, overview: &Overview, area: Rect) {
         ];
         (style, texts)
     });
-    let head = ["group", "slots", "leader", "keys", "memory", "slowest replica behind"];
-    frame.render_widget(table(area.width, head, [5, 13, 6, 7, 10, 22], rows), area);
+    let head = ["group", "slots", "leader", "keys", "memory", "max replica lag"];
+    frame.render_widget(table(area.width, head, [5, 13, 6, 7, 10, 15], rows), area);
 }
 
 #[cfg(test)]
@@ -238,10 +238,10 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::cli::console::stats::{CoreFigures, NodeFigures};
+    use crate::cli::console::stats::{CoreStats, NodeStats};
 
     fn overview() -> Overview {
-        let core = CoreFigures {
+        let core = CoreStats {
             core: 0,
             groups_led: 2,
             clients: 50,
@@ -252,7 +252,7 @@ mod tests {
             log_bytes_per_second: 123 << 20,
             entries_per_log_write: 19.0,
         };
-        let node = NodeFigures {
+        let node = NodeStats {
             node: 1,
             version: String::new(),
             client_addr: Some("10.20.30.41:7000".into()),
@@ -281,7 +281,7 @@ mod tests {
                 assert!(words.contains(&word), "{word} at {columns} columns:\n{text}");
             }
         }
-        assert!(!overview().is_well());
+        assert!(!overview().is_healthy());
         let usual = text(&overview(), 80).unwrap();
         for word in ["1 of 2 nodes", "10.20.30.41:7000", "131.1 ms", "10.20.30.42:7000   missing"] {
             assert!(usual.contains(word), "{word}:\n{usual}");

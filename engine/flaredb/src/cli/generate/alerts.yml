@@ -1,5 +1,5 @@
-# Alerts for Prometheus: name this file under `rule_files`. Nodes are scraped at /metrics of the address that
-# their setting `http` says.
+# Prometheus alert rules for FlareDB. List this file under `rule_files`, and scrape /metrics at each
+# node's `http` address.
 groups:
   - name: flaredb
     rules:
@@ -8,49 +8,49 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} of 16384 slots can be read and written"
+          summary: "Only {{ $value }} of 16384 slots are available"
           description: >-
-            Most replicas of some groups are down. `flaredb status` names the nodes that are missing: start them. If they are
-            lost for good, `flaredb salvage` saves what the others hold.
+            Some groups have lost quorum. Start the nodes that `flaredb status` lists as missing. If they are
+            permanently lost, recover the data on the surviving nodes with `flaredb salvage`.
       - alert: FlareDBDiskFull
         expr: max by (instance) (flaredb_disk_full) == 1
         labels: { severity: critical }
         annotations:
-          summary: "the data disk of {{ $labels.instance }} is full"
-          description: The node refuses writes, and goes on by itself when there is room.
+          summary: "The data disk of {{ $labels.instance }} is full"
+          description: The node rejects writes. Free disk space and it resumes automatically.
       - alert: FlareDBCoreEnded
         expr: max by (instance, core) (flaredb_failed) == 1
         labels: { severity: critical }
         annotations:
-          summary: "core {{ $labels.core }} of {{ $labels.instance }} has ended by itself"
-          description: Its log or its ring has failed. The log of the node says why; start the node again when that is mended.
+          summary: "Core {{ $labels.core }} of {{ $labels.instance }} has failed"
+          description: The core stopped after a WAL or io_uring failure. Fix the cause shown in the node's log, then restart the node.
       - alert: FlareDBReplicaStopped
         expr: sum by (instance) (flaredb_groups_faulted) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} replicas on {{ $labels.instance }} take part in nothing"
+          summary: "{{ $value }} replicas on {{ $labels.instance }} have stopped"
           description: >-
-            One more lost node may cost their groups a majority. The log of the node says why: damage on its disk, or a program
-            that is older than what the log holds.
+            Their groups may lose quorum if another node fails. Check the node's log for disk corruption, or for
+            log entries that require a newer FlareDB version.
       - alert: FlareDBNodesApart
         expr: min by (instance, peer) (flaredb_lane_up) == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not reach node {{ $labels.peer }}"
-          description: The other node is down, or the network between them is. One more lost node may cost groups a majority.
+          summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}"
+          description: The peer or the network path to it is down. Groups may lose quorum if another node fails.
       - alert: FlareDBRefusesRequests
         expr: sum by (instance) (rate(flaredb_requests_refused_total[5m])) > 1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refuses {{ $value | humanize }} requests a second"
-          description: Clients ask for more than the node can do. `flaredb top` shows what holds it up.
+          summary: "{{ $labels.instance }} is rejecting {{ $value | humanize }} requests per second"
+          description: The node is overloaded. Use `flaredb top` to find the bottleneck.
       - alert: FlareDBDiskSlow
         expr: >-
           sum by (instance) (rate(flaredb_wal_micros_total[5m])) / sum by (instance) (rate(flaredb_wal_writes_total[5m])) > 50000
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "a durable write takes {{ $value | humanize }} microseconds on {{ $labels.instance }}"
-          description: Every write of a client waits for that on most replicas. `flaredb selftest disk` measures the disk by itself.
+          summary: "Mean WAL write latency is {{ $value | humanize }} microseconds on {{ $labels.instance }}"
+          description: Every client write waits for a WAL write on a majority of replicas. Measure the disk with `flaredb selftest disk`.

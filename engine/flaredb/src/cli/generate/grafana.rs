@@ -1,4 +1,4 @@
-//! The dashboard for Grafana: what an operator looks at first, and the rest folded away.
+//! The Grafana dashboard: four rows of key panels, and a collapsed row of the other core metrics.
 
 use engine::{MetricInfo, ShardMetrics};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ const PER_ROW: usize = 3;
 /// How high a panel is, in lines of that grid.
 const HEIGHT: usize = 7;
 /// The metrics of the nodes that are looked at.
-const CHOSEN: &str = "{instance=~\"$instance\"}";
+const SELECTOR: &str = "{instance=~\"$instance\"}";
 
 /// The whole dashboard, over what Prometheus reads from `/metrics`.
 pub(super) fn dashboard() -> Value {
@@ -22,7 +22,7 @@ pub(super) fn dashboard() -> Value {
     }
     let shown = json!(panels).to_string();
     let is_left = |info: &MetricInfo| !shown.contains(&format!("{}{{", name(info)));
-    let mut rest = heading("Everything else, by core", top);
+    let mut rest = heading("Other metrics, by core", top);
     rest["collapsed"] = true.into();
     rest["panels"] = placed(ShardMetrics::infos().filter(is_left).map(plain), top + 1).into();
     panels.push(rest);
@@ -49,10 +49,10 @@ pub(super) fn dashboard() -> Value {
 }
 
 fn health() -> Vec<Value> {
-    let led = "Together they are all groups: if some are missing, these have no leader.";
-    let trouble = "Anything but zero needs a look at the log of the node.";
-    let lanes = "Connections between the cores of two nodes: 0 is a node that cannot be reached.";
-    let up = format!("min by (instance, peer) (flaredb_lane_up{CHOSEN})");
+    let led = "Groups led by each node. A total below the group count means missing leaders.";
+    let faults = "Check the node's log if any value is above zero.";
+    let peers = "1 if every core is connected to the peer, 0 if any connection is down.";
+    let up = format!("min by (instance, peer) (flaredb_lane_up{SELECTOR})");
     let failures = [
         ("groups stopped", sum("groups_faulted")),
         ("disk full", sum("disk_full")),
@@ -60,58 +60,57 @@ fn health() -> Vec<Value> {
     ];
     vec![
         panel("Groups led", led, "short", &[("", sum("groups_led"))]),
-        panel("Trouble", trouble, "short", &failures),
-        panel("Lanes up", lanes, "short", &[("to {{peer}}", up)]),
+        panel("Faults", faults, "short", &failures),
+        panel("Peer connections", peers, "short", &[("to {{peer}}", up)]),
     ]
 }
 
 fn clients() -> Vec<Value> {
-    let refused = "Errors are the clients' own as a rule; the others are limits of the node.";
+    let refused = "Error replies (usually client errors), and rejections due to node limits.";
     let refusals = [
         ("errors", rate("error_replies")),
         ("overloaded", rate("requests_refused")),
         ("connections", rate("connections_refused")),
     ];
     vec![
-        panel("Commands", "Commands taken from clients.", "ops", &[("", rate("commands"))]),
-        panel("Connections", "Clients connected.", "short", &[("", sum("connections"))]),
-        panel("Refused", refused, "ops", &refusals),
+        panel("Commands", "Client commands per second.", "ops", &[("", rate("commands"))]),
+        panel("Connections", "Open client connections.", "short", &[("", sum("connections"))]),
+        panel("Errors and rejections", refused, "ops", &refusals),
     ]
 }
 
 fn writes() -> Vec<Value> {
     let stage = |stage: &str| {
-        [("half below", 0.5), ("99 of 100 below", 0.99)].map(|(legend, part)| {
-            let chosen = CHOSEN.replace('}', &format!(",stage=\"{stage}\"}}"));
+        [("p50", 0.5), ("p99", 0.99)].map(|(legend, part)| {
+            let chosen = SELECTOR.replace('}', &format!(",stage=\"{stage}\"}}"));
             let times = format!("rate(flaredb_stage_seconds_bucket{chosen}[$__rate_interval])");
             (legend, format!("histogram_quantile({part}, sum by (instance, le) ({times}))"))
         })
     };
-    let commit = "From a proposal until a majority has it on disk.";
-    let wal = "How long a write to the log takes until it is durable.";
-    let elections =
-        "Groups that got another leader: some at a start, else a node or a network failed.";
+    let commit = "Time from a proposal until it is durable on a majority of replicas.";
+    let wal = "Time until a WAL write is durable.";
+    let elections = "Expected at startup and on transfers; otherwise check nodes and network.";
     vec![
-        panel("Time to commit", commit, "s", &stage("commit")),
-        panel("Time of the disk", wal, "s", &stage("wal")),
+        panel("Commit latency", commit, "s", &stage("commit")),
+        panel("WAL write latency", wal, "s", &stage("wal")),
         panel("Elections", elections, "ops", &[("", rate("elections_won"))]),
     ]
 }
 
 fn space() -> Vec<Value> {
-    let memory = "Keys are what memory_bytes_max limits; the process needs more.";
+    let memory = "Memory used by keys (limited by memory_bytes_max) and by the whole process.";
     let memories = [("keys", sum("memory_bytes")), ("process", sum("resident_bytes"))];
-    let kept = "Bytes of the log that are still wanted.";
+    let kept = "Bytes of live entries in the WAL.";
     vec![
         panel("Memory", memory, "bytes", &memories),
-        panel("Log written", "Bytes written to the log.", "Bps", &[("", rate("wal_bytes"))]),
-        panel("Log kept", kept, "bytes", &[("", sum("wal_live_bytes"))]),
+        panel("WAL throughput", "WAL bytes written per second.", "Bps", &[("", rate("wal_bytes"))]),
+        panel("WAL live size", kept, "bytes", &[("", sum("wal_live_bytes"))]),
     ]
 }
 
 /// A metric as it is: a sum over cores would say nothing of a maximum or a choice.
 fn plain(info: MetricInfo) -> Value {
-    let series = name(&info) + CHOSEN;
+    let series = name(&info) + SELECTOR;
     let (query, unit) = match info.is_gauge() {
         true => (series, "short"),
         false => (format!("rate({series}[$__rate_interval])"), "ops"),
@@ -124,11 +123,11 @@ fn name(info: &MetricInfo) -> String {
 }
 
 fn sum(gauge: &str) -> String {
-    format!("sum by (instance) (flaredb_{gauge}{CHOSEN})")
+    format!("sum by (instance) (flaredb_{gauge}{SELECTOR})")
 }
 
 fn rate(counter: &str) -> String {
-    format!("sum by (instance) (rate(flaredb_{counter}_total{CHOSEN}[$__rate_interval]))")
+    format!("sum by (instance) (rate(flaredb_{counter}_total{SELECTOR}[$__rate_interval]))")
 }
 
 /// A panel with a line for each node and query; the queries are told apart by their legends.

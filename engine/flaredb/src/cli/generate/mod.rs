@@ -1,4 +1,4 @@
-//! `flaredb generate`: files for other programs, made from what this one knows of itself.
+//! `flaredb generate`: prints a systemd unit, Grafana dashboard, alert rules or shell completions.
 
 mod grafana;
 
@@ -7,40 +7,40 @@ use std::path::PathBuf;
 use clap::{Args, Command, Subcommand};
 use clap_complete::Shell;
 
-/// What `flaredb generate` is given.
+/// Arguments of `flaredb generate`.
 #[derive(Clone, Debug, Args)]
 pub struct GenerateOptions {
     #[command(subcommand)]
-    what: What,
+    artifact: Artifact,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum What {
-    /// A unit file for systemd
+enum Artifact {
+    /// Print a systemd service unit that runs this binary
     Systemd {
-        /// The configuration file of the node
-        #[arg(long, default_value = "/etc/flaredb/node.toml")]
+        /// Configuration file of the node
+        #[arg(long, default_value = "/etc/flaredb/node.toml", value_name = "FILE")]
         config: PathBuf,
-        /// The user that it runs as
+        /// User to run the service as
         #[arg(long, default_value = "flaredb")]
         user: String,
     },
-    /// A dashboard for Grafana, over what Prometheus reads from `/metrics`
+    /// Print a Grafana dashboard for the Prometheus metrics at /metrics
     Grafana,
-    /// Alerts for Prometheus: what an operator has to know at once, and what to do
+    /// Print Prometheus alert rules
     Alerts,
-    /// Completions for a shell
+    /// Print a shell completion script
     Completions {
-        /// The shell
+        /// Shell to generate completions for
         shell: Shell,
     },
 }
 
-/// The text of a file. `program` is the command line as it is defined.
+/// Returns the generated file. `program` is the command definition used for completions.
 #[must_use]
 pub fn text(options: &GenerateOptions, program: &mut Command) -> String {
-    match &options.what {
-        What::Systemd { config, user } => {
+    match &options.artifact {
+        Artifact::Systemd { config, user } => {
             let binary = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/flaredb".into());
             format!(
                 include_str!("flaredb.service"),
@@ -49,9 +49,9 @@ pub fn text(options: &GenerateOptions, program: &mut Command) -> String {
                 user = user
             )
         }
-        What::Grafana => format!("{:#}\n", grafana::dashboard()),
-        What::Alerts => include_str!("alerts.yml").to_owned(),
-        What::Completions { shell } => {
+        Artifact::Grafana => format!("{:#}\n", grafana::dashboard()),
+        Artifact::Alerts => include_str!("alerts.yml").to_owned(),
+        Artifact::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, program, "flaredb", &mut script);
             String::from_utf8_lossy(&script).into_owned()

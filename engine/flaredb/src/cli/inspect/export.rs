@@ -1,4 +1,4 @@
-//! A group as lines of JSON.
+//! Exports one group's Raft state and log entries as JSON Lines.
 
 use std::fmt::Write as _;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! Answers for programs.
+//! JSON output of `flaredb inspect wal`.
 
 use serde_json::{Value, json};
 use wal::OpenError;

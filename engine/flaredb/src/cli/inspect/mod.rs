@@ -1,5 +1,4 @@
-//! `flaredb inspect wal`: what the log of a core holds, whether it is whole, and taking away what
-//! is not.
+//! `flaredb inspect wal`: lists, verifies and exports a core's WAL, and quarantines corruption.
 
 use std::io::{self, BufWriter, StdoutLock, Write};
 use std::path::PathBuf;
@@ -17,7 +16,7 @@ mod quarantine;
 mod tables;
 
 const EXAMPLES: &str = "\
-DIR is the log folder of one core, for instance flaredb-data/core-000/wal.
+DIR is the WAL directory of one core, such as flaredb-data/core-000/wal.
 
 Examples:
   flaredb inspect wal verify DIR
@@ -27,7 +26,10 @@ Examples:
   flaredb inspect wal export DIR --group 7 > group-7.jsonl
   flaredb inspect wal quarantine DIR
 
-Exit codes: 0 all is well, 1 the log is damaged, 2 it could not be looked at or nothing was done.";
+Exit codes:
+  0  success
+  1  verify found corruption
+  2  the command failed, or quarantine needs --yes to proceed";
 
 /// How often to look for what was added to a log.
 const FOLLOW_EVERY: Duration = Duration::from_millis(200);
@@ -35,12 +37,12 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 pub(crate) struct InspectOptions {
     #[command(subcommand)]
-    what: What,
+    target: Target,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
-    /// The write-ahead log of a core
+enum Target {
+    /// Inspect the write-ahead log (WAL) of one core
     #[command(after_help = EXAMPLES)]
     Wal(WalOptions),
 }
@@ -48,22 +50,25 @@ enum What {
 #[derive(Debug, Args)]
 struct WalOptions {
     #[command(subcommand)]
-    verb: Verb,
+    command: WalCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
-    /// List the records: where each lies, whose it is, how long it is
+enum WalCommand {
+    /// List records with their location, group and size
     #[command(after_help = "Examples:
   flaredb inspect wal dump flaredb-data/core-000/wal
   flaredb inspect wal dump flaredb-data/core-000/wal --group 7 --from 100 --to 120")]
     Dump(DumpOptions),
-    /// Verify every byte, as a starting node would, and write nothing
+    /// Verify the whole WAL as a starting node would, without modifying it
     #[command(after_help = "\
-A torn tail is what a crash leaves of writes that were never acknowledged: exit code 0, the next
-start leaves it out. Damage of anything later data proves to have been durable: exit code 1. What
-cannot be told apart: damage of the very last batches before a crash, in the 10 ms before the log
-proves them, looks like a torn tail.
+Verdicts:
+  sound       the WAL is intact (exit code 0)
+  torn tail   a crash interrupted unacknowledged writes; the next start discards them (exit code 0)
+  corruption  data is invalid although later batches prove that it was durable (exit code 1)
+
+Batches written in the last 10 ms before a crash may have no such proof yet, so corruption in them
+is reported as a torn tail.
 
 Examples:
   flaredb inspect wal verify flaredb-data/core-000/wal
@@ -80,17 +85,17 @@ Examples:
   flaredb inspect wal tail flaredb-data/core-000/wal -n 50 --live
   flaredb inspect wal tail flaredb-data/core-000/wal --live --follow")]
     Tail(TailOptions),
-    /// Write state and entries of a group as lines of JSON; the log must be whole
+    /// Export a group's Raft state and entries as JSON Lines; the WAL must not be corrupt
     #[command(after_help = "\
-The first line is the state of the group, each other line an entry, its data in hexadecimal digits.
+The first line is the group's state. Each further line is one entry, with hex-encoded data.
 
 Examples:
   flaredb inspect wal export flaredb-data/core-000/wal --group 7 > group-7.jsonl")]
     Export(ExportOptions),
-    /// Move what is damaged, and all that follows it, to the folder quarantine/
+    /// Move everything from the first corruption onward to DIR/quarantine
     #[command(after_help = "\
-Without --yes it only says what would go and what that means for the node. Nothing is deleted or
-overwritten.
+Without --yes this is a dry run that prints the affected segments and the risks. No data is deleted
+or overwritten.
 
 Examples:
   flaredb inspect wal quarantine flaredb-data/core-000/wal
@@ -99,10 +104,10 @@ Examples:
 }
 
 #[derive(Debug, Args)]
-struct Look {
-    /// The log folder of a core
+struct Source {
+    /// WAL directory of one core
     dir: PathBuf,
-    /// Read a log that is in use; what is being written then looks damaged
+    /// Read the WAL of a running node; writes in progress may appear corrupt
     #[arg(long)]
     live: bool,
 }
@@ -110,23 +115,23 @@ struct Look {
 #[derive(Debug, Args)]
 struct DumpOptions {
     #[command(flatten)]
-    look: Look,
-    /// Only this group
+    source: Source,
+    /// Show only this group
     #[arg(long)]
     group: Option<u64>,
-    /// Only entries from this index on
-    #[arg(long)]
+    /// Show only entries at or after this log index
+    #[arg(long, value_name = "INDEX")]
     from: Option<u64>,
-    /// Only entries up to this index
-    #[arg(long)]
+    /// Show only entries at or before this log index
+    #[arg(long, value_name = "INDEX")]
     to: Option<u64>,
 }
 
 #[derive(Debug, Args)]
 struct VerifyOptions {
-    /// The log folder of a core
+    /// WAL directory of one core
     dir: PathBuf,
-    /// Answer in JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -134,65 +139,65 @@ struct VerifyOptions {
 #[derive(Debug, Args)]
 struct StatOptions {
     #[command(flatten)]
-    look: Look,
-    /// Answer in JSON, with all groups
+    source: Source,
+    /// Print JSON, including all groups
     #[arg(long)]
     json: bool,
-    /// How many groups to list, the largest first
-    #[arg(long, default_value_t = 20)]
+    /// Number of groups to list, largest first
+    #[arg(long, default_value_t = 20, value_name = "N")]
     groups: usize,
 }
 
 #[derive(Debug, Args)]
 struct TailOptions {
     #[command(flatten)]
-    look: Look,
-    /// How many batches
-    #[arg(short = 'n', long, default_value_t = 10)]
+    source: Source,
+    /// Number of batches to show
+    #[arg(short = 'n', long, default_value_t = 10, value_name = "N")]
     batches: usize,
-    /// Go on with what is added, until interrupted
+    /// Keep printing new batches until interrupted; requires --live
     #[arg(short = 'f', long, requires = "live")]
     follow: bool,
 }
 
 #[derive(Debug, Args)]
 struct ExportOptions {
-    /// The log folder of a core
+    /// WAL directory of one core
     dir: PathBuf,
-    /// The group
+    /// ID of the group to export
     #[arg(long)]
     group: u64,
 }
 
 #[derive(Debug, Args)]
 struct QuarantineOptions {
-    /// The log folder of a core
+    /// WAL directory of one core
     dir: PathBuf,
-    /// Do it
+    /// Move the data instead of doing a dry run
     #[arg(long)]
     yes: bool,
 }
 
-/// Why an inspection gave no answer.
+/// Why an inspection failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     #[error(transparent)]
     Inspect(#[from] InspectError),
-    #[error("the answer cannot be written: {0}; look at where standard output goes")]
+    #[error("cannot write to standard output: {0}")]
     Output(#[from] io::Error),
 }
 
 type Output = BufWriter<StdoutLock<'static>>;
 
-/// Answers; the exit code says whether the log is whole.
+/// Runs an inspection and returns the exit code.
 pub(crate) fn run(options: &InspectOptions) -> Result<ExitCode, Failure> {
-    let What::Wal(options) = &options.what;
+    let Target::Wal(options) = &options.target;
     let mut out = BufWriter::new(io::stdout().lock());
-    let answered = answer(&options.verb, &mut out).and_then(|code| {
+    let result = execute(&options.command, &mut out).and_then(|code| {
         out.flush()?;
         Ok(code)
     });
-    match answered {
+    match result {
         // Whoever reads has seen enough.
         Err(Failure::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             Ok(ExitCode::SUCCESS)
@@ -201,17 +206,17 @@ pub(crate) fn run(options: &InspectOptions) -> Result<ExitCode, Failure> {
     }
 }
 
-fn answer(verb: &Verb, out: &mut Output) -> Result<ExitCode, Failure> {
-    match verb {
-        Verb::Dump(options) => {
+fn execute(command: &WalCommand, out: &mut Output) -> Result<ExitCode, Failure> {
+    match command {
+        WalCommand::Dump(options) => {
             let filter = tables::Filter {
                 group: options.group.map(GroupId),
                 from: options.from,
                 to: options.to,
             };
-            tables::dump(&mut open(&options.look)?, &filter, out)?;
+            tables::dump(&mut open(&options.source)?, &filter, out)?;
         }
-        Verb::Verify(options) => {
+        WalCommand::Verify(options) => {
             let report = verify(&mut Files::open(&options.dir)?)?;
             if options.json {
                 writeln!(out, "{}", json::report(&report))?;
@@ -221,16 +226,16 @@ fn answer(verb: &Verb, out: &mut Output) -> Result<ExitCode, Failure> {
             let damaged = matches!(report.verdict, wal::inspect::Verdict::Damaged(_));
             return Ok(ExitCode::from(u8::from(damaged)));
         }
-        Verb::Stat(options) => {
-            let stat = stat(&mut open(&options.look)?)?;
+        WalCommand::Stat(options) => {
+            let stat = stat(&mut open(&options.source)?)?;
             if options.json {
                 writeln!(out, "{}", json::stat(&stat))?;
             } else {
                 tables::stat(&stat, options.groups, out)?;
             }
         }
-        Verb::Tail(options) => {
-            let mut files = open(&options.look)?;
+        WalCommand::Tail(options) => {
+            let mut files = open(&options.source)?;
             // Somewhere must be where to go on from.
             let count = options.batches.max(usize::from(options.follow));
             let (batches, gaps) = tail(&mut files, count)?;
@@ -239,10 +244,10 @@ fn answer(verb: &Verb, out: &mut Output) -> Result<ExitCode, Failure> {
                 follow(&mut files, batches.last(), out)?;
             }
         }
-        Verb::Export(options) => {
+        WalCommand::Export(options) => {
             export::export(&mut Files::open(&options.dir)?, GroupId(options.group), out)?;
         }
-        Verb::Quarantine(options) => {
+        WalCommand::Quarantine(options) => {
             return quarantine::quarantine(&mut Files::open(&options.dir)?, options.yes, out);
         }
     }
@@ -270,13 +275,13 @@ fn follow(files: &mut Files, last: Option<&TailBatch>, out: &mut Output) -> Resu
     }
 }
 
-fn open(look: &Look) -> Result<Files, InspectError> {
-    if !look.live {
-        return Files::open(&look.dir);
+fn open(source: &Source) -> Result<Files, InspectError> {
+    if !source.live {
+        return Files::open(&source.dir);
     }
     eprintln!(
-        "flaredb: the log may be in use: this is how it looked while it was read, and its very \
-         end may look damaged"
+        "flaredb: the WAL may be in use: it can change while it is read, and its tail may appear \
+         corrupt"
     );
-    Files::live(&look.dir)
+    Files::live(&source.dir)
 }

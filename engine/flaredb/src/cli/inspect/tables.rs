@@ -1,4 +1,4 @@
-//! Answers for people: lines and columns.
+//! Text output of `flaredb inspect wal`.
 
 use std::io::{self, Write};
 use std::ops::ControlFlow;
@@ -78,11 +78,11 @@ fn dump_batch(batch: &Batch<'_>, filter: &Filter, out: &mut dyn Write) -> io::Re
 }
 
 const fn behind(gap: bool) -> &'static str {
-    if gap { "  (behind a gap)" } else { "" }
+    if gap { "  (after a gap)" } else { "" }
 }
 
 fn note(gap: &Gap, out: &mut dyn Write) -> io::Result<()> {
-    let may = if gap.newest { "a torn tail or damage, `verify` knows" } else { "damage" };
+    let may = if gap.newest { "torn tail or corruption; run `verify`" } else { "corruption" };
     writeln!(out, "-- {gap} ({} bytes, {may})", gap.bytes)
 }
 
@@ -98,8 +98,8 @@ pub(super) fn report(report: &Report, out: &mut dyn Write) -> io::Result<()> {
         Verdict::Torn(torn) => writeln!(
             out,
             "torn tail: segment {} at offset {}: batch {} was being written when the process or \
-             the machine stopped, and it was never acknowledged; the next start leaves it out\n\
-             sound before it: {sound}",
+             the machine stopped, and it was never acknowledged; the next start discards it\n\
+             intact up to that point: {sound}",
             torn.segment, torn.offset, torn.batch_seq
         ),
         Verdict::Damaged(error) => {
@@ -109,8 +109,8 @@ pub(super) fn report(report: &Report, out: &mut dyn Write) -> io::Result<()> {
             }
             writeln!(
                 out,
-                "{batches} intact batches ({bytes} bytes) in {segments} segments; `dump` shows \
-                 what can be read, `quarantine` what would be left without the damage"
+                "{batches} intact batches ({bytes} bytes) in {segments} segments; run `dump` to \
+                 list readable records, or `quarantine` to preview removing the corrupt part"
             )
         }
     }
@@ -186,15 +186,12 @@ pub(super) fn stat(stat: &Stat, groups: usize, out: &mut dyn Write) -> io::Resul
     }
     if stat.unused > 0 {
         let (files, bytes) = (stat.unused, stat.unused_bytes);
-        writeln!(
-            out,
-            "and {files} files not in use ({bytes} bytes): spares, or headers that are not valid"
-        )?;
+        writeln!(out, "{files} unused files ({bytes} bytes): spare segments or invalid headers")?;
     }
     let counts = stat.batches;
     writeln!(
         out,
-        "\nbatches: {} normal, {} beacon, {} close, {} other; {} bytes, {:.1} % of them filled",
+        "\nbatches: {} normal, {} beacon, {} close, {} other; {} bytes, {:.1}% filled",
         counts.normal,
         counts.beacon,
         counts.close,

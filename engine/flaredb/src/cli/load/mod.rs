@@ -1,4 +1,4 @@
-//! A load on a running cluster, through real connections: what `flaredb dev --load` shows.
+//! The load generator of `flaredb dev --load`: pipelined SET and GET over TCP connections.
 
 use std::io::{self, Read, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -21,57 +21,57 @@ const PIPELINE: usize = 64;
 const KEYS: u64 = 100_000;
 const VALUE: [u8; 64] = [b'v'; 64];
 /// How long a reply may take.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// How often it is looked whether to stop.
-const LOOK: Duration = Duration::from_millis(50);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between checks of the stop flag.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why the load could not be driven. The cluster goes on.
+/// Why the load generator failed. The cluster keeps running.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// A connection failed. What was sent may have been applied.
-    #[error("the load on {addr} failed: {error}")]
+    /// A connection failed. Commands in flight may have been applied.
+    #[error("load generator connection to {addr} failed: {error}")]
     Connection {
         /// The node.
         addr: SocketAddr,
-        /// What the system said.
+        /// The underlying I/O error.
         error: io::Error,
     },
 }
 
-/// Reads a duration such as `500ms`, `10s` or `2m`.
+/// Parses a duration such as `500ms`, `10s` or `2m`. A bare number means seconds.
 ///
 /// # Errors
-/// It has another form.
+/// Fails unless the text is an integer with an optional unit `ms`, `s` or `m`.
 pub fn duration(text: &str) -> Result<Duration, &'static str> {
     let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(split);
-    let number: u64 = digits.parse().map_err(|_| "a duration is a number and ms, s or m")?;
+    let number: u64 = digits.parse().map_err(|_| "expected a duration such as 500ms, 10s or 2m")?;
     match unit {
         "ms" => Ok(Duration::from_millis(number)),
         "" | "s" => Ok(Duration::from_secs(number)),
         "m" => Ok(Duration::from_secs(number.saturating_mul(60))),
-        _ => Err("a duration is a number and ms, s or m"),
+        _ => Err("expected a duration such as 500ms, 10s or 2m"),
     }
 }
 
-/// What all connections count together.
+/// Counters shared by all connections.
 #[derive(Debug, Default)]
-struct Tally {
+struct Counters {
     replies: AtomicU64,
     errors: AtomicU64,
     /// Commands whose leader had changed since they were sent.
     redirected: AtomicU64,
 }
 
-/// Drives the cluster for so long or until told to stop; prints a line each second and a table at
-/// the end.
+/// Generates load for `duration` or until `stop` is set. Prints throughput every second and a
+/// report at the end.
 ///
 /// # Errors
-/// A connection failed.
+/// Fails if a connection fails.
 pub fn drive(nodes: &[Node], duration: Duration, stop: &AtomicBool) -> Result<(), LoadError> {
-    let tally = Tally::default();
+    let counters = Counters::default();
     let ended = AtomicBool::new(false);
-    let before = report::Figures::of(nodes);
+    let before = report::CoreStats::of(nodes);
     let started = Instant::now();
     let mut latencies = Vec::new();
     let mut failed = None;
@@ -79,12 +79,12 @@ pub fn drive(nodes: &[Node], duration: Duration, stop: &AtomicBool) -> Result<()
         let mut workers = Vec::new();
         for node in nodes {
             for number in 0..CONNECTIONS_PER_NODE {
-                let (tally, ended) = (&tally, &ended);
-                let worker = scope.spawn(move || work(node, number, tally, ended));
+                let (counters, ended) = (&counters, &ended);
+                let worker = scope.spawn(move || work(node, number, counters, ended));
                 workers.push((node.view().node(), worker));
             }
         }
-        watch(nodes, duration, stop, &tally);
+        watch(nodes, duration, stop, &counters);
         ended.store(true, Ordering::Relaxed);
         for (node, worker) in workers {
             match worker.join() {
@@ -96,20 +96,20 @@ pub fn drive(nodes: &[Node], duration: Duration, stop: &AtomicBool) -> Result<()
     });
     let elapsed = started.elapsed();
     report::print(nodes, &before, &latencies, elapsed);
-    println!("errors        {}", tally.errors.load(Ordering::Relaxed));
-    match tally.redirected.load(Ordering::Relaxed) {
+    println!("errors        {}", counters.errors.load(Ordering::Relaxed));
+    match counters.redirected.load(Ordering::Relaxed) {
         0 => {}
-        redirected => println!("redirected    {redirected}, as leaders moved"),
+        redirected => println!("redirected    {redirected} (leader changes)"),
     }
     failed.map_or(Ok(()), Err)
 }
 
 /// Prints a line each second until the time is over, somebody asks to stop or a node has failed.
-fn watch(nodes: &[Node], duration: Duration, stop: &AtomicBool, tally: &Tally) {
+fn watch(nodes: &[Node], duration: Duration, stop: &AtomicBool, counters: &Counters) {
     let started = Instant::now();
     let totals = || {
-        let writes = report::Figures::of(nodes).iter().map(|f| f.wal_writes).sum::<u64>();
-        (Instant::now(), tally.replies.load(Ordering::Relaxed), writes)
+        let writes = report::CoreStats::of(nodes).iter().map(|f| f.wal_writes).sum::<u64>();
+        (Instant::now(), counters.replies.load(Ordering::Relaxed), writes)
     };
     let mut before = totals();
     let mut second = 1;
@@ -119,13 +119,13 @@ fn watch(nodes: &[Node], duration: Duration, stop: &AtomicBool, tally: &Tally) {
         }
         let next = Duration::from_secs(second).min(duration);
         let left = next.saturating_sub(started.elapsed());
-        if left > LOOK {
-            std::thread::sleep(LOOK);
+        if left > POLL_INTERVAL {
+            std::thread::sleep(POLL_INTERVAL);
             continue;
         }
         std::thread::sleep(left);
         let now = totals();
-        let errors = tally.errors.load(Ordering::Relaxed);
+        let errors = counters.errors.load(Ordering::Relaxed);
         let seconds = (now.0 - before.0).as_secs_f64().max(1e-9);
         let rate = |now: u64, before: u64| (now - before) as f64 / seconds;
         println!(
@@ -143,7 +143,7 @@ fn watch(nodes: &[Node], duration: Duration, stop: &AtomicBool, tally: &Tally) {
 fn work(
     node: &Node,
     number: usize,
-    tally: &Tally,
+    counters: &Counters,
     ended: &AtomicBool,
 ) -> Result<Option<Histogram<u64>>, LoadError> {
     let view = node.view();
@@ -153,7 +153,7 @@ fn work(
     let failed = |error| LoadError::Connection { addr, error };
     let mut stream = TcpStream::connect(addr).map_err(failed)?;
     stream.set_nodelay(true).map_err(failed)?;
-    stream.set_read_timeout(Some(PATIENCE)).map_err(failed)?;
+    stream.set_read_timeout(Some(REPLY_TIMEOUT)).map_err(failed)?;
     let mut histogram = histogram();
     let mut random = (view.node().0 << 32) | (number as u64 + 1);
     let (mut output, mut input) = (Vec::new(), Vec::new());
@@ -182,19 +182,19 @@ fn work(
         }
         let started = Instant::now();
         stream.write_all(&output).map_err(failed)?;
-        read_replies(&mut stream, &mut input, sent, tally).map_err(failed)?;
+        read_replies(&mut stream, &mut input, sent, counters).map_err(failed)?;
         let micros = started.elapsed().as_micros() as u64;
         if let Some(histogram) = &mut histogram {
             histogram.saturating_record_n(micros, sent as u64);
         }
-        tally.replies.fetch_add(sent as u64, Ordering::Relaxed);
+        counters.replies.fetch_add(sent as u64, Ordering::Relaxed);
     }
     Ok(histogram)
 }
 
 /// Microseconds up to the longest a reply may take; none only if these constants were wrong.
 fn histogram() -> Option<Histogram<u64>> {
-    Histogram::new_with_bounds(1, PATIENCE.as_micros() as u64, 3).ok()
+    Histogram::new_with_bounds(1, REPLY_TIMEOUT.as_micros() as u64, 3).ok()
 }
 
 /// Reads so many replies; counts those that were errors.
@@ -202,7 +202,7 @@ fn read_replies(
     stream: &mut TcpStream,
     input: &mut Vec<u8>,
     expected: usize,
-    tally: &Tally,
+    counters: &Counters,
 ) -> io::Result<()> {
     let (mut seen, mut used) = (0, 0);
     let mut chunk = [0; 16 * 1024];
@@ -212,7 +212,7 @@ fn read_replies(
             let Some((reply, length)) = parsed else { break };
             if let Reply::Error(text) = &reply {
                 let moved = text.starts_with(b"MOVED ");
-                let count = if moved { &tally.redirected } else { &tally.errors };
+                let count = if moved { &counters.redirected } else { &counters.errors };
                 count.fetch_add(1, Ordering::Relaxed);
             }
             used += length;

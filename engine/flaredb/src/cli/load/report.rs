@@ -1,4 +1,4 @@
-//! The tables at the end of a load: what all did together, each node, each core.
+//! The final report of a load run: throughput and latency per node, and activity per core.
 
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use hdrhistogram::Histogram;
 use super::{PIPELINE, histogram};
 use crate::server::node::Node;
 
-/// What a core has done so far.
+/// Cumulative counters of one core.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Figures {
+pub(super) struct CoreStats {
     pub(super) node: u64,
     pub(super) core: usize,
     pub(super) led: u64,
@@ -22,7 +22,7 @@ pub(super) struct Figures {
     pub(super) wal_entries: u64,
 }
 
-impl Figures {
+impl CoreStats {
     /// The figures of every core of these nodes.
     pub(super) fn of(nodes: &[Node]) -> Vec<Self> {
         let mut all = Vec::new();
@@ -52,7 +52,7 @@ pub(super) type Latencies = (NodeId, Option<Histogram<u64>>);
 /// Prints the tables. `before` is what the cores had done when the load began.
 pub(super) fn print(
     nodes: &[Node],
-    before: &[Figures],
+    before: &[CoreStats],
     latencies: &[Latencies],
     elapsed: Duration,
 ) {
@@ -71,12 +71,10 @@ pub(super) fn print(
         line(&id.to_string(), Some(id));
     }
     line("all", None);
-    println!(
-        "(times are of a command in a pipeline of {PIPELINE}: from its sending to the last reply)"
-    );
+    println!("(latency is per pipeline of {PIPELINE} commands, from sending it to its last reply)");
     println!();
     println!(
-        "{:>5} {:>4} {:>5} {:>10} {:>10} {:>10} {:>10} {:>10} {:>9}",
+        "{:>5} {:>4} {:>5} {:>10} {:>10} {:>10} {:>10} {:>12} {:>13}",
         "node",
         "core",
         "leads",
@@ -84,14 +82,14 @@ pub(super) fn print(
         "writes/s",
         "reads/s",
         "applied/s",
-        "log wr/s",
-        "per write"
+        "WAL writes/s",
+        "entries/write"
     );
-    for (now, then) in Figures::of(nodes).iter().zip(before) {
+    for (now, then) in CoreStats::of(nodes).iter().zip(before) {
         let writes = now.wal_writes - then.wal_writes;
         let entries = now.wal_entries - then.wal_entries;
         println!(
-            "{:>5} {:>4} {:>5} {:>10.0} {:>10.0} {:>10.0} {:>10.0} {:>10.0} {:>9.1}",
+            "{:>5} {:>4} {:>5} {:>10.0} {:>10.0} {:>10.0} {:>10.0} {:>12.0} {:>13.1}",
             now.node,
             now.core,
             now.led,

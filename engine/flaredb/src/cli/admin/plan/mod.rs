@@ -1,5 +1,5 @@
-//! From what is seen of a group to the next step towards what is wanted. Pure, and without a
-//! memory: whoever asks again after a failure goes on where the last one was stopped.
+//! Computes a group's next step from its observed state and target placement. The planner is pure
+//! and stateless, so a retry after a failure resumes where the last attempt stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,50 +10,49 @@ use super::goals::Goal;
 /// Entries that a learner may lack when it is promoted.
 const LAG_MAX: u64 = 64;
 
-/// What is seen of one group.
+/// The observed state of one group.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// How each replica says it is.
+    /// The report of each reachable replica.
     pub reports: BTreeMap<NodeId, GroupReport>,
-    /// The nodes that answer.
+    /// All reachable nodes, whether or not they host the group.
     pub reachable: BTreeSet<NodeId>,
-    /// Those of them that want to lead nothing.
+    /// Reachable nodes that decline leadership.
     pub draining: BTreeSet<NodeId>,
-    /// The terms in which replicas began that were made for this change.
+    /// Initial term of each replica created for this change.
     pub joined: BTreeMap<NodeId, Term>,
 }
 
-/// What is to be done next for a group.
+/// The next action for a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing: it is as wanted.
+    /// The group has reached its target placement.
     Done,
-    /// Nothing yet: this must come to pass first.
+    /// Poll again later, for the given reason.
     Wait(String),
-    /// It cannot be done as things are: this must be mended first. Nothing is left half done that
-    /// asking again would not finish.
+    /// Operator action is needed, for the given reason. A retry then completes the change.
     Blocked(String),
-    /// A node is to make an empty replica.
+    /// Create an empty replica on the node.
     Join(NodeId),
-    /// A node is to drop its replica, unless it is a member by this entry or a later one.
+    /// Delete the node's replica, unless a configuration at or after this index includes it.
     Drop(NodeId, Index),
-    /// The leader is to change the members, unless they are not those of this entry any more.
+    /// Have the leader change the membership, if its configuration is still the one at this index.
     Change(NodeId, Index, Vec<ConfStep>),
-    /// The leader is to leave a joint configuration.
+    /// Have the leader leave the joint configuration.
     Leave(NodeId),
-    /// The leader is to hand over to another node.
+    /// Transfer leadership from the first node to the second.
     Transfer(NodeId, NodeId),
 }
 
 impl Seen {
-    /// The leader's own report.
+    /// Returns the leader with the highest term, and its report.
     #[must_use]
     pub fn leader(&self) -> Option<(NodeId, &GroupReport)> {
         let leads = self.reports.iter().filter(|(_, report)| report.leads);
         leads.max_by_key(|(_, report)| report.term).map(|(node, report)| (*node, report))
     }
 
-    /// Whether a change would make the group move state to a node.
+    /// Returns `(leader, learner)` for each reachable learner that is still catching up.
     #[must_use]
     pub fn catching_up(&self) -> Vec<(NodeId, NodeId)> {
         let Some((leader, report)) = self.leader() else { return Vec::new() };
@@ -63,11 +62,11 @@ impl Seen {
         behind.map(|node| (leader, *node)).collect()
     }
 
-    /// The next step on the way to what is wanted.
+    /// Returns the next step towards `goal`.
     #[must_use]
     pub fn towards(&self, goal: &Goal) -> Step {
         let Some((leader, report)) = self.leader() else {
-            return Step::Wait("it has no leader that can be reached".into());
+            return Step::Wait("no reachable leader".into());
         };
         let conf = &report.conf;
         let wanted = goal.voters(&conf.voters);
@@ -75,17 +74,17 @@ impl Seen {
             return Step::Blocked("no replica would be left".into());
         }
         if !report.established || report.epoch > report.commit {
-            return Step::Wait("its newest configuration is not committed".into());
+            return Step::Wait("waiting for the latest configuration to commit".into());
         }
         if conf.is_joint() && conf.auto_leave {
-            return Step::Wait("it leaves the joint configuration".into());
+            return Step::Wait("leaving the joint configuration".into());
         }
         if conf.is_joint() {
             return Step::Leave(leader);
         }
         let missing: Vec<NodeId> =
             wanted.iter().copied().filter(|node| !conf.voters.contains(node)).collect();
-        if let Some(step) = self.bring_in(leader, report, &missing) {
+        if let Some(step) = self.prepare_learners(leader, report, &missing) {
             return step;
         }
         // It votes by name alone: its disk was lost. It comes back as one that never was there.
@@ -100,15 +99,17 @@ impl Seen {
         let mut leaving: Vec<NodeId> = members.filter(|id| goal.without.contains(id)).collect();
         if leaving.contains(&leader) {
             // One of those who stay leads first, so that nobody has to wait for an election.
-            if let Some(heir) = self.heir(report, |node| wanted.contains(&node)) {
-                return Step::Transfer(leader, heir);
+            if let Some(transfer_target) =
+                self.transfer_target(report, |node| wanted.contains(&node))
+            {
+                return Step::Transfer(leader, transfer_target);
             }
             // They have no vote yet: first they get one.
             leaving.retain(|node| missing.is_empty() || *node != leader);
         }
         if leaving.iter().any(|node| conf.voters.contains(node)) {
             let stay = wanted.iter().chain(&conf.voters).filter(|node| !leaving.contains(node));
-            if let Some(why) = forsaken(leader, report, &stay.copied().collect()) {
+            if let Some(why) = quorum_risk(leader, report, &stay.copied().collect()) {
                 return Step::Wait(why);
             }
         }
@@ -132,35 +133,40 @@ impl Seen {
     /// again by the next leader.
     fn end(&self, leader: NodeId, report: &GroupReport, node: NodeId) -> Step {
         let there = self.reports.get(&node).filter(|r| r.stopped || !r.conf.voters.is_empty());
-        let later = there.and_then(|there| self.come_to(there.term, leader, report));
+        let later = there.and_then(|there| self.advance_term(there.term, leader, report));
         later.unwrap_or(Step::Drop(node, settled(report)))
     }
 
     /// What brings the leader to this term, if it is not there.
-    fn come_to(&self, term: Term, leader: NodeId, report: &GroupReport) -> Option<Step> {
+    fn advance_term(&self, term: Term, leader: NodeId, report: &GroupReport) -> Option<Step> {
         // A lone voter has nobody to hand over to. It steps down when it hears of the later term,
         // and elects itself again.
         if report.term >= term || report.conf.voters == [leader] {
             return None;
         }
-        if let Some(heir) = self.heir(report, |other| other != leader) {
-            return Some(Step::Transfer(leader, heir));
+        if let Some(transfer_target) = self.transfer_target(report, |other| other != leader) {
+            return Some(Step::Transfer(leader, transfer_target));
         }
         let mut voters = report.conf.voters.iter();
         let drained = voters.find(|node| self.draining.contains(node));
         Some(Step::Wait(drained.map_or_else(
-            || format!("its leader must come to a term after {term}"),
-            |node| format!("node {node} would have to lead, and is drained"),
+            || format!("waiting for a leader in term {term} or later"),
+            |node| format!("leadership must move to node {node}, which is draining"),
         )))
     }
 
     /// What must be done before the missing nodes can be given a vote.
-    fn bring_in(&self, leader: NodeId, report: &GroupReport, missing: &[NodeId]) -> Option<Step> {
+    fn prepare_learners(
+        &self,
+        leader: NodeId,
+        report: &GroupReport,
+        missing: &[NodeId],
+    ) -> Option<Step> {
         let strange = |node: &&NodeId| !report.conf.learners.contains(node);
         let mut learners = Vec::new();
         for node in missing.iter().filter(strange).copied() {
             if !self.reachable.contains(&node) {
-                let why = format!("node {node} does not answer; start it and ask again");
+                let why = format!("node {node} is unreachable; start it and retry");
                 return Some(Step::Blocked(why));
             }
             let Some(there) = self.reports.get(&node) else {
@@ -173,7 +179,7 @@ impl Seen {
             }
             let began = self.joined.get(&node).copied().unwrap_or(there.term);
             // It had a replica before: only a leader of a later term may speak to the new one.
-            if let Some(step) = self.come_to(began, leader, report) {
+            if let Some(step) = self.advance_term(began, leader, report) {
                 return Some(step);
             }
             learners.push(ConfStep::AddLearner(node));
@@ -191,7 +197,11 @@ impl Seen {
     }
 
     /// The voter that can lead next, of those that will do.
-    fn heir(&self, report: &GroupReport, fit: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    fn transfer_target(
+        &self,
+        report: &GroupReport,
+        fit: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
         let ready = report.peers.iter().filter(|peer| {
             let close = peer.matched.0 + LAG_MAX >= report.last.0;
             let votes = report.conf.voters.contains(&peer.node);
@@ -214,13 +224,13 @@ fn lag(report: &GroupReport, node: NodeId) -> Option<String> {
     match report.peer(node) {
         Some(peer) if peer.replicates && peer.matched.0 + LAG_MAX >= last => None,
         Some(peer) => Some(format!("node {node} has {} of {last} entries", peer.matched)),
-        None => Some(format!("node {node} has not been heard of")),
+        None => Some(format!("the leader reports no progress for node {node}")),
     }
 }
 
 /// Why a group cannot be left to these voters yet: should its leader die now, those of them that
 /// have its entries would be no quorum, and nobody could be elected.
-fn forsaken(leader: NodeId, report: &GroupReport, stay: &BTreeSet<NodeId>) -> Option<String> {
+fn quorum_risk(leader: NodeId, report: &GroupReport, stay: &BTreeSet<NodeId>) -> Option<String> {
     let lags: Vec<String> =
         stay.iter().filter(|node| **node != leader).filter_map(|node| lag(report, *node)).collect();
     (2 * lags.len() >= stay.len()).then(|| lags.join(", "))

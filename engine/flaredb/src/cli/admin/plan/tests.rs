@@ -1,4 +1,4 @@
-//! A group on paper: what the steps do to it is made up, and after each the plan looks again.
+//! Tests the planner against a model group that applies each step immediately.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use engine::{ConfState, GroupId, PeerReport};
@@ -10,7 +10,7 @@ fn ids(list: &[u64]) -> BTreeSet<NodeId> {
 }
 
 /// A group whose changes are carried out at once.
-struct Paper {
+struct Model {
     seen: Seen,
     leader: NodeId,
     conf: ConfState,
@@ -19,25 +19,25 @@ struct Paper {
     /// How much of the log each node has.
     has: BTreeMap<NodeId, u64>,
     /// The terms in which replicas were destroyed.
-    buried: BTreeMap<NodeId, u64>,
+    tombstones: BTreeMap<NodeId, u64>,
 }
 
 const LAST: u64 = 1000;
 
-impl Paper {
+impl Model {
     fn new(voters: &[u64], reachable: &[u64]) -> Self {
         let conf = ConfState::of_voters(ids(voters));
-        let mut paper = Self {
+        let mut model = Self {
             seen: Seen { reachable: ids(reachable), ..Seen::default() },
             leader: NodeId(voters[0]),
             conf,
             epoch: 1,
             term: 5,
             has: voters.iter().map(|id| (NodeId(*id), LAST)).collect(),
-            buried: BTreeMap::new(),
+            tombstones: BTreeMap::new(),
         };
-        paper.look();
-        paper
+        model.look();
+        model
     }
 
     fn report(&self, node: NodeId) -> GroupReport {
@@ -78,7 +78,7 @@ impl Paper {
         match step {
             Step::Join(node) => {
                 self.has.insert(*node, 0);
-                let began = self.buried.get(node).map_or(0, |term| term + 1);
+                let began = self.tombstones.get(node).map_or(0, |term| term + 1);
                 self.seen.joined.insert(*node, Term(began));
             }
             Step::Drop(node, epoch) => {
@@ -148,8 +148,8 @@ impl Paper {
 fn a_node_comes_as_a_learner_and_another_goes_when_it_is_caught_up() {
     let (one, two, four) = (NodeId(1), NodeId(2), NodeId(4));
     for forgetful in [false, true] {
-        let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3, 4]);
-        let steps = paper.play(&[1, 2, 4], forgetful);
+        let mut model = Model::new(&[1, 2, 3], &[1, 2, 3, 4]);
+        let steps = model.play(&[1, 2, 4], forgetful);
         let expected = [
             Step::Join(four),
             Step::Change(one, Index(1), vec![ConfStep::AddLearner(four)]),
@@ -163,98 +163,98 @@ fn a_node_comes_as_a_learner_and_another_goes_when_it_is_caught_up() {
             Step::Done,
         ];
         assert_eq!(steps, expected);
-        assert_eq!(paper.conf.voters, [one, two, four]);
+        assert_eq!(model.conf.voters, [one, two, four]);
     }
 }
 
 #[test]
 fn a_leader_that_goes_hands_over_first() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3]);
-    let steps = paper.play(&[2, 3], false);
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3]);
+    let steps = model.play(&[2, 3], false);
     assert!(matches!(steps[0], Step::Transfer(NodeId(1), _)), "{steps:?}");
     assert_eq!(steps.last(), Some(&Step::Done));
     // Nobody who stays has a vote yet.
-    let mut paper = Paper::new(&[1], &[1, 2]);
-    let steps = paper.play(&[2], false);
+    let mut model = Model::new(&[1], &[1, 2]);
+    let steps = model.play(&[2], false);
     assert!(steps.contains(&Step::Transfer(NodeId(1), NodeId(2))), "{steps:?}");
-    assert_eq!((paper.conf.voters, paper.has.len()), (vec![NodeId(2)], 1));
+    assert_eq!((model.conf.voters, model.has.len()), (vec![NodeId(2)], 1));
 }
 
 #[test]
 fn a_group_is_not_left_to_those_who_lack_its_entries() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3]);
-    paper.has.insert(NodeId(3), 2);
-    paper.look();
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3]);
+    model.has.insert(NodeId(3), 2);
+    model.look();
     for wanted in [&[3][..], &[1, 3]] {
         let without = ids(&[1, 2, 3]).difference(&ids(wanted)).copied().collect();
-        let step = paper.seen.towards(&Goal { with: ids(wanted), without });
+        let step = model.seen.towards(&Goal { with: ids(wanted), without });
         assert!(matches!(&step, Step::Wait(why) if why.contains("node 3")), "{wanted:?}: {step:?}");
     }
     let without_one = Goal { with: ids(&[2, 3]), without: ids(&[1]) };
-    assert_eq!(paper.seen.towards(&without_one), Step::Transfer(NodeId(1), NodeId(2)));
-    paper.has.insert(NodeId(3), LAST);
-    paper.look();
+    assert_eq!(model.seen.towards(&without_one), Step::Transfer(NodeId(1), NodeId(2)));
+    model.has.insert(NodeId(3), LAST);
+    model.look();
     let goal = Goal { with: ids(&[3]), without: ids(&[1, 2]) };
-    assert_eq!(paper.seen.towards(&goal), Step::Transfer(NodeId(1), NodeId(3)));
+    assert_eq!(model.seen.towards(&goal), Step::Transfer(NodeId(1), NodeId(3)));
 }
 
 #[test]
 fn nobody_leads_next_who_wants_to_lead_nothing() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3]);
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3]);
     let goal = Goal { without: ids(&[1]), ..Goal::default() };
     for (draining, heir) in [(2, 3), (3, 2)] {
-        paper.seen.draining = ids(&[draining]);
-        assert_eq!(paper.seen.towards(&goal), Step::Transfer(NodeId(1), NodeId(heir)));
+        model.seen.draining = ids(&[draining]);
+        assert_eq!(model.seen.towards(&goal), Step::Transfer(NodeId(1), NodeId(heir)));
     }
     // If there is nobody else the leader goes, and they elect one.
-    paper.seen.draining = ids(&[2, 3]);
+    model.seen.draining = ids(&[2, 3]);
     let gone = vec![ConfStep::Remove(NodeId(1))];
-    assert_eq!(paper.seen.towards(&goal), Step::Change(NodeId(1), Index(1), gone));
+    assert_eq!(model.seen.towards(&goal), Step::Change(NodeId(1), Index(1), gone));
 }
 
 #[test]
 fn to_a_learner_that_does_not_answer_nothing_moves() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3, 4]);
-    paper.conf.learners.push(NodeId(4));
-    paper.look();
-    assert_eq!(paper.seen.catching_up(), [(NodeId(1), NodeId(4))]);
-    paper.seen.reachable.remove(&NodeId(4));
-    assert!(paper.seen.catching_up().is_empty());
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3, 4]);
+    model.conf.learners.push(NodeId(4));
+    model.look();
+    assert_eq!(model.seen.catching_up(), [(NodeId(1), NodeId(4))]);
+    model.seen.reachable.remove(&NodeId(4));
+    assert!(model.seen.catching_up().is_empty());
 }
 
 #[test]
 fn a_node_that_is_down_changes_nothing_and_can_be_asked_for_again() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3]);
-    let steps = paper.play(&[1, 2, 3, 4], false);
-    assert_eq!(steps, [Step::Blocked("node 4 does not answer; start it and ask again".into())]);
-    paper.seen.reachable.insert(NodeId(4));
-    assert_eq!(paper.play(&[1, 2, 3, 4], false).last(), Some(&Step::Done));
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3]);
+    let steps = model.play(&[1, 2, 3, 4], false);
+    assert_eq!(steps, [Step::Blocked("node 4 is unreachable; start it and retry".into())]);
+    model.seen.reachable.insert(NodeId(4));
+    assert_eq!(model.play(&[1, 2, 3, 4], false).last(), Some(&Step::Done));
     // A node that is down can be removed.
-    paper.seen.reachable.remove(&NodeId(3));
-    paper.look();
-    assert_eq!(paper.play(&[1, 2, 4], false).last(), Some(&Step::Done));
-    assert!(paper.has.contains_key(&NodeId(3)), "it is told when it is back");
-    paper.seen.reachable.insert(NodeId(3));
-    paper.look();
-    let steps = paper.play(&[1, 2, 4], false);
+    model.seen.reachable.remove(&NodeId(3));
+    model.look();
+    assert_eq!(model.play(&[1, 2, 4], false).last(), Some(&Step::Done));
+    assert!(model.has.contains_key(&NodeId(3)), "it is told when it is back");
+    model.seen.reachable.insert(NodeId(3));
+    model.look();
+    let steps = model.play(&[1, 2, 4], false);
     assert!(matches!(steps[..], [Step::Drop(NodeId(3), _), Step::Done]), "{steps:?}");
 }
 
 #[test]
 fn who_comes_back_is_added_by_a_leader_of_a_later_term() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3, 4]);
-    paper.buried.insert(NodeId(4), 7);
-    let steps = paper.play(&[1, 2, 3, 4], false);
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3, 4]);
+    model.tombstones.insert(NodeId(4), 7);
+    let steps = model.play(&[1, 2, 3, 4], false);
     let transfers = steps.iter().filter(|s| matches!(s, Step::Transfer(..))).count();
     assert_eq!((transfers, steps.last()), (3, Some(&Step::Done)));
-    assert!(paper.term >= 8);
+    assert!(model.term >= 8);
 }
 
 #[test]
 fn who_comes_back_to_a_lone_voter_is_added_at_once() {
-    let mut paper = Paper::new(&[1], &[1, 2]);
-    paper.buried.insert(NodeId(2), 7);
-    let steps = paper.play(&[1, 2], false);
+    let mut model = Model::new(&[1], &[1, 2]);
+    model.tombstones.insert(NodeId(2), 7);
+    let steps = model.play(&[1, 2], false);
     let learns = Step::Change(NodeId(1), Index(1), vec![ConfStep::AddLearner(NodeId(2))]);
     assert_eq!((&steps[1], steps.last()), (&learns, Some(&Step::Done)));
 }
@@ -262,98 +262,98 @@ fn who_comes_back_to_a_lone_voter_is_added_at_once() {
 #[test]
 fn what_is_not_settled_is_waited_for() {
     let goal = Goal { with: ids(&[1, 2]), without: ids(&[3]) };
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3]);
-    let leader = paper.seen.reports.get_mut(&NodeId(1)).unwrap();
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3]);
+    let leader = model.seen.reports.get_mut(&NodeId(1)).unwrap();
     leader.epoch = Index(LAST + 1);
-    assert!(matches!(paper.seen.towards(&goal), Step::Wait(_)));
-    paper.look();
-    paper.seen.reports.get_mut(&NodeId(1)).unwrap().conf.voters_outgoing = vec![NodeId(1)];
-    assert_eq!(paper.seen.towards(&goal), Step::Leave(NodeId(1)));
-    paper.seen.reports.get_mut(&NodeId(1)).unwrap().conf.auto_leave = true;
-    assert!(matches!(paper.seen.towards(&goal), Step::Wait(_)));
-    paper.seen.reports.remove(&NodeId(1));
-    assert!(matches!(paper.seen.towards(&goal), Step::Wait(_)));
+    assert!(matches!(model.seen.towards(&goal), Step::Wait(_)));
+    model.look();
+    model.seen.reports.get_mut(&NodeId(1)).unwrap().conf.voters_outgoing = vec![NodeId(1)];
+    assert_eq!(model.seen.towards(&goal), Step::Leave(NodeId(1)));
+    model.seen.reports.get_mut(&NodeId(1)).unwrap().conf.auto_leave = true;
+    assert!(matches!(model.seen.towards(&goal), Step::Wait(_)));
+    model.seen.reports.remove(&NodeId(1));
+    assert!(matches!(model.seen.towards(&goal), Step::Wait(_)));
 }
 
 /// A leader that lost its place had begun to add the node, which knows of that and nobody else
 /// does.
 #[test]
 fn a_configuration_that_was_never_committed_keeps_no_replica() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3, 4]);
-    paper.has.insert(NodeId(4), 2);
-    paper.look();
-    paper.seen.reports.get_mut(&NodeId(4)).unwrap().epoch = Index(2);
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3, 4]);
+    model.has.insert(NodeId(4), 2);
+    model.look();
+    model.seen.reports.get_mut(&NodeId(4)).unwrap().epoch = Index(2);
     let goal = Goal { with: ids(&[1, 2, 3]), without: ids(&[4]) };
-    let Step::Drop(node, newer) = paper.seen.towards(&goal) else { panic!("it is left over") };
+    let Step::Drop(node, newer) = model.seen.towards(&goal) else { panic!("it is left over") };
     assert!(node == NodeId(4) && newer > Index(LAST), "it has {newer} and stays");
 }
 
 #[test]
 fn a_replica_that_somebody_dropped_is_made_anew() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3, 4]);
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3, 4]);
     let goal = Goal { with: ids(&[4]), without: ids(&[]) };
     for _ in 0..2 {
-        let step = paper.seen.towards(&goal);
-        paper.carry_out(&step);
+        let step = model.seen.towards(&goal);
+        model.carry_out(&step);
     }
-    assert_eq!(paper.conf.learners, [NodeId(4)]);
-    paper.has.remove(&NodeId(4));
-    paper.buried.insert(NodeId(4), 5);
-    paper.seen.joined.clear();
-    paper.look();
-    assert_eq!(paper.play(&[1, 2, 3, 4], false).last(), Some(&Step::Done));
-    assert!(paper.term > 5 && paper.conf.voters.contains(&NodeId(4)));
+    assert_eq!(model.conf.learners, [NodeId(4)]);
+    model.has.remove(&NodeId(4));
+    model.tombstones.insert(NodeId(4), 5);
+    model.seen.joined.clear();
+    model.look();
+    assert_eq!(model.play(&[1, 2, 3, 4], false).last(), Some(&Step::Done));
+    assert!(model.term > 5 && model.conf.voters.contains(&NodeId(4)));
 }
 
 #[test]
 fn a_voter_that_lost_its_disk_comes_back_as_a_newcomer() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3]);
-    paper.has.remove(&NodeId(3));
-    paper.look();
-    let steps = paper.play(&[1, 2, 3], false);
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3]);
+    model.has.remove(&NodeId(3));
+    model.look();
+    let steps = model.play(&[1, 2, 3], false);
     let lost = Step::Change(NodeId(1), Index(1), vec![ConfStep::Remove(NodeId(3))]);
     assert_eq!(steps[..2], [lost, Step::Join(NodeId(3))]);
-    assert_eq!((steps.last(), paper.conf.voters.len()), (Some(&Step::Done), 3));
+    assert_eq!((steps.last(), model.conf.voters.len()), (Some(&Step::Done), 3));
 }
 
 #[test]
 fn what_another_is_about_to_add_is_left_alone() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3, 4]);
-    paper.has.insert(NodeId(4), 0);
-    paper.look();
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3, 4]);
+    model.has.insert(NodeId(4), 0);
+    model.look();
     let goal = Goal { with: ids(&[]), without: ids(&[3]) };
     for _ in 0..2 {
-        let step = paper.seen.towards(&goal);
-        paper.carry_out(&step);
+        let step = model.seen.towards(&goal);
+        model.carry_out(&step);
     }
-    assert_eq!(paper.seen.towards(&goal), Step::Done);
-    assert!(paper.has.contains_key(&NodeId(4)) && !paper.has.contains_key(&NodeId(3)));
+    assert_eq!(model.seen.towards(&goal), Step::Done);
+    assert!(model.has.contains_key(&NodeId(4)) && !model.has.contains_key(&NodeId(3)));
     let nobody = Goal { with: ids(&[]), without: ids(&[1, 2]) };
-    assert_eq!(paper.seen.towards(&nobody), Step::Blocked("no replica would be left".into()));
+    assert_eq!(model.seen.towards(&nobody), Step::Blocked("no replica would be left".into()));
 }
 
 #[test]
 fn what_does_not_run_is_dropped_and_made_anew() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3, 4]);
-    let left = GroupReport { stopped: true, conf: ConfState::default(), ..paper.report(NodeId(2)) };
-    paper.seen.reports.insert(NodeId(4), left);
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3, 4]);
+    let left = GroupReport { stopped: true, conf: ConfState::default(), ..model.report(NodeId(2)) };
+    model.seen.reports.insert(NodeId(4), left);
     let goal = Goal { with: ids(&[4]), ..Goal::default() };
-    assert_eq!(paper.seen.towards(&goal), Step::Drop(NodeId(4), Index(LAST + 1)));
-    paper.look();
-    assert_eq!(paper.seen.towards(&goal), Step::Join(NodeId(4)));
+    assert_eq!(model.seen.towards(&goal), Step::Drop(NodeId(4), Index(LAST + 1)));
+    model.look();
+    assert_eq!(model.seen.towards(&goal), Step::Join(NodeId(4)));
 }
 
 /// It is about to hear that it was removed, and would end when it is a member again.
 #[test]
 fn who_comes_back_at_once_begins_anew() {
-    let mut paper = Paper::new(&[1, 2, 3], &[1, 2, 3]);
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3]);
     let remove = Step::Change(NodeId(1), Index(1), vec![ConfStep::Remove(NodeId(3))]);
-    paper.carry_out(&remove);
+    model.carry_out(&remove);
     let goal = Goal { with: ids(&[3]), ..Goal::default() };
-    assert_eq!(paper.seen.towards(&goal), Step::Drop(NodeId(3), Index(LAST + 1)));
+    assert_eq!(model.seen.towards(&goal), Step::Drop(NodeId(3), Index(LAST + 1)));
     // One of a later term may be a member to the next leader, which is not seen.
-    paper.seen.reports.get_mut(&NodeId(3)).unwrap().term = Term(6);
+    model.seen.reports.get_mut(&NodeId(3)).unwrap().term = Term(6);
     for goal in [goal, Goal { with: ids(&[]), without: ids(&[3]) }] {
-        assert_eq!(paper.seen.towards(&goal), Step::Transfer(NodeId(1), NodeId(2)));
+        assert_eq!(model.seen.towards(&goal), Step::Transfer(NodeId(1), NodeId(2)));
     }
 }

@@ -1,7 +1,7 @@
-//! From a file to the groups of a cluster: each key is written like any client would, many at once.
+//! Restores an RDB file by writing its keys as a client, in pipelined batches.
 //!
-//! The commands of one key can be repeated as a whole without harm. So whatever becomes of a node
-//! meanwhile, they are sent again until they are done.
+//! The command sequence of each key is idempotent, so it is resent after a node failure or leader
+//! change until it succeeds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use engine::GroupId;
 
-use super::{BackupError, Progress, Restored};
+use super::{BackupError, Progress, RestoreStats};
 use crate::cli::dial::{Dialed, Dialer};
 use crate::rdb::{Field, Reader, Value};
 use crate::resp::reply::{Reply, put_command};
@@ -24,20 +24,20 @@ const COMMAND_BYTES: usize = 64 << 10;
 /// So many fields get their deadline at once.
 const FIELDS_AT_ONCE: usize = 256;
 /// Before keys are sent again that were not taken.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What a node says that may do the same later, or that knows who does it.
-const PASSING: [&[u8]; 6] =
+/// Prefixes of error replies after which a key is retried.
+const RETRYABLE: [&[u8]; 6] =
     [b"MOVED ", b"CLUSTERDOWN ", b"TRYAGAIN ", b"LOADING ", b"OVERLOADED ", b"UNCERTAIN "];
 
-/// The commands that make one key.
-struct Unit {
+/// The commands that restore one key.
+struct KeyCommands {
     key: Vec<u8>,
     commands: Vec<u8>,
     count: usize,
 }
 
-impl Unit {
+impl KeyCommands {
     fn new(key: &[u8]) -> Self {
         Self { key: key.to_vec(), commands: Vec::new(), count: 0 }
     }
@@ -76,11 +76,11 @@ impl Unit {
             rest = later;
         }
         deadline.iter().for_each(|at| unit.add(&[b"PEXPIREAT", key, at]));
-        let mut dying: BTreeMap<u64, Vec<&[u8]>> = BTreeMap::new();
+        let mut expiring: BTreeMap<u64, Vec<&[u8]>> = BTreeMap::new();
         for field in fields {
-            field.deadline.iter().for_each(|at| dying.entry(*at).or_default().push(&field.name));
+            field.deadline.iter().for_each(|at| expiring.entry(*at).or_default().push(&field.name));
         }
-        for (at, names) in dying {
+        for (at, names) in expiring {
             for names in names.chunks(FIELDS_AT_ONCE) {
                 let (at, count) = (at.to_string(), names.len().to_string());
                 let head = [b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", count.as_bytes()];
@@ -91,18 +91,18 @@ impl Unit {
     }
 }
 
-/// Who leads what, as far as it has been said, and the connections there.
+/// A cluster client that writes keys, caching leader addresses and connections.
 pub(super) struct Loader {
     dialer: Dialer,
     slots: SlotMap,
     nodes: Vec<SocketAddr>,
     leaders: BTreeMap<GroupId, SocketAddr>,
     connections: BTreeMap<SocketAddr, Dialed>,
-    patience: Duration,
+    timeout: Duration,
     replace: bool,
     /// The longest value that is taken. Who sends a longer one is cut off with all that follows it.
     value_bytes_max: usize,
-    restored: Restored,
+    restored: RestoreStats,
 }
 
 impl Loader {
@@ -110,19 +110,19 @@ impl Loader {
         dialer: Dialer,
         slots: SlotMap,
         nodes: Vec<SocketAddr>,
-        patience: Duration,
+        timeout: Duration,
         replace: bool,
         value_bytes_max: usize,
     ) -> Self {
         let (leaders, connections) = (BTreeMap::new(), BTreeMap::new());
-        let restored = Restored::default();
+        let restored = RestoreStats::default();
         Self {
             dialer,
             slots,
             nodes,
             leaders,
             connections,
-            patience,
+            timeout,
             replace,
             value_bytes_max,
             restored,
@@ -130,7 +130,11 @@ impl Loader {
     }
 
     /// Writes the keys of one database in the file.
-    pub(super) fn load(mut self, input: impl Read, database: u64) -> Result<Restored, BackupError> {
+    pub(super) fn load(
+        mut self,
+        input: impl Read,
+        database: u64,
+    ) -> Result<RestoreStats, BackupError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let (mut batch, mut bytes) = (Vec::new(), 0);
         let mut progress = Progress::new();
@@ -146,19 +150,21 @@ impl Loader {
                 continue;
             }
             if entry.value.longest().max(entry.key.len()) > self.value_bytes_max {
-                self.restored.refuse(&entry.key, "it is longer than value_bytes_max of the nodes");
+                self.restored.refuse(&entry.key, "key or value exceeds the nodes' value_bytes_max");
                 continue;
             }
             let deadline = entry.deadline.map(|at| at.to_string().into_bytes());
             let unit = match entry.value {
-                Value::String(value) => Unit::string(&entry.key, &value, deadline.as_deref()),
+                Value::String(value) => {
+                    KeyCommands::string(&entry.key, &value, deadline.as_deref())
+                }
                 Value::Hash(mut fields) => {
                     fields.retain(|field| !is_over(field.deadline));
                     if fields.is_empty() {
                         self.restored.expired += 1;
                         continue;
                     }
-                    Unit::hash(&entry.key, &fields, deadline.as_deref(), self.replace)
+                    KeyCommands::hash(&entry.key, &fields, deadline.as_deref(), self.replace)
                 }
                 Value::Other(kind) => {
                     *self.restored.others.entry(kind).or_default() += 1;
@@ -170,7 +176,7 @@ impl Loader {
             if bytes >= BATCH_BYTES {
                 self.write(std::mem::take(&mut batch))?;
                 bytes = 0;
-                progress.say(|| format!("{} keys", self.restored.keys));
+                progress.print(|| format!("restored {} keys so far", self.restored.keys));
             }
         }
         self.write(batch)?;
@@ -178,21 +184,21 @@ impl Loader {
     }
 
     /// Writes these keys, however often nodes have to be asked.
-    fn write(&mut self, mut units: Vec<Unit>) -> Result<(), BackupError> {
-        let mut until = Instant::now() + self.patience;
+    fn write(&mut self, mut units: Vec<KeyCommands>) -> Result<(), BackupError> {
+        let mut until = Instant::now() + self.timeout;
         let mut progress = Progress::new();
         while !units.is_empty() {
             let before = units.len();
             let (left, why) = self.send(units);
             units = left;
             if units.len() < before {
-                until = Instant::now() + self.patience;
+                until = Instant::now() + self.timeout;
             } else if Instant::now() > until {
-                return Err(BackupError::Stuck { patience: self.patience, why });
+                return Err(BackupError::Stuck { patience: self.timeout, why });
             }
             if !units.is_empty() {
-                progress.say(|| format!("{} keys are sent again: {why}", units.len()));
-                thread::sleep(PAUSE);
+                progress.print(|| format!("retrying {} keys: {why}", units.len()));
+                thread::sleep(RETRY_DELAY);
             }
         }
         Ok(())
@@ -200,8 +206,8 @@ impl Loader {
 
     /// Sends everybody what is theirs, then hears what they say. Gives the keys that were not
     /// taken, and what was said of one of them.
-    fn send(&mut self, units: Vec<Unit>) -> (Vec<Unit>, String) {
-        let mut shares: BTreeMap<SocketAddr, Vec<Unit>> = BTreeMap::new();
+    fn send(&mut self, units: Vec<KeyCommands>) -> (Vec<KeyCommands>, String) {
+        let mut shares: BTreeMap<SocketAddr, Vec<KeyCommands>> = BTreeMap::new();
         for unit in units {
             let node = self.leaders.get(&self.group_of(&unit)).copied().unwrap_or(self.nodes[0]);
             shares.entry(node).or_default().push(unit);
@@ -216,7 +222,7 @@ impl Loader {
             match heard {
                 Ok(dialed) => drop(self.connections.insert(node, dialed)),
                 Err(error) => {
-                    why = format!("node {node} does not answer: {error}");
+                    why = format!("node {node} is unreachable: {error}");
                     self.leaders.retain(|_, leader| *leader != node);
                     self.nodes.rotate_left(1);
                 }
@@ -226,11 +232,11 @@ impl Loader {
         (left, why)
     }
 
-    fn group_of(&self, unit: &Unit) -> GroupId {
+    fn group_of(&self, unit: &KeyCommands) -> GroupId {
         self.slots.group_of(slot_of(&unit.key))
     }
 
-    fn tell(&mut self, node: SocketAddr, units: &[Unit]) -> io::Result<Dialed> {
+    fn tell(&mut self, node: SocketAddr, units: &[KeyCommands]) -> io::Result<Dialed> {
         let known = self.connections.remove(&node);
         let mut dialed = known.map_or_else(|| self.dialer.dial(node), Ok)?;
         units.iter().try_for_each(|unit| dialed.send(&unit.commands))?;
@@ -242,8 +248,8 @@ impl Loader {
     fn hear(
         &mut self,
         mut dialed: Dialed,
-        units: &mut VecDeque<Unit>,
-        left: &mut Vec<Unit>,
+        units: &mut VecDeque<KeyCommands>,
+        left: &mut Vec<KeyCommands>,
         why: &mut String,
     ) -> io::Result<Dialed> {
         while let Some(unit) = units.front() {
@@ -256,7 +262,7 @@ impl Loader {
             let Some(unit) = units.pop_front() else { break };
             match refusal {
                 None => self.restored.keys += 1,
-                Some(text) if PASSING.iter().any(|passing| text.starts_with(passing)) => {
+                Some(text) if RETRYABLE.iter().any(|prefix| text.starts_with(prefix)) => {
                     let text = String::from_utf8_lossy(&text).into_owned();
                     match leader_in(&text) {
                         Some(leader) => self.leaders.insert(self.group_of(&unit), leader),
@@ -293,7 +299,7 @@ mod tests {
             deadline: None,
         };
         let fields: Vec<_> = (0..10).map(|n| field(n, 20_000)).collect();
-        let unit = Unit::hash(b"key", &fields, Some(b"9"), true);
+        let unit = KeyCommands::hash(b"key", &fields, Some(b"9"), true);
         let (mut rest, mut words) = (&unit.commands[..], Vec::new());
         while let Some((Reply::Array(command), length)) = Reply::parse(rest).unwrap() {
             rest = &rest[length..];
@@ -304,7 +310,11 @@ mod tests {
         assert_eq!(sets.clone().count(), 4);
         assert_eq!(sets.map(|c| (c.len() - 2) / 2).sum::<usize>(), fields.len());
         let long = [field(1, 2 * COMMAND_BYTES)];
-        assert_eq!(Unit::hash(b"key", &long, None, false).count, 1, "a field is not divided");
+        assert_eq!(
+            KeyCommands::hash(b"key", &long, None, false).count,
+            1,
+            "a field is not divided"
+        );
     }
 
     #[test]

@@ -1,0 +1,153 @@
+//! Parses the settings of one source: the TOML file or the environment.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use super::aliases::explain_conflict;
+use super::values::{address, boolean, explained, invalid, nodes, number, number_or_word, secret};
+use super::{ClientTlsEntry, ConfigError, LimitsEntry, NodeEntry, NumberOrWord, TlsEntry};
+
+/// Unvalidated settings from one source. `None` defers to a lower-precedence source or the default.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
+#[serde(deny_unknown_fields)]
+pub struct Partial {
+    /// ID of this node.
+    pub node: Option<u64>,
+    /// Cluster name.
+    pub cluster: Option<String>,
+    /// All nodes of the cluster.
+    pub nodes: Option<Vec<NodeEntry>>,
+    /// Whether the node joins a running cluster.
+    pub join: Option<bool>,
+    /// Data directory.
+    pub data: Option<PathBuf>,
+    /// Number of cores, or `auto`.
+    pub cores: Option<NumberOrWord>,
+    /// Number of Raft groups in the cluster.
+    pub groups: Option<usize>,
+    /// Initial number of replicas per group.
+    pub replicas: Option<usize>,
+    /// Whether each core's thread is pinned to a CPU.
+    pub pin: Option<bool>,
+    /// Whether leaders serve reads under a lease.
+    pub read_leases: Option<bool>,
+    /// WAL sync method.
+    pub log_sync: Option<String>,
+    /// Action on WAL corruption: the `on_wal_corruption` setting.
+    #[serde(rename = "on_wal_corruption", alias = "on_log_damage")]
+    pub on_log_damage: Option<String>,
+    /// Size of a WAL segment file, in bytes.
+    pub segment_bytes: Option<u64>,
+    /// Soft limit on WAL size per core, in bytes.
+    pub log_bytes_max: Option<u64>,
+    /// Growth of a group's log that triggers a snapshot, in bytes.
+    pub snapshot_log_bytes: Option<u64>,
+    /// Maximum size of a value, in bytes.
+    pub value_bytes_max: Option<usize>,
+    /// Memory limit for keys and values, in bytes.
+    pub memory_bytes_max: Option<u64>,
+    /// Client password.
+    #[serde(default, deserialize_with = "secret")]
+    pub password: Option<String>,
+    /// Whether to advertise one endpoint per `node` or per `core`.
+    pub client_endpoint: Option<String>,
+    /// HTTP listen address.
+    pub http: Option<SocketAddr>,
+    /// Log level or filter, such as `info,engine=debug`.
+    pub log: Option<String>,
+    /// Whether log messages are written as JSON Lines.
+    pub log_json: Option<bool>,
+    /// TLS between nodes. Only in the file.
+    pub tls: Option<TlsEntry>,
+    /// TLS with clients. Only in the file.
+    pub client_tls: Option<ClientTlsEntry>,
+    /// Resource limits. Only in the file.
+    pub limits: Option<LimitsEntry>,
+    /// Initial values of `CONFIG SET` parameters, by name. Only in the file.
+    pub tuning: Option<BTreeMap<String, i64>>,
+}
+
+impl Partial {
+    /// Reads settings from a TOML file.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or malformed, has an unknown key, or sets both a key and its
+    /// alias.
+    pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
+        let text = std::fs::read_to_string(path)
+            .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
+        toml::from_str(&text).map_err(|error| {
+            if let Some(message) = explain_conflict(error.message()) {
+                return ConfigError::Toml { path: path.to_owned(), message };
+            }
+            let before = error.span().and_then(|span| text.get(..span.start));
+            let line = before.unwrap_or_default().matches('\n').count() + 1;
+            let message = explained(error.message());
+            ConfigError::Toml { path: path.to_owned(), message: format!("line {line}: {message}") }
+        })
+    }
+
+    /// Reads settings from the variables whose names start with `FLAREDB_`.
+    ///
+    /// # Errors
+    /// Fails if such a variable is unknown or malformed, or is set together with its alias.
+    pub fn from_environment(
+        variables: impl Iterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, ConfigError> {
+        let mut all = Self::default();
+        for (name, value) in variables {
+            let name = name.to_string_lossy();
+            // Those of other programs may hold anything.
+            let Some(key) = name.strip_prefix("FLAREDB_") else {
+                continue;
+            };
+            let not_text = |_| ConfigError::NotText(name.clone().into_owned());
+            let value = value.into_string().map_err(not_text)?;
+            match key {
+                "NODE" => all.node = Some(number("node", &value)?),
+                "CLUSTER" => all.cluster = Some(value),
+                "NODES" => all.nodes = Some(nodes(&value)?),
+                "JOIN" => all.join = Some(boolean("join", &value)?),
+                "DATA" => all.data = Some(value.into()),
+                "CORES" => all.cores = Some(number_or_word(&value)),
+                "GROUPS" => all.groups = Some(number("groups", &value)?),
+                "REPLICAS" => all.replicas = Some(number("replicas", &value)?),
+                "PIN" => all.pin = Some(boolean("pin", &value)?),
+                "READ_LEASES" => all.read_leases = Some(boolean("read_leases", &value)?),
+                "LOG_SYNC" => all.log_sync = Some(value),
+                "ON_WAL_CORRUPTION" | "ON_LOG_DAMAGE" => {
+                    if all.on_log_damage.is_some() {
+                        let why = "FLAREDB_ON_WAL_CORRUPTION and its alias FLAREDB_ON_LOG_DAMAGE \
+                                   are both set; unset one";
+                        return Err(invalid("on_wal_corruption", value, why));
+                    }
+                    all.on_log_damage = Some(value);
+                }
+                "SEGMENT_BYTES" => all.segment_bytes = Some(number("segment_bytes", &value)?),
+                "LOG_BYTES_MAX" => {
+                    all.log_bytes_max = Some(number("log_bytes_max", &value)?);
+                }
+                "SNAPSHOT_LOG_BYTES" => {
+                    all.snapshot_log_bytes = Some(number("snapshot_log_bytes", &value)?);
+                }
+                "VALUE_BYTES_MAX" => {
+                    all.value_bytes_max = Some(number("value_bytes_max", &value)?);
+                }
+                "MEMORY_BYTES_MAX" => {
+                    all.memory_bytes_max = Some(number("memory_bytes_max", &value)?);
+                }
+                "CLIENT_ENDPOINT" => all.client_endpoint = Some(value),
+                "HTTP" => all.http = Some(address("http", &value)?),
+                "PASSWORD" => all.password = Some(value),
+                "LOG" => all.log = Some(value),
+                "LOG_JSON" => all.log_json = Some(boolean("log_json", &value)?),
+                _ => return Err(ConfigError::UnknownVariable(name.into_owned())),
+            }
+        }
+        Ok(all)
+    }
+}
