@@ -169,7 +169,7 @@ fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
     assert!(running.contains("in use"), "{running}");
     (1..=3).for_each(|node| lost.kill(node));
     let stranger = flaredb(&["salvage", file, folder.path().to_str().unwrap()]).unwrap_err();
-    assert!(stranger.contains("no data folder"), "{stranger}");
+    assert!(stranger.contains("not a data directory"), "{stranger}");
     flaredb(&["salvage", file, &data[0], &data[1]]).unwrap();
 
     let to = Cluster::start("found");

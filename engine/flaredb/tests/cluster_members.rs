@@ -143,7 +143,7 @@ fn three_nodes_become_four_and_three_again_under_load() {
     println!("{}", cluster.admin(1, "group add-replica all 4").unwrap());
     wait_for_voters(&cluster, &[1, 2, 3, 4], "1,2,3,4");
     let again = cluster.admin(3, "group add-replica all 4").unwrap();
-    assert_eq!(again, "6 groups are as wanted\n", "asked again nothing is left to do");
+    assert_eq!(again, "done: 6 groups have the requested placement\n", "a repeat has no steps");
     // Leaders come to the new node by themselves.
     wait_for("the new node leads", PATIENCE, || {
         let groups = cluster.groups(4).unwrap_or_default();

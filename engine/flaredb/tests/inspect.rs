@@ -144,7 +144,7 @@ fn damage_is_named_and_taken_away_only_when_asked() {
     flip(&dir, offset + 40);
     let (code, said, _) = inspect("verify", &dir, &[]);
     let sentence = format!(
-        "corruption: segment 0000000000000001.seg is damaged at offset {offset} (group 1 index 9)"
+        "corruption: segment 0000000000000001.seg is corrupt at offset {offset} (group 1 index 9)"
     );
     assert!(code == 1 && said.starts_with(&sentence), "{said}");
     let (code, report) = json("verify", &dir);
@@ -157,7 +157,7 @@ fn damage_is_named_and_taken_away_only_when_asked() {
     assert_eq!((&found["group"], &found["index"]), (&1.into(), &9.into()));
     assert_eq!(report["gaps"].as_array().unwrap().len(), 1);
     let (code, _, why) = inspect("export", &dir, &["--group", "1"]);
-    assert!(code == 2 && why.contains("is damaged at offset"), "{why}");
+    assert!(code == 2 && why.contains("is corrupt at offset"), "{why}");
     let (code, said, _) = inspect("dump", &dir, &[]);
     assert!(
         code == 0 && said.contains("\n-- segment ") && said.contains("(after a gap)"),
@@ -188,7 +188,7 @@ fn mistakes_get_one_sentence() {
     for verb in ["dump", "verify", "stat", "tail", "quarantine"] {
         let (code, said, why) = inspect(verb, folder.path(), &[]);
         assert!(code == 2 && said.is_empty() && why.lines().count() == 1, "{why}");
-        assert!(why.starts_with("flaredb: ") && why.contains("holds no log"), "{why}");
+        assert!(why.starts_with("flaredb: ") && why.contains("contains no WAL segments"), "{why}");
         let (code, said, _) = inspect(verb, Path::new("--help"), &[]);
         assert!(code == 0 && said.contains("Examples:\n  flaredb inspect wal "), "{said}");
     }
