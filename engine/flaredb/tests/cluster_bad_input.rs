@@ -121,7 +121,7 @@ fn strangers_on_the_peer_port_are_refused() {
     assert_own_bytes_only(cluster.client(1));
     wait_for("garbage is counted as refused", PATIENCE, || info_refused(&cluster, 1) > before);
     let output = cluster.process(1).output();
-    let named = output.lines().filter(|line| line.contains("a stranger is refused")).count();
+    let named = output.lines().filter(|line| line.contains("peer handshake rejected")).count();
     assert_eq!(named, 1, "the same is said once: {output}");
 
     // A node of another cluster that takes ours for its peers; the lower of two nodes dials.
@@ -209,7 +209,7 @@ fn a_damaged_log_is_refused() {
 
     let (path, used) = segments(&cluster.data(2)).pop().unwrap();
     flip_bit(&path, used / 2);
-    assert_does_not_start(cluster.command(2), folder.path(), &["damaged"]);
+    assert_does_not_start(cluster.command(2), folder.path(), &["is corrupt"]);
 }
 
 /// Flips a bit of the first byte from there on that is not zero, so that it is not one of padding.
