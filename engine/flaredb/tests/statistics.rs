@@ -165,7 +165,7 @@ fn what_a_transaction_tells_of_the_server_has_an_end() {
     assert!(client.text(&mut host, "EXEC").starts_with("-EXECABORT"));
     client.text(&mut host, "MULTI");
     (0..1000).for_each(|_| drop(client.text(&mut host, "COMMAND")));
-    assert!(client.text(&mut host, "EXEC").starts_with("-ERR the transaction is larger"));
+    assert!(client.text(&mut host, "EXEC").starts_with("-ERR transaction exceeds the 4 MiB"));
     assert_eq!(client.text(&mut host, "PING"), "PONG");
 }
 
