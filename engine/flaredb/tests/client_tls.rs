@@ -183,7 +183,7 @@ fn an_operators_programs_speak_tls_as_well() {
     let (well, said) = flaredb(&["selftest", "net", &at], folder.path(), &[ca]);
     assert!(well && said.contains("round trip") && !said.contains(" 0 us"), "{said}");
     let (well, said) = flaredb(&status, folder.path(), &[]);
-    assert!(!well && said.contains("speaks TLS") && said.contains("--cacert"), "{said}");
+    assert!(!well && said.contains("requires TLS") && said.contains("--cacert"), "{said}");
     open.shutdown();
 
     let (closed, addr) = start(folder.path(), Some(folder.path().join("ca.pem")));

@@ -155,7 +155,7 @@ fn a_node_shows_how_it_is() {
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
     };
     let (code, status) = say(&["status"]);
-    assert!(status.starts_with("1 of 1 nodes answer, 2 of 2 groups have a leader"), "{status}");
+    assert!(status.starts_with("1 of 1 nodes reachable, 2 of 2 groups have a leader"), "{status}");
     assert_eq!(code, Some(0));
     let client = config.nodes[0].client.to_string();
     let mixed_up =
@@ -163,12 +163,12 @@ fn a_node_shows_how_it_is() {
     let said = String::from_utf8(mixed_up.unwrap().stderr).unwrap();
     assert!(said.contains("the client port is for `flaredb admin`"), "{said}");
     let (_, top) = say(&["top", "--once", "--every", "50ms"]);
-    assert!(top.contains("8192-16383") && top.contains("log writes/s"), "{top}");
+    assert!(top.contains("8192-16383") && top.contains("WAL writes/s"), "{top}");
     let (_, json) = say(&["top", "--once", "--json", "--every", "50ms"]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["nodes"][0]["cores"][0]["groups_led"], 2);
     let (code, status) = say(&["status", "--at", "127.0.0.1:1"]);
-    assert!(code == Some(1) && status.contains("no answer from 127.0.0.1:1"), "{status}");
+    assert!(code == Some(1) && status.contains("no reply from 127.0.0.1:1"), "{status}");
 
     match rendered(addr) {
         None => println!("skipped: chromium is not installed"),

@@ -70,7 +70,7 @@ fn a_failed_log_ends_the_node_in_one_sentence() {
     assert_eq!(output.status.code(), Some(1));
     let said = String::from_utf8(output.stderr).unwrap();
     let own: Vec<&str> = said.lines().filter(|line| line.starts_with("flaredb: ")).collect();
-    assert_eq!(own, ["flaredb: a core of node 1 has failed and the node ends; see the log"]);
+    assert_eq!(own, ["flaredb: a core of node 1 has failed, so the node is stopping; see the log"]);
     assert!(!said.contains('\u{1b}'), "colours in a file");
 }
 
