@@ -39,8 +39,8 @@ enum Test {
     #[command(after_help = "Environment:
   FLAREDB_PASSWORD  Client password, if the nodes require one")]
     Net {
-        /// Client addresses of the nodes
-        #[arg(required = true, value_name = "IP:PORT")]
+        /// Client addresses (IP:port) of the nodes
+        #[arg(required = true, value_name = "ADDR")]
         nodes: Vec<SocketAddr>,
         #[command(flatten)]
         dial: DialOptions,

@@ -11,6 +11,7 @@ use clap::Args;
 use crate::config::{Config, ConfigError, Partial, nodes, number_or_word};
 
 #[derive(Debug, Args)]
+#[command(next_line_help = true)]
 pub(super) struct StartOptions {
     /// Configuration file (TOML); no file is read unless one is given
     #[arg(long, value_name = "FILE")]
@@ -83,9 +84,9 @@ pub(super) struct StartOptions {
     /// [env: FLAREDB_CLIENT_ENDPOINT]
     #[arg(long, value_name = "MODE")]
     client_endpoint: Option<String>,
-    /// Address for health checks, metrics and the status page, which have no authentication
+    /// IP:port for health checks, metrics and the status page, which have no authentication
     /// [default: none] [env: FLAREDB_HTTP]
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "ADDR")]
     http: Option<SocketAddr>,
     /// Log level (error, warn, info, debug, trace) or a filter such as info,engine=debug
     /// [default: info] [env: FLAREDB_LOG]

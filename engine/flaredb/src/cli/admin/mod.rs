@@ -24,8 +24,8 @@ pub use error::AdminError;
 /// Arguments of `flaredb admin`.
 #[derive(Clone, Debug, Args)]
 pub struct AdminOptions {
-    /// Client address of any node; the other nodes are discovered from it
-    #[arg(long, default_value = "127.0.0.1:7001", global = true, value_name = "IP:PORT")]
+    /// Client address (IP:port) of any node; the other nodes are discovered from it
+    #[arg(long, default_value = "127.0.0.1:7001", global = true, value_name = "ADDR")]
     at: SocketAddr,
     /// Fail after this long without progress (ms, s or m)
     #[arg(long, alias = "patience", value_name = "DURATION", global = true)]
@@ -117,11 +117,11 @@ enum NodeCommand {
     Add {
         /// Node ID
         node: u64,
-        /// Peer address of the new node
-        #[arg(long, value_name = "IP:PORT")]
+        /// Peer address (IP:port) of the new node
+        #[arg(long, value_name = "ADDR")]
         peer: SocketAddr,
-        /// Client address of the new node
-        #[arg(long, value_name = "IP:PORT")]
+        /// Client address (IP:port) of the new node
+        #[arg(long, value_name = "ADDR")]
         client: SocketAddr,
     },
     /// Move leadership, then replicas, off a node

@@ -52,10 +52,10 @@ impl Progress {
 /// Connection options shared by `backup` and `restore`.
 #[derive(Clone, Debug, Args)]
 struct ConnectOptions {
-    /// Client address of any node; the other nodes are discovered from it
-    #[arg(long, default_value = "127.0.0.1:7001", value_name = "IP:PORT")]
+    /// Client address (IP:port) of any node; the other nodes are discovered from it
+    #[arg(long, default_value = "127.0.0.1:7001", value_name = "ADDR")]
     at: SocketAddr,
-    /// Fail after this long without progress (ms, s or m)
+    /// Time limit for backing up one group, or for a restore to make progress (ms, s or m)
     #[arg(long, alias = "patience", value_name = "DURATION")]
     #[arg(default_value = "10m", value_parser = duration)]
     timeout: Duration,

@@ -27,7 +27,7 @@ struct CommonOptions {
     /// Comma-separated HTTP addresses of nodes (their `http` setting). One is enough if every node
     /// has the same offset between its client and HTTP ports
     /// [default: 127.0.0.1:8001 to 8003, as in `flaredb dev`]
-    #[arg(long, value_delimiter = ',', value_name = "IP:PORT")]
+    #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     at: Vec<SocketAddr>,
     /// Print one report as JSON and exit
     #[arg(long)]
