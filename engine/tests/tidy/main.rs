@@ -1,9 +1,10 @@
-//! The house rules that no compiler checks: who may import whom, what lies where, how long it gets.
+//! Repository rules that the compiler does not check: imports, layout and file length.
 //!
-//! Every rule is a function from what was found to a list of complaints, so that each can be shown
-//! to complain (the tests at the end) as well as to be kept (the tests in the middle).
+//! Each rule is a function that returns its violations, so the rule itself can be tested.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
+
+mod layers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -101,25 +102,25 @@ fn listed<'a>(table: &[(&str, &'a [&'a str])], name: &str) -> Option<&'a [&'a st
     table.iter().find(|(n, _)| *n == name).map(|(_, allowed)| *allowed)
 }
 
-/// Complaints about one import of one crate.
-fn import_complaints(importer: &str, imported: &str, for_tests_only: bool) -> Vec<String> {
-    let mut complaints = Vec::new();
-    let mut complain = |law: &str| complaints.push(format!("{importer} -> {imported}: {law}"));
+/// Violations in one import of one crate.
+fn import_violations(importer: &str, imported: &str, for_tests_only: bool) -> Vec<String> {
+    let mut violations = Vec::new();
+    let mut report = |law: &str| violations.push(format!("{importer} -> {imported}: {law}"));
     let ours = IMPORTS.iter().any(|(name, _)| *name == imported);
     if ours {
         match listed(IMPORTS, importer) {
             Some(allowed) if allowed.contains(&imported) => {}
-            _ => complain("not in the import table"),
+            _ => report("not in the import table"),
         }
-        return complaints;
+        return violations;
     }
     if listed(RESTRICTED, imported).is_some_and(|allowed| !allowed.contains(&importer)) {
-        complain("this foreign crate is not for everybody");
+        report("this dependency is restricted to other crates");
     }
     if !for_tests_only && listed(PURE, importer).is_some_and(|a| !a.contains(&imported)) {
-        complain("a pure crate");
+        report("a pure crate");
     }
-    complaints
+    violations
 }
 
 /// Lines of code in which a word occurs as a path or an import; comments may say what they like.
@@ -146,29 +147,29 @@ fn may_name_io_uring(path: &str) -> bool {
     }
 }
 
-fn length_complaints(path: &str, text: &str) -> Vec<String> {
-    let mut complaints = Vec::new();
+fn length_violations(path: &str, text: &str) -> Vec<String> {
+    let mut violations = Vec::new();
     let lines = text.lines().count();
     if lines > FILE_LINES_MAX {
-        complaints.push(format!("{path}: {lines} lines, more than {FILE_LINES_MAX}"));
+        violations.push(format!("{path}: {lines} lines, more than {FILE_LINES_MAX}"));
     }
     for (number, line) in text.lines().enumerate() {
         let columns = line.chars().count();
         if columns > LINE_COLUMNS_MAX {
-            complaints.push(format!("{path}:{}: {columns} columns", number + 1));
+            violations.push(format!("{path}:{}: {columns} columns", number + 1));
         }
     }
-    complaints
+    violations
 }
 
-fn unfinished_complaints(path: &str, text: &str) -> Vec<String> {
-    let mut complaints = Vec::new();
+fn unfinished_violations(path: &str, text: &str) -> Vec<String> {
+    let mut violations = Vec::new();
     for (number, line) in text.lines().enumerate() {
         for word in UNFINISHED.iter().filter(|word| line.contains(**word)) {
-            complaints.push(format!("{path}:{}: {word}", number + 1));
+            violations.push(format!("{path}:{}: {word}", number + 1));
         }
     }
-    complaints
+    violations
 }
 
 /// The targets of the local links of a Markdown text.
@@ -187,45 +188,45 @@ fn takes_workspace_lints(manifest: &str) -> bool {
     lines.next().is_some() && lines.next().is_some_and(|line| line == "workspace = true")
 }
 
-fn assert_none(complaints: &[String]) {
-    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
+fn assert_none(violations: &[String]) {
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
 fn crates_import_only_whom_they_may() {
     let packages = packages();
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for package in &packages {
         if listed(IMPORTS, &package.name).is_none() {
-            complaints.push(format!("{}: not in the import table", package.name));
+            violations.push(format!("{}: not in the import table", package.name));
         }
         for import in &package.dependencies {
             let tests_only = import.kind == DependencyKind::Development;
-            complaints.extend(import_complaints(&package.name, &import.name, tests_only));
+            violations.extend(import_violations(&package.name, &import.name, tests_only));
         }
     }
     assert!(packages.len() >= 7, "cargo knows only {} crates", packages.len());
-    assert_none(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
 fn the_runtime_and_the_ring_are_named_where_they_live() {
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for (path, text) in files(".rs") {
         if named_in_code(&text, "glommio") && !may_name_glommio(&path) {
-            complaints.push(format!("{path} names glommio"));
+            violations.push(format!("{path} names glommio"));
         }
         if named_in_code(&text, "io_uring") && !may_name_io_uring(&path) {
-            complaints.push(format!("{path} names io_uring"));
+            violations.push(format!("{path} names io_uring"));
         }
     }
-    assert_none(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
 fn pure_crates_have_no_clock_thread_or_unordered_map() {
     let foreign = ["HashMap", "HashSet", "Instant", "SystemTime", "std::thread", "std::net"];
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     let pure = ["engine/raft-core/src/", "engine/multi-raft/src/"];
     for (path, text) in files(".rs") {
         if !pure.iter().any(|folder| path.starts_with(folder)) {
@@ -234,17 +235,17 @@ fn pure_crates_have_no_clock_thread_or_unordered_map() {
         let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
         for line in code {
             for word in foreign.iter().filter(|word| line.contains(**word)) {
-                complaints.push(format!("{path}: {word}: {}", line.trim()));
+                violations.push(format!("{path}: {word}: {}", line.trim()));
             }
         }
     }
     let core = fs::read_to_string(root().join("engine/raft-core/src/lib.rs")).unwrap();
     for attribute in ["#![no_std]", "#![forbid(unsafe_code)]"] {
         if !core.contains(attribute) {
-            complaints.push(format!("engine/raft-core/src/lib.rs lacks {attribute}"));
+            violations.push(format!("engine/raft-core/src/lib.rs lacks {attribute}"));
         }
     }
-    assert_none(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
@@ -264,14 +265,14 @@ fn the_top_level_is_as_agreed() {
 fn files_and_lines_are_of_readable_length() {
     let sources = files(".rs");
     assert!(sources.len() > 20, "only {} sources found", sources.len());
-    assert_none(&sources.iter().flat_map(|(p, t)| length_complaints(p, t)).collect::<Vec<_>>());
+    assert_none(&sources.iter().flat_map(|(p, t)| length_violations(p, t)).collect::<Vec<_>>());
 }
 
 #[test]
 fn nothing_is_left_unfinished() {
     let sources = files(".rs").into_iter().chain(files(".toml")).chain(files(".md"));
-    let complaints: Vec<_> = sources.flat_map(|(p, t)| unfinished_complaints(&p, &t)).collect();
-    assert_none(&complaints);
+    let violations: Vec<_> = sources.flat_map(|(p, t)| unfinished_violations(&p, &t)).collect();
+    assert_none(&violations);
 }
 
 #[test]
@@ -286,27 +287,27 @@ fn every_crate_takes_the_workspace_lints() {
 
 #[test]
 fn local_links_lead_somewhere() {
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for (path, text) in files(".md") {
         let folder = root().join(&path).parent().unwrap().to_path_buf();
         for link in local_links(&text) {
             if !folder.join(&link).exists() {
-                complaints.push(format!("{path} links to {link}, which is not there"));
+                violations.push(format!("{path} links to {link}, which is not there"));
             }
         }
     }
-    assert_none(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
 fn the_import_rules_bite() {
-    assert!(import_complaints("engine", "wal", false).is_empty());
-    assert!(import_complaints("raft-core", "proptest", true).is_empty());
-    assert_eq!(import_complaints("wal", "net", false).len(), 1);
-    assert_eq!(import_complaints("flaredb", "raft-core", false).len(), 1);
-    assert_eq!(import_complaints("raft-core", "rand", false).len(), 1);
-    assert_eq!(import_complaints("flaredb", "glommio", false).len(), 1);
-    assert_eq!(import_complaints("engine", "tokio", true).len(), 1);
+    assert!(import_violations("engine", "wal", false).is_empty());
+    assert!(import_violations("raft-core", "proptest", true).is_empty());
+    assert_eq!(import_violations("wal", "net", false).len(), 1);
+    assert_eq!(import_violations("flaredb", "raft-core", false).len(), 1);
+    assert_eq!(import_violations("raft-core", "rand", false).len(), 1);
+    assert_eq!(import_violations("flaredb", "glommio", false).len(), 1);
+    assert_eq!(import_violations("engine", "tokio", true).len(), 1);
 }
 
 #[test]
@@ -317,10 +318,10 @@ fn the_text_rules_bite() {
     assert!(may_name_io_uring("wal/src/uring.rs") && !may_name_io_uring("wal/src/lib.rs"));
     assert!(!may_name_io_uring("engine/flaredb/tests/x.rs"));
 
-    assert_eq!(length_complaints("x.rs", &"x\n".repeat(FILE_LINES_MAX)).len(), 0);
-    assert_eq!(length_complaints("x.rs", &"x\n".repeat(FILE_LINES_MAX + 1)).len(), 1);
-    assert_eq!(length_complaints("x.rs", &"é".repeat(LINE_COLUMNS_MAX + 1)).len(), 1);
-    assert_eq!(unfinished_complaints("x.rs", &format!("a\n// {}", UNFINISHED[0])).len(), 1);
+    assert_eq!(length_violations("x.rs", &"x\n".repeat(FILE_LINES_MAX)).len(), 0);
+    assert_eq!(length_violations("x.rs", &"x\n".repeat(FILE_LINES_MAX + 1)).len(), 1);
+    assert_eq!(length_violations("x.rs", &"é".repeat(LINE_COLUMNS_MAX + 1)).len(), 1);
+    assert_eq!(unfinished_violations("x.rs", &format!("a\n// {}", UNFINISHED[0])).len(), 1);
 
     assert!(takes_workspace_lints("[package]\n\n[lints]\nworkspace = true\n"));
     assert!(!takes_workspace_lints("[package]\n[lints.rust]\nworkspace = true\n"));
