@@ -39,14 +39,18 @@ mod transport;
 
 pub use api::admin::{AdminError, AdminOp, DRAINING, SNAPSHOT_PART_BYTES};
 pub use api::config::EngineConfig;
+pub use api::error::RestoreError;
 pub use api::error::StartError;
 pub use api::limits::Limits;
 pub use api::log_sync::LogSync;
+pub use api::mailbox::{MailError, Mailbox, Messages};
 pub use api::nodes::NodeRecord;
-pub use api::protocol::{ConnectionInfo, Protocol, ProtocolContext, ProtocolFactory, Ticket};
+pub use api::protocol::{
+    ConnectionInfo, PipelineId, Protocol, ProtocolContext, ProtocolFactory, Ticket,
+};
 pub use api::report::{GroupReport, PeerReport};
 pub use api::request::{Op, Outcome, RequestError};
-pub use api::state_machine::{ApplyBatch, Replies, RestoreError, StateMachine};
+pub use api::state_machine::{ApplyBatch, Replies, StateMachine};
 pub use api::view::{GROUP_NUMBER_MAX, GroupSpec, NodeSpec, NodeView, shard_of};
 pub use host::handle::ShardHandle;
 pub use io::identity::{key_groups_of, shards_of};

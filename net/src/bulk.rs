@@ -14,6 +14,10 @@ use crate::frame::{self, FRAME_HEADER_BYTES, FrameKind};
 pub const FEATURE_SNAPSHOTS: u32 = 1;
 /// The feature bit of a hello: this node takes notes.
 pub const FEATURE_NOTES: u32 = 4;
+/// Handshake feature bit: this node accepts forwarded requests.
+pub const FEATURE_FORWARDING: u32 = 8;
+/// The first byte of a [`Bulk::Note`] whose other bytes continue the forwarding stream.
+pub const FORWARDING_TAG: u8 = 0x80;
 /// A note at most, in bytes.
 pub const NOTE_BYTES_MAX: usize = 256 << 10;
 /// The data of a piece at most, in bytes.

@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, BytesMut};
 use raft_core::NodeId;
 
 /// Maximum length of a node list.
@@ -45,5 +45,13 @@ pub(crate) fn take_bool(rest: &mut &[u8]) -> Option<bool> {
         0 => Some(false),
         1 => Some(true),
         _ => None,
+    }
+}
+
+/// Removes `bytes` from the start of `buffer`, and frees its memory if nothing is left.
+pub(crate) fn consume(buffer: &mut BytesMut, bytes: usize) {
+    buffer.advance(bytes);
+    if buffer.is_empty() {
+        *buffer = BytesMut::new();
     }
 }

@@ -137,3 +137,9 @@ pub enum StartError {
         error: raft_core::BootError,
     },
 }
+
+/// The reason a snapshot could not be restored. The new state machine is discarded, and the
+/// previous state is unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("failed to restore the snapshot: {0}")]
+pub struct RestoreError(pub &'static str);

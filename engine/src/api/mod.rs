@@ -6,6 +6,7 @@ pub(crate) mod config;
 pub(crate) mod error;
 pub(crate) mod limits;
 pub(crate) mod log_sync;
+pub(crate) mod mailbox;
 pub(crate) mod nodes;
 pub(crate) mod protocol;
 pub(crate) mod reply;

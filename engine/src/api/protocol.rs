@@ -3,6 +3,8 @@
 //! The engine owns the sockets. A protocol runs on the shard that holds the connection. It parses
 //! input, submits requests to groups on any shard, and writes replies.
 
+use std::num::NonZeroU16;
+
 use bytes::BytesMut;
 use raft_core::GroupId;
 
@@ -19,6 +21,36 @@ impl Ticket {
     pub const NOBODY: Self = Self(u64::MAX);
 }
 
+/// Identifies one pipeline of a connection. See [`Protocol::pipeline`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct PipelineId(NonZeroU16);
+
+impl PipelineId {
+    pub(crate) const FIRST: Self = Self(NonZeroU16::MIN);
+    pub(crate) const LAST: Self = Self(NonZeroU16::MAX);
+
+    /// The ID of the following pipeline. Wraps around.
+    #[must_use]
+    pub fn next(self) -> Self {
+        self.0.checked_add(1).map_or(Self::FIRST, Self)
+    }
+
+    pub(crate) fn to_wire(self) -> u16 {
+        self.0.get()
+    }
+
+    pub(crate) fn from_wire(id: u16) -> Option<Self> {
+        NonZeroU16::new(id).map(Self)
+    }
+}
+
+impl Default for PipelineId {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
 /// The protocol state of one client connection.
 pub trait Protocol: 'static {
     /// Consumes complete commands from the front of `input` and leaves the remainder in place.
@@ -30,6 +62,18 @@ pub trait Protocol: 'static {
     /// Receives the outcome of a request. Called exactly once per [`ProtocolContext::submit`] while
     /// the connection is open, in any order.
     fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>);
+
+    /// The pipeline of the requests submitted in the call that has just returned, or `None` (the
+    /// default) if they may be refused independently.
+    ///
+    /// Once a request gets a [retryable](crate::RequestError::is_retryable) error, no later write
+    /// of the same pipeline and group takes effect, and the group refuses the pipeline's new
+    /// requests. A read that precedes a write with an `Uncertain` outcome may be `Uncertain` too.
+    /// To continue after a refusal, wait until no request is in flight, then switch to
+    /// [`PipelineId::next`].
+    fn pipeline(&self) -> Option<PipelineId> {
+        None
+    }
 
     /// Returns the reply bytes that the protocol buffers until the current output is sent. If this
     /// is nonzero, [`Protocol::on_bytes`] is called after that send. The bytes count toward the
@@ -58,6 +102,8 @@ pub struct ConnectionInfo {
 pub struct ProtocolContext<'a> {
     pub(crate) output: &'a mut Vec<u8>,
     pub(crate) requests: &'a mut Vec<(GroupId, Op, Ticket)>,
+    /// The positions in `requests` of the forwarded ones, in ascending order.
+    pub(crate) forwarded: Vec<usize>,
     pub(crate) outstanding: usize,
     pub(crate) outstanding_max: usize,
     /// The request bytes that this connection may still submit.
@@ -86,6 +132,7 @@ impl<'a> ProtocolContext<'a> {
             output,
             requests,
             outstanding: 0,
+            forwarded: Vec::new(),
             outstanding_max: 1024,
             bytes_left: usize::MAX,
             room: (usize::MAX, usize::MAX),
@@ -103,6 +150,20 @@ impl<'a> ProtocolContext<'a> {
     pub fn submit(&mut self, group: GroupId, op: Op, ticket: Ticket) {
         self.submitted_bytes += op.bytes();
         self.requests.push((group, op, ticket));
+    }
+
+    /// Like [`ProtocolContext::submit`], but the request reaches the leader on any node. See
+    /// [`Client::forwarding`](crate::Client::forwarding).
+    pub fn forward(&mut self, group: GroupId, op: Op, ticket: Ticket) {
+        self.forwarded.push(self.requests.len());
+        self.submit(group, op, ticket);
+    }
+
+    /// For tests: the positions of the forwarded requests in the list given to
+    /// [`ProtocolContext::new`].
+    #[must_use]
+    pub fn forwarded(&self) -> &[usize] {
+        &self.forwarded
     }
 
     /// Returns the client's output buffer. Only append to it.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use raft_core::GroupId;
+use raft_core::{GroupId, NodeId};
 
-use super::protocol::Ticket;
+use super::protocol::{PipelineId, Ticket};
 use super::request::{Op, Outcome};
 
 /// A request, with its group and reply address.
@@ -13,6 +13,14 @@ pub(crate) struct Request {
     pub(crate) group: GroupId,
     pub(crate) op: Op,
     pub(crate) reply_to: ReplyTo,
+    /// Whether to forward it if another node leads the group.
+    pub(crate) forward: bool,
+}
+
+impl Request {
+    pub(crate) fn new(group: GroupId, op: Op, reply_to: ReplyTo) -> Self {
+        Self { group, op, reply_to, forward: false }
+    }
 }
 
 /// Where the outcome of a request goes.
@@ -22,6 +30,33 @@ pub(crate) enum ReplyTo {
     Shard { shard: usize, caller: Caller },
     /// A caller on a non-shard thread.
     Client(ClientReply),
+    /// The forwarding queue of a node, which may be this one. The shard delivers these itself.
+    Forwarded(Forwarded),
+}
+
+/// The reply address of a forwarded request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Forwarded {
+    pub(crate) node: NodeId,
+    pub(crate) session: u32,
+    pub(crate) group: GroupId,
+    pub(crate) id: u64,
+    pub(crate) pipeline: PipelineId,
+    pub(crate) follows: bool,
+}
+
+/// A sender whose requests arrive in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Source {
+    Connection { shard: usize, key: u64 },
+    Node { node: NodeId, session: u32 },
+}
+
+/// A sequence of requests that stays in order across refusals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Pipeline {
+    pub(crate) source: Source,
+    pub(crate) id: PipelineId,
 }
 
 /// A caller on a shard.
@@ -33,23 +68,39 @@ pub(crate) enum Caller {
         ticket: Ticket,
         /// The size of the request, in bytes.
         bytes: u32,
+        pipeline: Option<PipelineId>,
         follows: bool,
     },
     /// A callback of the shard's handle.
     Handle { key: u64, follows: bool },
+    /// A mailbox packet of the shard.
+    Mail { ticket: u64 },
 }
 
 impl ReplyTo {
-    /// Returns the shard and key of the client connection that waits for the outcome, if any.
-    pub(crate) fn connection(&self) -> Option<(usize, u64)> {
-        match self {
+    /// The client or peer connection that waits for the outcome, if any.
+    pub(crate) fn connection(&self) -> Option<Source> {
+        match *self {
             Self::Shard { shard, caller: Caller::Connection { key, ticket, .. } }
-                if *ticket != Ticket::NOBODY =>
+                if ticket != Ticket::NOBODY =>
             {
-                Some((*shard, *key))
+                Some(Source::Connection { shard, key })
+            }
+            Self::Forwarded(Forwarded { node, session, .. }) => {
+                Some(Source::Node { node, session })
             }
             _ => None,
         }
+    }
+
+    /// The pipeline that the request belongs to, if any.
+    pub(crate) fn pipeline(&self) -> Option<Pipeline> {
+        let id = match *self {
+            Self::Shard { caller: Caller::Connection { pipeline, .. }, .. } => pipeline?,
+            Self::Forwarded(Forwarded { pipeline, .. }) => pipeline,
+            _ => return None,
+        };
+        Some(Pipeline { source: self.connection()?, id })
     }
 
     /// Whether the caller may have writes in flight that its reads must not overtake.
@@ -58,6 +109,8 @@ impl ReplyTo {
             Self::Shard { caller: Caller::Connection { follows, .. }, .. }
             | Self::Shard { caller: Caller::Handle { follows, .. }, .. } => *follows,
             Self::Client(reply) => reply.follows,
+            Self::Forwarded(forwarded) => forwarded.follows,
+            Self::Shard { caller: Caller::Mail { .. }, .. } => false,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{GroupId, LogId, NodeId};
+use raft_core::{GroupId, Index, LogId, NodeId, Term};
 
 use super::admin::{AdminError, AdminOp};
 
@@ -81,4 +81,25 @@ pub enum RequestError {
         /// The ID of the entry.
         id: LogId,
     },
+}
+
+impl RequestError {
+    /// The outcome was lost with a connection or a node, so the entry is unknown.
+    pub(crate) const LOST: Self = Self::Uncertain { id: LogId::new(Term(0), Index(0)) };
+
+    /// Whether the request was not applied and may succeed later, or on another node.
+    #[must_use]
+    pub const fn is_retryable(&self) -> bool {
+        match self {
+            Self::NotLeader { .. }
+            | Self::NoLeader
+            | Self::Replaying
+            | Self::UnknownGroup(_)
+            | Self::Busy { .. }
+            | Self::Stopped => true,
+            Self::Refused(_) | Self::TooLarge | Self::TooNew { .. } | Self::Uncertain { .. } => {
+                false
+            }
+        }
+    }
 }

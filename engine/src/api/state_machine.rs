@@ -3,6 +3,10 @@
 use bytes::Bytes;
 use raft_core::{Entry, GroupId, LogId};
 
+use super::error::RestoreError;
+use super::mailbox::Mailbox;
+use super::request::Op;
+
 /// The size of a snapshot chunk, in bytes. Processing one takes well under a millisecond, even with
 /// page faults.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
@@ -64,6 +68,20 @@ pub trait StateMachine: 'static {
     /// Returns a checksum of the whole state, equal on all replicas at the same log index.
     fn digest(&self) -> u64;
 
+    /// Returns the embedded [`Mailbox`], if this state machine exchanges messages with other
+    /// groups.
+    fn mailbox(&self) -> Option<&Mailbox> {
+        None
+    }
+
+    /// Replaces the timestamp in a request that another node forwarded with `unix_ms`, the wall
+    /// clock of this node. Implement it if requests carry a time, so that a wrong clock affects
+    /// only the groups that its node leads. The result must be the same variant of [`Op`].
+    fn restamp(&self, op: Op, unix_ms: u64) -> Op {
+        let _ = unix_ms;
+        op
+    }
+
     /// Starts a snapshot of the current state and abandons any snapshot in progress. Entries
     /// applied later must not appear in it. Must be fast: pin the state or use copy-on-write.
     ///
@@ -101,12 +119,6 @@ pub trait StateMachine: 'static {
         false
     }
 }
-
-/// The reason a snapshot could not be restored. The new state machine is discarded, and the
-/// previous state is unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("failed to restore the snapshot: {0}")]
-pub struct RestoreError(pub &'static str);
 
 /// The entries of one `apply` call, and the buffer for their replies.
 #[derive(Debug)]

@@ -151,6 +151,7 @@ impl Effects for HostEffects<'_> {
     fn reply(&mut self, to: ReplyTo, outcome: Outcome) {
         match to {
             ReplyTo::Client(reply) => reply.send(outcome),
+            ReplyTo::Forwarded(_) => unreachable!("the shard replies to forwarded requests itself"),
             ReplyTo::Shard { shard, caller } if shard == self.index => {
                 self.outcomes.push((caller, outcome));
             }

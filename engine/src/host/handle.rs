@@ -24,7 +24,10 @@ pub(crate) struct ShardTask(pub(crate) Box<dyn FnOnce(&ShardHandle) + Send>);
 /// Requests to the shard's own groups stay on its core, and others are forwarded. Cloning is cheap:
 /// move a clone into a callback to submit further requests.
 #[derive(Clone)]
-pub struct ShardHandle(Rc<Inner>);
+pub struct ShardHandle {
+    inner: Rc<Inner>,
+    forward: bool,
+}
 
 /// The state shared by the handles of a shard. It holds a single reference to the view, because all
 /// shards would contend on the view's reference count.
@@ -45,19 +48,26 @@ struct Queue {
 
 impl ShardHandle {
     pub(crate) fn new(shard: usize, view: Arc<NodeView>) -> Self {
-        Self(Rc::new(Inner { shard, view, queue: RefCell::default() }))
+        Self { inner: Rc::new(Inner { shard, view, queue: RefCell::default() }), forward: false }
     }
 
     /// Returns the index of this shard, starting at 0.
     #[must_use]
     pub fn shard(&self) -> usize {
-        self.0.shard
+        self.inner.shard
     }
 
     /// Returns this node's view of the cluster.
     #[must_use]
     pub fn view(&self) -> &NodeView {
-        &self.0.view
+        &self.inner.view
+    }
+
+    /// Returns a handle whose writes and reads reach the leader on any node. See
+    /// [`Client::forwarding`](crate::Client::forwarding).
+    #[must_use]
+    pub fn forwarding(&self) -> Self {
+        Self { forward: true, ..self.clone() }
     }
 
     /// Replicates a command; `then` runs on this shard with the state machine's reply.
@@ -87,34 +97,34 @@ impl ShardHandle {
     }
 
     fn submit(&self, group: GroupId, op: Op, then: Callback) {
-        let mut queue = self.0.queue.borrow_mut();
+        let mut queue = self.inner.queue.borrow_mut();
         let key = queue.next;
         queue.next += 1;
         queue.wrote = matches!(op, Op::Write(_)) || queue.wrote && !queue.callbacks.is_empty();
         queue.callbacks.insert(key, then);
         let caller = Caller::Handle { key, follows: queue.wrote };
-        let reply_to = ReplyTo::Shard { shard: self.0.shard, caller };
-        queue.requests.push(Request { group, op, reply_to });
+        let reply_to = ReplyTo::Shard { shard: self.inner.shard, caller };
+        queue.requests.push(Request { group, op, reply_to, forward: self.forward });
     }
 
     /// Returns the number of requests in flight.
     pub(super) fn outstanding(&self) -> usize {
-        self.0.queue.borrow().callbacks.len()
+        self.inner.queue.borrow().callbacks.len()
     }
 
     /// Whether requests are waiting to be taken.
     pub(super) fn has_requests(&self) -> bool {
-        !self.0.queue.borrow().requests.is_empty()
+        !self.inner.queue.borrow().requests.is_empty()
     }
 
     /// Takes the requests submitted since the last call.
     pub(super) fn take_requests(&self) -> Vec<Request> {
-        std::mem::take(&mut self.0.queue.borrow_mut().requests)
+        std::mem::take(&mut self.inner.queue.borrow_mut().requests)
     }
 
     /// Runs the callback of a request, which may submit new requests.
     pub(super) fn complete(&self, key: u64, outcome: Outcome) {
-        let then = self.0.queue.borrow_mut().callbacks.remove(&key);
+        let then = self.inner.queue.borrow_mut().callbacks.remove(&key);
         if let Some(then) = then {
             then(outcome);
         }
@@ -123,6 +133,6 @@ impl ShardHandle {
 
 impl std::fmt::Debug for ShardHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ShardHandle").field("shard", &self.0.shard).finish_non_exhaustive()
+        f.debug_struct("ShardHandle").field("shard", &self.inner.shard).finish_non_exhaustive()
     }
 }

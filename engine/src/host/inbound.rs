@@ -109,13 +109,23 @@ impl Host {
                     while let Some(message) = self.peers.next_node_message(from) {
                         self.shard.step_node(from, message);
                     }
-                    return self.take_bulk(from);
+                    return self.take_bulk(id, from);
                 }
                 Err(error) => {
                     self.peers.log_refusal(from, &error, self.work.now);
                     return self.refuse(id);
                 }
             }
+        }
+    }
+
+    pub(super) fn receive_forwarding(&mut self, socket: SocketId, from: NodeId, bytes: &[u8]) {
+        let unix_ms = self.work.unix_micros / 1000;
+        if let Err(error) =
+            self.with_shard(|shard, io| shard.receive_forwarding(from, bytes, unix_ms, io))
+        {
+            self.peers.log_refusal(from, &error, self.work.now);
+            self.refuse(socket);
         }
     }
 
@@ -137,7 +147,8 @@ impl Host {
     fn peer_connected(&mut self, peer: NodeId) {
         // This connection may replace one whose failure went unnoticed.
         self.report_lost_messages(peer);
-        self.shard.peer_up(peer, self.peers.speaks_beats(peer));
+        self.shard.peer_up(peer, self.peers.supports(peer, net::FEATURE_BEATS));
+        self.shard.open_forwarding(peer, self.peers.supports(peer, net::FEATURE_FORWARDING));
         self.view.note_command_version(peer, self.peers.command_version(peer));
         if self.index == 0 {
             self.view.note_connected(peer, true);

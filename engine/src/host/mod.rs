@@ -31,8 +31,8 @@ use self::mesh::{Mesh, MeshReceiver, ShardMessage};
 use self::shutdown::Shutdown;
 use self::yielding::YieldPolicy;
 use crate::api::protocol::ProtocolFactory;
-use crate::api::reply::{Caller, Request};
-use crate::api::request::{Outcome, RequestError};
+use crate::api::reply::{Caller, ReplyTo, Request};
+use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::NodeView;
 use crate::io::catchup::{CatchUp, FetchRange};
 use crate::io::log::ShardLog;
@@ -192,6 +192,7 @@ impl Host {
         busy |= self.connections.has_resumable() || self.handle.has_requests();
         self.broadcast_nodes();
         busy |= self.advance_transfers(now);
+        self.shard.flush_forwarding(|peer, bytes| self.peers.push_forwarding(peer, bytes));
         self.peers.flush(now, &mut self.sockets, &self.metrics);
         busy |= self.flush_mesh();
         self.work.timings.submitting(now, &self.metrics.stages);
@@ -303,7 +304,14 @@ impl Host {
             self.dispatch(request);
         }
         self.work.requests = requests;
-        self.with_shard(|shard, io| shard.turn(io))
+        let more = self.with_shard(|shard, io| shard.turn(io));
+        while let Some(packet) = self.shard.take_mail() {
+            let caller = Caller::Mail { ticket: packet.ticket };
+            let reply_to = ReplyTo::Shard { shard: self.index, caller };
+            let (group, op) = (packet.group, Op::Write(packet.command));
+            self.work.requests.push(Request { group, op, reply_to, forward: true });
+        }
+        more
     }
 
     /// Routes a request to the shard that owns its group.
@@ -345,6 +353,7 @@ impl Host {
                     }
                 }
                 Caller::Handle { key, .. } => self.handle.complete(key, outcome),
+                Caller::Mail { ticket } => self.shard.mail_outcome(ticket, &outcome),
             }
         }
         drop(rest);

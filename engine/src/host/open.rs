@@ -250,7 +250,10 @@ fn own_hello(index: usize, config: &EngineConfig, identity: Identity) -> Hello {
         incarnation: identity.incarnation,
         shard: u32::try_from(index).unwrap_or(u32::MAX),
         shards: u32::try_from(config.shards).unwrap_or(u32::MAX),
-        features: net::FEATURE_SNAPSHOTS | net::FEATURE_BEATS | net::FEATURE_NOTES,
+        features: net::FEATURE_SNAPSHOTS
+            | net::FEATURE_BEATS
+            | net::FEATURE_NOTES
+            | net::FEATURE_FORWARDING,
         command_version: config.command_version,
         key_groups: config.key_groups,
     }

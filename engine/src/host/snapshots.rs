@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use net::{Answer, Bulk};
+use net::{Answer, Bulk, FORWARDING_TAG, SocketId};
 use raft_core::NodeId;
 
 use super::Host;
@@ -32,10 +32,13 @@ impl Host {
     }
 
     /// Processes the bulk frames received from a peer.
-    pub(super) fn take_bulk(&mut self, from: NodeId) {
+    pub(super) fn take_bulk(&mut self, socket: SocketId, from: NodeId) {
         while let Some(bulk) = self.peers.next_bulk(from) {
             match bulk {
-                Bulk::Note(bytes) => self.receive_control(from, &bytes),
+                Bulk::Note(bytes) => match &bytes[..] {
+                    [FORWARDING_TAG, rest @ ..] => self.receive_forwarding(socket, from, rest),
+                    message => self.receive_control(from, message),
+                },
                 Bulk::Answer(answer) => self.transfers.answered(from, &answer, self.work.now),
                 Bulk::Piece(piece) => {
                     let group = piece.group;

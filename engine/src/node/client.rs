@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{GroupId, LogId};
+use raft_core::GroupId;
 
 use crate::api::admin::AdminOp;
 use crate::api::reply::{ClientReply, ReplyTo, Request};
@@ -20,7 +20,7 @@ use crate::transport::client::split_connection_id;
 ///
 /// A read submitted after a write of this client, or of a clone, sees that write.
 ///
-/// Requests are not forwarded between nodes. A follower replies with [`RequestError::NotLeader`],
+/// Without [`Client::forwarding`], a follower replies with [`RequestError::NotLeader`],
 /// and the caller retries on the leader; see `examples/three_nodes.rs`.
 #[derive(Clone)]
 pub struct Client {
@@ -29,6 +29,7 @@ pub struct Client {
     /// The outer `Arc` is shared by the clones; the inner one counts their writes in flight.
     #[expect(clippy::redundant_allocation, reason = "the two reference counts differ")]
     writes: Arc<Arc<()>>,
+    forward: bool,
 }
 
 /// A request in flight. Get its outcome with [`Pending::wait`] or `.await`. Dropping it does not
@@ -37,10 +38,6 @@ pub struct Client {
 #[must_use = "the outcome says whether the request had an effect"]
 pub struct Pending(oneshot::Receiver<Outcome>);
 
-/// The outcome of a request whose node stopped without replying.
-const UNKNOWN: RequestError =
-    RequestError::Uncertain { id: LogId::new(raft_core::Term(0), raft_core::Index(0)) };
-
 impl Pending {
     /// Blocks until the request completes.
     ///
@@ -48,7 +45,7 @@ impl Pending {
     /// A [`RequestError`], which tells whether a write may have been applied. If the node stops
     /// without replying, the error is `Uncertain` with entry `0/0`.
     pub fn wait(self) -> Outcome {
-        self.0.recv().unwrap_or(Err(UNKNOWN))
+        self.0.recv().unwrap_or(Err(RequestError::LOST))
     }
 
     /// Like [`Pending::wait`], but returns `None` after `timeout`. The request then stays in flight
@@ -58,7 +55,7 @@ impl Pending {
         match self.0.recv_timeout(timeout) {
             Ok(outcome) => Some(outcome),
             Err(oneshot::RecvTimeoutError::Timeout) => None,
-            Err(oneshot::RecvTimeoutError::Disconnected) => Some(Err(UNKNOWN)),
+            Err(oneshot::RecvTimeoutError::Disconnected) => Some(Err(RequestError::LOST)),
         }
     }
 }
@@ -67,13 +64,28 @@ impl Future for Pending {
     type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
-        Pin::new(&mut self.0).poll(context).map(|received| received.unwrap_or(Err(UNKNOWN)))
+        Pin::new(&mut self.0)
+            .poll(context)
+            .map(|received| received.unwrap_or(Err(RequestError::LOST)))
     }
 }
 
 impl Client {
     pub(crate) fn new(mesh: Mesh, view: Arc<NodeView>) -> Self {
-        Self { mesh, view, writes: Arc::default() }
+        Self { mesh, view, writes: Arc::default(), forward: false }
+    }
+
+    /// Returns a client whose writes and reads reach the group's leader on any node, even if this
+    /// node has no replica of the group. Admin requests stay on this node.
+    ///
+    /// Forwarded requests to one group take effect in the order of submission. A refused request is
+    /// retried for six election timeouts, and then fails with the last refusal. A write is never
+    /// applied twice: if its outcome is lost, it fails with [`RequestError::Uncertain`] and may
+    /// take effect at any later time. A leader whose version cannot forward is reported with
+    /// [`RequestError::NotLeader`]. A reply may have at most 64 MiB.
+    #[must_use]
+    pub fn forwarding(&self) -> Self {
+        Self { forward: true, ..self.clone() }
     }
 
     /// Replicates a command. Completes with the state machine's reply once the command is committed
@@ -110,7 +122,8 @@ impl Client {
     fn submit(&self, group: GroupId, op: Op) -> Pending {
         let (sender, receiver) = oneshot::channel();
         let reply = ClientReply::new(sender, &op, &self.writes);
-        let request = Request { group, op, reply_to: ReplyTo::Client(reply) };
+        let request =
+            Request { group, op, reply_to: ReplyTo::Client(reply), forward: self.forward };
         let message = ShardMessage::Request(request, Instant::now());
         let refused = match self.mesh.send(self.view.shard_of(group), message) {
             Ok(()) => None,

@@ -91,6 +91,7 @@ impl<S: Storage> Shard<S> {
         let is_replaying = |replica: &mut Replica| replica.is_replaying();
         let was_replaying = self.replica(group).is_some_and(is_replaying);
         self.note_applied(group, last, bytes);
+        self.check_mailbox(group);
         self.serve_reads(group, last.index, None, io);
         if self.raft.applied(group, Applied(last.index)).is_err() {
             tracing::error!(%group, "applied entries of an unknown group");
@@ -105,7 +106,11 @@ impl<S: Storage> Shard<S> {
         let mut replies = std::mem::take(&mut self.replies);
         self.metrics.entries_applied.add(rest.len() as u64);
         while let Some(next) = rest.first().map(|entry| entry.id) {
-            let before_reads = self.entries_before_reads(group, rest);
+            for read in self.pipelines.take_held(group, next) {
+                self.serve_read(group, read, false, io);
+            }
+            let before_held = self.pipelines.entries_before_held(group, rest);
+            let before_reads = self.entries_before_reads(group, &rest[..before_held]);
             if before_reads == 0 {
                 self.serve_reads(group, next.index.prev(), Some(next), io);
                 continue;

@@ -16,6 +16,7 @@ use super::config::{core_config, limits};
 use super::{Effects, Shard};
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
+use crate::api::protocol::{PipelineId, Ticket};
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
 use crate::api::state_machine::StateMachine;
@@ -23,6 +24,8 @@ use crate::api::view::{GroupSpec, NodeView};
 
 pub use super::config::{ticks_asleep, ticks_per_turn};
 pub use super::effects::Persisted;
+pub use super::forward::MalformedRecord;
+pub use super::mail::MailPacket;
 pub use super::membership::catalogue::{CATALOGUE, Catalogue, Origin};
 pub use super::membership::control::ControlMessage;
 pub use super::snapshot::jobs::{Arrived, SnapshotEvent, SnapshotJob};
@@ -71,6 +74,29 @@ pub trait ShardIo {
     /// Sends a control message, to be passed to [`BareShard::noted`] on the same shard of node
     /// `to`. It may be lost.
     fn note(&mut self, to: NodeId, note: &ControlMessage);
+}
+
+/// How [`BareShard::submit`] treats a request. The default equals [`BareShard::request`].
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct RequestOptions {
+    forward: bool,
+    connection: Option<(u64, Option<PipelineId>)>,
+}
+
+impl RequestOptions {
+    /// Whether the request is forwarded to the leader on any node.
+    #[must_use]
+    pub fn forward(self, forward: bool) -> Self {
+        Self { forward, ..self }
+    }
+
+    /// The request comes from the client connection `key`, so it keeps its order among the requests
+    /// of that connection. See [`Protocol::pipeline`](crate::Protocol::pipeline).
+    #[must_use]
+    pub fn connection(self, key: u64, pipeline: Option<PipelineId>) -> Self {
+        Self { connection: Some((key, pipeline)), ..self }
+    }
 }
 
 /// A shard driven by the caller, with one method per input. Call [`BareShard::turn`] after inputs
@@ -145,9 +171,67 @@ impl<S: Storage> BareShard<S> {
     /// Submits a request; [`ShardIo::reply`] receives its outcome with `ticket`. A read may
     /// overtake writes in flight.
     pub fn request(&mut self, group: GroupId, op: Op, ticket: u64, io: &mut impl ShardIo) {
-        let caller = Caller::Handle { key: ticket, follows: false };
+        self.submit(group, op, ticket, RequestOptions::default(), io);
+    }
+
+    /// Like [`BareShard::request`], with options.
+    pub fn submit(
+        &mut self,
+        group: GroupId,
+        op: Op,
+        ticket: u64,
+        options: RequestOptions,
+        io: &mut impl ShardIo,
+    ) {
+        let caller = match options.connection {
+            Some((key, pipeline)) => Caller::Connection {
+                key,
+                ticket: Ticket(ticket),
+                bytes: 0,
+                pipeline,
+                follows: true,
+            },
+            None => Caller::Handle { key: ticket, follows: false },
+        };
         let reply_to = ReplyTo::Shard { shard: 0, caller };
-        self.shard.request(Request { group, op, reply_to }, &mut Bridge(io));
+        self.shard
+            .request(Request { group, op, reply_to, forward: options.forward }, &mut Bridge(io));
+    }
+
+    /// Starts the forwarding streams of a new connection to `node`. `supported` says whether the
+    /// peer can forward. They end with [`BareShard::lost`] or the next call.
+    pub fn open_forwarding(&mut self, node: NodeId, supported: bool) {
+        self.shard.open_forwarding(node, supported);
+    }
+
+    /// Offers the pending forwarding bytes for each peer to `send`, until it returns false. Call it
+    /// after each turn. Within one connection, bytes must not be lost, repeated or reordered.
+    pub fn flush_forwarding(&mut self, send: impl FnMut(NodeId, &[u8]) -> bool) {
+        self.shard.flush_forwarding(send);
+    }
+
+    /// Handles the next forwarding bytes of a peer. `unix_ms` is this node's wall clock.
+    ///
+    /// # Errors
+    /// If the bytes are malformed. The connection must be closed.
+    pub fn receive_forwarding(
+        &mut self,
+        from: NodeId,
+        bytes: &[u8],
+        unix_ms: u64,
+        io: &mut impl ShardIo,
+    ) -> Result<(), MalformedRecord> {
+        self.shard.receive_forwarding(from, bytes, unix_ms, &mut Bridge(io))
+    }
+
+    /// Takes the next mailbox packet that is due. Call it after each turn, until it returns `None`.
+    pub fn take_mail(&mut self) -> Option<MailPacket> {
+        self.shard.take_mail()
+    }
+
+    /// Reports the outcome of a packet from [`BareShard::take_mail`]. Every packet needs one.
+    pub fn mail_outcome(&mut self, ticket: u64, outcome: &Outcome) {
+        self.shard.mail_outcome(ticket, outcome);
     }
 
     /// Reports that the WAL is durable up to position `mark`.
@@ -299,9 +383,12 @@ impl<W: ShardIo> Effects for Bridge<'_, W> {
 
     fn reply(&mut self, to: ReplyTo, outcome: Outcome) {
         match to {
-            ReplyTo::Shard { caller: Caller::Handle { key, .. }, .. } => self.0.reply(key, outcome),
+            ReplyTo::Shard {
+                caller: Caller::Handle { key, .. } | Caller::Connection { ticket: Ticket(key), .. },
+                ..
+            } => self.0.reply(key, outcome),
             // `BareShard::request` creates no other kind of caller.
-            ReplyTo::Shard { .. } => {}
+            ReplyTo::Shard { .. } | ReplyTo::Forwarded(_) => {}
             ReplyTo::Client(reply) => reply.send(outcome),
         }
     }

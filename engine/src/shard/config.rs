@@ -5,6 +5,7 @@ use std::time::Duration;
 use multi_raft::BeatConfig;
 use raft_core::GroupId;
 
+use super::mail::PACKET_BYTES_MAX;
 use crate::api::config::EngineConfig;
 
 /// Maximum concurrent elections per shard.
@@ -27,6 +28,8 @@ pub(crate) struct ShardLimits {
     pub(super) answer_bytes_max: usize,
     /// The size of one atomic WAL unit, in bytes.
     pub(super) unit_bytes_max: usize,
+    /// The largest mailbox packet, in bytes.
+    pub(super) packet_bytes_max: usize,
     /// Bytes of applied log that trigger a snapshot.
     pub(super) snapshot_log_bytes: u64,
     /// The highest supported command version.
@@ -45,6 +48,7 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         unit_bytes_max: super::persist::unit_bytes_max(config.segment_bytes),
         snapshot_log_bytes: config.snapshot_log_bytes,
         command_version: config.command_version,
+        packet_bytes_max: core_config(config, GroupId(0)).entry_bytes_max.min(PACKET_BYTES_MAX),
     }
 }
 

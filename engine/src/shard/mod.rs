@@ -10,9 +10,12 @@ mod apply;
 pub mod bare;
 mod config;
 mod effects;
+mod forward;
+mod mail;
 mod membership;
 mod peers;
 mod persist;
+mod pipeline;
 mod proposals;
 mod queue;
 mod raft_events;
@@ -33,6 +36,8 @@ use raft_core::{Config, GroupId, LogId, NodeId, Storage, Term, Tick};
 use self::config::{ShardLimits, beat_config};
 pub(crate) use self::config::{core_config, limits, ticks_asleep, ticks_per_turn};
 pub(crate) use self::effects::{Effects, Persisted};
+use self::forward::Forwarding;
+use self::mail::Mail;
 use self::membership::Membership;
 pub(crate) use self::membership::ReplicaFactory;
 use self::membership::balance::Balance;
@@ -40,6 +45,7 @@ pub(crate) use self::membership::catalogue::{CATALOGUE, Catalogue, Mark, Origin}
 pub(crate) use self::membership::control::ControlMessage;
 pub(crate) use self::membership::inactive::InactiveReplica;
 use self::persist::Persistence;
+use self::pipeline::Pipelines;
 use self::queue::Queue;
 use self::replay::Replays;
 use self::replica::Replica;
@@ -48,7 +54,7 @@ pub(crate) use self::snapshot::jobs::{Arrived, OPERATOR, SnapshotEvent, Snapshot
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::reply::{ReplyTo, Request};
-use crate::api::request::{Op, Outcome, RequestError};
+use crate::api::request::{Op, Outcome};
 use crate::api::state_machine::{Replies, StateMachine};
 use crate::api::view::NodeView;
 use crate::telemetry::metrics::ShardMetrics;
@@ -85,6 +91,9 @@ pub(crate) struct Shard<S: Storage> {
     /// Deadlines, in time order, at which a group's pending writes up to a term become `Uncertain`.
     outcome_deadlines: VecDeque<(Tick, GroupId, Term)>,
     persistence: Persistence,
+    pipelines: Pipelines,
+    forwarding: Forwarding,
+    mail: Mail,
     replays: Replays,
     snapshots: Snapshots,
     membership: Membership<S>,
@@ -122,6 +131,9 @@ impl<S: Storage> Shard<S> {
             parked_bytes: 0,
             outcome_deadlines: VecDeque::new(),
             persistence: Persistence::default(),
+            pipelines: Pipelines::default(),
+            forwarding: Forwarding::default(),
+            mail: Mail::default(),
             replays: Replays::default(),
             snapshots: Snapshots::new(limits.snapshot_log_bytes),
             membership: Membership::new(),
@@ -180,6 +192,7 @@ impl<S: Storage> Shard<S> {
             leader: None,
             leading: false,
             stopped: false,
+            has_old_writes: false,
             preferred,
             newest: LogId::default(),
             applied,
@@ -244,10 +257,18 @@ impl<S: Storage> Shard<S> {
         let outcome_deadlines = self.outcome_deadlines.front().map(|(at, _, _)| *at);
         let log = self.persistence.next_try(self.now);
         let balance = self.next_balance();
-        [self.raft.next_deadline(), parked, outcome_deadlines, log, balance]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.raft.next_deadline(),
+            parked,
+            outcome_deadlines,
+            log,
+            balance,
+            self.next_forwarding(),
+            self.mail.next_deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Installs the snapshots that the cores accepted. If one is not staged, its replica stops: the
@@ -305,6 +326,7 @@ impl<S: Storage> Shard<S> {
             self.fail(io);
             return false;
         }
+        self.advance_forwarding(io);
         self.request_read_indexes(io);
         let mut ready = std::mem::take(&mut self.ready);
         let mut more = true;
@@ -331,9 +353,11 @@ impl<S: Storage> Shard<S> {
         self.drop_unwanted(io);
         more |= self.take_snapshots(io) | self.snapshots.free_retired();
         self.expire(io);
+        self.expire_fences();
         self.balance_leaders();
         self.flush_control(io);
         more || !self.reads_open.is_empty()
+            || self.next_forwarding().is_some_and(|at| at <= self.now)
     }
 
     fn send(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
@@ -358,13 +382,17 @@ impl<S: Storage> Shard<S> {
     /// Completes a request.
     pub(crate) fn reply(&mut self, to: ReplyTo, outcome: Outcome, io: &mut impl Effects) {
         self.requests = self.requests.saturating_sub(1);
-        io.reply(to, outcome);
+        match to {
+            ReplyTo::Forwarded(to) => self.reply_forwarded(to, outcome),
+            to => io.reply(to, outcome),
+        }
     }
 
     /// Accepts a request for a group of this shard.
     pub(crate) fn request(&mut self, request: Request, io: &mut impl Effects) {
         self.metrics.requests.add(1);
         self.requests += 1;
+        self.pipelines.lift_older(request.group, &request.reply_to);
         // Writes can stay pending for as long as a quorum has full disks. Reads must continue, and
         // so must the administrative operations that free space.
         let requests_max = match request.op {
@@ -373,12 +401,13 @@ impl<S: Storage> Shard<S> {
             Op::Admin(_) => usize::MAX,
         };
         if self.requests > requests_max {
-            self.metrics.requests_refused.add(1);
-            let retry_after = Duration::from_millis(10);
-            return self.reply(request.reply_to, Err(RequestError::Busy { retry_after }), io);
+            return self.refuse(request.group, request.reply_to, Duration::from_millis(10), io);
         }
         match request.op {
             Op::Admin(op) => self.admin(request.group, *op, request.reply_to, io),
+            op @ (Op::Write(_) | Op::Read(_)) if request.forward && !self.failed => {
+                self.forward(request.group, op, request.reply_to, io);
+            }
             op => self.route(self.resolve(request.group), op, request.reply_to, None, io),
         }
     }

@@ -56,6 +56,7 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn peer_down(&mut self, node: NodeId) {
         self.balance.lost(node);
         self.raft.peer_down(node);
+        self.close_forwarding(node);
     }
 
     /// Reports that entries of `group` sent to `node` may have been lost.

@@ -15,7 +15,7 @@ use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 
 /// The retry delay for a request refused because of a byte limit.
-const BUSY_RETRY: Duration = Duration::from_millis(5);
+pub(super) const BUSY_RETRY: Duration = Duration::from_millis(5);
 /// The retry delay while the disk is full.
 const LOG_RETRY: Duration = Duration::from_millis(100);
 
@@ -33,18 +33,18 @@ impl<S: Storage> Shard<S> {
         let node = self.node;
         let full = self.answer_bytes > self.limits.answer_bytes_max;
         let Some(replica) = self.replica(group) else {
-            return self.reply(to, Err(RequestError::UnknownGroup(group)), io);
+            return self.reject(group, to, RequestError::UnknownGroup(group), io);
         };
         let (leading, leader) = (replica.leading, replica.leader);
         if replica.stopped {
             let elsewhere = leader.filter(|leader| self.view.is_connected(*leader));
             let error = elsewhere
                 .map_or(RequestError::Stopped, |leader| RequestError::NotLeader { leader });
-            return self.reply(to, Err(error), io);
+            return self.reject(group, to, error, io);
         }
         if let Op::ReadHere(query) = op {
             if full {
-                return self.refuse(to, BUSY_RETRY, io);
+                return self.refuse(group, to, BUSY_RETRY, io);
             }
             let mut answer = Vec::new();
             let shared = replica.machine.read_shared(&query, &mut answer);
@@ -62,7 +62,7 @@ impl<S: Storage> Shard<S> {
             // An unreachable leader is about to be replaced, so park the request rather than
             // redirect the client to it.
             (false, Some(leader)) if leader != node && self.view.is_connected(leader) => {
-                self.reply(to, Err(RequestError::NotLeader { leader }), io);
+                self.reject(group, to, RequestError::NotLeader { leader }, io);
             }
             (false, _) => self.park(group, op, to, until, io),
         }
@@ -76,12 +76,15 @@ impl<S: Storage> Shard<S> {
         until: Option<Tick>,
         io: &mut impl Effects,
     ) {
+        if let Some(error) = self.order_violation(group, &to) {
+            return self.reject(group, to, error, io);
+        }
         let lagging = match &op {
             Op::Write(command) => self.outdated_member(group, command),
             _ => None,
         };
         if let Some(node) = lagging {
-            return self.reply(to, Err(RequestError::TooNew { node }), io);
+            return self.reject(group, to, RequestError::TooNew { node }, io);
         }
         match op {
             Op::Read(query) => {
@@ -93,10 +96,10 @@ impl<S: Storage> Shard<S> {
                 }
             }
             // Unreachable: both are handled before this point.
-            Op::Admin(_) | Op::ReadHere(_) => self.refuse(to, BUSY_RETRY, io),
-            Op::Write(_) if self.persistence.is_stuck() => self.refuse(to, LOG_RETRY, io),
+            Op::Admin(_) | Op::ReadHere(_) => self.refuse(group, to, BUSY_RETRY, io),
+            Op::Write(_) if self.persistence.is_stuck() => self.refuse(group, to, LOG_RETRY, io),
             Op::Write(_) if self.persistence.bytes() > self.limits.log_fill_bytes_max => {
-                self.refuse(to, BUSY_RETRY, io);
+                self.refuse(group, to, BUSY_RETRY, io);
             }
             Op::Write(data) => match self.raft.propose(group, data.clone()) {
                 Ok(id) => {
@@ -104,28 +107,34 @@ impl<S: Storage> Shard<S> {
                     self.await_outcome(group, id, to);
                 }
                 Err(multi_raft::ProposeError::UnknownGroup) => {
-                    self.reply(to, Err(RequestError::UnknownGroup(group)), io);
+                    self.reject(group, to, RequestError::UnknownGroup(group), io);
                 }
                 Err(multi_raft::ProposeError::Refused(refused)) => match refused {
                     // Leadership was lost in this turn, and the event is not processed yet.
                     ProposeError::NotLeader { leader: Some(leader) } if leader != self.node => {
-                        self.reply(to, Err(RequestError::NotLeader { leader }), io);
+                        self.reject(group, to, RequestError::NotLeader { leader }, io);
                     }
                     // A transfer soon completes or aborts.
                     ProposeError::NotLeader { .. } | ProposeError::Transferring { .. } => {
                         self.park(group, Op::Write(data), to, until, io);
                     }
-                    ProposeError::Busy => self.refuse(to, BUSY_RETRY, io),
-                    ProposeError::TooLarge => self.reply(to, Err(RequestError::TooLarge), io),
-                    ProposeError::Stopped => self.reply(to, Err(RequestError::Stopped), io),
+                    ProposeError::Busy => self.refuse(group, to, BUSY_RETRY, io),
+                    ProposeError::TooLarge => self.reject(group, to, RequestError::TooLarge, io),
+                    ProposeError::Stopped => self.reject(group, to, RequestError::Stopped, io),
                 },
             },
         }
     }
 
-    pub(crate) fn refuse(&mut self, to: ReplyTo, retry_after: Duration, io: &mut impl Effects) {
+    pub(crate) fn refuse(
+        &mut self,
+        group: GroupId,
+        to: ReplyTo,
+        retry_after: Duration,
+        io: &mut impl Effects,
+    ) {
         self.metrics.requests_refused.add(1);
-        self.reply(to, Err(RequestError::Busy { retry_after }), io);
+        self.reject(group, to, RequestError::Busy { retry_after }, io);
     }
 
     /// Registers the caller of a proposed entry.
@@ -154,7 +163,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         if self.parked_bytes > self.limits.parked_bytes_max {
-            return self.refuse(reply_to, BUSY_RETRY, io);
+            return self.refuse(group, reply_to, BUSY_RETRY, io);
         }
         let until = until.unwrap_or(Tick(self.now.0 + self.limits.leaderless_wait_ticks));
         let bytes = op.bytes();
@@ -201,7 +210,7 @@ impl<S: Storage> Shard<S> {
             let replaying = replica.is_replaying();
             let error = if replaying { RequestError::Replaying } else { RequestError::NoLeader };
             self.parked_bytes -= parked.op.bytes();
-            self.reply(parked.reply_to, Err(error), io);
+            self.reject(group, parked.reply_to, error, io);
         }
     }
 
@@ -212,8 +221,9 @@ impl<S: Storage> Shard<S> {
         let (given_up, kept): (VecDeque<_>, _) =
             writes.into_iter().partition(|w| w.id.term <= term);
         replica.writes = kept.into();
-        for WaitingWrite { id, reply_to } in given_up {
-            self.reply(reply_to, Err(RequestError::Uncertain { id }), io);
+        for write in given_up {
+            let id = write.id;
+            self.fail_write(group, write, RequestError::Uncertain { id }, io);
         }
     }
 
@@ -222,7 +232,7 @@ impl<S: Storage> Shard<S> {
         let Some(replica) = self.replica(group) else { return };
         let place = replica.writes.iter().position(|w| w.id == id);
         if let Some(write) = place.and_then(|place| replica.writes.remove(place)) {
-            self.reply(write.reply_to, Err(RequestError::Uncertain { id }), io);
+            self.fail_write(group, write, RequestError::Uncertain { id }, io);
         }
     }
 
@@ -247,7 +257,7 @@ impl<S: Storage> Shard<S> {
                 Some(leader) if !replica.leading => RequestError::NotLeader { leader },
                 _ => RequestError::NoLeader,
             };
-            self.reply(write.reply_to, Err(lost), io);
+            self.fail_write(group, write, lost, io);
         }
     }
 }

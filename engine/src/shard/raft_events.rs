@@ -101,6 +101,7 @@ impl<S: Storage> Shard<S> {
         replica.leading = role == Role::Leader;
         replica.leader = leader;
         let leading = replica.leading;
+        replica.has_old_writes = !replica.writes.is_empty();
         if leading {
             // Nothing is proposed yet, so the whole log precedes every future read.
             replica.newest = LogId::new(term, last.unwrap_or_default().index);
@@ -117,6 +118,7 @@ impl<S: Storage> Shard<S> {
         self.count_led(led, leading);
         if leading && !led {
             self.metrics.elections_won.add(1);
+            self.check_mailbox(group);
             tracing::info!(%group, %term, "became leader");
         }
         if leading || leader.is_some_and(|l| l != self.node) {

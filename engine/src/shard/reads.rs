@@ -16,6 +16,7 @@ use raft_core::{Entry, GroupId, Index, LogId, ReadId, ReadOutcome, Storage, Term
 
 use super::replica::{ReadBatch, WaitingRead};
 use super::{Effects, Shard};
+use crate::api::reply::Source;
 use crate::api::request::{Op, RequestError};
 
 /// The retry delay for a read refused as busy.
@@ -57,10 +58,10 @@ impl<S: Storage> Shard<S> {
         reads: impl IntoIterator<Item = WaitingRead>,
         io: &mut impl Effects,
     ) {
-        let mut reads = reads.into_iter().peekable();
+        let mut reads = self.hold_reads(group, reads).into_iter().peekable();
         if let Some(leader) = self.raft.leader(group).filter(|leader| *leader != self.node) {
             for WaitingRead { reply_to, .. } in reads {
-                self.reply(reply_to, Err(RequestError::NotLeader { leader }), io);
+                self.reject(group, reply_to, RequestError::NotLeader { leader }, io);
             }
         } else if reads.peek().is_some() {
             // The event that names the next leader, if any, is still to come.
@@ -70,7 +71,7 @@ impl<S: Storage> Shard<S> {
                 if own.is_some_and(|write| *write > floor) {
                     // A later write of this caller may be applied by the time there is a leader,
                     // and the read must not see it.
-                    self.reply(reply_to, Err(RequestError::NoLeader), io);
+                    self.reject(group, reply_to, RequestError::NoLeader, io);
                 } else {
                     self.park(group, Op::Read(query), reply_to, None, io);
                 }
@@ -79,7 +80,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Returns the last pending write of each client connection.
-    fn last_writes(&mut self, group: GroupId) -> BTreeMap<(usize, u64), LogId> {
+    fn last_writes(&mut self, group: GroupId) -> BTreeMap<Source, LogId> {
         let mut last = BTreeMap::new();
         let Some(replica) = self.replica(group) else { return last };
         let logged = replica.writes.iter().map(|write| (&write.reply_to, write.id));
@@ -148,7 +149,7 @@ impl<S: Storage> Shard<S> {
 
     /// Serves a read from the current state. `early` means that entries proposed before it are
     /// still unapplied; the read is then returned unserved if its reply is not final.
-    fn serve_read(
+    pub(super) fn serve_read(
         &mut self,
         group: GroupId,
         read: WaitingRead,
@@ -157,7 +158,7 @@ impl<S: Storage> Shard<S> {
     ) -> Option<WaitingRead> {
         // All replies stay in memory until the turn ends.
         if self.answer_bytes > self.limits.answer_bytes_max {
-            self.refuse(read.reply_to, ANSWERS_RETRY, io);
+            self.refuse_read(group, read, io);
             return None;
         }
         let mut answer = std::mem::take(&mut self.answer_scratch);
@@ -166,7 +167,7 @@ impl<S: Storage> Shard<S> {
         let waits = early && !replica.machine.is_final(shared.as_deref().unwrap_or(&answer));
         let read = if waits && self.persistence.is_stuck() {
             // With a full disk, the wait could last for hours.
-            self.refuse(read.reply_to, ANSWERS_RETRY, io);
+            self.refuse_read(group, read, io);
             None
         } else if waits {
             Some(read)
@@ -181,6 +182,14 @@ impl<S: Storage> Shard<S> {
         answer.shrink_to(SCRATCH_MAX);
         self.answer_scratch = answer;
         read
+    }
+
+    /// Refuses a read as busy, unless a retry could see a later write of its pipeline.
+    fn refuse_read(&mut self, group: GroupId, read: WaitingRead, io: &mut impl Effects) {
+        match self.write_after(group, &read) {
+            Some(id) => self.reject(group, read.reply_to, RequestError::Uncertain { id }, io),
+            None => self.refuse(group, read.reply_to, ANSWERS_RETRY, io),
+        }
     }
 
     /// Reroutes all read batches after leadership is lost. Even confirmed ones wait for entries

@@ -51,6 +51,8 @@ pub(crate) struct Replica {
     pub(super) leader: Option<NodeId>,
     pub(super) leading: bool,
     pub(super) stopped: bool,
+    /// `writes` may hold writes from an earlier term in which this replica led.
+    pub(super) has_old_writes: bool,
     /// Campaigns first when the cluster starts.
     pub(super) preferred: bool,
     /// The last entry proposed in this node's term as leader.

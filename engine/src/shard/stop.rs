@@ -28,6 +28,7 @@ impl<S: Storage> Shard<S> {
                 self.reply(to, Err(RequestError::Uncertain { id: unknown }), io);
             }
         }
+        self.end_forwarding(io);
         self.parked.clear();
         self.parked_bytes = 0;
         self.outcome_deadlines.clear();
@@ -42,19 +43,22 @@ impl<S: Storage> Shard<S> {
         replica.stopped = true;
         replica.leader = None;
         let led = std::mem::take(&mut replica.leading);
-        let writes = std::mem::take(&mut replica.writes);
         let asked = std::mem::take(&mut replica.reads_asked).into_iter().flat_map(|b| b.reads);
         let open = std::mem::take(&mut replica.reads_open);
         let parked = std::mem::take(&mut replica.parked);
         let transfer_waiters =
             std::mem::take(&mut replica.transfer_waiters).into_iter().map(|(_, reply_to)| reply_to);
         self.parked_bytes -= parked.iter().map(|p| p.op.bytes()).sum::<usize>();
-        for write in writes {
-            self.reply(write.reply_to, Err(RequestError::Uncertain { id: write.id }), io);
+        let reads = self.hold_reads(group, asked.chain(open)).into_iter().map(|r| r.reply_to);
+        let writes = self.replica(group).map(|replica| std::mem::take(&mut replica.writes));
+        for write in writes.unwrap_or_default() {
+            let id = write.id;
+            self.fail_write(group, write, RequestError::Uncertain { id }, io);
         }
-        let waiting =
-            asked.chain(open).map(|r| r.reply_to).chain(parked.into_iter().map(|p| p.reply_to));
-        for reply_to in waiting.chain(transfer_waiters).collect::<Vec<_>>() {
+        for reply_to in reads.chain(parked.into_iter().map(|p| p.reply_to)) {
+            self.reject(group, reply_to, RequestError::Stopped, io);
+        }
+        for reply_to in transfer_waiters {
             self.reply(reply_to, Err(RequestError::Stopped), io);
         }
         self.view.note_leader(group, None);

@@ -4,7 +4,8 @@ use raft_core::{GroupId, Index, SnapshotMeta};
 use wal::snapshot::FileError;
 
 use super::dir::SnapshotDir;
-use crate::api::state_machine::{MachineFactory, RestoreError, StateMachine};
+use crate::api::error::RestoreError;
+use crate::api::state_machine::{MachineFactory, StateMachine};
 
 /// Restores the latest usable snapshot in `known`, which is sorted newest first. Falling back is
 /// possible because the log reaches back to the previous snapshot.

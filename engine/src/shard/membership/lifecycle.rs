@@ -24,7 +24,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Returns the local replica with this group number, in any generation.
-    pub(super) fn replica_of_number(&self, group: GroupId) -> Option<&Replica> {
+    pub(in crate::shard) fn replica_of_number(&self, group: GroupId) -> Option<&Replica> {
         let place = usize::try_from(group.number() / self.shards).ok()?;
         let there = self.replicas.get(place)?.as_ref();
         there.filter(|r| r.id.number() == group.number())

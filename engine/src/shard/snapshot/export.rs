@@ -45,7 +45,8 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         if self.snapshots.readers.len() >= READERS_MAX {
-            return self.refuse(to, READ_RETRY, io);
+            self.metrics.requests_refused.add(1);
+            return self.reply(to, Err(RequestError::Busy { retry_after: READ_RETRY }), io);
         }
         self.snapshots.readers.push_back(to);
         io.snapshot(SnapshotJob::Read { to: OPERATOR, group, index, offset });

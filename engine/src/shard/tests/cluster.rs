@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::super::*;
+use crate::api::error::RestoreError;
 use crate::api::protocol::Ticket;
 use crate::api::reply::Caller;
-use crate::api::state_machine::{ApplyBatch, RestoreError};
+use crate::api::state_machine::ApplyBatch;
 use crate::api::view::{GroupSpec, NodeSpec};
 use crate::shard::effects::Persisted;
 use crate::shard::membership::catalogue::{CATALOGUE, Catalogue};
@@ -258,6 +259,7 @@ impl Member {
             log_fill_bytes_max: 1 << 20,
             answer_bytes_max: 50,
             unit_bytes_max: 1 << 20,
+            packet_bytes_max: 1 << 10,
             snapshot_log_bytes: 1 << 20,
             command_version: 0,
         };
@@ -277,7 +279,8 @@ impl Member {
 
 /// Somebody who waits for an outcome, and may have writes under way or not.
 pub(super) fn caller(ticket: u64, follows: bool) -> ReplyTo {
-    let caller = Caller::Connection { key: 1, ticket: Ticket(ticket), bytes: 0, follows };
+    let caller =
+        Caller::Connection { key: 1, ticket: Ticket(ticket), bytes: 0, pipeline: None, follows };
     ReplyTo::Shard { shard: 0, caller }
 }
 
@@ -345,12 +348,24 @@ impl Cluster {
             let Member { shard, world, .. } = &mut self.members[place];
             shard.durable(world.mark);
             let more = shard.turn(world);
+            let mut forwarded = Vec::new();
+            shard.flush_forwarding(|to, bytes| {
+                forwarded.push((to.0 as usize - 1, bytes.to_vec()));
+                true
+            });
+            quiet &= forwarded.is_empty();
             let settled = shard.failed || shard.persistence.is_idle();
             quiet &= !more && world.sent.is_empty() && settled;
             for (to, group, message) in std::mem::take(&mut world.sent) {
                 let there = to.0 as usize - 1;
                 if self.disconnect.is_none_or(|cut| cut != place && cut != there) {
                     self.members[there].shard.step(group, NodeId(place as u64 + 1), message);
+                }
+            }
+            for (there, bytes) in forwarded {
+                if self.disconnect.is_none_or(|cut| cut != place && cut != there) {
+                    let Member { shard, world, .. } = &mut self.members[there];
+                    shard.receive_forwarding(NodeId(place as u64 + 1), &bytes, 0, world).unwrap();
                 }
             }
         }
@@ -387,7 +402,7 @@ impl Cluster {
     fn ask_as(&mut self, place: usize, ticket: u64, op: Op, follows: bool) {
         let reply_to = caller(ticket, follows);
         let Member { shard, world, .. } = &mut self.members[place];
-        shard.request(Request { group: GROUP, op, reply_to }, world);
+        shard.request(Request::new(GROUP, op, reply_to), world);
     }
 
     pub(super) fn write(&mut self, place: usize, ticket: u64) {

@@ -20,7 +20,7 @@ fn a_log_that_cannot_keep_up_refuses_writes_and_answers_reads() {
     for ticket in 1..=3 {
         let reply_to = caller(ticket, true);
         let op = Op::Write(Bytes::from(vec![ticket as u8; LARGE]));
-        shard.request(Request { group: GROUP, op, reply_to }, world);
+        shard.request(Request::new(GROUP, op, reply_to), world);
         shard.turn(world);
     }
     assert!(shard.persistence.bytes() > shard.limits.log_fill_bytes_max);

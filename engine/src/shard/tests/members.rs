@@ -5,6 +5,7 @@ use std::rc::Rc;
 use super::super::*;
 use super::cluster::{Cluster, GROUP, Member, caller};
 use crate::api::admin::{AdminError, AdminOp};
+use crate::api::request::RequestError;
 use crate::shard::membership::catalogue::{Catalogue, Record};
 use crate::shard::membership::control::ControlMessage;
 use crate::shard::membership::inactive::InactiveReplica;
@@ -210,7 +211,7 @@ fn a_step_is_answered_only_when_it_is_durable() {
     world.log_fails = true;
     let reply_to = caller(2, true);
     let op = Op::Admin(Box::new(AdminOp::Drop { epoch: Index(0), gone: true }));
-    shard.request(Request { group: GroupId(9), op, reply_to }, world);
+    shard.request(Request::new(GroupId(9), op, reply_to), world);
     let id = LogId::default();
     assert_eq!(world.outcomes.get(&2), Some(&Err(RequestError::Uncertain { id })));
 }

@@ -1,9 +1,11 @@
 //! Three shards in one thread, with a network and logs made up: what callers are told, and when.
 
 mod cluster;
+mod forward;
 mod limits;
 mod lost;
 mod members;
+mod pipeline;
 mod reads;
 mod removed;
 mod replay;
@@ -12,6 +14,7 @@ mod versions;
 
 use super::membership::catalogue::Catalogue;
 use super::*;
+use crate::api::request::RequestError;
 use bytes::Bytes;
 use cluster::{Cluster, GROUP, Member, caller};
 use raft_core::{Index, Message};

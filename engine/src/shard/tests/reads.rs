@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::cluster::{Cluster, GROUP, Member};
+use crate::api::request::RequestError;
 use bytes::Bytes;
 use raft_core::Message;
 

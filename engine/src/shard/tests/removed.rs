@@ -4,6 +4,7 @@ use super::super::*;
 use super::cluster::{Cluster, GROUP, Member, caller};
 use super::members::{admin, found, remove, said};
 use crate::api::admin::{AdminError, AdminOp};
+use crate::api::request::RequestError;
 use crate::shard::membership::catalogue::Catalogue;
 use crate::shard::membership::control::ControlMessage;
 use crate::shard::snapshot::jobs::SnapshotJob;

@@ -197,6 +197,7 @@ impl Connection {
             outstanding_max: if self.paused { 0 } else { requests_max },
             bytes_left: bytes_max.saturating_sub(self.bytes),
             submitted_bytes: 0,
+            forwarded: Vec::new(),
             closing: &mut closing,
             dismissed: false,
             held: false,
@@ -216,6 +217,7 @@ impl Connection {
         let bytes_in = input_before.saturating_sub(input.len());
         let bytes_out = context.output.len() - output_before;
         let (full, shard_full) = (context.is_full(), !context.has_room());
+        let forwarded = context.forwarded;
         if context.dismissed {
             self.pause_until(io.now + LINGER, shared);
         }
@@ -230,7 +232,7 @@ impl Connection {
                 && !shared.may_read_ahead(self.unread),
         };
         self.reads_ahead = self.throttle(weight, backlog, shared, io);
-        self.submit_requests(shared, io);
+        self.submit_requests(&forwarded, shared, io);
         let call = Call { feeding, full, shard_full, closing };
         self.settle(call, input, shared, io.sockets);
         if self.asked_hold && bytes_in > 0 && self.outstanding == 0 {
@@ -265,7 +267,7 @@ impl Connection {
     }
 
     /// Forwards the requests that the protocol submitted.
-    fn submit_requests(&mut self, shared: &mut Shared, io: &mut ClientIo<'_>) {
+    fn submit_requests(&mut self, forwarded: &[usize], shared: &mut Shared, io: &mut ClientIo<'_>) {
         if shared.submitted.is_empty() {
             return;
         }
@@ -273,15 +275,18 @@ impl Connection {
         self.wrote &= self.outstanding > 0;
         self.outstanding += shared.submitted.len();
         shared.outstanding += shared.submitted.len();
-        for (group, op, ticket) in shared.submitted.drain(..) {
+        let pipeline = self.protocol.pipeline();
+        for (index, (group, op, ticket)) in shared.submitted.drain(..).enumerate() {
             // The size fits into 32 bits: an entry is at most 4 MiB.
             let bytes = op.bytes() as u32;
             self.bytes += bytes as usize;
             shared.bytes += bytes as usize;
             self.wrote |= matches!(op, Op::Write(_)) && ticket != Ticket::NOBODY;
-            let caller = Caller::Connection { key: self.key, ticket, bytes, follows: self.wrote };
+            let caller =
+                Caller::Connection { key: self.key, ticket, bytes, pipeline, follows: self.wrote };
             let reply_to = ReplyTo::Shard { shard: shared.shard, caller };
-            io.requests.push(Request { group, op, reply_to });
+            let forward = forwarded.binary_search(&index).is_ok();
+            io.requests.push(Request { group, op, reply_to, forward });
         }
     }
 

@@ -188,9 +188,9 @@ impl PeerConnections {
         true
     }
 
-    /// Whether a peer supports coalesced heartbeats.
-    pub(crate) fn speaks_beats(&self, node: NodeId) -> bool {
-        self.connections.iter().any(|c| c.peer == node && c.features & FEATURE_BEATS != 0)
+    /// Whether the peer named `feature` in its handshake.
+    pub(crate) fn supports(&self, node: NodeId, feature: u32) -> bool {
+        self.connections.iter().any(|c| c.peer == node && c.features & feature != 0)
     }
 
     /// Returns the highest command version that a peer supports.
@@ -226,6 +226,13 @@ impl PeerConnections {
         }
         bulk.seal_into(&mut connection.bulk);
         true
+    }
+
+    /// Queues a part of the forwarding stream, or returns false if it must wait. Uses at most half
+    /// of the bulk queue, which leaves room for snapshots and control messages.
+    pub(crate) fn push_forwarding(&mut self, to: NodeId, bytes: &[u8]) -> bool {
+        self.established(to).is_some_and(|c| c.bulk.len() + bytes.len() <= BULK_BYTES_MAX / 2)
+            && self.push_bulk(to, &Bulk::Note([&[net::FORWARDING_TAG], bytes].concat().into()))
     }
 
     /// Takes the next bulk frame. Call it after draining the Raft messages.

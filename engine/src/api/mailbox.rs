@@ -1,0 +1,356 @@
+//! Ordered, exactly-once messages between groups.
+//!
+//! The messages from one group to another form a byte stream, each with a 4-byte length before it.
+//! A packet is a command for the receiving group. It carries a part of that stream with its offset,
+//! and acknowledges the opposite stream. The receiver accepts only the bytes that come next.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use raft_core::GroupId;
+
+use super::codec::{consume, take_bool};
+use super::error::RestoreError;
+
+/// The first byte of a packet after the prefix, and of an encoded mailbox.
+const FORMAT: u8 = 1;
+/// The format byte, then sender, receiver, acknowledged offset and data offset.
+const HEADER_BYTES: usize = 1 + 4 * 8;
+
+/// Ordered, exactly-once messages between groups, as a part of a state machine's replicated state.
+///
+/// A state machine that embeds a mailbox must:
+///
+/// - return it from [`StateMachine::mailbox`](crate::StateMachine::mailbox);
+/// - pass each command to [`Mailbox::receive`] first, and handle every message that it yields;
+/// - change it only in `apply`, in the same way on every replica;
+/// - include [`Mailbox::encode`] in its snapshots and [`Mailbox::digest`] in its digest.
+///
+/// The group's leader then transmits the messages until the receiving group has committed them. A
+/// new leader resends whatever is not acknowledged. The receiver cannot refuse a message; it can
+/// only send one back. `examples/move_state.rs` is a complete program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Mailbox {
+    group: GroupId,
+    prefix: &'static [u8],
+    channels: BTreeMap<GroupId, Channel>,
+    /// The total length of all outboxes.
+    pending_bytes: usize,
+}
+
+/// The two streams between this group and one other.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Channel {
+    closed: bool,
+    /// The offset of the first byte of `outbox`.
+    acked: u64,
+    outbox: BytesMut,
+    /// The offset after the last byte of `inbox`.
+    received: u64,
+    /// The received part of an incomplete message.
+    inbox: BytesMut,
+}
+
+/// Why [`Mailbox::send`] failed. The message was not queued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MailError {
+    /// The message, of this many bytes, exceeds [`Mailbox::MESSAGE_BYTES_MAX`].
+    #[error("message of {0} bytes exceeds the limit of 16 MiB; send it in parts")]
+    TooLarge(usize),
+    /// [`Mailbox::close`] was called for this group.
+    #[error("the channel to group {0} is closed")]
+    Closed(GroupId),
+}
+
+/// The messages that one packet completed, as pairs of sender and message, in send order.
+#[derive(Debug, Default)]
+#[must_use = "each message is delivered only once"]
+#[non_exhaustive]
+pub struct Messages {
+    from: GroupId,
+    framed: Bytes,
+}
+
+impl Iterator for Messages {
+    type Item = (GroupId, Bytes);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let length = self.framed.try_get_u32_le().ok()?;
+        Some((self.from, self.framed.split_to(length as usize)))
+    }
+}
+
+impl Mailbox {
+    /// The largest message. A message that exceeds one log entry is fragmented.
+    pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+    /// Creates the empty mailbox of `group`.
+    ///
+    /// Every packet starts with `prefix`, which must be the same in all groups and must never
+    /// change. No other command may start with it: a client that could would forge messages.
+    ///
+    /// # Panics
+    /// If `prefix` is empty.
+    #[must_use]
+    pub fn new(group: GroupId, prefix: &'static [u8]) -> Self {
+        assert!(!prefix.is_empty(), "a mailbox needs a prefix to recognize its packets");
+        Self { group, prefix, channels: BTreeMap::new(), pending_bytes: 0 }
+    }
+
+    /// Queues a message for exactly this generation of the group `to`, which may be this group.
+    ///
+    /// The outbox has no limit, so a message that finishes work is never refused. Check
+    /// [`Mailbox::pending_bytes`] before starting work.
+    ///
+    /// # Errors
+    /// See [`MailError`].
+    pub fn send(&mut self, to: GroupId, message: &[u8]) -> Result<(), MailError> {
+        if message.len() > Self::MESSAGE_BYTES_MAX {
+            return Err(MailError::TooLarge(message.len()));
+        }
+        let channel = self.channels.entry(to).or_default();
+        if channel.closed {
+            return Err(MailError::Closed(to));
+        }
+        channel.outbox.put_u32_le(message.len() as u32);
+        channel.outbox.put_slice(message);
+        self.pending_bytes += 4 + message.len();
+        Ok(())
+    }
+
+    /// Applies `command` if it is a packet, and returns the messages that it completes. Returns
+    /// `None` for any other command. `reply` is the entry's reply; append nothing else to it.
+    pub fn receive(&mut self, command: &[u8], reply: &mut Vec<u8>) -> Option<Messages> {
+        let packet = command.strip_prefix(self.prefix)?;
+        Some(self.accept(packet, reply).unwrap_or_default())
+    }
+
+    fn accept(&mut self, mut packet: &[u8], reply: &mut Vec<u8>) -> Option<Messages> {
+        if packet.len() < HEADER_BYTES || packet.get_u8() != FORMAT {
+            return None;
+        }
+        let [from, to, acked, offset] = [(); 4].map(|()| packet.get_u64_le());
+        if GroupId(to) != self.group {
+            return None;
+        }
+        let channel =
+            Some(self.channels.entry(GroupId(from)).or_default()).filter(|c| !c.closed)?;
+        let trimmed = usize::try_from(acked.saturating_sub(channel.acked)).ok();
+        let trimmed = trimmed.filter(|bytes| *bytes <= channel.outbox.len())?;
+        consume(&mut channel.outbox, trimmed);
+        channel.acked += trimmed as u64;
+        self.pending_bytes -= trimmed;
+
+        let duplicate = channel.received.checked_sub(offset).and_then(|n| usize::try_from(n).ok());
+        let new = duplicate.and_then(|bytes| packet.get(bytes..)).unwrap_or_default();
+        channel.inbox.put_slice(new);
+        channel.received += new.len() as u64;
+        reply.put_slice(self.prefix);
+        reply.put_u64_le(channel.received);
+
+        let framed = channel.inbox.split_to(complete_bytes(&channel.inbox)).freeze();
+        consume(&mut channel.inbox, 0);
+        Some(Messages { from: GroupId(from), framed })
+    }
+
+    /// Permanently ends the exchange with `peer`, usually because that group was destroyed.
+    ///
+    /// Drops the unacknowledged messages, which may or may not be delivered, and ignores all later
+    /// packets from `peer`. Until this call, the leader keeps retrying.
+    pub fn close(&mut self, peer: GroupId) {
+        let old = self.channels.insert(peer, Channel { closed: true, ..Channel::default() });
+        self.pending_bytes -= old.map_or(0, |channel| channel.outbox.len());
+    }
+
+    /// The size of the messages that are not acknowledged yet. Equal on all replicas at the same
+    /// log index. A group should not be destroyed until this is zero.
+    #[must_use]
+    pub fn pending_bytes(&self) -> usize {
+        self.pending_bytes
+    }
+
+    /// Appends the whole state, for a snapshot. Copies the unacknowledged messages.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.visit(|bytes| out.put_slice(bytes));
+    }
+
+    /// Replaces the state with the output of [`Mailbox::encode`] at the start of `bytes`. Returns
+    /// the bytes after it.
+    ///
+    /// # Errors
+    /// If the encoding is malformed or truncated. The state is unchanged.
+    pub fn restore<'a>(&mut self, mut bytes: &'a [u8]) -> Result<&'a [u8], RestoreError> {
+        self.channels = take_channels(&mut bytes).ok_or(RestoreError("malformed mailbox"))?;
+        self.pending_bytes = self.channels.values().map(|channel| channel.outbox.len()).sum();
+        Ok(bytes)
+    }
+
+    /// A checksum of the whole state.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        let mut crc = 0;
+        self.visit(|bytes| crc = crc32c::crc32c_append(crc, bytes));
+        crc.into()
+    }
+
+    fn visit(&self, mut put: impl FnMut(&[u8])) {
+        put(&[FORMAT]);
+        put(&(self.channels.len() as u64).to_le_bytes());
+        for (peer, Channel { closed, acked, outbox, received, inbox }) in &self.channels {
+            put(&peer.0.to_le_bytes());
+            put(&[u8::from(*closed)]);
+            for (offset, data) in [(acked, outbox), (received, inbox)] {
+                put(&offset.to_le_bytes());
+                put(&(data.len() as u64).to_le_bytes());
+                put(data);
+            }
+        }
+    }
+
+    /// The groups with unacknowledged messages.
+    pub(crate) fn destinations(&self) -> impl Iterator<Item = GroupId> {
+        self.channels.iter().filter(|(_, c)| !c.outbox.is_empty()).map(|(peer, _)| *peer)
+    }
+
+    /// The offsets of the unacknowledged bytes for `to`.
+    pub(crate) fn unacknowledged(&self, to: GroupId) -> std::ops::Range<u64> {
+        self.channels.get(&to).map_or(0..0, |c| c.acked..c.acked + c.outbox.len() as u64)
+    }
+
+    /// A packet of at most `bytes_max` for `to`. `offset` must be unacknowledged.
+    pub(crate) fn data_packet(&self, to: GroupId, offset: u64, bytes_max: usize) -> Bytes {
+        let channel = &self.channels[&to];
+        let data = &channel.outbox[(offset - channel.acked) as usize..];
+        let room = bytes_max.saturating_sub(self.prefix.len() + HEADER_BYTES).max(1);
+        self.packet([self.group.0, to.0, channel.received, offset], &data[..data.len().min(room)])
+    }
+
+    /// A packet for this group's own log, which records that `peer` has received up to `offset`.
+    pub(crate) fn ack_packet(&self, peer: GroupId, offset: u64) -> Bytes {
+        self.packet([peer.0, self.group.0, offset, 0], &[])
+    }
+
+    /// The offset that the reply to a packet acknowledges, or `None` if the packet was ignored.
+    pub(crate) fn parse_reply(&self, reply: &[u8]) -> Option<u64> {
+        Some(u64::from_le_bytes(reply.strip_prefix(self.prefix)?.try_into().ok()?))
+    }
+
+    fn packet(&self, header: [u64; 4], data: &[u8]) -> Bytes {
+        [self.prefix, &[FORMAT], header.map(u64::to_le_bytes).as_flattened(), data].concat().into()
+    }
+}
+
+/// The length of the complete messages at the start of `stream`.
+fn complete_bytes(stream: &[u8]) -> usize {
+    let mut rest = stream;
+    while let Some((length, body)) = rest.split_first_chunk() {
+        let Some(after) = body.get(u32::from_le_bytes(*length) as usize..) else { break };
+        rest = after;
+    }
+    stream.len() - rest.len()
+}
+
+fn take_channels(rest: &mut &[u8]) -> Option<BTreeMap<GroupId, Channel>> {
+    rest.try_get_u8().ok().filter(|format| *format == FORMAT)?;
+    let channels = (0..rest.try_get_u64_le().ok()?).map(|_| {
+        let (peer, closed) = (GroupId(rest.try_get_u64_le().ok()?), take_bool(rest)?);
+        let ((acked, outbox), (received, inbox)) = (take_stream(rest)?, take_stream(rest)?);
+        Some((peer, Channel { closed, acked, outbox, received, inbox }))
+    });
+    channels.collect()
+}
+
+fn take_stream(rest: &mut &[u8]) -> Option<(u64, BytesMut)> {
+    let offset = rest.try_get_u64_le().ok().filter(|offset| *offset < 1 << 63)?;
+    let length = usize::try_from(rest.try_get_u64_le().ok()?).ok()?;
+    let (data, after) = rest.split_at_checked(length)?;
+    *rest = after;
+    Some((offset, data.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: GroupId = GroupId(1);
+    const B: GroupId = GroupId(2);
+
+    fn pair() -> (Mailbox, Mailbox) {
+        let mut a = Mailbox::new(A, b"M");
+        for message in ["first", "", "third"] {
+            a.send(B, message.as_bytes()).unwrap();
+        }
+        (a, Mailbox::new(B, b"M"))
+    }
+
+    fn apply(mailbox: &mut Mailbox, packet: &[u8]) -> Vec<Bytes> {
+        mailbox.receive(packet, &mut Vec::new()).unwrap().map(|(_, message)| message).collect()
+    }
+
+    #[test]
+    fn gaps_overlaps_and_duplicates_deliver_each_message_once() {
+        for data_bytes in 1..25 {
+            let ((a, mut b), mut delivered) = (pair(), Vec::new());
+            let end = a.unacknowledged(B).end;
+            for step in 1..=end * end {
+                let packet = a.data_packet(B, step * 7 % end, 1 + HEADER_BYTES + data_bytes);
+                delivered.extend(apply(&mut b, &packet));
+            }
+            assert_eq!(delivered, ["first", "", "third"], "{data_bytes} bytes per packet");
+        }
+    }
+
+    #[test]
+    fn return_mail_and_acknowledgements_trim_the_outbox() {
+        let (mut a, mut b) = pair();
+        apply(&mut b, &a.data_packet(B, 0, 1 + HEADER_BYTES + 9));
+        b.send(A, b"back").unwrap();
+        assert_eq!(apply(&mut a, &b.data_packet(A, 0, 99)), ["back"]);
+        for (offset, pending) in [(3, 13), (23, 13), (22, 0)] {
+            let packet = a.ack_packet(B, offset);
+            apply(&mut a, &packet);
+            assert_eq!(a.pending_bytes(), pending, "acknowledged {offset}");
+        }
+    }
+
+    #[test]
+    fn other_generations_closed_channels_and_short_packets_deliver_nothing() {
+        let (mut a, mut b) = pair();
+        let packet = a.data_packet(B, 0, 99);
+        assert!(apply(&mut Mailbox::new(B.reborn().unwrap(), b"M"), &packet).is_empty());
+        assert!((1..=HEADER_BYTES).all(|end| apply(&mut b, &packet[..end]).is_empty()));
+        assert!(b.receive(b"other", &mut Vec::new()).is_none());
+        b.close(A);
+        assert!(apply(&mut b, &packet).is_empty());
+        let long = vec![0; Mailbox::MESSAGE_BYTES_MAX + 1];
+        assert_eq!(a.send(B, &long), Err(MailError::TooLarge(long.len())));
+        a.close(B);
+        assert_eq!((a.send(B, b""), a.pending_bytes()), (Err(MailError::Closed(B)), 0));
+    }
+
+    #[test]
+    fn the_packet_and_snapshot_formats_do_not_change() {
+        let (a, mut b) = pair();
+        let words = |words: &[u64]| Vec::from_iter(words.iter().flat_map(|w| w.to_le_bytes()));
+        let packet = a.data_packet(B, 0, 1 + HEADER_BYTES + 5);
+        assert_eq!(packet, [b"M\x01", &words(&[1, 2, 0, 0])[..], b"\x05\0\0\0f"].concat());
+        apply(&mut b, &packet);
+        b.send(A, b"x").unwrap();
+        let mut bytes = Vec::new();
+        b.encode(&mut bytes);
+        let (peer, outbox, inbox) = (words(&[1, 1]), words(&[0, 5]), words(&[5, 5]));
+        assert_eq!(
+            bytes,
+            [b"\x01", &peer[..], b"\0", &outbox, b"\x01\0\0\0x", &inbox, b"\x05\0\0\0f"].concat()
+        );
+
+        let mut restored = Mailbox::new(B, b"M");
+        assert!((0..bytes.len()).all(|end| restored.restore(&bytes[..end]).is_err()));
+        assert_ne!(restored.digest(), b.digest());
+        bytes.push(7);
+        assert_eq!(restored.restore(&bytes), Ok(&[7][..]));
+        assert_eq!(restored, b);
+    }
+}

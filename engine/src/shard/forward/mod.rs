@@ -1,0 +1,129 @@
+//! Request forwarding: a request reaches its group's leader from any node.
+//!
+//! `origin` queues, sends and retries the requests of this node. This file moves records over the
+//! peer connections and serves the requests of other nodes. A request makes one hop: a node that
+//! does not lead refuses it, and the origin tries again.
+
+mod origin;
+mod wire;
+
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+use raft_core::{NodeId, Storage};
+
+use self::origin::Origin;
+pub use self::wire::MalformedRecord;
+use self::wire::{Body, PAYLOAD_BYTES_MAX, Record};
+use super::{Effects, Shard};
+use crate::api::codec::consume;
+use crate::api::reply::{Forwarded, ReplyTo, Request};
+use crate::api::request::{Outcome, RequestError};
+
+/// The largest part of the stream that is handed to a peer connection at once.
+const CHUNK_BYTES: usize = 128 << 10;
+
+/// The forwarding streams of one peer connection. Neither loses or reorders bytes.
+#[derive(Debug)]
+struct Link {
+    /// Distinguishes this connection from earlier ones, whose request IDs a restarted peer reuses.
+    session: u32,
+    input: BytesMut,
+    output: BytesMut,
+}
+
+impl Link {
+    fn is_congested(&self) -> bool {
+        self.output.len() > PAYLOAD_BYTES_MAX
+    }
+}
+
+/// The forwarding state of a shard.
+#[derive(Debug, Default)]
+pub(super) struct Forwarding {
+    /// The connected peers. A peer whose version cannot forward has no link.
+    links: BTreeMap<NodeId, Option<Link>>,
+    sessions: u32,
+    origin: Origin,
+}
+
+impl Forwarding {
+    fn link(&mut self, node: NodeId) -> Option<&mut Link> {
+        self.links.get_mut(&node)?.as_mut()
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// A new connection to `node` is up. `supported` says whether the peer can forward.
+    pub(crate) fn open_forwarding(&mut self, node: NodeId, supported: bool) {
+        self.close_forwarding(node);
+        let session = self.forwarding.sessions.wrapping_add(1);
+        self.forwarding.sessions = session;
+        let link = Link { session, input: BytesMut::new(), output: BytesMut::new() };
+        self.forwarding.links.insert(node, supported.then_some(link));
+    }
+
+    pub(super) fn close_forwarding(&mut self, node: NodeId) {
+        self.forwarding.links.remove(&node);
+        self.forwarding.origin.peer_lost(node);
+        self.pipelines.forget_peer(node);
+    }
+
+    /// Offers the pending bytes for each peer to `send`, until it returns false.
+    pub(crate) fn flush_forwarding(&mut self, mut send: impl FnMut(NodeId, &[u8]) -> bool) {
+        for (node, link) in &mut self.forwarding.links {
+            let Some(Link { output, .. }) = link else { continue };
+            let chunks = output.chunks(CHUNK_BYTES).take_while(|chunk| send(*node, chunk));
+            let sent = chunks.map(<[u8]>::len).sum();
+            consume(output, sent);
+        }
+    }
+
+    /// Handles the next bytes of a peer's stream. `unix_ms` is this node's wall clock.
+    pub(crate) fn receive_forwarding(
+        &mut self,
+        node: NodeId,
+        bytes: &[u8],
+        unix_ms: u64,
+        io: &mut impl Effects,
+    ) -> Result<(), MalformedRecord> {
+        let Some(link) = self.forwarding.link(node) else { return Ok(()) };
+        let (session, mut input) = (link.session, std::mem::take(&mut link.input));
+        input.extend_from_slice(bytes);
+        while let Some(record) =
+            Record::take(&mut input).inspect_err(|_| self.close_forwarding(node))?
+        {
+            let Record { group, id, body } = record;
+            match body {
+                Body::Outcome(outcome) => self.forwarding.origin.record_outcome(group, id, outcome),
+                Body::Request { mut op, pipeline, follows } => {
+                    if let Some(replica) = self.replica(self.resolve(group)) {
+                        op = replica.machine.restamp(op, unix_ms);
+                    }
+                    let from = Forwarded { node, session, group, id, pipeline, follows };
+                    self.request(Request::new(group, op, ReplyTo::Forwarded(from)), io);
+                }
+            }
+        }
+        if let Some(link) = self.forwarding.link(node).filter(|_| !input.is_empty()) {
+            link.input = input;
+        }
+        Ok(())
+    }
+
+    /// Returns the outcome of a forwarded request to its origin.
+    pub(super) fn reply_forwarded(&mut self, to: Forwarded, mut outcome: Outcome) {
+        let Forwarded { node, session, group, id, .. } = to;
+        if node == self.node {
+            return self.forwarding.origin.record_outcome(group, id, outcome);
+        }
+        // Without the link, the origin has already counted the request as lost.
+        let Some(link) = self.forwarding.link(node).filter(|l| l.session == session) else {
+            return;
+        };
+        if outcome.as_ref().is_ok_and(|r| r.len() > PAYLOAD_BYTES_MAX || link.is_congested()) {
+            outcome = Err(RequestError::LOST);
+        }
+        Record { group, id, body: Body::Outcome(outcome) }.encode(&mut link.output);
+    }
+}

@@ -1,0 +1,331 @@
+//! The origin's side of forwarding: one queue per group, sent in rounds.
+//!
+//! A round is one pipeline to one node, which may be this node. After a refusal the receiver fences
+//! the pipeline, so no later request of the round takes effect. The origin waits for the remaining
+//! outcomes and resends the refused requests, in their original order, in the next round.
+//!
+//! A write is resent only after a refusal. If its outcome is lost, it is `Uncertain`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use raft_core::{GroupId, NodeId, Storage, Tick};
+
+use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
+use crate::api::protocol::PipelineId;
+use crate::api::reply::{Forwarded, ReplyTo};
+use crate::api::request::{Op, Outcome, RequestError};
+use crate::shard::proposals::BUSY_RETRY;
+use crate::shard::{Effects, Shard};
+
+/// How long a request is retried, and how long one attempt may take, in outcome timeouts.
+const TIMEOUTS: u64 = 3;
+/// The longest pause between rounds, in ticks.
+const BACKOFF_TICKS_MAX: u64 = 10;
+
+/// A request that has no final outcome yet.
+#[derive(Debug)]
+struct Queued {
+    op: Op,
+    reply_to: ReplyTo,
+    retry_until: Tick,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    id: u64,
+    lost_at: Tick,
+    request: Queued,
+}
+
+/// The requests for one group. Exists only while there are any.
+#[derive(Debug, Default)]
+struct Stream {
+    /// The receiver and pipeline of the current round.
+    round: Option<(NodeId, PipelineId)>,
+    /// In flight, in ascending order of ID.
+    sent: VecDeque<Attempt>,
+    /// Failed in this round. While there are any, nothing is sent.
+    refused: Vec<Attempt>,
+    waiting: VecDeque<Queued>,
+    /// The latest refusal.
+    error: Option<RequestError>,
+    /// Rounds that failed since the last success.
+    failures: u64,
+    resume_at: Tick,
+    /// The key of its entry in `Origin::timers`.
+    timer: Tick,
+}
+
+/// The requests that this shard is forwarding.
+#[derive(Debug, Default)]
+pub(super) struct Origin {
+    streams: BTreeMap<GroupId, Stream>,
+    /// When each stream must be advanced.
+    timers: BTreeSet<(Tick, GroupId)>,
+    /// Outcomes to handle in the next turn, in order of arrival.
+    outcomes: VecDeque<(GroupId, u64, Outcome)>,
+    /// The size of all queued requests.
+    bytes: usize,
+    last_id: u64,
+    last_pipeline: PipelineId,
+}
+
+impl Origin {
+    pub(super) fn record_outcome(&mut self, group: GroupId, id: u64, outcome: Outcome) {
+        self.outcomes.push_back((group, id, outcome));
+    }
+
+    /// The outcomes that `node` still owes are lost.
+    pub(super) fn peer_lost(&mut self, node: NodeId) {
+        for (group, stream) in &mut self.streams {
+            if stream.round.is_some_and(|(receiver, _)| receiver == node) {
+                stream.abandon(*group, &mut self.outcomes);
+            }
+        }
+    }
+
+    fn schedule(&mut self, group: GroupId, at: Tick) {
+        let Some(stream) = self.streams.get_mut(&group) else { return };
+        self.timers.remove(&(std::mem::replace(&mut stream.timer, at), group));
+        self.timers.insert((at, group));
+    }
+}
+
+impl Stream {
+    /// Ends the round without waiting for its outcomes.
+    fn abandon(&mut self, group: GroupId, outcomes: &mut VecDeque<(GroupId, u64, Outcome)>) {
+        self.round = None;
+        outcomes.extend(self.sent.iter().map(|sent| (group, sent.id, Err(RequestError::LOST))));
+    }
+
+    /// Returns the request if the outcome is final. An outcome that comes too late is ignored.
+    fn settle(&mut self, id: u64, outcome: &Outcome) -> Option<Queued> {
+        let index = self.sent.binary_search_by_key(&id, |attempt| attempt.id).ok()?;
+        let attempt = self.sent.remove(index)?;
+        let caller = attempt.request.reply_to.connection();
+        let is_own_write = |later: &Attempt| {
+            matches!(later.request.op, Op::Write(_))
+                && later.request.reply_to.connection() == caller
+        };
+        self.error = Some(match (outcome, &attempt.request.op) {
+            (Err(error), _) if error.is_retryable() => *error,
+            // A repeated read must not see a later write of its caller.
+            (Err(RequestError::Uncertain { .. }), Op::Read(_))
+                if !self.sent.range(index..).any(is_own_write) =>
+            {
+                RequestError::NoLeader
+            }
+            _ => {
+                if outcome.is_ok() && self.refused.is_empty() {
+                    (self.failures, self.error) = (0, None);
+                }
+                return Some(attempt.request);
+            }
+        });
+        self.refused.push(attempt);
+        None
+    }
+
+    /// Queues the refused requests again. The first retries are immediate: most follow a redirect.
+    fn end_round(&mut self, now: Tick) {
+        self.refused.sort_unstable_by_key(|attempt| attempt.id);
+        for attempt in self.refused.drain(..).rev() {
+            self.waiting.push_front(attempt.request);
+        }
+        self.round = None;
+        let is_busy = matches!(self.error, Some(RequestError::Busy { .. }));
+        let pause = (self.failures / 2).clamp(is_busy.into(), BACKOFF_TICKS_MAX);
+        self.resume_at = Tick(now.0 + pause);
+        self.failures += 1;
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// Queues a write or a linearizable read for the group's leader.
+    pub(in crate::shard) fn forward(
+        &mut self,
+        group: GroupId,
+        op: Op,
+        reply_to: ReplyTo,
+        io: &mut impl Effects,
+    ) {
+        let retry_until = self.forwarding_deadline();
+        let origin = &mut self.forwarding.origin;
+        if op.bytes() > PAYLOAD_BYTES_MAX {
+            return self.reject(group, reply_to, RequestError::TooLarge, io);
+        }
+        if origin.bytes > self.limits.parked_bytes_max {
+            return self.refuse(group, reply_to, BUSY_RETRY, io);
+        }
+        origin.bytes += HEADER_BYTES + op.bytes();
+        let waiting = &mut origin.streams.entry(group).or_default().waiting;
+        waiting.push_back(Queued { op, reply_to, retry_until });
+        if waiting.len() == 1 {
+            origin.schedule(group, self.now);
+        }
+    }
+
+    /// When `advance_forwarding` has work next.
+    pub(in crate::shard) fn next_forwarding(&self) -> Option<Tick> {
+        let Origin { outcomes, timers, .. } = &self.forwarding.origin;
+        if outcomes.is_empty() { timers.first().map(|(at, _)| *at) } else { Some(self.now) }
+    }
+
+    /// Delivers outcomes, and sends the requests that are due.
+    pub(in crate::shard) fn advance_forwarding(&mut self, io: &mut impl Effects) {
+        self.settle_forwarded(io);
+        while let Some(&(at, group)) = self.forwarding.origin.timers.first() {
+            if at > self.now {
+                break;
+            }
+            self.forwarding.origin.timers.pop_first();
+            let Some(mut stream) = self.forwarding.origin.streams.remove(&group) else { continue };
+            if let Some(next) = self.advance_stream(group, &mut stream, io) {
+                self.forwarding.origin.streams.insert(group, stream);
+                self.forwarding.origin.schedule(group, next.max(Tick(self.now.0 + 1)));
+            }
+        }
+    }
+
+    /// The shard stops: gives every queued request its outcome.
+    pub(in crate::shard) fn end_forwarding(&mut self, io: &mut impl Effects) {
+        let Origin { streams, outcomes, .. } = &mut self.forwarding.origin;
+        streams.iter_mut().for_each(|(group, stream)| stream.abandon(*group, outcomes));
+        self.settle_forwarded(io);
+        self.forwarding.origin.timers.clear();
+        for (group, mut stream) in std::mem::take(&mut self.forwarding.origin.streams) {
+            stream.end_round(self.now);
+            for request in stream.waiting {
+                self.finish_forwarded(group, request, Err(RequestError::Stopped), io);
+            }
+        }
+    }
+
+    fn forwarding_deadline(&self) -> Tick {
+        Tick(self.now.0 + TIMEOUTS * self.limits.outcome_timeout_ticks)
+    }
+
+    fn settle_forwarded(&mut self, io: &mut impl Effects) {
+        while let Some((group, id, outcome)) = self.forwarding.origin.outcomes.pop_front() {
+            let Some(stream) = self.forwarding.origin.streams.get_mut(&group) else { continue };
+            let finished = stream.settle(id, &outcome);
+            if stream.sent.is_empty() {
+                self.forwarding.origin.schedule(group, self.now);
+            }
+            if let Some(request) = finished {
+                self.finish_forwarded(group, request, outcome, io);
+            }
+        }
+    }
+
+    fn finish_forwarded(
+        &mut self,
+        group: GroupId,
+        request: Queued,
+        outcome: Outcome,
+        io: &mut impl Effects,
+    ) {
+        self.forwarding.origin.bytes -= HEADER_BYTES + request.op.bytes();
+        match outcome {
+            Ok(_) => self.reply(request.reply_to, outcome, io),
+            Err(error) => self.reject(group, request.reply_to, error, io),
+        }
+    }
+
+    /// Returns when the stream must be advanced again, or `None` if it is empty.
+    fn advance_stream(
+        &mut self,
+        group: GroupId,
+        stream: &mut Stream,
+        io: &mut impl Effects,
+    ) -> Option<Tick> {
+        match stream.sent.front() {
+            Some(oldest) if oldest.lost_at <= self.now => {
+                stream.abandon(group, &mut self.forwarding.origin.outcomes)
+            }
+            Some(_) => {}
+            None => self.begin_round(group, stream, io),
+        }
+        if stream.refused.is_empty() {
+            self.send_waiting(group, stream, io);
+        }
+        let idle = stream.waiting.front().map(|_| stream.resume_at);
+        stream.sent.front().map(|oldest| oldest.lost_at).or(idle)
+    }
+
+    /// Nothing is in flight: fails the requests that cannot succeed, and chooses the next receiver.
+    fn begin_round(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {
+        if !stream.refused.is_empty() {
+            stream.end_round(self.now);
+        }
+        let error = stream.error.unwrap_or(RequestError::NoLeader);
+        let is_final = match error {
+            // The leader runs a version without forwarding.
+            RequestError::NotLeader { leader } => {
+                matches!(self.forwarding.links.get(&leader), Some(None))
+            }
+            RequestError::UnknownGroup(_) => {
+                let asked_all = stream.failures > 2 * self.forwarding.links.len() as u64 + 1;
+                asked_all && self.view.with_group(group, |_| ()).is_none()
+            }
+            _ => false,
+        };
+        while stream.waiting.front().is_some_and(|first| is_final || first.retry_until <= self.now)
+        {
+            let Some(request) = stream.waiting.pop_front() else { break };
+            self.finish_forwarded(group, request, Err(error), io);
+        }
+        if !stream.waiting.is_empty() && stream.resume_at <= self.now {
+            let pipeline = self.forwarding.origin.last_pipeline.next();
+            self.forwarding.origin.last_pipeline = pipeline;
+            stream.round = Some((self.choose_receiver(group, stream), pipeline));
+        }
+    }
+
+    /// Follows a redirect. Otherwise alternates between the leader hint, which may be stale, and
+    /// each reachable node in turn.
+    fn choose_receiver(&self, group: GroupId, stream: &Stream) -> NodeId {
+        let peers = self.forwarding.links.iter().filter(|(_, link)| link.is_some());
+        let nodes = [self.node].into_iter().chain(peers.map(|(node, _)| *node));
+        let hint = match stream.error {
+            Some(RequestError::NotLeader { leader }) => Some(leader),
+            _ => self.view.leader(group).filter(|_| stream.failures % 2 == 0),
+        };
+        let turn = (stream.failures / 2) as usize % nodes.clone().count();
+        let hinted = nodes.clone().find(|node| Some(*node) == hint);
+        hinted.or_else(|| nodes.clone().nth(turn)).unwrap_or(self.node)
+    }
+
+    fn send_waiting(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {
+        let Some((node, pipeline)) = stream.round else { return };
+        while !self.forwarding.link(node).is_some_and(|link| link.is_congested()) {
+            let Some(request) = stream.waiting.pop_front() else { return };
+            if let Some(error) = self.pipelines.fence(group, &request.reply_to) {
+                self.finish_forwarded(group, request, Err(error), io);
+                continue;
+            }
+            self.forwarding.origin.last_id += 1;
+            let (id, op) = (self.forwarding.origin.last_id, request.op.clone());
+            let follows = request.reply_to.follows_writes();
+            stream.sent.push_back(Attempt { id, lost_at: self.forwarding_deadline(), request });
+            if let Some(link) = self.forwarding.link(node) {
+                Record { group, id, body: Body::Request { op, pipeline, follows } }
+                    .encode(&mut link.output);
+            } else {
+                assert_eq!(node, self.node, "a round ends with its peer connection");
+                let to = ReplyTo::Forwarded(Forwarded {
+                    node,
+                    session: 0,
+                    group,
+                    id,
+                    pipeline,
+                    follows,
+                });
+                // The request was admitted when it was queued.
+                self.requests += 1;
+                self.pipelines.lift_older(group, &to);
+                self.route(self.resolve(group), op, to, None, io);
+            }
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The records of the forwarding stream between two shards. `net/PROTOCOL.md` has the layout.
+
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use raft_core::{GroupId, Index, LogId, NodeId, Term};
+
+use crate::api::protocol::PipelineId;
+use crate::api::request::{Op, Outcome, RequestError};
+
+/// The largest forwarded command, query or reply.
+pub(super) const PAYLOAD_BYTES_MAX: usize = 64 << 20;
+/// Payload length (4), kind (1), detail (1), pipeline (2), group (8) and request ID (8).
+pub(super) const HEADER_BYTES: usize = 24;
+
+const WRITE: u8 = 1;
+const READ: u8 = 2;
+const REPLY: u8 = 3;
+const ERROR: u8 = 4;
+
+/// A peer sent bytes that are not a forwarding record. The connection must be closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed forwarding record")]
+#[non_exhaustive]
+pub struct MalformedRecord;
+
+/// A request or its outcome. `id` is chosen by the origin.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Record {
+    pub(super) group: GroupId,
+    pub(super) id: u64,
+    pub(super) body: Body,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Body {
+    /// `op` is a write or a linearizable read.
+    Request {
+        op: Op,
+        pipeline: PipelineId,
+        follows: bool,
+    },
+    Outcome(Outcome),
+}
+
+impl Record {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        let words;
+        let (kind, detail, pipeline, payload): (_, _, _, &[u8]) = match &self.body {
+            Body::Request { op, pipeline, follows } => {
+                let (kind, data) = match op {
+                    Op::Write(data) => (WRITE, data),
+                    Op::Read(data) => (READ, data),
+                    Op::ReadHere(_) | Op::Admin(_) => {
+                        unreachable!("local requests are not forwarded")
+                    }
+                };
+                (kind, u8::from(*follows), pipeline.to_wire(), data)
+            }
+            Body::Outcome(Ok(reply)) => (REPLY, 0, 0, reply),
+            Body::Outcome(Err(error)) => {
+                let (code, first, second) = encode_error(*error);
+                words = [first.to_le_bytes(), second.to_le_bytes()];
+                (ERROR, code, 0, words.as_flattened())
+            }
+        };
+        assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a forwarded payload is bounded");
+        out.put_u32_le(payload.len() as u32);
+        out.put_slice(&[kind, detail]);
+        out.put_u16_le(pipeline);
+        out.put_u64_le(self.group.0);
+        out.put_u64_le(self.id);
+        out.put_slice(payload);
+    }
+
+    /// Takes the first record from `input`, or returns `None` if it is incomplete.
+    pub(super) fn take(input: &mut BytesMut) -> Result<Option<Self>, MalformedRecord> {
+        let Some(mut header) = input.get(..HEADER_BYTES) else { return Ok(None) };
+        let length = header.get_u32_le() as usize;
+        let (kind, detail, pipeline) = (header.get_u8(), header.get_u8(), header.get_u16_le());
+        let (group, id) = (GroupId(header.get_u64_le()), header.get_u64_le());
+        if length > PAYLOAD_BYTES_MAX {
+            return Err(MalformedRecord);
+        }
+        if input.len() < HEADER_BYTES + length {
+            return Ok(None);
+        }
+        input.advance(HEADER_BYTES);
+        let payload = input.split_to(length).freeze();
+        let body = match (kind, detail, PipelineId::from_wire(pipeline)) {
+            (WRITE | READ, 0 | 1, Some(pipeline)) => {
+                let op = if kind == WRITE { Op::Write(payload) } else { Op::Read(payload) };
+                Body::Request { op, pipeline, follows: detail == 1 }
+            }
+            (REPLY, 0, None) => Body::Outcome(Ok(payload)),
+            (ERROR, code, None) if length == 16 => Body::Outcome(Err(decode_error(code, payload)?)),
+            _ => return Err(MalformedRecord),
+        };
+        Ok(Some(Self { group, id, body }))
+    }
+}
+
+fn encode_error(error: RequestError) -> (u8, u64, u64) {
+    match error {
+        RequestError::NotLeader { leader } => (1, leader.0, 0),
+        RequestError::NoLeader => (2, 0, 0),
+        RequestError::Replaying => (3, 0, 0),
+        RequestError::UnknownGroup(group) => (4, group.0, 0),
+        RequestError::Busy { retry_after } => (5, retry_after.as_millis() as u64, 0),
+        RequestError::TooLarge => (6, 0, 0),
+        RequestError::TooNew { node } => (7, node.0, 0),
+        RequestError::Stopped => (8, 0, 0),
+        RequestError::Uncertain { id } => (9, id.term.0, id.index.0),
+        RequestError::Refused(_) => unreachable!("admin requests are not forwarded"),
+    }
+}
+
+fn decode_error(code: u8, mut payload: Bytes) -> Result<RequestError, MalformedRecord> {
+    let (first, second) = (payload.get_u64_le(), payload.get_u64_le());
+    Ok(match code {
+        1 => RequestError::NotLeader { leader: NodeId(first) },
+        2 => RequestError::NoLeader,
+        3 => RequestError::Replaying,
+        4 => RequestError::UnknownGroup(GroupId(first)),
+        5 => RequestError::Busy { retry_after: Duration::from_millis(first) },
+        6 => RequestError::TooLarge,
+        7 => RequestError::TooNew { node: NodeId(first) },
+        8 => RequestError::Stopped,
+        9 => RequestError::Uncertain { id: LogId::new(Term(first), Index(second)) },
+        _ => return Err(MalformedRecord),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOLDEN: &[u8] = b"\x02\0\0\0\x01\x01\x01\0\x07\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0hi";
+
+    fn record(body: Body) -> Record {
+        Record { group: GroupId(7), id: 9, body }
+    }
+
+    #[test]
+    fn records_round_trip_in_any_fragmentation() {
+        let request = |op, follows| Body::Request { op, pipeline: PipelineId::FIRST, follows };
+        let mut bodies = vec![
+            request(Op::Write("hi".into()), true),
+            request(Op::Read("".into()), false),
+            Body::Outcome(Ok("ok".into())),
+        ];
+        let words = Bytes::from_iter(1..=16);
+        bodies.extend(
+            (1..=9).map(|code| Body::Outcome(Err(decode_error(code, words.clone()).unwrap()))),
+        );
+        let sent: Vec<_> = bodies.into_iter().map(record).collect();
+        let (mut wire, mut input, mut received) = (BytesMut::new(), BytesMut::new(), Vec::new());
+        sent.iter().for_each(|record| record.encode(&mut wire));
+        assert!(wire.starts_with(GOLDEN));
+        for byte in wire {
+            input.put_u8(byte);
+            received.extend(Record::take(&mut input).unwrap());
+        }
+        assert_eq!(received, sent);
+    }
+
+    #[test]
+    fn a_malformed_header_is_an_error() {
+        for (offset, value) in [(3, 5), (4, 0), (4, REPLY), (4, ERROR), (5, 2), (6, 0)] {
+            let mut input = BytesMut::from(GOLDEN);
+            input[offset] = value;
+            assert_eq!(Record::take(&mut input), Err(MalformedRecord), "byte {offset} = {value}");
+        }
+    }
+}

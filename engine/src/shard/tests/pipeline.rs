@@ -1,0 +1,115 @@
+//! No request takes effect after an earlier one of its pipeline got a retryable refusal.
+
+use bytes::Bytes;
+use raft_core::{LogId, Message, NodeId, RequestVote, Term};
+
+use super::cluster::{Cluster, GROUP, Member};
+use crate::api::protocol::{PipelineId, Ticket};
+use crate::api::reply::{Caller, ReplyTo, Request};
+use crate::api::request::{Op, Outcome, RequestError};
+
+pub(super) const READ: Op = Op::Read(Bytes::new());
+const FIRST: PipelineId = PipelineId::FIRST;
+
+pub(super) fn write(value: u8) -> Op {
+    Op::Write(vec![value].into())
+}
+
+/// The reply of a journal with this many commands.
+pub(super) fn count(commands: u8) -> Outcome {
+    Ok(vec![commands].into())
+}
+
+fn submit(cluster: &mut Cluster, id: PipelineId, ticket: u64, op: Op) {
+    let (ticket, pipeline) = (Ticket(ticket), Some(id));
+    let caller = Caller::Connection { key: 7, ticket, bytes: 0, pipeline, follows: true };
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    shard.request(Request::new(GROUP, op, ReplyTo::Shard { shard: 0, caller }), world);
+}
+
+/// Node 1 has logged write 2 behind read 1, and was deposed before the read was confirmed.
+fn deposed_with_read_and_write() -> Cluster {
+    let mut cluster = Cluster::led();
+    submit(&mut cluster, FIRST, 1, READ);
+    submit(&mut cluster, FIRST, 2, write(2));
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    shard.turn(world);
+    let vote = RequestVote { term: Term(2), last: LogId::default(), transfer: true };
+    shard.step(GROUP, NodeId(2), Message::RequestVote(vote));
+    shard.turn(world);
+    assert_eq!(cluster.outcome(0, 1), None, "the write may still commit");
+    cluster
+}
+
+#[test]
+fn a_held_read_is_served_before_the_write_that_commits() {
+    let mut cluster = deposed_with_read_and_write();
+    cluster.pass(199);
+    assert_eq!(cluster.outcome(0, 1), Some(&count(0)));
+    assert_eq!(cluster.outcome(0, 2), Some(&count(1)));
+}
+
+#[test]
+fn a_held_read_is_refused_with_the_write_that_is_lost() {
+    let mut cluster = deposed_with_read_and_write();
+    cluster.disconnect = Some(0);
+    while cluster.leader().is_none() {
+        cluster.pass(1);
+    }
+    cluster.disconnect = None;
+    cluster.pass(30);
+    for ticket in [1, 2] {
+        assert!(cluster.outcome(0, ticket).unwrap().clone().unwrap_err().is_retryable());
+    }
+    cluster.assert_equal_journals(&[]);
+}
+
+#[test]
+fn a_held_read_is_not_retryable_while_the_write_is_uncertain() {
+    for stops in [false, true] {
+        let mut cluster = deposed_with_read_and_write();
+        cluster.disconnect = Some(0);
+        let Member { shard, world, .. } = &mut cluster.members[0];
+        if stops {
+            shard.end(world)
+        } else {
+            cluster.pass(201)
+        }
+        for ticket in [1, 2] {
+            assert!(matches!(
+                cluster.outcome(0, ticket),
+                Some(Err(RequestError::Uncertain { .. }))
+            ));
+        }
+    }
+}
+
+#[test]
+fn a_refusal_fences_only_its_own_pipeline() {
+    let mut cluster = Cluster::led();
+    cluster.members[0].shard.limits.requests_max = 0;
+    submit(&mut cluster, FIRST, 1, write(1));
+    cluster.members[0].shard.limits.requests_max = 100;
+    submit(&mut cluster, FIRST, 2, write(2));
+    cluster.write(0, 3);
+    submit(&mut cluster, FIRST.next(), 4, write(4));
+    cluster.pass(20);
+    assert!(matches!(cluster.outcome(0, 2), Some(Err(RequestError::Busy { .. }))));
+    cluster.assert_equal_journals(&[3, 4]);
+}
+
+#[test]
+fn a_parked_write_does_not_outlive_an_earlier_one_that_timed_out() {
+    let mut cluster = Cluster::new();
+    submit(&mut cluster, FIRST, 1, write(1));
+    cluster.pass(50);
+    submit(&mut cluster, FIRST, 2, write(2));
+    cluster.pass(21);
+    cluster.members[0].shard.campaign_where_preferred(|_| true);
+    cluster.pass(20);
+    assert_eq!(cluster.leader(), Some(0));
+    for ticket in [1, 2] {
+        assert_eq!(cluster.outcome(0, ticket), Some(&Err(RequestError::NoLeader)));
+    }
+    cluster.assert_equal_journals(&[]);
+}
