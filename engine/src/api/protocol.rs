@@ -18,6 +18,7 @@ pub struct Ticket(pub u64);
 impl Ticket {
     /// Marks a request that the client does not wait for. Later requests of the connection may
     /// overtake it.
+    /// Such a request belongs to no pipeline.
     pub const NOBODY: Self = Self(u64::MAX);
 }
 

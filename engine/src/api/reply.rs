@@ -48,8 +48,16 @@ pub(crate) struct Forwarded {
 /// A sender whose requests arrive in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {
-    Connection { shard: usize, key: u64 },
-    Node { node: NodeId, session: u32 },
+    Connection {
+        shard: usize,
+        key: u64,
+    },
+    /// One forwarding queue of a node. Two group IDs may resolve to the same replica.
+    Node {
+        node: NodeId,
+        session: u32,
+        group: GroupId,
+    },
 }
 
 /// A sequence of requests that stays in order across refusals.
@@ -86,8 +94,8 @@ impl ReplyTo {
             {
                 Some(Source::Connection { shard, key })
             }
-            Self::Forwarded(Forwarded { node, session, .. }) => {
-                Some(Source::Node { node, session })
+            Self::Forwarded(Forwarded { node, session, group, .. }) => {
+                Some(Source::Node { node, session, group })
             }
             _ => None,
         }

@@ -5,7 +5,7 @@ use raft_core::{LogId, Message, NodeId, RequestVote, Term};
 
 use super::cluster::{Cluster, GROUP, Member};
 use crate::api::protocol::{PipelineId, Ticket};
-use crate::api::reply::{Caller, ReplyTo, Request};
+use crate::api::reply::{Caller, Forwarded, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 
 pub(super) const READ: Op = Op::Read(Bytes::new());
@@ -111,5 +111,20 @@ fn a_parked_write_does_not_outlive_an_earlier_one_that_timed_out() {
     for ticket in [1, 2] {
         assert_eq!(cluster.outcome(0, ticket), Some(&Err(RequestError::NoLeader)));
     }
+    cluster.assert_equal_journals(&[]);
+}
+
+#[test]
+fn a_forwarding_queue_does_not_lift_the_fence_of_another_generation() {
+    let mut cluster = Cluster::led();
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    let other = GROUP.next_generation().unwrap();
+    for (group, pipeline, limit) in [(GROUP, FIRST, 0), (other, FIRST.next(), 9), (GROUP, FIRST, 9)]
+    {
+        shard.limits.requests_max = limit;
+        let from = Forwarded { node: NodeId(2), session: 1, group, id: 1, pipeline, follows: true };
+        shard.request(Request::new(group, write(1), ReplyTo::Forwarded(from)), world);
+    }
+    cluster.pass(20);
     cluster.assert_equal_journals(&[]);
 }
