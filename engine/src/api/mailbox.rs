@@ -319,7 +319,7 @@ mod tests {
     fn other_generations_closed_channels_and_short_packets_deliver_nothing() {
         let (mut a, mut b) = pair();
         let packet = a.data_packet(B, 0, 99);
-        assert!(apply(&mut Mailbox::new(B.reborn().unwrap(), b"M"), &packet).is_empty());
+        assert!(apply(&mut Mailbox::new(B.next_generation().unwrap(), b"M"), &packet).is_empty());
         assert!((1..=HEADER_BYTES).all(|end| apply(&mut b, &packet[..end]).is_empty()));
         assert!(b.receive(b"other", &mut Vec::new()).is_none());
         b.close(A);

@@ -196,7 +196,7 @@ mod tests {
             replicates: node == 2,
         };
         let report = GroupReport {
-            group: GroupId(5).reborn().unwrap(),
+            group: GroupId(5).next_generation().unwrap(),
             leads: true,
             leader: Some(NodeId(1)),
             established: true,

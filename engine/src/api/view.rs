@@ -306,7 +306,7 @@ mod tests {
             view.with_group(GroupId(2), |g| g.replicas.clone()).unwrap(),
             [NodeId(1), NodeId(3)]
         );
-        let later = GroupId(2).reborn().unwrap();
+        let later = GroupId(2).next_generation().unwrap();
         view.note_group(GroupSpec { id: later, replicas: vec![NodeId(1)] });
         assert_eq!(ids(), [GroupId(1), later]);
         view.note_gone(GroupId(2));

@@ -86,7 +86,7 @@ fn copy(
     let mut old = FileReader::new(BufReader::with_capacity(1 << 20, snapshot))?;
     let last = old.meta().last;
     let meta = SnapshotMeta { last, conf: ConfState::of_voters(config.members.keys().copied()) };
-    if !meta.is_sound() {
+    if !meta.is_valid() {
         return Err(FileError::Damaged("invalid last entry or membership").into());
     }
     let dir = SnapshotDir::open(config.data.join("snapshots"), config.group)?;

@@ -370,7 +370,7 @@ impl Files {
         if !self.receiving.get(&group).is_some_and(known) {
             // Validate before storing: the next start would trust the file even if the core rejects
             // it now.
-            if !meta.is_sound() || last.term > term {
+            if !meta.is_valid() || last.term > term {
                 return Err(FileError::Damaged("invalid snapshot metadata"));
             }
             if offset != 0 {

@@ -72,7 +72,7 @@ impl<S: Storage> Shard<S> {
                 let there = self.replica_of_number(group).map_or(group, |replica| replica.id);
                 // The last generation has no successor; creating it again is refused.
                 let next = |t: multi_raft::Tombstone| {
-                    if t.gone { t.group.reborn().unwrap_or(t.group) } else { t.group }
+                    if t.gone { t.group.next_generation().unwrap_or(t.group) } else { t.group }
                 };
                 let next = self.raft.tombstone(group).map_or(there, next);
                 self.reply(to, text(there.max(next)), io);
@@ -274,8 +274,9 @@ impl<S: Storage> Shard<S> {
         let is_over = tombstone.is_some_and(|t| t.group > group || t.group == group && t.gone);
         // Destroying a generation destroys all earlier ones, so ignore an unknown one: the ID may
         // be mistyped.
-        let is_known =
-            tombstone.is_some() || group.life() == 0 || self.current_generation(group).is_some();
+        let is_known = tombstone.is_some()
+            || group.generation() == 0
+            || self.current_generation(group).is_some();
         if !there && (!gone || is_over || !is_known) {
             return self.reply_when_durable(to, text("ok"), io);
         }

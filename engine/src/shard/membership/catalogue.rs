@@ -282,7 +282,7 @@ mod tests {
     #[test]
     fn the_last_word_on_a_number_counts() {
         let voters = vec![NodeId(1), NodeId(2)];
-        let next = G.reborn().unwrap();
+        let next = G.next_generation().unwrap();
         let mut records = vec![Record::Begun, Record::Created { group: G, voters: voters.clone() }];
         let groups = |records: &[Record]| read(records).origins().cloned().collect::<Vec<_>>();
         let conf = ConfState::of_voters(voters.clone());
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn a_crash_while_records_are_written_again_ends_no_replica() {
-        let next = G.reborn().unwrap();
+        let next = G.next_generation().unwrap();
         let other = GroupId(9);
         let mut records = vec![
             Record::Begun,

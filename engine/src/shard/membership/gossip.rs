@@ -104,7 +104,8 @@ impl<S: Storage> Shard<S> {
     /// supersedes all earlier ones, so a mistyped ID could destroy a healthy group.
     pub(super) fn is_unknown_generation(&mut self, group: GroupId, exists: bool) -> bool {
         self.query_previous_generation(group);
-        self.current_generation(group).map_or(exists && group.life() > 0, |current| current < group)
+        self.current_generation(group)
+            .map_or(exists && group.generation() > 0, |current| current < group)
     }
 
     /// Asks all peers whether an earlier generation that is still live here was destroyed.

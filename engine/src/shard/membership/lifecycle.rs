@@ -32,7 +32,7 @@ impl<S: Storage> Shard<S> {
 
     /// Maps an ID of generation 0 to the local replica that currently has its number.
     pub(in crate::shard) fn resolve(&self, group: GroupId) -> GroupId {
-        let there = self.replica_of_number(group).filter(|_| group.life() == 0);
+        let there = self.replica_of_number(group).filter(|_| group.generation() == 0);
         there.map_or(group, |replica| replica.id)
     }
 
@@ -40,7 +40,7 @@ impl<S: Storage> Shard<S> {
     /// creates the replicas.
     pub(crate) fn remember(&mut self, catalogue: &Catalogue) {
         for tombstone in catalogue.tombstones() {
-            self.raft.bury(tombstone);
+            self.raft.add_tombstone(tombstone);
             if tombstone.gone {
                 self.view.note_gone(tombstone.group);
             }
@@ -129,7 +129,7 @@ impl<S: Storage> Shard<S> {
         self.membership.inactive.remove(&group);
         self.membership.marks.remove(&group);
         let tombstone = tombstone.unwrap_or(Tombstone::of_term(group, term, gone));
-        self.raft.bury(tombstone);
+        self.raft.add_tombstone(tombstone);
         // Record the result of merging with any earlier tombstone of this generation.
         let known = self.raft.tombstone(group).unwrap_or(tombstone);
         acks.push(Ack::Forget(group));

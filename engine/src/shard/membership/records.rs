@@ -125,7 +125,7 @@ impl<S: Storage> Shard<S> {
             None => None,
         };
         // Cannot fail: the replica was just created.
-        let _ = self.raft.succeed(group, known);
+        let _ = self.raft.set_predecessor(group, known);
         true
     }
 }

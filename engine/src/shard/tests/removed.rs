@@ -262,7 +262,7 @@ fn who_was_deposed_does_not_say_that_it_leads_the_next_term() {
 #[test]
 fn a_step_for_a_later_life_ends_no_earlier_one() {
     let mut cluster = Cluster::led();
-    let later = GROUP.reborn().unwrap();
+    let later = GROUP.next_generation().unwrap();
     let refused = Err(RequestError::Refused(AdminError::Life));
     let steps = [
         AdminOp::Join,
@@ -296,7 +296,7 @@ fn a_step_for_a_later_life_ends_no_earlier_one() {
 fn what_nobody_has_heard_of_is_not_known_to_be_over() {
     let mut cluster = Cluster::led();
     let Member { shard, world, .. } = &mut cluster.members[2];
-    for (ticket, group) in [(1, GroupId(9)), (2, GroupId(8).reborn().unwrap())] {
+    for (ticket, group) in [(1, GroupId(9)), (2, GroupId(8).next_generation().unwrap())] {
         let destroy = AdminOp::Drop { epoch: Index(0), gone: true };
         shard.admin(group, destroy, caller(ticket, true), world);
     }
@@ -312,7 +312,7 @@ fn who_leads_an_earlier_life_is_not_where_clients_go() {
     let mut cluster = Cluster::led();
     destroy(&mut cluster, 2);
     let Member { shard, world, .. } = &mut cluster.members[2];
-    let [earlier, later] = [GroupId(9), GroupId(9).reborn().unwrap()];
+    let [earlier, later] = [GroupId(9), GroupId(9).next_generation().unwrap()];
     let voters = vec![NodeId(1)];
     shard.noted(NodeId(1), ControlMessage::Led { group: later, term: Term(1), voters }, world);
     let voters = vec![NodeId(2)];
@@ -330,7 +330,7 @@ fn who_hears_of_a_later_life_asks_whether_its_own_is_over() {
     cluster.disconnect = Some(2);
     destroy(&mut cluster, 0);
     cluster.disconnect = None;
-    let later = GROUP.reborn().unwrap();
+    let later = GROUP.next_generation().unwrap();
     // Only the first knows that it is over.
     for (away, ends) in [(0, false), (1, true)] {
         cluster.disconnect = Some(away);
@@ -350,7 +350,7 @@ fn a_later_life_comes_when_the_earlier_one_is_known_to_be_over() {
     cluster.disconnect = Some(2);
     destroy(&mut cluster, 0);
     destroy(&mut cluster, 1);
-    let later = GROUP.reborn().unwrap();
+    let later = GROUP.next_generation().unwrap();
     let join = |cluster: &mut Cluster, ticket| {
         let Member { shard, world, .. } = &mut cluster.members[2];
         shard.admin(later, AdminOp::Join, caller(ticket, true), world);
