@@ -209,6 +209,10 @@ impl Mailbox {
         }
     }
 
+    pub(crate) fn is_packet(&self, command: &[u8]) -> bool {
+        command.starts_with(self.prefix)
+    }
+
     /// The groups with unacknowledged messages.
     pub(crate) fn destinations(&self) -> impl Iterator<Item = GroupId> {
         self.channels.iter().filter(|(_, c)| !c.outbox.is_empty()).map(|(peer, _)| *peer)

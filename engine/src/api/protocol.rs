@@ -72,6 +72,8 @@ pub trait Protocol: 'static {
     /// requests. A read that precedes a write with an `Uncertain` outcome may be `Uncertain` too.
     /// To continue after a refusal, wait until no request is in flight, then switch to
     /// [`PipelineId::next`].
+    ///
+    /// Forwarded and local requests have no order relative to each other.
     fn pipeline(&self) -> Option<PipelineId> {
         None
     }

@@ -42,6 +42,7 @@ pub(crate) struct Forwarded {
     pub(crate) group: GroupId,
     pub(crate) id: u64,
     pub(crate) pipeline: PipelineId,
+    pub(crate) is_read: bool,
     pub(crate) follows: bool,
 }
 

@@ -77,6 +77,8 @@ pub trait StateMachine: 'static {
     /// Replaces the timestamp in a request that another node forwarded with `unix_ms`, the wall
     /// clock of this node. Implement it if requests carry a time, so that a wrong clock affects
     /// only the groups that its node leads. The result must be the same variant of [`Op`].
+    ///
+    /// Not called for mailbox packets.
     fn restamp(&self, op: Op, unix_ms: u64) -> Op {
         let _ = unix_ms;
         op

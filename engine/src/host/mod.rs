@@ -192,8 +192,7 @@ impl Host {
         busy |= self.connections.has_resumable() || self.handle.has_requests();
         self.broadcast_nodes();
         busy |= self.advance_transfers(now);
-        self.shard.flush_forwarding(|peer, bytes| self.peers.push_forwarding(peer, bytes));
-        self.peers.flush(now, &mut self.sockets, &self.metrics);
+        self.flush_peers(now);
         busy |= self.flush_mesh();
         self.work.timings.submitting(now, &self.metrics.stages);
         busy |= self.submit(now);
@@ -295,6 +294,11 @@ impl Host {
             requests: &mut self.work.requests,
         };
         act(&mut self.connections, &mut io);
+    }
+
+    fn flush_peers(&mut self, now: Instant) {
+        self.shard.flush_forwarding(|peer, bytes| self.peers.push_forwarding(peer, bytes));
+        self.peers.flush(now, &mut self.sockets, &self.metrics);
     }
 
     fn turn_shard(&mut self) -> bool {

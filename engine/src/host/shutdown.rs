@@ -78,6 +78,7 @@ impl Host {
                 Redirecting { deadline, .. } | Transferred { deadline }
                     if self.mesh.all_transferred() || now >= deadline + REDIRECT_PERIOD =>
                 {
+                    self.shard.refuse_forwarded();
                     Draining { deadline: now + DRAIN_TIMEOUT }
                 }
                 Draining { deadline } if self.is_quiet() || now >= deadline => {
@@ -97,8 +98,9 @@ impl Host {
     /// Whether no request, reply or WAL write is in flight on this shard.
     fn is_quiet(&self) -> bool {
         let answered = self.connections.outstanding() == 0 && self.handle.outstanding() == 0;
-        let sent =
-            self.work.outgoing.iter().all(Outgoing::is_empty) && self.work.outcomes.is_empty();
+        let sent = self.work.outgoing.iter().all(Outgoing::is_empty)
+            && self.work.outcomes.is_empty()
+            && !self.shard.has_forwarding_output();
         let done =
             self.shard.pending_requests() == 0 && answered && sent && self.wal.in_flight() == 0;
         done && !self.connections.is_sending_replies(self.work.now)
@@ -109,6 +111,7 @@ impl Host {
         self.with_shard(|shard, io| shard.end(io));
         self.deliver();
         self.flush_mesh();
+        self.flush_peers(self.work.now);
         self.close_sockets(true);
         self.wal.close();
         self.finish();

@@ -79,7 +79,7 @@ impl Client {
     /// node has no replica of the group. Admin requests stay on this node.
     ///
     /// Forwarded requests to one group take effect in the order of submission. A refused request is
-    /// retried for six election timeouts, and then fails with the last refusal. A write is never
+    /// retried for eight election timeouts, and then fails with the last refusal. A write is never
     /// applied twice: if its outcome is lost, it fails with [`RequestError::Uncertain`] and may
     /// take effect at any later time. A leader whose version cannot forward is reported with
     /// [`RequestError::NotLeader`]. A reply may have at most 64 MiB.

@@ -113,6 +113,10 @@ impl<S: Storage> Shard<S> {
         if let Some(error) = self.pipelines.fence(group, to) {
             return Some(error);
         }
+        // A parked request can outlive its peer connection, and with it its fence.
+        if matches!(to, ReplyTo::Forwarded(from) if !self.is_origin_connected(from)) {
+            return Some(RequestError::Stopped);
+        }
         // A write from an earlier term of this leader may still turn out to be lost.
         let replica = self.replica(group).filter(|replica| replica.has_old_writes)?;
         let mut old = replica.writes.iter().filter(|w| w.id.term < replica.newest.term).peekable();
@@ -148,10 +152,15 @@ impl<S: Storage> Shard<S> {
     }
 
     pub(super) fn expire_fences(&mut self) {
-        let (now, timeout) = (self.now.0, self.limits.outcome_timeout_ticks);
-        if self.now >= self.pipelines.next_expiry {
-            self.pipelines.next_expiry = Tick(now + timeout);
-            self.pipelines.clients.retain(|_, (_, at)| now < at.0 + FENCE_TIMEOUTS * timeout);
+        if self.now < self.pipelines.next_expiry {
+            return;
         }
+        let (now, lifetime) = (self.now.0, FENCE_TIMEOUTS * self.limits.outcome_timeout_ticks);
+        self.pipelines.next_expiry = Tick(now + lifetime);
+        self.pipelines.clients.retain(|_, (_, at)| now < at.0 + lifetime);
+        // Callers can name any number of unknown groups.
+        self.pipelines.nodes.retain(|_, (error, at)| {
+            now < at.0 + lifetime || !matches!(error, RequestError::UnknownGroup(_))
+        });
     }
 }

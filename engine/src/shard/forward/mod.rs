@@ -8,6 +8,7 @@ mod origin;
 mod wire;
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 
 use bytes::BytesMut;
 use raft_core::{NodeId, Storage};
@@ -15,13 +16,16 @@ use raft_core::{NodeId, Storage};
 use self::origin::Origin;
 pub use self::wire::MalformedRecord;
 use self::wire::{Body, PAYLOAD_BYTES_MAX, Record};
+use super::replica::Replica;
 use super::{Effects, Shard};
 use crate::api::codec::consume;
 use crate::api::reply::{Forwarded, ReplyTo, Request};
-use crate::api::request::{Outcome, RequestError};
+use crate::api::request::{Op, Outcome, RequestError};
 
 /// The largest part of the stream that is handed to a peer connection at once.
 const CHUNK_BYTES: usize = 128 << 10;
+/// A reply up to this size is sent even on a congested link, so that its write is not uncertain.
+const SMALL_REPLY_BYTES: usize = 1 << 10;
 
 /// The forwarding streams of one peer connection. Neither loses or reorders bytes.
 #[derive(Debug)]
@@ -44,6 +48,8 @@ pub(super) struct Forwarding {
     /// The connected peers. A peer whose version cannot forward has no link.
     links: BTreeMap<NodeId, Option<Link>>,
     sessions: u32,
+    /// The node is shutting down, and refuses the requests of other nodes.
+    refusing: bool,
     origin: Origin,
 }
 
@@ -96,12 +102,10 @@ impl<S: Storage> Shard<S> {
             let Record { group, id, body } = record;
             match body {
                 Body::Outcome(outcome) => self.forwarding.origin.record_outcome(group, id, outcome),
-                Body::Request { mut op, pipeline, follows } => {
-                    if let Some(replica) = self.replica(self.resolve(group)) {
-                        op = replica.machine.restamp(op, unix_ms);
-                    }
-                    let from = Forwarded { node, session, group, id, pipeline, follows };
-                    self.request(Request::new(group, op, ReplyTo::Forwarded(from)), io);
+                Body::Request { op, pipeline, follows } => {
+                    let is_read = matches!(op, Op::Read(_));
+                    let from = Forwarded { node, session, group, id, pipeline, is_read, follows };
+                    self.serve_forwarded(from, op, unix_ms, io);
                 }
             }
         }
@@ -109,6 +113,42 @@ impl<S: Storage> Shard<S> {
             link.input = input;
         }
         Ok(())
+    }
+
+    fn serve_forwarded(
+        &mut self,
+        from: Forwarded,
+        mut op: Op,
+        unix_ms: u64,
+        io: &mut impl Effects,
+    ) {
+        if self.forwarding.refusing {
+            return self.reply_forwarded(from, Err(RequestError::Stopped));
+        }
+        if let Some(Replica { machine, .. }) = self.replica(self.resolve(from.group)) {
+            if !matches!((&op, machine.mailbox()), (Op::Write(c), Some(m)) if m.is_packet(c)) {
+                let kind = discriminant(&op);
+                op = machine.restamp(op, unix_ms);
+                assert!(discriminant(&op) == kind, "restamp must keep the kind of the request");
+            }
+        }
+        self.request(Request::new(from.group, op, ReplyTo::Forwarded(from)), io);
+    }
+
+    /// Refuses all further requests of other nodes. Called at shutdown.
+    pub(crate) fn refuse_forwarded(&mut self) {
+        self.forwarding.refusing = true;
+    }
+
+    /// Whether any bytes wait for [`Shard::flush_forwarding`].
+    pub(crate) fn has_forwarding_output(&self) -> bool {
+        self.forwarding.links.values().flatten().any(|link| !link.output.is_empty())
+    }
+
+    /// Whether the connection that carried a request still exists.
+    pub(super) fn is_origin_connected(&mut self, from: &Forwarded) -> bool {
+        from.node == self.node
+            || self.forwarding.link(from.node).is_some_and(|link| link.session == from.session)
     }
 
     /// Returns the outcome of a forwarded request to its origin.
@@ -121,7 +161,10 @@ impl<S: Storage> Shard<S> {
         let Some(link) = self.forwarding.link(node).filter(|l| l.session == session) else {
             return;
         };
-        if outcome.as_ref().is_ok_and(|r| r.len() > PAYLOAD_BYTES_MAX || link.is_congested()) {
+        let bytes = outcome.as_ref().map_or(0, |reply| reply.len());
+        if bytes > PAYLOAD_BYTES_MAX && to.is_read {
+            outcome = Err(RequestError::TooLarge);
+        } else if bytes > PAYLOAD_BYTES_MAX || bytes > SMALL_REPLY_BYTES && link.is_congested() {
             outcome = Err(RequestError::LOST);
         }
         Record { group, id, body: Body::Outcome(outcome) }.encode(&mut link.output);

@@ -14,12 +14,15 @@ use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
 use crate::api::protocol::PipelineId;
 use crate::api::reply::{Forwarded, ReplyTo};
 use crate::api::request::{Op, Outcome, RequestError};
+use crate::api::view::GroupSpec;
 use crate::shard::proposals::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
 
-/// How long a request is retried, and how long one attempt may take, in outcome timeouts.
-const TIMEOUTS: u64 = 3;
-/// The longest pause between rounds, in ticks.
+/// How long one attempt may take, in election timeouts.
+const ATTEMPT_TIMEOUTS: u64 = 6;
+/// How long a request is retried, in election timeouts. Allows a retry after a lost attempt.
+const RETRY_TIMEOUTS: u64 = 8;
+/// The longest pause between rounds, and between checks for a new leader, in ticks.
 const BACKOFF_TICKS_MAX: u64 = 10;
 
 /// A request that has no final outcome yet.
@@ -40,8 +43,12 @@ struct Attempt {
 /// The requests for one group. Exists only while there are any.
 #[derive(Debug, Default)]
 struct Stream {
-    /// The receiver and pipeline of the current round.
-    round: Option<(NodeId, PipelineId)>,
+    /// The receiver of the current or latest round.
+    receiver: NodeId,
+    /// The leader hint when that round began.
+    leader: Option<NodeId>,
+    /// The pipeline of the current round, while more requests may join it.
+    round: Option<PipelineId>,
     /// In flight, in ascending order of ID.
     sent: VecDeque<Attempt>,
     /// Failed in this round. While there are any, nothing is sent.
@@ -78,7 +85,7 @@ impl Origin {
     /// The outcomes that `node` still owes are lost.
     pub(super) fn peer_lost(&mut self, node: NodeId) {
         for (group, stream) in &mut self.streams {
-            if stream.round.is_some_and(|(receiver, _)| receiver == node) {
+            if stream.receiver == node {
                 stream.abandon(*group, &mut self.outcomes);
             }
         }
@@ -116,8 +123,9 @@ impl Stream {
                 RequestError::NoLeader
             }
             _ => {
-                if outcome.is_ok() && self.refused.is_empty() {
-                    (self.failures, self.error) = (0, None);
+                if outcome.is_ok() {
+                    self.failures = 0;
+                    self.error = self.error.filter(|_| !self.refused.is_empty());
                 }
                 return Some(attempt.request);
             }
@@ -149,12 +157,14 @@ impl<S: Storage> Shard<S> {
         reply_to: ReplyTo,
         io: &mut impl Effects,
     ) {
-        let retry_until = self.forwarding_deadline();
+        let retry_until = self.after_timeouts(RETRY_TIMEOUTS);
         let origin = &mut self.forwarding.origin;
         if op.bytes() > PAYLOAD_BYTES_MAX {
             return self.reject(group, reply_to, RequestError::TooLarge, io);
         }
-        if origin.bytes > self.limits.parked_bytes_max {
+        // A group without a quorum can fill the budget. Other groups still get one request each.
+        let budgets = if origin.streams.contains_key(&group) { 1 } else { 2 };
+        if origin.bytes > self.limits.parked_bytes_max.saturating_mul(budgets) {
             return self.refuse(group, reply_to, BUSY_RETRY, io);
         }
         origin.bytes += HEADER_BYTES + op.bytes();
@@ -201,8 +211,8 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    fn forwarding_deadline(&self) -> Tick {
-        Tick(self.now.0 + TIMEOUTS * self.limits.outcome_timeout_ticks)
+    fn after_timeouts(&self, election_timeouts: u64) -> Tick {
+        Tick(self.now.0 + election_timeouts * self.limits.outcome_timeout_ticks / 2)
     }
 
     fn settle_forwarded(&mut self, io: &mut impl Effects) {
@@ -243,14 +253,26 @@ impl<S: Storage> Shard<S> {
             Some(oldest) if oldest.lost_at <= self.now => {
                 stream.abandon(group, &mut self.forwarding.origin.outcomes)
             }
-            Some(_) => {}
+            Some(_) => self.check_receiver(group, stream),
             None => self.begin_round(group, stream, io),
         }
         if stream.refused.is_empty() {
             self.send_waiting(group, stream, io);
         }
         let idle = stream.waiting.front().map(|_| stream.resume_at);
-        stream.sent.front().map(|oldest| oldest.lost_at).or(idle)
+        let check = Tick(self.now.0 + BACKOFF_TICKS_MAX);
+        stream.sent.front().map(|oldest| oldest.lost_at.min(check)).or(idle)
+    }
+
+    /// If a peer was replaced as the leader, it may be frozen: sends it nothing more, and waits one
+    /// more election timeout for its outcomes.
+    fn check_receiver(&self, group: GroupId, stream: &mut Stream) {
+        let is_new = |leader| leader != stream.receiver && Some(leader) != stream.leader;
+        let replaced = stream.receiver != self.node && self.view.leader(group).is_some_and(is_new);
+        if replaced && stream.round.take().is_some() {
+            let deadline = self.after_timeouts(1);
+            stream.sent.iter_mut().for_each(|sent| sent.lost_at = sent.lost_at.min(deadline));
+        }
     }
 
     /// Nothing is in flight: fails the requests that cannot succeed, and chooses the next receiver.
@@ -258,15 +280,23 @@ impl<S: Storage> Shard<S> {
         if !stream.refused.is_empty() {
             stream.end_round(self.now);
         }
-        let error = stream.error.unwrap_or(RequestError::NoLeader);
+        let leader = self.view.leader(group);
+        let exists = |spec: &GroupSpec| spec.id == group || group.generation() == 0;
+        let error = match stream.error.unwrap_or(RequestError::NoLeader) {
+            // The last receiver merely had no replica.
+            RequestError::UnknownGroup(_) if self.view.with_group(group, exists) == Some(true) => {
+                leader.map_or(RequestError::NoLeader, |leader| RequestError::NotLeader { leader })
+            }
+            error => error,
+        };
         let is_final = match error {
             // The leader runs a version without forwarding.
             RequestError::NotLeader { leader } => {
                 matches!(self.forwarding.links.get(&leader), Some(None))
             }
             RequestError::UnknownGroup(_) => {
-                let asked_all = stream.failures > 2 * self.forwarding.links.len() as u64 + 1;
-                asked_all && self.view.with_group(group, |_| ()).is_none()
+                // Every reachable node was asked.
+                stream.failures > 2 * self.forwarding.links.len() as u64 + 1
             }
             _ => false,
         };
@@ -278,26 +308,31 @@ impl<S: Storage> Shard<S> {
         if !stream.waiting.is_empty() && stream.resume_at <= self.now {
             let pipeline = self.forwarding.origin.last_pipeline.next();
             self.forwarding.origin.last_pipeline = pipeline;
-            stream.round = Some((self.choose_receiver(group, stream), pipeline));
+            (stream.round, stream.leader) = (Some(pipeline), leader);
+            stream.receiver = self.choose_receiver(group, stream);
         }
     }
 
-    /// Follows a redirect. Otherwise alternates between the leader hint, which may be stale, and
-    /// each reachable node in turn.
+    /// Follows a redirect, and stays with a busy leader. Otherwise alternates between the leader
+    /// hint, which may be stale, and a search. A local voter learns the leader by itself; without
+    /// one, the search asks each reachable node in turn.
     fn choose_receiver(&self, group: GroupId, stream: &Stream) -> NodeId {
         let peers = self.forwarding.links.iter().filter(|(_, link)| link.is_some());
         let nodes = [self.node].into_iter().chain(peers.map(|(node, _)| *node));
         let hint = match stream.error {
             Some(RequestError::NotLeader { leader }) => Some(leader),
-            _ => self.view.leader(group).filter(|_| stream.failures % 2 == 0),
+            Some(RequestError::Busy { .. } | RequestError::Replaying) => Some(stream.receiver),
+            _ => stream.leader.filter(|_| stream.failures % 2 == 0),
         };
-        let turn = (stream.failures / 2) as usize % nodes.clone().count();
         let hinted = nodes.clone().find(|node| Some(*node) == hint);
+        let runs = self.replica_of_number(group).is_some_and(|replica| !replica.stopped);
+        let votes = runs && self.voters(self.resolve(group)).contains(&self.node);
+        let turn = if votes { 0 } else { (stream.failures / 2) as usize % nodes.clone().count() };
         hinted.or_else(|| nodes.clone().nth(turn)).unwrap_or(self.node)
     }
 
     fn send_waiting(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {
-        let Some((node, pipeline)) = stream.round else { return };
+        let (node, Some(pipeline)) = (stream.receiver, stream.round) else { return };
         while !self.forwarding.link(node).is_some_and(|link| link.is_congested()) {
             let Some(request) = stream.waiting.pop_front() else { return };
             if let Some(error) = self.pipelines.fence(group, &request.reply_to) {
@@ -307,7 +342,11 @@ impl<S: Storage> Shard<S> {
             self.forwarding.origin.last_id += 1;
             let (id, op) = (self.forwarding.origin.last_id, request.op.clone());
             let follows = request.reply_to.follows_writes();
-            stream.sent.push_back(Attempt { id, lost_at: self.forwarding_deadline(), request });
+            stream.sent.push_back(Attempt {
+                id,
+                lost_at: self.after_timeouts(ATTEMPT_TIMEOUTS),
+                request,
+            });
             if let Some(link) = self.forwarding.link(node) {
                 Record { group, id, body: Body::Request { op, pipeline, follows } }
                     .encode(&mut link.output);
@@ -319,6 +358,7 @@ impl<S: Storage> Shard<S> {
                     group,
                     id,
                     pipeline,
+                    is_read: matches!(op, Op::Read(_)),
                     follows,
                 });
                 // The request was admitted when it was queued.

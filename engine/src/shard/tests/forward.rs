@@ -82,18 +82,6 @@ fn a_restarted_origin_gets_no_reply_of_its_earlier_run() {
 }
 
 #[test]
-fn a_silent_leader_makes_a_write_uncertain() {
-    let mut cluster = connected();
-    cluster.disconnect = Some(0);
-    forward(&mut cluster, GROUP, 1, write(1));
-    cluster.pass(602);
-    assert_eq!(cluster.outcome(2, 1), Some(&Err(RequestError::LOST)));
-    forward(&mut cluster, GROUP, 2, write(2));
-    cluster.pass(1);
-    assert_eq!(cluster.outcome(2, 2), Some(&count(1)));
-}
-
-#[test]
 fn an_old_leader_and_an_unknown_group_are_reported_without_a_timeout() {
     let mut cluster = connected();
     cluster.members[2].shard.open_forwarding(NodeId(1), false);
@@ -117,4 +105,43 @@ fn a_full_queue_refuses_and_a_stopping_shard_replies_to_all() {
     assert_eq!(cluster.outcome(2, 1), Some(&Err(RequestError::LOST)));
     assert_eq!(cluster.outcome(2, 2), Some(&Err(RequestError::Stopped)));
     assert!(matches!(cluster.outcome(2, 3), Some(Err(RequestError::Busy { .. }))));
+}
+
+#[test]
+fn a_silent_leader_gets_no_requests_once_it_is_replaced() {
+    let mut cluster = connected();
+    cluster.disconnect = Some(0);
+    forward(&mut cluster, GROUP, 1, write(1));
+    forward(&mut cluster, GROUP, 2, READ);
+    while cluster.leader().is_none() {
+        cluster.pass(1);
+    }
+    forward(&mut cluster, GROUP, 3, write(3));
+    cluster.pass(110);
+    assert_eq!(cluster.outcome(2, 1), Some(&Err(RequestError::LOST)));
+    assert_eq!(cluster.outcome(2, 2), Some(&count(0)));
+    assert_eq!(cluster.outcome(2, 3), Some(&count(1)));
+}
+
+#[test]
+fn a_parked_write_does_not_outlive_its_connection() {
+    let mut cluster = Cluster::handing_over_in_vain();
+    connect(&mut cluster, 0, 2);
+    forward(&mut cluster, GROUP, 1, write(1));
+    cluster.settle();
+    assert_eq!(cluster.members[0].shard.requests, 1);
+    connect(&mut cluster, 0, 2);
+    cluster.pass(65);
+    assert_eq!(cluster.members[0].shard.requests, 0);
+    cluster.assert_equal_journals(&[]);
+}
+
+#[test]
+fn a_leader_that_is_shutting_down_refuses_with_certainty() {
+    let mut cluster = connected();
+    cluster.members[0].shard.refuse_forwarded();
+    forward(&mut cluster, GROUP, 1, write(1));
+    cluster.pass(820);
+    assert!(cluster.outcome(2, 1).unwrap().clone().unwrap_err().is_retryable());
+    cluster.assert_equal_journals(&[]);
 }
