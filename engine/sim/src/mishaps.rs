@@ -154,10 +154,8 @@ impl Cluster {
                 shard.suspended += lasts;
                 shard.sleeps_until = now + lasts;
             }
-            if plant == Some(Plant::LeaseOutlivesStall)
-                && shard.paused_until <= now
-                && let Some(host) = &mut shard.host
-            {
+            let planted = plant == Some(Plant::LeaseOutlivesStall) && shard.paused_until <= now;
+            if let Some(host) = shard.host.as_mut().filter(|_| planted) {
                 host.ticked += lasts;
             }
             shard.paused_until = shard.paused_until.max(now + lasts);

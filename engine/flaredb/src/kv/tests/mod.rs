@@ -266,9 +266,8 @@ impl Model {
             Write::AddFloat { key, delta } => {
                 // The digits themselves are held against a Redis; a sum of doubles has others.
                 let (value, deadline) = found(key).unwrap_or((b"0".to_vec(), None));
-                if let (Some(n), Some(delta)) = (Float::parse(&value), Float::parse(delta))
-                    && let Some(sum) = n.plus(delta)
-                {
+                let operands = Float::parse(&value).zip(Float::parse(delta));
+                if let Some(sum) = operands.and_then(|(n, delta)| n.plus(delta)) {
                     self.keys.insert(key.to_vec(), (sum.text().into(), deadline));
                 }
             }
