@@ -10,7 +10,7 @@ use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use prost::Message;
 use tokio::net::TcpStream;
-use tonic::codegen::http::{HeaderMap, Request};
+use tonic::codegen::http::{HeaderMap, Request, Response};
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,12 @@ impl Client {
         Ok(Self { address, requests })
     }
 
-    async fn begin(&self, path: &str, first: &impl Message, end: bool) -> Result<Answers, Failure> {
+    async fn send(
+        &self,
+        path: &str,
+        first: &impl Message,
+        end: bool,
+    ) -> Result<(Response<RecvStream>, SendStream<Bytes>), Failure> {
         // Another service than etcd's has its whole path.
         let package = if path.starts_with('/') { "" } else { "/etcdserverpb." };
         let request = Request::post(format!("http://{}{package}{path}", self.address))
@@ -82,7 +87,18 @@ impl Client {
         let (response, mut wishes) =
             requests.send_request(request, false).map_err(|_| Failure::Broken)?;
         wishes.send_data(framed(first), end).map_err(|_| Failure::Broken)?;
-        let response = response.await.map_err(|_| Failure::Broken)?;
+        Ok((response.await.map_err(|_| Failure::Broken)?, wishes))
+    }
+
+    /// Whether an empty request gets any status other than UNIMPLEMENTED.
+    pub(crate) async fn is_implemented(&self, path: &str) -> Result<bool, Failure> {
+        let (response, _) = self.send(path, &(), true).await?;
+        let status = tonic::Status::from_header_map(response.headers());
+        Ok(status.is_none_or(|status| status.code() != tonic::Code::Unimplemented))
+    }
+
+    async fn begin(&self, path: &str, first: &impl Message, end: bool) -> Result<Answers, Failure> {
+        let (response, wishes) = self.send(path, first, end).await?;
         if let Some(Err(refused)) = status(response.headers()) {
             return Err(refused);
         }

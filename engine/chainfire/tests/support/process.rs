@@ -4,13 +4,16 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::client::Client;
-use super::{PATIENCE, addresses};
+use super::{PATIENCE, addresses, until};
+
+/// The program under test.
+pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_chainfire");
 
 /// Three nodes, each a process of its own.
 pub(crate) struct Processes {
@@ -18,6 +21,8 @@ pub(crate) struct Processes {
     config: PathBuf,
     children: Vec<Option<Child>>,
     pub(crate) clients: Vec<SocketAddr>,
+    /// The binary for nodes started from now on.
+    pub(crate) program: PathBuf,
 }
 
 impl Processes {
@@ -36,21 +41,28 @@ impl Processes {
 
     /// Others, which begin with what is in a file that was saved.
     pub(crate) fn restored(file: &Path) -> Self {
-        let restore = |all: &Self, place| {
-            all.command("restore", place).arg("--from").arg(file).output().unwrap()
-        };
-        let same = restore(&Self::prepare("test"), 0);
+        let same = Self::prepare("test").restore(0, file);
         assert!(String::from_utf8_lossy(&same.stderr).contains("of a cluster of this name"));
-        let mut all = Self::prepare("again");
+        Self::restored_as("again", file)
+    }
+
+    /// Restores a backup into a new cluster with this name and starts it.
+    pub(crate) fn restored_as(cluster: &str, file: &Path) -> Self {
+        let mut all = Self::prepare(cluster);
         for place in 0..3 {
-            let done = restore(&all, place);
+            let done = all.restore(place, file);
             assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
             all.boot(place);
         }
         all
     }
 
-    fn prepare(cluster: &str) -> Self {
+    fn restore(&self, place: usize, file: &Path) -> Output {
+        self.command("restore", place).arg("--from").arg(file).output().unwrap()
+    }
+
+    /// Writes the configuration without starting a node.
+    pub(crate) fn prepare(cluster: &str) -> Self {
         let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let all = addresses(6);
         let (clients, peers) = all.split_at(3);
@@ -64,12 +76,12 @@ impl Processes {
         let config = folder.path().join("node.toml");
         fs::write(&config, text).unwrap();
         let clients = clients.to_vec();
-        Self { folder, config, children: vec![None, None, None], clients }
+        Self { folder, config, children: vec![None, None, None], clients, program: PROGRAM.into() }
     }
 
     fn command(&self, verb: &str, place: usize) -> Command {
         let id = place + 1;
-        let mut command = Command::new(env!("CARGO_BIN_EXE_chainfire"));
+        let mut command = Command::new(&self.program);
         command.arg(verb).arg("--config").arg(&self.config).args(["--node", &id.to_string()]);
         command.arg("--data").arg(self.folder.path().join(format!("node-{id}")));
         command
@@ -92,6 +104,26 @@ impl Processes {
             child.kill().unwrap();
             child.wait().unwrap();
         }
+    }
+
+    /// Sends SIGTERM and waits for a successful exit.
+    pub(crate) async fn terminate(&mut self, place: usize) {
+        let child = self.children[place].as_mut().unwrap();
+        kill_process(Pid::from_child(child), Signal::TERM).unwrap();
+        until("the node exits", || std::future::ready(child.try_wait().unwrap().is_some())).await;
+        let status = self.children[place].take().unwrap().wait().unwrap();
+        assert!(status.success(), "{status}");
+    }
+
+    /// Waits until a node serves linearizable reads and connects to it.
+    pub(crate) async fn ready_client(&self, place: usize) -> Client {
+        let connect = || Client::connect(self.clients[place]);
+        until("the node serves reads", || async {
+            let Ok(client) = connect().await else { return false };
+            client.get("ready").await.is_ok()
+        })
+        .await;
+        connect().await.unwrap()
     }
 
     /// Lets a node stand still, or go on.

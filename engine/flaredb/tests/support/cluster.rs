@@ -111,6 +111,9 @@ pub(crate) struct GroupInfo {
 /// A cluster of three processes.
 pub(crate) struct Cluster {
     pub(crate) layout: Layout,
+    /// The binary for nodes started from now on. Defaults to `$PROGRAM`, so that measurements can
+    /// use an optimised build, or else to this build.
+    pub(crate) program: PathBuf,
     // Dropped before the folder that they work in.
     nodes: Vec<Option<Process>>,
     pub(crate) hosts: Option<Hosts>,
@@ -146,6 +149,7 @@ impl Cluster {
     pub(crate) fn prepare(cluster_id: &str) -> Self {
         Self {
             layout: Layout::new(cluster_id),
+            program: std::env::var_os("PROGRAM").map_or_else(|| PROGRAM.into(), PathBuf::from),
             hosts: None,
             disks: None,
             folder: fresh_folder(),
@@ -213,11 +217,9 @@ impl Cluster {
     pub(crate) fn command(&self, node: usize) -> Command {
         let path = self.folder.path().join(format!("node-{node}.toml"));
         fs::write(&path, self.layout.toml(node, &self.data(node))).unwrap();
-        // What is measured is an optimised program, if `PROGRAM` names one.
-        let program = std::env::var("PROGRAM").unwrap_or_else(|_| PROGRAM.to_owned());
         let mut command = match &self.hosts {
-            Some(hosts) => hosts.at(node, Path::new(&program)),
-            None => Command::new(program),
+            Some(hosts) => hosts.at(node, &self.program),
+            None => Command::new(&self.program),
         };
         command.arg("start").arg("--config").arg(path);
         // What is meant for a test is no setting of the program.

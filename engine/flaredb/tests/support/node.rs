@@ -52,6 +52,15 @@ impl Process {
         assert_eq!(status.signal(), Some(9), "it had ended before: {status}");
     }
 
+    /// Sends SIGTERM and waits for a successful exit.
+    pub(crate) fn terminate(&mut self, timeout: Duration) {
+        assert!(self.is_running(), "the process has already exited");
+        // SAFETY: the child has not been reaped, so the PID is still its own.
+        unsafe { libc::kill(self.pid().try_into().unwrap(), libc::SIGTERM) };
+        let status = self.wait(timeout);
+        assert!(status.success(), "{status}");
+    }
+
     /// Whether it still runs.
     pub(crate) fn is_running(&mut self) -> bool {
         self.child.try_wait().unwrap().is_none()
