@@ -1,0 +1,103 @@
+//! Data directories and a backup written by the release still open, with their whole content.
+//!
+//! `content.jsonl` has requests and the release's replies: all keys at every revision, and the
+//! leases. Keys under `snapshot/` were written before the snapshots. Keys under `tail/` exist only
+//! in the WAL.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use chainfire::api::{LeaseRevokeRequest, MemberListResponse};
+use serde_json::Value;
+
+use crate::release;
+use crate::support::client::Client;
+use crate::support::post;
+use crate::support::process::{PROGRAM, Processes};
+
+async fn assert_content(nodes: &Processes) {
+    for place in 0..3 {
+        nodes.ready_client(place).await;
+        for line in release::lines("content.jsonl") {
+            let (path, request, expected): (String, Value, Value) =
+                serde_json::from_str(&line).unwrap();
+            let (_, reply) = post(nodes.clients[place], &path, &request.to_string());
+            let reply: Value = serde_json::from_str(&reply).unwrap();
+            for (field, value) in expected.as_object().unwrap() {
+                assert_eq!(&reply[field], value, "node {}: {path} {request}: {reply}", place + 1);
+            }
+        }
+    }
+}
+
+async fn restart(nodes: &mut Processes) -> Client {
+    (0..3).for_each(|place| nodes.kill(place));
+    (0..3).for_each(|place| nodes.boot(place));
+    nodes.ready_client(0).await
+}
+
+/// Checks the released content before and after a restart, then that new writes survive another.
+async fn assert_usable(nodes: &mut Processes) {
+    assert_content(nodes).await;
+    let client = restart(nodes).await;
+    assert_content(nodes).await;
+
+    let revision = client.put("history", "new").await.unwrap();
+    client.call::<()>("Lease/LeaseRevoke", &LeaseRevokeRequest { id: 10 }).await.unwrap();
+    let client = restart(nodes).await;
+    let history = client.get("history").await.unwrap().unwrap();
+    assert_eq!(history.value, "new");
+    assert_eq!((history.create_revision, history.mod_revision, history.version), (2, revision, 5));
+    assert_eq!(client.get("snapshot/leased").await.unwrap(), None);
+    assert_eq!(client.get("tail/leased").await.unwrap().unwrap().lease, 20);
+}
+
+/// Asserts that nodes 1 to 3 are the voters and that the learners have these peer URLs.
+async fn assert_members(nodes: &Processes, learner_urls: &[&str]) {
+    let client = nodes.ready_client(0).await;
+    let list: MemberListResponse = client.call("Cluster/MemberList", &()).await.unwrap();
+    let (learners, voters): (Vec<_>, Vec<_>) = list.members.iter().partition(|m| m.is_learner);
+    assert_eq!(voters.iter().map(|voter| voter.id).collect::<Vec<_>>(), [1, 2, 3]);
+    let urls: Vec<_> = learners.iter().map(|learner| learner.peer_urls.join(",")).collect();
+    assert_eq!(urls, learner_urls);
+}
+
+async fn assert_restores(file: &Path) {
+    let mut nodes = Processes::restored_as("restored", file);
+    assert_usable(&mut nodes).await;
+    assert_members(&nodes, &[]).await;
+}
+
+fn released_nodes() -> Processes {
+    let nodes = Processes::prepare("release");
+    release::unpack(nodes.folder());
+    nodes
+}
+
+#[tokio::test]
+async fn released_data_directories_open() {
+    let mut nodes = released_nodes();
+    (0..3).for_each(|place| nodes.boot(place));
+    assert_usable(&mut nodes).await;
+    // Voter 4 was removed before the snapshots, and a learner was added after them.
+    assert_members(&nodes, &["http://127.0.0.5:0"]).await;
+}
+
+#[tokio::test]
+async fn released_backup_restores() {
+    assert_restores(&released_nodes().folder().join("backup.db")).await;
+}
+
+#[tokio::test]
+async fn released_data_directories_can_be_salvaged() {
+    let stopped = released_nodes();
+    let mut salvage = Command::new(PROGRAM);
+    salvage.args(["salvage", "salvaged.db", "node-2"]).current_dir(stopped.folder());
+    release::run(&mut salvage);
+    assert_restores(&stopped.folder().join("salvaged.db")).await;
+
+    // The WAL alone is not enough, so these tests do depend on the snapshot format.
+    fs::remove_dir_all(stopped.folder().join("node-2/snapshots")).unwrap();
+    assert_eq!(salvage.output().unwrap().status.code(), Some(1));
+}

@@ -1,0 +1,50 @@
+//! The released flags, config keys, routes and metrics are still supported.
+
+use std::fs;
+
+use chainfire::Config;
+use tokio::runtime::Runtime;
+
+use crate::release::{self, assert_supported, http};
+use crate::support::client::Client;
+use crate::support::process::{PROGRAM, Processes};
+
+#[test]
+fn released_command_lines_parse() {
+    release::assert_command_lines_parse(PROGRAM);
+}
+
+#[test]
+fn released_config_keys_are_accepted() {
+    let path = release::path("config.toml");
+    Config::read(&path).unwrap();
+
+    // Acceptance proves something only while unknown keys are rejected.
+    let unknown = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&unknown, format!("unknown = 1\n{}", fs::read_to_string(path).unwrap())).unwrap();
+    assert!(Config::read(unknown.path()).is_err());
+}
+
+#[test]
+fn released_routes_and_metrics_are_served() {
+    let (runtime, nodes) = (Runtime::new().unwrap(), Processes::start());
+    let address = nodes.clients[runtime.block_on(nodes.leader())];
+    let client = runtime.block_on(Client::connect(address)).unwrap();
+    let served = |route: &str| {
+        if let Some(path) = route.strip_prefix("GRPC ") {
+            return runtime.block_on(client.is_implemented(path)).unwrap();
+        }
+        let response = http(address, route).unwrap();
+        if route.starts_with("POST ") {
+            // A call may reject the empty request, even with 404, but it does so in JSON.
+            response.is_json && response.status != 501
+        } else {
+            // Health lags behind the election.
+            matches!((route, response.status), (_, 200) | ("GET /health", 503))
+        }
+    };
+    assert_supported("routes.txt", "GET /unknown", served);
+    assert!(!served("POST /v3/kv/unknown"));
+    assert!(!served("GRPC /etcdserverpb.KV/Unknown"));
+    release::assert_metrics_are_served(address);
+}

@@ -1,0 +1,113 @@
+//! A rolling upgrade under load. Without `OLD_BIN_DIR` it is a rolling restart of this build.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use chainfire::api::{MoveLeaderRequest, RangeRequest, RangeResponse};
+
+use crate::release;
+use crate::support::client::Client;
+use crate::support::process::{PROGRAM, Processes};
+use crate::support::until;
+
+#[derive(Default)]
+struct Load {
+    stop: AtomicBool,
+    /// For each node, the keys that it acknowledged and their revisions.
+    acknowledged: [Mutex<Vec<(String, i64)>>; 3],
+}
+
+impl Load {
+    /// Puts new keys through one node, which forwards them unless it leads. No put is retried.
+    async fn write(self: Arc<Self>, place: usize, address: SocketAddr) {
+        let mut client = None;
+        for n in (0..).take_while(|_| !self.stop.load(Ordering::Relaxed)) {
+            let key = format!("load/{place}/{n}");
+            match &client {
+                None => client = Client::connect(address).await.ok(),
+                Some(connected) => match connected.put(&key, &value_of(&key)).await {
+                    Ok(revision) => self.acknowledged[place].lock().unwrap().push((key, revision)),
+                    Err(_) => client = None,
+                },
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Waits until each of these nodes has acknowledged `count` more writes.
+    async fn wait_for_writes(&self, places: impl Iterator<Item = usize>, count: usize) {
+        let writes = |place: usize| self.acknowledged[place].lock().unwrap().len();
+        let targets: Vec<_> = places.map(|place| (place, writes(place) + count)).collect();
+        let reached = || async { targets.iter().all(|(place, target)| writes(*place) >= *target) };
+        until("writes are acknowledged", reached).await;
+    }
+}
+
+/// The padding fills the WAL, so that nodes take snapshots during the upgrade.
+fn value_of(key: &str) -> String {
+    format!("{key:<1000}")
+}
+
+async fn move_leader(nodes: &Processes, place: usize) {
+    until("leadership is transferred", || async {
+        let leader = nodes.leader().await;
+        let client = nodes.ready_client(leader).await;
+        let request = MoveLeaderRequest { target_id: place as u64 + 1 };
+        leader == place || client.call::<()>("Maintenance/MoveLeader", &request).await.is_ok()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn acknowledged_writes_are_applied_exactly_once() {
+    let old = release::old_program(Path::new(PROGRAM));
+    let mut nodes = Processes::prepare("upgrade");
+    nodes.program = old.clone();
+    (0..3).for_each(|place| nodes.boot(place));
+    let load = Arc::new(Load::default());
+    let writers =
+        [0, 1, 2].map(|place| tokio::spawn(Arc::clone(&load).write(place, nodes.clients[place])));
+    load.wait_for_writes(0..3, 20).await;
+
+    nodes.program = PROGRAM.into();
+    for place in 0..3 {
+        // An old node leads, then the upgraded one.
+        move_leader(&nodes, place).await;
+        load.wait_for_writes(0..3, 20).await;
+        nodes.terminate(place).await;
+        load.wait_for_writes((0..3).filter(|other| *other != place), 150).await;
+        nodes.boot(place);
+        load.wait_for_writes(0..3, 20).await;
+        move_leader(&nodes, place).await;
+        load.wait_for_writes(0..3, 20).await;
+    }
+    load.stop.store(true, Ordering::Relaxed);
+    for writer in writers {
+        writer.await.unwrap();
+    }
+
+    let acknowledged = load.acknowledged.each_ref().map(|keys| keys.lock().unwrap().clone());
+    let acknowledged = acknowledged.concat();
+    let range =
+        RangeRequest { key: "load/".into(), range_end: "load0".into(), ..RangeRequest::default() };
+    for place in 0..3 {
+        let client = nodes.ready_client(place).await;
+        let reply: RangeResponse = client.call("KV/Range", &range).await.unwrap();
+        let stored: BTreeMap<_, _> = reply.kvs.iter().map(|kv| (&kv.key[..], kv)).collect();
+        let node = place + 1;
+        for kv in &reply.kvs {
+            assert_eq!(kv.version, 1, "node {node} applied {:?} more than once", kv.key);
+        }
+        for (key, revision) in &acknowledged {
+            let kv = stored.get(key.as_bytes()).unwrap_or_else(|| panic!("node {node} lost {key}"));
+            assert_eq!(kv.mod_revision, *revision, "node {node}: {key}");
+            assert_eq!(kv.value, value_of(key), "node {node}");
+        }
+    }
+    let writes = acknowledged.len();
+    println!("upgraded from {}: {writes} acknowledged writes verified", old.display());
+}

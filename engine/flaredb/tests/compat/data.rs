@@ -1,0 +1,153 @@
+//! Data directories and a backup written by the release still open, with their whole content.
+//!
+//! Names that contain `snapshot` were written before the snapshots. Names that contain `tail` exist
+//! only in the WAL.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::release::{self, TIMEOUT};
+use crate::support::client::ClusterClient;
+use crate::support::cluster::{Cluster, fresh_folder};
+use crate::support::node::{PROGRAM, ask, wait_for};
+use crate::support::resp::Reply;
+
+/// The base of the recorded session IDs. Their timestamp is in 2100, so they do not time out.
+const SESSIONS: u64 = 4_102_444_800_000 << 22;
+
+/// The expiry time and value of each key. A hash maps each field to its value and expiry time.
+type Content = BTreeMap<String, (i64, Value)>;
+
+fn released_content() -> Content {
+    let entry = |line: &String| {
+        let (key, expiry, value) = serde_json::from_str(line).unwrap();
+        (key, (expiry, value))
+    };
+    release::lines("content.jsonl").iter().map(entry).collect()
+}
+
+fn read_key(client: &mut ClusterClient, key: &str) -> (i64, Value) {
+    let mut read = |args: &[&str]| client.read(args, TIMEOUT);
+    let value = match read(&["TYPE", key]).text() {
+        "string" => json!(read(&["GET", key]).text()),
+        "hash" => {
+            let pairs = read(&["HGETALL", key]);
+            let field = |pair: &[Reply]| {
+                let expiry = read(&["HPEXPIRETIME", key, "FIELDS", "1", pair[0].text()]);
+                (pair[0].text().to_owned(), json!([pair[1].text(), expiry.list()[0].integer()]))
+            };
+            pairs.list().chunks(2).map(field).collect()
+        }
+        other => panic!("{key} has type {other}"),
+    };
+    (read(&["PEXPIRETIME", key]).integer(), value)
+}
+
+fn assert_content(cluster: &Cluster, expected: &Content) {
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for (key, entry) in expected {
+        assert_eq!(&read_key(&mut client, key), entry, "{key}");
+    }
+    // A node lists the groups that it leads, so one pass can miss a group whose leader moves.
+    let mut keys = BTreeSet::new();
+    wait_for("all keys are listed", TIMEOUT, || {
+        for node in 1..=3 {
+            if let Ok(Reply::List(listed)) = ask(cluster.client(node), &["KEYS", "*"]) {
+                keys.extend(listed.iter().map(|key| key.text().to_owned()));
+            }
+        }
+        expected.keys().all(|key| keys.contains(key))
+    });
+    keys.retain(|key| !expected.contains_key(key));
+    assert!(keys.is_empty(), "unexpected keys: {keys:?}");
+}
+
+/// Checks the released content, writes to every group, restarts all nodes and checks again.
+fn assert_usable(cluster: &mut Cluster) {
+    let mut content = released_content();
+    assert_content(cluster, &content);
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for n in 1..=16 {
+        let key = format!("new-{n}");
+        let reply = client.once(&SESSIONS.to_string(), n, &["APPEND", &key, "new"], TIMEOUT);
+        assert_eq!(reply, Some(Reply::Integer(3)), "{key}");
+        content.insert(key, (-1, json!("new")));
+    }
+    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.start_all();
+    assert_content(cluster, &content);
+}
+
+fn assert_restores(file: &Path) {
+    let mut cluster = Cluster::start("restored");
+    let at = cluster.client(1).to_string();
+    release::run(Command::new(PROGRAM).args(["restore", "--at", &at]).arg(file));
+    assert_usable(&mut cluster);
+}
+
+/// Group 1 lost node 3 before its snapshot. Group 2 lost nodes 4 and 1 after its snapshot.
+fn assert_membership(cluster: &Cluster) {
+    let admin = |node, args: &[&str]| {
+        ask(cluster.client(node), &[&["FLARE.ADMIN"], args].concat()).unwrap()
+    };
+    for node in 1..=3 {
+        for (group, voters) in [("1", "1,2"), ("2", "2,3"), ("3", "1,2,3"), ("4", "1,2,3")] {
+            let status = admin(node, &["STATUS", group]);
+            if voters.contains(&node.to_string()) {
+                assert!(status.text().contains(&format!(" voters={voters} ")), "{status:?}");
+            } else {
+                assert!(matches!(status, Reply::Error(_)), "node {node}: {status:?}");
+            }
+        }
+        let nodes = admin(node, &["NODES"]);
+        let removed = |line: &str| line.starts_with("node=4 ") && line.contains("removed=1");
+        assert!(nodes.text().lines().any(removed), "{nodes:?}");
+    }
+}
+
+#[test]
+fn released_data_directories_open() {
+    let mut cluster = Cluster::prepare("release");
+    (cluster.layout.cores, cluster.layout.groups) = (2, 4);
+    cluster.layout.segment_bytes = Some(8 << 20);
+    release::unpack(cluster.data(1).parent().unwrap());
+    cluster.start_all();
+    assert_membership(&cluster);
+
+    // A retry returns the stored reply instead of incrementing again.
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for (session, key) in [(SESSIONS + 1, "once-snapshot"), (SESSIONS + 2, "once-tail")] {
+        let reply = client.once(&session.to_string(), 1, &["INCRBY", key, "5"], TIMEOUT);
+        assert_eq!(reply, Some(Reply::Integer(5)), "{key}");
+    }
+    assert_usable(&mut cluster);
+    assert_membership(&cluster);
+}
+
+#[test]
+fn released_backup_restores() {
+    let directory = fresh_folder();
+    release::unpack(directory.path());
+    assert_restores(&directory.path().join("backup.rdb"));
+}
+
+#[test]
+fn released_data_directories_can_be_salvaged() {
+    let directory = fresh_folder();
+    release::unpack(directory.path());
+    let salvage = || {
+        let mut command = Command::new(PROGRAM);
+        command.args(["salvage", "salvaged.rdb", "node-2"]).current_dir(&directory);
+        command
+    };
+    release::run(&mut salvage());
+    assert_restores(&directory.path().join("salvaged.rdb"));
+
+    // The WAL alone is not enough, so these tests do depend on the snapshot format.
+    fs::remove_dir_all(directory.path().join("node-2/core-000/snapshots")).unwrap();
+    assert_eq!(salvage().output().unwrap().status.code(), Some(1));
+}

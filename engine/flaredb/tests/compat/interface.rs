@@ -1,0 +1,109 @@
+//! The released flags, settings, commands, routes and metrics are still supported.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::SocketAddr;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::release::{self, TIMEOUT, assert_supported, http};
+use crate::support::cluster::{Cluster, fresh_folder};
+use crate::support::node::{PROGRAM, ask, wait_for};
+use crate::support::ports::address;
+use crate::support::resp::Reply;
+
+#[test]
+fn released_command_lines_parse() {
+    release::assert_command_lines_parse(PROGRAM);
+}
+
+#[test]
+fn released_config_keys_are_accepted() {
+    let path = release::path("config.toml");
+    release::run(Command::new(PROGRAM).arg("check-config").arg(&path));
+
+    // Acceptance proves something only while unknown keys are rejected.
+    let directory = fresh_folder();
+    let unknown = directory.path().join("unknown.toml");
+    fs::write(&unknown, format!("unknown = 1\n{}", fs::read_to_string(path).unwrap())).unwrap();
+    let output = Command::new(PROGRAM).arg("check-config").arg(unknown).output().unwrap();
+    assert_eq!(output.status.code(), Some(2));
+}
+
+#[test]
+fn released_flags_and_environment_variables_override_the_config_file() {
+    let check = || {
+        let mut command = Command::new(PROGRAM);
+        command.env_clear().args(["start", "--check", "--config"]);
+        command.arg(release::path("config.toml"));
+        command
+    };
+    // `--check` prints the origin of each setting, so an override changes the output.
+    let from_file = release::run(&mut check());
+    assert_supported("settings.txt", "FLAREDB_UNKNOWN=1", |line| {
+        let output = match line.split_once('=').filter(|_| line.starts_with("FLAREDB_")) {
+            Some((name, value)) => check().env(name, value).output().unwrap(),
+            None => check().arg(line).output().unwrap(),
+        };
+        output.status.success() && output.stdout != from_file.as_bytes()
+    });
+}
+
+#[test]
+fn admin_reads_the_password_from_the_environment() {
+    let mut cluster = Cluster::prepare("password");
+    let mut start = cluster.command(1);
+    start.env("FLAREDB_PASSWORD", "secret");
+    cluster.run(1, start);
+    let at = cluster.client(1).to_string();
+    let accepts = |password| {
+        let mut admin = Command::new(PROGRAM);
+        admin.args(["admin", "--at", &at, "node", "list"]).env("FLAREDB_PASSWORD", password);
+        admin.output().unwrap().status.success()
+    };
+    wait_for("admin authenticates", TIMEOUT, || accepts("secret"));
+    assert!(!accepts("wrong"));
+}
+
+#[test]
+fn released_routes_metrics_and_commands_are_served() {
+    // Metrics of peer connections have samples only in a cluster.
+    let (mut cluster, web) = (Cluster::prepare("interface"), address());
+    let mut start = cluster.command(1);
+    start.arg(format!("--http={web}"));
+    cluster.run(1, start);
+    (2..=3).for_each(|node| cluster.start_node(node));
+    cluster.wait_until_ready();
+    wait_for("the node is ready", TIMEOUT, || {
+        http(web, "GET /readyz").is_ok_and(|response| response.status != 503)
+    });
+
+    assert_supported("routes.txt", "GET /unknown", |route| {
+        // An election may start at any time.
+        matches!((route, http(web, route).unwrap().status), (_, 200) | ("GET /readyz", 503))
+    });
+    release::assert_metrics_are_served(web);
+    let keys = state_keys(web);
+    assert_supported("state.txt", ".unknown", |key| keys.contains(key));
+    assert_supported("commands.txt", "unknown", |name| {
+        ask(cluster.client(1), &["COMMAND", "INFO", name]).unwrap().list() != [Reply::Nil]
+    });
+}
+
+/// Returns the path of every JSON key in `/v1/state`, such as `.groups.leader`.
+fn state_keys(web: SocketAddr) -> BTreeSet<String> {
+    let state = serde_json::from_str(&http(web, "GET /v1/state").unwrap().body()).unwrap();
+    let (mut keys, mut pending) = (BTreeSet::new(), vec![(String::new(), state)]);
+    while let Some((path, value)) = pending.pop() {
+        match value {
+            Value::Array(items) => pending.extend(items.into_iter().map(|v| (path.clone(), v))),
+            Value::Object(fields) => {
+                pending.extend(fields.into_iter().map(|(key, v)| (format!("{path}.{key}"), v)));
+            }
+            _ => {}
+        }
+        keys.insert(path);
+    }
+    keys
+}

@@ -1,0 +1,11 @@
+//! Compatibility with the pinned release. See `engine/docs/COMPATIBILITY.md`.
+
+#![expect(clippy::unwrap_used, reason = "test code")]
+
+mod data;
+mod interface;
+#[path = "../../../tests/release/mod.rs"]
+mod release;
+#[path = "../support/mod.rs"]
+mod support;
+mod upgrade;

@@ -1,0 +1,174 @@
+//! A rolling upgrade under load. Without `OLD_BIN_DIR` it is a rolling restart of this build.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use crate::release::{self, TIMEOUT};
+use crate::support::client::{ClusterClient, Fate};
+use crate::support::cluster::Cluster;
+use crate::support::node::{PROGRAM, ask, info_number, wait_for};
+use crate::support::resp::{Connection, Reply};
+
+/// Keys per writer: enough to reach every group.
+const KEYS: u64 = 16;
+
+/// The sequence numbers that were acknowledged for each key.
+type Acknowledged = BTreeMap<String, BTreeSet<u64>>;
+
+#[derive(Default)]
+struct Progress {
+    stop: AtomicBool,
+    writes: AtomicU64,
+}
+
+/// A client that appends increasing sequence numbers to its own keys.
+struct Writer {
+    progress: Arc<Progress>,
+    thread: JoinHandle<Acknowledged>,
+}
+
+impl Writer {
+    /// With a session, a write with an unknown outcome is retried through FLARE.ONCE.
+    fn start(cluster: &Cluster, id: usize, session: Option<String>) -> Self {
+        let progress = Arc::new(Progress::default());
+        let shared = Arc::clone(&progress);
+        let mut client = ClusterClient::new(&cluster.layout.clients);
+        let thread = thread::spawn(move || {
+            let mut acknowledged = Acknowledged::new();
+            for n in (1..).take_while(|_| !shared.stop.load(Ordering::Relaxed)) {
+                let key = format!("writer-{id}-{}", n % KEYS);
+                // The padding fills the WAL, so that a stopped node needs a snapshot to catch up.
+                let append = ["APPEND", &key, &format!("{n:<200}")];
+                let outcome = match &session {
+                    Some(session) => Fate::Done(client.once(session, n, &append, TIMEOUT).unwrap()),
+                    None => client.call(&append, TIMEOUT),
+                };
+                match outcome {
+                    Fate::Done(_) => {
+                        acknowledged.entry(key).or_default().insert(n);
+                        shared.writes.fetch_add(1, Ordering::Relaxed);
+                    }
+                    Fate::Maybe => {}
+                    Fate::Refused(reason) => panic!("{key} stayed unavailable: {reason}"),
+                }
+                thread::sleep(Duration::from_millis(2));
+            }
+            acknowledged
+        });
+        Self { progress, thread }
+    }
+
+    fn stop(self) -> Acknowledged {
+        self.progress.stop.store(true, Ordering::Relaxed);
+        self.thread.join().unwrap()
+    }
+}
+
+/// Waits until every writer has `count` more acknowledged writes.
+fn wait_for_writes(writers: &[Writer], count: u64) {
+    let writes = |writer: &Writer| writer.progress.writes.load(Ordering::Relaxed);
+    let targets: Vec<_> = writers.iter().map(|writer| writes(writer) + count).collect();
+    wait_for("writes are acknowledged", TIMEOUT, || {
+        assert!(!writers.iter().any(|writer| writer.thread.is_finished()), "a writer failed");
+        writers.iter().zip(&targets).all(|(writer, target)| writes(writer) >= *target)
+    });
+}
+
+/// Uses the `admin` command of `program`, through node `via`, to move leaders and to rebuild a
+/// replica on `minority`. That node is alone in its version, so its snapshot comes from the other.
+fn administer(cluster: &Cluster, writers: &[Writer], program: &Path, via: usize, minority: usize) {
+    let at = cluster.client(via).to_string();
+    let admin = |args: &str| {
+        let mut command = Command::new(program);
+        command.env_remove("FLAREDB_PASSWORD").args(["admin", "--at", &at]).args(args.split(' '));
+        release::run(&mut command)
+    };
+    let status = admin("status");
+    for client in &cluster.layout.clients {
+        assert!(status.contains(&client.to_string()), "{status}");
+    }
+    admin(&format!("group transfer all {via}"));
+    // Draining keeps the balancer from moving the leaders back.
+    let followers = || (1..=3).filter(|node| *node != via);
+    for node in followers() {
+        admin(&format!("node drain {node} --leaders-only"));
+    }
+    wait_for_writes(writers, KEYS);
+    for node in followers() {
+        admin(&format!("node drain {node} --undo"));
+    }
+    let report = || ask(cluster.client(minority), &["FLARE.ADMIN", "STATUS", "1"]).unwrap();
+    admin(&format!("group remove-replica 1 {minority}"));
+    wait_for("the replica is removed", TIMEOUT, || matches!(report(), Reply::Error(_)));
+    admin(&format!("group add-replica 1 {minority}"));
+    wait_for("the replica votes", TIMEOUT, || report().text().contains(" voters=1,2,3 "));
+}
+
+/// Reads a key from the replica on this node, whether or not it leads.
+fn read_replica(node: SocketAddr, key: &str) -> Reply {
+    let mut connection = Connection::open(node, TIMEOUT).unwrap();
+    // The clock of an idle group stops, and by default followers then redirect to the leader.
+    let reply = connection.call(&["CONFIG", "SET", "readonly-staleness-max", "600000"]).unwrap();
+    assert_eq!(reply.text(), "OK");
+    connection.call(&["READONLY"]).unwrap();
+    connection.call(&["GET", key]).unwrap()
+}
+
+#[test]
+fn acknowledged_writes_are_applied_exactly_once() {
+    let new = Path::new(PROGRAM);
+    let old = release::old_program(new);
+    let mut cluster = Cluster::prepare("upgrade");
+    (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (3, 8 << 10);
+    cluster.program = old.clone();
+    cluster.start_all();
+    let session = || ask(cluster.client(1), &["FLARE.SESSION", "OPEN"]).unwrap().integer();
+    let writer = |id| Writer::start(&cluster, id, (id % 2 == 0).then(|| session().to_string()));
+    let writers: Vec<_> = (0..4).map(writer).collect();
+    wait_for_writes(&writers, 100);
+
+    cluster.program = new.to_owned();
+    for node in 1..=3 {
+        cluster.process(node).terminate(TIMEOUT);
+        wait_for_writes(&writers, 100);
+        cluster.start_node(node);
+        cluster.wait_until_ready();
+        wait_for_writes(&writers, KEYS);
+        // Each version of `admin` talks to a new node (1) and to an old node (3).
+        match node {
+            1 => {
+                administer(&cluster, &writers, &old, 1, 1);
+                administer(&cluster, &writers, new, 3, 1);
+            }
+            2 => {
+                administer(&cluster, &writers, new, 1, 3);
+                administer(&cluster, &writers, &old, 3, 3);
+            }
+            _ => {}
+        }
+    }
+
+    let acknowledged: Acknowledged = writers.into_iter().flat_map(Writer::stop).collect();
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for (key, numbers) in &acknowledged {
+        let value = client.read(&["GET", key], TIMEOUT);
+        let mut applied = BTreeSet::new();
+        for n in value.text().split_whitespace() {
+            assert!(applied.insert(n.parse().unwrap()), "{key}: write {n} was applied twice");
+        }
+        let lost: Vec<_> = numbers.difference(&applied).collect();
+        assert!(lost.is_empty(), "{key}: acknowledged writes {lost:?} were lost");
+        wait_for(&format!("all replicas agree on {key}"), TIMEOUT, || {
+            (1..=3).all(|node| read_replica(cluster.client(node), key) == value)
+        });
+    }
+    assert!(info_number(cluster.client(1), "snapshots_installed") > 0, "no snapshot was sent");
+    let writes: usize = acknowledged.values().map(BTreeSet::len).sum();
+    println!("upgraded from {}: {writes} acknowledged writes verified", old.display());
+}

@@ -1,0 +1,133 @@
+//! Checks shared by the `compat` tests of flaredb, chainfire, bench and sim.
+//!
+//! Each crate keeps what `generate.py` recorded from the release in `tests/compat/<commit>/`.
+
+#![allow(dead_code, reason = "each crate uses a subset")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs, io};
+
+const COMMIT: &str = "3f9d942";
+
+/// How long a test waits for a cluster on a busy machine.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the path of a recorded file of the crate under test.
+pub(crate) fn path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(COMMIT).join(name)
+}
+
+/// Returns the lines of a recorded file.
+pub(crate) fn lines(name: &str) -> Vec<String> {
+    let text = fs::read_to_string(path(name)).unwrap();
+    assert!(!text.is_empty(), "{name} is empty");
+    text.lines().map(str::to_owned).collect()
+}
+
+/// Extracts the data directories `node-1` to `node-3` and the backup file.
+pub(crate) fn unpack(directory: &Path) {
+    run(Command::new("tar").arg("-xzf").arg(path("data.tar.gz")).current_dir(directory));
+}
+
+/// Runs a command that must succeed and returns its standard output.
+pub(crate) fn run(command: &mut Command) -> String {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {}\n{stdout}{stderr}", output.status);
+    stdout
+}
+
+/// Returns the binary to upgrade from: the one in `OLD_BIN_DIR` if that is set, else `current`.
+pub(crate) fn old_program(current: &Path) -> PathBuf {
+    match env::var_os("OLD_BIN_DIR") {
+        Some(directory) => Path::new(&directory).join(current.file_name().unwrap()),
+        None => current.to_owned(),
+    }
+}
+
+/// Asserts that every line of a recorded list is still supported.
+///
+/// `unknown` is a line that must be rejected, which proves that the check can fail.
+pub(crate) fn assert_supported(name: &str, unknown: &str, supported: impl Fn(&str) -> bool) {
+    let mut missing = lines(name);
+    missing.retain(|line| !supported(line));
+    assert!(
+        missing.is_empty(),
+        "released in {COMMIT} ({name}) but no longer supported:\n{}\n\
+         Keep the old names working; see engine/docs/COMPATIBILITY.md.",
+        missing.join("\n")
+    );
+    assert!(!supported(unknown), "the check of {name} also accepts `{unknown}`");
+}
+
+/// Asserts that `program` parses every command line in `cli.txt`.
+///
+/// clap validates arguments and their values from left to right and exits at `--help`, so no
+/// command runs and hidden aliases count.
+pub(crate) fn assert_command_lines_parse(program: &str) {
+    assert_supported("cli.txt", "--no-such-flag", |line| {
+        let output = Command::new(program).args(line.split(' ')).arg("--help").output().unwrap();
+        output.status.success()
+    });
+}
+
+/// Asserts that `/metrics` has every line of `metrics.txt`: a name, its type and its label names.
+pub(crate) fn assert_metrics_are_served(address: SocketAddr) {
+    let page = http(address, "GET /metrics").unwrap().body();
+    let mut types = BTreeMap::new();
+    let mut labels: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for line in page.lines() {
+        if let Some(declaration) = line.strip_prefix("# TYPE ") {
+            types.extend(declaration.split_once(' '));
+        } else if !line.starts_with('#') {
+            let mut parts = line.split(['{', ',', '}', ' ']);
+            let name = parts.next().unwrap().trim_end_matches("_bucket");
+            let names = parts.filter_map(|part| Some(part.split_once('=')?.0));
+            labels.entry(name).or_default().extend(names);
+        }
+    }
+    assert_supported("metrics.txt", "no_such_metric gauge", |line| {
+        let mut words = line.split(' ');
+        let (name, kind) = (words.next().unwrap(), words.next().unwrap());
+        types.get(name) == Some(&kind)
+            && labels.get(name).is_some_and(|found| words.all(|label| found.contains(label)))
+    });
+}
+
+/// An HTTP response whose body has not been read, since a stream may never end.
+pub(crate) struct Response {
+    pub(crate) status: u16,
+    pub(crate) is_json: bool,
+    stream: BufReader<TcpStream>,
+}
+
+impl Response {
+    pub(crate) fn body(self) -> String {
+        io::read_to_string(self.stream).unwrap()
+    }
+}
+
+/// Requests a route such as `GET /health`. A POST request carries a minimal JSON body.
+pub(crate) fn http(address: SocketAddr, route: &str) -> io::Result<Response> {
+    let body = match route {
+        // A watch stream sends nothing until a watch is created.
+        _ if route.ends_with("/watch") => r#"{"create_request":{"key":"eA=="}}"#,
+        _ if route.starts_with("POST ") => "{}",
+        _ => "",
+    };
+    let request = format!("{route} HTTP/1.0\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(request.as_bytes())?;
+    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    while stream.read_line(&mut head)? > "\r\n".len() {}
+    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
+    let status = status.ok_or(io::ErrorKind::InvalidData)?;
+    Ok(Response { status, is_json: head.contains("application/json"), stream })
+}
