@@ -83,5 +83,5 @@ fn ports_of_cores_must_not_be_those_of_other_nodes() {
     let folder = std::path::Path::new("/nowhere");
     assert!(config(folder, &[at(7001), at(7003)]).is_ok());
     let error = config(folder, &[at(7002), at(7001)]).unwrap_err();
-    assert!(error.contains("client ports"), "{error}");
+    assert!(error.contains("shares a client port"), "{error}");
 }
