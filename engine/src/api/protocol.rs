@@ -199,6 +199,12 @@ impl<'a> ProtocolContext<'a> {
         self.dismissed = true;
     }
 
+    /// Whether the protocol called [`ProtocolContext::dismiss`].
+    #[must_use]
+    pub fn is_dismissed(&self) -> bool {
+        self.dismissed
+    }
+
     /// Returns whether the connection or the shard has reached its limit of requests in flight. If
     /// so, stop parsing until [`Protocol::on_bytes`] is called again.
     #[must_use]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raft_core::{GroupId, NodeId};
+use raft_core::GroupId;
 
 use super::protocol::{PipelineId, Ticket};
 use super::request::{Op, Outcome};
@@ -34,10 +34,15 @@ pub(crate) enum ReplyTo {
     Forwarded(Forwarded),
 }
 
+const _: () = assert!(size_of::<ReplyTo>() <= 32, "every pending request holds one");
+
+/// The session of the requests that a shard forwards to its own replica.
+pub(crate) const LOCAL_SESSION: u32 = 0;
+
 /// The reply address of a forwarded request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Forwarded {
-    pub(crate) node: NodeId,
+    /// The peer connection that carried it, or [`LOCAL_SESSION`].
     pub(crate) session: u32,
     pub(crate) group: GroupId,
     pub(crate) id: u64,
@@ -55,7 +60,6 @@ pub(crate) enum Source {
     },
     /// One forwarding queue of a node. Two group IDs may resolve to the same replica.
     Node {
-        node: NodeId,
         session: u32,
         group: GroupId,
     },
@@ -95,8 +99,8 @@ impl ReplyTo {
             {
                 Some(Source::Connection { shard, key })
             }
-            Self::Forwarded(Forwarded { node, session, group, .. }) => {
-                Some(Source::Node { node, session, group })
+            Self::Forwarded(Forwarded { session, group, .. }) => {
+                Some(Source::Node { session, group })
             }
             _ => None,
         }

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{Entry, GroupId, LogId, NodeId, Storage, Tick};
+use raft_core::{Entry, GroupId, LogId, Storage, Tick};
 
 use super::replica::{WaitingRead, WaitingWrite};
 use super::{Effects, Shard};
@@ -60,9 +60,10 @@ impl Pipelines {
         }
     }
 
-    /// The connection to `peer` has ended.
-    pub(super) fn forget_peer(&mut self, peer: NodeId) {
-        self.nodes.retain(|key, _| !matches!(key.0, Source::Node { node, .. } if node == peer));
+    /// A peer connection has ended.
+    pub(super) fn forget_session(&mut self, ended: u32) {
+        self.nodes
+            .retain(|key, _| !matches!(key.0, Source::Node { session, .. } if session == ended));
     }
 
     /// How many of `entries` may be applied before a held read must be served.

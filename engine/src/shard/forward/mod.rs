@@ -19,7 +19,7 @@ use self::wire::{Body, PAYLOAD_BYTES_MAX, Record};
 use super::replica::Replica;
 use super::{Effects, Shard};
 use crate::api::codec::consume;
-use crate::api::reply::{Forwarded, ReplyTo, Request};
+use crate::api::reply::{Forwarded, LOCAL_SESSION, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 
 /// The largest part of the stream that is handed to a peer connection at once.
@@ -54,6 +54,10 @@ pub(super) struct Forwarding {
 }
 
 impl Forwarding {
+    fn session(&mut self, session: u32) -> Option<&mut Link> {
+        self.links.values_mut().flatten().find(|link| link.session == session)
+    }
+
     fn link(&mut self, node: NodeId) -> Option<&mut Link> {
         self.links.get_mut(&node)?.as_mut()
     }
@@ -63,16 +67,17 @@ impl<S: Storage> Shard<S> {
     /// A new connection to `node` is up. `supported` says whether the peer can forward.
     pub(crate) fn open_forwarding(&mut self, node: NodeId, supported: bool) {
         self.close_forwarding(node);
-        let session = self.forwarding.sessions.wrapping_add(1);
+        let session = self.forwarding.sessions.checked_add(1).unwrap_or(LOCAL_SESSION + 1);
         self.forwarding.sessions = session;
         let link = Link { session, input: BytesMut::new(), output: BytesMut::new() };
         self.forwarding.links.insert(node, supported.then_some(link));
     }
 
     pub(super) fn close_forwarding(&mut self, node: NodeId) {
-        self.forwarding.links.remove(&node);
-        self.forwarding.origin.peer_lost(node);
-        self.pipelines.forget_peer(node);
+        if let Some(link) = self.forwarding.links.remove(&node).flatten() {
+            self.forwarding.origin.peer_lost(node);
+            self.pipelines.forget_session(link.session);
+        }
     }
 
     /// Offers the pending bytes for each peer to `send`, until it returns false.
@@ -104,7 +109,7 @@ impl<S: Storage> Shard<S> {
                 Body::Outcome(outcome) => self.forwarding.origin.record_outcome(group, id, outcome),
                 Body::Request { op, pipeline, follows } => {
                     let is_read = matches!(op, Op::Read(_));
-                    let from = Forwarded { node, session, group, id, pipeline, is_read, follows };
+                    let from = Forwarded { session, group, id, pipeline, is_read, follows };
                     self.serve_forwarded(from, op, unix_ms, io);
                 }
             }
@@ -147,18 +152,17 @@ impl<S: Storage> Shard<S> {
 
     /// Whether the connection that carried a request still exists.
     pub(super) fn is_origin_connected(&mut self, from: &Forwarded) -> bool {
-        from.node == self.node
-            || self.forwarding.link(from.node).is_some_and(|link| link.session == from.session)
+        from.session == LOCAL_SESSION || self.forwarding.session(from.session).is_some()
     }
 
     /// Returns the outcome of a forwarded request to its origin.
     pub(super) fn reply_forwarded(&mut self, to: Forwarded, mut outcome: Outcome) {
-        let Forwarded { node, session, group, id, .. } = to;
-        if node == self.node {
+        let Forwarded { session, group, id, .. } = to;
+        if session == LOCAL_SESSION {
             return self.forwarding.origin.record_outcome(group, id, outcome);
         }
         // Without the link, the origin has already counted the request as lost.
-        let Some(link) = self.forwarding.link(node).filter(|l| l.session == session) else {
+        let Some(link) = self.forwarding.session(session) else {
             return;
         };
         let bytes = outcome.as_ref().map_or(0, |reply| reply.len());

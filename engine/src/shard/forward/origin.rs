@@ -12,7 +12,7 @@ use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
 use crate::api::protocol::PipelineId;
-use crate::api::reply::{Forwarded, ReplyTo};
+use crate::api::reply::{Forwarded, LOCAL_SESSION, ReplyTo};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::GroupSpec;
 use crate::shard::proposals::BUSY_RETRY;
@@ -285,7 +285,9 @@ impl<S: Storage> Shard<S> {
         let error = match stream.error.unwrap_or(RequestError::NoLeader) {
             // The last receiver merely had no replica.
             RequestError::UnknownGroup(_) if self.view.with_group(group, exists) == Some(true) => {
-                leader.map_or(RequestError::NoLeader, |leader| RequestError::NotLeader { leader })
+                leader
+                    .filter(|leader| self.forwarding.links.contains_key(leader))
+                    .map_or(RequestError::NoLeader, |leader| RequestError::NotLeader { leader })
             }
             error => error,
         };
@@ -353,8 +355,7 @@ impl<S: Storage> Shard<S> {
             } else {
                 assert_eq!(node, self.node, "a round ends with its peer connection");
                 let to = ReplyTo::Forwarded(Forwarded {
-                    node,
-                    session: 0,
+                    session: LOCAL_SESSION,
                     group,
                     id,
                     pipeline,
