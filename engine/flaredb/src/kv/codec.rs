@@ -17,6 +17,17 @@ pub(super) fn start(operation: u8, stamp: u64, operands: usize) -> Vec<u8> {
     out
 }
 
+/// Copies an entry or a query with another stamp. Other bytes are returned unchanged.
+pub(super) fn with_stamp(bytes: Bytes, stamp: u64) -> Bytes {
+    let Some(([VERSION, operation, ..], operands)) = bytes.split_first_chunk::<HEADER_BYTES>()
+    else {
+        return bytes;
+    };
+    let mut out = start(*operation, stamp, operands.len());
+    out.extend_from_slice(operands);
+    out.into()
+}
+
 /// An entry or a query whose operands end with byte strings; `head` is what stands before them.
 pub(super) fn listing<'k>(
     operation: u8,

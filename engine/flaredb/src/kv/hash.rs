@@ -7,6 +7,10 @@ const K2: u64 = 0xa0f1_fa92_1b0d_3f65;
 /// How many bits of the hash name a place in the order of a scan.
 pub(crate) const PLACE_BITS: u32 = 48;
 
+/// The top bits of a place that select its scan bucket. A page of keys never divides a bucket, so a
+/// cursor needs only these bits.
+pub(crate) const SCAN_BUCKET_BITS: u32 = 22;
+
 /// The place of a key in the order of a scan: `PLACE_BITS` bits.
 pub(crate) fn place(seed: u64, key: &[u8]) -> u64 {
     hash(seed, key) >> (64 - PLACE_BITS)

@@ -52,7 +52,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::Counter;
-use engine::{ApplyBatch, RestoreError, StateMachine};
+use engine::{ApplyBatch, Op, RestoreError, StateMachine};
 
 pub(crate) use answer::names_of;
 pub use answer::{Answer, Items};
@@ -60,8 +60,8 @@ pub(crate) use apply::LONG_STRING;
 pub use codec::List;
 pub use entry::Write;
 pub use export::Held;
-pub(crate) use hash::PLACE_BITS;
 pub(crate) use hash::hash;
+pub(crate) use hash::{PLACE_BITS, SCAN_BUCKET_BITS};
 pub use query::Query;
 pub(crate) use read::{ANSWER_BYTES_MAX, too_long};
 pub use sessions::session_number;
@@ -328,6 +328,18 @@ impl StateMachine for Kv {
 
     fn is_final(&self, answer: &[u8]) -> bool {
         Answer::is_final(answer)
+    }
+
+    fn restamp(&self, op: Op, unix_ms: u64) -> Op {
+        // Only the outermost stamp counts: nested entries and queries run at the group clock.
+        match op {
+            Op::Write(entry) => Op::Write(codec::with_stamp(entry, unix_ms)),
+            // The stamp of `Recent` is a staleness bound, not a clock reading.
+            Op::Read(query) if !matches!(Query::decode(&query), Some((_, Query::Recent(_)))) => {
+                Op::Read(codec::with_stamp(query, unix_ms))
+            }
+            other => other,
+        }
     }
 
     fn digest(&self) -> u64 {

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use super::apply::LOOK_AHEAD;
 use super::cursor::Cursor;
-use super::hash::{PLACE_BITS, place};
+use super::hash::{PLACE_BITS, SCAN_BUCKET_BITS, place};
 use super::record::Record;
 use super::segment::Segment;
 
@@ -109,9 +109,9 @@ impl Table {
         self.segments.iter().flat_map(Segment::iter).map(|(_, record)| record)
     }
 
-    /// Visits about `count` records from place `from` on, or fewer if `visit` says that it has
-    /// enough, in order of places, never only some of those at one place. Gives the place to go on
-    /// from, or none at the end.
+    /// Visits about `count` records from place `from` on, in order of place, or fewer if `visit`
+    /// breaks. Always finishes a scan bucket. Returns the place to continue from, or `None` at the
+    /// end.
     pub(crate) fn page<'a>(
         &'a self,
         from: u64,
@@ -121,7 +121,9 @@ impl Table {
         let mut from = from;
         let (mut visited, mut enough) = (0, false);
         let mut sorted = Vec::new();
-        for _ in 0..count.saturating_add(EMPTY_SEGMENTS_PER_PAGE) {
+        let bucket = |place: u64| place >> (PLACE_BITS - SCAN_BUCKET_BITS);
+        let mut last = None;
+        for segments in 1.. {
             if from >> PLACE_BITS != 0 {
                 return None;
             }
@@ -129,18 +131,18 @@ impl Table {
             sorted.clear();
             sorted.extend(segment.iter().filter(|(place, _)| *place >= from));
             sorted.sort_unstable_by_key(|(place, _)| *place);
-            let mut last = None;
             for (place, record) in &sorted {
-                if (visited >= count || enough) && last != Some(*place) {
+                if (visited >= count || enough) && last != Some(bucket(*place)) {
                     return Some(*place);
                 }
                 enough |= visit(record).is_break();
                 visited += 1;
-                last = Some(*place);
+                last = Some(bucket(*place));
             }
             let shift = PLACE_BITS - segment.depth;
             from = ((from >> shift) + 1) << shift;
-            if visited >= count || enough {
+            enough |= segments >= count.saturating_add(EMPTY_SEGMENTS_PER_PAGE);
+            if (visited >= count || enough) && bucket(from) != bucket(from - 1) {
                 break;
             }
         }
@@ -301,6 +303,24 @@ mod tests {
         for i in 0..5_000 {
             assert!(seen.contains(&key(i)), "key {i} was missed");
         }
+    }
+
+    #[test]
+    fn a_scan_that_resumes_at_bucket_starts_sees_each_key_once() {
+        let shift = PLACE_BITS - SCAN_BUCKET_BITS;
+        let mut table = Table::new(0);
+        for i in 0..400 {
+            let place = (table.len() as u64) << (shift - 2) | 1;
+            table.insert(place, Record::new(&key(i), b"", b"", None));
+        }
+        let (mut seen, mut from) = (BTreeSet::new(), Some(0));
+        while let Some(place) = from {
+            from = table.page(place >> shift << shift, 1, |record| {
+                assert!(seen.insert(record.key().to_vec()), "seen twice");
+                ControlFlow::Continue(())
+            });
+        }
+        assert_eq!(seen.len(), 400);
     }
 
     #[test]
