@@ -13,7 +13,7 @@ use flaredb::resp::reply::{Reply, put_command};
 
 /// Performs what is under way, in order, until nothing is, and gives the output.
 fn finish(client: &mut Client, host: &mut Host) -> String {
-    while client.step(host) {}
+    client.run(host);
     String::from_utf8(std::mem::take(&mut client.output)).unwrap()
 }
 
@@ -129,27 +129,20 @@ fn a_scan_whose_group_moves_is_not_quietly_cut_short() {
     }
     let Reply::Array(page) = client.ask(&mut host, "SCAN 0 COUNT 5") else { panic!("no page") };
     let cursor = String::from_utf8(page[0].as_bytes().unwrap().to_vec()).unwrap();
-    // Leadership is lost while the page is asked for: the cursor stays where it is.
-    client.feed(&host, format!("SCAN {cursor} COUNT 5\r\n").as_bytes());
-    let (group, _, ticket) = take(&mut client);
-    assert_eq!(group, GroupId(1));
-    client.settle(&host, ticket, Err(RequestError::NotLeader { leader: OTHER }));
-    let said = finish(&mut client, &mut host);
-    assert_eq!(said, format!("*2\r\n${}\r\n{cursor}\r\n*0\r\n", cursor.len()));
-    // Now it is known who leads.
-    host.view.note_leader(GroupId(1), Some(OTHER));
-    let told = client.text(&mut host, &format!("SCAN {cursor} COUNT 5"));
-    assert!(
-        told.starts_with("-ERR SCAN cursor refers to slots that another node now leads"),
-        "{told}"
-    );
-    // A group that had not been begun is its new leader's to scan.
-    host.view.note_leader(GroupId(1), Some(NODE));
-    client.feed(&host, b"SCAN 0 COUNT 5\r\n");
-    let (_, _, ticket) = take(&mut client);
-    client.settle(&host, ticket, Err(RequestError::NotLeader { leader: OTHER }));
-    let said = finish(&mut client, &mut host);
-    assert_eq!(said, "*2\r\n$15\r\n281474976710656\r\n*0\r\n");
+    // The new leader runs a version without forwarding, so the forwarded read is redirected too.
+    for cursor in [&cursor, "0"] {
+        client.feed(&host, format!("SCAN {cursor} COUNT 5\r\n").as_bytes());
+        for forwards in [true, false] {
+            let (group, _, ticket) = take(&mut client);
+            client.settle(&host, ticket, Err(RequestError::NotLeader { leader: OTHER }));
+            assert_eq!((group, client.forwarded), (GroupId(1), forwards));
+        }
+        let told = finish(&mut client, &mut host);
+        assert!(
+            told.starts_with("-ERR SCAN cursor refers to slots that another node now leads"),
+            "{told}"
+        );
+    }
 }
 
 #[test]

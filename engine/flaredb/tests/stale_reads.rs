@@ -107,6 +107,8 @@ fn a_group_that_is_lost_between_two_pages_is_no_group_without_keys() {
     let (group, op, ticket) = client.requests.pop_front().unwrap();
     assert!(matches!(op, Op::Read(_)) && group == GROUP, "{op:?}");
     client.settle(&host, ticket, Err(RequestError::NotLeader { leader: OTHER }));
+    assert_eq!((client.requests.pop_front(), client.forwarded), (Some((group, op, ticket)), true));
+    client.settle(&host, ticket, Err(RequestError::NotLeader { leader: OTHER }));
     assert!(client.output.starts_with(b"-CLUSTERDOWN "), "{}", client.output.escape_ascii());
     client.output.clear();
     host.view.note_leader(GROUP, Some(NODE));

@@ -43,6 +43,8 @@ impl CommandError {
         NO_PROTO = "NOPROTO unsupported protocol version";
         BAD_PROTO = "ERR Protocol version is not an integer or out of range";
         BAD_CURSOR = "ERR invalid cursor";
+        UNKNOWN_CURSOR = "ERR invalid cursor: it has expired or is not from this node; restart the \
+            scan from cursor 0";
         SCAN_MOVED = "ERR SCAN cursor refers to slots that another node now leads; restart the \
             scan from cursor 0";
         BAD_COUNT_SLOT = "ERR Invalid slot";

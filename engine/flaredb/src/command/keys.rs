@@ -1,13 +1,14 @@
 //! Generic key commands, and keyspace-wide commands such as SCAN and FLUSHALL.
 
-use engine::{GroupId, NodeView, Op};
+use engine::Op;
 
 use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge};
 use crate::kv::entry::{ExpireIf, Life, delete};
 use crate::kv::number::parse_u64;
 use crate::kv::query::{KeyKind, LifeUnit, Only, count};
-use crate::kv::{PLACE_BITS, Query, Write, hash};
-use crate::state::topology::serves_locally;
+use crate::kv::{Query, Write, hash};
+use crate::state::scans::ScanPage;
+use crate::state::topology::local_groups;
 
 /// So many databases a Redis has if nothing else is said; all but the first are refused.
 const DATABASES: i64 = 16;
@@ -199,39 +200,29 @@ pub(super) fn scan_options<'c>(
 pub(super) fn scan(call: &mut Call<'_>) -> CommandResult {
     let cursor = parse_u64(call.args.at(1)).ok_or(CommandError::BAD_CURSOR)?;
     let ScanOptions { count, pattern, only, .. } = scan_options(call, 2, true)?;
-    let (first, from) = split_cursor(cursor);
-    let group = next_group(call.view, first);
-    if from > 0 && group != Some(first) && only.is_some() {
-        // To go on with another group would pass over keys that were there all the time.
-        return Err(CommandError::SCAN_MOVED);
-    }
-    let (Some(group), Some(only)) = (group, only) else {
+    let (Some(page), Some(only)) = (scan_page(call, cursor)?, only) else {
         let mut writer = call.writer();
         writer.array(2);
         writer.bulk(b"0");
         writer.array(0);
         return Ok(Action::Replied);
     };
-    let query = Query::Scan { from, count, only, pattern }.encode(call.now);
-    Ok(Action::Page { cursor, group, op: Op::Read(query) })
+    let query = Query::Scan { from: page.from, count, only, pattern }.encode(call.now);
+    Ok(Action::Page(Box::new(page), Op::Read(query)))
 }
 
-/// The first group from this one on that is scanned here.
-pub(crate) fn next_group(view: &NodeView, from: GroupId) -> Option<GroupId> {
-    view.groups()
-        .iter()
-        .filter(|g| g.id.number() >= from.number())
-        .find(|g| serves_locally(view, g))
-        .map(|g| g.id)
-}
-
-/// The group and the place in it that a cursor names. The cursor 0 is the first place of the first
-/// group.
-pub(crate) fn split_cursor(cursor: u64) -> (GroupId, u64) {
-    (GroupId((cursor >> PLACE_BITS) + 1), cursor & ((1 << PLACE_BITS) - 1))
-}
-
-/// The cursor of a place in a group.
-pub(crate) fn cursor(group: GroupId, place: u64) -> u64 {
-    (group.number().saturating_sub(1) << PLACE_BITS) | place
+/// The page that a cursor requests. `None` if a scan begins on a node that serves no slots.
+fn scan_page(call: &Call<'_>, cursor: u64) -> Result<Option<ScanPage>, CommandError> {
+    let server = call.server();
+    let begin = || {
+        let groups = local_groups(call.view, server.slots());
+        server.scans().begin(&groups)
+    };
+    if cursor == 0 {
+        return Ok(begin());
+    }
+    let resume = || server.scans().resume(cursor);
+    // A restarted node has forgotten the scan, but may serve the same groups again.
+    let page = resume().or_else(|| begin().and_then(|_| resume()));
+    page.map(Some).ok_or(CommandError::UNKNOWN_CURSOR)
 }

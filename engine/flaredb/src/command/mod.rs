@@ -37,9 +37,9 @@ use crate::kv::{Query, Write, names_of, restored};
 use crate::resp::{Args, Writer};
 use crate::slots::slot_of;
 use crate::state::Server;
+use crate::state::scans::ScanPage;
 
 pub(crate) use error::CommandError;
-pub(crate) use keys::{cursor, next_group, split_cursor};
 pub(crate) use lookup::find;
 pub(crate) use once::Once;
 pub(crate) use spec::{Category, MEMORY, NO_AUTH, NO_QUEUE, READ, Spec};
@@ -77,15 +77,8 @@ pub(crate) enum Action {
     Slot(u16, Op),
     /// Ask the group of the command's keys for their versions, and watch them.
     Watch(Vec<Vec<u8>>, Op),
-    /// Ask this group for the page of keys that the cursor names.
-    Page {
-        /// What the client gave.
-        cursor: u64,
-        /// The group to ask.
-        group: GroupId,
-        /// The question.
-        op: Op,
-    },
+    /// Read one page of a SCAN.
+    Page(Box<ScanPage>, Op),
     /// Ask the shards of these groups, and make one text of what they say.
     Admin(Vec<GroupId>, Op),
     /// Ask all groups led here, and make one reply of theirs.
@@ -146,11 +139,8 @@ pub(crate) enum Merge {
     Any(u64),
     /// Texts are put one after the other.
     Text,
-    /// The page of one group's keys that this cursor names; the next page may be another group's.
-    Page {
-        /// The cursor.
-        cursor: u64,
-    },
+    /// One page of one group's keys, with the next cursor.
+    Page,
 }
 
 /// The result of a command handler.

@@ -1,10 +1,22 @@
 //! Collects the results of a request sent to several groups, to be merged into one reply.
+//!
+//! A read covers every group that it began with: if a group has moved, the read is forwarded.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
 use crate::command::{KeyScan, Merge};
 use crate::kv::{ANSWER_BYTES_MAX, Answer, too_long};
+use crate::state::scans::ScanPage;
+
+/// The latest request to one group.
+#[derive(Debug)]
+struct Request {
+    op: Op,
+    forwarded: bool,
+}
 
 /// The results received so far for a request sent to several groups.
 #[derive(Debug)]
@@ -13,7 +25,10 @@ pub(crate) struct FanOut {
     expected: usize,
     /// Groups that have said all they have to say.
     done: usize,
+    requests: BTreeMap<GroupId, Request>,
     outcomes: Vec<(GroupId, Outcome)>,
+    /// The requested page, for SCAN.
+    page: Option<ScanPage>,
     /// Keys are gathered, page by page.
     key_scan: Option<KeyScan>,
     /// Bytes and keys of these pages.
@@ -25,7 +40,17 @@ impl FanOut {
     /// No answers yet, of so many.
     pub(crate) fn new(merge: Merge, expected: usize) -> Self {
         let outcomes = Vec::with_capacity(expected);
-        Self { merge, expected, done: 0, outcomes, key_scan: None, bytes: 0, keys: 0 }
+        Self {
+            merge,
+            expected,
+            done: 0,
+            requests: BTreeMap::new(),
+            outcomes,
+            page: None,
+            key_scan: None,
+            bytes: 0,
+            keys: 0,
+        }
     }
 
     /// The same for keys, of which each group has many pages.
@@ -33,10 +58,32 @@ impl FanOut {
         Self { key_scan: Some(key_scan), ..Self::new(Merge::Join, expected) }
     }
 
-    /// Whether many pages of keys are gathered: what is sent to the groups meanwhile would be seen
-    /// by some of them.
-    pub(crate) fn is_key_scan(&self) -> bool {
-        self.key_scan.is_some()
+    /// Collects one page of a SCAN.
+    pub(crate) fn of_page(page: ScanPage) -> Self {
+        Self { page: Some(page), ..Self::new(Merge::Page, 1) }
+    }
+
+    pub(crate) fn page(&self) -> Option<&ScanPage> {
+        self.page.as_ref()
+    }
+
+    /// Whether the connection may have no other request in flight.
+    pub(crate) fn is_exclusive(&self) -> bool {
+        self.merge != Merge::Text
+    }
+
+    /// Records the first request to a group.
+    pub(crate) fn begin(&mut self, group: GroupId, op: Op) {
+        self.requests.insert(group, Request { op, forwarded: false });
+    }
+
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.requests.keys().copied().collect()
+    }
+
+    /// Whether the requests to a group must be forwarded to its leader.
+    pub(crate) fn is_forwarded(&self, group: GroupId) -> bool {
+        self.requests.get(&group).is_some_and(|request| request.forwarded)
     }
 
     /// How the answers become one reply.
@@ -52,9 +99,20 @@ impl FanOut {
     /// Adds a group's answer. Gives what the group is to be asked next, if it has more to say.
     pub(crate) fn add(&mut self, group: GroupId, mut outcome: Outcome) -> Option<Op> {
         let next = outcome.as_ref().ok().and_then(|answer| self.next_page(answer));
-        if outcome.is_err() && self.outcomes.iter().any(|(other, _)| *other == group) {
-            // Its new leader would give all its keys, but whoever asks has some already.
-            outcome = Err(RequestError::NoLeader);
+        let read = self.requests.get_mut(&group).filter(|sent| matches!(sent.op, Op::Read(_)));
+        if let Some(read) = read {
+            match outcome {
+                Err(error) if is_redirect(error) && !read.forwarded => {
+                    read.forwarded = true;
+                    return Some(read.op.clone());
+                }
+                // The uncertain write only advances the clock, so the read is safe to retry.
+                Err(RequestError::Uncertain { .. }) => outcome = Err(RequestError::NoLeader),
+                _ => {}
+            }
+            if let Some(next) = &next {
+                read.op = next.clone();
+            }
         }
         self.outcomes.push((group, outcome));
         if self.bytes > ANSWER_BYTES_MAX {
@@ -111,24 +169,39 @@ impl FanOut {
         texts.flat_map(|text| text.iter().copied()).collect()
     }
 
-    /// The group that answered last.
-    pub(crate) fn last_group(&self) -> Option<GroupId> {
-        self.outcomes.last().map(|(group, _)| *group)
-    }
-
-    /// The failure to tell the client of. One that leaves a write's fate open goes before the
-    /// others. That a group is led elsewhere is no failure of a read: its leader answers for it.
-    pub(crate) fn failure(&self) -> Option<(GroupId, RequestError)> {
-        let failures = self.outcomes.iter().filter_map(|(group, outcome)| match outcome {
-            Err(RequestError::NotLeader { .. } | RequestError::UnknownGroup(_))
-                if !matches!(self.merge, Merge::All | Merge::Text) =>
-            {
-                None
-            }
-            Ok(_) => None,
-            Err(error) => Some((*group, *error)),
-        });
+    /// The failure to report. An uncertain write takes precedence.
+    pub(crate) fn failure(&self) -> Option<RequestError> {
+        let failures = self
+            .outcomes
+            .iter()
+            .filter_map(|(group, outcome)| Some((*group, *outcome.as_ref().err()?)));
         failures
             .min_by_key(|(group, error)| (!matches!(error, RequestError::Uncertain { .. }), *group))
+            .map(|(_, error)| error)
     }
+
+    /// Whether some group has applied the write.
+    pub(crate) fn has_written(&self) -> bool {
+        self.merge == Merge::All && self.outcomes.iter().any(|(_, outcome)| outcome.is_ok())
+    }
+
+    /// Whether a page of a SCAN could not be forwarded to its group's leader.
+    pub(crate) fn is_scan_moved(&self) -> bool {
+        self.merge == Merge::Page && self.failure().is_some_and(is_redirect)
+    }
+
+    /// The failure, if the reply tells the client to resend the command.
+    pub(crate) fn refusal(&self) -> Option<RequestError> {
+        let failure = self.failure().filter(RequestError::is_retryable)?;
+        (self.is_exclusive() && !self.has_written() && !self.is_scan_moved()).then_some(failure)
+    }
+}
+
+fn is_redirect(error: RequestError) -> bool {
+    matches!(error, RequestError::NotLeader { .. } | RequestError::UnknownGroup(_))
+}
+
+/// The error for a command without a slot, which cannot be redirected to one node.
+pub(crate) fn without_redirect(error: RequestError) -> RequestError {
+    if is_redirect(error) { RequestError::NoLeader } else { error }
 }

@@ -4,6 +4,7 @@ pub(crate) mod command_stats;
 pub(crate) mod error_stats;
 pub(crate) mod loading;
 pub(crate) mod process;
+pub(crate) mod scans;
 pub(crate) mod slowlog;
 pub(crate) mod topology;
 pub(crate) mod totals;
@@ -17,6 +18,7 @@ use engine::{Client, Counter, Durations, GroupId, NodeId, NodeView};
 
 use self::command_stats::CommandTimes;
 use self::error_stats::ErrorCounts;
+use self::scans::Scans;
 use self::slowlog::SlowLog;
 use self::totals::{Rates, Totals};
 use crate::config::settings::Settings;
@@ -96,6 +98,7 @@ pub struct Server {
     /// 1970.
     refreshed: Vec<AtomicU64>,
     clients: Mutex<BTreeMap<u64, ClientEntry>>,
+    scans: Mutex<Scans>,
     rates: Mutex<Rates>,
     tuning: Tuning,
     slow: Mutex<SlowLog>,
@@ -124,6 +127,7 @@ impl Server {
             gauges: (0..slots.groups()).map(|_| Arc::default()).collect(),
             refreshed: (0..slots.groups()).map(|_| AtomicU64::new(0)).collect(),
             clients: Mutex::default(),
+            scans: Mutex::new(Scans::new(slots)),
             rates: Mutex::new(Rates::new(Instant::now())),
             tuning: Tuning::new(settings.memory_bytes_max, &settings.tuning),
             slow: Mutex::default(),
@@ -204,6 +208,11 @@ impl Server {
     /// The list of clients.
     pub(crate) fn clients(&self) -> MutexGuard<'_, BTreeMap<u64, ClientEntry>> {
         lock(&self.clients)
+    }
+
+    /// The scopes of recent scans.
+    pub(crate) fn scans(&self) -> MutexGuard<'_, Scans> {
+        lock(&self.scans)
     }
 
     /// The settings that are changed while the node runs.

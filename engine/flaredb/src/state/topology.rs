@@ -109,6 +109,13 @@ pub(crate) fn serves_locally(view: &NodeView, group: &GroupSpec) -> bool {
         && leader(view, group).is_none_or(|node| node == view.node())
 }
 
+/// The groups whose slots this node serves.
+pub(crate) fn local_groups(view: &NodeView, slots: SlotMap) -> Vec<GroupId> {
+    let groups = view.groups();
+    let local = groups.iter().filter(|group| serves_locally(view, group));
+    local.map(|group| group.id).filter(|group| slots.range_of(*group).is_some()).collect()
+}
+
 /// All endpoints with their addresses.
 pub(crate) fn endpoints(view: &NodeView) -> Vec<(Endpoint, SocketAddr)> {
     let cores = if view.has_port_per_shard() { view.shards().len() } else { 1 };

@@ -97,6 +97,7 @@ impl Host {
             input: BytesMut::new(),
             output: Vec::new(),
             requests: VecDeque::new(),
+            forwarded: false,
             closed: false,
         }
     }
@@ -131,6 +132,8 @@ pub struct Client {
     pub input: BytesMut,
     pub output: Vec<u8>,
     pub requests: VecDeque<(GroupId, Op, Ticket)>,
+    /// Whether the last outcome led to a forwarded request.
+    pub forwarded: bool,
     pub closed: bool,
 }
 
@@ -151,6 +154,7 @@ impl Client {
         let (output, closed) = (&mut self.output, &mut self.closed);
         let mut door = Door::new(output, &mut requests, closed, &host.view, host.unix_ms);
         self.protocol.on_outcome(ticket, outcome, &mut door);
+        self.forwarded = !door.forwarded().is_empty();
         self.requests.extend(requests);
     }
 

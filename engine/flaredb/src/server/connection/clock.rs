@@ -5,13 +5,16 @@
 //! sent a write to the group, because the read would see that later write. It then uses the
 //! provisional reply from the first attempt, which is valid because the write has advanced the
 //! clock at least as far.
+//!
+//! For the same reason, a read whose clock entry fails is not refused until its later writes have
+//! failed too.
 
 use bytes::Bytes;
 use engine::{Door, Op, Outcome, RequestError, Ticket};
 
 use super::{Connection, State, group_of};
 use crate::command::Merge;
-use crate::kv::{Answer, Write, query};
+use crate::kv::{Answer, Query, Write, query};
 
 /// A read that waits for the group clock to be advanced.
 #[derive(Debug)]
@@ -20,6 +23,15 @@ pub(super) struct DeferredRead {
     query: Bytes,
     /// What the answer was at the read's place in the log, had the clock been there.
     then: Bytes,
+}
+
+/// A read whose clock entry failed.
+#[derive(Debug)]
+pub(super) struct StalledRead {
+    ticket: Ticket,
+    /// The provisional reply.
+    then: Bytes,
+    error: RequestError,
 }
 
 impl Connection {
@@ -36,12 +48,23 @@ impl Connection {
             let DeferredRead { query, then, .. } = self.deferred_reads.swap_remove(place);
             return match outcome {
                 Ok(_) if self.wrote_after(ticket) => Some(Ok(then)),
-                Ok(_) => {
-                    door.submit(group_of(ticket), Op::Read(query), ticket);
+                Ok(_) if self.is_forwarded(ticket) => {
+                    // The leader would restamp a plain retry, which could then be behind again for
+                    // as long as keys keep expiring. This one is evaluated at the group clock.
+                    self.follow_up(ticket, Op::Read(Query::Recent(&query).encode(0)), door);
                     None
                 }
-                // The client only reads: whether the clock was advanced makes no difference to it.
-                Err(RequestError::Uncertain { .. }) => Some(Err(RequestError::NoLeader)),
+                Ok(_) => {
+                    self.follow_up(ticket, Op::Read(query), door);
+                    None
+                }
+                Err(error) if self.wrote_after(ticket) => {
+                    let stalled = State::Stalled(Box::new(StalledRead { ticket, then, error }));
+                    self.queue.get_mut(self.place_of(ticket))?.state = stalled;
+                    // The shard may have fenced the pipeline, even if the read succeeds.
+                    self.order.drain();
+                    None
+                }
                 Err(error) => Some(Err(error)),
             };
         }
@@ -57,24 +80,45 @@ impl Connection {
         let stamp = query::stamp(query).unwrap_or(0).max(door.unix_ms());
         let (query, then) = (answer.slice_ref(query), answer.slice_ref(then));
         self.deferred_reads.push(DeferredRead { ticket, query, then });
-        door.submit(group_of(ticket), Op::Write(Write::AdvanceClock.encode(stamp)), ticket);
+        self.follow_up(ticket, Op::Write(Write::AdvanceClock.encode(stamp)), door);
         None
     }
 
     /// Whether an outcome is an operator's: that is no [`Answer`], whatever it begins with.
     fn is_for_operator(&self, ticket: Ticket) -> bool {
-        let pending = self.queue.get(self.place_of(ticket)).map(|pending| &pending.state);
-        matches!(pending, Some(State::FanOut(fan_out)) if fan_out.merge() == Merge::Text)
+        self.fan_out_of(ticket).is_some_and(|fan_out| fan_out.merge() == Merge::Text)
     }
 
     /// Whether something was sent to the group of this request after it that may have changed the
     /// answer.
     fn wrote_after(&self, ticket: Ticket) -> bool {
-        let group = group_of(ticket);
-        let after = self.place_of(ticket).saturating_add(1);
-        self.queue.iter().skip(after).any(|pending| {
-            let all_groups = matches!(pending.state, State::FanOut(_));
-            pending.writes && (all_groups || self.server.slots().group_of(pending.slot) == group)
-        })
+        self.writes_after(self.place_of(ticket), group_of(ticket)).next().is_some()
+    }
+
+    /// Completes the stalled read at the front of the queue, if the outcomes of the writes that
+    /// follow it allow that. Returns whether they did.
+    #[cold]
+    pub(super) fn settle_stalled(&mut self, door: &mut Door<'_>) -> bool {
+        let Some(State::Stalled(read)) = self.queue.front().map(|pending| &pending.state) else {
+            return false;
+        };
+        let mut outcome = Err(match read.error {
+            // The client does not care whether the clock was advanced.
+            RequestError::Uncertain { .. } => RequestError::NoLeader,
+            error => error,
+        });
+        for write in self.writes_after(0, group_of(read.ticket)) {
+            match write {
+                State::Known(Ok(_)) => {
+                    outcome = Ok(read.then.clone());
+                    break;
+                }
+                State::Known(Err(error @ RequestError::Uncertain { .. })) => outcome = Err(*error),
+                State::Known(Err(_)) => {}
+                _ => return false,
+            }
+        }
+        self.complete(read.ticket, outcome, door);
+        true
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use engine::{
-    ConnectionInfo, Door, GroupId, NodeView, Op, Outcome, Protocol, RequestError, Ticket,
+    ConnectionInfo, Door, GroupId, Op, Outcome, PipelineId, Protocol, RequestError, Ticket,
 };
 
 use crate::command::session::{Session, is_local};
@@ -18,16 +18,19 @@ use crate::kv::query::Only;
 use crate::resp::{Limits, Parser, ProtocolError, Version, Writer};
 use crate::server::fan_out::FanOut;
 use crate::slots::SlotMap;
-use crate::state::topology::{remote_leader, serves_locally};
+use crate::state::topology::{local_groups, remote_leader};
 use crate::state::{DoorCounters, Server};
 use budget::ReplyBudget;
-use clock::DeferredRead;
+use clock::{DeferredRead, StalledRead};
+use order::Order;
 use reply_queue::{LONG_BYTES_MIN, is_behind};
 use timing::CommandTrace;
 use transaction::PendingWatch;
 
 mod budget;
 mod clock;
+mod keyspace;
+mod order;
 mod render;
 mod reply_queue;
 mod stale;
@@ -55,6 +58,9 @@ pub struct Connection {
     queue: VecDeque<Pending>,
     /// The number of the request at the front of the queue.
     front: u64,
+    order: Order,
+    /// The input bytes that the last call of `on_bytes` left.
+    unparsed: usize,
     /// Reads that wait for the group clock to be advanced.
     deferred_reads: Vec<DeferredRead>,
     /// A WATCH that has no answer yet.
@@ -82,7 +88,7 @@ struct Pending {
     version: Version,
     /// Keys it asks about.
     keys: u32,
-    /// Whether it may change what later requests read.
+    /// Whether it is a write to the group of `slot`.
     writes: bool,
     state: State,
 }
@@ -91,6 +97,8 @@ struct Pending {
 enum State {
     /// A group has not answered yet.
     Outstanding,
+    /// A read whose outcome depends on the writes that follow it.
+    Stalled(Box<StalledRead>),
     /// Not all groups have answered yet.
     FanOut(Box<FanOut>),
     /// The outcome is known, but an earlier one is not.
@@ -113,6 +121,8 @@ impl Connection {
             shard: info.shard,
             queue: VecDeque::new(),
             front: 0,
+            order: Order::default(),
+            unparsed: 0,
             deferred_reads: Vec::new(),
             watching: None,
             now: 0,
@@ -162,15 +172,22 @@ impl Connection {
         if let Some(slot) = slot {
             let leader = remote_leader(view, group);
             here = leader.is_some() && self.may_read_here(spec, view, group);
-            if let Some(leader) = leader.filter(|_| !here) {
-                let error = RequestError::NotLeader { leader };
+            let moved = leader.filter(|_| !here).map(|leader| RequestError::NotLeader { leader });
+            if let Some(error) = self.order.refusal(group).or(moved) {
+                if self.awaits_first_refusal(group) {
+                    return self.order.drain();
+                }
                 match spec.name {
                     "exec" => self.end_transaction(),
                     _ => self.fail_transaction(),
                 }
-                return self.reply(door, |writer, counters, slots| {
-                    render::error(&error, slot, slots, view, writer, counters);
-                });
+                return self.refuse_and_fence(slot, &[group], error, door);
+            }
+            if !here
+                && self.order.awaits_follower_read(group, self.front)
+                && self.has_requests_in_flight()
+            {
+                return self.order.drain();
             }
         }
         if spec.flags & command::MEMORY != 0 && self.server.is_full(view, now) {
@@ -210,6 +227,7 @@ impl Connection {
                 if let Op::Read(query) = &op {
                     if here {
                         op = self.read_here(query);
+                        self.order.note_follower_read(group, self.next_number());
                     } else if self.session.read_only {
                         // So other replicas know that they are up to date.
                         self.advance_idle_clock(group, self.staleness_max() / 2, door);
@@ -219,23 +237,26 @@ impl Connection {
             }
             Ok(Action::Slot(slot, op)) => {
                 let group = self.server.slots().group_of(slot);
-                self.submit(slot, group, steps, op, door);
+                match self.order.refusal(group) {
+                    Some(error) => self.refuse_and_fence(slot, &[group], error, door),
+                    None => self.submit(slot, group, steps, op, door),
+                }
             }
             Ok(Action::Watch(keys, op)) => self.watch(slot.unwrap_or(0), keys, op, door),
-            Ok(Action::Page { cursor, group, op }) => {
-                self.submit_all(FanOut::new(Merge::Page { cursor }, 1), &[group], &op, door);
+            Ok(Action::Page(page, op)) => {
+                self.submit_all(FanOut::of_page(*page), &[page.group], &op, door);
             }
             Ok(Action::Admin(groups, op)) => {
                 self.submit_all(FanOut::new(Merge::Text, groups.len()), &groups, &op, door);
             }
             Ok(Action::FanOut(merge, op)) => {
-                let groups = local_groups(door.view());
+                let groups = local_groups(view, self.server.slots());
                 self.submit_all(FanOut::new(merge, groups.len()), &groups, &op, door);
             }
             Ok(Action::KeyScan(key_scan)) => {
                 let groups = match key_scan.only {
                     Only::Slot(slot) => vec![self.server.slots().group_of(slot)],
-                    _ => local_groups(door.view()),
+                    _ => local_groups(view, self.server.slots()),
                 };
                 let first = key_scan.page(0);
                 self.submit_all(FanOut::of_keys(key_scan, groups.len()), &groups, &first, door);
@@ -260,25 +281,14 @@ impl Connection {
         door.submit(group, op, ticket);
     }
 
-    /// Asks groups for what becomes one reply.
-    fn submit_all(&mut self, fan_out: FanOut, groups: &[GroupId], op: &Op, door: &mut Door<'_>) {
-        if groups.is_empty() {
-            let view = door.view();
-            return self.reply(door, |writer, counters, slots| {
-                render::merged(&fan_out, view, slots, writer, counters);
-            });
-        }
-        for group in groups {
-            door.submit(*group, op.clone(), self.ticket(*group));
-        }
-        let writes = matches!(op, Op::Write(_));
-        self.push(0, 0, writes, State::FanOut(Box::new(fan_out)));
+    /// The number of the next request.
+    fn next_number(&self) -> u64 {
+        self.front + self.queue.len() as u64
     }
 
     /// The ticket of the next request, to this group.
     fn ticket(&self, group: GroupId) -> Ticket {
-        let number = self.front + self.queue.len() as u64;
-        Ticket(number << GROUP_BITS | place_of(group))
+        Ticket(self.next_number() << GROUP_BITS | place_of(group))
     }
 
     /// Where in the queue the request with this ticket is.
@@ -344,22 +354,41 @@ impl Connection {
     fn is_full(&self, door: &mut Door<'_>) -> bool {
         door.is_full()
             || self.watching.is_some()
-            || self.is_scanning_keys()
+            || self.order.is_draining()
+            || self.runs_exclusive_command()
             || self.waiting_bytes > WAITING_BYTES_MAX
             || self.budget.is_spent()
             || door.output().len() > WAITING_BYTES_MAX
     }
 
-    /// Whether keys are being gathered: what came after would be seen by some of the groups.
-    fn is_scanning_keys(&self) -> bool {
-        let last = self.queue.back().map(|pending| &pending.state);
-        matches!(last, Some(State::FanOut(fan_out)) if fan_out.is_key_scan())
+    /// Records the final outcome of a request to one group.
+    fn complete(&mut self, ticket: Ticket, outcome: Outcome, door: &mut Door<'_>) {
+        let place = self.place_of(ticket);
+        let outcome = self.keep_order(place, group_of(ticket), outcome, door.view());
+        let outcome = self.settle_watch(ticket, outcome);
+        let Some(pending) = self.queue.get_mut(place) else { return };
+        let trace = pending.trace;
+        let outcome = match trace.transform {
+            Some(transform) => outcome.map(|answer| transform.apply(answer)),
+            None => outcome,
+        };
+        let length = outcome.as_ref().map_or(0, Bytes::len);
+        self.budget.done(pending.keys, length);
+        if place == 0 && length <= LONG_BYTES_MIN && !is_behind(door) {
+            // The fast path: nothing waits before it.
+            let counters = self.server.door(self.shard);
+            let view = door.view();
+            let mut writer = Writer::new(door.output(), pending.version);
+            let slots = self.server.slots();
+            render::outcome(&outcome, pending.slot, slots, view, &mut writer, counters);
+            self.queue.pop_front();
+            self.front += 1;
+        } else {
+            self.waiting_bytes += length;
+            pending.state = State::Known(outcome);
+        }
+        self.record_latency(&trace, door);
     }
-}
-
-/// The groups whose requests this node serves.
-fn local_groups(view: &NodeView) -> Vec<GroupId> {
-    view.groups().iter().filter(|group| serves_locally(view, group)).map(|group| group.id).collect()
 }
 
 /// The place that a ticket has room for; there are no more slots than that.
@@ -377,15 +406,20 @@ impl Protocol for Connection {
             self.refuse(&CommandError::DENIED, door);
             self.closing = true;
         }
+        self.order.end_fences(self.front, self.unparsed);
         self.flush(door);
+        self.finish_draining();
         let mut taken = 0;
         let mut commands = 0;
         while !self.closing && commands < COMMANDS_MAX && !self.is_full(door) {
             let limits = *self.limits();
             match self.parser.next(&input[taken..], &limits) {
                 Ok(Some(length)) => {
-                    commands += 1;
                     self.execute(&input[taken..], door);
+                    if self.order.is_draining() {
+                        break;
+                    }
+                    commands += 1;
                     taken += length;
                 }
                 Ok(None) => break,
@@ -402,6 +436,8 @@ impl Protocol for Connection {
             self.flush(door);
         } else {
             input.advance(taken);
+            self.order.note_parsed(taken);
+            self.unparsed = input.len();
             if !input.is_empty() && (commands == COMMANDS_MAX || self.is_full(door)) {
                 door.hold();
             }
@@ -409,48 +445,19 @@ impl Protocol for Connection {
     }
 
     fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, door: &mut Door<'_>) {
-        let Some(outcome) = self.settle_clock(ticket, outcome, door) else {
-            return;
-        };
-        let outcome = self.settle_watch(ticket, outcome);
-        let number = self.place_of(ticket);
-        let Some(pending) = self.queue.get_mut(number) else {
-            return;
-        };
-        if let State::FanOut(fan_out) = &mut pending.state {
-            let group = group_of(ticket);
-            if let Some(next) = fan_out.add(group, outcome) {
-                return door.submit(group, next, ticket);
+        match self.settle_clock(ticket, outcome, door) {
+            Some(outcome) if self.fan_out_of(ticket).is_some() => {
+                self.settle_fan_out(ticket, outcome, door)
             }
-            if fan_out.is_complete() {
-                self.budget.done(pending.keys, 0);
-                let trace = pending.trace;
-                self.record_latency(&trace, door);
-            }
-            return self.flush(door);
+            Some(outcome) => self.complete(ticket, outcome, door),
+            None => {}
         }
-        let trace = pending.trace;
-        let outcome = match trace.transform {
-            Some(transform) => outcome.map(|answer| transform.apply(answer)),
-            None => outcome,
-        };
-        let length = outcome.as_ref().map_or(0, Bytes::len);
-        self.budget.done(pending.keys, length);
-        if number == 0 && length <= LONG_BYTES_MIN && !is_behind(door) {
-            // The fast path: nothing waits before it.
-            let counters = self.server.door(self.shard);
-            let view = door.view();
-            let mut writer = Writer::new(door.output(), pending.version);
-            let slots = self.server.slots();
-            render::outcome(&outcome, pending.slot, slots, view, &mut writer, counters);
-            self.queue.pop_front();
-            self.front += 1;
-        } else {
-            self.waiting_bytes += length;
-            pending.state = State::Known(outcome);
-        }
-        self.record_latency(&trace, door);
         self.flush(door);
+    }
+
+    fn pipeline(&self) -> Option<PipelineId> {
+        // An exclusive command needs no fence, which would refuse the reads that it forwards.
+        (!self.runs_exclusive_command()).then(|| self.order.pipeline())
     }
 
     fn kept_bytes(&self) -> usize {

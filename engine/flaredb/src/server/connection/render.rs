@@ -1,12 +1,12 @@
 //! Renders request outcomes as RESP replies.
 
-use engine::{GroupId, NodeView, Outcome, RequestError};
+use engine::{NodeId, NodeView, Outcome, RequestError};
 
-use crate::command::{Merge, cursor, next_group, split_cursor};
+use crate::command::{CommandError, Merge};
 use crate::kv::number::Decimal;
 use crate::kv::{Answer, Items};
 use crate::resp::{Version, Writer};
-use crate::server::fan_out::FanOut;
+use crate::server::fan_out::{FanOut, without_redirect};
 use crate::slots::SlotMap;
 use crate::state::DoorCounters;
 use crate::state::topology::{Endpoint, remote_leader};
@@ -99,14 +99,8 @@ pub(super) fn error(
     writer: &mut Writer<'_>,
     counters: &DoorCounters,
 ) {
-    let moved_to = match *error {
-        // Clients give up on a node that is gone sooner than on a group without a leader.
-        RequestError::NotLeader { leader } => Some(leader).filter(|node| view.is_connected(*node)),
-        RequestError::UnknownGroup(group) => remote_leader(view, group),
-        _ => None,
-    };
     let addr = |node| Endpoint::of(view, node, slots.group_of(slot)).addr(view);
-    if let Some(addr) = moved_to.and_then(addr) {
+    if let Some(addr) = redirect_target(error, view).and_then(addr) {
         counters.redirects.add(1);
         return writer.error(&format!("MOVED {slot} {}:{}", addr.ip(), addr.port()));
     }
@@ -131,8 +125,17 @@ pub(super) fn error(
     fail(text.as_bytes(), writer, counters);
 }
 
-/// The reply to a request for many groups. A group that is not led here any more counts for
-/// nothing; any other failure is the reply.
+/// The node to which an error redirects the client, if any.
+pub(super) fn redirect_target(error: &RequestError, view: &NodeView) -> Option<NodeId> {
+    match *error {
+        // Clients give up on a node that is gone sooner than on a group without a leader.
+        RequestError::NotLeader { leader } => Some(leader).filter(|node| view.is_connected(*node)),
+        RequestError::UnknownGroup(group) => remote_leader(view, group),
+        _ => None,
+    }
+}
+
+/// The reply to a request for several groups. If any group failed, that failure is the reply.
 pub(super) fn merged(
     fan_out: &FanOut,
     view: &NodeView,
@@ -143,24 +146,19 @@ pub(super) fn merged(
     if fan_out.merge() == Merge::Text {
         return text(fan_out, writer, counters);
     }
-    if let Some((group, failure)) = fan_out.failure() {
-        let done = fan_out.answers().count();
-        if fan_out.merge() == Merge::All && done > 0 {
+    if let Some(failure) = fan_out.failure() {
+        if fan_out.has_written() {
             // Part of the write is in a log: nothing may be said that makes clients send it again
             // unasked.
-            let all = fan_out.expected();
+            let (done, all) = (fan_out.answers().count(), fan_out.expected());
             let text =
                 format!("UNCERTAIN only {done} of {all} groups confirmed the write: {failure}");
             return fail(text.as_bytes(), writer, counters);
         }
-        let (slot, failure) = match failure {
-            // There is no one node to send the whole command to.
-            RequestError::NotLeader { .. } | RequestError::UnknownGroup(_) => {
-                (0, RequestError::NoLeader)
-            }
-            failure => (slots.range_of(group).map_or(0, |range| range.first), failure),
-        };
-        return error(&failure, slot, slots, view, writer, counters);
+        if fan_out.is_scan_moved() {
+            return fail(CommandError::SCAN_MOVED.text(), writer, counters);
+        }
+        return error(&without_redirect(failure), 0, slots, view, writer, counters);
     }
     let refused = fan_out.answers().find(|(_, a)| matches!(a, Answer::Error(_)));
     if let Some((_, Answer::Error(text))) = refused {
@@ -186,7 +184,7 @@ pub(super) fn merged(
             writer.array(keys.len());
             keys.for_each(|key| writer.bulk(key));
         }
-        Merge::Page { cursor } => page(cursor, fan_out, view, writer),
+        Merge::Page => page(fan_out, writer),
         Merge::Text => {}
     }
 }
@@ -195,7 +193,7 @@ pub(super) fn merged(
 fn text(fan_out: &FanOut, writer: &mut Writer<'_>, counters: &DoorCounters) {
     match fan_out.failure() {
         None => writer.bulk(&fan_out.text()),
-        Some((_, failure)) => {
+        Some(failure) => {
             let text = match failure {
                 RequestError::NotLeader { leader } => format!("NOTLEADER {leader}"),
                 failure => format!("ERR {failure}"),
@@ -205,26 +203,15 @@ fn text(fan_out: &FanOut, writer: &mut Writer<'_>, counters: &DoorCounters) {
     }
 }
 
-/// A page of one group's keys, and the cursor: a place in that group, or the next group led here.
-fn page(asked: u64, fan_out: &FanOut, view: &NodeView, writer: &mut Writer<'_>) {
-    let Some(group) = fan_out.last_group() else {
+/// A page of one group's keys, and the cursor of the next page.
+fn page(fan_out: &FanOut, writer: &mut Writer<'_>) {
+    let (Some(page), Some((_, Answer::Page { next, items: keys }))) =
+        (fan_out.page(), fan_out.answers().next())
+    else {
         return writer.error(MALFORMED_REPLY);
     };
-    let page = fan_out.answers().next();
-    let place = match &page {
-        Some((_, Answer::Page { next: Some(place), .. })) => cursor(group, *place),
-        // In the midst of a group that is led elsewhere now: the next call finds out what that
-        // means.
-        None if split_cursor(asked).1 > 0 => asked,
-        _ => next_group(view, GroupId(group.number() + 1)).map_or(0, |group| cursor(group, 0)),
-    };
     writer.array(2);
-    writer.bulk(Decimal::unsigned(place).as_bytes());
-    match page {
-        Some((_, Answer::Page { items: keys, .. })) => {
-            writer.array(keys.len());
-            items(keys, writer);
-        }
-        _ => writer.array(0),
-    }
+    writer.bulk(Decimal::unsigned(page.next_cursor(next)).as_bytes());
+    writer.array(keys.len());
+    items(keys, writer);
 }

@@ -35,6 +35,9 @@ impl Connection {
         let view = door.view();
         while let Some(pending) = self.queue.front_mut() {
             if !pending.is_known() {
+                if matches!(pending.state, State::Stalled(_)) && self.settle_stalled(door) {
+                    continue;
+                }
                 break;
             }
             if is_behind(door) {
@@ -43,7 +46,7 @@ impl Connection {
             let counters = self.server.door(self.shard);
             let mut writer = Writer::new(door.output(), pending.version);
             match &mut pending.state {
-                State::Outstanding => break,
+                State::Outstanding | State::Stalled(_) => break,
                 State::FanOut(fan_out) => {
                     render::merged(fan_out, view, self.server.slots(), &mut writer, counters);
                 }
@@ -94,9 +97,9 @@ impl Connection {
 
 impl Pending {
     /// Whether nothing more has to come for the reply to leave.
-    fn is_known(&self) -> bool {
+    pub(super) fn is_known(&self) -> bool {
         match &self.state {
-            State::Outstanding => false,
+            State::Outstanding | State::Stalled(_) => false,
             State::FanOut(fan_out) => fan_out.is_complete(),
             State::Known(_) | State::Written(_) | State::Streaming(_) => true,
         }

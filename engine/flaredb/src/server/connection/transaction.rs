@@ -14,7 +14,7 @@ use crate::resp::{KeptArgs, Writer};
 /// more of them than can be executed in one go.
 const REPLY_BYTES: usize = 1 << 10;
 /// How the state machine says OK.
-const OK: &[u8] = b"+OK";
+pub(super) const OK: &[u8] = b"+OK";
 
 /// A WATCH that is waiting for its key versions.
 #[derive(Debug)]
