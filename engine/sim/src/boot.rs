@@ -20,6 +20,7 @@ use crate::disk::{Disk, GroupStorage, NodeLog};
 use crate::faults::Plan;
 use crate::lanes::Lanes;
 use crate::machine::{AppliedList, Machine};
+use crate::messaging::{MessagingState, StaleReplies};
 use crate::mishaps::shuffle::Shuffle;
 use crate::node::{Host, Node, STORE};
 use crate::plant::Plant;
@@ -50,7 +51,7 @@ impl Node {
         shard.share_beats(&config, self.incarnation);
         let (applied, clock_ms) = (AppliedList::default(), Rc::new(Cell::new(self.wall_ms(now))));
         let (mut terms, newest) = (BTreeMap::new(), Newest::default());
-        let make = self.machines(&applied, &clock_ms, plant);
+        let make = self.machines(&applied, &clock_ms, plan, plant);
         let catalogue = self.remember(&log, &config, plant)?;
         shard.remember(&catalogue);
         for origin in catalogue.origins() {
@@ -83,6 +84,7 @@ impl Node {
             log,
             lanes,
             shuffle: Shuffle::default(),
+            stale_replies: StaleReplies::default(),
             view,
             shelf: Rc::clone(&self.shelf),
             newest,
@@ -144,13 +146,25 @@ impl Node {
         &self,
         applied: &AppliedList,
         clock_ms: &Rc<Cell<u64>>,
+        plan: &Plan,
         plant: Option<Plant>,
     ) -> impl Fn(GroupId) -> Machine + use<> {
         let (node, applied, clock_ms) = (self.node, Rc::clone(applied), Rc::clone(clock_ms));
+        let messaging = plan.messaging;
         move |group: GroupId| {
+            let messaging = messaging.map(|plan| MessagingState::new(group, plan.plant));
             let kv = Kv::new(SlotRange::ALL, group.0, Arc::default());
             let (applied, clock_ms) = (Rc::clone(&applied), Rc::clone(&clock_ms));
-            Machine { kv, group, node, applied, clock_ms, plant, answers: BTreeMap::new() }
+            Machine {
+                kv,
+                messaging,
+                group,
+                node,
+                applied,
+                clock_ms,
+                plant,
+                answers: BTreeMap::new(),
+            }
         }
     }
 
@@ -173,6 +187,7 @@ impl Node {
     }
 
     fn hello(&self, plan: &Plan) -> Hello {
+        let forwarding = plan.messaging.map_or(0, |_| net::FEATURE_FORWARDING);
         Hello {
             protocol_version: PROTOCOL_VERSION,
             cluster_id: CLUSTER,
@@ -180,7 +195,7 @@ impl Node {
             incarnation: self.incarnation,
             shard: self.shard as u32,
             shards: plan.shards as u32,
-            features: net::FEATURE_SNAPSHOTS | net::FEATURE_BEATS | net::FEATURE_NOTES,
+            features: net::FEATURE_SNAPSHOTS | net::FEATURE_BEATS | net::FEATURE_NOTES | forwarding,
             command_version: 0,
             key_groups: 0,
         }
@@ -247,6 +262,9 @@ fn config(node: NodeId, plan: &Plan) -> EngineConfig {
     config.read_leases = plan.leases;
     config.segment_bytes = plan.segment_bytes;
     config.snapshot_log_bytes = plan.snapshot_log_bytes;
+    if let Some(messaging) = plan.messaging {
+        messaging.configure(&mut config);
+    }
     config.groups = (1..=plan.groups)
         .map(|group| {
             let mut replicas = ids.clone();

@@ -178,10 +178,15 @@ impl Cluster {
         let (mut floor_ms, mut ceiling_ms) = (floor_ms, u64::MAX);
         if answer.is_some() {
             self.answered += 1;
+            self.count_completed(client);
             self.served.insert(group, started);
             // It may have taken effect when it was sent before.
             floor_ms = if in_doubt { floor_ms } else { floor_ms.max(stamp_ms) };
             ceiling_ms = self.clocks.ceiling(group).max(stamp_ms);
+            if self.plan.messaging.is_some() {
+                // A forwarded write for generation 0 may be retried until it reaches a later one.
+                ceiling_ms = ceiling_ms.max(self.clocks.ceiling(GroupId(group.number())));
+            }
             if !action.is_read() {
                 self.clocks.applied(group, stamp_ms);
             }
@@ -260,6 +265,7 @@ impl Cluster {
         let patience = self.rng.between(1500, 4000) * NANOS_PER_MS;
         let at = self.client_delay() + wait;
         let (lost, anyone) = (self.rng.one_in(16), self.rng.place(self.plan.nodes));
+        let lost = lost || self.forwards(client);
         let c = &mut self.clients[client];
         c.ticket = ticket;
         let Some(Current { action, .. }) = c.current.clone() else { return };

@@ -9,6 +9,7 @@ use crate::beyond::Beyond;
 use crate::clients::Clocks;
 use crate::faults::{Fault, Plan, Step};
 use crate::lives::Lives;
+use crate::messaging::Messaging;
 use crate::model::Operation;
 use crate::network::Network;
 use crate::new_disk::NewDisk;
@@ -21,7 +22,7 @@ use crate::rng::Rng;
 use crate::trace::Trace;
 use crate::turn::Effect;
 use crate::workload::Client;
-use crate::{Failure, NANOS_PER_MS, Nanos, Options, Report};
+use crate::{Failure, NANOS_PER_MS, Nanos, Report, Scenario};
 
 /// A run that takes more events than this goes round in circles.
 const EVENTS_MAX: u64 = 20_000_000;
@@ -42,6 +43,7 @@ pub(crate) struct Cluster {
     pub(crate) clocks: Clocks,
     pub(crate) lives: Lives,
     pub(crate) operator: Operator,
+    pub(crate) messaging: Messaging,
     pub(crate) wishes: u64,
     pub(crate) oracle: Oracle,
     pub(crate) trace: Trace,
@@ -69,9 +71,13 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(seed: u64, options: Options) -> Self {
+    pub(crate) fn new(seed: u64, scenario: Scenario) -> Self {
+        let options = scenario.options;
         let mut rng = Rng::new(seed);
-        let plan = Plan::draw(&mut rng, options);
+        let mut plan = Plan::draw(&mut rng, options);
+        if scenario.messaging || scenario.messaging_plant.is_some() {
+            plan.add_messaging(scenario.messaging_plant, &mut rng);
+        }
         let network = Network::new(plan.nodes, Rng::new(rng.next()));
         let mut nodes: Vec<Node> =
             (0..plan.nodes).map(|node| Node::new(node, 0, &mut rng)).collect();
@@ -107,6 +113,7 @@ impl Cluster {
             clocks: Clocks::default(),
             lives: Lives::new(plan.groups),
             operator: Operator::default(),
+            messaging: Messaging::default(),
             wishes: 0,
             oracle: Oracle::default(),
             trace: Trace::new(options.trace_from, options.until),
@@ -152,6 +159,7 @@ impl Cluster {
             self.plan_beyond();
         }
         self.plan_new_disk();
+        self.start_messaging();
         while let Some((at, event)) = self.queue.pop() {
             if self.failure.is_some() || self.ended || at > self.until {
                 return;
@@ -249,6 +257,7 @@ impl Cluster {
             let law = self.oracle.note(node, note);
             self.hold(law);
         }
+        self.check_changes(place);
         for (ticket, outcome) in effect.replies {
             self.outcome(place, ticket, outcome);
         }

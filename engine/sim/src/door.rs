@@ -2,12 +2,14 @@
 //! the group clock behind its timestamp advances that clock and retries.
 
 use bytes::Bytes;
+use engine::bare::RequestOptions;
 use engine::{GroupId, Op, Outcome, RequestError};
 use flaredb::kv::{Answer, Query, Write};
 use raft_core::Role;
 
 use crate::cluster::Cluster;
 use crate::effects::done;
+use crate::messaging::is_messaging;
 use crate::node::{Host, Input};
 use crate::operator::is_order;
 use crate::plant::Plant;
@@ -69,8 +71,10 @@ impl Cluster {
         effect: &mut Effect,
     ) {
         let own = self.nodes[place].id();
+        let client = (ticket % self.plan.clients as u64) as usize;
+        let options = RequestOptions::default().forward(self.forwards(client));
         with_shard(host, own, self.plant, effect, |shard, io| {
-            shard.request(group, op, ticket, io);
+            shard.submit(group, op, ticket, options, io);
         });
     }
 
@@ -90,6 +94,9 @@ impl Cluster {
 
     /// What the shard says to a request: it goes to the client, unless the door has to go on.
     pub(crate) fn outcome(&mut self, place: usize, ticket: u64, outcome: Outcome) {
+        if is_messaging(ticket) {
+            return self.messaging_outcome(ticket, outcome);
+        }
         if is_order(ticket) {
             let at = self.client_delay();
             return self.queue.push(at, Event::Told { ticket, outcome });

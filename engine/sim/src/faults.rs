@@ -3,6 +3,7 @@
 use engine::{GroupId, shard_of};
 use wal::SyncMethod;
 
+use crate::messaging::MessagingPlan;
 use crate::plant::Plant;
 use crate::rng::Rng;
 use crate::workload::{KINDS, Kind};
@@ -170,6 +171,7 @@ pub(crate) struct Plan {
     pub(crate) write_nanos: Nanos,
     /// A disk is replaced.
     pub(crate) new_disk: bool,
+    pub(crate) messaging: Option<MessagingPlan>,
 }
 
 impl Plan {
@@ -220,6 +222,7 @@ impl Plan {
             write_nanos: rng.between(50, 4000) * 1000,
             sync: SyncMethod::Dsync,
             new_disk: false,
+            messaging: None,
         };
         // No number of its own: what else a seed draws stays the same.
         if plan.write_nanos / 1000 % 2 == 1 {

@@ -25,6 +25,7 @@ impl Cluster {
         }
         broken.extend(self.disagreements());
         broken.extend(self.unwanted());
+        broken.extend(self.undelivered_mail().err());
         for node in &self.nodes {
             let open = node.host.as_ref().and_then(|h| h.asked.keys().next());
             if let Some(ticket) = open {

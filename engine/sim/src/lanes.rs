@@ -118,6 +118,16 @@ impl Lanes {
         self.lanes.iter().any(|l| l.peer == node && matches!(l.state, State::Up { .. }))
     }
 
+    /// Whether the next flush sends the bytes queued for `to`.
+    pub(crate) fn has_room(&self, to: NodeId, network: &Network) -> bool {
+        self.lanes.iter().any(|lane| match lane.state {
+            State::Up { conn, side } if lane.peer == to => {
+                network.unsent(conn, side) <= UNSENT_BYTES_MAX
+            }
+            _ => false,
+        })
+    }
+
     fn lane_up(&mut self, to: NodeId) -> Option<&mut Lane> {
         let up = |l: &&mut Lane| l.peer == to && matches!(l.state, State::Up { .. });
         self.lanes.iter_mut().find(up)

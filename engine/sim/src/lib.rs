@@ -17,6 +17,8 @@
 //! assert_eq!(report.hash, sim::run_elsewhere(1, options).hash);
 //! ```
 //!
+//! A [`Scenario`] can add request forwarding, pipelines and mail between groups to a run.
+//!
 //! Start reading at [`run`], then `cluster.rs` (event loop), `turn.rs` (one iteration of a node),
 //! `oracle.rs` (invariants) and `plant.rs` (planted bugs). See also `engine/docs/TESTING.md`.
 
@@ -33,6 +35,7 @@ mod judge;
 mod lanes;
 mod lives;
 mod machine;
+mod messaging;
 mod mishaps;
 mod model;
 mod network;
@@ -45,6 +48,7 @@ mod queue;
 mod records;
 mod requests;
 mod rng;
+mod scenario;
 mod snapshots;
 mod trace;
 mod turn;
@@ -53,11 +57,11 @@ mod workload;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::thread;
 
 pub use faults::{FAULTS, Fault};
+pub use messaging::{MessagingCounts, MessagingPlant};
 pub use plant::Plant;
+pub use scenario::{Scenario, ScenarioReport};
 
 /// Virtual time, in nanoseconds since the start of the run.
 pub type Nanos = u64;
@@ -174,32 +178,14 @@ pub fn panic_into_reports() {
 /// Runs one seed and returns its report. A panic during the run is reported as a [`Failure`].
 #[must_use]
 pub fn run(seed: u64, options: Options) -> Report {
-    let mut cluster = cluster::Cluster::new(seed, options);
-    let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
-    if let Err(panic) = ended {
-        let text = panic.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
-        let place = PANICKED_AT.take();
-        cluster.fail(format!("panic: {} {place}", text.unwrap_or_default()));
-    }
-    cluster.report()
+    Scenario::from(options).run(seed).report
 }
 
 /// Runs one seed on a new thread, with different heap addresses and hash map seeds. A report that
 /// differs from that of [`run`] reveals nondeterminism.
 #[must_use]
 pub fn run_elsewhere(seed: u64, options: Options) -> Report {
-    let ran = thread::scope(|scope| {
-        let thread = scope.spawn(|| {
-            let ballast: Vec<Vec<u8>> = (1..200).map(|n| vec![1; n * 37]).collect();
-            let kept: Vec<&Vec<u8>> = ballast.iter().step_by(3).collect();
-            std::hint::black_box(&kept);
-            run(seed, options)
-        });
-        thread.join()
-    });
-    let nothing = |_| Report { seed, ..Report::default() };
-    ran.unwrap_or_else(nothing)
+    Scenario::from(options).run_elsewhere(seed).report
 }
 
 /// A checksum of bytes.

@@ -5,21 +5,24 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engine::{ApplyBatch, Entry, GroupId, LogId, Replies, RestoreError, StateMachine};
+use engine::{ApplyBatch, Entry, GroupId, LogId, Mailbox, Replies, RestoreError, StateMachine};
 use flaredb::kv::{Kv, Write, entry};
 
+use crate::messaging::{Change, MessagingState};
 use crate::plant::Plant;
 
 /// How often the digest of a state is taken, in entries.
 const DIGEST_EVERY: u64 = 8;
 
 /// An entry that a replica applied.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct AppliedEntry {
     pub(crate) group: GroupId,
     pub(crate) id: LogId,
     pub(crate) data: u64,
     pub(crate) digest: Option<u64>,
+    /// Its effects on the messaging state.
+    pub(crate) changes: Vec<Change>,
 }
 
 /// What the replicas of a node have applied since somebody looked.
@@ -28,6 +31,7 @@ pub(crate) type AppliedList = Rc<RefCell<Vec<AppliedEntry>>>;
 /// A replica's state machine.
 pub(crate) struct Machine {
     pub(crate) kv: Kv,
+    pub(crate) messaging: Option<MessagingState>,
     pub(crate) group: GroupId,
     pub(crate) node: usize,
     pub(crate) applied: AppliedList,
@@ -108,16 +112,22 @@ fn half(data: &Bytes) -> Bytes {
 impl StateMachine for Machine {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         while let Some((id, data, reply)) = batch.next_entry() {
-            self.apply_one(id, data, reply);
+            let changes = self.messaging.as_mut().and_then(|state| state.apply(data, reply));
+            if changes.is_none() {
+                self.apply_one(id, data, reply);
+            }
+            let changes = changes.unwrap_or_default();
             let look = id.index.0 % DIGEST_EVERY == 0;
-            let digest = look.then(|| self.kv.digest());
+            let digest = look.then(|| self.digest());
             let (group, data) = (self.group, crate::hash(data));
-            self.applied.borrow_mut().push(AppliedEntry { group, id, data, digest });
+            self.applied.borrow_mut().push(AppliedEntry { group, id, data, digest, changes });
         }
     }
 
     fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) {
-        self.kv.read(query, reply);
+        if !self.messaging.as_ref().is_some_and(|state| state.read(query, reply)) {
+            self.kv.read(query, reply);
+        }
     }
 
     fn is_final(&self, answer: &[u8]) -> bool {
@@ -125,18 +135,30 @@ impl StateMachine for Machine {
     }
 
     fn digest(&self) -> u64 {
-        self.kv.digest()
+        self.kv.digest() ^ self.messaging.as_ref().map_or(0, MessagingState::digest)
+    }
+
+    fn mailbox(&self) -> Option<&Mailbox> {
+        self.messaging.as_ref().map(|state| &state.mailbox)
     }
 
     fn begin_snapshot(&mut self) -> bool {
+        if let Some(state) = &mut self.messaging {
+            state.begin_snapshot();
+        }
         self.kv.begin_snapshot()
     }
 
     fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
+        if let Some(chunk) = self.messaging.as_mut().and_then(|state| state.chunk.take()) {
+            piece.extend(chunk);
+            return true;
+        }
         self.kv.snapshot_piece(bytes, piece)
     }
 
     fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        self.kv.restore_piece(piece)
+        let restored = self.messaging.as_mut().and_then(|state| state.restore(piece));
+        restored.unwrap_or_else(|| self.kv.restore_piece(piece))
     }
 }

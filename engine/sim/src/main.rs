@@ -6,7 +6,9 @@ use std::ops::Range;
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
-use sim::{NANOS_PER_MS, Nanos, Options, Plant};
+use sim::{NANOS_PER_MS, Nanos, Options, Scenario};
+
+use crate::cli::Bug;
 
 /// Simulate a FlareDB cluster with fault injection. A seed reproduces a run exactly.
 #[derive(Debug, Parser)]
@@ -20,6 +22,7 @@ use sim::{NANOS_PER_MS, Nanos, Options, Plant};
                                          print the whole trace up to that time
   sim swarm --seeds 0..50 --once --plant forget-vote
                                          see which seeds detect a planted bug
+  sim swarm --seeds 0..100 --messaging   add forwarding, pipelines and mail between groups
   sim beyond --seeds 0..100              lose more disks than Raft tolerates
   sim deaths --seeds 0..4                crash a node at every WAL operation
   sim plants                             check that every planted bug is detected
@@ -55,7 +58,7 @@ struct One {
     seed: u64,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
-    plant: Option<Plant>,
+    plant: Option<Bug>,
     /// Force membership changes; otherwise about half of the seeds have them.
     #[arg(long)]
     members: bool,
@@ -65,15 +68,19 @@ struct One {
     /// Serve reads from leader leases.
     #[arg(long)]
     leases: bool,
+    /// Also run request forwarding, pipelines and mail between groups.
+    #[arg(long)]
+    messaging: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
 }
 
 impl One {
-    fn options(&self) -> Options {
-        let Self { plant, members, beyond, leases, dies_at, .. } = *self;
-        Options { plant, members, beyond, leases, dies_at, ..Options::default() }
+    fn scenario(&self) -> Scenario {
+        let Self { plant, members, beyond, leases, messaging, dies_at, .. } = *self;
+        let options = Options { members, beyond, leases, dies_at, ..Options::default() };
+        cli::planted(Scenario::from(options).with_messaging(messaging), plant)
     }
 }
 
@@ -95,9 +102,12 @@ struct Many {
     /// Serve reads from leader leases.
     #[arg(long)]
     leases: bool,
+    /// Also run request forwarding, pipelines and mail between groups.
+    #[arg(long)]
+    messaging: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
-    plant: Option<Plant>,
+    plant: Option<Bug>,
 }
 
 #[derive(Debug, Args)]
@@ -105,6 +115,9 @@ struct Sweep {
     /// Seed range FIRST..END, excluding END.
     #[arg(long, value_parser = seeds, default_value = "0..4")]
     seeds: Range<u64>,
+    /// Also run request forwarding, pipelines and mail between groups.
+    #[arg(long)]
+    messaging: bool,
     /// Number of worker threads.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
@@ -126,7 +139,7 @@ struct Again {
 struct Hunt {
     /// Bug to check [default: all].
     #[arg(long, value_enum)]
-    plant: Option<Plant>,
+    plant: Option<Bug>,
     /// Count the seeds in FIRST..END that detect each bug, instead of stopping at the first.
     #[arg(long, value_parser = seeds)]
     count: Option<Range<u64>>,

@@ -63,6 +63,7 @@ impl Cluster {
         self.inflict(fault, place);
         let pause = self.rng.between(1, 2 * self.plan.pause_ms) * NANOS_PER_MS;
         self.queue.push(self.now + pause, Event::Fault);
+        self.burst_around(self.now + pause);
     }
 
     /// Leaders are hit more often than their number would have it.

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use engine::bare::{BareShard, SnapshotJob, SnapshotNews};
-use engine::{AdminOp, NodeView, Op};
+use engine::{AdminOp, NodeView, Op, Outcome};
 use raft_core::{GroupId, Index, NodeId, SnapshotStatus, Term};
 use wal::log::Log;
 use wal::op::SegmentId;
@@ -18,6 +18,7 @@ use crate::door::Advance;
 use crate::faults::{Plan, Step};
 use crate::lanes::Lanes;
 use crate::machine::AppliedList;
+use crate::messaging::{StaleReplies, Submission};
 use crate::mishaps::shuffle::Shuffle;
 use crate::snapshots::{Desk, Newest, Shelf};
 use crate::workload::Action;
@@ -56,6 +57,11 @@ pub(crate) enum Input {
         conn: u64,
     },
     News(SnapshotNews),
+    Submit(Submission),
+    MailOutcome {
+        ticket: u64,
+        outcome: Outcome,
+    },
     Request {
         ticket: u64,
         group: GroupId,
@@ -114,6 +120,7 @@ pub(crate) struct Host {
     pub(crate) log: Rc<NodeLog>,
     pub(crate) lanes: Lanes,
     pub(crate) shuffle: Shuffle,
+    pub(crate) stale_replies: StaleReplies,
     pub(crate) view: Arc<NodeView>,
     pub(crate) shelf: Rc<RefCell<Shelf>>,
     pub(crate) newest: Newest,

@@ -280,7 +280,7 @@ impl Oracle {
     /// A replica applied an entry.
     pub(crate) fn applies(&mut self, node: usize, entry: AppliedEntry) -> Broken {
         self.checked += 1;
-        let AppliedEntry { group, id, data, digest } = entry;
+        let AppliedEntry { group, id, data, digest, .. } = entry;
         let last = self.applied.entry((group, node)).or_default();
         if id.index <= *last {
             return Err(format!(

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use engine::{AdminOp, GroupId, Outcome};
 use wal::op::OpId;
 
@@ -41,6 +42,12 @@ pub(crate) enum Event {
     GiveUp { client: usize, ticket: u64 },
     /// A client does the next thing.
     Think { client: usize },
+    /// A pipelining client sends its next requests. With `repeat`, it schedules the next burst.
+    Burst { client: usize, repeat: bool },
+    /// A delayed copy of a mail packet is submitted.
+    LatePacket { node: usize, group: GroupId, command: Bytes },
+    /// Groups are told to close their channels to destroyed groups.
+    CloseChannels,
     /// Somebody wants other members in a group.
     Wish,
     /// The operator looks at the nodes, and goes on.

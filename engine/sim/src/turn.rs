@@ -8,13 +8,14 @@ use wal::uring::BEACON_AFTER;
 
 use engine::Op;
 use engine::bare::{BareShard, SnapshotJob, ticks_asleep, ticks_per_turn};
-use net::Bulk;
+use net::{Bulk, FORWARDING_TAG};
 
 use crate::cluster::Cluster;
 use crate::disk::{Flying, GroupStorage, Stage};
 use crate::effects::Effects;
 use crate::faults::Step;
 use crate::lanes::Wire;
+use crate::messaging::Submission;
 use crate::node::{Host, Input, TICK};
 use crate::oracle::Note;
 use crate::plant::Plant;
@@ -58,6 +59,7 @@ impl Cluster {
         let stopped = host.shard.has_failed();
         self.nodes[place].host = Some(host);
         self.look(place, effect);
+        self.flush_messaging(place);
         if self.passes(place, Step::BeforeSubmit) {
             return;
         }
@@ -131,6 +133,13 @@ impl Cluster {
                         shard.request(group, Op::Admin(Box::new(order)), ticket, io);
                     });
                 }
+                Input::Submit(Submission { ticket, group, op, options }) => {
+                    host.asked.insert(ticket, false);
+                    with_shard(host, own, self.plant, effect, |shard, io| {
+                        shard.submit(group, op, ticket, options, io);
+                    });
+                }
+                Input::MailOutcome { ticket, outcome } => host.shard.mail_outcome(ticket, &outcome),
                 Input::GoOn { ticket, group, op } => {
                     self.go_on(place, host, ticket, group, op, effect);
                 }
@@ -161,6 +170,9 @@ impl Cluster {
             host.lane_lost(peer);
             host.view.note_connected(peer, true);
             host.shard.peer_up(peer, true);
+            if self.plan.messaging.is_some() {
+                host.shard.open_forwarding(peer, true);
+            }
             let lanes = &host.lanes;
             host.shard.campaign_where_preferred(|node| node == own || lanes.is_up(node));
             host.shard.greet(peer);
@@ -191,7 +203,12 @@ impl Cluster {
                 // Of a group without a replica here nothing is taken.
                 Bulk::Piece(piece) if host.shard.raft().replica(piece.group).is_none() => {}
                 Bulk::Piece(piece) => host.jobs.push(SnapshotJob::Keep { from: peer, piece }),
-                Bulk::Note(bytes) => self.noted(host, own, peer, &bytes, effect),
+                Bulk::Note(bytes) => match &bytes[..] {
+                    [FORWARDING_TAG, rest @ ..] => {
+                        self.receive_forwarding(host, peer, rest, effect)
+                    }
+                    message => self.noted(host, own, peer, message, effect),
+                },
                 Bulk::Answer(_) => {}
             }
         }

@@ -44,6 +44,9 @@ impl Cluster {
             Event::Reply { client, ticket, outcome } => self.replied(client, ticket, outcome),
             Event::GiveUp { client, ticket } => self.give_up(client, ticket),
             Event::Think { client } => self.think(client),
+            Event::Burst { client, repeat } => self.burst(client, repeat),
+            Event::LatePacket { node, group, command } => self.inject_packet(node, group, command),
+            Event::CloseChannels => self.close_channels(),
             Event::Wish => self.wish(),
             Event::Operate => self.operate(),
             Event::Order { node, ticket, group, order } => {

@@ -1,7 +1,7 @@
 //! Checks that a few seeds detect selected planted bugs through the expected invariant. `sim
 //! plants` checks all of them.
 
-use sim::{Options, Plant, run, run_elsewhere};
+use sim::{MessagingPlant, Options, Plant, Scenario, run, run_elsewhere};
 
 /// The seeds that are tried, the quickest first.
 const SEEDS: [u64; 7] = [1, 4, 10, 13, 5, 3, 44];
@@ -53,4 +53,27 @@ fn what_depends_on_addresses_is_found() {
 #[test]
 fn careless_readers_are_found() {
     assert_found(Plant::AnyReplicaReads, "Linearizability");
+}
+
+#[test]
+fn messaging_bugs_are_found() {
+    // The first seed detects the bug quickly. The others allow for changes to the traces.
+    for (plant, first, invariant) in [
+        (MessagingPlant::SendBeforeCommit, 1, "Mail Committed"),
+        (MessagingPlant::AcceptGap, 1, "Mail Order"),
+        (MessagingPlant::AcceptDuplicate, 1, "Mail Order"),
+        (MessagingPlant::TrimOnSend, 1, "Mail Drains"),
+        (MessagingPlant::MailboxNotInSnapshot, 3, "Equal States"),
+        (MessagingPlant::NewLeaderNoResend, 1, "Mail Drains"),
+        (MessagingPlant::WrongGeneration, 4, "Mail Address"),
+        (MessagingPlant::ResendLostWrite, 4, "Write Once"),
+        (MessagingPlant::PipelineNotFenced, 4, "Pipeline Fence"),
+        (MessagingPlant::ReplyAcrossReconnect, 8, "True Outcome"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.messaging_plant = Some(plant);
+        let seeds = [first].into_iter().chain(0..plant.seeds());
+        let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
+        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+    }
 }

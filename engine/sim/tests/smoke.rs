@@ -1,6 +1,6 @@
 //! Smoke and regression seeds, and the determinism check.
 
-use sim::{NANOS_PER_MS, Options, Report, run, run_elsewhere};
+use sim::{MessagingCounts, NANOS_PER_MS, Options, Report, Scenario, run, run_elsewhere};
 
 /// Seeds of the smoke: each draws sizes and faults of its own. These take little time.
 const SEEDS: [u64; 5] = [1, 4, 5, 10, 13];
@@ -79,4 +79,23 @@ fn a_seed_gives_the_same_run_to_the_last_byte() {
     }
     let hash = |seed| run(seed, short).hash;
     assert_ne!(hash(1), hash(2));
+}
+
+#[test]
+fn messaging_survives_faults_and_takes_every_counted_path() {
+    let mut counts = MessagingCounts::default();
+    for seed in [1, 3, 4, 13] {
+        let ran = Scenario::default().with_messaging(true).run(seed);
+        assert_eq!(ran.report.failure, None, "`sim run --messaging --seed {seed}` shows the trace");
+        counts.merge(&ran.messaging);
+    }
+    assert!(counts.iter().all(|(_, _, count)| count > 0), "a path was not taken:\n{counts}");
+}
+
+#[test]
+fn messaging_is_deterministic() {
+    let short = Options { until: 4000 * NANOS_PER_MS, ..Options::default() };
+    let scenario = Scenario::from(short).with_messaging(true);
+    let (one, two) = (scenario.run(4), scenario.run_elsewhere(4));
+    assert_eq!((one.report.hash, one.messaging), (two.report.hash, two.messaging));
 }

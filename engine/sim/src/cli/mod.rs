@@ -5,14 +5,55 @@ pub(crate) mod replay;
 pub(crate) mod swarm;
 mod total;
 
-use clap::ValueEnum;
-use sim::{Options, Plant};
+use std::sync::LazyLock;
 
-/// The name of a planted fault on the command line.
-fn name(plant: Plant) -> String {
+use clap::ValueEnum;
+use clap::builder::PossibleValue;
+use sim::{MessagingPlant, Plant, Scenario};
+
+/// A value of `--plant`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Bug {
+    Base(Plant),
+    Messaging(MessagingPlant),
+}
+
+impl Bug {
+    fn seeds(self) -> u64 {
+        match self {
+            Self::Base(plant) => plant.seeds(),
+            Self::Messaging(plant) => plant.seeds(),
+        }
+    }
+}
+
+impl ValueEnum for Bug {
+    fn value_variants<'a>() -> &'a [Self] {
+        static ALL: LazyLock<Vec<Bug>> = LazyLock::new(|| {
+            let messaging = MessagingPlant::value_variants().iter().copied().map(Bug::Messaging);
+            Plant::value_variants().iter().copied().map(Bug::Base).chain(messaging).collect()
+        });
+        &ALL
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        match self {
+            Self::Base(plant) => plant.to_possible_value(),
+            Self::Messaging(plant) => plant.to_possible_value(),
+        }
+    }
+}
+
+/// The name of a planted bug on the command line.
+fn name(plant: impl ValueEnum) -> String {
     plant.to_possible_value().map(|v| v.get_name().to_owned()).unwrap_or_default()
 }
 
-fn planted(plant: Option<Plant>) -> Options {
-    Options { plant, ..Options::default() }
+pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
+    match bug {
+        Some(Bug::Base(plant)) => scenario.options.plant = Some(plant),
+        Some(Bug::Messaging(plant)) => scenario.messaging_plant = Some(plant),
+        None => {}
+    }
+    scenario
 }

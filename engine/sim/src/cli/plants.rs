@@ -7,15 +7,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use clap::ValueEnum;
-use sim::{Failure, Options, Plant, run, run_elsewhere};
+use sim::{Failure, Options, Plant, Scenario};
 
-use super::{name, planted};
+use super::{Bug, name, planted};
 use crate::Hunt;
 
 pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
-    let plants: Vec<Plant> = match hunt.plant {
+    let plants: Vec<Bug> = match hunt.plant {
         Some(plant) => vec![plant],
-        None => Plant::value_variants().to_vec(),
+        None => Bug::value_variants().to_vec(),
     };
     let next = AtomicUsize::new(0);
     let missed = AtomicUsize::new(0);
@@ -42,23 +42,25 @@ pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
 }
 
 /// What a seed finds with a fault planted. One that fails anyway finds nothing.
-fn finds(plant: Plant, seed: u64) -> Option<Failure> {
-    let found = run(seed, planted(Some(plant)));
+fn finds(plant: Bug, seed: u64) -> Option<Failure> {
+    let leases = plant == Bug::Base(Plant::LeaseOutlivesStall);
+    let sound = Scenario::from(Options { leases, ..Options::default() })
+        .with_messaging(matches!(plant, Bug::Messaging(_)));
+    let faulty = planted(sound, Some(plant));
+    let found = faulty.run(seed).report;
     let failure = match found.failure {
-        None if plant.is_seen_by_repeating() => {
-            let again = run_elsewhere(seed, planted(Some(plant)));
+        None if faulty.options.plant.is_some_and(Plant::is_seen_by_repeating) => {
+            let again = faulty.run_elsewhere(seed).report;
             let what = "Determinism: two runs of the seed differ".to_owned();
             (again.hash != found.hash).then_some(Failure { at: 0, what })
         }
         failure => failure,
     };
-    let leases = plant == Plant::LeaseOutlivesStall;
-    let sound = Options { leases, ..Options::default() };
-    failure.filter(|_| run(seed, sound).failure.is_none())
+    failure.filter(|_| sound.run(seed).report.failure.is_none())
 }
 
 /// A line about the first seed that finds the fault, within its number of seeds.
-fn first(plant: Plant) -> (String, bool) {
+fn first(plant: Bug) -> (String, bool) {
     let found = (0..plant.seeds()).find_map(|seed| Some((seed, finds(plant, seed)?)));
     let line = |what| format!("{:<26} {what} (budget: {} seeds)", name(plant), plant.seeds());
     match found {
@@ -68,7 +70,7 @@ fn first(plant: Plant) -> (String, bool) {
 }
 
 /// A line about how many of these seeds find the fault.
-fn count(plant: Plant, seeds: &Range<u64>) -> (String, bool) {
+fn count(plant: Bug, seeds: &Range<u64>) -> (String, bool) {
     let found: Vec<String> =
         seeds.clone().filter_map(|seed| finds(plant, seed)).map(|f| f.law()).collect();
     let mut laws = found.clone();

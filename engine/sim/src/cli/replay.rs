@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use sim::{NANOS_PER_MS, Nanos, Options, Report, run, run_elsewhere};
+use sim::{NANOS_PER_MS, Nanos, Report, Scenario};
 
 use super::name;
 use crate::Again;
@@ -14,9 +14,10 @@ const TRACE_LINES: usize = 80;
 const LINES_BEFORE_DIFFERENCE: usize = 20;
 
 pub(crate) fn replay(again: &Again) -> ExitCode {
-    let until = again.until.unwrap_or(Nanos::MAX);
-    let options = Options { trace_from: 0, until, ..again.one.options() };
-    let report = run(again.one.seed, options);
+    let mut scenario = again.one.scenario();
+    scenario.options.trace_from = 0;
+    scenario.options.until = again.until.unwrap_or(Nanos::MAX);
+    let report = scenario.run(again.one.seed).report;
     show(&report.trace, if again.verbose { usize::MAX } else { TRACE_LINES });
     match &report.failure {
         None => ExitCode::SUCCESS,
@@ -28,28 +29,31 @@ pub(crate) fn replay(again: &Again) -> ExitCode {
 }
 
 /// What broke, the command that shows it again, and the trace before it.
-pub(super) fn tell_failure(report: &Report, given: Options) -> ExitCode {
+pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode {
     let Some(failure) = &report.failure else { return ExitCode::SUCCESS };
     let ms = failure.at as f64 / NANOS_PER_MS as f64;
     println!("\nBROKEN by seed {} at {ms:.3} ms: {}", report.seed, failure.what);
-    let mut how = given.plant.map(|plant| format!(" --plant {}", name(plant))).unwrap_or_default();
+    let given = scenario.options;
+    let plant = given.plant.map(name).or(scenario.messaging_plant.map(name));
+    let mut how = plant.map(|name| format!(" --plant {name}")).unwrap_or_default();
+    how += if scenario.messaging { " --messaging" } else { "" };
     how += if given.members { " --members" } else { "" };
     how += if given.beyond { " --beyond" } else { "" };
     how += if given.leases { " --leases" } else { "" };
     how += &given.dies_at.map(|at| format!(" --dies-at {at}")).unwrap_or_default();
     let until = failure.at / NANOS_PER_MS + 1;
     println!("  sim replay --seed {}{how} --until {until}ms --verbose", report.seed);
-    let trace_from = failure.at.saturating_sub(TRACE_BEFORE);
-    let again = run(report.seed, Options { trace_from, ..given });
+    scenario.options.trace_from = failure.at.saturating_sub(TRACE_BEFORE);
+    let again = scenario.run(report.seed).report;
     show(&again.trace, TRACE_LINES);
     ExitCode::FAILURE
 }
 
 /// Where two runs of a seed begin to differ.
-pub(super) fn tell_difference(seed: u64, given: Options) -> ExitCode {
+pub(super) fn tell_difference(seed: u64, mut scenario: Scenario) -> ExitCode {
     println!("\nBROKEN by seed {seed}: Determinism: two runs of the seed differ");
-    let options = Options { trace_from: 0, ..given };
-    let (one, two) = (run(seed, options).trace, run_elsewhere(seed, options).trace);
+    scenario.options.trace_from = 0;
+    let (one, two) = (scenario.run(seed).report.trace, scenario.run_elsewhere(seed).report.trace);
     let Some(at) = (0..one.len().max(two.len())).find(|n| one.get(*n) != two.get(*n)) else {
         println!("  not reproduced: the text traces of two more runs are equal");
         return ExitCode::FAILURE;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
 
-use sim::{Options, Report, run, run_elsewhere};
+use sim::{Options, Report, Scenario, ScenarioReport};
 
 use super::planted;
 use super::replay::{tell_difference, tell_failure};
@@ -18,45 +18,50 @@ use crate::{Many, One, Sweep};
 const LISTED_MAX: usize = 10;
 
 pub(crate) fn one(one: &One) -> ExitCode {
-    let given = one.options();
-    let report = run(one.seed, given);
-    println!("seed {} ended with hash {:016x}", one.seed, report.hash);
+    let given = one.scenario();
+    let ran = given.run(one.seed);
+    println!("seed {} ended with hash {:016x}", one.seed, ran.report.hash);
     let mut total = Total::default();
-    total.add(&report);
+    total.add(&ran);
     print!("{total}");
-    tell_failure(&report, given)
+    tell_failure(&ran.report, given)
 }
 
 pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     let Many { members, leases, .. } = *many;
-    let given = Options { beyond, members, leases, ..planted(many.plant) };
+    let options = Options { beyond, members, leases, ..Options::default() };
+    let given = planted(Scenario::from(options).with_messaging(many.messaging), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();
     all(&wanted, many.jobs, many.once)
 }
 
 /// Each seed once for every operation of the logs: a node dies right there.
 pub(crate) fn deaths(sweep: &Sweep) -> ExitCode {
-    let dies = |dies_at| Options { dies_at: Some(dies_at), ..Options::default() };
+    let dies = |dies_at| {
+        Scenario::from(Options { dies_at: Some(dies_at), ..Options::default() })
+            .with_messaging(sweep.messaging)
+    };
     // The run in which nobody dies counts them.
-    let at_each = |seed| (1..=run(seed, dies(0)).log_operations).map(move |n| (seed, dies(n)));
+    let at_each =
+        |seed| (1..=dies(0).run(seed).report.log_operations).map(move |n| (seed, dies(n)));
     let wanted: Vec<Wanted> = sweep.seeds.clone().flat_map(at_each).collect();
     all(&wanted, sweep.jobs, true)
 }
 
 /// A run that is wanted.
-type Wanted = (u64, Options);
+type Wanted = (u64, Scenario);
 
 /// A run, and whether it gave the same once more; nothing if it was not tried.
-type Ran = (Report, Option<bool>);
+type Ran = (ScenarioReport, Option<bool>);
 
 fn run_once_or_twice((seed, given): Wanted, once: bool) -> Ran {
-    let report = run(seed, given);
-    if once || report.failure.is_some() {
-        return (report, None);
+    let ran = given.run(seed);
+    if once || ran.report.failure.is_some() {
+        return (ran, None);
     }
-    let again = run_elsewhere(seed, given);
-    let equal = (report.hash, report.events) == (again.hash, again.events);
-    (report, Some(equal))
+    let again = given.run_elsewhere(seed).report;
+    let equal = (ran.report.hash, ran.report.events) == (again.hash, again.events);
+    (ran, Some(equal))
 }
 
 fn all(wanted: &[Wanted], jobs: usize, once: bool) -> ExitCode {
@@ -75,8 +80,9 @@ fn all(wanted: &[Wanted], jobs: usize, once: bool) -> ExitCode {
             });
         }
         drop(reports);
-        for (given, (report, equal)) in arrivals {
-            total.add(&report);
+        for (given, (ran, equal)) in arrivals {
+            total.add(&ran);
+            let report = ran.report;
             match equal {
                 Some(true) => total.repeated += 1,
                 Some(false) => unequal.push((report.seed, given)),
@@ -93,8 +99,8 @@ fn all(wanted: &[Wanted], jobs: usize, once: bool) -> ExitCode {
     conclude(failed, unequal)
 }
 
-fn conclude(mut failed: Vec<(Report, Options)>, mut unequal: Vec<Wanted>) -> ExitCode {
-    failed.sort_by_key(|(report, given)| (report.seed, given.dies_at));
+fn conclude(mut failed: Vec<(Report, Scenario)>, mut unequal: Vec<Wanted>) -> ExitCode {
+    failed.sort_by_key(|(report, given)| (report.seed, given.options.dies_at));
     unequal.sort_by_key(|(seed, _)| *seed);
     println!("failed      {} runs", failed.len() + unequal.len());
     laws(&failed).iter().for_each(|(law, runs)| println!("  {law}: {runs}"));
@@ -113,7 +119,7 @@ fn conclude(mut failed: Vec<(Report, Options)>, mut unequal: Vec<Wanted>) -> Exi
 }
 
 /// How many runs broke each law.
-fn laws(failed: &[(Report, Options)]) -> BTreeMap<String, u64> {
+fn laws(failed: &[(Report, Scenario)]) -> BTreeMap<String, u64> {
     let mut laws = BTreeMap::new();
     for failure in failed.iter().filter_map(|(report, _)| report.failure.as_ref()) {
         *laws.entry(failure.law()).or_default() += 1;

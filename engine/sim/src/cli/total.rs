@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use sim::{FAULTS, Fault, Report};
+use sim::{FAULTS, Fault, MessagingCounts, ScenarioReport};
 
 /// What runs came to, all together.
 #[derive(Default)]
@@ -28,11 +28,14 @@ pub(super) struct Total {
     committed: u64,
     checked: u64,
     undecided: u64,
+    messaging: MessagingCounts,
     faults: BTreeMap<Fault, u64>,
 }
 
 impl Total {
-    pub(super) fn add(&mut self, report: &Report) {
+    pub(super) fn add(&mut self, ran: &ScenarioReport) {
+        let report = &ran.report;
+        self.messaging.merge(&ran.messaging);
         self.runs += 1;
         self.traces = self.traces.wrapping_add(report.hash);
         self.simulated += u128::from(report.simulated);
@@ -74,6 +77,9 @@ impl fmt::Display for Total {
         writeln!(f, "disk damage {} starts refused or replicas stopped", self.refusals)?;
         if self.lost > 0 {
             writeln!(f, "data loss   {} runs may have lost acknowledged writes", self.lost)?;
+        }
+        if self.messaging != MessagingCounts::default() {
+            write!(f, "{}", self.messaging)?;
         }
         writeln!(f, "committed   {} entries", self.committed)?;
         writeln!(f, "invariants  {} checks", self.checked)?;

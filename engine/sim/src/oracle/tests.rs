@@ -35,7 +35,7 @@ fn assert_breaks(law: &str, broken: Result<(), String>) {
 }
 
 fn applied(index: u64, data: u64, digest: Option<u64>) -> AppliedEntry {
-    AppliedEntry { group: GROUP, id: id(1, index), data, digest }
+    AppliedEntry { group: GROUP, id: id(1, index), data, digest, changes: Vec::new() }
 }
 
 #[test]

@@ -1,0 +1,153 @@
+//! The `--messaging` workload: request forwarding, pipelines and mail between groups.
+//!
+//! `clients` pipelines reads and unique appends, some of which send mail. `machine` applies them
+//! and reports each effect to `pipeline_check` and `mail_check`. `host` carries the forwarding
+//! streams and mail packets. Without the flag, nothing here draws a random number or adds an event.
+
+mod clients;
+mod codec;
+mod counts;
+mod host;
+mod machine;
+mod mail_check;
+mod pipeline_check;
+mod plant;
+
+use std::collections::BTreeMap;
+
+use engine::{EngineConfig, GroupId, Index, Mailbox};
+
+use self::clients::PipelineClient;
+use self::counts::Count;
+pub use self::counts::MessagingCounts;
+use self::host::Caller;
+pub(crate) use self::host::{StaleReplies, Submission, is_messaging};
+pub(crate) use self::machine::{Change, MessagingState};
+use self::mail_check::MailCheck;
+use self::pipeline_check::PipelineCheck;
+pub use self::plant::MessagingPlant;
+use crate::cluster::Cluster;
+use crate::faults::{Fault, Plan};
+use crate::oracle::Broken;
+use crate::rng::Rng;
+
+/// The messaging settings of one seed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MessagingPlan {
+    pub(crate) plant: Option<MessagingPlant>,
+    /// The entry size limit, which also limits a mail packet.
+    entry_bytes: u64,
+    /// Use limits so low that requests are refused as busy.
+    low_limits: bool,
+    /// Keep the channels to destroyed groups open until the faults end.
+    closes_late: bool,
+}
+
+impl Plan {
+    /// Adds the workload, and more of the faults that interrupt pipelines and streams.
+    pub(crate) fn add_messaging(&mut self, plant: Option<MessagingPlant>, rng: &mut Rng) {
+        if !self.faults.is_empty() {
+            self.faults.extend([Fault::Transfer, Fault::Reset]);
+        }
+        // The pipelines supply the dense traffic.
+        self.think_ms = 50;
+        let entry_bytes = if self.value_bytes_max > 200 { self.segment_bytes / 4 } else { 4096 };
+        let (low_limits, closes_late) = (rng.one_in(3), rng.one_in(2));
+        self.messaging = Some(MessagingPlan { plant, entry_bytes, low_limits, closes_late });
+    }
+}
+
+impl MessagingPlan {
+    pub(crate) fn configure(self, config: &mut EngineConfig) {
+        config.entry_bytes_max = self.entry_bytes as usize;
+        if self.low_limits {
+            config.limits.requests = 32;
+            config.limits.parked_bytes = 4096;
+            config.limits.answer_bytes = 4096;
+            config.limits.group_uncommitted_bytes = config.entry_bytes_max;
+        }
+    }
+}
+
+/// The clients and checkers of the workload.
+#[derive(Default)]
+pub(crate) struct Messaging {
+    pub(crate) counts: MessagingCounts,
+    clients: Vec<PipelineClient>,
+    /// The requests in flight, by ticket.
+    callers: BTreeMap<u64, Caller>,
+    last_ticket: u64,
+    /// The latest generation that the clients have seen, by group number.
+    generations: BTreeMap<u64, GroupId>,
+    /// The last entry of each group that any replica has applied.
+    applied: BTreeMap<GroupId, Index>,
+    pipelines: PipelineCheck,
+    mail: MailCheck,
+}
+
+impl Cluster {
+    fn has_planted(&self, plant: MessagingPlant) -> bool {
+        self.plan.messaging.is_some_and(|plan| plan.plant == Some(plant))
+    }
+
+    /// Whether new requests may be forwarded. After data loss a group may never serve again, and
+    /// its requests must time out before the run ends.
+    fn may_forward(&self) -> bool {
+        self.healed.is_none() || self.beyond.as_ref().is_none_or(|beyond| !beyond.lost)
+    }
+
+    /// Whether this sequential client sends to any node and has its requests forwarded.
+    pub(crate) fn forwards(&self, client: usize) -> bool {
+        self.plan.messaging.is_some() && client % 2 == 1 && self.may_forward()
+    }
+
+    pub(crate) fn count_completed(&mut self, client: usize) {
+        let forwards = self.forwards(client);
+        self.messaging.counts.add_if(forwards, Count::Sequential);
+    }
+
+    /// Checks the entries that this shard is the first to apply. The digests cover the others.
+    pub(crate) fn check_changes(&mut self, place: usize) {
+        let Some(host) = &self.nodes[place].host else { return };
+        let Messaging { applied, pipelines, mail, counts, .. } = &mut self.messaging;
+        let mut result = Ok(());
+        for entry in host.applied.borrow().iter().filter(|entry| !entry.changes.is_empty()) {
+            let (group, id) = (entry.group, entry.id);
+            let last = applied.entry(group).or_default();
+            if id.index <= *last {
+                continue;
+            }
+            *last = id.index;
+            for change in &entry.changes {
+                self.trace.note(self.now, &[32, group.0, id.index.0], || {
+                    format!("group {group} entry {id}: {change:?}")
+                });
+                counts.add_change(group, change);
+                result = result.and_then(|()| match *change {
+                    Change::Appended { request, position } => pipelines.applied(request, position),
+                    _ => mail.applied(group, id.term, change),
+                });
+            }
+        }
+        self.hold(result);
+    }
+
+    /// Checks at the end of a run that all mail is delivered and acknowledged.
+    pub(crate) fn undelivered_mail(&mut self) -> Broken {
+        self.messaging.mail.all_delivered(|group| self.lives.has(group))?;
+        for group in self.groups() {
+            for node in 0..self.plan.nodes {
+                let host = self.nodes[self.plan.place_of(node, group)].host.as_mut();
+                let mailbox = host.and_then(|host| host.shard.machine(group)?.mailbox());
+                if let Some(bytes @ 1..) = mailbox.map(Mailbox::pending_bytes) {
+                    return Err(format!(
+                        "Mail Drains: the outbox of group {group} on node {} still holds {bytes} \
+                         bytes",
+                        node + 1
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}

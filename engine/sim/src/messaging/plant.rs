@@ -1,0 +1,37 @@
+//! Planted bugs in forwarding, pipelines and mail.
+
+use clap::ValueEnum;
+
+/// A deliberate bug in the simulated host or state machine of the messaging workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[non_exhaustive]
+pub enum MessagingPlant {
+    /// A leader transmits a message when it proposes the sending entry, before that commits.
+    SendBeforeCommit,
+    /// A mailbox accepts a packet that starts after the next expected offset.
+    AcceptGap,
+    /// A mailbox accepts bytes that it has already received.
+    AcceptDuplicate,
+    /// The outbox is trimmed when a packet is sent, without waiting for its acknowledgement.
+    TrimOnSend,
+    /// Snapshots omit the mailbox.
+    MailboxNotInSnapshot,
+    /// A new leader does not transmit the messages of earlier terms.
+    NewLeaderNoResend,
+    /// A mailbox accepts packets for another generation of its group.
+    WrongGeneration,
+    /// A forwarded write is resent after its outcome was lost.
+    ResendLostWrite,
+    /// A refusal does not fence the rest of its pipeline.
+    PipelineNotFenced,
+    /// A restarted origin gets a forwarding reply that was meant for its earlier connection.
+    ReplyAcrossReconnect,
+}
+
+impl MessagingPlant {
+    /// Returns the seed budget: a seed in `0..seeds()` must detect this bug.
+    #[must_use]
+    pub fn seeds(self) -> u64 {
+        20
+    }
+}

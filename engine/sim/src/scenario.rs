@@ -1,0 +1,73 @@
+//! Runs with optional workloads.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::thread;
+
+use crate::cluster::Cluster;
+use crate::{MessagingCounts, MessagingPlant, Options, PANICKED_AT, Report};
+
+/// [`Options`] together with the optional workloads. Create it with `Scenario::from(options)`.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Scenario {
+    /// The settings that every run has.
+    pub options: Options,
+    /// Also run request forwarding, pipelines and mail between groups.
+    pub messaging: bool,
+    /// The messaging bug to plant, if any. Implies `messaging`.
+    pub messaging_plant: Option<MessagingPlant>,
+}
+
+/// The outcome and statistics of a [`Scenario`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ScenarioReport {
+    /// The outcome, and the statistics that every run has.
+    pub report: Report,
+    /// The statistics of the messaging workload; all zero without it.
+    pub messaging: MessagingCounts,
+}
+
+impl From<Options> for Scenario {
+    fn from(options: Options) -> Self {
+        Self { options, ..Self::default() }
+    }
+}
+
+impl Scenario {
+    /// Turns the messaging workload on or off.
+    #[must_use]
+    pub fn with_messaging(self, messaging: bool) -> Self {
+        Self { messaging, ..self }
+    }
+
+    /// Like [`run`](crate::run), for this scenario.
+    #[must_use]
+    pub fn run(self, seed: u64) -> ScenarioReport {
+        let mut cluster = Cluster::new(seed, self);
+        let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
+        if let Err(panic) = ended {
+            let text = panic.downcast_ref::<String>().cloned();
+            let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
+            let place = PANICKED_AT.take();
+            cluster.fail(format!("panic: {} {place}", text.unwrap_or_default()));
+        }
+        ScenarioReport { messaging: cluster.messaging.counts.clone(), report: cluster.report() }
+    }
+
+    /// Like [`run_elsewhere`](crate::run_elsewhere), for this scenario.
+    #[must_use]
+    pub fn run_elsewhere(self, seed: u64) -> ScenarioReport {
+        let ran = thread::scope(|scope| {
+            let thread = scope.spawn(|| {
+                let ballast: Vec<Vec<u8>> = (1..200).map(|n| vec![1; n * 37]).collect();
+                let kept: Vec<&Vec<u8>> = ballast.iter().step_by(3).collect();
+                std::hint::black_box(&kept);
+                self.run(seed)
+            });
+            thread.join()
+        });
+        let report = Report { seed, ..Report::default() };
+        ran.unwrap_or(ScenarioReport { report, ..ScenarioReport::default() })
+    }
+}
