@@ -320,7 +320,7 @@ fn a_protocol_error_requests_a_lingering_close_and_quit_does_not() {
         let mut context = engine::Door::new(&mut output, &mut requests, &mut closed, &host.view, 0);
         engine::Protocol::on_bytes(&mut connection, &mut input.into(), &mut context);
         // The flag has no accessor.
-        assert!(format!("{context:?}").contains(&format!("dismissed: {lingers}")), "{input}");
+        assert_eq!(context.is_dismissed(), lingers, "{input}");
         assert!(closed, "{input}");
     }
 }

@@ -19,7 +19,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use engine::{GroupId, NodeId, RemainsError};
+use engine::{GroupId, NodeId, OfflineError};
 
 use crate::cli::admin::remote::{AskError, Cluster, Remote};
 use crate::cli::dial::{DialOptions, Dialer};
@@ -122,7 +122,7 @@ pub enum BackupError {
     },
     /// A data directory cannot be opened.
     #[error(transparent)]
-    Remains(#[from] RemainsError),
+    Remains(#[from] OfflineError),
     /// The data directories belong to different clusters.
     #[error("data directories {0} and {1} belong to different clusters")]
     Strangers(PathBuf, PathBuf),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use engine::{GroupId, Remains, Replayed};
+use engine::{GroupId, OfflineNode, Replayed};
 
 use super::save::write_groups;
 use super::{BackupError, write_atomically};
@@ -31,17 +31,17 @@ pub struct SalvageOptions {
 /// # Errors
 /// See [`BackupError`]. After [`BackupError::Incomplete`] the file has still been written.
 pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
-    let mut nodes: Vec<Remains> = Vec::new();
+    let mut nodes: Vec<OfflineNode> = Vec::new();
     for dir in &options.dirs {
         eprintln!("reading {}", dir.display());
-        let node = Remains::open(dir)?;
+        let node = OfflineNode::open(dir)?;
         node.failures().iter().for_each(|error| eprintln!("skipped: {error}"));
         if let Some(first) = nodes.first().filter(|first| first.cluster() != node.cluster()) {
             return Err(BackupError::Strangers(first.path().to_owned(), node.path().to_owned()));
         }
         nodes.push(node);
     }
-    let recorded = nodes.iter().map(Remains::key_groups).find(|groups| *groups > 0);
+    let recorded = nodes.iter().map(OfflineNode::key_groups).find(|groups| *groups > 0);
     let groups =
         options.groups.or(recorded).filter(|groups| *groups > 0).ok_or(BackupError::Unsaid)?;
     let (slots, mut missing, mut stale) = (SlotMap::new(groups as usize), Vec::new(), Vec::new());
@@ -73,7 +73,7 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
 
 /// The state of a group on the node that came furthest. If that cannot be read to its end, or is
 /// not to be trusted, the best that there is, with what was wrong.
-fn newest(nodes: &mut [Remains], number: GroupId, slots: SlotMap) -> Option<Replayed<Kv>> {
+fn newest(nodes: &mut [OfflineNode], number: GroupId, slots: SlotMap) -> Option<Replayed<Kv>> {
     let range = slots.range_of(number).unwrap_or(SlotRange::ALL);
     let empty = || Kv::new(range, 0, Arc::<KvGauges>::default());
     let replicas = nodes.iter_mut().filter_map(|node| Some((node.replica(number.0)?, node)));

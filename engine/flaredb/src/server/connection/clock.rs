@@ -10,7 +10,7 @@
 //! failed too.
 
 use bytes::Bytes;
-use engine::{Door, Op, Outcome, RequestError, Ticket};
+use engine::{Op, Outcome, ProtocolContext, RequestError, Ticket};
 
 use super::{Connection, State, group_of};
 use crate::command::Merge;
@@ -41,7 +41,7 @@ impl Connection {
         &mut self,
         ticket: Ticket,
         outcome: Outcome,
-        door: &mut Door<'_>,
+        context: &mut ProtocolContext<'_>,
     ) -> Option<Outcome> {
         if let Some(place) = self.deferred_reads.iter().position(|waiting| waiting.ticket == ticket)
         {
@@ -51,11 +51,11 @@ impl Connection {
                 Ok(_) if self.is_forwarded(ticket) => {
                     // The leader would restamp a plain retry, which could then be behind again for
                     // as long as keys keep expiring. This one is evaluated at the group clock.
-                    self.follow_up(ticket, Op::Read(Query::Recent(&query).encode(0)), door);
+                    self.follow_up(ticket, Op::Read(Query::Recent(&query).encode(0)), context);
                     None
                 }
                 Ok(_) => {
-                    self.follow_up(ticket, Op::Read(query), door);
+                    self.follow_up(ticket, Op::Read(query), context);
                     None
                 }
                 Err(error) if self.wrote_after(ticket) => {
@@ -75,12 +75,12 @@ impl Connection {
             return Some(outcome);
         }
         let Some(Answer::Behind { query, then }) = Answer::decode(answer) else {
-            return Some(Self::too_old(group_of(ticket), door.view()));
+            return Some(Self::too_old(group_of(ticket), context.view()));
         };
-        let stamp = query::stamp(query).unwrap_or(0).max(door.unix_ms());
+        let stamp = query::stamp(query).unwrap_or(0).max(context.unix_ms());
         let (query, then) = (answer.slice_ref(query), answer.slice_ref(then));
         self.deferred_reads.push(DeferredRead { ticket, query, then });
-        self.follow_up(ticket, Op::Write(Write::AdvanceClock.encode(stamp)), door);
+        self.follow_up(ticket, Op::Write(Write::AdvanceClock.encode(stamp)), context);
         None
     }
 
@@ -98,7 +98,7 @@ impl Connection {
     /// Completes the stalled read at the front of the queue, if the outcomes of the writes that
     /// follow it allow that. Returns whether they did.
     #[cold]
-    pub(super) fn settle_stalled(&mut self, door: &mut Door<'_>) -> bool {
+    pub(super) fn settle_stalled(&mut self, context: &mut ProtocolContext<'_>) -> bool {
         let Some(State::Stalled(read)) = self.queue.front().map(|pending| &pending.state) else {
             return false;
         };
@@ -118,7 +118,7 @@ impl Connection {
                 _ => return false,
             }
         }
-        self.complete(read.ticket, outcome, door);
+        self.complete(read.ticket, outcome, context);
         true
     }
 }

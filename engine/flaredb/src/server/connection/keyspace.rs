@@ -4,7 +4,7 @@
 //! flight with it. That keeps it in order although its reads may be forwarded, and although one
 //! group's refusal makes the client resend it to all of them.
 
-use engine::{Door, GroupId, Op, Outcome, Ticket};
+use engine::{GroupId, Op, Outcome, ProtocolContext, Ticket};
 
 use super::{Connection, State, group_of, render};
 use crate::server::fan_out::{FanOut, without_redirect};
@@ -16,11 +16,11 @@ impl Connection {
         mut fan_out: FanOut,
         groups: &[GroupId],
         op: &Op,
-        door: &mut Door<'_>,
+        context: &mut ProtocolContext<'_>,
     ) {
         if groups.is_empty() {
-            let view = door.view();
-            return self.reply(door, |writer, counters, slots| {
+            let view = context.view();
+            return self.reply(context, |writer, counters, slots| {
                 render::merged(&fan_out, view, slots, writer, counters);
             });
         }
@@ -29,13 +29,13 @@ impl Connection {
                 return self.order.drain();
             }
             if let Some(error) = groups.iter().find_map(|group| self.order.refusal(*group)) {
-                return self.refuse_and_fence(0, groups, without_redirect(error), door);
+                return self.refuse_and_fence(0, groups, without_redirect(error), context);
             }
         }
         for group in groups {
             let ticket = self.ticket(*group);
             fan_out.begin(group_of(ticket), op.clone());
-            door.submit(*group, op.clone(), ticket);
+            context.submit(*group, op.clone(), ticket);
         }
         self.push(0, 0, false, State::FanOut(Box::new(fan_out)));
     }
@@ -58,21 +58,26 @@ impl Connection {
     }
 
     /// Sends a further request of a command that is in flight.
-    pub(super) fn follow_up(&self, ticket: Ticket, op: Op, door: &mut Door<'_>) {
+    pub(super) fn follow_up(&self, ticket: Ticket, op: Op, context: &mut ProtocolContext<'_>) {
         if self.is_forwarded(ticket) {
-            door.forward(group_of(ticket), op, ticket);
+            context.forward(group_of(ticket), op, ticket);
         } else {
-            door.submit(group_of(ticket), op, ticket);
+            context.submit(group_of(ticket), op, ticket);
         }
     }
 
     /// Records one group's outcome.
-    pub(super) fn settle_fan_out(&mut self, ticket: Ticket, outcome: Outcome, door: &mut Door<'_>) {
+    pub(super) fn settle_fan_out(
+        &mut self,
+        ticket: Ticket,
+        outcome: Outcome,
+        context: &mut ProtocolContext<'_>,
+    ) {
         let place = self.place_of(ticket);
         let Some(pending) = self.queue.get_mut(place) else { return };
         let State::FanOut(fan_out) = &mut pending.state else { return };
         if let Some(next) = fan_out.add(group_of(ticket), outcome) {
-            return self.follow_up(ticket, next, door);
+            return self.follow_up(ticket, next, context);
         }
         if !fan_out.is_complete() {
             return;
@@ -85,6 +90,6 @@ impl Connection {
             // The shard may have fenced the pipeline, as for a lost configuration entry.
             self.order.drain();
         }
-        self.record_latency(&trace, door);
+        self.record_latency(&trace, context);
     }
 }

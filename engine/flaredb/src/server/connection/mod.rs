@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use engine::{
-    ConnectionInfo, Door, GroupId, Op, Outcome, PipelineId, Protocol, RequestError, Ticket,
+    ConnectionInfo, GroupId, Op, Outcome, PipelineId, Protocol, ProtocolContext, RequestError,
+    Ticket,
 };
 
 use crate::command::session::{Session, is_local};
@@ -137,35 +138,35 @@ impl Connection {
     }
 
     /// Executes the command that the parser has found.
-    fn execute(&mut self, input: &[u8], door: &mut Door<'_>) {
+    fn execute(&mut self, input: &[u8], context: &mut ProtocolContext<'_>) {
         let mut args = self.parser.args(input);
         if args.is_empty() {
             return;
         }
-        self.now = later(self.now, door.unix_ms());
-        let (view, now) = (door.view(), self.now);
+        self.now = later(self.now, context.unix_ms());
+        let (view, now) = (context.view(), self.now);
         let once = match Once::strip(&mut args) {
             Ok(once) => once,
-            Err(error) => return self.reject(&error, door),
+            Err(error) => return self.reject(&error, context),
         };
         let Some(spec) = command::find(args.at(0)) else {
             let error = CommandError::unknown_command(args.at(0), args.from(1));
             // What a browser sends first: somebody is made to talk to us who does not know it.
             self.closing |=
                 [&b"post"[..], b"host:"].iter().any(|word| args.at(0).eq_ignore_ascii_case(word));
-            return self.reject(&error, door);
+            return self.reject(&error, context);
         };
         if !spec.allows(args.len()) {
-            return self.reject_arity(spec, door);
+            return self.reject_arity(spec, context);
         }
         if !self.session.authenticated && spec.flags & command::NO_AUTH == 0 {
-            return self.reject(&CommandError::NO_AUTH, door);
+            return self.reject(&CommandError::NO_AUTH, context);
         }
         let slot = match command::slot(spec, &args) {
             Ok(slot) => slot.or_else(|| self.slot_of_exec(spec)),
-            Err(error) => return self.reject(&error, door),
+            Err(error) => return self.reject(&error, context),
         };
-        let micros = door.unix_micros();
+        let micros = context.unix_micros();
         self.trace = CommandTrace::new(spec, &args, micros);
         let group = self.server.slots().group_of(slot.unwrap_or(0));
         let mut here = false;
@@ -181,7 +182,7 @@ impl Connection {
                     "exec" => self.end_transaction(),
                     _ => self.fail_transaction(),
                 }
-                return self.refuse_and_fence(slot, &[group], error, door);
+                return self.refuse_and_fence(slot, &[group], error, context);
             }
             if !here
                 && self.order.awaits_follower_read(group, self.front)
@@ -192,26 +193,26 @@ impl Connection {
         }
         if spec.flags & command::MEMORY != 0 && self.server.is_full(view, now) {
             // What is dead goes with entries, and there may be no others.
-            self.advance_idle_clock(group, EXPIRE_EVERY_MS, door);
-            return self.reject(&CommandError::FULL, door);
+            self.advance_idle_clock(group, EXPIRE_EVERY_MS, context);
+            return self.reject(&CommandError::FULL, context);
         }
         if self.session.transaction.is_some() && spec.flags & command::NO_QUEUE == 0 {
             if once.is_some() {
-                return self.reject(&CommandError::NOT_ONCE, door);
+                return self.reject(&CommandError::NOT_ONCE, context);
             }
             if slot.is_none() && spec.category != Category::Generic {
-                return self.defer_until_exec(spec, args.keep(), door);
+                return self.defer_until_exec(spec, args.keep(), context);
             }
             let mut out = Vec::new();
             let mut call =
                 Call { args, spec, now, micros, view, session: &mut self.session, out: &mut out };
             let executed = (spec.run)(&mut call);
-            return self.enqueue(slot, executed, out, door);
+            return self.enqueue(slot, executed, out, context);
         }
         // Those of a transaction that is taken now.
         let steps = self.session.transaction.as_ref().map_or(0, |open| open.steps.len());
         let direct = self.queue.is_empty();
-        let out = if direct { door.output() } else { &mut self.scratch };
+        let out = if direct { context.output() } else { &mut self.scratch };
         let mut call = Call { args, spec, now, micros, view, session: &mut self.session, out };
         let executed = (spec.run)(&mut call).and_then(|action| match once {
             Some(once) => once.wrap(action, now),
@@ -230,28 +231,28 @@ impl Connection {
                         self.order.note_follower_read(group, self.next_number());
                     } else if self.session.read_only {
                         // So other replicas know that they are up to date.
-                        self.advance_idle_clock(group, self.staleness_max() / 2, door);
+                        self.advance_idle_clock(group, self.staleness_max() / 2, context);
                     }
                 }
-                self.submit(slot.unwrap_or(0), group, values, op, door);
+                self.submit(slot.unwrap_or(0), group, values, op, context);
             }
             Ok(Action::Slot(slot, op)) => {
                 let group = self.server.slots().group_of(slot);
                 match self.order.refusal(group) {
-                    Some(error) => self.refuse_and_fence(slot, &[group], error, door),
-                    None => self.submit(slot, group, steps, op, door),
+                    Some(error) => self.refuse_and_fence(slot, &[group], error, context),
+                    None => self.submit(slot, group, steps, op, context),
                 }
             }
-            Ok(Action::Watch(keys, op)) => self.watch(slot.unwrap_or(0), keys, op, door),
+            Ok(Action::Watch(keys, op)) => self.watch(slot.unwrap_or(0), keys, op, context),
             Ok(Action::Page(page, op)) => {
-                self.submit_all(FanOut::of_page(*page), &[page.group], &op, door);
+                self.submit_all(FanOut::of_page(*page), &[page.group], &op, context);
             }
             Ok(Action::Admin(groups, op)) => {
-                self.submit_all(FanOut::new(Merge::Text, groups.len()), &groups, &op, door);
+                self.submit_all(FanOut::new(Merge::Text, groups.len()), &groups, &op, context);
             }
             Ok(Action::FanOut(merge, op)) => {
                 let groups = local_groups(view, self.server.slots());
-                self.submit_all(FanOut::new(merge, groups.len()), &groups, &op, door);
+                self.submit_all(FanOut::new(merge, groups.len()), &groups, &op, context);
             }
             Ok(Action::KeyScan(key_scan)) => {
                 let groups = match key_scan.only {
@@ -259,7 +260,7 @@ impl Connection {
                     _ => local_groups(view, self.server.slots()),
                 };
                 let first = key_scan.page(0);
-                self.submit_all(FanOut::of_keys(key_scan, groups.len()), &groups, &first, door);
+                self.submit_all(FanOut::of_keys(key_scan, groups.len()), &groups, &first, context);
             }
             Ok(Action::Replied) => {
                 self.server.door(self.shard).times.record(spec.number, 0);
@@ -269,16 +270,23 @@ impl Connection {
                 self.queue_scratch(direct);
                 self.closing = true;
             }
-            Err(error) => self.refuse(&error, door),
+            Err(error) => self.refuse(&error, context),
         }
     }
 
     /// Asks the group of a slot.
-    fn submit(&mut self, slot: u16, group: GroupId, keys: usize, op: Op, door: &mut Door<'_>) {
+    fn submit(
+        &mut self,
+        slot: u16,
+        group: GroupId,
+        keys: usize,
+        op: Op,
+        context: &mut ProtocolContext<'_>,
+    ) {
         let ticket = self.ticket(group);
         let writes = matches!(op, Op::Write(_));
         self.push(slot, keys, writes, State::Outstanding);
-        door.submit(group, op, ticket);
+        context.submit(group, op, ticket);
     }
 
     /// The number of the next request.
@@ -307,11 +315,11 @@ impl Connection {
     /// Writes a reply in its turn.
     fn reply(
         &mut self,
-        door: &mut Door<'_>,
+        context: &mut ProtocolContext<'_>,
         write: impl FnOnce(&mut Writer<'_>, &DoorCounters, SlotMap),
     ) {
         let direct = self.queue.is_empty();
-        let out = if direct { door.output() } else { &mut self.scratch };
+        let out = if direct { context.output() } else { &mut self.scratch };
         let mut writer = Writer::new(out, self.session.version);
         write(&mut writer, self.server.door(self.shard), self.server.slots());
         self.queue_scratch(direct);
@@ -331,14 +339,14 @@ impl Connection {
         self.push(0, 0, false, State::Written(bytes));
     }
 
-    fn refuse(&mut self, error: &CommandError, door: &mut Door<'_>) {
-        self.reply(door, |writer, counters, _| {
+    fn refuse(&mut self, error: &CommandError, context: &mut ProtocolContext<'_>) {
+        self.reply(context, |writer, counters, _| {
             render::fail(error.text(), writer, counters);
         });
     }
 
-    fn fail(&mut self, error: ProtocolError, door: &mut Door<'_>) {
-        self.reply(door, |writer, counters, _| {
+    fn fail(&mut self, error: ProtocolError, context: &mut ProtocolContext<'_>) {
+        self.reply(context, |writer, counters, _| {
             counters.protocol_errors.add(1);
             writer.error(&format!("ERR Protocol error: {error}"));
         });
@@ -351,20 +359,20 @@ impl Connection {
     }
 
     /// Whether no more commands may be taken for now.
-    fn is_full(&self, door: &mut Door<'_>) -> bool {
-        door.is_full()
+    fn is_full(&self, context: &mut ProtocolContext<'_>) -> bool {
+        context.is_full()
             || self.watching.is_some()
             || self.order.is_draining()
             || self.runs_exclusive_command()
             || self.waiting_bytes > WAITING_BYTES_MAX
             || self.budget.is_spent()
-            || door.output().len() > WAITING_BYTES_MAX
+            || context.output().len() > WAITING_BYTES_MAX
     }
 
     /// Records the final outcome of a request to one group.
-    fn complete(&mut self, ticket: Ticket, outcome: Outcome, door: &mut Door<'_>) {
+    fn complete(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
         let place = self.place_of(ticket);
-        let outcome = self.keep_order(place, group_of(ticket), outcome, door.view());
+        let outcome = self.keep_order(place, group_of(ticket), outcome, context.view());
         let outcome = self.settle_watch(ticket, outcome);
         let Some(pending) = self.queue.get_mut(place) else { return };
         let trace = pending.trace;
@@ -374,11 +382,11 @@ impl Connection {
         };
         let length = outcome.as_ref().map_or(0, Bytes::len);
         self.budget.done(pending.keys, length);
-        if place == 0 && length <= LONG_BYTES_MIN && !is_behind(door) {
+        if place == 0 && length <= LONG_BYTES_MIN && !is_behind(context) {
             // The fast path: nothing waits before it.
             let counters = self.server.door(self.shard);
-            let view = door.view();
-            let mut writer = Writer::new(door.output(), pending.version);
+            let view = context.view();
+            let mut writer = Writer::new(context.output(), pending.version);
             let slots = self.server.slots();
             render::outcome(&outcome, pending.slot, slots, view, &mut writer, counters);
             self.queue.pop_front();
@@ -387,7 +395,7 @@ impl Connection {
             self.waiting_bytes += length;
             pending.state = State::Known(outcome);
         }
-        self.record_latency(&trace, door);
+        self.record_latency(&trace, context);
     }
 }
 
@@ -401,21 +409,21 @@ fn group_of(ticket: Ticket) -> GroupId {
 }
 
 impl Protocol for Connection {
-    fn on_bytes(&mut self, input: &mut BytesMut, door: &mut Door<'_>) {
+    fn on_bytes(&mut self, input: &mut BytesMut, context: &mut ProtocolContext<'_>) {
         if self.denied && !self.closing {
-            self.refuse(&CommandError::DENIED, door);
+            self.refuse(&CommandError::DENIED, context);
             self.closing = true;
         }
         self.order.end_fences(self.front, self.unparsed);
-        self.flush(door);
+        self.flush(context);
         self.finish_draining();
         let mut taken = 0;
         let mut commands = 0;
-        while !self.closing && commands < COMMANDS_MAX && !self.is_full(door) {
+        while !self.closing && commands < COMMANDS_MAX && !self.is_full(context) {
             let limits = *self.limits();
             match self.parser.next(&input[taken..], &limits) {
                 Ok(Some(length)) => {
-                    self.execute(&input[taken..], door);
+                    self.execute(&input[taken..], context);
                     if self.order.is_draining() {
                         break;
                     }
@@ -423,36 +431,36 @@ impl Protocol for Connection {
                     taken += length;
                 }
                 Ok(None) => break,
-                Err(error) => self.fail(error, door),
+                Err(error) => self.fail(error, context),
             }
         }
         if commands > 0 {
-            self.mark_active(door);
+            self.mark_active(context);
         }
         self.server.door(self.shard).commands.add(commands);
-        self.server.sample(door.view(), door.unix_ms());
+        self.server.sample(context.view(), context.unix_ms());
         if self.closing {
             input.clear();
-            self.flush(door);
+            self.flush(context);
         } else {
             input.advance(taken);
             self.order.note_parsed(taken);
             self.unparsed = input.len();
-            if !input.is_empty() && (commands == COMMANDS_MAX || self.is_full(door)) {
-                door.hold();
+            if !input.is_empty() && (commands == COMMANDS_MAX || self.is_full(context)) {
+                context.hold();
             }
         }
     }
 
-    fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, door: &mut Door<'_>) {
-        match self.settle_clock(ticket, outcome, door) {
+    fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
+        match self.settle_clock(ticket, outcome, context) {
             Some(outcome) if self.fan_out_of(ticket).is_some() => {
-                self.settle_fan_out(ticket, outcome, door)
+                self.settle_fan_out(ticket, outcome, context)
             }
-            Some(outcome) => self.complete(ticket, outcome, door),
+            Some(outcome) => self.complete(ticket, outcome, context),
             None => {}
         }
-        self.flush(door);
+        self.flush(context);
     }
 
     fn pipeline(&self) -> Option<PipelineId> {

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use engine::{Door, GroupId, NodeView, Outcome, PipelineId, RequestError};
+use engine::{GroupId, NodeView, Outcome, PipelineId, ProtocolContext, RequestError};
 
 use super::{Connection, Pending, State, render, transaction};
 use crate::server::fan_out::without_redirect;
@@ -146,10 +146,10 @@ impl Connection {
         slot: u16,
         groups: &[GroupId],
         error: RequestError,
-        door: &mut Door<'_>,
+        context: &mut ProtocolContext<'_>,
     ) {
-        let view = door.view();
-        self.reply(door, |writer, counters, slots| {
+        let view = context.view();
+        self.reply(context, |writer, counters, slots| {
             render::error(&error, slot, slots, view, writer, counters);
         });
         self.fence_groups(groups, error);

@@ -4,7 +4,7 @@
 //! so queueing them does not copy them.
 
 use bytes::{Buf, Bytes};
-use engine::{Door, Outcome};
+use engine::{Outcome, ProtocolContext};
 
 use super::{Connection, Pending, State, render};
 use crate::kv::Answer;
@@ -16,8 +16,8 @@ const OUTPUT_BYTES_MAX: usize = 256 << 10;
 pub(super) const LONG_BYTES_MIN: usize = 64 << 10;
 
 /// Whether the client has yet to take what was written before.
-pub(super) fn is_behind(door: &mut Door<'_>) -> bool {
-    door.output().len() >= OUTPUT_BYTES_MAX
+pub(super) fn is_behind(context: &mut ProtocolContext<'_>) -> bool {
+    context.output().len() >= OUTPUT_BYTES_MAX
 }
 
 /// The value of an outcome that is a long one: a part of the same memory.
@@ -31,20 +31,20 @@ fn long_value(outcome: &Outcome) -> Option<Bytes> {
 
 impl Connection {
     /// Sends the replies at the front of the queue that are known, as far as there is room.
-    pub(super) fn flush(&mut self, door: &mut Door<'_>) {
-        let view = door.view();
+    pub(super) fn flush(&mut self, context: &mut ProtocolContext<'_>) {
+        let view = context.view();
         while let Some(pending) = self.queue.front_mut() {
             if !pending.is_known() {
-                if matches!(pending.state, State::Stalled(_)) && self.settle_stalled(door) {
+                if matches!(pending.state, State::Stalled(_)) && self.settle_stalled(context) {
                     continue;
                 }
                 break;
             }
-            if is_behind(door) {
+            if is_behind(context) {
                 return;
             }
             let counters = self.server.door(self.shard);
-            let mut writer = Writer::new(door.output(), pending.version);
+            let mut writer = Writer::new(context.output(), pending.version);
             match &mut pending.state {
                 State::Outstanding | State::Stalled(_) => break,
                 State::FanOut(fan_out) => {
@@ -80,7 +80,7 @@ impl Connection {
             self.front += 1;
         }
         if self.closing && self.queue.is_empty() {
-            if self.protocol_error { door.dismiss() } else { door.close() }
+            if self.protocol_error { context.dismiss() } else { context.close() }
         }
     }
 

@@ -5,7 +5,7 @@
 //! leader advances it while READONLY clients read from the leader.
 
 use bytes::Bytes;
-use engine::{Door, GroupId, NodeView, Op, Outcome, RequestError, Ticket};
+use engine::{GroupId, NodeView, Op, Outcome, ProtocolContext, RequestError, Ticket};
 
 use super::Connection;
 use crate::command::{READ, Spec};
@@ -33,9 +33,14 @@ impl Connection {
     }
 
     /// Moves the clock of a group on if nothing else has done so for a while.
-    pub(super) fn advance_idle_clock(&self, group: GroupId, still_ms: u64, door: &mut Door<'_>) {
+    pub(super) fn advance_idle_clock(
+        &self,
+        group: GroupId,
+        still_ms: u64,
+        context: &mut ProtocolContext<'_>,
+    ) {
         if self.server.claim_clock_advance(group, self.now, still_ms) {
-            door.submit(group, Op::Write(Write::AdvanceClock.encode(self.now)), Ticket::NOBODY);
+            context.submit(group, Op::Write(Write::AdvanceClock.encode(self.now)), Ticket::NOBODY);
         }
     }
 

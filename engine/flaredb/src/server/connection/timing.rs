@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use engine::Door;
+use engine::ProtocolContext;
 
 use super::Connection;
 use crate::command::session::Session;
@@ -73,8 +73,8 @@ impl CommandTrace {
 
 impl Connection {
     /// Records the latency of a command whose result has arrived.
-    pub(super) fn record_latency(&self, trace: &CommandTrace, door: &Door<'_>) {
-        let (now, counters) = (door.unix_micros(), self.server.door(self.shard));
+    pub(super) fn record_latency(&self, trace: &CommandTrace, context: &ProtocolContext<'_>) {
+        let (now, counters) = (context.unix_micros(), self.server.door(self.shard));
         let took = now.saturating_sub(trace.micros);
         counters.times.record(trace.command, took);
         // Of many that were slow at the same time one tells enough.
@@ -85,8 +85,8 @@ impl Connection {
     }
 
     /// Resets the client's idle time.
-    pub(super) fn mark_active(&self, door: &Door<'_>) {
-        self.session.active.store(door.unix_ms() / 1000, Ordering::Relaxed);
+    pub(super) fn mark_active(&self, context: &ProtocolContext<'_>) {
+        self.session.active.store(context.unix_ms() / 1000, Ordering::Relaxed);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Queues commands between MULTI and EXEC, and fetches key versions for WATCH.
 
 use bytes::Bytes;
-use engine::{Door, Op, Outcome, Ticket};
+use engine::{Op, Outcome, ProtocolContext, Ticket};
 
 use super::{Connection, State};
 use crate::command::session::{Queued, Transaction, Watched};
@@ -30,19 +30,19 @@ impl Connection {
         slot: Option<u16>,
         executed: CommandResult,
         mut replied: Vec<u8>,
-        door: &mut Door<'_>,
+        context: &mut ProtocolContext<'_>,
     ) {
         let step = match &executed {
             Ok(Action::Keyed(Op::Write(entry))) => Step::Write(entry),
             Ok(Action::Keyed(Op::Read(query))) => Step::Read(query),
             Ok(Action::Replied) => Step::Known(&replied),
-            Err(error) if error.is_unknown => return self.reject(error, door),
+            Err(error) if error.is_unknown => return self.reject(error, context),
             // What is wrong with its arguments is told by EXEC, and hinders no other step.
             Err(error) => {
                 Writer::new(&mut replied, self.session.version).error_bytes(error.text());
                 Step::Known(&replied)
             }
-            Ok(_) => return self.reject(&CommandError::NOT_IN_MULTI, door),
+            Ok(_) => return self.reject(&CommandError::NOT_IN_MULTI, context),
         };
         let grows = matches!(step, Step::Write(_)) && self.trace.grows();
         let Some(transaction) = &mut self.session.transaction else {
@@ -54,7 +54,7 @@ impl Connection {
         transaction.grows |= grows;
         let step = step.encode();
         let bytes = step.len();
-        self.queue_up(Queued::Step(step), bytes, door);
+        self.queue_up(Queued::Step(step), bytes, context);
     }
 
     /// Keeps a command that is about the connection or the server for EXEC.
@@ -62,35 +62,35 @@ impl Connection {
         &mut self,
         spec: &'static Spec,
         args: KeptArgs,
-        door: &mut Door<'_>,
+        context: &mut ProtocolContext<'_>,
     ) {
         if let Err(error) = spec.sub(&args.args()) {
-            return self.reject(&error, door);
+            return self.reject(&error, context);
         }
         let bytes = args.size() + REPLY_BYTES;
-        self.queue_up(Queued::Command(spec, args), bytes, door);
+        self.queue_up(Queued::Command(spec, args), bytes, context);
     }
 
-    fn queue_up(&mut self, step: Queued, bytes: usize, door: &mut Door<'_>) {
+    fn queue_up(&mut self, step: Queued, bytes: usize, context: &mut ProtocolContext<'_>) {
         let Some(transaction) = &mut self.session.transaction else {
             return;
         };
         transaction.bytes += bytes;
         if transaction.bytes > Transaction::BYTES_MAX {
             transaction.steps.clear();
-            return self.reject(&CommandError::LONG_TRANSACTION, door);
+            return self.reject(&CommandError::LONG_TRANSACTION, context);
         }
         transaction.steps.push(step);
-        self.reply(door, |writer, _, _| writer.status("QUEUED"));
+        self.reply(context, |writer, _, _| writer.status("QUEUED"));
     }
 
     /// Refuses a command that has too few words or too many. If it is EXEC the transaction is over.
-    pub(super) fn reject_arity(&mut self, spec: &Spec, door: &mut Door<'_>) {
+    pub(super) fn reject_arity(&mut self, spec: &Spec, context: &mut ProtocolContext<'_>) {
         if spec.name != "exec" {
-            return self.reject(&CommandError::arity(spec.name), door);
+            return self.reject(&CommandError::arity(spec.name), context);
         }
         self.end_transaction();
-        self.refuse(&CommandError::EXEC_ARITY, door);
+        self.refuse(&CommandError::EXEC_ARITY, context);
     }
 
     /// The transaction is over and has done nothing.
@@ -106,9 +106,9 @@ impl Connection {
     }
 
     /// Refuses a command that could not even become a step: an open transaction has failed.
-    pub(super) fn reject(&mut self, error: &CommandError, door: &mut Door<'_>) {
+    pub(super) fn reject(&mut self, error: &CommandError, context: &mut ProtocolContext<'_>) {
         self.fail_transaction();
-        self.refuse(error, door);
+        self.refuse(error, context);
     }
 
     pub(super) fn fail_transaction(&mut self) {
@@ -118,12 +118,18 @@ impl Connection {
     }
 
     /// Asks for the versions of keys. Nothing more is taken from the client until they are known.
-    pub(super) fn watch(&mut self, slot: u16, keys: Vec<Vec<u8>>, op: Op, door: &mut Door<'_>) {
+    pub(super) fn watch(
+        &mut self,
+        slot: u16,
+        keys: Vec<Vec<u8>>,
+        op: Op,
+        context: &mut ProtocolContext<'_>,
+    ) {
         let group = self.server.slots().group_of(slot);
         let ticket = self.ticket(group);
         self.watching = Some(PendingWatch { ticket, keys });
         self.push(slot, 0, false, State::Outstanding);
-        door.submit(group, op, ticket);
+        context.submit(group, op, ticket);
     }
 
     /// Notes the versions of watched keys if that is what the outcome is about.
