@@ -253,3 +253,15 @@ fn a_refused_admin_command_starts_a_new_pipeline() {
     assert_ne!(client.protocol.pipeline(), fenced);
     assert_eq!(replies(&mut client, &mut host), "-NOTLEADER nil");
 }
+
+#[test]
+fn keyspace_commands_do_not_renew_a_fence() {
+    let (mut host, mut client) = start();
+    client.feed(&host, b"GET foo\r\nECHO ");
+    fail(&mut client, &host, 0, BUSY);
+    let round = format!("{}\r\nDBSIZE\r\nECHO ", "v".repeat(10_000));
+    for number in 0..300 {
+        let output = client.send(&mut host, round.as_bytes());
+        assert_eq!(output.ends_with(b":0\r\n"), number >= 105, "round {number}");
+    }
+}

@@ -157,3 +157,11 @@ fn the_clock_of_the_origin_has_no_effect_on_a_restamped_request() {
         assert_eq!(leader.groups[0].restamp(op.clone(), 1), op);
     }
 }
+
+#[test]
+fn the_losers_of_an_election_do_not_count_its_group() {
+    let mut host = filled(1, 10);
+    host.view.note_leader(GroupId(1), None);
+    assert_eq!(show(&call(&mut host, "DBSIZE")), ":0");
+    assert_eq!(show(&call(&mut host, "KEYS *")), "[]");
+}

@@ -16,6 +16,8 @@ use crate::state::scans::ScanPage;
 struct Request {
     op: Op,
     forwarded: bool,
+    /// The group had no leader and has not replied here. The winner of the election reports it.
+    in_election: bool,
 }
 
 /// The results received so far for a request sent to several groups.
@@ -73,8 +75,8 @@ impl FanOut {
     }
 
     /// Records the first request to a group.
-    pub(crate) fn begin(&mut self, group: GroupId, op: Op) {
-        self.requests.insert(group, Request { op, forwarded: false });
+    pub(crate) fn begin(&mut self, group: GroupId, op: Op, in_election: bool) {
+        self.requests.insert(group, Request { op, forwarded: false, in_election });
     }
 
     pub(crate) fn groups(&self) -> Vec<GroupId> {
@@ -101,7 +103,13 @@ impl FanOut {
         let next = outcome.as_ref().ok().and_then(|answer| self.next_page(answer));
         let read = self.requests.get_mut(&group).filter(|sent| matches!(sent.op, Op::Read(_)));
         if let Some(read) = read {
+            let in_election = std::mem::take(&mut read.in_election);
             match outcome {
+                // Forwarding would count the group once per replica. Only SCAN may repeat keys.
+                Err(error) if is_redirect(error) && in_election && self.page.is_none() => {
+                    self.done += 1;
+                    return None;
+                }
                 Err(error) if is_redirect(error) && !read.forwarded => {
                     read.forwarded = true;
                     return Some(read.op.clone());

@@ -8,6 +8,7 @@ use engine::{GroupId, Op, Outcome, ProtocolContext, Ticket};
 
 use super::{Connection, State, group_of, render};
 use crate::server::fan_out::{FanOut, without_redirect};
+use crate::state::topology::remote_leader;
 
 impl Connection {
     /// Submits `op` to each group, for one merged reply.
@@ -28,13 +29,16 @@ impl Connection {
             if self.has_requests_in_flight() {
                 return self.order.drain();
             }
-            if let Some(error) = groups.iter().find_map(|group| self.order.refusal(*group)) {
-                return self.refuse_and_fence(0, groups, without_redirect(error), context);
+            if let Some(error) = self.order.spread_fence(groups) {
+                return self.refuse_and_fence(0, groups, error, context);
             }
         }
         for group in groups {
             let ticket = self.ticket(*group);
-            fan_out.begin(group_of(ticket), op.clone());
+            let view = context.view();
+            let has_leader =
+                view.leader(*group) == Some(view.node()) || remote_leader(view, *group).is_some();
+            fan_out.begin(group_of(ticket), op.clone(), !has_leader);
             context.submit(*group, op.clone(), ticket);
         }
         self.push(0, 0, false, State::FanOut(Box::new(fan_out)));

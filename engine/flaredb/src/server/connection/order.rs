@@ -65,6 +65,19 @@ impl Order {
         self.fences.get(&group.number()).map(|fence| fence.error)
     }
 
+    /// If one of `groups` is fenced, fences all of them and returns the refusal. The new fences end
+    /// with that one, because fences with a lifetime of their own would renew each other.
+    pub(super) fn spread_fence(&mut self, groups: &[GroupId]) -> Option<RequestError> {
+        let &Fence { error, from, bytes_left, .. } =
+            groups.iter().find_map(|group| self.fences.get(&group.number()))?;
+        let error = without_redirect(error);
+        for group in groups {
+            let fence = Fence { error, from, needs_drain: false, is_settled: true, bytes_left };
+            self.fences.entry(group.number()).or_insert(fence);
+        }
+        Some(error)
+    }
+
     pub(super) fn note_follower_read(&mut self, group: GroupId, number: u64) {
         self.follower_reads.insert(group.number(), number);
     }
