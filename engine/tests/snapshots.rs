@@ -136,6 +136,11 @@ fn write(clients: &[Client], group: u64, byte: u8, times: usize) {
     }
 }
 
+/// Adds the client of a node that has returned: leader balancing may give it a group at any time.
+fn with(clients: &[Client], returned: &Engine) -> Vec<Client> {
+    [clients, &[returned.client()]].concat()
+}
+
 fn metric(engine: &Engine, name: &str) -> u64 {
     let view = engine.view();
     let of = |s: &engine::ShardMetrics| s.each().find(|(n, _)| *n == name).map(|(_, v)| v);
@@ -219,7 +224,7 @@ fn who_was_away_too_long_gets_a_snapshot() {
     wait_for("a snapshot of each group is installed", PATIENCE, || {
         metric(&late, "snapshots_installed") == 3
     });
-    (1..=3).for_each(|group| write(clients, group, 7, 10));
+    (1..=3).for_each(|group| write(&with(clients, &late), group, 7, 10));
     let equal = || {
         let seen = seen.lock().unwrap();
         (1..=3).all(|g| seen[&(1, g)] == seen[&(2, g)] && seen[&(2, g)] == seen[&(3, g)])
@@ -313,7 +318,7 @@ fn a_group_without_a_snapshot_it_needs_is_left_out_until_its_leader_sends_one() 
     wait_for("two snapshots", PATIENCE, || taken() >= Some(2));
     let late = start(3, &nodes, 2, folder.path(), &seen);
     wait_for("a snapshot is installed", PATIENCE, || metric(&late, "snapshots_installed") == 1);
-    write(clients, 1, 7, 10);
+    write(&with(clients, &late), 1, 7, 10);
     late.shutdown();
 
     // Behind the one that was installed there is no log.
@@ -329,7 +334,7 @@ fn a_group_without_a_snapshot_it_needs_is_left_out_until_its_leader_sends_one() 
     // It is left out, and the other group runs.
     let own = start(3, &nodes, 2, folder.path(), &seen);
     assert_eq!(metric(&own, "groups_faulted"), 1);
-    write(clients, 2, 5, 1);
+    write(&with(clients, &own), 2, 5, 1);
     wait_for("the other group runs", PATIENCE, || seen.lock().unwrap().contains_key(&(3, 2)));
     let ask = || own.client().write(GroupId(1), vec![9; 8]).wait();
     wait_for("it says where to go", PATIENCE, || {
@@ -337,7 +342,7 @@ fn a_group_without_a_snapshot_it_needs_is_left_out_until_its_leader_sends_one() 
     });
     // Its leader sends it a snapshot, and it runs again without being started again.
     wait_for("it runs again", PATIENCE, || metric(&own, "snapshots_installed") == 1);
-    write(clients, 1, 8, 10);
+    write(&with(clients, &own), 1, 8, 10);
     let equal = || {
         let seen = seen.lock().unwrap();
         seen.get(&(3, 1)).is_some() && seen.get(&(3, 1)) == seen.get(&(1, 1))
