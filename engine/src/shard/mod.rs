@@ -275,6 +275,7 @@ impl<S: Storage> Shard<S> {
     /// state that depends on it is neither persisted nor reported as persisted.
     fn install_snapshots(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, snapshot) in ready.snapshots.drain(..) {
+            self.hold_pending_reads(group);
             if self.install_snapshot(group, &snapshot, io) {
                 self.persistence.restart(group, snapshot.last);
                 continue;

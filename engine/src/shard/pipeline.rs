@@ -152,6 +152,20 @@ impl<S: Storage> Shard<S> {
         others
     }
 
+    /// Holds reads while their writes are still pending. At a fault or a snapshot installation, the
+    /// core reports writes as uncertain before it reports the end of the leadership.
+    pub(super) fn hold_pending_reads(&mut self, group: GroupId) {
+        let Some(replica) = self.replica(group).filter(|r| r.leading) else { return };
+        let mut batches = std::mem::take(&mut replica.reads_asked);
+        let mut open = std::mem::take(&mut replica.reads_open);
+        for reads in batches.iter_mut().map(|batch| &mut batch.reads).chain([&mut open]) {
+            *reads = self.hold_reads(group, std::mem::take(reads)).into();
+        }
+        if let Some(replica) = self.replica(group) {
+            (replica.reads_asked, replica.reads_open) = (batches, open);
+        }
+    }
+
     pub(super) fn expire_fences(&mut self) {
         if self.now < self.pipelines.next_expiry {
             return;

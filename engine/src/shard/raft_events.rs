@@ -10,6 +10,7 @@ use crate::telemetry::events;
 impl<S: Storage> Shard<S> {
     /// Handles the events of one poll.
     pub(super) fn observe(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
+        let mut held = None;
         for (group, event) in ready.events.drain(..) {
             match event {
                 Event::Changed { role, term, leader } => {
@@ -35,7 +36,12 @@ impl<S: Storage> Shard<S> {
                 // A truncated entry may still commit elsewhere. Its outcome is decided when its
                 // index is applied.
                 Event::Lost { .. } => {}
-                Event::Uncertain { id } => self.reply_uncertain(group, id, io),
+                Event::Uncertain { id } => {
+                    if held.replace(group) != Some(group) {
+                        self.hold_pending_reads(group);
+                    }
+                    self.reply_uncertain(group, id, io);
+                }
                 Event::ConfChanged { index } => {
                     tracing::debug!(%group, %index, "membership changed");
                     self.view.events().publish(events::Event::Members { group, index });

@@ -129,3 +129,18 @@ fn a_forwarding_queue_does_not_lift_the_fence_of_another_generation() {
     cluster.pass(20);
     cluster.assert_equal_journals(&[]);
 }
+
+#[test]
+fn a_read_is_not_retryable_when_the_core_reports_its_write_as_uncertain_first() {
+    let mut cluster = Cluster::led();
+    submit(&mut cluster, FIRST, 1, READ);
+    submit(&mut cluster, FIRST, 2, write(2));
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    shard.turn(world);
+    let id = shard.replica(GROUP).unwrap().newest;
+    let mut ready = multi_raft::MultiReady::default();
+    ready.events.push((GROUP, raft_core::Event::Uncertain { id }));
+    shard.observe(&mut ready, world);
+    shard.stop_replica(GROUP, world);
+    assert_eq!(cluster.outcome(0, 1), Some(&Err(RequestError::Uncertain { id })));
+}
