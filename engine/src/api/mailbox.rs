@@ -164,6 +164,12 @@ impl Mailbox {
         self.pending_bytes -= old.map_or(0, |channel| channel.outbox.len());
     }
 
+    /// Whether [`Mailbox::close`] was called for `peer`.
+    #[must_use]
+    pub fn is_closed(&self, peer: GroupId) -> bool {
+        self.channels.get(&peer).is_some_and(|channel| channel.closed)
+    }
+
     /// The size of the messages that are not acknowledged yet. Equal on all replicas at the same
     /// log index. A group should not be destroyed until this is zero.
     #[must_use]
@@ -214,7 +220,7 @@ impl Mailbox {
     }
 
     /// The groups with unacknowledged messages.
-    pub(crate) fn destinations(&self) -> impl Iterator<Item = GroupId> {
+    pub fn destinations(&self) -> impl Iterator<Item = GroupId> {
         self.channels.iter().filter(|(_, c)| !c.outbox.is_empty()).map(|(peer, _)| *peer)
     }
 

@@ -7,6 +7,7 @@ use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage, Ter
 
 use super::Ack;
 use super::catalogue::Record;
+use super::control::ControlMessage;
 use crate::api::admin::{AdminError, AdminOp, DRAINING};
 use crate::api::nodes::NodeRecord;
 use crate::api::reply::ReplyTo;
@@ -282,6 +283,13 @@ impl<S: Storage> Shard<S> {
         }
         if there && !gone && self.is_member_after(group, epoch) {
             return self.refuse_admin(to, AdminError::Member, io);
+        }
+        if there && gone {
+            // A quiescent replica, or a node without one, would not ask.
+            for node in self.view.nodes().iter().filter(|node| node.id != self.node) {
+                self.membership
+                    .send(node.id, ControlMessage::Gone { group, epoch: Index(0), gone });
+            }
         }
         self.destroy_replica(group, gone, vec![Ack::Reply(to, text("ok"))], io);
     }
