@@ -29,11 +29,17 @@
 //! | `kv` | the replicated state machine |
 //! | `rdb` | the RDB file format |
 //! | `slots` | hash slots and their assignment to groups |
+//! | `plant` | planted bugs for the simulator |
 
 pub mod cli;
 mod command;
 pub mod config;
 pub mod kv;
+#[cfg(feature = "planted-bugs")]
+pub mod plant;
+#[cfg(not(feature = "planted-bugs"))]
+#[expect(unreachable_pub, reason = "public with the feature")]
+mod plant;
 pub mod rdb;
 pub mod resp;
 pub mod server;

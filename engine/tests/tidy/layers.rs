@@ -12,7 +12,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("engine/src/", &["node", "host", "transport", "io", "shard", "api", "telemetry"]),
     (
         "engine/flaredb/src/",
-        &["cli", "server", "command", "state", "config", "resp", "kv", "rdb", "slots"],
+        &["cli", "server", "command", "state", "config", "resp", "kv", "rdb", "slots", "plant"],
     ),
 ];
 

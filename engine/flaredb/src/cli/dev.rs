@@ -208,7 +208,7 @@ fn config(options: &DevOptions, id: u64, dir: &Path) -> Result<Config, DevError>
 
 fn wait_until_ready(nodes: &[Node], stop: &AtomicBool) -> Result<(), DevError> {
     let started = Instant::now();
-    let ready = |node: &Node| Health::of(&node.view(), node.server().slots()).is_ok();
+    let ready = |node: &Node| Health::of(&node.view(), node.server().slot_table()).is_ok();
     while !nodes.iter().all(ready) && !stop.load(Ordering::Relaxed) {
         check_running(nodes)?;
         if started.elapsed() > READY_TIMEOUT {

@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 
 use engine::{AdminOp, ConfChange, ConfStep, GroupId, Index, NodeId, NodeRecord, NodeSpec, Op};
 
-use super::{Action, Call, CommandError, CommandResult, Sub};
+use super::{Action, Call, CommandError, CommandResult, Merge, Sub, Target, handoffs};
+use crate::kv::COMMAND_VERSION;
 
-pub(super) static ADMIN: [Sub; 16] = [
+pub(super) static ADMIN: [Sub; 24] = [
     Sub { name: "me", arity: 2, run: me },
     Sub { name: "groups", arity: 2, run: groups },
     Sub { name: "nodes", arity: 2, run: nodes },
@@ -24,6 +25,14 @@ pub(super) static ADMIN: [Sub; 16] = [
     Sub { name: "drain", arity: 3, run: drain },
     Sub { name: "snapshot", arity: 4, run: snapshot },
     Sub { name: "part", arity: 5, run: part },
+    Sub { name: "slots", arity: 2, run: handoffs::slots },
+    Sub { name: "sync", arity: 3, run: handoffs::sync },
+    Sub { name: "upgraded", arity: 2, run: handoffs::upgraded },
+    Sub { name: "ownership", arity: 3, run: handoffs::ownership },
+    Sub { name: "slotbytes", arity: 4, run: handoffs::slot_bytes },
+    Sub { name: "handoff", arity: -6, run: handoffs::handoff },
+    Sub { name: "cancel", arity: 3, run: handoffs::cancel },
+    Sub { name: "adopt", arity: 6, run: handoffs::adopt },
 ];
 
 /// Who answers here, for programs that must not mistake one cluster for another.
@@ -32,7 +41,10 @@ fn me(call: &mut Call<'_>) -> CommandResult {
     let (node, cluster, shards) = (view.node(), view.cluster_id(), view.shards().len());
     let groups = call.server().slots().groups();
     let peer = view.peer_addr().map(|addr| format!(" peer={addr}")).unwrap_or_default();
-    let text = format!("node={node} cluster={cluster:032x} cores={shards} groups={groups}{peer}\n");
+    let text = format!(
+        "node={node} cluster={cluster:032x} cores={shards} groups={groups}{peer} \
+         commands={COMMAND_VERSION}\n"
+    );
     call.writer().bulk(text.as_bytes());
     Ok(Action::Replied)
 }
@@ -40,14 +52,14 @@ fn me(call: &mut Call<'_>) -> CommandResult {
 /// Asks every shard, by a number of which the shard is known.
 fn everywhere(call: &Call<'_>, op: AdminOp) -> CommandResult {
     let all = (0..call.view.shards().len() as u64).map(GroupId).collect();
-    Ok(Action::Admin(all, Op::Admin(Box::new(op))))
+    Ok(Action::FanOut(Target::Shards(all), Merge::Text, Op::Admin(Box::new(op))))
 }
 
 fn at(group: GroupId, op: AdminOp) -> CommandResult {
-    Ok(Action::Admin(vec![group], Op::Admin(Box::new(op))))
+    Ok(Action::FanOut(Target::Shards(vec![group]), Merge::Text, Op::Admin(Box::new(op))))
 }
 
-fn number(call: &Call<'_>, place: usize) -> Result<u64, CommandError> {
+pub(super) fn number(call: &Call<'_>, place: usize) -> Result<u64, CommandError> {
     u64::try_from(call.integer(place)?).map_err(|_| CommandError::NOT_AN_INTEGER)
 }
 

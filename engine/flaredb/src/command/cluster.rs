@@ -29,7 +29,7 @@ pub(super) static CLUSTER: [Sub; 10] = [
 ];
 
 fn known_owners(call: &Call<'_>) -> Vec<OwnedRange> {
-    owners(call.view, call.server().slots())
+    owners(call.view, call.server().slot_table())
 }
 
 /// What the client is connected to.
@@ -150,7 +150,7 @@ fn links(call: &mut Call<'_>) -> CommandResult {
 }
 
 fn info(call: &mut Call<'_>) -> CommandResult {
-    let health = Health::of(call.view, call.server().slots());
+    let health = Health::of(call.view, call.server().slot_table());
     let state = if health.is_ok() { "ok" } else { "fail" };
     let text = [
         format!("cluster_state:{state}"),
@@ -192,7 +192,7 @@ fn given_slot(call: &Call<'_>, wrong: CommandError) -> Result<u16, CommandError>
 
 fn countkeysinslot(call: &mut Call<'_>) -> CommandResult {
     let slot = given_slot(call, CommandError::BAD_COUNT_SLOT)?;
-    let group = call.server().slots().group_of(slot);
+    let group = call.server().slot_table().group_of(slot);
     if remote_leader(call.view, group).is_some() {
         return call.reply_integer(0);
     }
@@ -203,7 +203,7 @@ fn getkeysinslot(call: &mut Call<'_>) -> CommandResult {
     call.integer(2)?;
     let limit = usize::try_from(call.integer(3)?).map_err(|_| CommandError::BAD_SLOT_KEYS)?;
     let slot = given_slot(call, CommandError::BAD_SLOT_KEYS)?;
-    if limit == 0 || remote_leader(call.view, call.server().slots().group_of(slot)).is_some() {
+    if limit == 0 || remote_leader(call.view, call.server().slot_table().group_of(slot)).is_some() {
         call.writer().array(0);
         return Ok(Action::Replied);
     }

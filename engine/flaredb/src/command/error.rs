@@ -25,6 +25,7 @@ macro_rules! errors {
 impl CommandError {
     errors! {
         SYNTAX = "ERR syntax error";
+        BAD_SLOT_RANGE = "ERR invalid slot range; expected 0 <= first <= last <= 16383";
         NOT_AN_INTEGER = "ERR value is not an integer or out of range";
         NOT_AN_INT =
             "ERR value is out of range, value must between -2147483648 and 2147483647";
@@ -207,7 +208,7 @@ impl CommandError {
         Self::owned(text)
     }
 
-    fn formatted(text: String) -> Self {
+    pub(crate) fn formatted(text: String) -> Self {
         Self::owned(text.into_bytes())
     }
 

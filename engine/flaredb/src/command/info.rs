@@ -338,7 +338,7 @@ impl Page<'_> {
     }
 
     fn cluster(&mut self) {
-        let health = Health::of(self.view, self.server.slots());
+        let health = Health::of(self.view, self.server.slot_table());
         self.line("cluster_enabled", 1);
         self.line("cluster_state", if health.is_ok() { "ok" } else { "fail" });
         self.line("cluster_slots_ok", health.reachable);

@@ -2,13 +2,13 @@
 
 use engine::Op;
 
-use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge};
+use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge, Target};
 use crate::kv::entry::{ExpireIf, Life, delete};
 use crate::kv::number::parse_u64;
 use crate::kv::query::{KeyKind, LifeUnit, Only, count};
 use crate::kv::{Query, Write, hash};
 use crate::state::scans::ScanPage;
-use crate::state::topology::local_groups;
+use crate::state::topology::local_slots;
 
 /// So many databases a Redis has if nothing else is said; all but the first are refused.
 const DATABASES: i64 = 16;
@@ -132,11 +132,11 @@ pub(super) fn copy(call: &mut Call<'_>) -> CommandResult {
 pub(super) fn randomkey(call: &mut Call<'_>) -> CommandResult {
     let random = hash(call.now, &call.session.id.to_le_bytes());
     let query = Query::Random(random >> 16).encode(call.now);
-    Ok(Action::FanOut(Merge::Any(random), Op::Read(query)))
+    Ok(Action::FanOut(Target::LocalGroups, Merge::Any(random), Op::Read(query)))
 }
 
 pub(super) fn dbsize(call: &mut Call<'_>) -> CommandResult {
-    Ok(Action::FanOut(Merge::Sum, Op::Read(Query::Size.encode(call.now))))
+    Ok(Action::FanOut(Target::LocalSlots, Merge::Sum, Op::Read(Query::Size.encode(call.now))))
 }
 
 pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
@@ -149,7 +149,7 @@ pub(super) fn flush(call: &mut Call<'_>) -> CommandResult {
     if call.args.len() > 2 || !mode {
         return Err(CommandError::SYNTAX);
     }
-    Ok(Action::FanOut(Merge::All, Op::Write(Write::Clear.encode(call.now))))
+    Ok(Action::FanOut(Target::LocalSlots, Merge::All, Op::Write(Write::Clear.encode(call.now))))
 }
 
 /// Which keys or fields a scan gives, and how many at a time.
@@ -215,14 +215,14 @@ pub(super) fn scan(call: &mut Call<'_>) -> CommandResult {
 fn scan_page(call: &Call<'_>, cursor: u64) -> Result<Option<ScanPage>, CommandError> {
     let server = call.server();
     let begin = || {
-        let groups = local_groups(call.view, server.slots());
-        server.scans().begin(&groups)
+        let slots = local_slots(call.view, server.slot_table());
+        server.scans().begin(slots)
     };
     if cursor == 0 {
         return Ok(begin());
     }
     let resume = || server.scans().resume(cursor);
-    // A restarted node has forgotten the scan, but may serve the same groups again.
+    // A restarted node has forgotten the scan, but may serve the same slots again.
     let page = resume().or_else(|| begin().and_then(|_| resume()));
     page.map(Some).ok_or(CommandError::UNKNOWN_CURSOR)
 }

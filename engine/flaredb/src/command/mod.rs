@@ -10,6 +10,7 @@ mod docs;
 mod dumps;
 mod error;
 mod fields;
+mod handoffs;
 mod hashes;
 mod hints;
 mod info;
@@ -79,12 +80,23 @@ pub(crate) enum Action {
     Watch(Vec<Vec<u8>>, Op),
     /// Read one page of a SCAN.
     Page(Box<ScanPage>, Op),
-    /// Ask the shards of these groups, and make one text of what they say.
-    Admin(Vec<GroupId>, Op),
-    /// Ask all groups led here, and make one reply of theirs.
-    FanOut(Merge, Op),
+    /// Ask several groups, and make one reply of theirs.
+    FanOut(Target, Merge, Op),
     /// Gather keys page by page.
     KeyScan(KeyScan),
+}
+
+/// The groups that a command without a slot addresses.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    /// The owners of the slots that this node serves. The request follows slots that move.
+    LocalSlots,
+    /// The groups that this node serves.
+    LocalGroups,
+    /// The local shards of these groups, for an admin step.
+    Shards(Vec<GroupId>),
+    /// One group, wherever its leader is.
+    Leader(GroupId),
 }
 
 /// A conversion applied to a group's reply before it is sent to the client.
@@ -141,6 +153,10 @@ pub(crate) enum Merge {
     Text,
     /// One page of one group's keys, with the next cursor.
     Page,
+    /// The reply of the only group.
+    One,
+    /// The reply is a slot table, which is merged into this node's.
+    SlotTable,
 }
 
 /// The result of a command handler.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use engine::Op;
 
-use super::{Action, Call, CommandError, CommandResult, Merge, Sub};
+use super::{Action, Call, CommandError, CommandResult, Merge, Sub, Target};
 use crate::kv::Write;
 use crate::kv::number::parse_u64;
 use crate::resp::Args;
@@ -49,7 +49,7 @@ impl Once {
                 Action::Transform(wrap(&entry), transform)
             }
             Action::Slot(slot, Op::Write(entry)) => Action::Slot(slot, wrap(&entry)),
-            Action::FanOut(_, Op::Write(_)) => return Err(CommandError::NOT_ONCE),
+            Action::FanOut(_, _, Op::Write(_)) => return Err(CommandError::NOT_ONCE),
             other => other,
         })
     }
@@ -66,7 +66,11 @@ fn open(call: &mut Call<'_>) -> CommandResult {
 /// Groups led elsewhere forget it by themselves.
 fn close(call: &mut Call<'_>) -> CommandResult {
     let session = parse_u64(call.args.at(2)).ok_or(CommandError::NOT_AN_INTEGER)?;
-    Ok(Action::FanOut(Merge::All, Op::Write(Write::Forget(session).encode(call.now))))
+    Ok(Action::FanOut(
+        Target::LocalGroups,
+        Merge::All,
+        Op::Write(Write::Forget(session).encode(call.now)),
+    ))
 }
 
 /// The head was taken off before the command was looked up: it comes here only if it stood there

@@ -128,7 +128,7 @@ pub(super) static COMMANDS: [(&str, &str); 108] = [
 ];
 
 /// The name, syntax and summary of each subcommand.
-pub(super) static SUBCOMMANDS: [(&str, &str, &str); 59] = [
+pub(super) static SUBCOMMANDS: [(&str, &str, &str); 67] = [
     ("client|getname", "", "Returns this connection's name."),
     ("client|id", "", "Returns this connection's ID."),
     ("client|info", "", "Describes this connection."),
@@ -174,7 +174,13 @@ pub(super) static SUBCOMMANDS: [(&str, &str, &str); 59] = [
     ("config|get", "pattern ...", "Returns the parameters that match a pattern."),
     ("config|resetstat", "", "Resets the command, error and traffic statistics in INFO."),
     ("config|set", "{setting value} ...", "Changes parameters on this node until it restarts."),
+    ("flare.admin|adopt", "group first last epoch", "Makes a group serve slots without an owner."),
     ("flare.admin|campaign", "group", "Starts an election with this node as the candidate."),
+    (
+        "flare.admin|cancel",
+        "group",
+        "Cancels the slot handoff from a group, unless it is committed.",
+    ),
     (
         "flare.admin|change",
         "group {LEAVE | {role node} ...}",
@@ -201,12 +207,17 @@ pub(super) static SUBCOMMANDS: [(&str, &str, &str); 59] = [
         "Deletes the local replica, unless it is a member at log index epoch or later.",
     ),
     ("flare.admin|groups", "", "Reports the status of every local replica."),
+    (
+        "flare.admin|handoff",
+        "group first last target [RETIRE]",
+        "Starts moving a group's slots within a range to another group.",
+    ),
     ("flare.admin|join", "group", "Creates an empty local replica for the leader to add."),
     ("flare.admin|life", "group", "Returns the full group ID, including its generation."),
     (
         "flare.admin|me",
         "",
-        "Returns the node ID, cluster ID, core and group counts and peer address.",
+        "Returns the node ID, cluster ID, core and group counts, peer address and command version.",
     ),
     (
         "flare.admin|node",
@@ -214,10 +225,15 @@ pub(super) static SUBCOMMANDS: [(&str, &str, &str); 59] = [
         "Records a node's addresses or marks it as removed.",
     ),
     ("flare.admin|nodes", "", "Lists the known nodes."),
+    ("flare.admin|ownership", "group", "Returns a group's slots and handoffs as JSON."),
     ("flare.admin|part", "group index offset", "Returns a chunk of a snapshot file."),
+    ("flare.admin|slotbytes", "group cursor", "Returns one page of a group's memory use by slot."),
+    ("flare.admin|slots", "", "Returns this node's slot table as JSON."),
     ("flare.admin|snapshot", "group entry", "Requests a snapshot that covers a log index."),
     ("flare.admin|status", "group", "Reports the status of a group's local replica."),
+    ("flare.admin|sync", "group", "Updates this node's slot table from the group's leader."),
     ("flare.admin|transfer", "group node", "Transfers a group's leadership to another node."),
+    ("flare.admin|upgraded", "", "Checks that every node supports slot handoffs."),
     ("flare.session|close", "session", "Closes a session in the groups that this node leads."),
     ("flare.session|open", "", "Returns a new session ID for FLARE.ONCE."),
     (

@@ -19,6 +19,9 @@ const ANSWERS: u8 = b'=';
 const WRITTEN: u8 = b'"';
 const CHANGED: u8 = b'#';
 const OLD: u8 = b'?';
+/// The envelopes of `routing.rs`. [`Answer::decode`] does not accept them.
+pub(super) const MOVED: u8 = b'>';
+pub(super) const COVERED: u8 = b'[';
 
 /// No item of an array may be this long; it stands for nil.
 const NIL_LENGTH: u64 = u32::MAX as u64;
@@ -104,11 +107,12 @@ fn item<'a>(reader: &mut Reader<'a>) -> Option<Option<&'a [u8]>> {
 }
 
 impl<'a> Answer<'a> {
-    /// Returns whether the reply can go to the client: false for [`Self::Behind`] and
-    /// [`Self::Old`]. Reads only the first byte, since it runs for every reply.
+    /// Returns whether the reply can go to the client: false for [`Self::Behind`], [`Self::Old`]
+    /// and the refusal of a slot that the group does not own. Reads only the first byte, since it
+    /// runs for every reply.
     #[must_use]
     pub fn is_final(bytes: &[u8]) -> bool {
-        !matches!(bytes.first(), Some(&(BEHIND | OLD)))
+        !matches!(bytes.first(), Some(&(BEHIND | OLD | MOVED)))
     }
 
     /// Decodes a reply. Returns `None` if it is malformed.

@@ -1,11 +1,10 @@
 //! Applies writes to the state machine.
 
-use engine::ApplyBatch;
-
 use super::answer::{bulk_or_nil, error, integer, nil, status};
 use super::entry::{ExpireIf, Life, Presence, SetAnswer, Write};
+use super::handoff::Tracker;
 use super::record::Record;
-use super::{EXPIRED_PER_ADVANCE, EXPIRED_PER_ENTRY, Kv, List, WRONG_TYPE};
+use super::{List, Partition, WRONG_TYPE};
 
 /// Places in the indexes of cleared tables freed with each entry.
 const INDEX_FREED_PER_ENTRY: usize = 256;
@@ -32,17 +31,7 @@ pub(super) fn is_hash(found: Option<Found>) -> bool {
     found.is_some_and(|found| found.is_hash)
 }
 
-impl Kv {
-    /// Fetches what the next writes will find.
-    pub(super) fn look_ahead(&self, batch: &ApplyBatch<'_>) {
-        self.fetch(batch.upcoming().take(LOOK_AHEAD).filter_map(|data| {
-            match Write::decode(data) {
-                Some((_, Write::Set { key, .. } | Write::Add { key, .. })) => Some(key),
-                _ => None,
-            }
-        }));
-    }
-
+impl Partition {
     /// Has the processor fetch the records of the first of these keys. A record is nearly always in
     /// memory alone, and three fetches follow from one another until its value is there; those of
     /// different keys can be under way at the same time.
@@ -57,16 +46,16 @@ impl Kv {
         }
     }
 
-    /// Applies one entry. Bytes that are no entry change nothing and get the same error on every
-    /// replica.
-    pub(super) fn apply_entry(&mut self, data: &[u8], reply: &mut Vec<u8>) {
-        let Some((stamp, write)) = Write::decode(data) else {
-            error(reply, UNKNOWN_ENTRY);
-            return;
-        };
+    /// Applies one entry, after removing up to `expired` expired keys and fields.
+    pub(super) fn apply(
+        &mut self,
+        stamp: u64,
+        write: Write<'_>,
+        expired: usize,
+        reply: &mut Vec<u8>,
+    ) {
         self.clock.advance(stamp);
-        let advance = matches!(write, Write::AdvanceClock);
-        self.collect_garbage(if advance { EXPIRED_PER_ADVANCE } else { EXPIRED_PER_ENTRY });
+        self.collect_garbage(expired);
         self.sessions.forget_idle(self.clock.now, stamp);
         let records = |kv: &Self| kv.table.len() + kv.fields.table.len();
         let (before, fields) = (records(self), self.fields.table.len());
@@ -108,7 +97,10 @@ impl Kv {
             Write::Expire { key, life, when } => self.expire(key, life, when, reply),
             Write::GetExpire { key, life } => self.get_expire(key, life, reply),
             Write::Persist(key) => self.persist(key, reply),
-            Write::Clear => self.clear(reply),
+            Write::Clear => {
+                self.clear();
+                status(reply, "OK");
+            }
             Write::Rename { key, to, only_if_absent } => {
                 self.rename(key, to, only_if_absent, reply);
             }
@@ -344,6 +336,7 @@ impl Kv {
 
     /// Puts a record in place of the one its key has, if it has one.
     fn replace(&mut self, place: u64, key: &[u8], record: Record) {
+        self.track(|tracker| tracker.key_changed(place, key));
         let Some(old) = self.table.find_mut(place, key) else {
             return self.add(place, record);
         };
@@ -353,13 +346,13 @@ impl Kv {
         self.index_deadline(place, before, after);
     }
 
-    fn clear(&mut self, reply: &mut Vec<u8>) {
+    pub(super) fn clear(&mut self) {
+        self.track(Tracker::cleared);
         self.garbage.extend(self.table.take());
         self.garbage.extend(self.fields.table.take());
         self.discard_indexes();
         self.slot_sizes.fill(0);
-        self.record_bytes = 0;
-        status(reply, "OK");
+        (self.record_bytes, self.unowned) = (0, 0);
     }
 
     /// Lets go of what finds records, to be freed by and by.

@@ -17,13 +17,30 @@ pub(super) fn start(operation: u8, stamp: u64, operands: usize) -> Vec<u8> {
     out
 }
 
+/// Splits an entry or a query into its operation, stamp and operands.
+pub(super) fn header(bytes: &[u8]) -> Option<(u8, u64, &[u8])> {
+    let ([VERSION, operation, stamp @ ..], operands) = bytes.split_first_chunk::<HEADER_BYTES>()?
+    else {
+        return None;
+    };
+    Some((*operation, u64::from_le_bytes(*stamp), operands))
+}
+
+/// Appends a value in the postcard format.
+pub(super) fn put_value(out: &mut Vec<u8>, value: &impl serde::Serialize) {
+    let written = postcard::to_io(value, out);
+    assert!(written.is_ok(), "postcard cannot encode this type");
+}
+
+/// Reads the output of [`put_value`]. Also returns the bytes after it.
+pub(super) fn take_value<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
+    postcard::take_from_bytes(bytes).ok()
+}
+
 /// Copies an entry or a query with another stamp. Other bytes are returned unchanged.
 pub(super) fn with_stamp(bytes: Bytes, stamp: u64) -> Bytes {
-    let Some(([VERSION, operation, ..], operands)) = bytes.split_first_chunk::<HEADER_BYTES>()
-    else {
-        return bytes;
-    };
-    let mut out = start(*operation, stamp, operands.len());
+    let Some((operation, _, operands)) = header(&bytes) else { return bytes };
+    let mut out = start(operation, stamp, operands.len());
     out.extend_from_slice(operands);
     out.into()
 }

@@ -4,9 +4,11 @@ use std::io::{self, Write};
 
 use super::Kv;
 use super::fields::field;
+use super::partition::{Descriptor, Partition};
 use super::read::ANSWER_BYTES_MAX;
 use super::record::Record;
 use crate::rdb::{Writer, payload};
+use crate::slots::{SlotSet, slot_of};
 
 /// A value borrowed from the state machine for export.
 pub enum Held<'a> {
@@ -38,12 +40,39 @@ impl Held<'_> {
 }
 
 impl Kv {
-    /// Iterates over all unexpired keys with their expiry, in Unix milliseconds, and value.
+    /// Iterates over the unexpired keys of the group's slots, with their expiry, in Unix
+    /// milliseconds, and value.
     pub fn contents(&self) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> {
+        self.serving().flat_map(|partition| partition.contents(|record| partition.owns(record)))
+    }
+
+    /// Like [`Kv::contents`], for some slots. Also covers the slots of a handoff that is released
+    /// but not confirmed by its target, unless they have returned to this group since.
+    pub fn contents_in(
+        &self,
+        slots: &SlotSet,
+    ) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> + use<'_> {
+        let owned = self.slots();
+        let wanted = self.partitions.iter().map(|partition| {
+            let Descriptor { slots: served, retained, .. } = &partition.descriptor;
+            (partition, retained.difference(&owned).union(served).intersection(slots))
+        });
+        let wanted: Vec<_> = wanted.filter(|(_, slots)| !slots.is_empty()).collect();
+        wanted.into_iter().flat_map(|(partition, slots)| {
+            partition.contents(move |record| slots.contains(slot_of(record.key())))
+        })
+    }
+}
+
+impl Partition {
+    fn contents(
+        &self,
+        wanted: impl Fn(&Record) -> bool,
+    ) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> {
         let now = self.clock.now;
         self.table
             .iter()
-            .filter(move |record| self.is_live(record, now))
+            .filter(move |record| wanted(record) && self.is_live(record, now))
             .map(move |record| (record.key(), self.date(record), self.held(record, now)))
     }
 

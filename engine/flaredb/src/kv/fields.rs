@@ -144,13 +144,14 @@ impl Fields {
         true
     }
 
-    /// Removes the field that died first of all, if one did before this time. Gives its hash.
-    pub(super) fn remove_expired(&mut self, clock: u64) -> Option<u64> {
+    /// Removes the field that died first of all, if one did before this time. Gives its hash
+    /// and the key of its record.
+    pub(super) fn remove_expired(&mut self, clock: u64) -> Option<(u64, Vec<u8>)> {
         let (deadline, place) = self.ttl_index.first().filter(|(deadline, _)| *deadline < clock)?;
         let dead = self.table.at(place).find(|record| record.deadline() == Some(deadline))?;
         let (hash, name) = (hash_of(dead)?, dead.key().to_vec());
         self.take(hash, place, &name);
-        Some(hash)
+        Some((hash, name))
     }
 
     /// The fields of a hash, in the order of a scan.
@@ -164,11 +165,63 @@ impl Fields {
         self.table.at(place).filter(move |record| hash_of(record) == Some(hash))
     }
 
-    /// Gives a new hash all fields of another one.
-    pub(super) fn copy(&mut self, from: u64, to: u64) {
-        for record in self.of(from).cloned().collect::<Vec<_>>() {
-            self.set(to, field(&record), record.value(), record.deadline());
+    /// The record with this key: a hash ID and a field name. `None` if its hash was deleted.
+    pub(super) fn by_name(&self, name: &[u8]) -> Option<&Record> {
+        let record = self.table.find(self.table.place(name), name)?;
+        hash_of(record).filter(|hash| !self.gone.contains(hash)).map(|_| record)
+    }
+
+    /// Removes the record with this key, if there is one.
+    pub(super) fn remove_by_name(&mut self, name: &[u8]) {
+        if let Some(hash) = name.first_chunk() {
+            self.take(u64::from_le_bytes(*hash), self.table.place(name), name);
         }
+    }
+
+    /// Like [`Table::walk`], over the fields of one hash. Visits none of a deleted hash.
+    pub(super) fn walk<'a>(
+        &'a self,
+        hash: u64,
+        from: u64,
+        mut visit: impl FnMut(&'a Record) -> ControlFlow<()>,
+    ) -> Option<u64> {
+        if self.gone.contains(&hash) {
+            return None;
+        }
+        let (mut colliding, mut enough) = (Vec::new(), false);
+        for (_, place) in self.index.range((hash, from)..=(hash, u64::MAX)) {
+            if enough {
+                return Some(*place);
+            }
+            colliding.extend(self.at(hash, *place));
+            colliding.sort_unstable_by_key(|record| record.key());
+            colliding.drain(..).for_each(|record| enough |= visit(record).is_break());
+        }
+        None
+    }
+
+    /// Removes up to `count` fields of any hash. Returns whether some remain.
+    pub(super) fn discard(&mut self, count: usize) -> bool {
+        for _ in 0..count {
+            let first = self.index.first().and_then(|(hash, place)| self.at(*hash, *place).next());
+            let Some(name) = first.map(|record| record.key().to_vec()) else { break };
+            self.remove_by_name(&name);
+        }
+        !self.index.is_empty()
+    }
+
+    /// Whether fields of deleted hashes may remain.
+    pub(super) fn has_garbage(&self) -> bool {
+        !self.gone.is_empty()
+    }
+
+    /// The ID that the next new hash gets.
+    pub(super) fn next_number(&self) -> u64 {
+        self.next
+    }
+
+    pub(super) fn set_next_number(&mut self, next: u64) {
+        self.next = next;
     }
 
     /// Visits about `count` fields of a hash from a place on, or fewer if `visit` says that it has
@@ -205,7 +258,8 @@ impl Fields {
         self.free(FREED_PER_ENTRY);
     }
 
-    fn free(&mut self, fields: usize) {
+    /// Frees up to `fields` fields of deleted hashes.
+    pub(super) fn free(&mut self, fields: usize) {
         for _ in 0..fields {
             let Some(&hash) = self.gone.first() else {
                 return;

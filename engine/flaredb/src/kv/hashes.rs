@@ -5,14 +5,14 @@ use super::apply::Found;
 use super::entry::{ExpireIf, FieldAnswer, HashSet, Life};
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::record::{Head, Record};
-use super::{Kv, List, WRONG_TYPE};
+use super::{List, Partition, WRONG_TYPE};
 
 /// What is answered for a field that is not there.
 const NO_FIELD: i64 = -2;
 /// What is answered for one that lives for ever.
 const NO_DEADLINE: i64 = -1;
 
-impl Kv {
+impl Partition {
     /// The head of the live hash at a key, none if there is no key. Of these fields those that are
     /// dead are removed before.
     pub(super) fn head<'n>(
@@ -34,7 +34,7 @@ impl Kv {
             let now = self.clock.now;
             for name in names {
                 let dead = self.fields.get(head.hash, name).is_some_and(|r| !r.lives_at(now));
-                head.fields -= u64::from(dead && self.fields.remove(head.hash, name));
+                head.fields -= u64::from(dead && self.remove_field(head.hash, name));
             }
         }
         if head.fields < before {
@@ -55,6 +55,7 @@ impl Kv {
             self.take(place, key);
             return;
         }
+        self.track(|tracker| tracker.key_changed(place, key));
         match self.table.find_mut(place, key) {
             Some(record) => {
                 record.set_head(head);
@@ -88,7 +89,7 @@ impl Kv {
         }
         let (before, mut each) = (head.fields, pairs.iter());
         while let (Some(field), Some(value)) = (each.next(), each.next()) {
-            head.fields += u64::from(self.fields.set(head.hash, field, value, None));
+            head.fields += u64::from(self.put_field(head.hash, field, value, None));
         }
         self.changed(place, key, head);
         match how {
@@ -127,9 +128,9 @@ impl Kv {
     /// Sets a field of a hash; one that is not to live any more is removed.
     fn set_field(&mut self, head: &mut Head, field: &[u8], value: &[u8], deadline: Option<u64>) {
         if deadline.is_some_and(|at| at <= self.clock.now) {
-            head.fields -= u64::from(self.fields.remove(head.hash, field));
+            head.fields -= u64::from(self.remove_field(head.hash, field));
         } else {
-            head.fields += u64::from(self.fields.set(head.hash, field, value, deadline));
+            head.fields += u64::from(self.put_field(head.hash, field, value, deadline));
             head.has_ttl |= deadline.is_some();
         }
     }
@@ -206,7 +207,7 @@ impl Kv {
             Ok(None) => return integer(reply, 0),
             Err(text) => return error(reply, text),
         };
-        let gone = fields.iter().filter(|field| self.fields.remove(head.hash, field)).count();
+        let gone = fields.iter().filter(|field| self.remove_field(head.hash, field)).count();
         head.fields -= gone as u64;
         if gone > 0 {
             self.changed(place, key, head);

@@ -5,7 +5,7 @@ use super::apply::{deadline_of, is_hash};
 use super::float::Float;
 use super::number::{Decimal, parse_i64};
 use super::record::Record;
-use super::{Kv, WRONG_TYPE};
+use super::{Partition, WRONG_TYPE};
 
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 const FIELD_NOT_AN_INTEGER: &str = "ERR hash value is not an integer";
@@ -29,7 +29,7 @@ fn float_sum(present: Option<&[u8]>, delta: Float, no_float: &'static str) -> Su
     present.plus(delta).map(Float::text).ok_or(NO_SUM)
 }
 
-impl Kv {
+impl Partition {
     pub(super) fn add_to(&mut self, key: &[u8], delta: i64, reply: &mut Vec<u8>) {
         let place = self.table.place(key);
         let found = self.live(place, key);
@@ -107,7 +107,7 @@ impl Kv {
         let deadline = present.and_then(Record::deadline);
         let changed = change(present.map(Record::value))?;
         let mut head = head.unwrap_or_else(|| self.new_hash());
-        head.fields += u64::from(self.fields.set(head.hash, field, bytes(&changed), deadline));
+        head.fields += u64::from(self.put_field(head.hash, field, bytes(&changed), deadline));
         self.changed(place, key, head);
         Ok(changed)
     }

@@ -1,5 +1,8 @@
 //! The key-value state machine of a Raft group: strings and hashes with optional expiry.
 //!
+//! The keys are held in partitions. A group starts with one, and gains or loses slots by a
+//! [`handoff`].
+//!
 //! # Time
 //! Every entry carries its leader's timestamp, and the group clock follows these timestamps. A key
 //! expires when the group clock passes its deadline, so it expires at the same log index on every
@@ -25,16 +28,19 @@ mod export;
 mod fields;
 mod float;
 pub mod glob;
+pub mod handoff;
 mod hash;
 mod hashes;
 mod increment;
 pub mod number;
 mod object_info;
+mod partition;
 pub mod query;
 mod random;
 mod read;
 mod record;
 mod rename;
+pub(crate) mod routing;
 mod search;
 mod segment;
 mod sessions;
@@ -47,12 +53,10 @@ mod transaction;
 mod ttl_index;
 mod versions;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::Counter;
-use engine::{ApplyBatch, Op, RestoreError, StateMachine};
+use engine::{ApplyBatch, Counter, GroupId, Mailbox, Op, RestoreError, StateMachine};
 
 pub(crate) use answer::names_of;
 pub use answer::{Answer, Items};
@@ -68,17 +72,13 @@ pub use sessions::session_number;
 pub(crate) use time::later;
 pub(crate) use transaction::{ABSENT, restored};
 pub use versions::COMMAND_VERSION;
+pub(crate) use versions::HANDOFF_VERSION;
 
-use crate::slots::{SlotRange, slot_of};
+use crate::plant::Plant;
+use crate::slots::{SlotMap, SlotRange, SlotSet};
 use apply::LOOK_AHEAD;
-use fields::Fields;
-use record::{Head, Record};
-use segment::Segment;
-use sessions::{Sessions, sum_of};
-use snapshot::{RestoreState, SnapshotWriter};
-use table::Table;
-use time::GroupClock;
-use ttl_index::TtlIndex;
+use handoff::{GroupSnapshot, Handoffs, NodeOwnership, Ownership};
+use partition::{Descriptor, Partition};
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
@@ -113,180 +113,128 @@ pub struct KvGauges {
 /// It applies encoded [`Write`]s and evaluates encoded [`Query`]s. Both produce an [`Answer`].
 #[derive(Debug)]
 pub struct Kv {
-    table: Table,
-    /// The fields of the hashes among the keys.
-    fields: Fields,
-    /// What clients asked to take effect once.
-    sessions: Sessions,
-    deadlines: BTreeSet<(u64, u64)>,
-    clock: GroupClock,
-    range: SlotRange,
-    slot_sizes: Vec<u32>,
-    record_bytes: usize,
-    /// Fields of hashes that were copied with the present entry.
-    copied: u64,
-    expired: u64,
-    /// What CLEAR took out of the table, freed a segment per entry so that no entry takes long.
-    garbage: Vec<Segment>,
-    old_indexes: Vec<BTreeSet<(u64, u64)>>,
-    old_ttl_indexes: Vec<TtlIndex>,
-    snapshot_writer: Option<SnapshotWriter>,
-    restoring: RestoreState,
+    group: GroupId,
+    /// The hash seed of the partitions that this group creates.
+    seed: u64,
+    /// The slots that the group was created with.
+    initial: Option<SlotRange>,
+    partitions: Vec<Partition>,
+    /// The ranges that are served, in ascending order, each with its index in `partitions`.
+    owners: Vec<(SlotRange, usize)>,
+    /// `None` until the group's first handoff command. Until then it has exactly one partition, and
+    /// its snapshots are those of command version 1.
+    handoffs: Option<Box<Handoffs>>,
+    mailbox: Mailbox,
+    /// A timestamp that the clocks of all serving partitions have been advanced to.
+    stamp: Option<u64>,
+    snapshot: GroupSnapshot,
     gauges: Arc<KvGauges>,
+    /// Where ownership is published for the node's connections.
+    node: Option<Arc<NodeOwnership>>,
+    /// The published handoff state. The node forgets it when this replica is dropped.
+    report: Option<Arc<Ownership>>,
+    /// The handoff state has changed since it was last published.
+    report_due: bool,
+    /// The slots that this replica has marked as throttled in the node's slot table.
+    throttled: Option<SlotSet>,
 }
 
 impl Kv {
-    /// Creates an empty state machine for a slot range.
+    /// Creates an empty state machine for a slot range. It cannot take part in handoffs; see
+    /// [`Kv::for_group`].
     ///
     /// `seed` keys the hash function, which determines the scan order. It must be the same on all
     /// replicas of a group, and hidden from untrusted clients, who could otherwise force
     /// collisions.
     #[must_use]
     pub fn new(range: SlotRange, seed: u64, gauges: Arc<KvGauges>) -> Self {
+        Self::create(GroupId(0), Some(range), seed, gauges)
+    }
+
+    /// Creates the empty state machine of a group, as a server does. A group that is not in the
+    /// `initial` map starts without slots.
+    #[must_use]
+    pub fn for_group(group: GroupId, initial: SlotMap, cluster_id: u128) -> Self {
+        Self::on_node(group, initial, cluster_id, Arc::default(), None)
+    }
+
+    /// Like [`Kv::for_group`], for a replica that publishes its statistics and ownership.
+    pub(crate) fn on_node(
+        group: GroupId,
+        initial: SlotMap,
+        cluster_id: u128,
+        gauges: Arc<KvGauges>,
+        node: Option<Arc<NodeOwnership>>,
+    ) -> Self {
+        let planted = Plant::NewGroupOwnsAllSlots.is_enabled().then_some(SlotRange::ALL);
+        let seed = hash(group.0, &cluster_id.to_le_bytes());
+        let mut kv = Self::create(group, initial.range_of(group).or(planted), seed, gauges);
+        kv.node = node;
+        kv
+    }
+
+    fn create(
+        group: GroupId,
+        initial: Option<SlotRange>,
+        seed: u64,
+        gauges: Arc<KvGauges>,
+    ) -> Self {
+        // Snapshots of command version 1 give a group without slots the full range.
+        let range = initial.unwrap_or(SlotRange::ALL);
+        let descriptor = Descriptor::new(0, seed, range, initial.into_iter().collect(), 0);
         Self {
-            table: Table::new(seed),
-            fields: Fields::new(seed),
-            sessions: Sessions::default(),
-            deadlines: BTreeSet::new(),
-            clock: GroupClock::default(),
-            range,
-            slot_sizes: vec![0; range.len()],
-            record_bytes: 0,
-            copied: 0,
-            expired: 0,
-            garbage: Vec::new(),
-            old_indexes: Vec::new(),
-            old_ttl_indexes: Vec::new(),
-            snapshot_writer: None,
-            restoring: RestoreState::default(),
+            group,
+            seed,
+            initial,
+            partitions: vec![Partition::new(descriptor, Arc::clone(&gauges))],
+            owners: initial.map(|range| (range, 0)).into_iter().collect(),
+            handoffs: None,
+            mailbox: Mailbox::new(group, &[codec::VERSION, entry::MAIL]),
+            stamp: None,
+            snapshot: GroupSnapshot::default(),
             gauges,
+            node: None,
+            report: None,
+            report_due: false,
+            throttled: None,
         }
     }
 
     /// Returns the group clock in Unix milliseconds: the highest timestamp applied. It runs ahead
-    /// of the timestamps after they have jumped back by more than a minute.
+    /// of the timestamps after they have jumped back by more than a minute. With several
+    /// partitions, this is the earliest of their clocks.
     #[must_use]
     pub fn clock(&self) -> u64 {
-        self.clock.now
+        self.serving().map(|partition| partition.clock.now).min().unwrap_or(0)
     }
 
-    /// Puts a string in place of whatever the key had.
-    fn put(&mut self, place: u64, key: &[u8], value: &[u8], deadline: Option<u64>) {
-        let Some(record) = self.table.find_mut(place, key) else {
-            self.add(place, Record::new(key, value, b"", deadline));
-            return;
-        };
-        if let Some(head) = record.head() {
-            self.fields.abandon(head.hash);
-        }
-        let before = record.deadline();
-        let size = record.packed().len();
-        if !record.overwrite(value, deadline) {
-            *record = Record::new(key, value, b"", deadline);
-        }
-        self.record_bytes = self.record_bytes - size + record.packed().len();
-        self.index_deadline(place, before, deadline);
+    fn serving(&self) -> impl Iterator<Item = &Partition> {
+        self.partitions.iter().filter(|partition| partition.is_serving())
     }
 
-    /// Adds a record whose key is not in the table.
-    fn add(&mut self, place: u64, record: Record) {
-        if let Some(deadline) = record.deadline() {
-            self.deadlines.insert((deadline, place));
-        }
-        if let Some(head) = record.head().filter(|head| head.has_ttl) {
-            self.fields.ttl_index.note_key(head.hash, place);
-        }
-        self.record_bytes += record.packed().len();
-        self.count_in_slot(record.key(), true);
-        self.table.insert(place, record);
+    fn slots(&self) -> SlotSet {
+        self.owners.iter().map(|(range, _)| *range).collect()
     }
 
-    /// Removes a key with all it has.
-    fn take(&mut self, place: u64, key: &[u8]) -> Option<Record> {
-        let record = self.detach(place, key)?;
-        if let Some(head) = record.head() {
-            self.fields.abandon(head.hash);
-        }
-        Some(record)
-    }
-
-    /// Takes a key out; if it is a hash its fields stay.
-    fn detach(&mut self, place: u64, key: &[u8]) -> Option<Record> {
-        let record = self.table.remove(place, key)?;
-        self.record_bytes -= record.packed().len();
-        self.count_in_slot(key, false);
-        self.index_deadline(place, record.deadline(), None);
-        Some(record)
-    }
-
-    /// Notes that a record's deadline, if it had one, gave way to another, if it has one now.
-    fn index_deadline(&mut self, place: u64, before: Option<u64>, after: Option<u64>) {
-        if before == after {
-            return;
-        }
-        if let Some(deadline) = before {
-            // A key at the same place may have the same deadline: then the index entry stands for
-            // it still.
-            if !self.table.at(place).any(|r| r.deadline() == before) {
-                self.deadlines.remove(&(deadline, place));
-            }
-        }
-        if let Some(deadline) = after {
-            self.deadlines.insert((deadline, place));
+    fn publish(&mut self) {
+        let sum =
+            |of: fn(&Partition) -> usize| self.partitions.iter().map(of).sum::<usize>() as u64;
+        self.gauges.keys.set(sum(Partition::keys));
+        self.gauges.keys_with_deadline.set(sum(|p| p.deadlines.len().min(p.keys())));
+        self.gauges.bytes.set(sum(Partition::memory));
+        let earlier = self.handoffs.as_ref().map_or(0, |handoffs| handoffs.expired());
+        self.gauges.keys_expired.set(earlier + sum(|p| p.expired as usize));
+        let dates = self.serving().map(|p| p.clock.date_of(p.clock.now));
+        self.gauges.clock.set(dates.min().unwrap_or(0));
+        if std::mem::take(&mut self.report_due) {
+            self.publish_report();
         }
     }
+}
 
-    fn count_in_slot(&mut self, key: &[u8], up: bool) {
-        let place = slot_of(key).checked_sub(self.range.first);
-        if let Some(size) = place.and_then(|p| self.slot_sizes.get_mut(usize::from(p))) {
-            *size = if up { size.saturating_add(1) } else { size.saturating_sub(1) };
-        }
-    }
-
-    /// Removes up to `limit` dead keys, in the order they died.
-    fn remove_expired(&mut self, limit: usize) {
-        for _ in 0..limit {
-            let Some(&(deadline, place)) = self.deadlines.first() else {
-                return;
-            };
-            if deadline >= self.clock.now {
-                return;
-            }
-            let key = self.table.at(place).find(|r| r.deadline() == Some(deadline));
-            match key.map(|record| record.key().to_vec()) {
-                Some(key) => {
-                    self.take(place, &key);
-                    self.expired += 1;
-                }
-                None => {
-                    self.deadlines.remove(&(deadline, place));
-                }
-            }
-        }
-    }
-
-    /// Removes up to `limit` expired hash fields.
-    fn remove_expired_fields(&mut self, limit: usize) {
-        for _ in 0..limit {
-            let Some(hash) = self.fields.remove_expired(self.clock.now) else { return };
-            let Some(place) = self.fields.ttl_index.key_of(hash) else { continue };
-            let owns = |record: &&Record| record.head().is_some_and(|head| head.hash == hash);
-            let owner = self.table.at(place).find(owns).map(|r| (r.key().to_vec(), r.head()));
-            if let Some((key, Some(head))) = owner {
-                self.put_head(place, &key, Head { fields: head.fields - 1, ..head });
-            }
-        }
-    }
-
-    fn publish(&self) {
-        let table = self.table.overhead_bytes() + self.table.len() * SLOT_BYTES;
-        self.gauges.keys.set(self.table.len() as u64);
-        self.gauges.keys_with_deadline.set(self.deadlines.len() as u64);
-        let bytes =
-            self.record_bytes + table + self.fields.memory(SLOT_BYTES) + self.sessions.memory();
-        self.gauges.bytes.set(bytes as u64);
-        self.gauges.keys_expired.set(self.expired);
-        self.gauges.clock.set(self.clock.date_of(self.clock.now));
+impl Drop for Kv {
+    fn drop(&mut self) {
+        self.set_throttled(None);
     }
 }
 
@@ -294,7 +242,12 @@ impl StateMachine for Kv {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         for nth in 0.. {
             if nth % LOOK_AHEAD == 0 {
-                self.look_ahead(batch);
+                self.prefetch(batch.upcoming().take(LOOK_AHEAD).filter_map(|data| {
+                    match Write::decode(data) {
+                        Some((_, Write::Set { key, .. } | Write::Add { key, .. })) => Some(key),
+                        _ => None,
+                    }
+                }));
             }
             // It ends before the entries do when their replies are long.
             let Some((_, data, reply)) = batch.next_entry() else {
@@ -320,7 +273,7 @@ impl StateMachine for Kv {
     }
 
     fn expect(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
-        self.fetch(queries.filter_map(|query| match Query::decode(query) {
+        self.prefetch(queries.filter_map(|query| match Query::decode(query) {
             Some((_, Query::Get(key))) => Some(key),
             _ => None,
         }));
@@ -342,13 +295,13 @@ impl StateMachine for Kv {
         }
     }
 
+    fn mailbox(&self) -> Option<&Mailbox> {
+        Some(&self.mailbox)
+    }
+
     fn digest(&self) -> u64 {
-        // A sum, because the order of records differs between tables that came to hold the same
-        // ones.
-        let all = self.table.iter().chain(self.fields.table.iter());
-        let records = all.fold(0u64, |sum, record| sum.wrapping_add(hash(0, record.packed())));
-        let others = self.sessions.sum().wrapping_add(sum_of(&self.times()));
-        snapshot::digest(self.clock.now, records.wrapping_add(others))
+        let state = self.encode_handoff_state().map_or(0, |state| hash(3, &state));
+        self.partitions.iter().fold(state, |sum, p| sum.rotate_left(1).wrapping_add(p.digest()))
     }
 
     fn begin_snapshot(&mut self) -> bool {
@@ -365,10 +318,12 @@ impl StateMachine for Kv {
     }
 
     fn installed(&mut self) {
+        self.publish_assignments();
+        self.report_due = true;
         self.publish();
     }
 
     fn free_piece(&mut self) -> bool {
-        self.free_some()
+        self.partitions.iter_mut().any(Partition::free_some)
     }
 }

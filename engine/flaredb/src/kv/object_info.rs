@@ -6,7 +6,7 @@ use super::number::parse_i64;
 use super::query::KeyFact;
 use super::read::{FIELDS_AT_ONCE, SCAN_COUNT_MAX};
 use super::record::Record;
-use super::{Kv, SLOT_BYTES};
+use super::{Partition, SLOT_BYTES};
 
 /// Redis keeps strings up to this length together with what it knows of them.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -18,7 +18,7 @@ const FREQUENCY_UNKNOWN: &str = "ERR An LFU maxmemory policy is not selected, ac
     tracked. Please note that when switching between policies at runtime LRU and LFU data will \
     take some time to adjust.";
 
-impl Kv {
+impl Partition {
     pub(super) fn object_info(&self, record: &Record, fact: KeyFact, reply: &mut Vec<u8>) {
         match fact {
             KeyFact::Encoding => bulk(reply, self.encoding(record).as_bytes()),
@@ -30,7 +30,7 @@ impl Kv {
     }
 
     /// What a key takes in memory, about: a hash's fields are taken to be as long as a few of them.
-    fn memory_of(&self, record: &Record, samples: u64) -> u64 {
+    pub(super) fn memory_of(&self, record: &Record, samples: u64) -> u64 {
         let own = |record: &Record| (record.packed().len() + SLOT_BYTES) as u64;
         let samples = if samples == 0 { u64::MAX } else { samples };
         let taken = usize::try_from(samples).unwrap_or(usize::MAX).min(SCAN_COUNT_MAX);

@@ -1,7 +1,8 @@
 //! Applies RENAME and COPY.
 
-use super::Kv;
+use super::Partition;
 use super::answer::{error, integer, status};
+use super::fields::field;
 use super::record::{Head, Record};
 
 /// More fields are not copied with one entry: everybody else on the core would wait for it.
@@ -10,7 +11,7 @@ const COPIED_FIELDS_MAX: u64 = 65_536;
 const NO_SUCH_KEY: &str = "ERR no such key";
 const TOO_MANY_FIELDS: &str = "ERR more than 65536 fields of hashes are not copied at once";
 
-impl Kv {
+impl Partition {
     pub(super) fn rename(
         &mut self,
         key: &[u8],
@@ -27,6 +28,9 @@ impl Kv {
         if key != to && !(taken && only_if_absent) {
             self.take(target, to);
             if let Some(record) = self.detach(place, key) {
+                if let Some(head) = record.head() {
+                    self.track(|tracker| tracker.hash_renamed(head.hash, place, target));
+                }
                 self.add(target, record.moved(to, record.deadline()));
             }
         }
@@ -52,7 +56,9 @@ impl Kv {
         self.take(target, to);
         let copied = head.map(|head| {
             let hash = self.fields.number();
-            self.fields.copy(head.hash, hash);
+            for record in self.fields.of(head.hash).cloned().collect::<Vec<_>>() {
+                self.put_field(hash, field(&record), record.value(), record.deadline());
+            }
             Head { hash, version: 0, ..head }
         });
         if let Some(record) = self.table.find(place, key) {

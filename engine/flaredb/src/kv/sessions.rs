@@ -6,12 +6,13 @@
 //! expired one is reported as lost instead of starting a new session.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 
 use super::answer::error;
 use super::apply::UNKNOWN_ENTRY;
 use super::codec::{Reader, put_bytes, put_varint};
 use super::hash::hash;
-use super::{Kv, Write};
+use super::{Partition, Write};
 
 /// A session that was not used for so long, by the group's clock, is forgotten.
 pub(crate) const IDLE_MS: u64 = 3_600_000;
@@ -77,12 +78,13 @@ impl Session {
         self.first = self.first.max(first);
     }
 
-    fn encode(&self, number: u64) -> Vec<u8> {
+    /// Encodes the session with the replies to a range of writes.
+    fn encode(&self, number: u64, writes: impl RangeBounds<u64>) -> Vec<u8> {
         let mut out = Vec::new();
         for word in [number, self.used, self.first] {
             put_varint(&mut out, word);
         }
-        for (write, answer) in &self.answers {
+        for (write, answer) in self.answers.range(writes) {
             put_varint(&mut out, *write);
             put_bytes(&mut out, answer);
         }
@@ -142,7 +144,7 @@ impl Sessions {
 
     /// What a snapshot keeps of them: each by itself.
     pub(super) fn encoded(&self) -> impl Iterator<Item = Vec<u8>> {
-        self.known.iter().map(|(number, session)| session.encode(*number))
+        self.known.iter().map(|(number, session)| session.encode(*number, ..))
     }
 
     /// Takes one up again; whether it is one, and new.
@@ -153,6 +155,37 @@ impl Sessions {
             self.put(number, session);
         }
         new
+    }
+
+    /// The first session with this ID or a higher one, and its writes that have a cached reply.
+    pub(super) fn first_from(&self, from: u64) -> Option<(u64, impl Iterator<Item = u64>)> {
+        let (number, session) = self.known.range(from..).next()?;
+        Some((*number, session.answers.keys().copied()))
+    }
+
+    /// Encodes a session with only the reply to `write`, if it has one, for [`Sessions::update`].
+    pub(super) fn excerpt(&self, number: u64, write: u64) -> Option<Vec<u8>> {
+        Some(self.known.get(&number)?.encode(number, write..=write))
+    }
+
+    /// Creates or updates a session from an excerpt. Returns `None` if that is malformed.
+    pub(super) fn update(&mut self, excerpt: &[u8]) -> Option<()> {
+        let (number, new) = Session::decode(excerpt)?;
+        let mut session = self.take(number).unwrap_or_default();
+        session.used = new.used;
+        session.acknowledge(new.first);
+        for (write, answer) in new.answers {
+            if !session.answers.contains_key(&write) {
+                session.keep(write, &answer);
+            }
+        }
+        self.put(number, session);
+        Some(())
+    }
+
+    /// Removes a session. Returns whether it existed.
+    pub(super) fn remove(&mut self, number: u64) -> bool {
+        self.take(number).is_some()
     }
 
     /// What the digest of a group takes of them.
@@ -174,7 +207,7 @@ pub(super) fn sum_of(session: &[u8]) -> u64 {
     hash(2, session)
 }
 
-impl Kv {
+impl Partition {
     /// Does a write unless it was done before; answers as it was answered then.
     pub(super) fn once(
         &mut self,
@@ -190,6 +223,7 @@ impl Kv {
             }
             Some((_, inner)) => inner,
         };
+        self.track(|tracker| tracker.session_used(number, write));
         let known = self.sessions.take(number);
         let is_new = known.is_none();
         let mut session = match known {
@@ -225,6 +259,8 @@ impl Kv {
 
     /// A client ends a session: it will not send any of its writes again.
     pub(super) fn forget(&mut self, number: u64) {
-        self.sessions.take(number);
+        if self.sessions.remove(number) {
+            self.track(|tracker| tracker.session_closed(number));
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Serializes the state machine into snapshot chunks and restores it from them.
+//! Serializes a partition into snapshot chunks and restores it from them.
 //!
 //! | tag | chunk | contents (bytes) |
 //! |---|---|---|
@@ -13,11 +13,14 @@
 //! The header comes first and the end chunk last. The marker is written only if field TTLs are in
 //! use. Integers are little-endian. The hash IDs (8 bytes each) are the next ID to assign, then
 //! those of deleted hashes whose fields have not been freed yet.
+//!
+//! This is the whole snapshot of a group that has not taken part in a handoff. See
+//! `handoff/snapshot.rs` for the others.
 
 use bytes::Buf;
 use engine::RestoreError;
 
-use super::Kv;
+use super::Partition;
 use super::cursor::next_record;
 use super::hash::hash;
 use super::record::Record;
@@ -72,15 +75,15 @@ pub(super) enum RestoreState {
     Over,
 }
 
-impl Kv {
+impl Partition {
     pub(super) fn start_snapshot(&mut self) {
         self.table.begin_cursor();
         self.fields.table.begin_cursor();
         let mut head = vec![HEAD];
         head.extend_from_slice(&self.clock.now.to_le_bytes());
         head.extend_from_slice(&self.expired.to_le_bytes());
-        head.extend_from_slice(&self.range.first.to_le_bytes());
-        head.extend_from_slice(&self.range.last.to_le_bytes());
+        head.extend_from_slice(&self.descriptor.range.first.to_le_bytes());
+        head.extend_from_slice(&self.descriptor.range.last.to_le_bytes());
         head.extend(self.fields.numbers().iter().flat_map(|number| number.to_le_bytes()));
         let sessions: Vec<_> = self.sessions.encoded().collect();
         let records = (self.table.len() + self.fields.table.len() + sessions.len()) as u64;
@@ -162,7 +165,9 @@ impl Kv {
                 self.clock.now = rest.get_u64_le();
                 self.sessions.assume_forgotten(self.clock.now);
                 self.expired = rest.get_u64_le();
-                if (rest.get_u16_le(), rest.get_u16_le()) != (self.range.first, self.range.last) {
+                if (rest.get_u16_le(), rest.get_u16_le())
+                    != (self.descriptor.range.first, self.descriptor.range.last)
+                {
                     return Err(RestoreError("slot range does not match this group"));
                 }
                 self.fields.resume(rest.chunks_exact(8).map(|mut number| number.get_u64_le()));
@@ -213,9 +218,9 @@ impl Kv {
     }
 
     /// Takes a key out of a snapshot; whether it is of this group and was not there.
-    fn restore_key(&mut self, record: Record) -> bool {
+    pub(super) fn restore_key(&mut self, record: Record) -> bool {
         let (place, slot) = (self.table.place(record.key()), slot_of(record.key()));
-        let new = (self.range.first..=self.range.last).contains(&slot)
+        let new = (self.descriptor.range.first..=self.descriptor.range.last).contains(&slot)
             && self.table.find(place, record.key()).is_none();
         if new {
             self.add(place, record);

@@ -149,6 +149,34 @@ impl Table {
         (from >> PLACE_BITS == 0).then_some(from)
     }
 
+    /// Visits the records from place `from` on, ordered by place and key, until `visit` breaks and
+    /// the current place is finished. Returns the next record's place, or `None` at the end.
+    ///
+    /// Unlike [`Table::page`], the result depends only on the records, so `apply` may use it.
+    pub(crate) fn walk<'a>(
+        &'a self,
+        mut from: u64,
+        mut visit: impl FnMut(u64, &'a Record) -> ControlFlow<()>,
+    ) -> Option<u64> {
+        let (mut sorted, mut last) = (Vec::new(), None);
+        while from >> PLACE_BITS == 0 {
+            let segment = &self.segments[self.segment_of(from)];
+            sorted.extend(segment.iter().filter(|(place, _)| *place >= from));
+            sorted.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.key().cmp(b.1.key())));
+            for (place, record) in sorted.drain(..) {
+                if last.is_some_and(|last| last != place) {
+                    return Some(place);
+                }
+                if visit(place, record).is_break() {
+                    last = Some(place);
+                }
+            }
+            let shift = PLACE_BITS - segment.depth;
+            from = ((from >> shift) + 1) << shift;
+        }
+        None
+    }
+
     /// Takes all segments, for the caller to free at leisure, and leaves the table empty.
     pub(crate) fn take(&mut self) -> Vec<Segment> {
         let mut cursor = self.cursor.take();

@@ -9,7 +9,7 @@ use super::hash::hash;
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::record::{Head, Record};
 use super::sessions;
-use super::{EXPIRED_PER_ENTRY, Kv, List, Query, Write};
+use super::{EXPIRED_PER_ENTRY, List, Partition, Query, Write};
 
 /// What a transaction may add to the memory of every replica, in bytes, before no more of its
 /// writes are done: its own length says little, as a few bytes may copy or extend a long value.
@@ -26,7 +26,7 @@ const TOO_LARGE: &str = "ERR the step was not taken: the transaction needs more 
 const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
 const TAKEN: &str = "ERR the step was taken, but all replies together would be too long";
 
-impl Kv {
+impl Partition {
     /// Takes all steps unless a watched key has changed. Every step has an answer of its own; one
     /// that fails does not undo the others.
     pub(super) fn transaction(&mut self, watched: List<'_>, steps: List<'_>, reply: &mut Vec<u8>) {

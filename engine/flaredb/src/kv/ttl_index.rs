@@ -15,23 +15,30 @@ pub(super) struct TtlIndex {
     by_hash: BTreeSet<(u64, u64, u64)>,
     /// How many fields of each hash are to die: more than one may have the same place.
     counts: BTreeMap<u64, u64>,
-    /// Where the keys of the hashes are.
-    keys: BTreeMap<u64, u64>,
+    /// Each hash and the place of its key. A partition that is being received may briefly hold a
+    /// renamed hash under both keys.
+    keys: BTreeSet<(u64, u64)>,
 }
 
 impl TtlIndex {
     /// Notes where the key of a hash is.
     pub(super) fn note_key(&mut self, hash: u64, place: u64) {
-        self.keys.insert(hash, place);
+        self.keys.insert((hash, place));
     }
 
     pub(super) fn forget_key(&mut self, hash: u64) {
-        self.keys.remove(&hash);
+        while let Some(place) = self.key_of(hash) {
+            self.forget_place(hash, place);
+        }
+    }
+
+    pub(super) fn forget_place(&mut self, hash: u64, place: u64) {
+        self.keys.remove(&(hash, place));
     }
 
     /// Where the key of a hash is; none if the hash is gone.
     pub(super) fn key_of(&self, hash: u64) -> Option<u64> {
-        self.keys.get(&hash).copied()
+        self.keys.range((hash, 0)..=(hash, u64::MAX)).next().map(|(_, place)| *place)
     }
 
     pub(super) fn add(&mut self, hash: u64, deadline: u64, place: u64) {

@@ -11,14 +11,20 @@ use super::entry::{self, Step};
 use super::query;
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 1;
+pub const COMMAND_VERSION: u8 = 2;
+
+/// The command version that introduced slot handoffs.
+pub(crate) const HANDOFF_VERSION: u8 = 2;
 
 /// The version of what a later program has written.
 const LATER: u8 = u8::MAX;
 
 /// The last operation of an entry, and of a query, that each version has.
-const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] =
-    [(entry::DELETE_IF, query::RECENT), (entry::HASH_SET_FOR, query::DUMP)];
+const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
+    (entry::DELETE_IF, query::RECENT),
+    (entry::HASH_SET_FOR, query::DUMP),
+    (entry::MAIL, query::DUMP),
+];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
     match layout.cmp(&VERSION) {
@@ -98,7 +104,7 @@ mod tests {
     #[test]
     fn what_a_later_program_wrote_is_known_as_such() {
         let mut later = Write::Take(b"k").encode(1).to_vec();
-        later[1] = entry::HASH_SET_FOR + 1;
+        later[1] = entry::MAIL + 1;
         assert_eq!(of_entry(&later), LATER);
         (later[0], later[1]) = (VERSION + 1, 0);
         assert_eq!(of_entry(&later), LATER);

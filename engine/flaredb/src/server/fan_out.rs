@@ -1,36 +1,92 @@
 //! Collects the results of a request sent to several groups, to be merged into one reply.
 //!
-//! A read covers every group that it began with: if a group has moved, the read is forwarded.
-
-use std::collections::BTreeMap;
+//! A read covers every slot that it began with. If a leader has changed, the read is forwarded. If
+//! slots have moved to another group, the request follows them.
 
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
 use crate::command::{KeyScan, Merge};
-use crate::kv::{ANSWER_BYTES_MAX, Answer, too_long};
+use crate::kv::handoff::Inspect;
+use crate::kv::{ANSWER_BYTES_MAX, Answer, routing, too_long};
+use crate::slots::{SlotSet, SlotTable};
 use crate::state::scans::ScanPage;
 
 /// The latest request to one group.
 #[derive(Debug)]
-struct Request {
+pub(crate) struct Request {
+    group: GroupId,
+    /// The slots that it has yet to cover. Empty if it addresses the group as a whole.
+    slots: SlotSet,
     op: Op,
+    /// Whether `op` is sent with the slots. Old versions understand only a write without them.
+    names_slots: bool,
     forwarded: bool,
     /// The group had no leader and has not replied here. The winner of the election reports it.
     in_election: bool,
+    /// The group is being asked for its slot table, because the owner of the slots is uncertain.
+    probing: bool,
+}
+
+impl Request {
+    /// A request for the group as a whole.
+    pub(crate) fn new(group: GroupId, op: Op) -> Self {
+        let slots = SlotSet::default();
+        let (forwarded, in_election, probing) = (false, false, false);
+        Self { group, slots, op, names_slots: false, forwarded, in_election, probing }
+    }
+
+    /// Requests for `slots`, one per owner.
+    pub(crate) fn for_slots(slots: &SlotSet, op: &Op, table: &SlotTable) -> Vec<Self> {
+        let names_slots = matches!(op, Op::Read(_)) || !table.is_initial();
+        let request = |((group, in_transit), slots)| Self {
+            slots,
+            names_slots,
+            probing: in_transit,
+            ..Self::new(group, op.clone())
+        };
+        table.divide(slots).into_iter().map(request).collect()
+    }
+
+    pub(crate) fn forwarded(self) -> Self {
+        Self { forwarded: true, ..self }
+    }
+
+    pub(crate) fn group(&self) -> GroupId {
+        self.group
+    }
+
+    pub(crate) fn is_forwarded(&self) -> bool {
+        self.forwarded || self.probing
+    }
+
+    pub(crate) fn note_election(&mut self) {
+        self.in_election = !self.is_forwarded();
+    }
+
+    /// What to submit to the group.
+    pub(crate) fn op(&self) -> Op {
+        match self {
+            Self { probing: true, .. } => Op::Read(Inspect::SlotTable.encode()),
+            Self { names_slots: true, .. } => routing::for_slots(&self.op, &self.slots),
+            _ => self.op.clone(),
+        }
+    }
 }
 
 /// The results received so far for a request sent to several groups.
 #[derive(Debug)]
 pub(crate) struct FanOut {
     merge: Merge,
-    expected: usize,
-    /// Groups that have said all they have to say.
+    /// Those for slots are disjoint, so there are at most as many as there are slots.
+    requests: Vec<Request>,
+    /// The requests that have a final outcome.
     done: usize,
-    requests: BTreeMap<GroupId, Request>,
     outcomes: Vec<(GroupId, Outcome)>,
     /// The requested page, for SCAN.
     page: Option<ScanPage>,
+    /// The last slot that the page covers.
+    last_slot: u16,
     /// Keys are gathered, page by page.
     key_scan: Option<KeyScan>,
     /// Bytes and keys of these pages.
@@ -39,34 +95,35 @@ pub(crate) struct FanOut {
 }
 
 impl FanOut {
-    /// No answers yet, of so many.
-    pub(crate) fn new(merge: Merge, expected: usize) -> Self {
-        let outcomes = Vec::with_capacity(expected);
+    pub(crate) fn new(merge: Merge, requests: Vec<Request>) -> Self {
         Self {
             merge,
-            expected,
+            outcomes: Vec::with_capacity(requests.len()),
+            requests,
             done: 0,
-            requests: BTreeMap::new(),
-            outcomes,
             page: None,
+            last_slot: 0,
             key_scan: None,
             bytes: 0,
             keys: 0,
         }
     }
 
-    /// The same for keys, of which each group has many pages.
-    pub(crate) fn of_keys(key_scan: KeyScan, expected: usize) -> Self {
-        Self { key_scan: Some(key_scan), ..Self::new(Merge::Join, expected) }
+    /// Gathers the keys of `slots`.
+    pub(crate) fn of_keys(key_scan: KeyScan, slots: &SlotSet, table: &SlotTable) -> Self {
+        let requests = Request::for_slots(slots, &key_scan.page(0), table);
+        Self { key_scan: Some(key_scan), ..Self::new(Merge::Join, requests) }
     }
 
     /// Collects one page of a SCAN.
-    pub(crate) fn of_page(page: ScanPage) -> Self {
-        Self { page: Some(page), ..Self::new(Merge::Page, 1) }
+    pub(crate) fn of_page(page: ScanPage, op: &Op, table: &SlotTable) -> Self {
+        let requests = Request::for_slots(&page.slots.into(), op, table);
+        Self { page: Some(page), ..Self::new(Merge::Page, first_only(requests)) }
     }
 
-    pub(crate) fn page(&self) -> Option<&ScanPage> {
-        self.page.as_ref()
+    /// The cursor after a page of a SCAN, given the place at which its slots continue, if they do.
+    pub(crate) fn next_cursor(&self, place: Option<u64>) -> Option<u64> {
+        Some(self.page?.next_cursor(self.last_slot, place))
     }
 
     /// Whether the connection may have no other request in flight.
@@ -74,18 +131,16 @@ impl FanOut {
         self.merge != Merge::Text
     }
 
-    /// Records the first request to a group.
-    pub(crate) fn begin(&mut self, group: GroupId, op: Op, in_election: bool) {
-        self.requests.insert(group, Request { op, forwarded: false, in_election });
+    pub(crate) fn requests(&self) -> &[Request] {
+        &self.requests
+    }
+
+    pub(crate) fn requests_mut(&mut self) -> &mut [Request] {
+        &mut self.requests
     }
 
     pub(crate) fn groups(&self) -> Vec<GroupId> {
-        self.requests.keys().copied().collect()
-    }
-
-    /// Whether the requests to a group must be forwarded to its leader.
-    pub(crate) fn is_forwarded(&self, group: GroupId) -> bool {
-        self.requests.get(&group).is_some_and(|request| request.forwarded)
+        self.requests.iter().map(Request::group).collect()
     }
 
     /// How the answers become one reply.
@@ -93,42 +148,101 @@ impl FanOut {
         self.merge
     }
 
-    /// How many groups are asked.
-    pub(crate) fn expected(&self) -> usize {
-        self.expected
+    /// Adds the outcome of the request at `index`. Returns the indexes of the requests to submit
+    /// next. Once `overdue`, the search for the owner of a slot fails.
+    pub(crate) fn add(
+        &mut self,
+        index: usize,
+        outcome: Outcome,
+        table: &SlotTable,
+        overdue: bool,
+    ) -> Vec<usize> {
+        let Some(request) = self.requests.get_mut(index) else { return Vec::new() };
+        let in_election = std::mem::take(&mut request.in_election);
+        let is_read = request.probing || matches!(request.op, Op::Read(_));
+        let outcome = match outcome {
+            Ok(reply) if self.merge == Merge::Text => Ok(reply),
+            Ok(_) if request.probing && overdue => Err(RequestError::NoLeader),
+            Ok(reply) if request.probing => {
+                Inspect::merge_reply(&reply, table);
+                let (slots, op) = (std::mem::take(&mut request.slots), request.op.clone());
+                return self.follow_slots(Some(index), &slots, &op, table);
+            }
+            Ok(reply) if routing::moved(&reply).is_some() => {
+                request.probing = true;
+                return vec![index];
+            }
+            Ok(reply) => return self.add_reply(index, reply, table),
+            // Forwarding would count the group once per replica. Only SCAN may repeat keys.
+            Err(error) if is_read && is_redirect(error) && in_election && self.page.is_none() => {
+                self.done += 1;
+                return Vec::new();
+            }
+            Err(error) if is_read && is_redirect(error) && !request.is_forwarded() => {
+                request.forwarded = true;
+                return vec![index];
+            }
+            // The uncertain write only advances the clock, so the read is safe to retry.
+            Err(RequestError::Uncertain { .. }) if is_read => Err(RequestError::NoLeader),
+            Err(error) => Err(error),
+        };
+        self.outcomes.push((request.group, outcome));
+        self.done += 1;
+        Vec::new()
     }
 
-    /// Adds a group's answer. Gives what the group is to be asked next, if it has more to say.
-    pub(crate) fn add(&mut self, group: GroupId, mut outcome: Outcome) -> Option<Op> {
-        let next = outcome.as_ref().ok().and_then(|answer| self.next_page(answer));
-        let read = self.requests.get_mut(&group).filter(|sent| matches!(sent.op, Op::Read(_)));
-        if let Some(read) = read {
-            let in_election = std::mem::take(&mut read.in_election);
-            match outcome {
-                // Forwarding would count the group once per replica. Only SCAN may repeat keys.
-                Err(error) if is_redirect(error) && in_election && self.page.is_none() => {
-                    self.done += 1;
-                    return None;
-                }
-                Err(error) if is_redirect(error) && !read.forwarded => {
-                    read.forwarded = true;
-                    return Some(read.op.clone());
-                }
-                // The uncertain write only advances the clock, so the read is safe to retry.
-                Err(RequestError::Uncertain { .. }) => outcome = Err(RequestError::NoLeader),
-                _ => {}
-            }
-            if let Some(next) = &next {
-                read.op = next.clone();
-            }
+    fn add_reply(&mut self, index: usize, reply: Bytes, table: &SlotTable) -> Vec<usize> {
+        if self.merge == Merge::SlotTable {
+            Inspect::merge_reply(&reply, table);
         }
-        self.outcomes.push((group, outcome));
+        let request = &mut self.requests[index];
+        let (covered, answer) =
+            routing::covered(&reply).unwrap_or_else(|| (request.slots.clone(), reply));
+        let (group, op, rest) =
+            (request.group, request.op.clone(), request.slots.difference(&covered));
+        self.last_slot = covered.bounds().map_or(0, |range| range.last);
+        request.slots = covered;
+        let mut next = Vec::new();
+        match self.next_page(&answer) {
+            Some(op) => {
+                self.requests[index].op = op;
+                next.push(index);
+            }
+            None => self.done += 1,
+        }
+        self.outcomes.push((group, Ok(answer)));
         if self.bytes > ANSWER_BYTES_MAX {
-            self.outcomes.clear();
-            self.outcomes.push((group, Ok(too_long())));
+            self.outcomes = vec![(group, Ok(too_long()))];
         }
-        self.done += usize::from(next.is_none());
+        if self.page.is_none() && !rest.is_empty() {
+            // Slots that were split off keep their scan order, so they continue at the same place.
+            next.extend(self.follow_slots(None, &rest, &op, table));
+        }
         next
+    }
+
+    /// Creates the requests that send `op` to the current owners of `slots`. The first one replaces
+    /// the request at `free`.
+    fn follow_slots(
+        &mut self,
+        mut free: Option<usize>,
+        slots: &SlotSet,
+        op: &Op,
+        table: &SlotTable,
+    ) -> Vec<usize> {
+        let requests = Request::for_slots(slots, op, table);
+        let requests = if self.page.is_some() { first_only(requests) } else { requests };
+        let store = |request: Request| match free.take() {
+            Some(index) => {
+                self.requests[index] = request.forwarded();
+                index
+            }
+            None => {
+                self.requests.push(request.forwarded());
+                self.requests.len() - 1
+            }
+        };
+        requests.into_iter().map(store).collect()
     }
 
     fn next_page(&mut self, answer: &Bytes) -> Option<Op> {
@@ -157,7 +271,7 @@ impl FanOut {
 
     /// Whether all groups have answered.
     pub(crate) fn is_complete(&self) -> bool {
-        self.done >= self.expected
+        self.done >= self.requests.len()
     }
 
     /// The answers in the order of groups.
@@ -203,6 +317,11 @@ impl FanOut {
         let failure = self.failure().filter(RequestError::is_retryable)?;
         (self.is_exclusive() && !self.has_written() && !self.is_scan_moved()).then_some(failure)
     }
+}
+
+/// The request for the lowest slot.
+fn first_only(requests: Vec<Request>) -> Vec<Request> {
+    requests.into_iter().min_by_key(|request| request.slots.first()).into_iter().collect()
 }
 
 fn is_redirect(error: RequestError) -> bool {

@@ -2,51 +2,22 @@
 //! have not authenticated in time, or are denied by protected mode.
 
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::config::tuning::Tunable;
+use crate::server::periodic::Periodic;
 use crate::state::{ClientEntry, Server};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// So long a client may take to log in.
 const LOGIN_SECONDS: u64 = 5;
 
-/// Handle of the thread that disconnects idle clients. Dropping it stops the thread.
-#[derive(Debug)]
-pub(crate) struct IdleReaper {
-    stop: Option<Sender<()>>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl IdleReaper {
-    /// Begins to look.
-    ///
-    /// # Errors
-    /// The system refuses a thread.
-    pub(crate) fn start(server: Arc<Server>) -> std::io::Result<Self> {
-        let (stop, stopped) = mpsc::channel();
-        let run = move || {
-            while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                let idle = idle(&server, now.as_secs());
-                idle.into_iter().for_each(|id| server.disconnect(id));
-            }
-        };
-        let thread = std::thread::Builder::new().name("idle".into()).spawn(run)?;
-        Ok(Self { stop: Some(stop), thread: Some(thread) })
-    }
-}
-
-impl Drop for IdleReaper {
-    fn drop(&mut self) {
-        drop(self.stop.take());
-        if let Some(thread) = self.thread.take() {
-            // If it panicked that has been said on standard error.
-            let _ = thread.join();
-        }
-    }
+/// Starts the thread.
+pub(crate) fn start(server: Arc<Server>) -> std::io::Result<Periodic> {
+    Periodic::start("idle", CHECK_INTERVAL, move || {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        idle(&server, now.as_secs()).into_iter().for_each(|id| server.disconnect(id));
+    })
 }
 
 /// The clients to be cut off at this second since 1970.

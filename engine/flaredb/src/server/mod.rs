@@ -6,7 +6,9 @@ pub(crate) mod connection;
 mod fan_out;
 pub(crate) mod http;
 mod idle;
+pub mod maintenance;
 pub(crate) mod node;
+mod periodic;
 
 pub use crate::config::settings::Settings;
 pub use crate::state::{DoorCounters, Server};

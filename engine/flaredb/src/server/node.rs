@@ -2,13 +2,16 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use engine::{Engine, Metrics, NodeView, StartError};
+use engine::{Client, Engine, Metrics, NodeView, Op, Pending, StartError};
 
 use crate::config::Config;
 use crate::server::connection::Connection;
 use crate::server::http::{Http, Source};
-use crate::server::idle::IdleReaper;
+use crate::server::idle;
+use crate::server::maintenance::Maintenance;
+use crate::server::periodic::Periodic;
 use crate::state::Server;
 
 /// A running node. Dropping it shuts it down.
@@ -16,9 +19,10 @@ use crate::state::Server;
 pub struct Node {
     /// Before the engine, which it asks.
     http: Option<Http>,
+    maintenance: Periodic,
     engine: Engine,
     server: Arc<Server>,
-    _idle: IdleReaper,
+    _idle: Periodic,
 }
 
 impl Node {
@@ -44,9 +48,10 @@ impl Node {
             client: engine.client(),
         };
         let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
-        let idle = IdleReaper::start(Arc::clone(&server)).map_err(no_thread)?;
+        let idle = idle::start(Arc::clone(&server)).map_err(no_thread)?;
+        let maintenance = maintain(Arc::clone(&server), &engine.client()).map_err(no_thread)?;
         let http = listener.map(|listener| Http::start(listener, source)).transpose();
-        Ok(Self { http: http.map_err(no_thread)?, engine, server, _idle: idle })
+        Ok(Self { http: http.map_err(no_thread)?, maintenance, engine, server, _idle: idle })
     }
 
     /// Returns the address of the HTTP listener, if one is configured.
@@ -89,7 +94,30 @@ impl Node {
 
     /// Stops the node, blocking until requests in flight have completed or received an error.
     pub fn shutdown(self) {
-        drop(self.http);
+        drop((self.http, self.maintenance));
         self.engine.shutdown();
     }
+}
+
+/// Starts the thread that runs the node's [`Maintenance`].
+fn maintain(server: Arc<Server>, client: &Client) -> std::io::Result<Periodic> {
+    let (client, mut maintenance) = (client.forwarding(), Maintenance::default());
+    let mut in_flight: Vec<(u64, Pending)> = Vec::new();
+    Periodic::start("maintenance", Duration::from_millis(Maintenance::INTERVAL_MS), move || {
+        let (view, now_ms) = (client.view(), client.view().uptime().as_millis() as u64);
+        for (ticket, group, op) in maintenance.poll(&server, view, now_ms) {
+            let pending = match op {
+                Op::Write(entry) => client.write(group, entry),
+                Op::Read(query) | Op::ReadHere(query) => client.read(group, query),
+                Op::Admin(step) => client.admin(group, *step),
+            };
+            in_flight.push((ticket, pending));
+        }
+        // Most replies come at once. The others are collected in a later round.
+        let mut wait = Duration::from_millis(20);
+        in_flight.retain(|(ticket, pending)| {
+            let outcome = pending.wait_timeout(std::mem::take(&mut wait));
+            outcome.map(|outcome| maintenance.outcome(&server, *ticket, outcome)).is_none()
+        });
+    })
 }

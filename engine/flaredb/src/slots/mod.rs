@@ -1,12 +1,20 @@
 //! Maps keys to hash slots, slots to groups, and groups to nodes.
 
+mod set;
+mod table;
+
 use engine::{GroupId, GroupSpec, NodeId};
+use serde::{Deserialize, Serialize};
+
+pub use set::SlotSet;
+pub(crate) use table::Route;
+pub use table::{Assignment, SlotTable};
 
 /// Number of hash slots, fixed by the Redis Cluster specification.
 pub const SLOTS: u16 = 16_384;
 
 /// A range of slots, both ends included.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotRange {
     /// The first slot.
     pub first: u16,
@@ -23,6 +31,15 @@ impl SlotRange {
     #[expect(clippy::len_without_is_empty, reason = "a range has at least one slot")]
     pub fn len(self) -> usize {
         usize::from(self.last - self.first) + 1
+    }
+
+    pub(crate) fn is_valid(self) -> bool {
+        self.first <= self.last && self.last < SLOTS
+    }
+
+    pub(crate) fn overlap(self, other: Self) -> Option<Self> {
+        let (first, last) = (self.first.max(other.first), self.last.min(other.last));
+        (first <= last).then_some(Self { first, last })
     }
 }
 
@@ -77,7 +94,8 @@ const fn tables() -> [[u16; 256]; 2] {
     tables
 }
 
-/// How slots map to groups: contiguous ranges of nearly equal length.
+/// The initial assignment of slots to groups: contiguous ranges of nearly equal length. See
+/// [`SlotTable`] for the current one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotMap {
     groups: u16,

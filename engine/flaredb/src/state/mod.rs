@@ -2,6 +2,7 @@
 
 pub(crate) mod command_stats;
 pub(crate) mod error_stats;
+mod groups;
 pub(crate) mod loading;
 pub(crate) mod process;
 pub(crate) mod scans;
@@ -18,14 +19,16 @@ use engine::{Client, Counter, Durations, GroupId, NodeId, NodeView};
 
 use self::command_stats::CommandTimes;
 use self::error_stats::ErrorCounts;
+use self::groups::Groups;
 use self::scans::Scans;
 use self::slowlog::SlowLog;
 use self::totals::{Rates, Totals};
 use crate::config::settings::Settings;
 use crate::config::tuning::{Tunable, Tuning};
+use crate::kv::handoff::{NodeOwnership, Ownership};
 use crate::kv::{Kv, KvGauges, session_number};
 use crate::resp::Limits;
-use crate::slots::SlotMap;
+use crate::slots::{SlotMap, SlotTable};
 
 /// So many bits of a session's number are the node's.
 const SESSION_NODE_BITS: u32 = 8;
@@ -93,10 +96,8 @@ pub struct Server {
     slots: SlotMap,
     limits: Limits,
     doors: Vec<DoorCounters>,
-    gauges: Vec<Arc<KvGauges>>,
-    /// For each group, when its clock was moved on last because nobody wrote, in milliseconds since
-    /// 1970.
-    refreshed: Vec<AtomicU64>,
+    groups: Groups,
+    ownership: Arc<NodeOwnership>,
     clients: Mutex<BTreeMap<u64, ClientEntry>>,
     scans: Mutex<Scans>,
     rates: Mutex<Rates>,
@@ -124,10 +125,10 @@ impl Server {
             slots,
             limits: Limits::for_values(settings.value_bytes_max),
             doors: (0..settings.shards.max(1)).map(|_| DoorCounters::default()).collect(),
-            gauges: (0..slots.groups()).map(|_| Arc::default()).collect(),
-            refreshed: (0..slots.groups()).map(|_| AtomicU64::new(0)).collect(),
+            groups: Groups::new(slots.groups()),
+            ownership: Arc::new(NodeOwnership::new(slots)),
             clients: Mutex::default(),
-            scans: Mutex::new(Scans::new(slots)),
+            scans: Mutex::default(),
             rates: Mutex::new(Rates::new(Instant::now())),
             tuning: Tuning::new(settings.memory_bytes_max, &settings.tuning),
             slow: Mutex::default(),
@@ -147,10 +148,24 @@ impl Server {
         &self.settings
     }
 
-    /// Returns the mapping of slots to groups.
+    /// Returns the initial mapping of slots to groups. See [`Server::slot_table`] for the current
+    /// one.
     #[must_use]
     pub fn slots(&self) -> SlotMap {
         self.slots
+    }
+
+    /// Returns the owner of each slot, as far as this node knows.
+    #[must_use]
+    pub fn slot_table(&self) -> &SlotTable {
+        self.ownership.table()
+    }
+
+    /// Returns the state of the local replicas that have a handoff, sweep or mail in progress, or
+    /// are retired.
+    #[must_use]
+    pub fn active_handoffs(&self) -> Vec<Ownership> {
+        self.ownership.active()
     }
 
     /// Returns the request size limits for authenticated clients.
@@ -174,28 +189,25 @@ impl Server {
     /// Returns the statistics of a group's state machine, or `None` for an unknown group.
     #[must_use]
     pub fn gauges(&self, group: GroupId) -> Option<&Arc<KvGauges>> {
-        self.gauges.get(place_of(group)?)
+        Some(&self.groups.get(group)?.gauges)
     }
 
     /// Whether the caller should advance a group clock that has been idle for `still_ms`. Returns
     /// true for one caller per interval.
     pub(crate) fn claim_clock_advance(&self, group: GroupId, unix_ms: u64, still_ms: u64) -> bool {
-        let clock = self.gauges(group).map_or(u64::MAX, |gauges| gauges.clock.read());
-        if still_ms == 0 || clock.saturating_add(still_ms) >= unix_ms {
-            return false;
-        }
-        let last = place_of(group).and_then(|place| self.refreshed.get(place));
-        last.is_some_and(|last| is_due(last, unix_ms, still_ms))
+        self.groups.get(group).is_some_and(|stats| {
+            let is_idle = stats.gauges.clock.read().saturating_add(still_ms) < unix_ms;
+            still_ms > 0 && is_idle && is_due(&stats.clock_advanced_ms, unix_ms, still_ms)
+        })
     }
 
     /// Creates a group's empty state machine. Call it from the engine builder's `state_machine`
     /// factory.
     #[must_use]
     pub fn state_machine(&self, group: GroupId, cluster_id: u128) -> Kv {
-        let range = self.slots.range_of(group).unwrap_or(crate::slots::SlotRange::ALL);
-        let seed = crate::kv::hash(group.0, &cluster_id.to_le_bytes());
-        let gauges = self.gauges(group).cloned().unwrap_or_default();
-        Kv::new(range, seed, gauges)
+        let gauges = self.groups.register(group).map(|stats| Arc::clone(&stats.gauges));
+        let node = Some(Arc::clone(&self.ownership));
+        Kv::on_node(group, self.slots, cluster_id, gauges.unwrap_or_default(), node)
     }
 
     /// The groups that this node leads, as far as it knows, in ascending order.
@@ -282,7 +294,7 @@ impl Server {
             totals.bytes_out += shard.client_bytes_out.read();
             totals.connections += shard.connections_accepted.read();
         }
-        for gauges in &self.gauges {
+        for gauges in self.groups.iter().map(|stats| &stats.gauges) {
             totals.hits += gauges.hits.read();
             totals.misses += gauges.misses.read();
         }
@@ -328,11 +340,6 @@ impl Server {
         let rates = lock(&self.rates);
         rates.until(totals, Instant::now())
     }
-}
-
-/// The place of a group in lists of all groups.
-fn place_of(group: GroupId) -> Option<usize> {
-    usize::try_from(group.number().checked_sub(1)?).ok()
 }
 
 /// Whether something was done last so long ago or longer. It counts as done now for whoever asks

@@ -1,132 +1,119 @@
-//! SCAN cursors, and the *scope* of each scan: the groups that the node served when it began.
+//! SCAN cursors, and the *scope* of each scan: the slots that the node served when it began.
 //!
 //! A cursor has 53 bits, because JavaScript clients parse it as a double. From the top:
 //!
 //! | bits | contents |
 //! |---|---|
 //! | 1 | always set |
-//! | 16 to 30 | a checksum of the scope and the two fields below |
-//! | 14 to 0, as the number of groups requires | the group number minus one |
-//! | 22 | the scan bucket in that group |
+//! | 16 | a checksum of the scope and the two fields below |
+//! | 14 | the first slot of the run that is being scanned |
+//! | 22 | the scan bucket in that run |
+//!
+//! A *run* is a range of consecutive slots in one partition. A handoff can only shorten it and
+//! keeps the order of its keys, so a cursor stays valid wherever its slot moves.
 //!
 //! The node remembers recent scopes, and finds a cursor's scope by the checksum.
 
 use std::collections::VecDeque;
 
-use engine::GroupId;
-
 use crate::kv::{PLACE_BITS, SCAN_BUCKET_BITS, hash};
-use crate::slots::SlotMap;
+use crate::slots::{SLOTS, SlotRange, SlotSet};
 
 const MARKER: u64 = 1 << 52;
-/// The scopes that a node remembers. Scans that begin with the same groups share one.
+/// Selects the slot and the bucket.
+const POSITION_MASK: u64 = ((SLOTS as u64) << SCAN_BUCKET_BITS) - 1;
+/// The scopes that a node remembers. Scans that begin with the same slots share one.
 const SCOPES_MAX: usize = 128;
 
-/// Encodes the cursors of one scope.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Encoder {
-    fingerprint: u64,
-    /// Selects the group and the bucket.
-    position_mask: u64,
-}
-
-impl Encoder {
-    fn cursor(self, group: GroupId, place: u64) -> u64 {
-        let bucket = place >> (PLACE_BITS - SCAN_BUCKET_BITS);
-        let position = (group.number() - 1) << SCAN_BUCKET_BITS | bucket;
-        let checksum = hash(self.fingerprint, &position.to_le_bytes());
-        MARKER | checksum & (MARKER - 1) & !self.position_mask | position
-    }
+fn cursor(fingerprint: u64, slot: u16, place: u64) -> u64 {
+    let position = u64::from(slot) << SCAN_BUCKET_BITS | place >> (PLACE_BITS - SCAN_BUCKET_BITS);
+    let checksum = hash(fingerprint, &position.to_le_bytes());
+    MARKER | checksum & (MARKER - 1) & !POSITION_MASK | position
 }
 
 /// The page that a cursor requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScanPage {
-    pub(crate) group: GroupId,
-    /// The place in the group at which the page begins.
+    /// The run is a prefix of these slots.
+    pub(crate) slots: SlotRange,
+    /// The place in the run at which the page begins.
     pub(crate) from: u64,
-    next_group: Option<GroupId>,
-    encoder: Encoder,
+    /// The first slot of the scope after `slots`.
+    next_slot: Option<u16>,
+    fingerprint: u64,
 }
 
 impl ScanPage {
-    /// The cursor of the following page, given the place at which the group continues, if it does.
-    pub(crate) fn next_cursor(&self, place: Option<u64>) -> u64 {
-        match place {
-            Some(place) => self.encoder.cursor(self.group, place),
-            None => self.next_group.map_or(0, |group| self.encoder.cursor(group, 0)),
-        }
+    /// The cursor of the following page, given the last slot of the run and the place at which the
+    /// run continues, if it does.
+    pub(crate) fn next_cursor(&self, last: u16, place: Option<u64>) -> u64 {
+        let next = match place {
+            Some(place) => Some((self.slots.first, place)),
+            None if last < self.slots.last => Some((last + 1, 0)),
+            None => self.next_slot.map(|slot| (slot, 0)),
+        };
+        next.map_or(0, |(slot, place)| cursor(self.fingerprint, slot, place))
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct Scope {
-    encoder: Encoder,
-    /// Group numbers, ascending.
-    groups: Vec<u16>,
+    fingerprint: u64,
+    slots: SlotSet,
 }
 
 impl Scope {
-    /// Returns `None` if the group is outside the scope.
-    fn page(&self, group: u16, from: u64) -> Option<ScanPage> {
-        let index = self.groups.binary_search(&group).ok()?;
-        let next_group = self.groups.get(index + 1).map(|next| GroupId(u64::from(*next)));
-        Some(ScanPage { group: GroupId(group.into()), from, next_group, encoder: self.encoder })
+    /// Returns `None` if the slot is outside the scope.
+    fn page(&self, slot: u16, from: u64) -> Option<ScanPage> {
+        let slots = self.slots.range_from(slot).filter(|range| range.first == slot)?;
+        let next_slot = self.slots.range_from(slots.last + 1).map(|next| next.first);
+        Some(ScanPage { slots, from, next_slot, fingerprint: self.fingerprint })
     }
 }
 
-/// The scopes of a node's recent scans.
-#[derive(Debug)]
-pub(crate) struct Scans {
-    position_mask: u64,
-    /// The most recently used scope is first.
-    scopes: VecDeque<Scope>,
-}
+/// The scopes of a node's recent scans. The most recently used one is first.
+#[derive(Debug, Default)]
+pub(crate) struct Scans(VecDeque<Scope>);
 
 impl Scans {
-    pub(crate) fn new(slots: SlotMap) -> Self {
-        let positions = (slots.groups().next_power_of_two() as u64) << SCAN_BUCKET_BITS;
-        Self { position_mask: positions - 1, scopes: VecDeque::new() }
-    }
-
-    /// Remembers a scope of groups that own slots. Returns its first page, unless it is empty.
-    pub(crate) fn begin(&mut self, groups: &[GroupId]) -> Option<ScanPage> {
-        let scope = self.intern(groups.iter().map(|group| group.number() as u16).collect());
-        scope.page(*scope.groups.first()?, 0)
+    /// Remembers a scope. Returns its first page, unless it is empty.
+    pub(crate) fn begin(&mut self, slots: SlotSet) -> Option<ScanPage> {
+        let scope = self.intern(slots);
+        scope.page(scope.slots.first()?, 0)
     }
 
     /// Returns the page that a cursor requests, or `None` if it belongs to no known scope.
-    pub(crate) fn resume(&mut self, cursor: u64) -> Option<ScanPage> {
-        let group = ((cursor & self.position_mask) >> SCAN_BUCKET_BITS) as u16 + 1;
-        let from = (cursor & ((1 << SCAN_BUCKET_BITS) - 1)) << (PLACE_BITS - SCAN_BUCKET_BITS);
-        let fits = |scope: &&Scope| scope.encoder.cursor(GroupId(group.into()), from) == cursor;
-        let first = self.scopes.iter().position(|scope| fits(&scope))?;
-        let candidates = self.scopes.range(first..).filter(fits);
+    pub(crate) fn resume(&mut self, given: u64) -> Option<ScanPage> {
+        let slot = ((given & POSITION_MASK) >> SCAN_BUCKET_BITS) as u16;
+        let from = (given & ((1 << SCAN_BUCKET_BITS) - 1)) << (PLACE_BITS - SCAN_BUCKET_BITS);
+        let fits = |scope: &&Scope| {
+            cursor(scope.fingerprint, slot, from) == given && scope.slots.contains(slot)
+        };
+        let first = self.0.iter().position(|scope| fits(&scope))?;
+        let candidates = self.0.range(first..).filter(fits);
         if candidates.clone().count() == 1 {
-            return self.touch(first).page(group, from);
+            return self.touch(first).page(slot, from);
         }
         // The checksums of several scopes collide. Their union skips nothing.
-        let union = candidates.flat_map(|scope| &scope.groups).copied().collect();
-        self.intern(union).page(group, from)
+        let union = candidates.flat_map(|scope| scope.slots.ranges()).copied().collect();
+        self.intern(union).page(slot, from)
     }
 
-    fn intern(&mut self, mut groups: Vec<u16>) -> &Scope {
-        groups.sort_unstable();
-        groups.dedup();
-        let fingerprint = groups.iter().fold(0, |seed, group| hash(seed, &group.to_le_bytes()));
-        let encoder = Encoder { fingerprint, position_mask: self.position_mask };
-        let scope = Scope { encoder, groups };
-        if let Some(index) = self.scopes.iter().position(|known| *known == scope) {
+    fn intern(&mut self, slots: SlotSet) -> &Scope {
+        let ends = slots.ranges().iter().flat_map(|range| [range.first, range.last]);
+        let fingerprint = ends.fold(0, |seed, slot| hash(seed, &slot.to_le_bytes()));
+        let scope = Scope { fingerprint, slots };
+        if let Some(index) = self.0.iter().position(|known| *known == scope) {
             return self.touch(index);
         }
-        self.scopes.truncate(SCOPES_MAX - 1);
-        self.scopes.push_front(scope);
-        &self.scopes[0]
+        self.0.truncate(SCOPES_MAX - 1);
+        self.0.push_front(scope);
+        &self.0[0]
     }
 
     fn touch(&mut self, index: usize) -> &Scope {
-        self.scopes.make_contiguous()[..=index].rotate_right(1);
-        &self.scopes[0]
+        self.0.make_contiguous()[..=index].rotate_right(1);
+        &self.0[0]
     }
 }
 
@@ -136,39 +123,44 @@ mod tests {
 
     const BUCKET: u64 = 1 << (PLACE_BITS - SCAN_BUCKET_BITS);
 
+    fn slots<const N: usize>(slots: [u16; N]) -> SlotSet {
+        slots.into_iter().map(|slot| SlotRange { first: slot, last: slot }).collect()
+    }
+
     #[test]
-    fn the_last_cursor_fits_a_double_for_every_number_of_groups() {
-        for groups in 1..=16_384 {
-            let mut scans = Scans::new(SlotMap::new(groups));
-            let last = GroupId(groups as u64);
-            let cursor = scans.begin(&[last]).unwrap().next_cursor(Some((1 << PLACE_BITS) - 1));
-            assert!((1..1 << 53).contains(&cursor), "{groups} groups: {cursor}");
+    fn the_last_cursor_of_every_slot_fits_a_double() {
+        for slot in 0..SLOTS {
+            let mut scans = Scans::default();
+            let first = scans.begin(slots([slot])).unwrap();
+            let cursor = first.next_cursor(slot, Some((1 << PLACE_BITS) - 1));
+            assert!((1..1 << 53).contains(&cursor), "slot {slot}: {cursor}");
             let page = scans.resume(cursor).unwrap();
-            assert_eq!((page.group, page.from), (last, (1 << PLACE_BITS) - BUCKET));
-            assert_eq!(page.next_cursor(None), 0);
+            assert_eq!((page.slots.first, page.from), (slot, (1 << PLACE_BITS) - BUCKET));
+            assert_eq!(page.next_cursor(slot, None), 0);
         }
     }
 
     #[test]
     fn only_idle_scopes_are_evicted() {
-        let mut scans = Scans::new(SlotMap::new(1000));
+        let mut scans = Scans::default();
         let [active, idle] =
-            [1, 2].map(|group| scans.begin(&[GroupId(group)]).unwrap().next_cursor(Some(BUCKET)));
-        for group in 3..1000 {
-            scans.begin(&[GroupId(group)]);
+            [1, 2].map(|slot| scans.begin(slots([slot])).unwrap().next_cursor(slot, Some(BUCKET)));
+        for slot in 3..1000 {
+            scans.begin(slots([slot]));
             assert!(scans.resume(active).is_some());
         }
-        assert_eq!((scans.resume(idle), scans.scopes.len()), (None, SCOPES_MAX));
+        assert_eq!((scans.resume(idle), scans.0.len()), (None, SCOPES_MAX));
     }
 
     #[test]
     fn a_cursor_that_fits_two_scopes_scans_both() {
-        let mut scans = Scans::new(SlotMap::new(16_384));
-        let [a, b] = [2, 3].map(|group| scans.begin(&[GroupId(1), GroupId(group)]).unwrap());
+        let mut scans = Scans::default();
+        let [a, b] = [2, 5].map(|slot| scans.begin(slots([1, slot])).unwrap());
         let mut places = (0..1 << SCAN_BUCKET_BITS).map(|bucket| Some(bucket * BUCKET));
-        let place = places.find(|place| a.next_cursor(*place) == b.next_cursor(*place)).unwrap();
-        let first = scans.resume(a.next_cursor(place));
-        let pages = std::iter::successors(first, |page| scans.resume(page.next_cursor(None)));
-        assert_eq!(pages.map(|page| page.group.0).collect::<Vec<_>>(), [1, 2, 3]);
+        let place = places.find(|place| a.next_cursor(1, *place) == b.next_cursor(1, *place));
+        let first = scans.resume(a.next_cursor(1, place.unwrap()));
+        let next = |page: &ScanPage| scans.resume(page.next_cursor(page.slots.first, None));
+        let pages = std::iter::successors(first, next);
+        assert_eq!(pages.map(|page| page.slots.first).collect::<Vec<_>>(), [1, 2, 5]);
     }
 }

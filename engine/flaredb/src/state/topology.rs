@@ -4,12 +4,13 @@
 //! Clients see each [`Endpoint`] as a Redis node: a FlareDB node, or one of its cores if each core
 //! has its own port.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use engine::{GroupId, GroupSpec, NodeId, NodeView};
 
 use crate::kv::hash;
-use crate::slots::{SLOTS, SlotMap};
+use crate::slots::{Assignment, SLOTS, SlotRange, SlotSet, SlotTable};
 
 /// Where clients go for some of the slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,12 +55,10 @@ pub(crate) struct OwnedRange {
 
 /// Who owns what, in the order of slots; neighbouring ranges of one node are joined. Slots of nodes
 /// that do not serve clients are left out.
-pub(crate) fn owners(view: &NodeView, slots: SlotMap) -> Vec<OwnedRange> {
+pub(crate) fn owners(view: &NodeView, table: &SlotTable) -> Vec<OwnedRange> {
     let mut owners: Vec<OwnedRange> = Vec::new();
-    for group in view.groups().iter() {
-        let Some(range) = slots.range_of(group.id) else {
-            continue;
-        };
+    let groups = view.groups();
+    for (range, group) in with_groups(&table.assignments(), &groups) {
         let Some(node) = owner(view, group) else {
             continue;
         };
@@ -75,6 +74,17 @@ pub(crate) fn owners(view: &NodeView, slots: SlotMap) -> Vec<OwnedRange> {
         }
     }
     owners
+}
+
+/// Pairs each range with its group. Ranges of unknown or destroyed groups are left out.
+fn with_groups<'a>(
+    assignments: &'a [Assignment],
+    groups: &'a [GroupSpec],
+) -> impl Iterator<Item = (SlotRange, &'a GroupSpec)> {
+    assignments.iter().filter_map(|assignment| {
+        let index = groups.binary_search_by_key(&assignment.group, |spec| spec.id.number()).ok()?;
+        Some((assignment.slots, &groups[index]))
+    })
 }
 
 /// Who leads a group, as far as is known here and as far as it can be reached. Where nobody has
@@ -110,10 +120,17 @@ pub(crate) fn serves_locally(view: &NodeView, group: &GroupSpec) -> bool {
 }
 
 /// The groups whose slots this node serves.
-pub(crate) fn local_groups(view: &NodeView, slots: SlotMap) -> Vec<GroupId> {
-    let groups = view.groups();
-    let local = groups.iter().filter(|group| serves_locally(view, group));
-    local.map(|group| group.id).filter(|group| slots.range_of(*group).is_some()).collect()
+pub(crate) fn local_groups(view: &NodeView, table: &SlotTable) -> Vec<GroupId> {
+    let (assignments, groups) = (table.assignments(), view.groups());
+    let local = with_groups(&assignments, &groups).filter(|(_, g)| serves_locally(view, g));
+    local.map(|(_, group)| group.id).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// The slots that this node serves.
+pub(crate) fn local_slots(view: &NodeView, table: &SlotTable) -> SlotSet {
+    let (assignments, groups) = (table.assignments(), view.groups());
+    let local = with_groups(&assignments, &groups).filter(|(_, g)| serves_locally(view, g));
+    local.map(|(range, _)| range).collect()
 }
 
 /// All endpoints with their addresses.
@@ -150,11 +167,12 @@ pub(crate) struct Health {
 
 impl Health {
     /// What this node sees now.
-    pub(crate) fn of(view: &NodeView, slots: SlotMap) -> Self {
+    pub(crate) fn of(view: &NodeView, table: &SlotTable) -> Self {
         let mut health = Self { assigned: 0, reachable: 0, leaders: 0 };
         let mut leaders: Vec<NodeId> = Vec::new();
-        for group in view.groups().iter() {
-            let length = slots.range_of(group.id).map_or(0, |range| range.len() as u16);
+        let groups = view.groups();
+        for (range, group) in with_groups(&table.assignments(), &groups) {
+            let length = range.len() as u16;
             let leader = leader(view, group);
             if leader.is_some() || view.leader(group.id).is_some() {
                 health.assigned += length;

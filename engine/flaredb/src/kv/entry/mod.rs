@@ -37,6 +37,10 @@ const COPY: u8 = 21;
 pub(super) const DELETE_IF: u8 = 22;
 const HASH_EXPIRE: u8 = 23;
 pub(super) const HASH_SET_FOR: u8 = 24;
+// Operations on the group as a whole. They are not a `Write`.
+pub(super) const CLEAR_SLOTS: u8 = 25;
+pub(super) const CONTROL: u8 = 26;
+pub(super) const MAIL: u8 = 27;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

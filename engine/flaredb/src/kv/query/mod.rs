@@ -6,7 +6,9 @@ pub use operands::{Drawn, FieldAsk, HashPart, KeyFact, KeyKind, LifeUnit, Only};
 
 use bytes::Bytes;
 
-use super::codec::{List, Reader, VERSION, bytes_size, listing, put_bytes, put_varint, start};
+use super::codec::{
+    List, Reader, VERSION, bytes_size, header, listing, put_bytes, put_varint, start,
+};
 
 const GET: u8 = 0;
 const MANY: u8 = 1;
@@ -30,6 +32,9 @@ const HASH_RANDOM: u8 = 20;
 pub(super) const RECENT: u8 = 21;
 const HASH_LIVES: u8 = 22;
 pub(super) const DUMP: u8 = 23;
+// Operations on the group as a whole. They are not a `Query`.
+pub(super) const READ_SLOTS: u8 = 24;
+pub(super) const INSPECT: u8 = 25;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -388,5 +393,5 @@ impl<'a> Query<'a> {
 
 /// The stamp of a query.
 pub(crate) fn stamp(bytes: &[u8]) -> Option<u64> {
-    Query::decode(bytes).map(|(stamp, _)| stamp)
+    header(bytes).map(|(_, stamp, _)| stamp)
 }

@@ -1,7 +1,7 @@
 //! Evaluates hash queries.
 
 use super::{FIELDS_AT_ONCE, SCAN_COUNT_MAX, Stop, Times, check_length};
-use crate::kv::Kv;
+use crate::kv::Partition;
 use crate::kv::answer::{ArrayWriter, bulk_or_nil, integer};
 use crate::kv::fields::field;
 use crate::kv::query::{Drawn, FieldAsk, HashPart, Query};
@@ -18,7 +18,7 @@ const FIELD_ROUNDING: u64 = 999;
 /// So many fields are drawn with repetition at most: short ones would fill an answer for seconds.
 const DRAWN_MAX: u64 = 100_000;
 
-impl Kv {
+impl Partition {
     pub(super) fn answer_hash(
         &self,
         times: Times,

@@ -10,10 +10,10 @@ use super::answer::{ArrayWriter, behind, bulk, bulk_or_nil, error, integer, nil,
 use super::query::{KeyKind, LifeUnit, Only, Query};
 use super::record::{Head, Record};
 use super::search::Search;
-use super::{Kv, PLACE_BITS, WRONG_TYPE};
-use crate::slots::slot_of;
+use super::{PLACE_BITS, Partition, WRONG_TYPE};
+use crate::slots::{SlotSet, slot_of};
 
-const UNKNOWN_QUERY: &str = "ERR the query is of a kind this version does not know";
+pub(super) const UNKNOWN_QUERY: &str = "ERR the query is of a kind this version does not know";
 
 /// An array may have so many bytes: what does not fit would hold up everybody else on the core.
 pub(crate) const ANSWER_BYTES_MAX: usize = 32 << 20;
@@ -80,7 +80,7 @@ struct Times {
     stamp: u64,
 }
 
-impl Kv {
+impl Partition {
     /// Appends the answer to a query. A long value is not copied but handed out as it lies here.
     pub(super) fn answer(&self, data: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
         let Some((stamp, query)) = Query::decode(data) else {
@@ -174,23 +174,16 @@ impl Kv {
             }
             Query::Size => {
                 self.check_clock(times)?;
-                let dead = self.deadlines.iter().take_while(|(d, _)| *d < times.clock).count();
-                integer(reply, self.table.len().saturating_sub(dead) as i64);
+                integer(reply, self.count_live(times.clock, &self.descriptor.slots) as i64);
             }
             Query::Scan { from, count, only, pattern } => {
                 self.check_clock(times)?;
-                let wanted = |record: &Record| match only {
-                    Only::All => true,
-                    Only::Kind(kind) => kind == kind_of(record),
-                    Only::Slot(slot) => slot == slot_of(record.key()),
-                };
+                let wanted = |record: &Record| passes(record, only) && self.owns(record);
                 self.scan(times.clock, from, count, wanted, pattern, reply)?;
             }
             Query::SlotSize(slot) => {
                 self.check_clock(times)?;
-                let place = slot.checked_sub(self.range.first);
-                let size = place.and_then(|p| self.slot_sizes.get(usize::from(p)));
-                let size = i64::from(size.copied().unwrap_or(0));
+                let size = i64::from(self.slot_size(slot));
                 integer(reply, size - self.count_expired(times.clock, slot));
             }
             Query::Versions(keys) => {
@@ -226,6 +219,46 @@ impl Kv {
         Ok(())
     }
 
+    /// The time at which to evaluate a query over all keys, and whether the clock is behind it.
+    pub(super) fn time_for(&self, stamp: u64) -> (u64, bool) {
+        let times = Times { clock: self.clock.now, stamp: self.clock.at(stamp) };
+        self.check_clock(times).map_or((times.stamp, true), |()| (times.clock, false))
+    }
+
+    /// Counts the unexpired keys in some of its slots.
+    pub(super) fn count_live(&self, clock: u64, slots: &SlotSet) -> usize {
+        let expired = self.deadlines.iter().take_while(|(deadline, _)| *deadline < clock);
+        if self.unowned == 0 && *slots == self.descriptor.slots {
+            return self.table.len().saturating_sub(expired.count());
+        }
+        let expired = expired.flat_map(|(deadline, place)| {
+            self.table.at(*place).filter(|record| record.deadline() == Some(*deadline))
+        });
+        self.keys_in(slots) - expired.filter(|r| slots.contains(slot_of(r.key()))).count()
+    }
+
+    /// Appends the reply to a [`Query::Scan`] of some of its slots.
+    pub(super) fn scan_slots(
+        &self,
+        clock: u64,
+        slots: &SlotSet,
+        query: Query<'_>,
+        reply: &mut Vec<u8>,
+    ) {
+        let Query::Scan { from, count, only, pattern } = query else {
+            return error(reply, UNKNOWN_QUERY);
+        };
+        let is_whole = self.unowned == 0 && *slots == self.descriptor.slots;
+        let wanted = |record: &Record| {
+            passes(record, only) && (is_whole || slots.contains(slot_of(record.key())))
+        };
+        let start = reply.len();
+        if let Err(stop) = self.scan(clock, from, count, wanted, pattern, reply) {
+            reply.truncate(start);
+            error(reply, stop.text());
+        }
+    }
+
     /// The string at a key.
     fn string_at(&self, times: Times, key: &[u8]) -> Result<Option<&Record>, Stop> {
         match self.live_at(times, key)? {
@@ -243,13 +276,13 @@ impl Kv {
     }
 
     /// The first live key at or behind a place, else the first of all.
-    fn first_live_from(&self, clock: u64, from: u64) -> Option<&Record> {
+    pub(super) fn first_live_from(&self, clock: u64, from: u64) -> Option<&Record> {
         let mut found = None;
         for start in [from & ((1 << PLACE_BITS) - 1), 0] {
             let mut next = Some(start);
             while let (None, Some(place)) = (found, next) {
                 next = self.table.page(place, SEARCHED_AT_ONCE, |record| {
-                    if found.is_none() && self.is_live(record, clock) {
+                    if found.is_none() && self.owns(record) && self.is_live(record, clock) {
                         found = Some(record);
                     }
                     found.map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()))
@@ -342,6 +375,14 @@ impl Kv {
         check_length(&page)?;
         page.finish_page(next);
         Ok(())
+    }
+}
+
+fn passes(record: &Record, only: Only) -> bool {
+    match only {
+        Only::All => true,
+        Only::Kind(kind) => kind == kind_of(record),
+        Only::Slot(slot) => slot == slot_of(record.key()),
     }
 }
 

@@ -23,12 +23,20 @@ fn hashes_that_come_and_go_leave_nothing_behind_for_long() {
         one(&mut kv, fields(b"h", 2000, b"v"));
         one(&mut kv, delete(1, [&b"h"[..]].into_iter()));
     }
-    assert!(kv.fields.table.len() <= 4000, "{} fields are left", kv.fields.table.len());
+    assert!(
+        kv.partitions[0].fields.table.len() <= 4000,
+        "{} fields are left",
+        kv.partitions[0].fields.table.len()
+    );
     one(&mut kv, fields(b"h", 2000, b"v"));
     let copy = Write::Copy { key: b"h", to: b"copy", replace: true }.encode(1);
     let copies = vec![Step::Write(&copy); 30];
     one(&mut kv, steps(&copies, 1));
-    assert!(kv.fields.table.len() <= 6000, "{} fields are left", kv.fields.table.len());
+    assert!(
+        kv.partitions[0].fields.table.len() <= 6000,
+        "{} fields are left",
+        kv.partitions[0].fields.table.len()
+    );
 }
 
 #[test]
@@ -58,7 +66,7 @@ fn a_short_transaction_cannot_fill_the_memory_of_every_replica() {
     let Some(Answer::Answers(answers)) = Answer::decode(&reply) else { panic!("{reply:?}") };
     let last = answers.iter().flatten().filter_map(Answer::decode).last();
     assert!(matches!(last, Some(Answer::Error(_))), "{last:?}");
-    assert!(kv.record_bytes < 70 << 20, "{} bytes", kv.record_bytes);
+    assert!(kv.partitions[0].record_bytes < 70 << 20, "{} bytes", kv.partitions[0].record_bytes);
     assert_eq!(Answer::decode(&one(&mut kv, write(7000))), Some(Answer::Integer(3 << 20)));
 }
 
@@ -73,7 +81,7 @@ fn the_dead_of_transactions_are_buried_as_fast_as_others_come() {
         let sets: Vec<_> = sets.iter().map(|entry| Step::Write(entry)).collect();
         one(&mut kv, steps(&sets, stamp));
     }
-    assert!(kv.table.len() <= 200, "{} keys are left", kv.table.len());
+    assert!(kv.partitions[0].table.len() <= 200, "{} keys are left", kv.partitions[0].table.len());
 }
 
 #[test]
@@ -87,8 +95,16 @@ fn what_was_cleared_is_freed_as_fast_as_more_comes() {
         one(&mut kv, fields(b"h", 10_000, b"v"));
         one(&mut kv, Write::Clear.encode(1));
     }
-    assert!(kv.garbage.len() < 100, "{} segments are left", kv.garbage.len());
-    assert!(kv.old_indexes.len() <= 4, "{} indexes are left", kv.old_indexes.len());
+    assert!(
+        kv.partitions[0].garbage.len() < 100,
+        "{} segments are left",
+        kv.partitions[0].garbage.len()
+    );
+    assert!(
+        kv.partitions[0].old_indexes.len() <= 4,
+        "{} indexes are left",
+        kv.partitions[0].old_indexes.len()
+    );
 }
 
 #[test]
@@ -101,11 +117,11 @@ fn sessions_whose_writes_are_refused_are_not_kept() {
     };
     one(&mut kv, set(b"long", &vec![b'v'; 3 << 20], Life::Forever, IDLE_MS));
     assert!((0..99).any(|write| one(&mut kv, once(0, write, 0)).starts_with(b"-ERR too many")));
-    let known = kv.sessions.len();
+    let known = kv.partitions[0].sessions.len();
     for low in 1..9 {
         assert!(one(&mut kv, once(low, 5, 5)).starts_with(b"-ERR too many"));
     }
-    assert_eq!(kv.sessions.len(), known);
+    assert_eq!(kv.partitions[0].sessions.len(), known);
 }
 
 #[test]
@@ -118,7 +134,10 @@ fn an_answer_that_is_too_long_to_be_kept_does_not_let_the_write_happen_twice() {
     let session = session_number(IDLE_MS, 0);
     let once = Write::Once { session, write: 0, first: 0, entry: &entry }.encode(IDLE_MS);
     assert!(one(&mut kv, once.clone()).len() > 4 << 20);
-    assert!(kv.sessions.memory() < 17 << 20, "a piece of a snapshot holds a whole session");
+    assert!(
+        kv.partitions[0].sessions.memory() < 17 << 20,
+        "a piece of a snapshot holds a whole session"
+    );
     assert!(one(&mut kv, once).starts_with(b"-ERR this write took effect"));
     assert_eq!(ask(&mut kv, &Query::Get(b"n"), IDLE_MS), b"$1");
 }
@@ -184,7 +203,7 @@ fn a_random_key_is_found_behind_many_dead_ones() {
         one(&mut kv, set(format!("k{i}").as_bytes(), b"v", Life::At(2000), 1000));
     }
     one(&mut kv, set(b"alive", b"v", Life::Forever, 3000));
-    assert!(kv.table.len() > 49_000, "they are there still");
+    assert!(kv.partitions[0].table.len() > 49_000, "they are there still");
     for from in [0, 1 << 40, u64::MAX] {
         assert_eq!(ask(&mut kv, &Query::Random(from), 3000), b"$alive");
     }
@@ -202,5 +221,5 @@ fn values_are_given_up_only_if_they_fit_in_an_answer() {
     let reply = one(&mut kv, take(1000));
     assert!(matches!(Answer::decode(&reply), Some(Answer::Error(_))), "{} bytes", reply.len());
     assert!(matches!(Answer::decode(&one(&mut kv, take(2))), Some(Answer::Array(_))));
-    assert_eq!(kv.table.len(), 0);
+    assert_eq!(kv.partitions[0].table.len(), 0);
 }

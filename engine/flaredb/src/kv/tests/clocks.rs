@@ -48,7 +48,7 @@ fn a_snapshot_knows_of_it() {
     kv.begin_snapshot();
     let pieces = snapshots::drawn(&mut kv, 100, |_| ());
     let mut copy = snapshots::restored(&pieces).unwrap();
-    assert_eq!((copy.clock, copy.digest()), (kv.clock, kv.digest()));
+    assert_eq!((copy.partitions[0].clock, copy.digest()), (kv.partitions[0].clock, kv.digest()));
     let without: Vec<_> = pieces.into_iter().filter(|piece| piece[0] != 6).collect();
     assert!(snapshots::restored(&without).is_err());
     for kv in [&mut kv, &mut copy] {

@@ -258,8 +258,8 @@ proptest! {
         let pieces = snapshots::drawn(&mut kv, 64, |_| ());
         let mut copy = snapshots::restored(&pieces).unwrap();
         prop_assert_eq!(copy.digest(), kv.digest());
-        prop_assert_eq!(copy.record_bytes, kv.record_bytes);
-        prop_assert_eq!(copy.fields.bytes(), kv.fields.bytes());
+        prop_assert_eq!(copy.partitions[0].record_bytes, kv.partitions[0].record_bytes);
+        prop_assert_eq!(copy.partitions[0].fields.bytes(), kv.partitions[0].fields.bytes());
         // The fields of hashes that are gone go as well, on every replica at the same time.
         for _ in 0..8 {
             now += 5;
@@ -272,8 +272,8 @@ proptest! {
             Value::Hash(hash) => hash.len(),
             Value::String(_) => 0,
         }).sum();
-        prop_assert_eq!(kv.fields.table.len(), fields);
-        prop_assert_eq!(copy.fields.table.len(), fields);
+        prop_assert_eq!(kv.partitions[0].fields.table.len(), fields);
+        prop_assert_eq!(copy.partitions[0].fields.table.len(), fields);
     }
 }
 
@@ -320,7 +320,7 @@ fn many_fields_die_at_once_and_nobody_sees_them() {
     let last = &names[4999];
     let add = Write::HashAdd { key: b"h", field: last, delta: 1 }.encode(1011);
     assert_eq!(Answer::decode(&one(&mut kv, add)), Some(Answer::Integer(1)));
-    assert!(kv.fields.table.len() > 9000, "they are buried by and by");
+    assert!(kv.partitions[0].fields.table.len() > 9000, "they are buried by and by");
     let again = [&names[4998][..], b"8", &names[4997], b"9"].into_iter();
     let set = one(&mut kv, hash_set(1011, b"h", again, HashSet::Count));
     assert_eq!(Answer::decode(&set), Some(Answer::Integer(2)));
@@ -334,8 +334,8 @@ fn many_fields_die_at_once_and_nobody_sees_them() {
     for _ in 0..15 {
         one(&mut kv, Write::AdvanceClock.encode(1011));
     }
-    assert_eq!((kv.fields.table.len(), kv.table.len()), (8, 2));
-    assert!(!kv.fields.ttl_index.any_expires(0, u64::MAX));
+    assert_eq!((kv.partitions[0].fields.table.len(), kv.partitions[0].table.len()), (8, 2));
+    assert!(!kv.partitions[0].fields.ttl_index.any_expires(0, u64::MAX));
 }
 
 #[test]
@@ -360,9 +360,9 @@ fn a_large_hash_is_scanned_whole_and_goes_in_bounded_steps() {
     assert_eq!(seen.len(), 20_000);
 
     one(&mut kv, set(b"h", b"a string now", Life::Forever, 1));
-    assert!(kv.fields.table.len() >= 19_000, "nothing takes long");
+    assert!(kv.partitions[0].fields.table.len() >= 19_000, "nothing takes long");
     let mut entries = 0;
-    while kv.fields.table.len() > 0 {
+    while kv.partitions[0].fields.table.len() > 0 {
         one(&mut kv, Write::AdvanceClock.encode(1));
         entries += 1;
     }
@@ -433,7 +433,7 @@ fn fields_are_drawn_evenly_and_different_ones_are_different() {
     let mut kv = kv();
     let name = |i: u32| format!("{i}").into_bytes();
     for fields in [10u32, 12_000] {
-        let from = kv.fields.table.len() as u32;
+        let from = kv.partitions[0].fields.table.len() as u32;
         for i in from..fields {
             one(&mut kv, hash_set(1, b"h", [&name(i)[..], b"v"].into_iter(), HashSet::Count));
         }

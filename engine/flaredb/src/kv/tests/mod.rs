@@ -11,6 +11,7 @@ use super::entry::{ExpireIf, Life, Presence, SetAnswer, delete, set_many};
 use super::float::Float;
 use super::query::{Drawn, FieldAsk, HashPart, KeyFact, KeyKind, LifeUnit, Only, count};
 use super::*;
+use crate::slots::slot_of;
 
 mod bounds;
 mod clocks;
@@ -102,17 +103,17 @@ fn the_dead_are_buried_in_bounded_steps_and_never_counted() {
         assert!(matches!(Answer::decode(&late), Some(Answer::Behind { .. })));
     }
     one(&mut kv, Write::AdvanceClock.encode(2001));
-    assert_eq!(kv.table.len(), 5000 - EXPIRED_PER_ADVANCE);
+    assert_eq!(kv.partitions[0].table.len(), 5000 - EXPIRED_PER_ADVANCE);
     for size in [Query::Size, Query::SlotSize(slot_of(b"k7"))] {
         assert_eq!(Answer::decode(&ask(&mut kv, &size, 2001)), Some(Answer::Integer(0)));
     }
     one(&mut kv, set(b"other", b"v", Life::Forever, 2001));
-    assert_eq!(kv.table.len(), 5001 - EXPIRED_PER_ADVANCE - EXPIRED_PER_ENTRY);
+    assert_eq!(kv.partitions[0].table.len(), 5001 - EXPIRED_PER_ADVANCE - EXPIRED_PER_ENTRY);
     for _ in 0..4 {
         one(&mut kv, Write::AdvanceClock.encode(2001));
     }
-    assert_eq!((kv.table.len(), kv.deadlines.len()), (1, 0));
-    assert_eq!(kv.slot_sizes.iter().sum::<u32>(), 1);
+    assert_eq!((kv.partitions[0].table.len(), kv.partitions[0].deadlines.len()), (1, 0));
+    assert_eq!(kv.partitions[0].slot_sizes.iter().sum::<u32>(), 1);
 }
 
 #[test]
@@ -129,12 +130,19 @@ fn clearing_leaves_nothing_and_frees_in_steps() {
     };
     one(&mut kv, Write::Clear.encode(1));
     assert_eq!(kv.digest(), empty_digest);
-    assert!(!kv.garbage.is_empty() && !kv.old_indexes.is_empty());
+    assert!(!kv.partitions[0].garbage.is_empty() && !kv.partitions[0].old_indexes.is_empty());
     for _ in 0..200 {
         one(&mut kv, Write::AdvanceClock.encode(1));
     }
-    assert!(kv.garbage.is_empty() && kv.old_indexes.is_empty());
-    assert_eq!((kv.table.len(), kv.record_bytes, kv.deadlines.len()), (0, 0, 0));
+    assert!(kv.partitions[0].garbage.is_empty() && kv.partitions[0].old_indexes.is_empty());
+    assert_eq!(
+        (
+            kv.partitions[0].table.len(),
+            kv.partitions[0].record_bytes,
+            kv.partitions[0].deadlines.len()
+        ),
+        (0, 0, 0)
+    );
 }
 
 #[test]
@@ -377,10 +385,10 @@ proptest! {
             let expected = Answer::Integer(model.keys.len() as i64);
             prop_assert_eq!(Answer::decode(&size), Some(expected));
         }
-        let bytes: usize = kv.table.iter().map(|record| record.packed().len()).sum();
-        prop_assert_eq!(kv.record_bytes, bytes);
-        let expiring = kv.table.iter().filter(|record| record.deadline().is_some()).count();
-        prop_assert_eq!(kv.deadlines.len(), expiring);
+        let bytes: usize = kv.partitions[0].table.iter().map(|record| record.packed().len()).sum();
+        prop_assert_eq!(kv.partitions[0].record_bytes, bytes);
+        let expiring = kv.partitions[0].table.iter().filter(|record| record.deadline().is_some()).count();
+        prop_assert_eq!(kv.partitions[0].deadlines.len(), expiring);
     }
 
     #[test]

@@ -46,7 +46,7 @@ fn what_is_forgotten_is_called_lost_and_not_taken_for_new() {
     assert_eq!(number(&one(&mut kv, add(1, 1, busy))), 2, "it is in use");
     let later = busy + IDLE_MS + 1;
     one(&mut kv, Write::AdvanceClock.encode(later));
-    assert_eq!(kv.sessions.len(), 0);
+    assert_eq!(kv.partitions[0].sessions.len(), 0);
     for write in [1, 2] {
         let reply = one(&mut kv, add(write, 1, later));
         assert!(reply.starts_with(b"-SESSIONLOST"), "{reply:?}");
@@ -90,9 +90,9 @@ fn answers_kept_are_bounded_and_refusing_one_changes_nothing() {
     let refused = (0..30).find(|write| one(&mut kv, take(*write)).starts_with(b"-ERR too many"));
     let refused = refused.expect("there is a bound");
     assert!((10..20).contains(&refused), "{refused}");
-    assert!(kv.sessions.memory() < 20 << 20);
+    assert!(kv.partitions[0].sessions.memory() < 20 << 20);
     one(&mut kv, Write::Forget(SESSION).encode(BORN));
-    assert_eq!((kv.sessions.memory(), kv.sessions.len()), (0, 0));
+    assert_eq!((kv.partitions[0].sessions.memory(), kv.partitions[0].sessions.len()), (0, 0));
 }
 
 #[test]

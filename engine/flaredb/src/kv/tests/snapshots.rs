@@ -58,7 +58,7 @@ fn a_snapshot_is_the_state_at_its_beginning() {
     for _ in 0..20 {
         one(&mut copy, Write::AdvanceClock.encode(6_000_000));
     }
-    assert_eq!(copy.table.len(), 20_000 - 6_667);
+    assert_eq!(copy.partitions[0].table.len(), 20_000 - 6_667);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn clearing_while_a_snapshot_is_drawn_loses_nothing_of_it() {
         }
     });
     assert_eq!(restored(&pieces).unwrap().digest(), digest);
-    assert_eq!(kv.table.len(), 100);
+    assert_eq!(kv.partitions[0].table.len(), 100);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn clearing_again_while_a_snapshot_is_drawn_loses_nothing_of_it_either() {
     });
     assert!(round > 3, "cleared before all was drawn");
     assert_eq!(restored(&pieces).unwrap().digest(), digest);
-    assert_eq!(kv.table.len(), 300);
+    assert_eq!(kv.partitions[0].table.len(), 300);
 }
 
 #[test]
@@ -174,7 +174,14 @@ fn what_is_not_installed_is_not_published_and_what_gave_way_is_freed_in_parts() 
     fill(&mut copy, 0..20_000, 3000);
     let parts = 1 + (1..10_000).take_while(|_| copy.free_piece()).count();
     assert!((40..1000).contains(&parts), "{parts} parts");
-    assert_eq!((copy.table.len(), copy.deadlines.len(), copy.old_indexes.len()), (0, 0, 0));
-    assert!(copy.garbage.is_empty() && !copy.free_piece());
+    assert_eq!(
+        (
+            copy.partitions[0].table.len(),
+            copy.partitions[0].deadlines.len(),
+            copy.partitions[0].old_indexes.len()
+        ),
+        (0, 0, 0)
+    );
+    assert!(copy.partitions[0].garbage.is_empty() && !copy.free_piece());
     assert_eq!(copy.gauges.keys.read(), 20_000, "who came after it has the say");
 }

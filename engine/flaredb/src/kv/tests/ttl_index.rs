@@ -20,7 +20,7 @@ fn a_hash_is_gone_with_its_last_field_however_many_it_had() {
     let mut kv = kv();
     one(&mut kv, expiring(b"h", 30_000, 1000));
     one(&mut kv, set(b"other", b"v", Life::Forever, 1011));
-    assert!(kv.fields.table.len() > 20_000, "they are buried by and by");
+    assert!(kv.partitions[0].fields.table.len() > 20_000, "they are buried by and by");
     assert_eq!(ask(&mut kv, &Query::Kind(b"h"), 1011), b"+none");
     assert_eq!(kv.contents().count(), 1);
     let (presence, answer) = (Presence::Absent, SetAnswer::Flag);
@@ -36,12 +36,17 @@ fn fields_that_come_many_at_once_are_buried_as_fast() {
     for turn in 0..50 {
         one(&mut kv, expiring(b"h", 1000, 1000 + 20 * turn));
     }
-    assert!(kv.fields.table.len() <= 3000, "{} fields are left", kv.fields.table.len());
+    assert!(
+        kv.partitions[0].fields.table.len() <= 3000,
+        "{} fields are left",
+        kv.partitions[0].fields.table.len()
+    );
     for turn in 0..50 {
         one(&mut kv, expiring(b"h", 1000, 3000 + turn));
         one(&mut kv, Write::Clear.encode(3000 + turn));
     }
-    let left: usize = kv.old_ttl_indexes.iter().map(ttl_index::TtlIndex::len).sum();
+    let left: usize =
+        kv.partitions[0].old_ttl_indexes.iter().map(crate::kv::ttl_index::TtlIndex::len).sum();
     assert!(left <= 3000, "{left} places in indexes are left");
 }
 
@@ -60,7 +65,7 @@ fn a_watched_hash_changes_when_a_field_dies_and_not_when_it_is_buried() {
     let known = version(&mut kv, 1011);
     let exec = |now| transaction(now, [&b"h"[..], &known].into_iter(), std::iter::empty());
     assert_ne!(Answer::decode(&one(&mut kv, exec(1012))), Some(Answer::Changed));
-    assert!(kv.fields.table.len() > 3000, "they are buried by and by");
+    assert!(kv.partitions[0].fields.table.len() > 3000, "they are buried by and by");
     assert_eq!(Answer::decode(&one(&mut kv, exec(1016))), Some(Answer::Changed));
     let known = version(&mut kv, 1016);
     one(&mut kv, lasting(b"h", 1016));

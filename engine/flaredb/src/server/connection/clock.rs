@@ -12,9 +12,9 @@
 use bytes::Bytes;
 use engine::{Op, Outcome, ProtocolContext, RequestError, Ticket};
 
-use super::{Connection, State, group_of};
+use super::{Connection, State};
 use crate::command::Merge;
-use crate::kv::{Answer, Query, Write, query};
+use crate::kv::{Answer, Query, Write, query, routing};
 
 /// A read that waits for the group clock to be advanced.
 #[derive(Debug)]
@@ -47,6 +47,11 @@ impl Connection {
         {
             let DeferredRead { query, then, .. } = self.deferred_reads.swap_remove(place);
             return match outcome {
+                Ok(_) if self.wrote_after(ticket) && self.has_moved(ticket) => {
+                    // The clock entry may have come too late for the slot.
+                    self.park_moved(ticket, Op::Read(query), Some(then));
+                    None
+                }
                 Ok(_) if self.wrote_after(ticket) => Some(Ok(then)),
                 Ok(_) if self.is_forwarded(ticket) => {
                     // The leader would restamp a plain retry, which could then be behind again for
@@ -71,11 +76,11 @@ impl Connection {
         let Some(answer) = outcome.as_ref().ok().filter(|answer| !Answer::is_final(answer)) else {
             return Some(outcome);
         };
-        if self.is_for_operator(ticket) {
+        if self.is_for_operator(ticket) || routing::moved(answer).is_some() {
             return Some(outcome);
         }
         let Some(Answer::Behind { query, then }) = Answer::decode(answer) else {
-            return Some(Self::too_old(group_of(ticket), context.view()));
+            return Some(Self::too_old(self.group_of(ticket), context.view()));
         };
         let stamp = query::stamp(query).unwrap_or(0).max(context.unix_ms());
         let (query, then) = (answer.slice_ref(query), answer.slice_ref(then));
@@ -92,7 +97,7 @@ impl Connection {
     /// Whether something was sent to the group of this request after it that may have changed the
     /// answer.
     fn wrote_after(&self, ticket: Ticket) -> bool {
-        self.writes_after(self.place_of(ticket), group_of(ticket)).next().is_some()
+        self.writes_after(self.place_of(ticket), self.group_of(ticket)).next().is_some()
     }
 
     /// Completes the stalled read at the front of the queue, if the outcomes of the writes that
@@ -107,14 +112,14 @@ impl Connection {
             RequestError::Uncertain { .. } => RequestError::NoLeader,
             error => error,
         });
-        for write in self.writes_after(0, group_of(read.ticket)) {
+        for write in self.writes_after(0, self.group_of(read.ticket)) {
             match write {
                 State::Known(Ok(_)) => {
                     outcome = Ok(read.then.clone());
                     break;
                 }
                 State::Known(Err(error @ RequestError::Uncertain { .. })) => outcome = Err(*error),
-                State::Known(Err(_)) => {}
+                State::Known(Err(_)) | State::Moved(_) => {}
                 _ => return false,
             }
         }

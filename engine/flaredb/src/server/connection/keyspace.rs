@@ -1,47 +1,67 @@
-//! Runs commands that address groups rather than keys, such as SCAN, DBSIZE and FLUSHALL.
+//! Runs commands that address groups or sets of slots, such as SCAN, DBSIZE and FLUSHALL.
 //!
-//! Except for FLARE.ADMIN, such a command is *exclusive*: no other request of the connection is in
-//! flight with it. That keeps it in order although its reads may be forwarded, and although one
-//! group's refusal makes the client resend it to all of them.
+//! Except for an admin step, such a command is *exclusive*: no other request of the connection is
+//! in flight with it. That keeps it in order although its requests may be forwarded, and although
+//! one group's refusal makes the client resend it to all of them.
 
-use engine::{GroupId, Op, Outcome, ProtocolContext, Ticket};
+use engine::{Op, Outcome, ProtocolContext, Ticket};
 
-use super::{Connection, State, group_of, render};
-use crate::server::fan_out::{FanOut, without_redirect};
-use crate::state::topology::remote_leader;
+use super::routing::WAIT_MS_MAX;
+use super::{Connection, State, index_of, render};
+use crate::command::{Merge, Target};
+use crate::server::fan_out::{FanOut, Request, without_redirect};
+use crate::slots::Route;
+use crate::state::topology::{local_groups, local_slots, remote_leader};
 
 impl Connection {
-    /// Submits `op` to each group, for one merged reply.
-    pub(super) fn submit_all(
+    /// Submits `op` to its target, for one merged reply.
+    pub(super) fn fan_out(
         &mut self,
-        mut fan_out: FanOut,
-        groups: &[GroupId],
-        op: &Op,
+        target: Target,
+        merge: Merge,
+        op: Op,
         context: &mut ProtocolContext<'_>,
     ) {
+        let (view, table) = (context.view(), self.server.slot_table());
+        let each =
+            |groups: Vec<_>| groups.into_iter().map(|g| Request::new(g, op.clone())).collect();
+        let requests = match target {
+            Target::LocalSlots => Request::for_slots(&local_slots(view, table), &op, table),
+            Target::LocalGroups => each(local_groups(view, table)),
+            Target::Shards(groups) => each(groups),
+            Target::Leader(group) => vec![Request::new(group, op).forwarded()],
+        };
+        self.submit_all(FanOut::new(merge, requests), context);
+    }
+
+    /// Submits the requests of a fan-out.
+    pub(super) fn submit_all(&mut self, mut fan_out: FanOut, context: &mut ProtocolContext<'_>) {
+        let (view, groups) = (context.view(), fan_out.groups());
         if groups.is_empty() {
-            let view = context.view();
-            return self.reply(context, |writer, counters, slots| {
-                render::merged(&fan_out, view, slots, writer, counters);
+            return self.reply(context, |writer, counters| {
+                render::merged(&fan_out, view, writer, counters);
             });
         }
         if fan_out.is_exclusive() {
             if self.has_requests_in_flight() {
                 return self.order.drain();
             }
-            if let Some(error) = self.order.spread_fence(groups) {
-                return self.refuse_and_fence(0, groups, error, context);
+            if self.has_new_routes() {
+                self.order.inherit_fence(&groups);
+            }
+            if let Some(error) = self.order.spread_fence(&groups) {
+                return self.refuse_and_fence(0, &groups, error, context);
             }
         }
-        for group in groups {
-            let ticket = self.ticket(*group);
-            let view = context.view();
-            let has_leader =
-                view.leader(*group) == Some(view.node()) || remote_leader(view, *group).is_some();
-            fan_out.begin(group_of(ticket), op.clone(), !has_leader);
-            context.submit(*group, op.clone(), ticket);
+        let ticket = self.ticket();
+        for (index, request) in fan_out.requests_mut().iter_mut().enumerate() {
+            let group = request.group();
+            if view.leader(group) != Some(view.node()) && remote_leader(view, group).is_none() {
+                request.note_election();
+            }
+            send(request, request.op(), with_index(ticket, index), context);
         }
-        self.push(0, 0, false, State::FanOut(Box::new(fan_out)));
+        self.push(0, Route::default(), 0, false, State::FanOut(Box::new(fan_out)));
     }
 
     /// Whether an exclusive command has yet to write its reply.
@@ -57,20 +77,29 @@ impl Connection {
         }
     }
 
+    fn request_of(&self, ticket: Ticket) -> Option<&Request> {
+        self.fan_out_of(ticket)?.requests().get(index_of(ticket))
+    }
+
     pub(super) fn is_forwarded(&self, ticket: Ticket) -> bool {
-        self.fan_out_of(ticket).is_some_and(|fan_out| fan_out.is_forwarded(group_of(ticket)))
+        self.request_of(ticket).is_some_and(Request::is_forwarded)
+    }
+
+    /// The group to which the request with this ticket was last submitted.
+    pub(super) fn group_of(&self, ticket: Ticket) -> engine::GroupId {
+        let route = self.queue.get(self.place_of(ticket)).map(|pending| pending.route);
+        self.request_of(ticket).map_or(route.unwrap_or_default().group(), Request::group)
     }
 
     /// Sends a further request of a command that is in flight.
     pub(super) fn follow_up(&self, ticket: Ticket, op: Op, context: &mut ProtocolContext<'_>) {
-        if self.is_forwarded(ticket) {
-            context.forward(group_of(ticket), op, ticket);
-        } else {
-            context.submit(group_of(ticket), op, ticket);
+        match self.request_of(ticket) {
+            Some(request) => send(request, op, ticket, context),
+            None => context.submit(self.group_of(ticket), op, ticket),
         }
     }
 
-    /// Records one group's outcome.
+    /// Records the outcome of one request of a fan-out.
     pub(super) fn settle_fan_out(
         &mut self,
         ticket: Ticket,
@@ -80,13 +109,15 @@ impl Connection {
         let place = self.place_of(ticket);
         let Some(pending) = self.queue.get_mut(place) else { return };
         let State::FanOut(fan_out) = &mut pending.state else { return };
-        if let Some(next) = fan_out.add(group_of(ticket), outcome) {
-            return self.follow_up(ticket, next, context);
+        let trace = pending.trace;
+        let overdue = trace.age_ms(context) > WAIT_MS_MAX;
+        for index in fan_out.add(index_of(ticket), outcome, self.server.slot_table(), overdue) {
+            let request = &fan_out.requests()[index];
+            send(request, request.op(), with_index(ticket, index), context);
         }
         if !fan_out.is_complete() {
             return;
         }
-        let trace = pending.trace;
         if let Some(error) = fan_out.refusal() {
             let groups = fan_out.groups();
             self.fence_groups(&groups, without_redirect(error));
@@ -95,5 +126,17 @@ impl Connection {
             self.order.drain();
         }
         self.record_latency(&trace, context);
+    }
+}
+
+fn with_index(ticket: Ticket, index: usize) -> Ticket {
+    Ticket(ticket.0 - index_of(ticket) as u64 + index as u64)
+}
+
+fn send(request: &Request, op: Op, ticket: Ticket, context: &mut ProtocolContext<'_>) {
+    if request.is_forwarded() {
+        context.forward(request.group(), op, ticket);
+    } else {
+        context.submit(request.group(), op, ticket);
     }
 }

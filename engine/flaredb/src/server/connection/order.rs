@@ -21,7 +21,7 @@ use crate::server::fan_out::without_redirect;
 /// The further input after which a fence ends even if the parser never catches up.
 const FENCE_BYTES_MAX: usize = 1 << 20;
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Fence {
     error: RequestError,
     /// The number of the first request after the refused one.
@@ -65,17 +65,38 @@ impl Order {
         self.fences.get(&group.number()).map(|fence| fence.error)
     }
 
-    /// If one of `groups` is fenced, fences all of them and returns the refusal. The new fences end
-    /// with that one, because fences with a lifetime of their own would renew each other.
+    /// The first refusal, for any group, that precedes the request with this number.
+    pub(super) fn refusal_before(&self, number: u64) -> Option<RequestError> {
+        let earlier = self.fences.values().filter(|fence| fence.from <= number);
+        earlier.min_by_key(|fence| fence.from).map(|fence| fence.error)
+    }
+
+    pub(super) fn has_fences(&self) -> bool {
+        !self.fences.is_empty()
+    }
+
+    /// If one of `groups` is fenced, fences all of them and returns the refusal.
     pub(super) fn spread_fence(&mut self, groups: &[GroupId]) -> Option<RequestError> {
-        let &Fence { error, from, bytes_left, .. } =
-            groups.iter().find_map(|group| self.fences.get(&group.number()))?;
-        let error = without_redirect(error);
-        for group in groups {
-            let fence = Fence { error, from, needs_drain: false, is_settled: true, bytes_left };
-            self.fences.entry(group.number()).or_insert(fence);
-        }
+        let fence = *groups.iter().find_map(|group| self.fences.get(&group.number()))?;
+        let error = without_redirect(fence.error);
+        self.copy_fence(Fence { error, ..fence }, groups);
         Some(error)
+    }
+
+    /// Extends the latest fence, if there is any, to groups that have taken over slots. The
+    /// connection does not remember which group had them.
+    pub(super) fn inherit_fence(&mut self, groups: &[GroupId]) {
+        if let Some(&fence) = self.fences.values().max_by_key(|fence| fence.from) {
+            self.copy_fence(fence, groups);
+        }
+    }
+
+    /// The copies end with the original. Fences with a lifetime of their own would renew each other.
+    fn copy_fence(&mut self, fence: Fence, groups: &[GroupId]) {
+        for group in groups {
+            let copy = Fence { needs_drain: false, is_settled: true, ..fence };
+            self.fences.entry(group.number()).or_insert(copy);
+        }
     }
 
     pub(super) fn note_follower_read(&mut self, group: GroupId, number: u64) {
@@ -126,7 +147,7 @@ impl Order {
 
 impl Connection {
     pub(super) fn has_requests_in_flight(&self) -> bool {
-        !self.queue.iter().all(Pending::is_known)
+        self.routing.is_probing() || !self.queue.iter().all(Pending::is_known)
     }
 
     /// Resumes parsing if the requests in flight have drained.
@@ -145,8 +166,7 @@ impl Connection {
         if fence.as_ref().is_some_and(|fence| fence.is_settled) {
             return false;
         }
-        let slots = self.server.slots();
-        let awaits = self.queue.iter().any(|p| !p.is_known() && slots.group_of(p.slot) == group);
+        let awaits = self.queue.iter().any(|p| !p.is_known() && p.route.group() == group);
         if let Some(fence) = fence {
             fence.is_settled = !awaits;
         }
@@ -161,9 +181,9 @@ impl Connection {
         error: RequestError,
         context: &mut ProtocolContext<'_>,
     ) {
-        let view = context.view();
-        self.reply(context, |writer, counters, slots| {
-            render::error(&error, slot, slots, view, writer, counters);
+        let (view, group) = (context.view(), groups.first().copied().unwrap_or_default());
+        self.reply(context, |writer, counters| {
+            render::error(&error, slot, group, view, writer, counters);
         });
         self.fence_groups(groups, error);
     }
@@ -223,10 +243,9 @@ impl Connection {
 
     /// Replaces the outcomes that arrived before the refusal of the request at `place`.
     fn refuse_after(&mut self, place: usize, group: GroupId, error: RequestError) {
-        let slots = self.server.slots();
         for pending in self.queue.iter_mut().skip(place + 1) {
             let State::Known(outcome) = &mut pending.state else { continue };
-            if slots.group_of(pending.slot) == group && is_replaceable(outcome, pending.writes) {
+            if pending.route.group() == group && is_replaceable(outcome, pending.writes) {
                 self.waiting_bytes -= outcome.as_ref().map_or(0, |reply| reply.len());
                 *outcome = Err(error);
             }
@@ -239,9 +258,8 @@ impl Connection {
         place: usize,
         group: GroupId,
     ) -> impl Iterator<Item = &State> {
-        let slots = self.server.slots();
         let later = self.queue.iter().skip(place.saturating_add(1));
-        later.filter(move |p| p.writes && slots.group_of(p.slot) == group).map(|p| &p.state)
+        later.filter(move |p| p.writes && p.route.group() == group).map(|p| &p.state)
     }
 }
 

@@ -1,13 +1,12 @@
 //! Renders request outcomes as RESP replies.
 
-use engine::{NodeId, NodeView, Outcome, RequestError};
+use engine::{GroupId, NodeId, NodeView, Outcome, RequestError};
 
 use crate::command::{CommandError, Merge};
 use crate::kv::number::Decimal;
 use crate::kv::{Answer, Items};
 use crate::resp::{Version, Writer};
 use crate::server::fan_out::{FanOut, without_redirect};
-use crate::slots::SlotMap;
 use crate::state::DoorCounters;
 use crate::state::topology::{Endpoint, remote_leader};
 
@@ -22,14 +21,14 @@ const TOO_LARGE: &str =
 pub(super) fn outcome(
     outcome: &Outcome,
     slot: u16,
-    slots: SlotMap,
+    group: GroupId,
     view: &NodeView,
     writer: &mut Writer<'_>,
     counters: &DoorCounters,
 ) {
     match outcome {
         Ok(bytes) => answer(Answer::decode(bytes), writer, counters),
-        Err(failure) => error(failure, slot, slots, view, writer, counters),
+        Err(failure) => error(failure, slot, group, view, writer, counters),
     }
 }
 
@@ -94,12 +93,12 @@ fn items(items: Items<'_>, writer: &mut Writer<'_>) {
 pub(super) fn error(
     error: &RequestError,
     slot: u16,
-    slots: SlotMap,
+    group: GroupId,
     view: &NodeView,
     writer: &mut Writer<'_>,
     counters: &DoorCounters,
 ) {
-    let addr = |node| Endpoint::of(view, node, slots.group_of(slot)).addr(view);
+    let addr = |node| Endpoint::of(view, node, group).addr(view);
     if let Some(addr) = redirect_target(error, view).and_then(addr) {
         counters.redirects.add(1);
         return writer.error(&format!("MOVED {slot} {}:{}", addr.ip(), addr.port()));
@@ -139,7 +138,6 @@ pub(super) fn redirect_target(error: &RequestError, view: &NodeView) -> Option<N
 pub(super) fn merged(
     fan_out: &FanOut,
     view: &NodeView,
-    slots: SlotMap,
     writer: &mut Writer<'_>,
     counters: &DoorCounters,
 ) {
@@ -150,7 +148,7 @@ pub(super) fn merged(
         if fan_out.has_written() {
             // Part of the write is in a log: nothing may be said that makes clients send it again
             // unasked.
-            let (done, all) = (fan_out.answers().count(), fan_out.expected());
+            let (done, all) = (fan_out.answers().count(), fan_out.requests().len());
             let text =
                 format!("UNCERTAIN only {done} of {all} groups confirmed the write: {failure}");
             return fail(text.as_bytes(), writer, counters);
@@ -158,7 +156,7 @@ pub(super) fn merged(
         if fan_out.is_scan_moved() {
             return fail(CommandError::SCAN_MOVED.text(), writer, counters);
         }
-        return error(&without_redirect(failure), 0, slots, view, writer, counters);
+        return error(&without_redirect(failure), 0, GroupId(0), view, writer, counters);
     }
     let refused = fan_out.answers().find(|(_, a)| matches!(a, Answer::Error(_)));
     if let Some((_, Answer::Error(text))) = refused {
@@ -170,7 +168,8 @@ pub(super) fn merged(
                 fan_out.answers().map(|(_, a)| if let Answer::Integer(n) = a { n } else { 0 });
             writer.integer(sum.sum());
         }
-        Merge::All => writer.status("OK"),
+        Merge::One => answer(fan_out.answers().next().map(|(_, one)| one), writer, counters),
+        Merge::All | Merge::SlotTable => writer.status("OK"),
         Merge::Any(random) => {
             let keys = fan_out.answers().filter_map(|(_, answer)| match answer {
                 Answer::Bulk(key) => Some(key),
@@ -205,13 +204,11 @@ fn text(fan_out: &FanOut, writer: &mut Writer<'_>, counters: &DoorCounters) {
 
 /// A page of one group's keys, and the cursor of the next page.
 fn page(fan_out: &FanOut, writer: &mut Writer<'_>) {
-    let (Some(page), Some((_, Answer::Page { next, items: keys }))) =
-        (fan_out.page(), fan_out.answers().next())
-    else {
+    let Some((_, Answer::Page { next, items: keys })) = fan_out.answers().next() else {
         return writer.error(MALFORMED_REPLY);
     };
     writer.array(2);
-    writer.bulk(Decimal::unsigned(page.next_cursor(next)).as_bytes());
+    writer.bulk(Decimal::unsigned(fan_out.next_cursor(next).unwrap_or(0)).as_bytes());
     writer.array(keys.len());
     items(keys, writer);
 }

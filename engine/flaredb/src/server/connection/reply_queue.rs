@@ -46,9 +46,9 @@ impl Connection {
             let counters = self.server.door(self.shard);
             let mut writer = Writer::new(context.output(), pending.version);
             match &mut pending.state {
-                State::Outstanding | State::Stalled(_) => break,
+                State::Outstanding | State::Stalled(_) | State::Moved(_) => break,
                 State::FanOut(fan_out) => {
-                    render::merged(fan_out, view, self.server.slots(), &mut writer, counters);
+                    render::merged(fan_out, view, &mut writer, counters);
                 }
                 State::Known(outcome) => {
                     self.waiting_bytes -= outcome.as_ref().map_or(0, Bytes::len);
@@ -58,8 +58,8 @@ impl Connection {
                         pending.state = State::Streaming(value);
                         continue;
                     }
-                    let slots = self.server.slots();
-                    render::outcome(outcome, pending.slot, slots, view, &mut writer, counters);
+                    let group = pending.route.group();
+                    render::outcome(outcome, pending.slot, group, view, &mut writer, counters);
                 }
                 State::Written(bytes) => {
                     self.waiting_bytes -= bytes.len();
@@ -99,7 +99,7 @@ impl Pending {
     /// Whether nothing more has to come for the reply to leave.
     pub(super) fn is_known(&self) -> bool {
         match &self.state {
-            State::Outstanding | State::Stalled(_) => false,
+            State::Outstanding | State::Stalled(_) | State::Moved(_) => false,
             State::FanOut(fan_out) => fan_out.is_complete(),
             State::Known(_) | State::Written(_) | State::Streaming(_) => true,
         }

@@ -44,6 +44,11 @@ impl CommandTrace {
         trace
     }
 
+    /// The time since the command was parsed.
+    pub(super) fn age_ms(&self, context: &ProtocolContext<'_>) -> u64 {
+        context.unix_micros().abs_diff(self.micros) / 1000
+    }
+
     /// Whether the command may need more memory.
     pub(super) fn grows(&self) -> bool {
         let spec = SPECS.get(usize::from(self.command));

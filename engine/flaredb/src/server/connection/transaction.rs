@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use engine::{Op, Outcome, ProtocolContext, Ticket};
 
-use super::{Connection, State};
+use super::Connection;
 use crate::command::session::{Queued, Transaction, Watched};
 use crate::command::{Action, CommandError, CommandResult, Spec};
 use crate::kv::Answer;
 use crate::kv::entry::Step;
 use crate::resp::{KeptArgs, Writer};
+use crate::slots::Route;
 
 /// The reply to a command that is executed later is taken to have so many bytes. So there are not
 /// more of them than can be executed in one go.
@@ -81,7 +82,7 @@ impl Connection {
             return self.reject(&CommandError::LONG_TRANSACTION, context);
         }
         transaction.steps.push(step);
-        self.reply(context, |writer, _, _| writer.status("QUEUED"));
+        self.reply(context, |writer, _| writer.status("QUEUED"));
     }
 
     /// Refuses a command that has too few words or too many. If it is EXEC the transaction is over.
@@ -121,15 +122,13 @@ impl Connection {
     pub(super) fn watch(
         &mut self,
         slot: u16,
+        route: Route,
         keys: Vec<Vec<u8>>,
         op: Op,
         context: &mut ProtocolContext<'_>,
     ) {
-        let group = self.server.slots().group_of(slot);
-        let ticket = self.ticket(group);
-        self.watching = Some(PendingWatch { ticket, keys });
-        self.push(slot, 0, false, State::Outstanding);
-        context.submit(group, op, ticket);
+        self.watching = Some(PendingWatch { ticket: self.ticket(), keys });
+        self.submit(slot, route, 0, op, context);
     }
 
     /// Notes the versions of watched keys if that is what the outcome is about.

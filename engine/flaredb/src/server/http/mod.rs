@@ -105,7 +105,7 @@ async fn page() -> impl IntoResponse {
 
 /// Ready is who sees a reachable leader for every slot and has replayed its log.
 async fn readiness(State(source): State<Source>) -> impl IntoResponse {
-    readiness_of(Health::of(&source.view, source.server.slots()), Loading::of(&source.view))
+    readiness_of(Health::of(&source.view, source.server.slot_table()), Loading::of(&source.view))
 }
 
 fn readiness_of(health: Health, loading: Option<Loading>) -> (StatusCode, String) {

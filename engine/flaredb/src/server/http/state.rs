@@ -110,7 +110,7 @@ impl NodeState {
             node: view.node().0,
             uptime_seconds: view.uptime().as_secs(),
             fsync_micros: view.fsync().map(|time| time.as_micros() as u64),
-            ok: Health::of(view, server.slots()).is_ok(),
+            ok: Health::of(view, server.slot_table()).is_ok(),
             nodes: view.nodes().iter().map(node).collect(),
             groups: view.groups().iter().filter_map(group).collect(),
             cores: view.shards().iter().enumerate().map(core).collect(),
@@ -173,7 +173,7 @@ pub(super) fn server_metrics(Source { view, server, .. }: &Source) -> String {
             let _ = writeln!(text, "flaredb_{name}_total{{core=\"{core}\"}} {}", read(door));
         }
     }
-    let served = Health::of(view, server.slots()).reachable;
+    let served = Health::of(view, server.slot_table()).reachable;
     for (name, help, value) in [
         ("slots_served", "Slots whose leader this node can reach.", u64::from(served)),
         (

@@ -1,0 +1,118 @@
+//! The FLARE.ADMIN subcommands for slot handoffs. Any node accepts them, and forwards them to the
+//! group's leader.
+
+use engine::{GroupId, Op};
+
+use super::admin::number;
+use super::{Action, Call, CommandError, CommandResult, Merge, Target};
+use crate::kv::HANDOFF_VERSION;
+use crate::kv::handoff::{Control, Inspect};
+use crate::slots::SlotRange;
+
+/// SLOTS: this node's slot table.
+pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
+    let json = serde_json::to_vec(&*call.server().slot_table().assignments());
+    call.writer().bulk(&json.map_err(|error| CommandError::formatted(format!("ERR {error}")))?);
+    Ok(Action::Replied)
+}
+
+/// SYNC group
+pub(super) fn sync(call: &mut Call<'_>) -> CommandResult {
+    let target = Target::Leader(existing_group(call, 2)?);
+    Ok(Action::FanOut(target, Merge::SlotTable, Op::Read(Inspect::SlotTable.encode())))
+}
+
+/// OWNERSHIP group
+pub(super) fn ownership(call: &mut Call<'_>) -> CommandResult {
+    ask_leader(call, Op::Read(Inspect::Ownership.encode()))
+}
+
+/// SLOTBYTES group cursor
+pub(super) fn slot_bytes(call: &mut Call<'_>) -> CommandResult {
+    ask_leader(call, Op::Read(Inspect::SlotBytes(number(call, 3)?).encode()))
+}
+
+/// HANDOFF group first last target [RETIRE]
+pub(super) fn handoff(call: &mut Call<'_>) -> CommandResult {
+    let retire = call.args.len() == 7 && call.is(6, "retire");
+    if call.args.len() > 6 && !retire {
+        return Err(CommandError::SYNTAX);
+    }
+    let (range, to) = (range(call)?, existing_group(call, 5)?);
+    control(call, Control::Start { to, range, retire, batch_bytes: Control::BATCH_BYTES })
+}
+
+/// CANCEL group
+pub(super) fn cancel(call: &mut Call<'_>) -> CommandResult {
+    control(call, Control::Cancel)
+}
+
+/// ADOPT group first last epoch
+pub(super) fn adopt(call: &mut Call<'_>) -> CommandResult {
+    let range = range(call)?;
+    let epoch = u32::try_from(number(call, 5)?).map_err(|_| CommandError::NOT_AN_INTEGER)?;
+    let known = call.server().slot_table().assignments();
+    let overlapping = known.iter().filter(|known| known.slots.overlap(range).is_some());
+    if let Some(highest) = overlapping.map(|known| known.epoch).max().filter(|e| *e >= epoch) {
+        let text = format!("ERR the epoch must be higher than {highest}, which these slots have");
+        return Err(CommandError::formatted(text));
+    }
+    control(call, Control::Adopt { range, epoch })
+}
+
+/// UPGRADED
+pub(super) fn upgraded(call: &mut Call<'_>) -> CommandResult {
+    check_versions(call)?;
+    call.status("OK")
+}
+
+fn control(call: &Call<'_>, control: Control) -> CommandResult {
+    // A cancellation must work while nodes are down, but is a new command like the others.
+    let group = GroupId(number(call, 2)?).number();
+    let is_active =
+        call.server().active_handoffs().iter().any(|s| GroupId(s.group).number() == group);
+    if !(control == Control::Cancel && is_active) {
+        check_versions(call)?;
+    }
+    ask_leader(call, Op::Write(control.encode()))
+}
+
+fn ask_leader(call: &Call<'_>, op: Op) -> CommandResult {
+    Ok(Action::FanOut(Target::Leader(existing_group(call, 2)?), Merge::One, op))
+}
+
+/// Every node routes by the slot table, so all must support handoffs, whatever replicas they have.
+/// Once a slot has moved, that has been established for the nodes that are down.
+fn check_versions(call: &Call<'_>) -> Result<(), CommandError> {
+    let view = call.view;
+    let nodes = view.nodes();
+    for node in nodes.iter().map(|node| node.id).filter(|node| *node != view.node()) {
+        let text = match view.command_version(node) {
+            Some(version) if version < HANDOFF_VERSION => format!(
+                "ERR node {node} runs an older version that does not support slot handoffs; \
+                 upgrade it first"
+            ),
+            None if call.server().slot_table().is_initial() => format!(
+                "ERR node {node} is down and its version is unknown; start it or remove it before \
+                 the first slot handoff"
+            ),
+            _ => continue,
+        };
+        return Err(CommandError::formatted(text));
+    }
+    Ok(())
+}
+
+/// The full ID of the group that an argument names. Generation 0 stands for the current one.
+fn existing_group(call: &Call<'_>, place: usize) -> Result<GroupId, CommandError> {
+    let given = GroupId(number(call, place)?);
+    let current = call.view.with_group(given, |spec| spec.id);
+    let current = current.filter(|current| *current == given || given.generation() == 0);
+    current.ok_or_else(|| CommandError::formatted(format!("ERR unknown group {}", given.0)))
+}
+
+fn range(call: &Call<'_>) -> Result<SlotRange, CommandError> {
+    let slot = |place| number(call, place).map(|slot| u16::try_from(slot).unwrap_or(u16::MAX));
+    let range = SlotRange { first: slot(3)?, last: slot(4)? };
+    if range.is_valid() { Ok(range) } else { Err(CommandError::BAD_SLOT_RANGE) }
+}

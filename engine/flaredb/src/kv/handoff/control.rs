@@ -1,0 +1,118 @@
+//! The entries with which an operator or a node controls the handoffs of a group.
+
+use bytes::Bytes;
+use engine::GroupId;
+use serde::{Deserialize, Serialize};
+
+use super::message::Failure;
+use crate::kv::answer::{error, status};
+use crate::kv::codec::{put_value, start};
+use crate::kv::{Kv, entry};
+use crate::slots::{SlotRange, SlotSet};
+
+/// A write that controls the handoffs of a group. Its reply is an [`Answer`](crate::kv::Answer):
+/// the status `OK`, or an error if nothing has changed.
+///
+/// Every node of the cluster must support command version 2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Control {
+    /// Starts a job that gives the group's slots within `range` to another group. Repeating it
+    /// while that job runs has no effect.
+    Start {
+        /// The target, with its generation.
+        to: GroupId,
+        /// The slots to move. Those that the group does not own are skipped.
+        range: SlotRange,
+        /// The group then refuses new slots, and may be destroyed. `range` must cover all it owns.
+        retire: bool,
+        /// The size of one batch of records, normally [`Control::BATCH_BYTES`].
+        batch_bytes: u32,
+    },
+    /// Ends the job. Slots that are already released stay with the target.
+    Cancel,
+    /// Starts to serve slots that no group owns, without any keys.
+    Adopt {
+        /// The slots.
+        range: SlotRange,
+        /// Must exceed every epoch that these slots have had.
+        epoch: u32,
+    },
+    /// Ends all handoffs and mail with a group that no longer exists.
+    PeerDestroyed(GroupId),
+}
+
+/// The log format of [`Control`]. The order of variants and fields is a part of it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::kv) enum Command {
+    Start(Job),
+    Cancel,
+    Adopt { range: SlotRange, epoch: u32 },
+    PeerDestroyed(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::kv) struct Job {
+    pub(super) to: u64,
+    pub(super) range: SlotRange,
+    pub(super) retire: bool,
+    pub(super) batch_bytes: u32,
+}
+
+impl Control {
+    /// The default batch size. Two batches fit in one mailbox packet.
+    pub const BATCH_BYTES: u32 = 120 << 10;
+
+    /// Encodes the log entry.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let command = match *self {
+            Self::Start { to, range, retire, batch_bytes } => {
+                Command::Start(Job { to: to.0, range, retire, batch_bytes })
+            }
+            Self::Cancel => Command::Cancel,
+            Self::Adopt { range, epoch } => Command::Adopt { range, epoch },
+            Self::PeerDestroyed(peer) => Command::PeerDestroyed(peer.0),
+        };
+        let mut out = start(entry::CONTROL, 0, 32);
+        put_value(&mut out, &command);
+        out.into()
+    }
+}
+
+impl Kv {
+    pub(in crate::kv) fn apply_control(&mut self, command: Command, reply: &mut Vec<u8>) {
+        let result = match command {
+            Command::Start(Job { range, .. }) | Command::Adopt { range, .. }
+                if !range.is_valid() =>
+            {
+                Err("invalid slot range".to_owned())
+            }
+            Command::Start(job) => self.start_job(job),
+            Command::Cancel => self.cancel_job(),
+            Command::Adopt { range, epoch } => self.adopt(range.into(), epoch),
+            Command::PeerDestroyed(peer) => {
+                self.peer_destroyed(GroupId(peer));
+                Ok(())
+            }
+        };
+        match result {
+            Ok(()) => status(reply, "OK"),
+            Err(cause) => error(reply, &format!("ERR group {}: {cause}", self.group.number())),
+        }
+    }
+
+    fn adopt(&mut self, slots: SlotSet, epoch: u32) -> Result<(), String> {
+        self.check_can_receive(&slots).map_err(|failure| failure.to_string())?;
+        if let Some(id) = self.add_partition(self.seed, &slots, epoch) {
+            self.activate(id, slots);
+        }
+        Ok(())
+    }
+
+    fn peer_destroyed(&mut self, peer: GroupId) {
+        self.discard_incoming(peer);
+        self.end_job_for(peer, Failure::TargetDestroyed);
+        self.mailbox.close(peer);
+    }
+}

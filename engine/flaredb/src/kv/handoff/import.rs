@@ -1,0 +1,49 @@
+//! Applies the items of a batch to a hidden partition.
+
+use super::message::item;
+use crate::kv::codec::Reader;
+use crate::kv::partition::Partition;
+use crate::kv::record::Record;
+
+impl Partition {
+    /// Returns `None` at a malformed item. `fields` is the sum of the field counts in the
+    /// partition's hash headers, which this keeps up to date.
+    pub(super) fn import(&mut self, items: &[u8], fields: &mut u64) -> Option<()> {
+        let field_count = |record: &Record| record.head().map_or(0, |head| head.fields);
+        let id = |payload: &[u8]| payload.try_into().ok().map(u64::from_le_bytes);
+        let mut reader = Reader(items);
+        while !reader.is_empty() {
+            let (kind, payload) = (reader.u8()?, reader.bytes()?);
+            match kind {
+                item::CLEAR => {
+                    self.clear();
+                    *fields = 0;
+                }
+                item::DELETE_HASH => self.fields.abandon(id(payload)?),
+                item::KEY => {
+                    let record = Record::from_packed(payload)?;
+                    let place = self.table.place(record.key());
+                    *fields -= self.detach(place, record.key()).map_or(0, |old| field_count(&old));
+                    *fields += field_count(&record);
+                    self.add(place, record);
+                }
+                item::DELETE_KEY => {
+                    let old = self.detach(self.table.place(payload), payload);
+                    *fields -= old.map_or(0, |old| field_count(&old));
+                }
+                item::FIELD => {
+                    let record = Record::from_packed(payload)?;
+                    self.fields.remove_by_name(record.key());
+                    self.fields.restore(record).then_some(())?;
+                    self.fields.free(2);
+                }
+                item::DELETE_FIELD => self.fields.remove_by_name(payload),
+                item::CLOSE_SESSION => self.forget(id(payload)?),
+                item::SESSION => self.sessions.update(payload)?,
+                _ => return None,
+            }
+        }
+        self.free_garbage();
+        Some(())
+    }
+}

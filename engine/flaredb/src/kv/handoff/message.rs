@@ -1,0 +1,100 @@
+//! The messages between the source and the target of a handoff, in the postcard format.
+//!
+//! The order of variants and fields is a part of the format. `id` names one handoff of the source,
+//! which ignores replies to a handoff that it has cancelled.
+
+use serde::{Deserialize, Serialize};
+
+use crate::slots::SlotSet;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Message {
+    Offer(Offer),
+    /// Followed by the batch's items.
+    Batch(Batch),
+    Cancel,
+    /// The target has imported one batch.
+    Ack {
+        id: u64,
+    },
+    /// The target has discarded its hidden partition.
+    Refuse {
+        id: u64,
+        failure: Failure,
+    },
+    /// The target serves the slots.
+    Owned {
+        id: u64,
+    },
+    /// From a group to itself: examine this many more records of the partitions being swept.
+    Sweep {
+        records: u32,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub(super) id: u64,
+    pub(super) seed: u64,
+    pub(super) slots: SlotSet,
+    pub(super) epoch: u32,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Batch {
+    /// A checksum of the key count of each slot, if nothing is left to send.
+    pub(super) counts: Option<u64>,
+    /// Set in the last batch.
+    pub(super) release: Option<Release>,
+}
+
+/// The state of a partition besides its records and sessions.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Release {
+    pub(super) clock: u64,
+    pub(super) clock_ahead: u64,
+    pub(super) sessions_forgotten: u64,
+    pub(super) next_hash: u64,
+}
+
+/// Why a job ended before all its slots had moved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("cancelled by an operator")]
+    Cancelled,
+    #[error("the target group is being merged into another group")]
+    TargetRetiring,
+    #[error("the target group already owns some of the slots")]
+    TargetOwnsSlots,
+    #[error("the target group was destroyed")]
+    TargetDestroyed,
+    #[error("the target group did not reply for 60 s; check that it has a quorum")]
+    TargetSilent,
+    #[error("too many changes are waiting for the target group; check that it has a quorum")]
+    Backlog,
+    #[error("verification of the copy failed; please report this as a bug")]
+    Verification,
+}
+
+/// The kinds of items in a batch. An item is its kind, a varint length and a payload.
+///
+/// The source also prefixes its marks of changed state with these bytes, and sends marks in
+/// ascending order. So a `CLEAR` precedes later changes, and a `CLOSE_SESSION` later uses of its ID.
+pub(super) mod item {
+    /// Removes all keys.
+    pub(crate) const CLEAR: u8 = 0;
+    /// The ID of a deleted hash, whose fields are to be freed.
+    pub(crate) const DELETE_HASH: u8 = 1;
+    /// The record of a key. Does not affect any hash fields.
+    pub(crate) const KEY: u8 = 2;
+    /// The name of a deleted key.
+    pub(crate) const DELETE_KEY: u8 = 3;
+    /// The record of a hash field.
+    pub(crate) const FIELD: u8 = 4;
+    /// The hash ID and name of a deleted field.
+    pub(crate) const DELETE_FIELD: u8 = 5;
+    /// The ID of a closed session.
+    pub(crate) const CLOSE_SESSION: u8 = 6;
+    /// A session with at most one cached reply.
+    pub(crate) const SESSION: u8 = 7;
+}

@@ -1,0 +1,152 @@
+//! The slot handoff: one protocol for splitting and merging groups and for moving slots.
+//!
+//! A *job* gives the slots that the source group owns within a range to a target group, one
+//! partition at a time. Every step is a part of `apply`, and the groups talk through their
+//! [`Mailbox`](engine::Mailbox)es, so a new leader continues where the old one stopped.
+//!
+//! | step | effect |
+//! |---|---|
+//! | offer | The target creates a hidden partition, or refuses. |
+//! | batch, repeated | The source sends records, and again those that change. The target acknowledges. |
+//! | check | A batch that leaves nothing to send carries key counts. The target verifies them, or refuses. |
+//! | release | The commit point. The source sends the last batch and stops serving, in one entry. |
+//! | owned | The target serves the slots. The source then sweeps its copy. |
+//!
+//! # Invariants
+//! - At most one group serves a slot.
+//! - The source serves a slot until the release, and afterwards refuses it without any effect.
+//! - Before the release, either side can cancel. After it, neither can.
+
+mod control;
+mod copy;
+mod import;
+mod message;
+mod report;
+mod snapshot;
+mod source;
+mod sweep;
+mod target;
+
+use std::collections::BTreeMap;
+
+use engine::{GroupId, Messages};
+use serde::{Deserialize, Serialize};
+
+pub use control::Control;
+pub(super) use copy::Tracker;
+pub use report::{IncomingInfo, OutgoingInfo, Ownership, PartitionInfo};
+pub(crate) use report::{Inspect, NodeOwnership};
+pub(super) use snapshot::GroupSnapshot;
+
+use super::Kv;
+use super::codec::{put_value, take_value};
+use super::partition::{Descriptor, Partition};
+use crate::slots::{Assignment, SlotSet};
+use message::{Failure, Message};
+use source::Outgoing;
+use target::Incoming;
+
+/// The handoff state of a group. A part of the snapshot format.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Handoffs {
+    /// The last ID given to a partition or an outgoing handoff.
+    last_id: u64,
+    outgoing: Option<Outgoing>,
+    /// By the ID of the source group.
+    incoming: BTreeMap<u64, Incoming>,
+    /// Where each released slot went, so that a restarted node can redirect its clients.
+    released: Vec<Assignment>,
+    /// Why the last job ended early.
+    failure: Option<Failure>,
+    /// The group is giving up all its slots, and accepts no others.
+    retiring: bool,
+    /// A `Sweep` message is in the mailbox.
+    sweeping: bool,
+    /// The keys that expired in partitions that no longer exist.
+    expired: u64,
+}
+
+impl Handoffs {
+    pub(super) fn expired(&self) -> u64 {
+        self.expired
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+}
+
+impl Kv {
+    /// The handoff state, for changing it. The first call ends the use of the old snapshot format.
+    fn handoffs(&mut self) -> &mut Handoffs {
+        if self.handoffs.is_none() && self.initial.is_none() {
+            self.remove_partition(0);
+        }
+        self.report_due = true;
+        self.handoffs.get_or_insert_default()
+    }
+
+    pub(super) fn receive_mail(&mut self, messages: Messages) {
+        // Even a packet without a complete message changes the mailbox.
+        self.handoffs();
+        for (from, bytes) in messages {
+            match take_value(&bytes) {
+                Some((Message::Offer(offer), _)) => self.on_offer(from, offer),
+                Some((Message::Batch(batch), items)) => self.on_batch(from, &batch, items),
+                Some((Message::Cancel, _)) => self.discard_incoming(from),
+                Some((Message::Ack { id }, _)) => self.on_ack(id),
+                Some((Message::Refuse { id, failure }, _)) => self.on_refusal(id, failure),
+                Some((Message::Owned { id }, _)) => self.on_owned(id),
+                Some((Message::Sweep { records }, _)) => self.on_sweep(records),
+                None => tracing::error!(group = %self.group, %from, "malformed handoff message"),
+            }
+        }
+    }
+
+    /// Mails a message, followed by the items of a batch. Mail to a destroyed group is dropped.
+    fn send(&mut self, to: GroupId, message: &Message, items: &[u8]) {
+        let mut bytes = Vec::with_capacity(64 + items.len());
+        put_value(&mut bytes, message);
+        bytes.extend_from_slice(items);
+        if let Err(error) = self.mailbox.send(to, &bytes) {
+            tracing::warn!(group = %self.group, %to, %error, "handoff message dropped");
+        }
+    }
+
+    /// # Panics
+    /// If there is no such partition. The handoff state refers only to existing ones.
+    fn partition(&mut self, id: u64) -> &mut Partition {
+        match self.partitions.iter_mut().find(|partition| partition.descriptor.id == id) {
+            Some(partition) => partition,
+            None => panic!("partition {id} of a handoff does not exist"),
+        }
+    }
+
+    /// Adds an empty partition for `slots`, which it does not serve yet. Returns its ID, or `None`
+    /// if there are no slots.
+    fn add_partition(&mut self, seed: u64, slots: &SlotSet, epoch: u32) -> Option<u64> {
+        let (range, id) = (slots.bounds()?, self.handoffs().next_id());
+        let descriptor = Descriptor::new(id, seed, range, SlotSet::default(), epoch);
+        self.partitions.push(Partition::new(descriptor, self.gauges.clone()));
+        Some(id)
+    }
+
+    fn remove_partition(&mut self, index: usize) {
+        let partition = self.partitions.remove(index);
+        self.snapshot.keep(partition);
+        self.index_partitions();
+    }
+
+    /// Starts to serve `slots` from a partition.
+    fn activate(&mut self, id: u64, slots: SlotSet) {
+        let group = self.group;
+        let partition = self.partition(id);
+        let epoch = partition.descriptor.epoch;
+        let assignments: Vec<_> = Assignment::of(&slots, group, epoch).collect();
+        tracing::info!(%group, %slots, epoch, "serving new slots");
+        partition.set_slots(slots);
+        self.index_partitions();
+        self.announce(&assignments);
+    }
+}

@@ -1,0 +1,131 @@
+//! The snapshot of a whole group.
+//!
+//! A group that has applied no handoff command writes only the chunks of its one partition. Any
+//! other group first writes its handoff state, then the chunks of each partition in order. Versions
+//! without handoffs reject the first chunk.
+//!
+//! | tag | chunk | contents |
+//! |---|---|---|
+//! | 8 | handoff state | a part of the state; more follows |
+//! | 9 | end of the handoff state | its last part |
+//!
+//! The state is `Handoffs` and the list of partition descriptors, in the postcard format, followed
+//! by the mailbox.
+
+use std::collections::VecDeque;
+
+use bytes::{Buf, Bytes};
+use engine::RestoreError;
+
+use super::Handoffs;
+use crate::kv::Kv;
+use crate::kv::codec::{put_value, take_value};
+use crate::kv::partition::{Descriptor, Partition};
+use crate::kv::snapshot::RestoreState;
+
+const STATE: u8 = 8;
+const STATE_END: u8 = 9;
+
+/// The progress of writing or restoring a group's snapshot.
+#[derive(Debug, Default)]
+pub(in crate::kv) struct GroupSnapshot {
+    /// The part of the handoff state that is not written yet.
+    unwritten: Bytes,
+    /// The IDs of the partitions that are not written completely.
+    partitions: VecDeque<u64>,
+    /// Those of them that the group has removed since the snapshot began.
+    removed: Vec<Partition>,
+    /// The part of the handoff state that has been read.
+    received: Vec<u8>,
+    /// The index of the partition that is being restored.
+    restoring: usize,
+}
+
+impl GroupSnapshot {
+    /// Drops a removed partition, unless the snapshot still needs it.
+    pub(super) fn keep(&mut self, partition: Partition) {
+        if self.partitions.contains(&partition.descriptor.id) {
+            self.removed.push(partition);
+        }
+    }
+}
+
+impl Kv {
+    pub(in crate::kv) fn encode_handoff_state(&self) -> Option<Vec<u8>> {
+        let handoffs = self.handoffs.as_ref()?;
+        let descriptors: Vec<_> = self.partitions.iter().map(|p| &p.descriptor).collect();
+        let mut state = Vec::new();
+        put_value(&mut state, &(handoffs, descriptors));
+        self.mailbox.encode(&mut state);
+        Some(state)
+    }
+
+    pub(in crate::kv) fn start_snapshot(&mut self) {
+        self.partitions.iter_mut().for_each(Partition::start_snapshot);
+        self.snapshot = GroupSnapshot {
+            unwritten: self.encode_handoff_state().unwrap_or_default().into(),
+            partitions: self.partitions.iter().map(|p| p.descriptor.id).collect(),
+            ..GroupSnapshot::default()
+        };
+    }
+
+    /// Appends the next chunk. Returns whether more follow.
+    pub(in crate::kv) fn write_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+        let GroupSnapshot { unwritten, partitions, removed, .. } = &mut self.snapshot;
+        if !unwritten.is_empty() {
+            let length = unwritten.len().min(bytes.max(1));
+            chunk.push(if length < unwritten.len() { STATE } else { STATE_END });
+            chunk.extend_from_slice(&unwritten[..length]);
+            unwritten.advance(length);
+        } else if let Some(&id) = partitions.front() {
+            let mut all = self.partitions.iter_mut().chain(removed.iter_mut());
+            let partition = all.find(|partition| partition.descriptor.id == id);
+            if !partition.is_some_and(|partition| partition.write_chunk(bytes, chunk)) {
+                partitions.pop_front();
+            }
+        }
+        let more = !(unwritten.is_empty() && partitions.is_empty());
+        if !more {
+            self.snapshot = GroupSnapshot::default();
+        }
+        more
+    }
+
+    pub(in crate::kv) fn load_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        let is_fresh =
+            self.handoffs.is_none() && self.partitions[0].restoring == RestoreState::Head;
+        if let ([tag @ (STATE | STATE_END), part @ ..], true) = (chunk, is_fresh) {
+            self.snapshot.received.extend_from_slice(part);
+            return if *tag == STATE { Ok(()) } else { self.load_handoff_state() };
+        }
+        let partition = self.partitions.get_mut(self.snapshot.restoring);
+        let partition = partition.filter(|_| self.snapshot.received.is_empty());
+        let partition = partition.ok_or(RestoreError("unexpected chunk type or length"))?;
+        partition.load_chunk(chunk)?;
+        if partition.restoring == RestoreState::Over {
+            partition.count_unowned();
+            self.snapshot.restoring += 1;
+        }
+        Ok(())
+    }
+
+    fn load_handoff_state(&mut self) -> Result<(), RestoreError> {
+        const MALFORMED: RestoreError = RestoreError("malformed handoff state");
+        let state = std::mem::take(&mut self.snapshot.received);
+        let ((handoffs, descriptors), rest) =
+            take_value::<(Handoffs, Vec<Descriptor>)>(&state).ok_or(MALFORMED)?;
+        let exists = |id: u64| descriptors.iter().any(|descriptor| descriptor.id == id);
+        let is_valid = self.mailbox.restore(rest)?.is_empty()
+            && descriptors.iter().all(|descriptor| descriptor.range.is_valid())
+            && handoffs.outgoing.iter().all(|outgoing| exists(outgoing.partition))
+            && handoffs.incoming.values().all(|incoming| exists(incoming.partition));
+        if !is_valid {
+            return Err(MALFORMED);
+        }
+        let create = |descriptor| Partition::new(descriptor, self.gauges.clone());
+        self.partitions = descriptors.into_iter().map(create).collect();
+        self.handoffs = Some(Box::new(handoffs));
+        self.index_partitions();
+        Ok(())
+    }
+}

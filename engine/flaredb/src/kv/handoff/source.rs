@@ -1,0 +1,290 @@
+//! The source's side of a handoff.
+
+use engine::GroupId;
+use serde::{Deserialize, Serialize};
+
+use super::Tracker;
+use super::control::Job;
+use super::message::{Batch, Failure, Message, Offer, Release};
+use crate::kv::Kv;
+use crate::plant::Plant;
+use crate::slots::{Assignment, SlotSet};
+
+/// Unacknowledged batches while existing records are being copied.
+const WINDOW: u32 = 6;
+/// Writes are throttled after this many batches in a row have left changes unsent.
+const LAG_MAX: u32 = 8;
+/// Writes are throttled until the release after this many batches of nothing but changes.
+const CATCH_UP_BATCHES_MAX: u32 = 8;
+/// Throttling ends if the target is silent for this long: it would not help.
+const THROTTLE_TIMEOUT_MS: u64 = 250;
+/// The job fails if the target is silent for this long.
+const TIMEOUT_MS: u64 = 60_000;
+/// The job fails if the names of changed keys and fields take more than this.
+const BACKLOG_BYTES_MAX: usize = 32 << 20;
+/// A batch exceeds its size by at most one record or cached reply, and must fit in one message.
+const BATCH_BYTES: std::ops::RangeInclusive<u32> = 32..=4 << 20;
+/// A sweep step examines one record for this many bytes of the batch size.
+const SWEEP_BYTES_PER_RECORD: u32 = 128;
+
+/// A job, and the handoff of its current partition.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Outgoing {
+    pub(super) job: Job,
+    id: u64,
+    pub(super) partition: u64,
+    pub(super) slots: SlotSet,
+    /// The epoch of the slots at the target.
+    pub(super) epoch: u32,
+    pub(super) released: bool,
+    pub(super) throttled: bool,
+    /// Bytes sent by the whole job.
+    pub(super) copied_bytes: u64,
+    unacknowledged: u32,
+    /// A batch with counts has been sent.
+    checked: bool,
+    /// Batches in a row that have left changes unsent.
+    lag: u32,
+    /// Batches since all existing records were sent.
+    catch_up_batches: u32,
+    /// The partition's clock at the first write since the target's last reply.
+    silent_since: Option<u64>,
+    /// The job ends with this partition.
+    cancelled: bool,
+}
+
+impl Outgoing {
+    fn to(&self) -> GroupId {
+        GroupId(self.job.to)
+    }
+
+    /// Its assignments after the release.
+    pub(super) fn assignments(&self, in_transit: bool) -> Vec<Assignment> {
+        let all = Assignment::of(&self.slots, self.to(), self.epoch);
+        all.map(|assignment| Assignment { in_transit, ..assignment }).collect()
+    }
+}
+
+impl Kv {
+    pub(super) fn outgoing(&self) -> Option<&Outgoing> {
+        self.handoffs.as_ref()?.outgoing.as_ref()
+    }
+
+    /// The owned slots that a job has yet to release.
+    fn slots_left(&self, job: &Job) -> SlotSet {
+        self.slots().intersection(&job.range.into())
+    }
+
+    pub(super) fn start_job(&mut self, mut job: Job) -> Result<(), String> {
+        job.batch_bytes = job.batch_bytes.clamp(*BATCH_BYTES.start(), *BATCH_BYTES.end());
+        if let Some(running) = self.outgoing() {
+            let to = running.to().number();
+            return match running.job == job && !running.cancelled {
+                true => Ok(()),
+                false => {
+                    Err(format!("a handoff to group {to} is running; wait for it or cancel it"))
+                }
+            };
+        }
+        let (slots, range) = (self.slots_left(&job), SlotSet::from(job.range));
+        if GroupId(job.to).number() == self.group.number() {
+            return Err("the source and the target are the same group".to_owned());
+        } else if self.mailbox.is_closed(GroupId(job.to)) {
+            return Err(Failure::TargetDestroyed.to_string());
+        } else if !job.retire && slots.is_empty() {
+            return Err(format!("it owns none of the slots {range}"));
+        } else if job.retire && slots != self.slots() {
+            return Err(format!("it cannot retire, because it owns slots outside {range}"));
+        } else if job.retire && self.handoffs.as_ref().is_some_and(|h| !h.incoming.is_empty()) {
+            return Err("it is receiving slots; wait for that handoff or cancel it".to_owned());
+        }
+        let handoffs = self.handoffs();
+        (handoffs.retiring, handoffs.failure) = (job.retire, None);
+        self.offer_next(job, 0);
+        Ok(())
+    }
+
+    /// Starts the handoff of the job's next partition, if it has one.
+    fn offer_next(&mut self, job: Job, copied_bytes: u64) {
+        let range = SlotSet::from(job.range);
+        let Some((descriptor, slots)) = self.partitions.iter_mut().find_map(|partition| {
+            let slots = partition.descriptor.slots.intersection(&range);
+            (!slots.is_empty()).then_some((&mut partition.descriptor, slots))
+        }) else {
+            return;
+        };
+        descriptor.tracker = Some(Box::new(Tracker::new(slots.clone())));
+        let (partition, seed) = (descriptor.id, descriptor.seed);
+        let epoch = descriptor.epoch.saturating_add(1);
+        let id = self.handoffs().next_id();
+        tracing::info!(group = %self.group, to = %GroupId(job.to), %slots, "slot handoff started");
+        let offer = Offer { id, seed, slots: slots.clone(), epoch };
+        self.send(GroupId(job.to), &Message::Offer(offer), &[]);
+        self.send_batches(Outgoing {
+            job,
+            id,
+            partition,
+            slots,
+            epoch,
+            released: false,
+            throttled: false,
+            copied_bytes,
+            unacknowledged: 0,
+            checked: false,
+            lag: 0,
+            catch_up_batches: 0,
+            silent_since: None,
+            cancelled: false,
+        });
+    }
+
+    /// Fills the window, and stores `out` as the outgoing handoff.
+    fn send_batches(&mut self, mut out: Outgoing) {
+        while !out.released {
+            let partition = self.partition(out.partition);
+            let Some(tracker) = &partition.descriptor.tracker else { break };
+            // Clients wait for the last batch, so nothing may be queued before it.
+            let catching_up = tracker.has_copied_all();
+            if out.unacknowledged >= if catching_up { 1 } else { WINDOW } {
+                break;
+            }
+            let (items, is_complete, is_lagging) = partition.next_batch(out.job.batch_bytes);
+            let counts = is_complete.then(|| partition.checksum_of_counts(&out.slots));
+            let release = (is_complete && out.checked).then(|| Release {
+                clock: partition.clock.now,
+                clock_ahead: partition.clock.ahead,
+                sessions_forgotten: partition.sessions.forgotten,
+                next_hash: partition.fields.next_number(),
+            });
+            out.checked |= is_complete;
+            out.unacknowledged += 1;
+            out.copied_bytes += items.len() as u64;
+            out.lag = if is_lagging { out.lag.saturating_add(1) } else { 0 };
+            out.catch_up_batches = out.catch_up_batches.saturating_add(catching_up.into());
+            out.throttled = out.lag >= LAG_MAX || out.catch_up_batches >= CATCH_UP_BATCHES_MAX;
+            self.send(out.to(), &Message::Batch(Batch { counts, release }), &items);
+            if release.is_some() {
+                self.release(&mut out);
+            }
+        }
+        self.handoffs().outgoing = Some(out);
+    }
+
+    /// The commit point: the group stops serving the slots.
+    fn release(&mut self, out: &mut Outgoing) {
+        assert_eq!(out.unacknowledged, 1, "slots are released only after their verification");
+        (out.released, out.throttled) = (true, false);
+        let partition = self.partition(out.partition);
+        partition.descriptor.tracker = None;
+        partition.descriptor.retained = out.slots.clone();
+        partition.set_slots(partition.descriptor.slots.difference(&out.slots));
+        self.index_partitions();
+        self.announce(&out.assignments(true));
+    }
+
+    fn take_outgoing(&mut self, id: u64, released: bool) -> Option<Outgoing> {
+        self.handoffs().outgoing.take_if(|out| out.id == id && out.released == released)
+    }
+
+    pub(super) fn on_ack(&mut self, id: u64) {
+        if let Some(out) = self.take_outgoing(id, false) {
+            let unacknowledged = out.unacknowledged - 1;
+            self.send_batches(Outgoing { unacknowledged, silent_since: None, ..out });
+        }
+    }
+
+    pub(super) fn on_refusal(&mut self, id: u64, failure: Failure) {
+        if let Some(out) = self.take_outgoing(id, false) {
+            self.abort(&out, failure);
+        }
+    }
+
+    pub(super) fn on_owned(&mut self, id: u64) {
+        let Some(out) = self.take_outgoing(id, true) else { return };
+        self.finish(&out);
+        if out.cancelled {
+            self.fail_job(Failure::Cancelled);
+        } else {
+            self.offer_next(out.job, out.copied_bytes);
+        }
+    }
+
+    /// Ends a released handoff: records the new owner, and starts to free the retained copy.
+    fn finish(&mut self, out: &Outgoing) {
+        let (group, to, slots) = (self.group, out.to(), &out.slots);
+        tracing::info!(%group, %to, %slots, "slot handoff finished");
+        let new = out.assignments(false);
+        self.announce(&new);
+        let released = &mut self.handoffs().released;
+        let older = released.iter().flat_map(|old| {
+            let rest = SlotSet::from(old.slots).difference(slots);
+            Assignment::of(&rest, GroupId(old.group), old.epoch).collect::<Vec<_>>()
+        });
+        *released = older.chain(new).collect();
+        self.partition(out.partition).descriptor.retained = SlotSet::default();
+        self.start_sweep(out.partition, out.job.batch_bytes.div_ceil(SWEEP_BYTES_PER_RECORD));
+    }
+
+    /// Ends a handoff that is not released.
+    fn abort(&mut self, out: &Outgoing, failure: Failure) {
+        self.partition(out.partition).descriptor.tracker = None;
+        self.send(out.to(), &Message::Cancel, &[]);
+        self.fail_job(failure);
+    }
+
+    fn fail_job(&mut self, failure: Failure) {
+        tracing::warn!(group = %self.group, cause = %failure, "slot handoff ended early");
+        let handoffs = self.handoffs();
+        (handoffs.retiring, handoffs.failure) = (false, Some(failure));
+    }
+
+    pub(super) fn cancel_job(&mut self) -> Result<(), String> {
+        let out = self.outgoing().ok_or("no handoff is running")?;
+        let takes_back = out.released && Plant::CancelAfterRelease.is_enabled();
+        if self.slots_left(&out.job).is_empty() && !takes_back {
+            return Err("the handoff is committed and can no longer be cancelled".to_owned());
+        }
+        match self.handoffs().outgoing.take() {
+            Some(out) if takes_back => {
+                let descriptor = &mut self.partition(out.partition).descriptor;
+                let slots = std::mem::take(&mut descriptor.retained).union(&descriptor.slots);
+                self.activate(out.partition, slots);
+            }
+            Some(out) if !out.released => self.abort(&out, Failure::Cancelled),
+            out => self.handoffs().outgoing = out.map(|out| Outgoing { cancelled: true, ..out }),
+        }
+        Ok(())
+    }
+
+    /// Ends the job if `target` is its target, which will never reply.
+    pub(super) fn end_job_for(&mut self, target: GroupId, failure: Failure) {
+        match self.handoffs().outgoing.take_if(|out| out.to() == target) {
+            Some(out) if out.released => {
+                self.finish(&out);
+                self.fail_job(failure);
+            }
+            Some(out) => self.abort(&out, failure),
+            None => {}
+        }
+    }
+
+    /// Called after each write of a client: keeps a silent target from affecting the clients. An
+    /// idle source needs no timer, because it accumulates no changes.
+    pub(in crate::kv) fn check_target(&mut self) {
+        let Some(out) = self.outgoing().filter(|out| !out.released) else { return };
+        let to = out.to();
+        let partition = self.partition(out.partition);
+        let now = partition.clock.now;
+        let backlog = partition.descriptor.tracker.as_ref().map_or(0, |t| t.backlog_bytes());
+        let Some(out) = self.handoffs.as_mut().and_then(|h| h.outgoing.as_mut()) else { return };
+        let silent_ms = now - *out.silent_since.get_or_insert(now);
+        if silent_ms > THROTTLE_TIMEOUT_MS {
+            self.report_due |= std::mem::take(&mut out.throttled);
+        }
+        if silent_ms > TIMEOUT_MS {
+            self.end_job_for(to, Failure::TargetSilent);
+        } else if backlog > BACKLOG_BYTES_MAX {
+            self.end_job_for(to, Failure::Backlog);
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! A partition: the keys of a set of slots, with their own hash seed, clock and sessions.
+//!
+//! A handoff gives some or all slots of a partition to another group as a new partition. Partitions
+//! are never joined, because their hash IDs, scan orders, clocks and sessions would conflict.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::fields::Fields;
+use super::handoff::Tracker;
+use super::record::{Head, Record};
+use super::segment::Segment;
+use super::sessions::{Sessions, sum_of};
+use super::snapshot::{self, RestoreState, SnapshotWriter};
+use super::table::Table;
+use super::time::GroupClock;
+use super::ttl_index::TtlIndex;
+use super::{KvGauges, SLOT_BYTES, hash};
+use crate::plant::Plant;
+use crate::slots::{SlotRange, SlotSet, slot_of};
+
+/// The identity of a partition and its role in handoffs. A part of the snapshot format.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Descriptor {
+    /// Unique within the group.
+    pub(super) id: u64,
+    pub(super) seed: u64,
+    /// Contains the slot of every record.
+    pub(super) range: SlotRange,
+    /// The slots that it serves. Empty while it is being received.
+    pub(super) slots: SlotSet,
+    pub(super) epoch: u32,
+    /// Released slots whose records are kept until the new owner serves them.
+    pub(super) retained: SlotSet,
+    /// The place at which the removal of other groups' records continues.
+    pub(super) sweep: Option<u64>,
+    /// Set while slots are being copied to another group.
+    pub(super) tracker: Option<Box<Tracker>>,
+}
+
+impl Descriptor {
+    pub(super) fn new(id: u64, seed: u64, range: SlotRange, slots: SlotSet, epoch: u32) -> Self {
+        let retained = SlotSet::default();
+        Self { id, seed, range, slots, epoch, retained, sweep: None, tracker: None }
+    }
+}
+
+/// The keys of a set of slots.
+#[derive(Debug)]
+pub(super) struct Partition {
+    pub(super) descriptor: Descriptor,
+    pub(super) table: Table,
+    /// The fields of the hashes among the keys.
+    pub(super) fields: Fields,
+    pub(super) sessions: Sessions,
+    pub(super) deadlines: BTreeSet<(u64, u64)>,
+    pub(super) clock: GroupClock,
+    /// The number of keys in each slot of the descriptor's range.
+    pub(super) slot_sizes: Vec<u32>,
+    /// The number of keys in slots that it no longer serves.
+    pub(super) unowned: usize,
+    pub(super) record_bytes: usize,
+    /// Hash fields that the current entry has copied.
+    pub(super) copied: u64,
+    pub(super) expired: u64,
+    /// Cleared segments, freed one per entry so that no entry takes long.
+    pub(super) garbage: Vec<Segment>,
+    pub(super) old_indexes: Vec<BTreeSet<(u64, u64)>>,
+    pub(super) old_ttl_indexes: Vec<TtlIndex>,
+    pub(super) snapshot_writer: Option<SnapshotWriter>,
+    pub(super) restoring: RestoreState,
+    pub(super) gauges: Arc<KvGauges>,
+}
+
+impl Partition {
+    pub(super) fn new(descriptor: Descriptor, gauges: Arc<KvGauges>) -> Self {
+        Self {
+            table: Table::new(descriptor.seed),
+            fields: Fields::new(descriptor.seed),
+            sessions: Sessions::default(),
+            deadlines: BTreeSet::new(),
+            clock: GroupClock::default(),
+            slot_sizes: vec![0; descriptor.range.len()],
+            unowned: 0,
+            record_bytes: 0,
+            copied: 0,
+            expired: 0,
+            garbage: Vec::new(),
+            old_indexes: Vec::new(),
+            old_ttl_indexes: Vec::new(),
+            snapshot_writer: None,
+            restoring: RestoreState::default(),
+            gauges,
+            descriptor,
+        }
+    }
+
+    pub(super) fn is_serving(&self) -> bool {
+        !self.descriptor.slots.is_empty()
+    }
+
+    /// Changes the slots that it serves.
+    pub(super) fn set_slots(&mut self, slots: SlotSet) {
+        self.descriptor.slots = slots;
+        self.count_unowned();
+    }
+
+    pub(super) fn count_unowned(&mut self) {
+        let Descriptor { range, slots, .. } = &self.descriptor;
+        let others = SlotSet::from(*range).difference(slots);
+        self.unowned = if self.is_serving() { self.keys_in(&others) } else { 0 };
+    }
+
+    /// Whether clients may see a record of a serving partition.
+    pub(super) fn owns(&self, record: &Record) -> bool {
+        self.unowned == 0 || self.descriptor.slots.contains(slot_of(record.key()))
+    }
+
+    /// The number of keys in a slot, including expired ones.
+    pub(super) fn slot_size(&self, slot: u16) -> u32 {
+        let index = slot.checked_sub(self.descriptor.range.first);
+        index.and_then(|index| self.slot_sizes.get(usize::from(index))).copied().unwrap_or(0)
+    }
+
+    pub(super) fn keys_in(&self, slots: &SlotSet) -> usize {
+        slots.iter().map(|slot| self.slot_size(slot) as usize).sum()
+    }
+
+    /// The number of keys that it serves, including expired ones.
+    pub(super) fn keys(&self) -> usize {
+        if self.is_serving() { self.table.len() - self.unowned } else { 0 }
+    }
+
+    /// Estimates its memory use in bytes.
+    pub(super) fn memory(&self) -> usize {
+        let table = self.table.overhead_bytes() + self.table.len() * SLOT_BYTES;
+        self.record_bytes + table + self.fields.memory(SLOT_BYTES) + self.sessions.memory()
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        // A sum, because tables with the same records may store them in different orders.
+        let all = self.table.iter().chain(self.fields.table.iter());
+        let records = all.fold(0u64, |sum, record| sum.wrapping_add(hash(0, record.packed())));
+        let others = self.sessions.sum().wrapping_add(sum_of(&self.times()));
+        snapshot::digest(self.clock.now, records.wrapping_add(others))
+    }
+
+    /// Reports a change to the handoff of this partition, if there is one.
+    #[inline]
+    pub(super) fn track(&mut self, report: impl FnOnce(&mut Tracker)) {
+        if let Some(tracker) = &mut self.descriptor.tracker {
+            report(tracker);
+        }
+    }
+
+    /// Sets a hash field. Returns whether it is new.
+    pub(super) fn put_field(
+        &mut self,
+        hash: u64,
+        field: &[u8],
+        value: &[u8],
+        deadline: Option<u64>,
+    ) -> bool {
+        self.track(|tracker| tracker.field_written(hash, field));
+        self.fields.set(hash, field, value, deadline)
+    }
+
+    /// Removes a hash field. Returns whether it existed.
+    pub(super) fn remove_field(&mut self, hash: u64, field: &[u8]) -> bool {
+        self.track(|tracker| tracker.field_written(hash, field));
+        self.fields.remove(hash, field)
+    }
+
+    /// Schedules the fields of a deleted hash to be freed.
+    fn abandon(&mut self, key: &[u8], hash: u64) {
+        self.track(|tracker| tracker.hash_deleted(key, hash));
+        self.fields.abandon(hash);
+    }
+
+    /// Puts a string in place of whatever the key had.
+    pub(super) fn put(&mut self, place: u64, key: &[u8], value: &[u8], deadline: Option<u64>) {
+        self.track(|tracker| tracker.key_changed(place, key));
+        let Some(record) = self.table.find_mut(place, key) else {
+            self.add(place, Record::new(key, value, b"", deadline));
+            return;
+        };
+        let (head, before) = (record.head(), record.deadline());
+        let size = record.packed().len();
+        if !record.overwrite(value, deadline) {
+            *record = Record::new(key, value, b"", deadline);
+        }
+        self.record_bytes = self.record_bytes - size + record.packed().len();
+        if let Some(head) = head {
+            self.abandon(key, head.hash);
+        }
+        self.index_deadline(place, before, deadline);
+    }
+
+    /// Adds a record whose key is not in the table.
+    pub(super) fn add(&mut self, place: u64, record: Record) {
+        self.track(|tracker| tracker.key_changed(place, record.key()));
+        if let Some(deadline) = record.deadline() {
+            self.deadlines.insert((deadline, place));
+        }
+        if let Some(head) = record.head().filter(|head| head.has_ttl) {
+            self.fields.ttl_index.note_key(head.hash, place);
+        }
+        self.record_bytes += record.packed().len();
+        self.count_in_slot(record.key(), true);
+        self.table.insert(place, record);
+    }
+
+    /// Removes a key with all it has.
+    pub(super) fn take(&mut self, place: u64, key: &[u8]) -> Option<Record> {
+        let record = self.detach(place, key)?;
+        if let Some(head) = record.head() {
+            self.abandon(key, head.hash);
+        }
+        Some(record)
+    }
+
+    /// Takes a key out; if it is a hash its fields stay.
+    pub(super) fn detach(&mut self, place: u64, key: &[u8]) -> Option<Record> {
+        let record = self.table.remove(place, key)?;
+        if !Plant::DeletionNotTracked.is_enabled() {
+            self.track(|tracker| tracker.key_changed(place, key));
+        }
+        if let Some(head) = record.head().filter(|head| head.has_ttl) {
+            self.fields.ttl_index.forget_place(head.hash, place);
+        }
+        self.record_bytes -= record.packed().len();
+        self.count_in_slot(key, false);
+        self.index_deadline(place, record.deadline(), None);
+        Some(record)
+    }
+
+    /// Notes that a record's deadline, if it had one, gave way to another, if it has one now.
+    pub(super) fn index_deadline(&mut self, place: u64, before: Option<u64>, after: Option<u64>) {
+        if before == after {
+            return;
+        }
+        if let Some(deadline) = before {
+            // A key at the same place may have the same deadline: then the index entry stands for
+            // it still.
+            if !self.table.at(place).any(|r| r.deadline() == before) {
+                self.deadlines.remove(&(deadline, place));
+            }
+        }
+        if let Some(deadline) = after {
+            self.deadlines.insert((deadline, place));
+        }
+    }
+
+    fn count_in_slot(&mut self, key: &[u8], up: bool) {
+        let slot = slot_of(key);
+        if !up && self.unowned > 0 && !self.descriptor.slots.contains(slot) {
+            self.unowned -= 1;
+        }
+        let place = slot.checked_sub(self.descriptor.range.first);
+        if let Some(size) = place.and_then(|p| self.slot_sizes.get_mut(usize::from(p))) {
+            *size = if up { size.saturating_add(1) } else { size.saturating_sub(1) };
+        }
+    }
+
+    /// Removes up to `limit` dead keys, in the order they died.
+    pub(super) fn remove_expired(&mut self, limit: usize) {
+        for _ in 0..limit {
+            let Some(&(deadline, place)) = self.deadlines.first() else {
+                return;
+            };
+            if deadline >= self.clock.now {
+                return;
+            }
+            let key = self.table.at(place).find(|r| r.deadline() == Some(deadline));
+            match key.map(|record| record.key().to_vec()) {
+                Some(key) => {
+                    self.take(place, &key);
+                    self.expired += 1;
+                }
+                None => {
+                    self.deadlines.remove(&(deadline, place));
+                }
+            }
+        }
+    }
+
+    /// Removes up to `limit` expired hash fields.
+    pub(super) fn remove_expired_fields(&mut self, limit: usize) {
+        for _ in 0..limit {
+            let Some((hash, name)) = self.fields.remove_expired(self.clock.now) else { return };
+            let Some(place) = self.fields.ttl_index.key_of(hash) else { continue };
+            let owns = |record: &&Record| record.head().is_some_and(|head| head.hash == hash);
+            let owner = self.table.at(place).find(owns).map(|r| (r.key().to_vec(), r.head()));
+            if let Some((key, Some(head))) = owner {
+                self.track(|tracker| tracker.field_expired(&key, &name));
+                self.put_head(place, &key, Head { fields: head.fields - 1, ..head });
+            }
+        }
+    }
+}

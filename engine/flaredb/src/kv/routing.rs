@@ -1,0 +1,376 @@
+//! Routes a group's entries and queries to its partitions, and refuses the slots that it does not
+//! own.
+//!
+//! A request for a key of another group has no effect. Its reply is *moved* and echoes the request,
+//! so that the connection can resubmit it. A request over many keys, such as a scan, can name a set
+//! of slots. Its reply then says which of them it *covered*.
+
+use bytes::Bytes;
+use engine::Op;
+
+use super::answer::{COVERED, MOVED, behind, bulk_or_nil, error, integer, status};
+use super::apply::{LOOK_AHEAD, UNKNOWN_ENTRY};
+use super::codec::{header, put_value, start, take_value};
+use super::entry::{self, Step};
+use super::partition::Partition;
+use super::read::UNKNOWN_QUERY;
+use super::record::Record;
+use super::{EXPIRED_PER_ADVANCE, EXPIRED_PER_ENTRY, Kv, Query, Write, query};
+use crate::plant::Plant;
+use crate::slots::{SlotSet, slot_of};
+
+/// Restricts a [`Write::Clear`], [`Query::Size`] or [`Query::Scan`] to a set of slots.
+pub(crate) fn for_slots(op: &Op, slots: &SlotSet) -> Op {
+    let wrap = |operation, inner: &Bytes| {
+        let mut out = start(operation, query::stamp(inner).unwrap_or(0), 16 + inner.len());
+        put_value(&mut out, slots);
+        out.extend_from_slice(inner);
+        Bytes::from(out)
+    };
+    match op {
+        Op::Write(entry) => Op::Write(wrap(entry::CLEAR_SLOTS, entry)),
+        Op::Read(query) => Op::Read(wrap(query::READ_SLOTS, query)),
+        other => other.clone(),
+    }
+}
+
+/// The echoed entry or query, if the reply is a refusal of its slots.
+pub(crate) fn moved(reply: &Bytes) -> Option<Bytes> {
+    (reply.first() == Some(&MOVED)).then(|| reply.slice(1..))
+}
+
+/// The covered slots and the answer in the reply to a request from [`for_slots`].
+pub(crate) fn covered(reply: &Bytes) -> Option<(SlotSet, Bytes)> {
+    let (slots, answer) = take_value(reply.strip_prefix(&[COVERED])?)?;
+    Some((slots, reply.slice_ref(answer)))
+}
+
+/// The reply to a request that cannot be resubmitted, because its slot left the group and returned
+/// between this request and the next one of its pipeline.
+pub(crate) fn overtaken() -> Bytes {
+    let mut reply = Vec::new();
+    error(&mut reply, "ERR not executed: the slot moved while the command was in flight");
+    reply.into()
+}
+
+fn put_moved(reply: &mut Vec<u8>, request: &[u8]) {
+    reply.push(MOVED);
+    reply.extend_from_slice(request);
+}
+
+fn put_covered(reply: &mut Vec<u8>, slots: &SlotSet) {
+    reply.push(COVERED);
+    put_value(reply, slots);
+}
+
+/// The slot of a write's first key. All keys of an entry share one slot.
+fn slot_of_write(write: Write<'_>) -> Option<u16> {
+    let key = match write {
+        Write::AdvanceClock | Write::Clear | Write::Forget(_) => return None,
+        Write::Once { entry, .. } => return slot_of_write(Write::decode(entry)?.1),
+        Write::Transaction { watched, steps } if watched.is_empty() => {
+            return steps.iter().find_map(|step| match Step::decode(step)? {
+                Step::Write(entry) => slot_of_write(Write::decode(entry)?.1),
+                Step::Read(query) => slot_of_query(Query::decode(query)?.1),
+                Step::Known(_) => None,
+            });
+        }
+        Write::Transaction { watched: keys, .. }
+        | Write::Delete(keys)
+        | Write::SetMany { pairs: keys, .. } => keys.iter().next()?,
+        Write::Take(key)
+        | Write::Persist(key)
+        | Write::Set { key, .. }
+        | Write::DeleteIf { key, .. }
+        | Write::Add { key, .. }
+        | Write::AddFloat { key, .. }
+        | Write::Append { key, .. }
+        | Write::SetRange { key, .. }
+        | Write::Expire { key, .. }
+        | Write::GetExpire { key, .. }
+        | Write::Rename { key, .. }
+        | Write::Copy { key, .. }
+        | Write::HashSet { key, .. }
+        | Write::HashSetFor { key, .. }
+        | Write::HashExpire { key, .. }
+        | Write::HashRemove { key, .. }
+        | Write::HashAdd { key, .. }
+        | Write::HashAddFloat { key, .. } => key,
+    };
+    Some(slot_of(key))
+}
+
+fn slot_of_query(query: Query<'_>) -> Option<u16> {
+    let key = match query {
+        Query::Size | Query::Scan { .. } | Query::Random(_) | Query::Recent(_) => return None,
+        Query::SlotSize(slot) => return Some(slot),
+        Query::Many(keys) | Query::Count(keys) | Query::Versions(keys) => keys.iter().next()?,
+        Query::Get(key)
+        | Query::Length(key)
+        | Query::Kind(key)
+        | Query::HashSize(key)
+        | Query::Dump(key)
+        | Query::Life { key, .. }
+        | Query::Range { key, .. }
+        | Query::HashField { key, .. }
+        | Query::HashMany { key, .. }
+        | Query::HashLives { key, .. }
+        | Query::HashAll { key, .. }
+        | Query::HashScan { key, .. }
+        | Query::HashRandom { key, .. }
+        | Query::Fact { key, .. } => key,
+    };
+    Some(slot_of(key))
+}
+
+/// How many expired keys an entry removes.
+fn expiry_budget(write: Write<'_>) -> usize {
+    if matches!(write, Write::AdvanceClock) { EXPIRED_PER_ADVANCE } else { EXPIRED_PER_ENTRY }
+}
+
+impl Kv {
+    /// Whether the group still has its initial partition only. Requests then need no routing.
+    fn is_unchanged(&self) -> bool {
+        self.handoffs.is_none() && self.initial.is_some()
+    }
+
+    /// The index of the partition that serves `slot`.
+    fn owner(&self, slot: u16) -> Option<usize> {
+        let found = self.owners.get(self.owners.partition_point(|(range, _)| range.last < slot));
+        let owner = found.filter(|(range, _)| range.first <= slot).map(|(_, index)| *index);
+        if owner.is_none() && Plant::OwnershipNotChecked.is_enabled() {
+            return self.partitions.iter().position(|p| p.descriptor.retained.contains(slot));
+        }
+        owner
+    }
+
+    /// Rebuilds `owners` after partitions or their slots have changed.
+    pub(super) fn index_partitions(&mut self) {
+        self.owners.clear();
+        for (index, partition) in self.partitions.iter().enumerate() {
+            self.owners.extend(partition.descriptor.slots.ranges().iter().map(|r| (*r, index)));
+        }
+        self.owners.sort_unstable_by_key(|(range, _)| range.first);
+        self.stamp = None;
+    }
+
+    /// Loads the records of the first keys into the CPU cache.
+    pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        if let [only] = &self.partitions[..] {
+            return only.fetch(keys);
+        }
+        let (mut found, mut count) = ([(0, &[][..]); LOOK_AHEAD], 0);
+        let owned = keys.filter_map(|key| Some((self.owner(slot_of(key))?, key)));
+        for (place, key) in found.iter_mut().zip(owned) {
+            (*place, count) = (key, count + 1);
+        }
+        found[..count].sort_unstable_by_key(|(index, _)| *index);
+        for keys in found[..count].chunk_by(|a, b| a.0 == b.0) {
+            self.partitions[keys[0].0].fetch(keys.iter().map(|(_, key)| *key));
+        }
+    }
+
+    /// Applies one entry. Malformed bytes change nothing and get the same error on every replica.
+    #[inline]
+    pub(super) fn apply_entry(&mut self, data: &[u8], reply: &mut Vec<u8>) {
+        match Write::decode(data) {
+            Some((stamp, write)) if self.is_unchanged() => {
+                self.partitions[0].apply(stamp, write, expiry_budget(write), reply);
+            }
+            Some((stamp, write)) => {
+                self.route_write(stamp, write, data, reply);
+                self.check_target();
+            }
+            None => {
+                if self.apply_to_group(data, reply).is_none() {
+                    error(reply, UNKNOWN_ENTRY);
+                }
+            }
+        }
+    }
+
+    fn apply_to_group(&mut self, data: &[u8], reply: &mut Vec<u8>) -> Option<()> {
+        if let Some(messages) = self.mailbox.receive(data, reply) {
+            self.receive_mail(messages);
+            return Some(());
+        }
+        match header(data)? {
+            (entry::CONTROL, _, operands) => self.apply_control(take_value(operands)?.0, reply),
+            (entry::CLEAR_SLOTS, stamp, operands) => {
+                let slots = take_value::<SlotSet>(operands)?.0.intersection(&self.slots());
+                if slots.is_empty() {
+                    put_moved(reply, data);
+                } else {
+                    put_covered(reply, &slots);
+                    self.apply_to_slots(&slots, stamp, Write::Clear, reply);
+                }
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn route_write(&mut self, stamp: u64, write: Write<'_>, data: &[u8], reply: &mut Vec<u8>) {
+        match write {
+            // The sender takes the reply to cover the initial slots.
+            Write::Clear
+                if !SlotSet::from_iter(self.initial).difference(&self.slots()).is_empty() =>
+            {
+                put_moved(reply, data);
+            }
+            Write::Clear | Write::AdvanceClock | Write::Forget(_) => {
+                self.apply_to_slots(&self.slots(), stamp, write, reply);
+            }
+            _ => {
+                // Connections send a transaction without keys to the owner of slot 0.
+                let slot = slot_of_write(write).unwrap_or(0);
+                self.advance_clocks(stamp);
+                let Some(index) = self.owner(slot) else { return put_moved(reply, data) };
+                let partition = &mut self.partitions[index];
+                partition.track(|tracker| tracker.begin_entry(slot));
+                partition.apply(stamp, write, EXPIRED_PER_ENTRY, reply);
+            }
+        }
+    }
+
+    /// Applies a write without keys to every partition that serves one of `slots`.
+    fn apply_to_slots(&mut self, slots: &SlotSet, stamp: u64, write: Write<'_>, out: &mut Vec<u8>) {
+        self.advance_clocks(stamp);
+        let budget = (expiry_budget(write) / self.partitions.len().max(1)).max(EXPIRED_PER_ENTRY);
+        let start = out.len();
+        for partition in &mut self.partitions {
+            if !partition.descriptor.slots.intersection(slots).is_empty() {
+                partition.apply(stamp, write, budget, out);
+                out.truncate(start);
+            }
+        }
+        status(out, "OK");
+    }
+
+    /// Every write advances the clocks of all serving partitions, as if they had one clock.
+    /// Repeating a timestamp would change none of them.
+    fn advance_clocks(&mut self, stamp: u64) {
+        if self.stamp.replace(stamp) == Some(stamp) {
+            return;
+        }
+        for partition in &mut self.partitions {
+            if partition.is_serving() {
+                partition.clock.advance(stamp);
+            } else if Plant::HiddenPartitionExpires.is_enabled() {
+                partition.clock.advance(stamp);
+                partition.collect_garbage(EXPIRED_PER_ENTRY);
+            }
+        }
+    }
+
+    /// Appends the reply to a query, or returns it as shared memory.
+    #[inline]
+    pub(super) fn answer(&self, data: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
+        // `Recent` may wrap a query for the group.
+        let is_for_partition = data.get(1).is_some_and(|operation| *operation < query::RECENT);
+        if is_for_partition && self.is_unchanged() {
+            return self.partitions[0].answer(data, reply);
+        }
+        self.route_query(data, reply)
+    }
+
+    fn route_query(&self, data: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
+        // A `Recent` query is evaluated at the group clock, whatever the inner timestamp.
+        let (inner, stamp) = match header(data) {
+            Some((query::RECENT, _, inner)) => (inner, None),
+            other => (data, other.map(|(_, stamp, _)| stamp)),
+        };
+        let Some((_, query)) = Query::decode(inner) else {
+            if self.answer_for_group(inner, stamp, reply).is_none() {
+                error(reply, UNKNOWN_QUERY);
+            }
+            return None;
+        };
+        let owner = match query {
+            _ if self.is_unchanged() => Some(0),
+            Query::Size | Query::Random(_) => {
+                self.answer_for_slots(None, query, inner, stamp, reply);
+                return None;
+            }
+            // A cursor is valid in one partition only.
+            Query::Scan { .. } if self.serving().count() > 1 => None,
+            Query::Scan { .. } => self.owners.first().map(|(_, index)| *index),
+            _ => self.owner(slot_of_query(query).unwrap_or(0)),
+        };
+        match owner {
+            Some(index) => return self.partitions[index].answer(data, reply),
+            None => put_moved(reply, inner),
+        }
+        None
+    }
+
+    fn answer_for_group(&self, data: &[u8], stamp: Option<u64>, reply: &mut Vec<u8>) -> Option<()> {
+        match header(data)? {
+            (query::INSPECT, _, operands) => self.inspect(take_value(operands)?.0, reply),
+            (query::READ_SLOTS, _, operands) => {
+                let (slots, inner) = take_value::<SlotSet>(operands)?;
+                let (_, query) = Query::decode(inner)?;
+                let covered = match query {
+                    // A page comes from the first run of slots in one partition.
+                    Query::Scan { .. } => self.owner(slots.first()?).and_then(|index| {
+                        let shared = self.partitions[index].descriptor.slots.intersection(&slots);
+                        shared.range_from(0).map(SlotSet::from)
+                    }),
+                    Query::Size => Some(slots.intersection(&self.slots())),
+                    _ => return None,
+                };
+                match covered.filter(|covered| !covered.is_empty()) {
+                    Some(slots) => self.answer_for_slots(Some(&slots), query, data, stamp, reply),
+                    None => put_moved(reply, data),
+                }
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Evaluates a query over the keys of some owned slots, or of all of them.
+    fn answer_for_slots(
+        &self,
+        slots: Option<&SlotSet>,
+        query: Query<'_>,
+        data: &[u8],
+        stamp: Option<u64>,
+        reply: &mut Vec<u8>,
+    ) {
+        let mut is_behind = false;
+        let mut parts: Vec<(&Partition, SlotSet, u64)> = Vec::new();
+        for partition in self.serving() {
+            let own = &partition.descriptor.slots;
+            let shared = slots.map_or_else(|| own.clone(), |slots| own.intersection(slots));
+            if !shared.is_empty() {
+                let now = (partition.clock.now, false);
+                let (time, behind) = stamp.map_or(now, |stamp| partition.time_for(stamp));
+                is_behind |= behind;
+                parts.push((partition, shared, time));
+            }
+        }
+        if is_behind {
+            behind(reply, data);
+        }
+        if let Some(slots) = slots {
+            put_covered(reply, slots);
+        }
+        match (query, &parts[..]) {
+            (Query::Size, _) => {
+                let sizes = parts.iter().map(|(p, slots, time)| p.count_live(*time, slots));
+                integer(reply, sizes.sum::<usize>() as i64);
+            }
+            (Query::Random(from), _) => {
+                let rotated = parts.iter().cycle().skip(from as usize % parts.len().max(1));
+                let found = rotated
+                    .take(parts.len())
+                    .filter(|(partition, ..)| partition.keys() > 0)
+                    .find_map(|(partition, _, time)| partition.first_live_from(*time, from));
+                bulk_or_nil(reply, found.map(Record::key));
+            }
+            (_, [(partition, slots, time)]) => partition.scan_slots(*time, slots, query, reply),
+            _ => error(reply, UNKNOWN_QUERY),
+        }
+    }
+}

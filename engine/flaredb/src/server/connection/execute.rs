@@ -1,0 +1,163 @@
+//! Executes one parsed command: validates it, routes it, and replies or submits its request.
+
+use engine::{Op, ProtocolContext, RequestError};
+
+use super::Connection;
+use super::routing::RouteCheck;
+use super::timing::CommandTrace;
+use crate::command::{self, Action, Call, Category, CommandError, Once};
+use crate::kv::later;
+use crate::kv::query::Only;
+use crate::server::fan_out::FanOut;
+use crate::slots::SlotRange;
+use crate::state::topology::{local_slots, remote_leader};
+
+/// Minimum interval between expiry passes while over the memory limit.
+const EXPIRE_EVERY_MS: u64 = 100;
+
+impl Connection {
+    /// Executes the command that the parser has found.
+    pub(super) fn execute(&mut self, input: &[u8], context: &mut ProtocolContext<'_>) {
+        let mut args = self.parser.args(input);
+        if args.is_empty() {
+            return;
+        }
+        self.now = later(self.now, context.unix_ms());
+        let (view, now) = (context.view(), self.now);
+        let once = match Once::strip(&mut args) {
+            Ok(once) => once,
+            Err(error) => return self.reject(&error, context),
+        };
+        let Some(spec) = command::find(args.at(0)) else {
+            let error = CommandError::unknown_command(args.at(0), args.from(1));
+            // What a browser sends first: somebody is made to talk to us who does not know it.
+            self.closing |=
+                [&b"post"[..], b"host:"].iter().any(|word| args.at(0).eq_ignore_ascii_case(word));
+            return self.reject(&error, context);
+        };
+        if !spec.allows(args.len()) {
+            return self.reject_arity(spec, context);
+        }
+        if !self.session.authenticated && spec.flags & command::NO_AUTH == 0 {
+            return self.reject(&CommandError::NO_AUTH, context);
+        }
+        let slot = match command::slot(spec, &args) {
+            Ok(slot) => slot.or_else(|| self.slot_of_exec(spec)),
+            Err(error) => return self.reject(&error, context),
+        };
+        let micros = context.unix_micros();
+        self.trace = CommandTrace::new(spec, &args, micros);
+        let route = self.server.slot_table().route(slot.unwrap_or(0));
+        let group = route.group();
+        let mut here = false;
+        if let Some(slot) = slot {
+            let mut unreachable = None;
+            if !self.routing.is_settled(route) {
+                let (words, writes) = (args.len(), spec.flags & command::READ == 0);
+                match self.check_route(slot, route, writes, context) {
+                    RouteCheck::Use => {}
+                    RouteCheck::Wait => return,
+                    RouteCheck::Refuse(error) => unreachable = Some(error),
+                }
+                // The arguments borrow the parser, which the check must not hold.
+                args = self.parser.args(input);
+                args = args.after(args.len() - words);
+            }
+            let leader = remote_leader(view, group);
+            here = leader.is_some() && self.may_read_here(spec, view, group);
+            let moved = leader.filter(|_| !here).map(|leader| RequestError::NotLeader { leader });
+            if let Some(error) = self.order.refusal(group).or(unreachable).or(moved) {
+                if self.awaits_first_refusal(group) {
+                    return self.order.drain();
+                }
+                match spec.name {
+                    "exec" => self.end_transaction(),
+                    _ => self.fail_transaction(),
+                }
+                return self.refuse_and_fence(slot, &[group], error, context);
+            }
+            if !here
+                && self.order.awaits_follower_read(group, self.front)
+                && self.has_requests_in_flight()
+            {
+                return self.order.drain();
+            }
+        }
+        if spec.flags & command::MEMORY != 0 && self.server.is_full(view, now) {
+            // What is dead goes with entries, and there may be no others.
+            self.advance_idle_clock(group, EXPIRE_EVERY_MS, context);
+            return self.reject(&CommandError::FULL, context);
+        }
+        if self.session.transaction.is_some() && spec.flags & command::NO_QUEUE == 0 {
+            if once.is_some() {
+                return self.reject(&CommandError::NOT_ONCE, context);
+            }
+            if slot.is_none() && spec.category != Category::Generic {
+                return self.defer_until_exec(spec, args.keep(), context);
+            }
+            let mut out = Vec::new();
+            let mut call =
+                Call { args, spec, now, micros, view, session: &mut self.session, out: &mut out };
+            let executed = (spec.run)(&mut call);
+            return self.enqueue(slot, executed, out, context);
+        }
+        // Those of a transaction that is taken now.
+        let steps = self.session.transaction.as_ref().map_or(0, |open| open.steps.len());
+        let direct = self.queue.is_empty();
+        let out = if direct { context.output() } else { &mut self.scratch };
+        let mut call = Call { args, spec, now, micros, view, session: &mut self.session, out };
+        let executed = (spec.run)(&mut call).and_then(|action| match once {
+            Some(once) => once.wrap(action, now),
+            None => Ok(action),
+        });
+        self.trace.transform = match executed {
+            Ok(Action::Transform(_, transform)) => Some(transform),
+            _ => None,
+        };
+        match executed {
+            Ok(Action::Keyed(mut op) | Action::Transform(mut op, _)) => {
+                let values = spec.values(args.len());
+                if let Op::Read(query) = &op {
+                    if here {
+                        op = self.read_here(query);
+                        self.order.note_follower_read(group, self.next_number());
+                    } else if self.session.read_only {
+                        // So other replicas know that they are up to date.
+                        self.advance_idle_clock(group, self.staleness_max() / 2, context);
+                    }
+                }
+                self.submit(slot.unwrap_or(0), route, values, op, context);
+            }
+            Ok(Action::Slot(given, op)) => {
+                let is_checked = slot == Some(given);
+                let route = if is_checked { route } else { self.server.slot_table().route(given) };
+                match self.order.refusal(route.group()) {
+                    Some(error) => self.refuse_and_fence(given, &[route.group()], error, context),
+                    None => self.submit(given, route, steps, op, context),
+                }
+            }
+            Ok(Action::Watch(keys, op)) => self.watch(slot.unwrap_or(0), route, keys, op, context),
+            Ok(Action::Page(page, op)) => {
+                self.submit_all(FanOut::of_page(*page, &op, self.server.slot_table()), context);
+            }
+            Ok(Action::FanOut(target, merge, op)) => self.fan_out(target, merge, op, context),
+            Ok(Action::KeyScan(key_scan)) => {
+                let table = self.server.slot_table();
+                let slots = match key_scan.only {
+                    Only::Slot(slot) => SlotRange { first: slot, last: slot }.into(),
+                    _ => local_slots(view, table),
+                };
+                self.submit_all(FanOut::of_keys(key_scan, &slots, table), context);
+            }
+            Ok(Action::Replied) => {
+                self.server.door(self.shard).times.record(spec.number, 0);
+                self.queue_scratch(direct);
+            }
+            Ok(Action::Close) => {
+                self.queue_scratch(direct);
+                self.closing = true;
+            }
+            Err(error) => self.refuse(&error, context),
+        }
+    }
+}

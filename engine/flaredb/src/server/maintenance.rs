@@ -1,0 +1,143 @@
+//! The periodic work that slot handoffs need from a node.
+//!
+//! - A node that lacks a replica of some group asks other nodes for their slot tables.
+//! - A group that has a handoff or mail with a destroyed group is told so.
+//! - A group that has been merged away is destroyed, even if the command that started the merge is
+//!   gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use engine::{AdminOp, GroupId, Index, NodeId, NodeView, Op, Outcome};
+
+use crate::kv::handoff::{Control, Inspect, Ownership};
+use crate::state::Server;
+use crate::state::topology::remote_leader;
+
+/// The interval between two requests for a slot table.
+const GOSSIP_INTERVAL_MS: u64 = 1000;
+/// How long a retired group keeps redirecting, while the other nodes learn where its slots went.
+const RETIRED_GRACE_MS: u64 = 3000;
+
+/// What to do with the outcome of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Gossip,
+    /// Asks whether `peer` of the local replica `group` still exists.
+    CheckPeer {
+        group: GroupId,
+        peer: GroupId,
+    },
+    /// The next poll sees the effect, or tries again.
+    Change(GroupId),
+}
+
+/// The state of a node's periodic work. It performs no I/O, so the simulator runs it too.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Maintenance {
+    in_flight: BTreeMap<u64, Purpose>,
+    last_ticket: u64,
+    /// The node that was last asked for its slot table, and when.
+    gossiped: (NodeId, u64),
+    /// Some node has sent its slot table.
+    has_gossiped: bool,
+    /// When each local replica was first seen retired.
+    retired: BTreeMap<GroupId, u64>,
+    /// Groups and their peers that are known to be destroyed.
+    destroyed: BTreeSet<(GroupId, GroupId)>,
+}
+
+impl Maintenance {
+    /// How often to call [`Maintenance::poll`], in milliseconds.
+    pub const INTERVAL_MS: u64 = 250;
+
+    /// Returns the requests to submit with forwarding, each with a ticket for
+    /// [`Maintenance::outcome`]. `now_ms` is a monotonic time.
+    pub fn poll(
+        &mut self,
+        server: &Server,
+        view: &NodeView,
+        now_ms: u64,
+    ) -> Vec<(u64, GroupId, Op)> {
+        let mut wanted = Vec::new();
+        if let Some(group) = self.next_gossip(view, now_ms) {
+            wanted.push((Purpose::Gossip, group, Op::Read(Inspect::SlotTable.encode())));
+        }
+        for (group, peer) in std::mem::take(&mut self.destroyed) {
+            let op = Op::Write(Control::PeerDestroyed(peer).encode());
+            wanted.push((Purpose::Change(group), group, op));
+        }
+        let earlier = std::mem::take(&mut self.retired);
+        for state in server.active_handoffs() {
+            let group = GroupId(state.group);
+            // A node may not have heard of a group, so only its tombstone proves that it is gone.
+            let is_known = |peer: &GroupId| view.with_group(*peer, |s| s.id == *peer) == Some(true);
+            for peer in peers(&state).filter(|peer| !is_known(peer)) {
+                let op = Op::Admin(Box::new(AdminOp::Life));
+                wanted.push((Purpose::CheckPeer { group, peer }, GroupId(peer.number()), op));
+            }
+            if state.is_retired() {
+                let since = earlier.get(&group).copied().unwrap_or(now_ms);
+                self.retired.insert(group, since);
+                if now_ms.saturating_sub(since) >= RETIRED_GRACE_MS {
+                    let op = Op::Admin(Box::new(AdminOp::Drop { epoch: Index(0), gone: true }));
+                    wanted.push((Purpose::Change(group), group, op));
+                }
+            }
+        }
+        let mut requests = Vec::new();
+        for (purpose, group, op) in wanted {
+            if purpose == Purpose::Gossip || self.in_flight.values().all(|sent| *sent != purpose) {
+                self.last_ticket += 1;
+                self.in_flight.insert(self.last_ticket, purpose);
+                requests.push((self.last_ticket, group, op));
+            }
+        }
+        requests
+    }
+
+    /// Reports the outcome of a request from [`Maintenance::poll`].
+    pub fn outcome(&mut self, server: &Server, ticket: u64, outcome: Outcome) {
+        match (self.in_flight.remove(&ticket), outcome) {
+            (Some(Purpose::Gossip), Ok(reply)) => {
+                // An old version replies with an error. No slot has moved then.
+                Inspect::merge_reply(&reply, server.slot_table());
+                self.has_gossiped = true;
+            }
+            (Some(Purpose::CheckPeer { group, peer }), Ok(reply)) => {
+                let current = std::str::from_utf8(&reply).ok().and_then(|id| id.parse().ok());
+                if current.is_some_and(|current| GroupId(current) > peer) {
+                    self.destroyed.insert((group, peer));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A group through which to ask the next node, if it is time for that. A node with a replica of
+    /// every group learns everything from those replicas.
+    fn next_gossip(&mut self, view: &NodeView, now_ms: u64) -> Option<GroupId> {
+        let (last, at) = self.gossiped;
+        if self.has_gossiped && now_ms.saturating_sub(at) < GOSSIP_INTERVAL_MS {
+            return None;
+        }
+        let groups = view.groups();
+        if groups.iter().all(|group| group.replicas.contains(&view.node())) {
+            (self.has_gossiped, self.gossiped.1) = (true, now_ms);
+            return None;
+        }
+        let led =
+            groups.iter().filter_map(|group| Some((remote_leader(view, group.id)?, group.id)));
+        let (node, group) = led.min_by_key(|(node, _)| (*node <= last, *node))?;
+        self.gossiped = (node, now_ms);
+        Some(group)
+    }
+}
+
+/// The other groups that a group is waiting for.
+fn peers(state: &Ownership) -> impl Iterator<Item = GroupId> {
+    let sources = state.incoming.iter().map(|incoming| incoming.from);
+    let targets = state.outgoing.iter().map(|outgoing| outgoing.to);
+    let all = sources.chain(targets).chain(state.mail_to.iter().copied());
+    all.filter(|peer| *peer != state.group).map(GroupId)
+}
