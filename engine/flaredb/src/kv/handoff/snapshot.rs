@@ -101,7 +101,10 @@ impl Kv {
         let partition = self.partitions.get_mut(self.snapshot.restoring);
         let partition = partition.filter(|_| self.snapshot.received.is_empty());
         let partition = partition.ok_or(RestoreError("unexpected chunk type or length"))?;
+        // Restored records are not changes.
+        let tracker = partition.descriptor.tracker.take();
         partition.load_chunk(chunk)?;
+        partition.descriptor.tracker = tracker;
         if partition.restoring == RestoreState::Over {
             partition.count_unowned();
             self.snapshot.restoring += 1;
