@@ -26,6 +26,8 @@ mod snapshot;
 mod source;
 mod sweep;
 mod target;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
