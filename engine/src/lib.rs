@@ -57,6 +57,7 @@ pub use io::identity::{key_groups_of, shards_of};
 pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
 pub use node::client::{Client, Pending};
 pub use node::engine::{Engine, EngineBuilder};
+pub use node::inquiry::ask_key_groups;
 pub use node::offline::{OfflineError, OfflineNode, OfflineReplica, Replayed};
 pub use node::prometheus::Metrics;
 pub use raft_core::{

@@ -79,6 +79,7 @@ fn start(node: u64, nodes: &[NodeSpec], folder: &Path, tls: Option<TlsFiles>) ->
     let group = |id| GroupSpec { id: GroupId(id), replicas: replicas.clone() };
     let config = EngineConfig {
         groups: (1..=GROUPS).map(group).collect(),
+        key_groups: GROUPS as u32,
         shards: 2,
         pin: false,
         segment_bytes: 256 << 10,
@@ -143,6 +144,25 @@ fn a_cluster_with_certificates_works_also_for_snapshots() {
     assert!(leaders);
     let refused: u64 = engines.iter().map(|e| metric(e, "peers_refused")).sum();
     assert_eq!(refused + metric(&third, "peers_refused"), 0);
+}
+
+#[test]
+fn a_joining_node_needs_its_certificate_to_learn_the_key_groups() {
+    let (folder, ca, nodes) = (temp(), Authority::new(), nodes(3));
+    let files = |node| Some(ca.files(&format!("node-{node}.example"), &ca, folder.path()));
+    // Node 1 is down, and node 2 has not heard of node 3.
+    let _engine = start(2, &nodes[..2], folder.path(), files(2));
+    let joiner = EngineConfig::new(NodeId(3), nodes.clone(), folder.path().join("node-3"));
+    let joiner = EngineConfig { tls: files(3), ..joiner };
+    assert_eq!(u64::from(engine::ask_key_groups(&joiner).unwrap()), GROUPS);
+    for wrong in [
+        EngineConfig { tls: None, ..joiner.clone() },
+        EngineConfig { tls: files(1), ..joiner.clone() },
+        EngineConfig { cluster_id: joiner.cluster_id + 1, ..joiner },
+    ] {
+        let error = engine::ask_key_groups(&wrong).unwrap_err().to_string();
+        assert!(error.contains("node 1 at ") && error.contains("node 2 at "), "{error}");
+    }
 }
 
 #[test]

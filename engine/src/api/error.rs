@@ -49,7 +49,7 @@ pub enum StartError {
     /// The number of key groups differs from the one that the data directory was created with.
     #[error(
         "data directory {path} was created with {found} groups, but the configuration has \
-         {expected}; the number of groups cannot change: set it to {found}"
+         {expected}; the initial number of groups cannot change: set it to {found}"
     )]
     KeyGroups {
         /// The data directory.

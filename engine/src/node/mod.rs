@@ -2,6 +2,7 @@
 
 pub(crate) mod client;
 pub(crate) mod engine;
+pub(crate) mod inquiry;
 mod listeners;
 pub(crate) mod offline;
 pub(crate) mod prometheus;

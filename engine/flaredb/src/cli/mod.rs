@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{CommandFactory, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
@@ -44,6 +44,9 @@ Examples:
 
 /// Interval between checks for a signal or a failed core.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a joining node keeps asking the cluster for its group count, and how often.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Parser)]
 #[command(name = "flaredb", version, after_help = EXAMPLES)]
@@ -83,7 +86,7 @@ Examples:
         #[arg(default_value = "node.toml", value_name = "FILE")]
         config: PathBuf,
     },
-    /// Manage cluster membership and replica placement
+    /// Manage cluster membership, replica placement and hash slots
     #[command(after_help = "\
 To resume an interrupted command, run it again.
 
@@ -92,6 +95,7 @@ Examples:
   flaredb admin --at 10.0.0.1:7000 node add 4 --peer 10.0.0.4:7100 --client 10.0.0.4:7000
   flaredb admin node replace 3 4
   flaredb admin group transfer 7 2
+  flaredb admin group split 7
   flaredb admin --cacert ca.pem status                 Connect with TLS
 
 Environment:
@@ -181,13 +185,13 @@ pub fn run() -> ExitCode {
                 print!("{}", config.describe());
                 ExitCode::SUCCESS
             }
-            Ok(config) => start(&config),
+            Ok(config) => start(config),
             Err(error) => fail(2, &error),
         },
         Command::CheckConfig { config } => {
             let none = Partial::default();
-            let checked =
-                Partial::from_file(&config).and_then(|file| Config::merge(&file, &none, &none));
+            let checked = Partial::from_file(&config)
+                .and_then(|file| Config::merge_for_start(&file, &none, &none));
             match checked {
                 Ok(_) => {
                     println!("{} is a valid configuration", config.display());
@@ -225,10 +229,35 @@ fn exit_code<E: std::error::Error>(result: Result<(), E>) -> ExitCode {
     result.map_or_else(|error| fail(1, &error), |()| ExitCode::SUCCESS)
 }
 
-fn start(config: &Config) -> ExitCode {
+/// Asks the other nodes for the initial group count until one answers or the timeout expires.
+fn learn_groups(config: &mut Config) -> std::io::Result<()> {
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let mut warned = false;
+    while let Err(error) = config.learn_groups() {
+        if Instant::now() > deadline {
+            return Err(std::io::Error::other(format!(
+                "cannot learn the cluster's group count: {error}. Check `cluster`, `nodes` and \
+                 [tls], or set `groups` to the count that the cluster started with"
+            )));
+        }
+        if !std::mem::replace(&mut warned, true) {
+            tracing::warn!("waiting for a node to report the cluster's group count: {error}");
+        }
+        std::thread::sleep(JOIN_RETRY_INTERVAL);
+    }
+    tracing::info!(groups = config.groups, "learned the cluster's initial group count");
+    Ok(())
+}
+
+fn start(mut config: Config) -> ExitCode {
     log_to_stderr(&config.log, config.log_json);
+    if config.lacks_groups() {
+        if let Err(error) = learn_groups(&mut config) {
+            return fail(1, &error);
+        }
+    }
     let stop = stop_flag();
-    let node = match Node::start(config) {
+    let node = match Node::start(&config) {
         Ok(node) => node,
         Err(error) => return fail(1, &error),
     };

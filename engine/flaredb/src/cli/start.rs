@@ -28,8 +28,8 @@ pub(super) struct StartOptions {
     /// All nodes, as ID=PEER_IP:PORT/CLIENT_IP:PORT,... (required) [env: FLAREDB_NODES]
     #[arg(long, value_name = "LIST")]
     nodes: Option<String>,
-    /// Join a running cluster, with no replicas until `flaredb admin` assigns them; requires
-    /// `groups` [default: false] [env: FLAREDB_JOIN]
+    /// Join a running cluster, with no replicas until `flaredb admin` assigns them
+    /// [default: false] [env: FLAREDB_JOIN]
     #[arg(long)]
     join: bool,
     /// Data directory (required) [env: FLAREDB_DATA]
@@ -39,7 +39,8 @@ pub(super) struct StartOptions {
     /// first start [default: auto] [env: FLAREDB_CORES]
     #[arg(long, value_name = "N")]
     cores: Option<String>,
-    /// Number of Raft groups in the cluster. The same on every node, and fixed at first start
+    /// Initial number of Raft groups. The same on every node, and fixed at first start; a joining
+    /// node learns it from the cluster. `flaredb admin group split` adds groups later
     /// [default: 2 x cores x nodes] [env: FLAREDB_GROUPS]
     #[arg(long, value_name = "N")]
     groups: Option<usize>,
@@ -132,6 +133,6 @@ impl StartOptions {
             limits: None,
             tuning: None,
         };
-        Config::merge(&file, &environment, &flags)
+        Config::merge_for_start(&file, &environment, &flags)
     }
 }

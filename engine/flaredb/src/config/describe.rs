@@ -32,6 +32,10 @@ impl Config {
         let tuned = self.tuning.iter().map(|(name, value)| format!("{name}={value}"));
         let tuned = tuned.collect::<Vec<_>>().join(",");
         let tuning = if tuned.is_empty() { "(defaults)".to_owned() } else { tuned };
+        let groups = match self.lacks_groups() {
+            true => "(from the cluster)".to_owned(),
+            false => self.groups.to_string(),
+        };
         let lines = [
             ("node", self.node.to_string()),
             ("cluster", self.cluster.clone()),
@@ -39,7 +43,7 @@ impl Config {
             ("join", self.join.to_string()),
             ("data", self.data.display().to_string()),
             ("cores", self.cores.to_string()),
-            ("groups", self.groups.to_string()),
+            ("groups", groups),
             ("replicas", self.replicas.to_string()),
             ("pin", self.pin.to_string()),
             ("read_leases", self.read_leases.to_string()),

@@ -5,6 +5,7 @@
 mod aliases;
 mod describe;
 mod error;
+mod join;
 mod limits;
 pub(crate) mod settings;
 mod sources;
@@ -98,7 +99,7 @@ pub struct Config {
     pub data: PathBuf,
     /// Number of cores, each with its own thread and WAL.
     pub cores: usize,
-    /// Number of Raft groups in the cluster.
+    /// Initial number of Raft groups in the cluster. Splits and merges do not change it.
     pub groups: usize,
     /// Initial number of replicas per group.
     pub replicas: usize,
@@ -168,6 +169,20 @@ impl Config {
     /// # Errors
     /// Fails if a required setting is missing or a value is invalid.
     pub fn merge(
+        file: &Partial,
+        environment: &Partial,
+        flags: &Partial,
+    ) -> Result<Self, ConfigError> {
+        let config = Self::merge_for_start(file, environment, flags)?;
+        if config.lacks_groups() {
+            let why = "`join` requires the cluster's initial group count; see `FLARE.ADMIN ME`";
+            return Err(ConfigError::Needed { key: "groups", why });
+        }
+        Ok(config)
+    }
+
+    /// Like [`Self::merge`], but a joining node may lack `groups`; see [`Self::learn_groups`].
+    pub(crate) fn merge_for_start(
         file: &Partial,
         environment: &Partial,
         flags: &Partial,
@@ -256,10 +271,6 @@ impl Config {
         }
         if self.groups == 0 || self.groups > usize::from(SLOTS) {
             return Err(invalid("groups", self.groups, "expected 1 to 16384"));
-        }
-        if self.join && self.origins.get("groups") == Some(&Origin::Default) {
-            let why = "`join` requires the cluster's group count; see `flaredb admin status`";
-            return Err(ConfigError::Needed { key: "groups", why });
         }
         let ports = if self.port_per_core { self.cores } else { 1 };
         let near = |a: &NodeEntry, b: &NodeEntry| {

@@ -27,7 +27,7 @@ pub struct Partial {
     pub data: Option<PathBuf>,
     /// Number of cores, or `auto`.
     pub cores: Option<NumberOrWord>,
-    /// Number of Raft groups in the cluster.
+    /// Initial number of Raft groups in the cluster.
     pub groups: Option<usize>,
     /// Initial number of replicas per group.
     pub replicas: Option<usize>,

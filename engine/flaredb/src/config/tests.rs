@@ -74,6 +74,20 @@ fn the_data_folder_remembers_the_number_of_groups() {
 }
 
 #[test]
+fn a_joining_node_does_not_use_the_default_number_of_groups() {
+    let folder = tempfile::tempdir().unwrap();
+    let (none, data) = (Partial::default(), Some(folder.path().to_owned()));
+    let file = Partial { groups: None, join: Some(true), data, ..file() };
+    let config = Config::merge_for_start(&file, &none, &none).unwrap();
+    assert!(config.lacks_groups() && config.describe().contains("(from the cluster)"));
+    let error = Config::merge(&file, &none, &none).unwrap_err();
+    assert!(matches!(error, ConfigError::Needed { key: "groups", .. }), "{error}");
+    std::fs::write(folder.path().join("GROUPS"), "77\n").unwrap();
+    let config = Config::merge_for_start(&file, &none, &none).unwrap();
+    assert_eq!((config.lacks_groups(), config.groups), (false, 77));
+}
+
+#[test]
 fn mistakes_are_named() {
     assert!(parse("nodee = 1").unwrap_err().message().contains("unknown field `nodee`"));
     assert!(parse("node = \"x\"").is_err());

@@ -1,7 +1,8 @@
 //! Inbound connections on the peer port that have not completed the handshake.
 //!
 //! Each must send one hello, and nothing else, within five seconds. It then becomes a peer
-//! connection of this shard, moves to the shard that the hello names, or is rejected.
+//! connection of this shard, moves to the shard that the hello names, or is rejected. A hello
+//! with zero shards is an inquiry from a node that is about to join: it only gets a hello back.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -30,7 +31,7 @@ pub(crate) struct Handshakes {
 
 /// The result of processing handshake input.
 pub(crate) enum HandshakeEvent {
-    /// The hello is incomplete, or the connection is moving to another shard.
+    /// The hello is incomplete or an inquiry, or the connection is moving to another shard.
     None,
     /// The connection was rejected and is being closed.
     Refused,
@@ -98,6 +99,14 @@ impl Handshakes {
             Ok(None) => return HandshakeEvent::None,
             Ok(Some(hello)) if !sockets.speaks_for(id, hello.node) => {
                 Err(Refusal::Certificate { node: hello.node })
+            }
+            Ok(Some(hello)) if hello.shards == 0 && hello.cluster_id == own.cluster_id => {
+                self.by_socket.remove(&id);
+                if let Some(output) = sockets.output(id) {
+                    net::encode_hello(own, output);
+                }
+                sockets.close(id, true);
+                return HandshakeEvent::None;
             }
             Ok(Some(hello)) => net::validate(&hello, own, peers).map(|()| hello),
             Err(refusal) => Err(refusal),
