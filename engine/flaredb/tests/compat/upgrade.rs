@@ -1,4 +1,5 @@
-//! A rolling upgrade under load. Without `OLD_BIN_DIR` it is a rolling restart of this build.
+//! A rolling upgrade under load, followed by a split. Without `OLD_BIN_DIR` the upgrade is a
+//! rolling restart of this build.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -110,6 +111,28 @@ fn administer(cluster: &Cluster, writers: &[Writer], program: &Path, via: usize,
     wait_for("the replica votes", TIMEOUT, || report().text().contains(" voters=1,2,3 "));
 }
 
+/// Asserts that a split is refused, through a new and an old node, while node 3 is old.
+fn assert_split_is_refused(cluster: &Cluster) {
+    for via in [1, 3] {
+        let error = cluster.admin(via, "group split 1").unwrap_err();
+        print!("split with an old node: {error}");
+        assert!(error.contains("until every node is upgraded") && error.contains("node 3 "));
+    }
+    let groups = ask(cluster.client(1), &["FLARE.ADMIN", "GROUPS"]).unwrap();
+    assert_eq!(groups.text().lines().count(), 3, "the refused split created a group");
+}
+
+/// Asserts that an old node cannot be added once slots have moved.
+fn assert_old_node_is_refused(cluster: &mut Cluster, old: &Path) {
+    cluster.program = old.to_owned();
+    let node = cluster.start_joiner();
+    let (peer, client) = (cluster.peer(node), cluster.client(node));
+    let added = cluster.admin(1, &format!("node add {node} --peer {peer} --client {client}"));
+    let error = added.unwrap_err();
+    print!("adding an old node: {error}");
+    assert!(error.contains("cannot add node 4"));
+}
+
 /// Reads a key from the replica on this node, whether or not it leads.
 fn read_replica(node: SocketAddr, key: &str) -> Reply {
     let mut connection = Connection::open(node, TIMEOUT).unwrap();
@@ -149,10 +172,18 @@ fn acknowledged_writes_are_applied_exactly_once() {
             2 => {
                 administer(&cluster, &writers, new, 1, 3);
                 administer(&cluster, &writers, &old, 3, 3);
+                if old != new {
+                    assert_split_is_refused(&cluster);
+                }
             }
             _ => {}
         }
     }
+
+    let split = cluster.admin(1, "group split 1").unwrap();
+    print!("{split}");
+    assert!(split.ends_with(" moved to group 4\n"));
+    wait_for_writes(&writers, KEYS);
 
     let acknowledged: Acknowledged = writers.into_iter().flat_map(Writer::stop).collect();
     let mut client = ClusterClient::new(&cluster.layout.clients);
@@ -169,6 +200,9 @@ fn acknowledged_writes_are_applied_exactly_once() {
         });
     }
     assert!(info_number(cluster.client(1), "snapshots_installed") > 0, "no snapshot was sent");
+    if old != new {
+        assert_old_node_is_refused(&mut cluster, &old);
+    }
     let writes: usize = acknowledged.values().map(BTreeSet::len).sum();
     println!("upgraded from {}: {writes} acknowledged writes verified", old.display());
 }

@@ -10,9 +10,12 @@ use super::error::AdminError;
 use super::goals::{GoalError, Goals, changed, chosen, drained};
 use super::plan::Seen;
 use super::remote::{AskError, Cluster, Me};
+use super::reshard::{ReshardError, Resharder};
 use super::run::reach;
-use super::{GroupCommand, NodeCommand};
+use super::status::{self, name};
+use super::{GroupCommand, NodeCommand, SlotsCommand};
 use crate::cli::dial::Dialer;
+use crate::kv::HANDOFF_VERSION;
 
 /// Interval between polls of group leadership.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,52 +40,29 @@ impl AdminSession {
         Ok(Self { cluster, me, timeout })
     }
 
+    fn resharder(&mut self) -> Resharder<'_> {
+        let seen = self.cluster.look();
+        self.resharder_from(&seen)
+    }
+
+    fn resharder_from(&mut self, seen: &BTreeMap<GroupId, Seen>) -> Resharder<'_> {
+        Resharder::new(&mut self.cluster, seen.clone(), &self.me, self.timeout)
+    }
+
     pub(super) fn status(&mut self) -> AdminResult {
         let seen = self.cluster.look();
         self.list(&seen);
-        println!("\n{:<10} {:>6} {:>8} {:>10}  members", "group", "leader", "term", "commit");
-        for group in chosen(&seen, None)? {
-            let Some(seen) = seen.get(&group) else { continue };
-            let Some((leader, report)) = seen.leader() else {
-                let there: Vec<String> = seen.reports.keys().map(NodeId::to_string).collect();
-                println!(
-                    "{:<10} {:>6} {:>8} {:>10}  {}",
-                    name(group),
-                    "-",
-                    "-",
-                    "-",
-                    there.join(",")
-                );
-                continue;
-            };
-            let conf = &report.conf;
-            let voters: Vec<String> = conf.voters.iter().map(NodeId::to_string).collect();
-            let learners: Vec<String> = conf.learners.iter().map(|id| format!("+{id}")).collect();
-            let joint = if conf.is_joint() { " (joint)" } else { "" };
-            let members = [voters, learners].concat().join(",");
-            println!(
-                "{:<10} {leader:>6} {:>8} {:>10}  {members}{joint}",
-                name(group),
-                report.term,
-                report.commit
-            );
-        }
-        for group in self.unseen(&seen) {
-            println!("{group:<10} {:>6} {:>8} {:>10}  no reachable replica", "-", "-", "-");
-        }
+        let mut resharder = self.resharder_from(&seen);
+        status::print_groups(&seen, &resharder.slot_table());
+        resharder.print_handoffs();
         Ok(())
     }
 
-    /// The groups with keys that no node that answers holds.
-    fn unseen(&self, seen: &BTreeMap<GroupId, Seen>) -> Vec<GroupId> {
-        let there: BTreeSet<u64> = seen.keys().map(|group| group.number()).collect();
-        (1..=self.me.groups).filter(|group| !there.contains(group)).map(GroupId).collect()
-    }
-
     /// Fails if a node that does not answer may hold the last replica of a group.
-    fn check_last(&self, seen: &BTreeMap<GroupId, Seen>, node: NodeId) -> AdminResult {
+    fn check_last(&mut self, seen: &BTreeMap<GroupId, Seen>, node: NodeId) -> AdminResult {
         let answers = seen.values().any(|seen| seen.reachable.contains(&node));
-        match self.unseen(seen).first() {
+        let table = self.resharder_from(seen).slot_table();
+        match status::unseen(seen, &table).first() {
             Some(&group) if !answers => Err(AdminError::Last { node, group }),
             _ => Ok(()),
         }
@@ -115,6 +95,12 @@ impl AdminSession {
 
     pub(super) fn group(&mut self, command: &GroupCommand) -> AdminResult {
         match command {
+            GroupCommand::Split { group, slot, dry_run } => {
+                Ok(self.resharder().split(*group, *slot, *dry_run)?)
+            }
+            GroupCommand::Merge { from, into, dry_run } => {
+                Ok(self.resharder().merge(*from, *into, *dry_run)?)
+            }
             GroupCommand::AddReplica { group, node } => {
                 let node = self.known(*node)?;
                 let (seen, groups) = self.named(group)?;
@@ -130,9 +116,21 @@ impl AdminSession {
                 groups.into_iter().try_for_each(|group| self.transfer(group, node))
             }
             GroupCommand::Create { group, on } => self.create(GroupId(*group), on),
-            GroupCommand::Destroy { group, yes: false } => Err(AdminError::Sure(*group)),
-            GroupCommand::Destroy { group, yes: true } => self.destroy(GroupId(*group)),
+            GroupCommand::Destroy { group, yes } => self.destroy(GroupId(*group), *yes),
         }
+    }
+
+    pub(super) fn slots(&mut self, command: &SlotsCommand) -> AdminResult {
+        let mut resharder = self.resharder();
+        match *command {
+            SlotsCommand::List => resharder.list(),
+            SlotsCommand::Move { range, group, dry_run } => {
+                resharder.move_slots(range, group, dry_run)?;
+            }
+            SlotsCommand::Cancel { group } => resharder.cancel(group)?,
+            SlotsCommand::Assign { range, group, yes } => resharder.assign(range, group, yes)?,
+        }
+        Ok(())
     }
 
     pub(super) fn node(&mut self, command: &NodeCommand) -> AdminResult {
@@ -210,6 +208,10 @@ impl AdminSession {
     fn create(&mut self, number: GroupId, on: &[u64]) -> AdminResult {
         let voters: Vec<NodeId> = on.iter().map(|id| self.known(*id)).collect::<Result<_, _>>()?;
         let seen = self.cluster.look();
+        let initial = self.me.groups;
+        if (1..=initial).contains(&number.number()) && self.slots_have_moved(&seen) {
+            return Err(ReshardError::InitialNumber { group: number.number(), initial }.into());
+        }
         let wanted: BTreeSet<NodeId> = voters.iter().copied().collect();
         // A number lives on in the tombstones of every node: each must answer.
         let mut group = number;
@@ -245,8 +247,22 @@ impl AdminSession {
         Ok(())
     }
 
-    fn destroy(&mut self, number: GroupId) -> AdminResult {
+    fn slots_have_moved(&mut self, seen: &BTreeMap<GroupId, Seen>) -> bool {
+        !self.resharder_from(seen).slot_table().is_initial()
+    }
+
+    fn destroy(&mut self, number: GroupId, yes: bool) -> AdminResult {
         let seen = self.cluster.look();
+        let slots = self.resharder_from(&seen).slot_table().slots_of(number);
+        if !slots.is_empty() && chosen(&seen, Some(number.number())).is_ok() {
+            println!(
+                "destroying group {number} leaves slots {slots} without an owner until `flaredb \
+                 admin slots assign`; `flaredb admin group merge` would keep its keys"
+            );
+        }
+        if !yes {
+            return Err(AdminError::Sure(number.0));
+        }
         let group = chosen(&seen, Some(number.number()))?.into_iter().next().unwrap_or(number);
         let holders: BTreeSet<NodeId> =
             seen.get(&group).map(|seen| seen.reports.keys().copied().collect()).unwrap_or_default();
@@ -278,6 +294,11 @@ impl AdminSession {
         let (groups, wanted) = (found.groups, self.me.groups);
         if groups > 0 && wanted > 0 && groups != wanted {
             return Err(AdminError::Groups { node, found: groups, wanted });
+        }
+        if self.cluster.command_version(client)? < HANDOFF_VERSION
+            && !self.resharder().slot_table().is_initial()
+        {
+            return Err(ReshardError::OldNode(node).into());
         }
         // One that listens everywhere does not know where others reach it.
         let elsewhere = |found: &SocketAddr| !found.ip().is_unspecified() && *found != peer;
@@ -408,13 +429,5 @@ impl AdminSession {
         let taken = self.cluster.declare(&record)?;
         println!("node {node} removed; acknowledged by {taken} nodes. You can stop it now");
         Ok(())
-    }
-}
-
-/// Formats a group as `ID`, or as `ID.GENERATION` after the first generation.
-fn name(group: GroupId) -> String {
-    match group.life() {
-        0 => group.number().to_string(),
-        life => format!("{}.{life}", group.number()),
     }
 }

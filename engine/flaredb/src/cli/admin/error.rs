@@ -42,10 +42,10 @@ pub enum AdminError {
         /// The core count it reported.
         cores: u64,
     },
-    /// The node to add has a different group count, so it would route keys incorrectly.
+    /// The node to add has a different initial group count, so it would route keys incorrectly.
     #[error(
-        "group count mismatch: node {node} has {found} groups and the cluster has {wanted}; set \
-         its `groups` to {wanted} and restart it with an empty data directory"
+        "group count mismatch: node {node} has {found} groups and the cluster started with \
+         {wanted}; unset its `groups` and restart it with --join and an empty data directory"
     )]
     Groups {
         /// The node.

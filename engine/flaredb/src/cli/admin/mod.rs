@@ -1,8 +1,9 @@
-//! `flaredb admin`: manages membership and replica placement of a running cluster.
+//! `flaredb admin`: manages membership, replica placement and slots of a running cluster.
 //!
 //! [`goals`] computes the target placement, [`plan`] the next step for one group, and [`conductor`]
 //! schedules steps across groups. [`run()`] executes them through [`remote`]. Steps are derived
-//! from the observed state, so repeating an interrupted command resumes it.
+//! from the observed state, so repeating an interrupted command resumes it. The private
+//! `reshard` module moves slots between groups.
 
 mod commands;
 pub mod conductor;
@@ -10,7 +11,9 @@ mod error;
 pub mod goals;
 pub mod plan;
 pub mod remote;
+mod reshard;
 pub mod run;
+mod status;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,6 +22,7 @@ use clap::{Args, Subcommand};
 
 use crate::cli::dial::DialOptions;
 use crate::cli::load;
+use crate::slots::SlotRange;
 pub use error::AdminError;
 
 /// Arguments of `flaredb admin`.
@@ -39,19 +43,22 @@ pub struct AdminOptions {
 
 #[derive(Clone, Debug, Subcommand)]
 enum AdminCommand {
-    /// Show all nodes, and the leader and members of each group (+N is a learner)
+    /// Show all nodes, and the leader, members (+N is a learner) and slots of each group
     Status,
-    /// Manage Raft groups, their replicas and their leaders
+    /// Split, merge, create or destroy Raft groups, and manage their replicas and leaders
     #[command(
         subcommand,
         after_help = "Examples:
+  flaredb admin group split 7 --dry-run
+  flaredb admin group merge 13 7
   flaredb admin group add-replica all 4
   flaredb admin group remove-replica 7 3
   flaredb admin group transfer 7 2
   flaredb admin group create 13 --on 1,2,3
   flaredb admin group destroy 13 --yes
 
-These commands are safe to repeat: completed steps are skipped."
+These commands are safe to repeat: completed steps are skipped. The exception is `split` without
+--slot, which splits the group again if the earlier split has finished."
     )]
     Group(GroupCommand),
     /// List, add, drain, replace or remove nodes
@@ -66,10 +73,76 @@ These commands are safe to repeat: completed steps are skipped."
 Start a new node with --join before adding it. These commands are safe to repeat."
     )]
     Node(NodeCommand),
+    /// List hash slots, or move them between groups
+    #[command(
+        subcommand,
+        after_help = "Examples:
+  flaredb admin slots list
+  flaredb admin slots move 100-199 7 --dry-run
+  flaredb admin slots cancel 1
+
+Interrupting a move, split or merge does not stop it. Repeat the command to follow its progress, or
+stop it with `slots cancel`."
+    )]
+    Slots(SlotsCommand),
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum SlotsCommand {
+    /// Show the group that owns each slot range, and the running handoffs
+    List,
+    /// Move a range of slots, with their keys, to an existing group
+    Move {
+        /// Slots to move; they may belong to several groups
+        #[arg(value_name = "FIRST-LAST", value_parser = reshard::parse_range)]
+        range: SlotRange,
+        /// ID of the group that receives them
+        group: u64,
+        /// Run the checks and print the plan, without changing anything
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Cancel a running move, split or merge; slots that have already moved stay moved
+    Cancel {
+        /// ID of the group that is giving slots away
+        group: u64,
+    },
+    /// Give slots whose group was destroyed to another group; they start empty
+    Assign {
+        /// Slots that no existing group owns
+        #[arg(value_name = "FIRST-LAST", value_parser = reshard::parse_range)]
+        range: SlotRange,
+        /// ID of the group that receives them
+        group: u64,
+        /// Confirm that the former keys of these slots are lost
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 #[derive(Clone, Debug, Subcommand)]
 enum GroupCommand {
+    /// Move the upper part of a group's slots to a new group on the same nodes
+    Split {
+        /// Group ID
+        group: u64,
+        /// First slot to move [default: the slot that halves the group's bytes]
+        #[arg(long, value_name = "SLOT")]
+        slot: Option<u16>,
+        /// Run the checks and print the plan, without changing anything
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Move all slots of a group to another group, and remove the emptied group
+    Merge {
+        /// ID of the group to remove
+        from: u64,
+        /// ID of the group that receives its slots
+        into: u64,
+        /// Run the checks and print the plan, without changing anything
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Add a replica as a learner, and promote it to voter once it has caught up
     AddReplica {
         /// Group ID, or `all`
@@ -170,5 +243,6 @@ pub fn run(options: &AdminOptions) -> Result<(), AdminError> {
         AdminCommand::Status => work.status(),
         AdminCommand::Group(command) => work.group(command),
         AdminCommand::Node(command) => work.node(command),
+        AdminCommand::Slots(command) => work.slots(command),
     }
 }

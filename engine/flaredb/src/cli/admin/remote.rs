@@ -110,7 +110,7 @@ pub struct Me {
     pub cluster: String,
     /// The core count.
     pub cores: u64,
-    /// The number of groups that keys are partitioned over; zero if not reported.
+    /// The initial number of groups; zero if not reported.
     pub groups: u64,
     /// The node's configured peer address.
     pub peer: Option<SocketAddr>,
@@ -209,6 +209,12 @@ impl Cluster {
         let text = Remote::new(at, self.dialer.clone()).ask(&["ME"])?;
         let bad = || AskError::Refused(format!("{at} is not a FlareDB node"));
         parse_me(&text).ok_or_else(bad)
+    }
+
+    /// Returns the command version of the node at a client address; zero if it reports none.
+    pub(super) fn command_version(&self, at: SocketAddr) -> Result<u8, AskError> {
+        let text = Remote::new(at, self.dialer.clone()).ask(&["ME"])?;
+        Ok(words(&text).get("commands").and_then(|version| version.parse().ok()).unwrap_or(0))
     }
 
     /// Sends a node record to all nodes and returns how many stored it. The rest receive it when
