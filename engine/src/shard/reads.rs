@@ -12,17 +12,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use multi_raft::MultiReady;
-use raft_core::{Entry, GroupId, Index, LogId, ReadId, ReadOutcome, Storage, Term};
+use raft_core::{Entry, GroupId, Index, LogId, ReadId, ReadOutcome, Storage};
 
-use super::replica::{ReadBatch, WaitingRead};
+use super::replica::{Parked, ReadBatch, WaitingRead};
 use super::{Effects, Shard};
 use crate::api::reply::Source;
 use crate::api::request::{Op, RequestError};
 
 /// The retry delay for a read refused as busy.
 const ANSWERS_RETRY: Duration = Duration::from_millis(10);
-/// Later than any entry.
-const LATEST: LogId = LogId::new(Term(u64::MAX), Index(u64::MAX));
 /// Reads per prefetch hint to the state machine.
 const PREFETCH_READS: usize = 32;
 /// Capacity retained in the reply buffer, in bytes.
@@ -66,6 +64,9 @@ impl<S: Storage> Shard<S> {
         } else if reads.peek().is_some() {
             // The event that names the next leader, if any, is still to come.
             let wrote = self.last_writes(group);
+            // Parked writes arrived after the reads of their callers, so they must stay behind.
+            let mut later = self.take_parked_writes(group);
+            let until = later.front().map(|parked| parked.until);
             for WaitingRead { query, reply_to, floor } in reads {
                 let own = reply_to.connection().and_then(|connection| wrote.get(&connection));
                 if own.is_some_and(|write| *write > floor) {
@@ -73,23 +74,29 @@ impl<S: Storage> Shard<S> {
                     // and the read must not see it.
                     self.reject(group, reply_to, RequestError::NoLeader, io);
                 } else {
-                    self.park(group, Op::Read(query), reply_to, None, io);
+                    self.park(group, Op::Read(query), reply_to, until, io);
                 }
+            }
+            if let Some(replica) = self.replica(group).filter(|_| !later.is_empty()) {
+                replica.parked.append(&mut later);
             }
         }
     }
 
-    /// Returns the last pending write of each client connection.
+    /// Takes the parked requests from the first write on.
+    fn take_parked_writes(&mut self, group: GroupId) -> VecDeque<Parked> {
+        let Some(replica) = self.replica(group) else { return VecDeque::new() };
+        let first = replica.parked.iter().position(|parked| matches!(parked.op, Op::Write(_)));
+        first.map(|first| replica.parked.split_off(first)).unwrap_or_default()
+    }
+
+    /// Returns the last logged write of each client connection.
     fn last_writes(&mut self, group: GroupId) -> BTreeMap<Source, LogId> {
         let mut last = BTreeMap::new();
-        let Some(replica) = self.replica(group) else { return last };
-        let logged = replica.writes.iter().map(|write| (&write.reply_to, write.id));
-        // Parked writes arrived after all requests submitted to the previous leader.
-        let parked = replica.parked.iter().filter(|parked| matches!(parked.op, Op::Write(_)));
-        for (reply_to, id) in logged.chain(parked.map(|parked| (&parked.reply_to, LATEST))) {
-            if let Some(connection) = reply_to.connection() {
-                let newest = last.entry(connection).or_insert(id);
-                *newest = id.max(*newest);
+        for write in self.replica(group).into_iter().flat_map(|replica| replica.writes.iter()) {
+            if let Some(connection) = write.reply_to.connection() {
+                let newest = last.entry(connection).or_insert(write.id);
+                *newest = write.id.max(*newest);
             }
         }
         last

@@ -145,8 +145,11 @@ fn a_read_does_not_start_over_behind_a_later_write_of_its_caller() {
     shard.turn(world);
     assert_eq!(cluster.outcome(0, 1), Some(&Err(RequestError::NoLeader)));
     assert_eq!(cluster.outcome(0, 2), None);
+}
 
-    // It hears of that first, and the write waits for the next leader.
+#[test]
+fn a_read_waits_for_the_next_leader_ahead_of_a_parked_write() {
+    let ask = raft_core::RequestVote { term: Term(9), last: LogId::default(), transfer: true };
     let mut cluster = Cluster::led();
     let Member { shard, .. } = &mut cluster.members[0];
     shard.step(GROUP, NodeId(2), Message::RequestVote(ask));
@@ -154,8 +157,13 @@ fn a_read_does_not_start_over_behind_a_later_write_of_its_caller() {
     cluster.write(0, 2);
     let Member { shard, world, .. } = &mut cluster.members[0];
     shard.turn(world);
-    assert_eq!(cluster.outcome(0, 1), Some(&Err(RequestError::NoLeader)));
-    assert_eq!(cluster.outcome(0, 2), None);
+    assert_eq!((cluster.outcome(0, 1), cluster.outcome(0, 2)), (None, None));
+    let parked = &cluster.members[0].shard.replica(GROUP).unwrap().parked;
+    assert!(matches!(
+        Vec::from_iter(parked.iter().map(|p| &p.op))[..],
+        [Op::Read(_), Op::Write(_)]
+    ));
+    assert_eq!(parked[0].until, parked[1].until);
 }
 
 #[test]
