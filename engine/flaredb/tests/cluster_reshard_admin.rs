@@ -101,7 +101,7 @@ fn owners(cluster: &Cluster) -> String {
 /// Returns the number of replicas on a node.
 fn replicas(cluster: &Cluster, node: usize) -> usize {
     let groups = ask(cluster.client(node), &["FLARE.ADMIN", "GROUPS"]);
-    groups.map_or(usize::MAX, |reply| reply.text().lines().count())
+    groups.map_or(usize::MAX, |reply| reply.text().matches(" voters=").count())
 }
 
 fn wait_for_replicas(cluster: &Cluster, count: usize) {
