@@ -5,6 +5,8 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod common;
+#[path = "pipeline_order/moving_slots.rs"]
+mod moving_slots;
 
 use std::time::Duration;
 

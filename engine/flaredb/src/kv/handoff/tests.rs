@@ -1,13 +1,15 @@
 //! Tests handoffs between state machines, with the mail carried by hand.
 
+#[path = "../../../tests/common/mail.rs"]
+mod mail;
 mod model;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use engine::{ApplyBatch, Entry, GroupId, LogId, Replies, StateMachine};
 
 use super::Control;
 use crate::kv::entry::{HashSet, Life, Presence, SetAnswer, hash_set};
-use crate::kv::{Answer, Kv, Query, Write, codec, entry, hash, routing};
+use crate::kv::{Answer, Kv, Query, Write, codec, hash, routing};
 use crate::slots::{SlotMap, SlotRange, slot_of};
 
 const GROUPS: u64 = 3;
@@ -50,29 +52,6 @@ fn restore(group: u64, chunks: &[Vec<u8>]) -> Kv {
     copy
 }
 
-/// The acknowledged offset, the outbox and the received offset of the channel to `peer`.
-fn channel(kv: &Kv, peer: u64) -> (u64, Vec<u8>, u64) {
-    let mut encoded = Vec::new();
-    kv.mailbox.encode(&mut encoded);
-    let mut rest = &encoded[1..];
-    for _ in 0..rest.get_u64_le() {
-        let (group, _closed) = (rest.get_u64_le(), rest.get_u8());
-        let [(acked, outbox), (received, _)] = [(); 2].map(|()| {
-            let (offset, length) = (rest.get_u64_le(), rest.get_u64_le());
-            (offset, rest.copy_to_bytes(length as usize).to_vec())
-        });
-        if group == peer {
-            return (acked, outbox, received);
-        }
-    }
-    (0, Vec::new(), 0)
-}
-
-fn packet(header: [u64; 4], data: &[u8]) -> Bytes {
-    let prefix = [codec::VERSION, entry::MAIL, 1];
-    [&prefix, header.map(u64::to_le_bytes).as_flattened(), data].concat().into()
-}
-
 /// Groups 1 to 3, with two replicas each. Group 1 starts with all slots.
 struct Cluster(Vec<[Kv; 2]>);
 
@@ -106,13 +85,12 @@ impl Cluster {
 
     /// Delivers up to `bytes` of mail and its acknowledgement. Returns whether there was any.
     fn deliver(&mut self, from: u64, to: u64, bytes: usize) -> bool {
-        let (offset, outbox, received) = channel(self.group(from), to);
-        let data = &outbox[..bytes.min(outbox.len())];
-        if !data.is_empty() {
-            self.apply(to, &packet([from, to, received, offset], data));
-            self.apply(from, &packet([to, from, offset + data.len() as u64, 0], &[]));
-        }
-        !data.is_empty()
+        let Some([data, ack]) = mail::packets(self.group(from), from, to, bytes) else {
+            return false;
+        };
+        self.apply(to, &data);
+        self.apply(from, &ack);
+        true
     }
 
     fn round(&mut self) -> bool {

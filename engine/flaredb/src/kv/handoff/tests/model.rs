@@ -115,8 +115,11 @@ impl Run {
         let mut source = std::mem::replace(follower, new_group(group));
         source.begin_snapshot();
         for from in 1..=GROUPS {
-            let (offset, outbox, received) = channel(self.cluster.group(from), group);
-            apply(&mut source, &packet([from, group, received, offset], &outbox));
+            if let Some([data, _]) =
+                mail::packets(self.cluster.group(from), from, group, usize::MAX)
+            {
+                apply(&mut source, &data);
+            }
         }
         self.cluster.0[group as usize - 1][1] = restore(group, &chunks(&mut source));
     }
