@@ -113,6 +113,11 @@ fn life(call: &mut Call<'_>) -> CommandResult {
 }
 
 fn create(call: &mut Call<'_>) -> CommandResult {
+    let (id, server) = (group(call)?, call.server());
+    let exists = call.view.with_group(id, |spec| spec.id == id) == Some(true);
+    if !exists && server.slots().range_of(id).is_some() && !server.slot_table().is_initial() {
+        return Err(CommandError::INITIAL_GROUP);
+    }
     let voters = (3..call.args.len()).map(|place| number(call, place).map(NodeId));
     at(group(call)?, AdminOp::Create(voters.collect::<Result<_, _>>()?))
 }

@@ -25,6 +25,9 @@ macro_rules! errors {
 impl CommandError {
     errors! {
         SYNTAX = "ERR syntax error";
+        INITIAL_GROUP = "ERR slots have moved, and a new group with this number would claim its \
+            initial slots again; use a number above the initial group count";
+        SLOTS_LOADING = "LOADING this node does not know yet which slots it serves; retry shortly";
         BAD_SLOT_RANGE = "ERR invalid slot range; expected 0 <= first <= last <= 16383";
         NOT_AN_INTEGER = "ERR value is not an integer or out of range";
         NOT_AN_INT =

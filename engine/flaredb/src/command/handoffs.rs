@@ -50,11 +50,19 @@ pub(super) fn cancel(call: &mut Call<'_>) -> CommandResult {
 /// ADOPT group first last epoch
 pub(super) fn adopt(call: &mut Call<'_>) -> CommandResult {
     let range = range(call)?;
-    let epoch = u32::try_from(number(call, 5)?).map_err(|_| CommandError::NOT_AN_INTEGER)?;
+    // Later handoffs must be able to raise it.
+    let epoch = i32::try_from(number(call, 5)?).map_err(|_| CommandError::NOT_AN_INT)? as u32;
+    let adopter = existing_group(call, 2)?.number();
     let known = call.server().slot_table().assignments();
-    let overlapping = known.iter().filter(|known| known.slots.overlap(range).is_some());
-    if let Some(highest) = overlapping.map(|known| known.epoch).max().filter(|e| *e >= epoch) {
-        let text = format!("ERR the epoch must be higher than {highest}, which these slots have");
+    for owner in known.iter().filter(|known| known.slots.overlap(range).is_some()) {
+        let exists = call.view.with_group(GroupId(owner.group), |_| ()).is_some();
+        let text = if exists && owner.group != adopter {
+            format!("ERR some of the slots are assigned to group {}, which exists", owner.group)
+        } else if epoch <= owner.epoch {
+            format!("ERR the epoch must be higher than {}, which these slots have", owner.epoch)
+        } else {
+            continue;
+        };
         return Err(CommandError::formatted(text));
     }
     control(call, Control::Adopt { range, epoch })

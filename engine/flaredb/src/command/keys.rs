@@ -128,18 +128,29 @@ pub(super) fn copy(call: &mut Call<'_>) -> CommandResult {
     }
 }
 
+/// Refuses a command for all of this node's slots that could silently miss some.
+fn check_slots_known(call: &Call<'_>) -> Result<(), CommandError> {
+    match call.server().may_lack_local_slots(call.view) {
+        true => Err(CommandError::SLOTS_LOADING),
+        false => Ok(()),
+    }
+}
+
 /// Asks all groups: nobody else knows in which of them a key is alive.
 pub(super) fn randomkey(call: &mut Call<'_>) -> CommandResult {
+    check_slots_known(call)?;
     let random = hash(call.now, &call.session.id.to_le_bytes());
     let query = Query::Random(random >> 16).encode(call.now);
     Ok(Action::FanOut(Target::LocalGroups, Merge::Any(random), Op::Read(query)))
 }
 
 pub(super) fn dbsize(call: &mut Call<'_>) -> CommandResult {
+    check_slots_known(call)?;
     Ok(Action::FanOut(Target::LocalSlots, Merge::Sum, Op::Read(Query::Size.encode(call.now))))
 }
 
 pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
+    check_slots_known(call)?;
     let pattern = call.args.at(1).to_vec();
     Ok(Action::KeyScan(KeyScan { only: Only::All, pattern, limit: usize::MAX, stamp: call.now }))
 }
@@ -149,6 +160,7 @@ pub(super) fn flush(call: &mut Call<'_>) -> CommandResult {
     if call.args.len() > 2 || !mode {
         return Err(CommandError::SYNTAX);
     }
+    check_slots_known(call)?;
     Ok(Action::FanOut(Target::LocalSlots, Merge::All, Op::Write(Write::Clear.encode(call.now))))
 }
 
@@ -219,6 +231,7 @@ fn scan_page(call: &Call<'_>, cursor: u64) -> Result<Option<ScanPage>, CommandEr
         server.scans().begin(slots)
     };
     if cursor == 0 {
+        check_slots_known(call)?;
         return Ok(begin());
     }
     let resume = || server.scans().resume(cursor);

@@ -119,6 +119,8 @@ pub struct Kv {
     /// The slots that the group was created with.
     initial: Option<SlotRange>,
     partitions: Vec<Partition>,
+    /// Swept partitions that a snapshot still needs, or that are being freed.
+    removed: Vec<Partition>,
     /// The ranges that are served, in ascending order, each with its index in `partitions`.
     owners: Vec<(SlotRange, usize)>,
     /// `None` until the group's first handoff command. Until then it has exactly one partition, and
@@ -187,6 +189,7 @@ impl Kv {
             seed,
             initial,
             partitions: vec![Partition::new(descriptor, Arc::clone(&gauges))],
+            removed: Vec::new(),
             owners: initial.map(|range| (range, 0)).into_iter().collect(),
             handoffs: None,
             mailbox: Mailbox::new(group, &[codec::VERSION, entry::MAIL]),
@@ -255,6 +258,7 @@ impl StateMachine for Kv {
             };
             self.apply_entry(data, reply);
         }
+        self.free_removed();
         self.publish();
     }
 
@@ -324,6 +328,6 @@ impl StateMachine for Kv {
     }
 
     fn free_piece(&mut self) -> bool {
-        self.partitions.iter_mut().any(Partition::free_some)
+        self.partitions.iter_mut().chain(&mut self.removed).any(Partition::free_some)
     }
 }

@@ -311,11 +311,10 @@ impl Kv {
                 let (slots, inner) = take_value::<SlotSet>(operands)?;
                 let (_, query) = Query::decode(inner)?;
                 let covered = match query {
-                    // A page comes from the first run of slots in one partition.
-                    Query::Scan { .. } => self.owner(slots.first()?).and_then(|index| {
-                        let shared = self.partitions[index].descriptor.slots.intersection(&slots);
-                        shared.range_from(0).map(SlotSet::from)
-                    }),
+                    // A page comes from one partition.
+                    Query::Scan { .. } => self
+                        .owner(slots.first()?)
+                        .map(|index| self.partitions[index].descriptor.slots.intersection(&slots)),
                     Query::Size => Some(slots.intersection(&self.slots())),
                     _ => return None,
                 };

@@ -153,6 +153,11 @@ impl Partition {
         self.garbage.extend(self.fields.table.take_all());
         self.discard_indexes();
         self.free_garbage();
+        self.has_garbage()
+    }
+
+    /// Whether cleared tables remain to be freed.
+    pub(super) fn has_garbage(&self) -> bool {
         !(self.garbage.is_empty() && self.old_indexes.is_empty() && self.old_ttl_indexes.is_empty())
     }
 

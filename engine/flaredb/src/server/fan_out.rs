@@ -85,7 +85,7 @@ pub(crate) struct FanOut {
     outcomes: Vec<(GroupId, Outcome)>,
     /// The requested page, for SCAN.
     page: Option<ScanPage>,
-    /// The last slot that the page covers.
+    /// The last slot of the page's run.
     last_slot: u16,
     /// Keys are gathered, page by page.
     key_scan: Option<KeyScan>,
@@ -117,8 +117,8 @@ impl FanOut {
 
     /// Collects one page of a SCAN.
     pub(crate) fn of_page(page: ScanPage, op: &Op, table: &SlotTable) -> Self {
-        let requests = Request::for_slots(&page.slots.into(), op, table);
-        Self { page: Some(page), ..Self::new(Merge::Page, first_only(requests)) }
+        let requests = Request::for_slots(&first_run(&page.slots.into(), table), op, table);
+        Self { page: Some(page), ..Self::new(Merge::Page, requests) }
     }
 
     /// The cursor after a page of a SCAN, given the place at which its slots continue, if they do.
@@ -200,7 +200,7 @@ impl FanOut {
             routing::covered(&reply).unwrap_or_else(|| (request.slots.clone(), reply));
         let (group, op, rest) =
             (request.group, request.op.clone(), request.slots.difference(&covered));
-        self.last_slot = covered.bounds().map_or(0, |range| range.last);
+        self.last_slot = covered.range_from(0).map_or(0, |range| range.last);
         request.slots = covered;
         let mut next = Vec::new();
         match self.next_page(&answer) {
@@ -230,8 +230,8 @@ impl FanOut {
         op: &Op,
         table: &SlotTable,
     ) -> Vec<usize> {
-        let requests = Request::for_slots(slots, op, table);
-        let requests = if self.page.is_some() { first_only(requests) } else { requests };
+        let run = self.page.map(|_| first_run(slots, table));
+        let requests = Request::for_slots(run.as_ref().unwrap_or(slots), op, table);
         let store = |request: Request| match free.take() {
             Some(index) => {
                 self.requests[index] = request.forwarded();
@@ -319,9 +319,10 @@ impl FanOut {
     }
 }
 
-/// The request for the lowest slot.
-fn first_only(requests: Vec<Request>) -> Vec<Request> {
-    requests.into_iter().min_by_key(|request| request.slots.first()).into_iter().collect()
+/// Those of `slots` that share an assignment with the first one.
+fn first_run(slots: &SlotSet, table: &SlotTable) -> SlotSet {
+    let (all, first) = (table.assignments(), slots.first().unwrap_or(0));
+    slots.intersection(&all[all.partition_point(|known| known.slots.last < first)].slots.into())
 }
 
 fn is_redirect(error: RequestError) -> bool {

@@ -11,12 +11,14 @@ use engine::{AdminOp, GroupId, Index, NodeId, NodeView, Op, Outcome};
 
 use crate::kv::handoff::{Control, Inspect, Ownership};
 use crate::state::Server;
-use crate::state::topology::remote_leader;
+use crate::state::topology::{has_unknown_owner, remote_leader};
 
 /// The interval between two requests for a slot table.
 const GOSSIP_INTERVAL_MS: u64 = 1000;
 /// How long a retired group keeps redirecting, while the other nodes learn where its slots went.
 const RETIRED_GRACE_MS: u64 = 3000;
+/// After this time, and once all groups have leaders, a slot without a known owner has none.
+const STARTUP_MS: u64 = 5000;
 
 /// What to do with the outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +41,8 @@ pub struct Maintenance {
     last_ticket: u64,
     /// The node that was last asked for its slot table, and when.
     gossiped: (NodeId, u64),
+    /// The time of the first poll.
+    started: Option<u64>,
     /// Some node has sent its slot table.
     has_gossiped: bool,
     /// When each local replica was first seen retired.
@@ -59,8 +63,15 @@ impl Maintenance {
         view: &NodeView,
         now_ms: u64,
     ) -> Vec<(u64, GroupId, Op)> {
+        if server.is_starting() {
+            let has_leaders = view.groups().iter().all(|group| view.leader(group.id).is_some());
+            let since = *self.started.get_or_insert(now_ms);
+            if has_leaders && now_ms.saturating_sub(since) >= STARTUP_MS {
+                server.end_startup();
+            }
+        }
         let mut wanted = Vec::new();
-        if let Some(group) = self.next_gossip(view, now_ms) {
+        if let Some(group) = self.next_gossip(server, view, now_ms) {
             wanted.push((Purpose::Gossip, group, Op::Read(Inspect::SlotTable.encode())));
         }
         for (group, peer) in std::mem::take(&mut self.destroyed) {
@@ -116,9 +127,11 @@ impl Maintenance {
 
     /// A group through which to ask the next node, if it is time for that. A node with a replica of
     /// every group learns everything from those replicas.
-    fn next_gossip(&mut self, view: &NodeView, now_ms: u64) -> Option<GroupId> {
+    fn next_gossip(&mut self, server: &Server, view: &NodeView, now_ms: u64) -> Option<GroupId> {
         let (last, at) = self.gossiped;
-        if self.has_gossiped && now_ms.saturating_sub(at) < GOSSIP_INTERVAL_MS {
+        let table = server.slot_table();
+        let is_urgent = !self.has_gossiped || !table.is_initial() && has_unknown_owner(view, table);
+        if !is_urgent && now_ms.saturating_sub(at) < GOSSIP_INTERVAL_MS {
             return None;
         }
         let groups = view.groups();

@@ -114,6 +114,8 @@ pub struct Server {
     sessions: AtomicU64,
     /// Whether it was more than allowed.
     is_full: AtomicBool,
+    /// The local replicas may not have replayed their handoffs yet.
+    is_starting: AtomicBool,
 }
 
 impl Server {
@@ -138,6 +140,7 @@ impl Server {
             memory_checked_ms: AtomicU64::new(0),
             sessions: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
+            is_starting: AtomicBool::new(true),
             settings,
         })
     }
@@ -166,6 +169,22 @@ impl Server {
     #[must_use]
     pub fn active_handoffs(&self) -> Vec<Ownership> {
         self.ownership.active()
+    }
+
+    pub(crate) fn is_starting(&self) -> bool {
+        self.is_starting.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn end_startup(&self) {
+        self.is_starting.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether the slot table may lack slots that this node serves. The table is not stored, so
+    /// after a restart it knows only the handoffs that the replicas have replayed.
+    pub(crate) fn may_lack_local_slots(&self, view: &NodeView) -> bool {
+        let is_replaying = view.shards().iter().any(|shard| shard.groups_replaying.read() > 0);
+        (is_replaying || self.is_starting() && topology::has_unknown_owner(view, self.slot_table()))
+            && view.groups().iter().any(|group| topology::serves_locally(view, group))
     }
 
     /// Returns the request size limits for authenticated clients.

@@ -87,6 +87,12 @@ fn with_groups<'a>(
     })
 }
 
+/// Whether the table assigns slots to a group that is unknown or destroyed.
+pub(crate) fn has_unknown_owner(view: &NodeView, table: &SlotTable) -> bool {
+    let assignments = table.assignments();
+    with_groups(&assignments, &view.groups()).count() < assignments.len()
+}
+
 /// Who leads a group, as far as is known here and as far as it can be reached. Where nobody has
 /// told yet who leads a group without a replica here, one that can be reached stands for it.
 fn leader(view: &NodeView, group: &GroupSpec) -> Option<NodeId> {

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use engine::{GroupId, Op};
 use flaredb::kv::handoff::Control;
 use flaredb::resp::reply::Reply;
-use flaredb::slots::SlotRange;
+use flaredb::server::maintenance::Maintenance;
+use flaredb::slots::{Assignment, SlotRange};
 
 use super::{BUSY, FOO, fail, replies, start};
 use crate::common::{Client, Host, OTHER, show};
@@ -196,4 +197,36 @@ fn flushall_reaches_slots_that_are_in_transit() {
         assert_eq!(replies(&mut client, &mut host), "OK");
         assert_eq!(client.text(&mut host, "DBSIZE"), ":0");
     }
+}
+
+#[test]
+fn a_follower_that_lacks_new_slots_redirects_to_its_leader() {
+    let (mut host, mut client) = start();
+    host.view.note_leader(BAR, Some(OTHER));
+    host.server.slot_table().merge(&[Assignment::new(MOVING, BAR.0, 1)]);
+    client.feed(&host, b"READONLY\r\nGET foo\r\n");
+    assert_eq!(replies(&mut client, &mut host), "OK -MOVED");
+}
+
+#[test]
+fn a_restarted_node_refuses_keyspace_commands_until_it_knows_all_owners() {
+    let (mut host, mut client) = start();
+    host.view.note_gone(FOO);
+    client.feed(&host, b"DBSIZE\r\nKEYS *\r\nSCAN 0\r\nFLUSHALL\r\n");
+    assert_eq!(replies(&mut client, &mut host), "-LOADING -LOADING -LOADING -LOADING");
+    // The group was destroyed with its slots.
+    let mut maintenance = Maintenance::default();
+    for now_ms in [0, 5000] {
+        maintenance.poll(&host.server, &host.view, now_ms);
+    }
+    assert_eq!(client.text(&mut host, "DBSIZE"), ":0");
+}
+
+#[test]
+fn no_admin_step_gives_a_slot_a_second_owner() {
+    let (mut host, mut client) = start();
+    move_slots(&mut host, FOO, BAR);
+    assert!(client.text(&mut host, "FLARE.ADMIN ADOPT 2 0 9 5").contains("group 1, which exists"));
+    host.view.note_gone(FOO);
+    assert!(client.text(&mut host, "FLARE.ADMIN CREATE 2 1").contains("initial slots again"));
 }

@@ -70,7 +70,7 @@ pub(super) enum Failure {
     TargetDestroyed,
     #[error("the target group did not reply for 60 s; check that it has a quorum")]
     TargetSilent,
-    #[error("too many changes are waiting for the target group; check that it has a quorum")]
+    #[error("the target group cannot keep up with the writes; check its quorum and disks")]
     Backlog,
     #[error("verification of the copy failed; please report this as a bug")]
     Verification,

@@ -135,8 +135,7 @@ impl Kv {
     }
 
     fn remove_partition(&mut self, index: usize) {
-        let partition = self.partitions.remove(index);
-        self.snapshot.keep(partition);
+        self.removed.push(self.partitions.remove(index));
         self.index_partitions();
     }
 

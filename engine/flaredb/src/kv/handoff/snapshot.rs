@@ -33,21 +33,10 @@ pub(in crate::kv) struct GroupSnapshot {
     unwritten: Bytes,
     /// The IDs of the partitions that are not written completely.
     partitions: VecDeque<u64>,
-    /// Those of them that the group has removed since the snapshot began.
-    removed: Vec<Partition>,
     /// The part of the handoff state that has been read.
     received: Vec<u8>,
     /// The index of the partition that is being restored.
     restoring: usize,
-}
-
-impl GroupSnapshot {
-    /// Drops a removed partition, unless the snapshot still needs it.
-    pub(super) fn keep(&mut self, partition: Partition) {
-        if self.partitions.contains(&partition.descriptor.id) {
-            self.removed.push(partition);
-        }
-    }
 }
 
 impl Kv {
@@ -58,6 +47,19 @@ impl Kv {
         put_value(&mut state, &(handoffs, descriptors));
         self.mailbox.encode(&mut state);
         Some(state)
+    }
+
+    /// Frees a part of the removed partitions that no snapshot needs. Returns whether more remains.
+    pub(in crate::kv) fn free_removed(&mut self) -> bool {
+        let is_free = |p: &Partition| !self.snapshot.partitions.contains(&p.descriptor.id);
+        let Some(index) = self.removed.iter().position(is_free) else { return false };
+        // Only a partition that was cleared shortly before its removal can be large.
+        let partition = &mut self.removed[index];
+        partition.free_garbage();
+        if !partition.has_garbage() {
+            self.removed.swap_remove(index);
+        }
+        true
     }
 
     pub(in crate::kv) fn start_snapshot(&mut self) {
@@ -71,14 +73,14 @@ impl Kv {
 
     /// Appends the next chunk. Returns whether more follow.
     pub(in crate::kv) fn write_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
-        let GroupSnapshot { unwritten, partitions, removed, .. } = &mut self.snapshot;
+        let GroupSnapshot { unwritten, partitions, .. } = &mut self.snapshot;
         if !unwritten.is_empty() {
             let length = unwritten.len().min(bytes.max(1));
             chunk.push(if length < unwritten.len() { STATE } else { STATE_END });
             chunk.extend_from_slice(&unwritten[..length]);
             unwritten.advance(length);
         } else if let Some(&id) = partitions.front() {
-            let mut all = self.partitions.iter_mut().chain(removed.iter_mut());
+            let mut all = self.partitions.iter_mut().chain(&mut self.removed);
             let partition = all.find(|partition| partition.descriptor.id == id);
             if !partition.is_some_and(|partition| partition.write_chunk(bytes, chunk)) {
                 partitions.pop_front();

@@ -16,8 +16,10 @@ const WINDOW: u32 = 6;
 const LAG_MAX: u32 = 8;
 /// Writes are throttled until the release after this many batches of nothing but changes.
 const CATCH_UP_BATCHES_MAX: u32 = 8;
-/// Throttling ends if the target is silent for this long: it would not help.
+/// Throttling ends if the target is silent for this long. The target may just be slow, so the time
+/// doubles whenever that happens, up to this many times. After twice as many the job fails.
 const THROTTLE_TIMEOUT_MS: u64 = 250;
+const THROTTLE_DOUBLINGS: u32 = 4;
 /// The job fails if the target is silent for this long.
 const TIMEOUT_MS: u64 = 60_000;
 /// The job fails if the names of changed keys and fields take more than this.
@@ -49,6 +51,8 @@ pub(super) struct Outgoing {
     catch_up_batches: u32,
     /// The partition's clock at the first write since the target's last reply.
     silent_since: Option<u64>,
+    /// How often throttling has timed out.
+    throttle_timeouts: u32,
     /// The job ends with this partition.
     cancelled: bool,
 }
@@ -134,6 +138,7 @@ impl Kv {
             lag: 0,
             catch_up_batches: 0,
             silent_since: None,
+            throttle_timeouts: 0,
             cancelled: false,
         });
     }
@@ -278,12 +283,14 @@ impl Kv {
         let backlog = partition.descriptor.tracker.as_ref().map_or(0, |t| t.backlog_bytes());
         let Some(out) = self.handoffs.as_mut().and_then(|h| h.outgoing.as_mut()) else { return };
         let silent_ms = now - *out.silent_since.get_or_insert(now);
-        if silent_ms > THROTTLE_TIMEOUT_MS {
-            self.report_due |= std::mem::take(&mut out.throttled);
+        let limit_ms = THROTTLE_TIMEOUT_MS << out.throttle_timeouts.min(THROTTLE_DOUBLINGS);
+        if out.throttled && silent_ms > limit_ms {
+            (out.throttled, self.report_due) = (false, true);
+            out.throttle_timeouts += 1;
         }
         if silent_ms > TIMEOUT_MS {
             self.end_job_for(to, Failure::TargetSilent);
-        } else if backlog > BACKLOG_BYTES_MAX {
+        } else if backlog > BACKLOG_BYTES_MAX || out.throttle_timeouts > 2 * THROTTLE_DOUBLINGS {
             self.end_job_for(to, Failure::Backlog);
         }
     }

@@ -211,6 +211,27 @@ fn fast_writers_are_throttled_until_the_release() {
 }
 
 #[test]
+fn a_handoff_to_a_slow_target_ends_although_writers_never_pause() {
+    for (round_ms, slots) in [(1000, ["", "0-16383", ""]), (5000, ["0-16383", "", ""])] {
+        let (mut cluster, mut now) = (Cluster::new(), 1);
+        cluster.start(1, 2, SlotRange::ALL, false);
+        for _ in 0..200 {
+            for elapsed in [0, round_ms] {
+                now += elapsed;
+                cluster.apply(1, &Write::AdvanceClock.encode(now));
+            }
+            let Some(outgoing) = cluster.group(1).ownership().outgoing else { break };
+            for key in ["a", "b", "c"].into_iter().filter(|_| !outgoing.throttled) {
+                cluster.apply(1, &set(key, &[0; 600], now));
+            }
+            cluster.round();
+        }
+        assert_eq!(cluster.group(1).ownership().outgoing, None);
+        assert_eq!(cluster.slots(), slots);
+    }
+}
+
+#[test]
 fn a_silent_or_destroyed_target_ends_the_job() {
     for destroyed in [false, true] {
         let mut cluster = Cluster::new();
@@ -283,5 +304,5 @@ fn the_formats_do_not_change() {
             break;
         }
     }
-    assert_eq!(checksum, 8_233_446_643_708_286_477);
+    assert_eq!(checksum, 14_801_204_706_959_181_413);
 }

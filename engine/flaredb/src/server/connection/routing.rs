@@ -222,11 +222,11 @@ impl Connection {
                 Ok(moved.fallback.unwrap_or_else(routing::overtaken))
             } else if let Some(error) = refusal {
                 Err(error)
+            } else if let Some(leader) = remote_leader(context.view(), route.group()) {
+                Err(RequestError::NotLeader { leader })
             } else if route.version() == old.version() {
                 // The old group does not know the owner: it was destroyed, or not heard of yet.
                 Err(RequestError::NoLeader)
-            } else if let Some(leader) = remote_leader(context.view(), route.group()) {
-                Err(RequestError::NotLeader { leader })
             } else {
                 return context.submit(route.group(), moved.op, ticket);
             };
