@@ -5,11 +5,14 @@
 
 use std::num::NonZeroU16;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use raft_core::GroupId;
 
 use super::request::{Op, Outcome};
 use super::view::NodeView;
+
+/// A request for this ID, which no group can have, is completed at its shard's next tick.
+pub(crate) const TIMER: GroupId = GroupId(GroupId::NUMBER_MAX);
 
 /// A request ID chosen by the protocol and returned with the outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -160,6 +163,12 @@ impl<'a> ProtocolContext<'a> {
     pub fn forward(&mut self, group: GroupId, op: Op, ticket: Ticket) {
         self.forwarded.push(self.requests.len());
         self.submit(group, op, ticket);
+    }
+
+    /// Submits a request that does nothing, and whose outcome comes at the next tick. Use it to
+    /// pause between polls.
+    pub fn wait_for_tick(&mut self, ticket: Ticket) {
+        self.submit(TIMER, Op::ReadHere(Bytes::new()), ticket);
     }
 
     /// For tests: the positions of the forwarded requests in the list given to

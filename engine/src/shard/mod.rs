@@ -53,6 +53,7 @@ use self::snapshot::Snapshots;
 pub(crate) use self::snapshot::jobs::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
+use crate::api::protocol::TIMER;
 use crate::api::reply::{ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
 use crate::api::state_machine::{Replies, StateMachine};
@@ -88,6 +89,8 @@ pub(crate) struct Shard<S: Storage> {
     parked: BTreeSet<(Tick, GroupId)>,
     /// Bytes of all parked requests.
     parked_bytes: usize,
+    /// The requests for [`TIMER`], in the order of their deadlines.
+    sleepers: VecDeque<(Tick, ReplyTo)>,
     /// Deadlines, in time order, at which a group's pending writes up to a term become `Uncertain`.
     outcome_deadlines: VecDeque<(Tick, GroupId, Term)>,
     persistence: Persistence,
@@ -129,6 +132,7 @@ impl<S: Storage> Shard<S> {
             reads_open: Vec::new(),
             parked: BTreeSet::new(),
             parked_bytes: 0,
+            sleepers: VecDeque::new(),
             outcome_deadlines: VecDeque::new(),
             persistence: Persistence::default(),
             pipelines: Pipelines::default(),
@@ -260,6 +264,7 @@ impl<S: Storage> Shard<S> {
         [
             self.raft.next_deadline(),
             parked,
+            self.sleepers.front().map(|(at, _)| *at),
             outcome_deadlines,
             log,
             balance,
@@ -406,6 +411,9 @@ impl<S: Storage> Shard<S> {
         }
         match request.op {
             Op::Admin(op) => self.admin(request.group, *op, request.reply_to, io),
+            Op::ReadHere(_) if request.group == TIMER && !self.failed => {
+                self.sleepers.push_back((Tick(self.now.0 + 1), request.reply_to));
+            }
             op @ (Op::Write(_) | Op::Read(_)) if request.forward && !self.failed => {
                 self.forward(request.group, op, request.reply_to, io);
             }

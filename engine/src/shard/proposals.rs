@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use bytes::Bytes;
 use raft_core::{GroupId, LogId, ProposeError, Storage, Tick};
 
 use super::replica::{Parked, WaitingRead, WaitingWrite};
@@ -184,6 +185,7 @@ impl<S: Storage> Shard<S> {
 
     /// Fails the parked requests and pending writes that have timed out.
     pub(super) fn expire(&mut self, io: &mut impl Effects) {
+        self.wake_sleepers(self.now, io);
         while let Some((at, group)) = self.parked.first().copied() {
             if at > self.now {
                 break;
@@ -197,6 +199,14 @@ impl<S: Storage> Shard<S> {
             }
             self.outcome_deadlines.pop_front();
             self.give_up(group, term, io);
+        }
+    }
+
+    /// Completes the timer requests that are due at `now`.
+    pub(super) fn wake_sleepers(&mut self, now: Tick, io: &mut impl Effects) {
+        let due = self.sleepers.partition_point(|(at, _)| *at <= now);
+        for (_, to) in Vec::from_iter(self.sleepers.drain(..due)) {
+            self.reply(to, Ok(Bytes::new()), io);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Stops one replica or the whole shard, and fails the requests that were pending.
 
-use raft_core::{GroupId, LogId, Storage};
+use raft_core::{GroupId, LogId, Storage, Tick};
 
 use super::membership::Ack;
 use super::{Effects, Shard};
@@ -29,6 +29,7 @@ impl<S: Storage> Shard<S> {
             }
         }
         self.end_forwarding(io);
+        self.wake_sleepers(Tick(u64::MAX), io);
         self.parked.clear();
         self.parked_bytes = 0;
         self.outcome_deadlines.clear();

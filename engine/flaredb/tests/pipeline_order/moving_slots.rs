@@ -86,7 +86,10 @@ fn the_wait_for_a_new_owner_ends() {
     release(&mut host, FOO, BAR);
     client.feed(&host, b"INCR foo\r\n");
     client.step(&mut host);
-    host.unix_ms += 5001;
+    host.unix_ms += 100;
+    let probes = (0..10).filter(|_| client.step(&mut host) && client.forwarded).count();
+    assert_eq!(probes, 5, "a pause follows every probe");
+    host.unix_ms += 5000;
     assert_eq!(replies(&mut client, &mut host), "-CLUSTERDOWN -CLUSTERDOWN");
 }
 

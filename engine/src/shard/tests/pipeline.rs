@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use raft_core::{LogId, Message, NodeId, RequestVote, Term};
 
-use super::cluster::{Cluster, GROUP, Member};
-use crate::api::protocol::{PipelineId, Ticket};
+use super::cluster::{Cluster, GROUP, Member, caller};
+use crate::api::protocol::{PipelineId, TIMER, Ticket};
 use crate::api::reply::{Caller, Forwarded, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 
@@ -143,4 +143,15 @@ fn a_read_is_not_retryable_when_the_core_reports_its_write_as_uncertain_first() 
     shard.observe(&mut ready, world);
     shard.stop_replica(GROUP, world);
     assert_eq!(cluster.outcome(0, 1), Some(&Err(RequestError::Uncertain { id })));
+}
+
+#[test]
+fn a_timer_request_completes_at_the_next_tick() {
+    let mut cluster = Cluster::led();
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    shard.request(Request::new(TIMER, Op::ReadHere(Bytes::new()), caller(1, false)), world);
+    cluster.settle();
+    assert_eq!(cluster.outcome(0, 1), None);
+    cluster.pass(1);
+    assert_eq!(cluster.outcome(0, 1), Some(&Ok(Bytes::new())));
 }

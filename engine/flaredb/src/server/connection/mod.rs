@@ -19,7 +19,7 @@ use budget::ReplyBudget;
 use clock::{DeferredRead, StalledRead};
 use order::Order;
 use reply_queue::{LONG_BYTES_MIN, is_behind};
-use routing::{MovedRequest, PROBE, Routing};
+use routing::{MovedRequest, Routing, is_probe};
 use timing::CommandTrace;
 use transaction::PendingWatch;
 
@@ -317,8 +317,8 @@ impl Protocol for Connection {
     }
 
     fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
-        if ticket == PROBE {
-            self.settle_probe(&outcome, context);
+        if is_probe(ticket) {
+            self.settle_probe(ticket, &outcome, context);
         } else if let Some(outcome) = self.settle_clock(ticket, outcome, context) {
             if self.fan_out_of(ticket).is_some() {
                 self.settle_fan_out(ticket, outcome, context);

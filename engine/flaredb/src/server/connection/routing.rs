@@ -17,8 +17,15 @@ use crate::state::topology::remote_leader;
 
 /// How long a command waits for the new owner of its slot. Covers the election of a leader.
 pub(super) const WAIT_MS_MAX: u64 = 5000;
-/// The ticket of a probe. No request number is this high.
-pub(super) const PROBE: Ticket = Ticket(u64::MAX - 1);
+/// A longer wait is probably for an election, so the connection then pauses between probes.
+const EAGER_MS: u64 = 20;
+/// The tickets of a probe and of the pause after it. No request number is this high.
+const PROBE: Ticket = Ticket(u64::MAX - 1);
+const PAUSE: Ticket = Ticket(u64::MAX - 2);
+
+pub(super) fn is_probe(ticket: Ticket) -> bool {
+    ticket == PROBE || ticket == PAUSE
+}
 
 /// The routing state of a connection.
 #[derive(Debug, Default)]
@@ -121,16 +128,24 @@ impl Connection {
         context.forward(route.group(), op, PROBE);
     }
 
-    pub(super) fn settle_probe(&mut self, outcome: &Outcome, context: &mut ProtocolContext<'_>) {
+    pub(super) fn settle_probe(
+        &mut self,
+        ticket: Ticket,
+        outcome: &Outcome,
+        context: &mut ProtocolContext<'_>,
+    ) {
         let Some((slot, since)) = self.routing.probe.take() else { return };
         let table = self.server.slot_table();
         if let Ok(reply) = outcome {
             Inspect::merge_reply(reply, table);
         }
         let route = table.route(slot);
-        let is_overdue = context.unix_ms().abs_diff(since) > WAIT_MS_MAX;
-        if outcome.is_err() || is_overdue {
+        let waited_ms = context.unix_ms().abs_diff(since);
+        if ticket == PROBE && outcome.is_err() || waited_ms > WAIT_MS_MAX {
             self.routing.unreachable = Some(slot);
+        } else if route.is_in_transit() && ticket == PROBE && waited_ms > EAGER_MS {
+            self.routing.probe = Some((slot, since));
+            context.wait_for_tick(PAUSE);
         } else if route.is_in_transit() {
             self.probe(slot, route, since, context);
         }
