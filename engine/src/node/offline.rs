@@ -32,6 +32,8 @@ struct Core {
     snapshots: SnapshotDir,
     /// Keyed by group number.
     replicas: BTreeMap<u64, OfflineReplica>,
+    /// The groups that were destroyed, as opposed to moved to other nodes.
+    destroyed: Vec<GroupId>,
 }
 
 /// A replica found on disk. Among the replicas of a group, the greatest by `Ord` is the most up to
@@ -162,6 +164,16 @@ impl OfflineNode {
         self.cores.iter().find_map(|core| core.replicas.get(&number).copied())
     }
 
+    /// Returns all replicas, in no particular order.
+    pub fn replicas(&self) -> impl Iterator<Item = OfflineReplica> + '_ {
+        self.cores.iter().flat_map(|core| core.replicas.values().copied())
+    }
+
+    /// Returns the groups that this node knew to be destroyed, at most one generation per number.
+    pub fn destroyed(&self) -> impl Iterator<Item = GroupId> + '_ {
+        self.cores.iter().flat_map(|core| core.destroyed.iter().copied())
+    }
+
     /// Rebuilds the state of a group up to its last readable entry, **including uncommitted
     /// entries**. `machine` creates an empty state machine that supports `command_version`.
     ///
@@ -207,7 +219,8 @@ impl Core {
             (group.number(), OfflineReplica { trusted, group, last })
         };
         let replicas = catalogue.origins().map(of).collect();
-        Ok(Self { path, log, snapshots, replicas })
+        let destroyed = catalogue.tombstones().filter(|t| t.gone).map(|t| t.group).collect();
+        Ok(Self { path, log, snapshots, replicas, destroyed })
     }
 
     /// Returns the state to replay from: the latest readable snapshot that the log continues, or an
