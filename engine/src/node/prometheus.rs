@@ -29,8 +29,8 @@ impl Metrics {
         Self { view }
     }
 
-    /// Returns the sum over all shards of the [`ShardMetrics`] field `name`, or `None` if there is
-    /// no such metric.
+    /// Returns the sum over all shards of the metric `name`, or `None` if [`ShardMetrics::each`]
+    /// lists no such metric.
     #[must_use]
     pub fn total(&self, name: &str) -> Option<u64> {
         let of = |shard: &Arc<ShardMetrics>| shard.each().find(|(n, _)| *n == name).map(|(_, v)| v);
@@ -136,8 +136,10 @@ mod tests {
         view.shards()[1].requests.add(7);
         view.shards()[0].stages.wal.record(Duration::from_micros(300));
         view.shards()[0].lanes.of(NodeId(3)).ups.add(2);
+        view.shards()[1].messaging().mail_bytes_sent.add(9);
         let page = metrics.render();
         for line in [
+            "flaredb_mail_bytes_sent_total{core=\"1\"} 9",
             "# TYPE flaredb_requests_total counter",
             "flaredb_requests_total{core=\"0\"} 0",
             "flaredb_requests_total{core=\"1\"} 7",

@@ -24,7 +24,7 @@ use crate::api::view::{GroupSpec, NodeView};
 
 pub use super::config::{ticks_asleep, ticks_per_turn};
 pub use super::effects::Persisted;
-pub use super::forward::MalformedRecord;
+pub use super::forward::ForwardingError;
 pub use super::mail::MailPacket;
 pub use super::membership::catalogue::{CATALOGUE, Catalogue, Origin};
 pub use super::membership::control::ControlMessage;
@@ -213,14 +213,14 @@ impl<S: Storage> BareShard<S> {
     /// Handles the next forwarding bytes of a peer. `unix_ms` is this node's wall clock.
     ///
     /// # Errors
-    /// If the bytes are malformed. The connection must be closed.
+    /// If the peer violates the protocol. The connection must be closed.
     pub fn receive_forwarding(
         &mut self,
         from: NodeId,
         bytes: &[u8],
         unix_ms: u64,
         io: &mut impl ShardIo,
-    ) -> Result<(), MalformedRecord> {
+    ) -> Result<(), ForwardingError> {
         self.shard.receive_forwarding(from, bytes, unix_ms, &mut Bridge(io))
     }
 

@@ -122,6 +122,8 @@ impl<S: Storage> Shard<S> {
         self.mail.last_ticket += 1;
         self.mail.in_flight.insert(self.mail.last_ticket, (pair, has_data));
         self.mail.progress.insert(pair, progress);
+        self.metrics.messaging().mail_packets_sent.add(1);
+        self.metrics.messaging().mail_bytes_sent.add(command.len() as u64);
         Some(MailPacket { ticket: self.mail.last_ticket, group, command })
     }
 
@@ -138,7 +140,10 @@ impl<S: Storage> Shard<S> {
                 (progress.delivered, progress.failures) = (offset, 0);
             }
             Some(_) if !has_data => (progress.ack_due, progress.failures) = (None, 0),
-            _ => progress.failures = progress.failures.saturating_add(1),
+            _ => {
+                progress.failures = progress.failures.saturating_add(1);
+                self.metrics.messaging().mail_failures.add(1);
+            }
         }
         if progress.failures == BACKOFF_DOUBLINGS {
             let cause = outcome.as_ref().map_or_else(ToString::to_string, |_| {

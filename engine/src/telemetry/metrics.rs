@@ -21,9 +21,12 @@ impl MetricInfo {
     /// Returns whether the metric is a gauge rather than a counter.
     #[must_use]
     pub fn is_gauge(&self) -> bool {
-        let mut declared = ShardMetrics::KINDS.iter().chain(PeerMetrics::KINDS);
-        declared.any(|declared| *declared == (self.name, Kind::Gauge))
+        declared().any(|declared| *declared == (self.name, Kind::Gauge))
     }
+}
+
+fn declared() -> impl Iterator<Item = &'static (&'static str, Kind)> {
+    [ShardMetrics::KINDS, MessagingMetrics::KINDS, PeerMetrics::KINDS].into_iter().flatten()
 }
 
 /// The Prometheus type of a metric. The exported name of a counter ends in `_total`.
@@ -33,31 +36,35 @@ enum Kind {
     Gauge,
 }
 
-/// Declares a struct of metrics as `name: Kind`. Each doc comment is also the help text.
+/// Declares a struct of metrics as `name: Kind`. Each doc comment is also the help text. The
+/// metrics of the struct after `then` are listed after its own.
 macro_rules! metrics {
     (
-        $(#[$outer:meta])* $type:ident
+        $(#[$outer:meta])* $vis:vis $type:ident
         { $($(#[doc = $doc:literal])* $name:ident: $kind:ident),+ $(,)? }
         and { $($(#[$more_doc:meta])* $more:ident: $more_type:ty),* $(,)? }
+        $(then $getter:ident() -> $nested:ident)?
     ) => {
         $(#[$outer])*
         #[derive(Debug, Default)]
-        pub struct $type {
-            $($(#[doc = $doc])* pub $name: Counter,)+
-            $($(#[$more_doc])* pub $more: $more_type,)*
+        $vis struct $type {
+            $($(#[doc = $doc])* $vis $name: Counter,)+
+            $($(#[$more_doc])* $vis $more: $more_type,)*
         }
 
         impl $type {
             const KINDS: &[(&str, Kind)] = &[$((stringify!($name), Kind::$kind),)+];
 
             /// Returns the name and value of each metric, in declaration order.
-            pub fn each(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+            $vis fn each(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
                 [$((stringify!($name), self.$name.read()),)+].into_iter()
+                    $(.chain(self.$getter().each()))?
             }
 
             /// Returns the description of each metric, in declaration order.
-            pub fn infos() -> impl Iterator<Item = MetricInfo> {
+            $vis fn infos() -> impl Iterator<Item = MetricInfo> {
                 [$(MetricInfo { name: stringify!($name), help: concat!($($doc),*) },)+].into_iter()
+                    $(.chain($nested::infos()))?
             }
         }
     };
@@ -65,7 +72,7 @@ macro_rules! metrics {
 
 metrics! {
     /// The counters, gauges and timings of one shard.
-    ShardMetrics {
+    pub ShardMetrics {
         /// Iterations of the shard's event loop.
         turns: Counter,
         /// Requests received from client connections and the library API.
@@ -187,12 +194,36 @@ metrics! {
         lanes: PeerMetricsTable,
         /// The Unix time of the last request from an interactive client, in microseconds.
         modest_micros: Counter,
+    } then messaging() -> MessagingMetrics
+}
+
+impl ShardMetrics {
+    pub(crate) fn messaging(&self) -> &MessagingMetrics {
+        &self.lanes.messaging
     }
 }
 
 metrics! {
+    /// The counters of request forwarding and inter-group messages.
+    pub(crate) MessagingMetrics {
+        /// Requests forwarded to another node, including retries.
+        forwarded_sent: Counter,
+        /// Forwarded requests received from other nodes, including those that were refused.
+        forwarded_served: Counter,
+        /// Attempts to forward a request again after a refusal or a lost read.
+        forwarding_retries: Counter,
+        /// Inter-group message packets sent, including acknowledgements and retransmissions.
+        mail_packets_sent: Counter,
+        /// Bytes of inter-group message packets sent.
+        mail_bytes_sent: Counter,
+        /// Inter-group message packets that were not accepted. They are sent again.
+        mail_failures: Counter,
+    } and {}
+}
+
+metrics! {
     /// The metrics of one shard's connection to a peer, exported as `flaredb_lane_*`.
-    PeerMetrics {
+    pub PeerMetrics {
         /// Times the peer connection was established.
         ups: Counter,
         /// 1 while the peer connection is established, otherwise 0.
@@ -251,19 +282,23 @@ impl Stages {
 
 /// The metrics of a shard's peer connections, by node.
 #[derive(Debug, Default)]
-pub struct PeerMetricsTable(Mutex<BTreeMap<NodeId, Arc<PeerMetrics>>>);
+pub struct PeerMetricsTable {
+    peers: Mutex<BTreeMap<NodeId, Arc<PeerMetrics>>>,
+    /// Stored here because a new field in the exhaustive [`ShardMetrics`] would break callers.
+    messaging: MessagingMetrics,
+}
 
 impl PeerMetricsTable {
     /// Returns the metrics of a peer, creating them on first use.
     pub(crate) fn of(&self, node: NodeId) -> Arc<PeerMetrics> {
-        let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(peers.entry(node).or_default())
     }
 
     /// Returns the metrics of all current and former peers, in ascending order of ID.
     #[must_use]
     pub fn all(&self) -> Vec<(NodeId, Arc<PeerMetrics>)> {
-        let peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peers.iter().map(|(node, metrics)| (*node, Arc::clone(metrics))).collect()
     }
 }
@@ -275,7 +310,7 @@ mod tests {
     /// Also fails if a shard metric and a peer metric share a name but differ in type.
     #[test]
     fn the_type_of_a_metric_does_not_depend_on_its_help() {
-        for &(name, kind) in ShardMetrics::KINDS.iter().chain(PeerMetrics::KINDS) {
+        for &(name, kind) in declared() {
             for help in ["", "A gauge."] {
                 assert_eq!(MetricInfo { name, help }.is_gauge(), kind == Kind::Gauge, "{name}");
             }

@@ -182,6 +182,10 @@ fn a_message_of_16_mib_keeps_its_place_in_the_stream() {
     }
     wait_for("three credits", TIMEOUT, || cluster.statement(2).len() == 6);
     cluster.audit(3);
+    let total =
+        |name| cluster.engines.iter().map(|e| e.metrics().total(name).unwrap()).sum::<u64>();
+    assert!(total("mail_bytes_sent") > Mailbox::MESSAGE_BYTES_MAX as u64);
+    assert!(total("mail_packets_sent") > total("mail_failures"));
 }
 
 #[test]

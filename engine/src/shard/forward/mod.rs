@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use raft_core::{NodeId, Storage};
 
 use self::origin::Origin;
-pub use self::wire::MalformedRecord;
+pub use self::wire::ForwardingError;
 use self::wire::{Body, PAYLOAD_BYTES_MAX, Record};
 use super::replica::Replica;
 use super::{Effects, Shard};
@@ -26,6 +26,10 @@ use crate::api::request::{Op, Outcome, RequestError};
 const CHUNK_BYTES: usize = 128 << 10;
 /// A reply up to this size is sent even on a congested link, so that its write is not uncertain.
 const SMALL_REPLY_BYTES: usize = 1 << 10;
+/// With more unsent bytes, the peer's next request closes the connection. Large records fill at
+/// most two thirds of it, so the rest is small replies that the peer does not read. Dropping single
+/// replies instead would let the origin repeat a read after a later write of the same caller.
+const OUTPUT_BYTES_MAX: usize = 3 * PAYLOAD_BYTES_MAX;
 
 /// The forwarding streams of one peer connection. Neither loses or reorders bytes.
 #[derive(Debug)]
@@ -97,17 +101,30 @@ impl<S: Storage> Shard<S> {
         bytes: &[u8],
         unix_ms: u64,
         io: &mut impl Effects,
-    ) -> Result<(), MalformedRecord> {
+    ) -> Result<(), ForwardingError> {
+        self.receive_records(node, bytes, unix_ms, io).inspect_err(|_| self.close_forwarding(node))
+    }
+
+    fn receive_records(
+        &mut self,
+        node: NodeId,
+        bytes: &[u8],
+        unix_ms: u64,
+        io: &mut impl Effects,
+    ) -> Result<(), ForwardingError> {
         let Some(link) = self.forwarding.link(node) else { return Ok(()) };
         let (session, mut input) = (link.session, std::mem::take(&mut link.input));
         input.extend_from_slice(bytes);
-        while let Some(record) =
-            Record::take(&mut input).inspect_err(|_| self.close_forwarding(node))?
-        {
+        while let Some(record) = Record::take(&mut input)? {
             let Record { group, id, body } = record;
             match body {
                 Body::Outcome(outcome) => self.forwarding.origin.record_outcome(group, id, outcome),
                 Body::Request { op, pipeline, follows } => {
+                    let unsent = self.forwarding.link(node).map_or(0, |link| link.output.len());
+                    if unsent > OUTPUT_BYTES_MAX {
+                        return Err(ForwardingError::UnreadReplies);
+                    }
+                    self.metrics.messaging().forwarded_served.add(1);
                     let is_read = matches!(op, Op::Read(_));
                     let from = Forwarded { session, group, id, pipeline, is_read, follows };
                     self.serve_forwarded(from, op, unix_ms, io);
@@ -148,6 +165,12 @@ impl<S: Storage> Shard<S> {
     /// Whether any bytes wait for [`Shard::flush_forwarding`].
     pub(crate) fn has_forwarding_output(&self) -> bool {
         self.forwarding.links.values().flatten().any(|link| !link.output.is_empty())
+    }
+
+    /// Fills the output for `node` until `room` bytes are left below the limit.
+    #[cfg(test)]
+    pub(super) fn fill_forwarding_output(&mut self, node: NodeId, room: usize) {
+        self.forwarding.link(node).unwrap().output = BytesMut::zeroed(OUTPUT_BYTES_MAX - room);
     }
 
     /// Whether the connection that carried a request still exists.

@@ -31,6 +31,7 @@ struct Queued {
     op: Op,
     reply_to: ReplyTo,
     retry_until: Tick,
+    attempted: bool,
 }
 
 #[derive(Debug)]
@@ -169,7 +170,7 @@ impl<S: Storage> Shard<S> {
         }
         origin.bytes += HEADER_BYTES + op.bytes();
         let waiting = &mut origin.streams.entry(group).or_default().waiting;
-        waiting.push_back(Queued { op, reply_to, retry_until });
+        waiting.push_back(Queued { op, reply_to, retry_until, attempted: false });
         if waiting.len() == 1 {
             origin.schedule(group, self.now);
         }
@@ -336,11 +337,13 @@ impl<S: Storage> Shard<S> {
     fn send_waiting(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {
         let (node, Some(pipeline)) = (stream.receiver, stream.round) else { return };
         while !self.forwarding.link(node).is_some_and(|link| link.is_congested()) {
-            let Some(request) = stream.waiting.pop_front() else { return };
+            let Some(mut request) = stream.waiting.pop_front() else { return };
             if let Some(error) = self.pipelines.fence(group, &request.reply_to) {
                 self.finish_forwarded(group, request, Err(error), io);
                 continue;
             }
+            let is_retry = std::mem::replace(&mut request.attempted, true);
+            self.metrics.messaging().forwarding_retries.add(is_retry.into());
             self.forwarding.origin.last_id += 1;
             let (id, op) = (self.forwarding.origin.last_id, request.op.clone());
             let follows = request.reply_to.follows_writes();
@@ -352,6 +355,7 @@ impl<S: Storage> Shard<S> {
             if let Some(link) = self.forwarding.link(node) {
                 Record { group, id, body: Body::Request { op, pipeline, follows } }
                     .encode(&mut link.output);
+                self.metrics.messaging().forwarded_sent.add(1);
             } else {
                 assert_eq!(node, self.node, "a round ends with its peer connection");
                 let to = ReplyTo::Forwarded(Forwarded {

@@ -18,11 +18,17 @@ const READ: u8 = 2;
 const REPLY: u8 = 3;
 const ERROR: u8 = 4;
 
-/// A peer sent bytes that are not a forwarding record. The connection must be closed.
+/// A peer violated the forwarding protocol. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed forwarding record")]
 #[non_exhaustive]
-pub struct MalformedRecord;
+pub enum ForwardingError {
+    /// The bytes are not a forwarding record.
+    #[error("malformed forwarding record")]
+    Malformed,
+    /// The record is a request, but too many replies to earlier ones are unread.
+    #[error("the peer forwards requests but does not read the replies")]
+    UnreadReplies,
+}
 
 /// A request or its outcome. `id` is chosen by the origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,13 +80,13 @@ impl Record {
     }
 
     /// Takes the first record from `input`, or returns `None` if it is incomplete.
-    pub(super) fn take(input: &mut BytesMut) -> Result<Option<Self>, MalformedRecord> {
+    pub(super) fn take(input: &mut BytesMut) -> Result<Option<Self>, ForwardingError> {
         let Some(mut header) = input.get(..HEADER_BYTES) else { return Ok(None) };
         let length = header.get_u32_le() as usize;
         let (kind, detail, pipeline) = (header.get_u8(), header.get_u8(), header.get_u16_le());
         let (group, id) = (GroupId(header.get_u64_le()), header.get_u64_le());
         if length > PAYLOAD_BYTES_MAX {
-            return Err(MalformedRecord);
+            return Err(ForwardingError::Malformed);
         }
         if input.len() < HEADER_BYTES + length {
             return Ok(None);
@@ -94,7 +100,7 @@ impl Record {
             }
             (REPLY, 0, None) => Body::Outcome(Ok(payload)),
             (ERROR, code, None) if length == 16 => Body::Outcome(Err(decode_error(code, payload)?)),
-            _ => return Err(MalformedRecord),
+            _ => return Err(ForwardingError::Malformed),
         };
         Ok(Some(Self { group, id, body }))
     }
@@ -115,7 +121,7 @@ fn encode_error(error: RequestError) -> (u8, u64, u64) {
     }
 }
 
-fn decode_error(code: u8, mut payload: Bytes) -> Result<RequestError, MalformedRecord> {
+fn decode_error(code: u8, mut payload: Bytes) -> Result<RequestError, ForwardingError> {
     let (first, second) = (payload.get_u64_le(), payload.get_u64_le());
     Ok(match code {
         1 => RequestError::NotLeader { leader: NodeId(first) },
@@ -127,7 +133,7 @@ fn decode_error(code: u8, mut payload: Bytes) -> Result<RequestError, MalformedR
         7 => RequestError::TooNew { node: NodeId(first) },
         8 => RequestError::Stopped,
         9 => RequestError::Uncertain { id: LogId::new(Term(first), Index(second)) },
-        _ => return Err(MalformedRecord),
+        _ => return Err(ForwardingError::Malformed),
     })
 }
 
@@ -169,7 +175,11 @@ mod tests {
         for (offset, value) in [(3, 5), (4, 0), (4, REPLY), (4, ERROR), (5, 2), (6, 0)] {
             let mut input = BytesMut::from(GOLDEN);
             input[offset] = value;
-            assert_eq!(Record::take(&mut input), Err(MalformedRecord), "byte {offset} = {value}");
+            assert_eq!(
+                Record::take(&mut input),
+                Err(ForwardingError::Malformed),
+                "byte {offset} = {value}"
+            );
         }
     }
 }

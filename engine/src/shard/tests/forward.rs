@@ -6,6 +6,7 @@ use super::cluster::{Cluster, GROUP, Member, caller};
 use super::pipeline::{READ, count, write};
 use crate::api::reply::Request;
 use crate::api::request::{Op, RequestError};
+use crate::shard::forward::ForwardingError;
 
 fn connected() -> Cluster {
     let mut cluster = Cluster::led();
@@ -144,4 +145,46 @@ fn a_leader_that_is_shutting_down_refuses_with_certainty() {
     cluster.pass(820);
     assert!(cluster.outcome(2, 1).unwrap().clone().unwrap_err().is_retryable());
     cluster.assert_equal_journals(&[]);
+}
+
+#[test]
+fn requests_and_retries_are_counted() {
+    let mut cluster = connected();
+    let counts = |cluster: &Cluster, member: usize| {
+        let metrics = cluster.members[member].shard.metrics.messaging();
+        [&metrics.forwarded_sent, &metrics.forwarded_served, &metrics.forwarding_retries]
+            .map(|counter| counter.read())
+    };
+    forward(&mut cluster, GROUP, 1, write(1));
+    cluster.pass(5);
+    let [_, _, retries] = counts(&cluster, 2);
+    assert_eq!((counts(&cluster, 2), counts(&cluster, 0)), ([1, 0, retries], [0, 1, 0]));
+    cluster.members[0].shard.limits.requests_max = 0;
+    forward(&mut cluster, GROUP, 2, write(2));
+    cluster.pass(5);
+    let [sent, _, later] = counts(&cluster, 2);
+    assert!(later > retries && sent > 2);
+}
+
+#[test]
+fn a_peer_that_reads_no_replies_is_disconnected() {
+    let mut cluster = connected();
+    forward(&mut cluster, GROUP, 1, write(1));
+    cluster.pass(5);
+    forward(&mut cluster, GROUP, 2, write(2));
+    let (Member { shard, world, .. }, mut request) = (&mut cluster.members[2], Vec::new());
+    shard.turn(world);
+    shard.flush_forwarding(|_, bytes| {
+        request.extend_from_slice(bytes);
+        true
+    });
+
+    // Each request gets an error reply of 40 bytes.
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    shard.refuse_forwarded();
+    shard.fill_forwarding_output(NodeId(3), 100);
+    assert_eq!(shard.receive_forwarding(NodeId(3), &request.repeat(3), 0, world), Ok(()));
+    let refused = shard.receive_forwarding(NodeId(3), &request, 0, world);
+    assert_eq!(refused, Err(ForwardingError::UnreadReplies));
+    assert!(!shard.has_forwarding_output(), "the replies are freed");
 }
