@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "cluster_backup/handoffs.rs"]
+mod handoffs;
 mod support;
 
 use std::fs;

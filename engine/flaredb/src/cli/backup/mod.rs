@@ -4,13 +4,16 @@
 //! group from its leader, a restore writes keys as an ordinary client, and a salvage reads the data
 //! directories of stopped nodes.
 
+mod owners;
 mod restore;
 mod salvage;
 mod save;
+mod selection;
 
 pub use salvage::{SalvageOptions, salvage};
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -21,12 +24,14 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use engine::{GroupId, NodeId, OfflineError};
 
+use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{AskError, Cluster, Remote};
 use crate::cli::dial::{DialOptions, Dialer};
 use crate::cli::load::duration;
 use crate::rdb::RdbError;
 use crate::resp::reply::Reply;
-use crate::slots::SlotMap;
+use crate::slots::{SlotMap, SlotRange, SlotSet};
+use owners::Owned;
 use restore::Loader;
 
 /// Rate-limited progress output.
@@ -129,15 +134,16 @@ pub enum BackupError {
     /// No data directory records the group count.
     #[error("no data directory records the cluster's group count; pass it with --groups")]
     Unsaid,
-    /// The salvage file was written, but some groups are missing or out of date.
+    /// The salvage file was written, but some slots are missing or out of date.
     #[error(
-        "the file was written but is incomplete. Groups with no readable replica: {missing}. \
-         Groups missing their latest writes: {stale}"
+        "the file was written but is incomplete. Not found: {missing}. Possibly out of date: \
+         {stale}"
     )]
     Incomplete {
-        /// Groups with no readable replica.
+        /// The slots that no readable replica holds, and their likely groups, or `none`.
         missing: String,
-        /// Groups whose newest replica cannot be read to its end.
+        /// Groups whose newest replica cannot be read to its end, and slots that may have moved
+        /// to a group that was not found, or `none`.
         stale: String,
     },
     /// The cluster holds this many keys and `--replace` was not given. Nothing was written.
@@ -210,11 +216,12 @@ fn connect(connect: &ConnectOptions) -> Result<(Cluster, SlotMap, Dialer), Backu
 /// # Errors
 /// See [`BackupError`]. On failure no file is created and an existing file is unchanged.
 pub fn backup(options: &BackupOptions) -> Result<(), BackupError> {
-    let (mut cluster, slots, _) = connect(&options.connect)?;
-    let timeout = options.connect.timeout;
-    let keys =
-        write_atomically(&options.file, |out| save::save(&mut cluster, slots, timeout, out))?;
-    eprintln!("saved {keys} keys from {} groups to {}", slots.groups(), options.file.display());
+    let (cluster, initial, _) = connect(&options.connect)?;
+    let cluster_id = u128::from_str_radix(&cluster.who(options.connect.at)?.cluster, 16)
+        .map_err(|error| AskError::Refused(format!("malformed cluster ID: {error}")))?;
+    let mut source = save::Source::new(cluster, cluster_id, initial);
+    let keys = write_atomically(&options.file, |out| source.save(options.connect.timeout, out))?;
+    eprintln!("saved {keys} keys to {}", options.file.display());
     Ok(())
 }
 
@@ -265,40 +272,54 @@ pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
     };
     let timeout = options.connect.timeout;
     let longest = value_bytes_max(&options.connect, &dialer)?;
-    let loader = Loader::new(dialer, slots, nodes, timeout, options.replace, longest);
+    let loader = Loader::new(dialer, cluster, slots, nodes, timeout, options.replace, longest);
     let restored = loader.load(input, options.database)?;
     report(restored)
 }
 
-/// How many keys there are in the cluster. What a node led that is gone, another one leads soon:
-/// until then nobody counts it.
-fn keys_of(cluster: &mut Cluster, slots: SlotMap, timeout: Duration) -> Result<u64, BackupError> {
+/// Counts the keys of the cluster. The count is zero only if every slot was seen empty, so it waits
+/// for slots that have no leader or are in transit.
+fn keys_of(cluster: &mut Cluster, initial: SlotMap, timeout: Duration) -> Result<u64, BackupError> {
     let until = Instant::now() + timeout;
-    let leaders = loop {
-        match leaders_of(cluster, slots) {
-            Ok(leaders) => break leaders,
-            Err(error) if Instant::now() > until => return Err(error.into()),
-            Err(_) => thread::sleep(Duration::from_millis(100)),
+    let (mut unchecked, mut keys) = (SlotSet::from(SlotRange::ALL), BTreeMap::new());
+    loop {
+        let mut why = "no reachable group owns them".to_owned();
+        for (group, seen) in cluster.look() {
+            match count_keys(cluster, group, &seen, initial, &mut keys) {
+                Ok(checked) => unchecked = unchecked.difference(&checked),
+                Err(error) => why = format!("group {group}: {error}"),
+            }
+            if unchecked.is_empty() {
+                return Ok(keys.values().sum());
+            }
         }
-    };
-    let mut keys = 0;
-    for node in leaders {
-        if let Reply::Integer(held) = cluster.command(node, &[b"DBSIZE"])? {
-            keys += u64::try_from(held).unwrap_or(0);
+        if Instant::now() > until {
+            let text = format!("cannot check whether slots {unchecked} are empty: {why}");
+            return Err(AskError::Refused(text).into());
         }
+        thread::sleep(Duration::from_millis(100));
     }
-    Ok(keys)
 }
 
-/// The nodes that lead all groups together.
-fn leaders_of(cluster: &mut Cluster, slots: SlotMap) -> Result<BTreeSet<NodeId>, AskError> {
-    let seen = cluster.look();
-    let leader_of = |group| {
-        let leader = seen.get(&group).and_then(|seen| seen.leader()).map(|(node, _)| node);
-        let none = || AskError::Refused(format!("group {group} has no reachable leader"));
-        leader.ok_or_else(none)
-    };
-    (1..=slots.groups()).map(|number| leader_of(GroupId(number as u64))).collect()
+/// Records in `keys` how many keys the group's leader serves. Returns the group's slots that are
+/// certainly included.
+fn count_keys(
+    cluster: &mut Cluster,
+    group: GroupId,
+    seen: &Seen,
+    initial: SlotMap,
+    keys: &mut BTreeMap<NodeId, u64>,
+) -> Result<SlotSet, Box<dyn Error>> {
+    let (leader, _) = seen.leader().ok_or("no reachable leader")?;
+    let before = Owned::read(cluster, leader, group, initial)?;
+    let count = keys.entry(leader).or_default();
+    if before.has_no_keys() || *count > 0 {
+        return Ok(before.slots());
+    }
+    if let Reply::Integer(held) = cluster.command(leader, &[b"DBSIZE"])? {
+        *count = u64::try_from(held).unwrap_or(0);
+    }
+    Ok(before.kept_until(&Owned::read(cluster, leader, group, initial)?))
 }
 
 /// The longest value that the nodes take.

@@ -1,7 +1,7 @@
 //! Restores an RDB file by writing its keys as a client, in pipelined batches.
 //!
-//! The command sequence of each key is idempotent, so it is resent after a node failure or leader
-//! change until it succeeds.
+//! The command sequence of each key is idempotent, so it is resent after a node failure, leader
+//! change or handoff until it succeeds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
@@ -11,11 +11,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use engine::GroupId;
 
-use super::{BackupError, Progress, RestoreStats};
+use super::{BackupError, Progress, RestoreStats, owners};
+use crate::cli::admin::remote::Cluster;
 use crate::cli::dial::{Dialed, Dialer};
 use crate::rdb::{Field, Reader, Value};
 use crate::resp::reply::{Reply, put_command};
-use crate::slots::{SlotMap, slot_of};
+use crate::slots::{SlotMap, SlotTable, slot_of};
 
 /// Keys are gathered until their commands take so much, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
@@ -94,7 +95,8 @@ impl KeyCommands {
 /// A cluster client that writes keys, caching leader addresses and connections.
 pub(super) struct Loader {
     dialer: Dialer,
-    slots: SlotMap,
+    cluster: Cluster,
+    slots: SlotTable,
     nodes: Vec<SocketAddr>,
     leaders: BTreeMap<GroupId, SocketAddr>,
     connections: BTreeMap<SocketAddr, Dialed>,
@@ -108,7 +110,8 @@ pub(super) struct Loader {
 impl Loader {
     pub(super) fn new(
         dialer: Dialer,
-        slots: SlotMap,
+        mut cluster: Cluster,
+        initial: SlotMap,
         nodes: Vec<SocketAddr>,
         timeout: Duration,
         replace: bool,
@@ -116,8 +119,11 @@ impl Loader {
     ) -> Self {
         let (leaders, connections) = (BTreeMap::new(), BTreeMap::new());
         let restored = RestoreStats::default();
+        let slots = SlotTable::new(initial);
+        owners::refresh(&mut cluster, &slots);
         Self {
             dialer,
+            cluster,
             slots,
             nodes,
             leaders,
@@ -199,6 +205,7 @@ impl Loader {
             if !units.is_empty() {
                 progress.print(|| format!("retrying {} keys: {why}", units.len()));
                 thread::sleep(RETRY_DELAY);
+                owners::refresh(&mut self.cluster, &self.slots);
             }
         }
         Ok(())

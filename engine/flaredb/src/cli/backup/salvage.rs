@@ -1,16 +1,18 @@
 //! `flaredb salvage`: recovers keys from stopped nodes after a permanent loss of quorum.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use clap::Args;
-use engine::{GroupId, OfflineNode, Replayed};
+use engine::{GroupId, OfflineError, OfflineNode, Replayed};
 
-use super::save::write_groups;
-use super::{BackupError, write_atomically};
-use crate::kv::{COMMAND_VERSION, Kv, KvGauges};
-use crate::slots::{SlotMap, SlotRange};
+use super::save::SlotWriter;
+use super::selection::{Condition, Found, Selection};
+use super::{BackupError, Progress, write_atomically};
+use crate::kv::{COMMAND_VERSION, Kv};
+use crate::slots::{SlotMap, SlotSet, SlotTable};
 
 /// Arguments of `flaredb salvage`.
 #[derive(Clone, Debug, Args)]
@@ -20,7 +22,7 @@ pub struct SalvageOptions {
     /// Data directories of all surviving nodes, which must be stopped
     #[arg(required = true, value_name = "DIR")]
     dirs: Vec<PathBuf>,
-    /// Group count of the cluster [default: read from the data directories]
+    /// Initial group count of the cluster [default: read from the data directories]
     #[arg(long, value_name = "N")]
     groups: Option<u32>,
 }
@@ -44,61 +46,126 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
     let recorded = nodes.iter().map(OfflineNode::key_groups).find(|groups| *groups > 0);
     let groups =
         options.groups.or(recorded).filter(|groups| *groups > 0).ok_or(BackupError::Unsaid)?;
-    let (slots, mut missing, mut stale) = (SlotMap::new(groups as usize), Vec::new(), Vec::new());
-    let keys = write_atomically(&options.file, |out| {
-        write_groups(slots, out, |group| {
-            let found = newest(&mut nodes, group, slots);
-            match &found {
-                None => missing.push(group.to_string()),
-                Some(Replayed { error: Some(_), .. }) => stale.push(group.to_string()),
-                Some(_) => {}
-            }
-            Ok(found.map(|found| found.machine))
-        })
-    })?;
+    let mut directories = Directories { nodes, initial: SlotMap::new(groups as usize) };
+    let found = directories.survey();
+    let selection = Selection::of(&found);
+    let keys = write_atomically(&options.file, |out| directories.write(&selection, out))?;
     eprintln!(
         "salvaged {keys} keys to {}; recent writes may be missing from groups that had a majority \
          of their replicas on other nodes",
         options.file.display()
     );
-    if missing.is_empty() && stale.is_empty() {
-        return Ok(());
-    }
-    let list = |groups: Vec<String>| match groups.is_empty() {
-        true => "none".to_owned(),
-        false => groups.join(", "),
-    };
-    Err(BackupError::Incomplete { missing: list(missing), stale: list(stale) })
+    directories.check_complete(&found, &selection)
 }
 
-/// The state of a group on the node that came furthest. If that cannot be read to its end, or is
-/// not to be trusted, the best that there is, with what was wrong.
-fn newest(nodes: &mut [OfflineNode], number: GroupId, slots: SlotMap) -> Option<Replayed<Kv>> {
-    let range = slots.range_of(number).unwrap_or(SlotRange::ALL);
-    let empty = || Kv::new(range, 0, Arc::<KvGauges>::default());
-    let replicas = nodes.iter_mut().filter_map(|node| Some((node.replica(number.0)?, node)));
-    let mut replicas: Vec<_> = replicas.collect();
-    // What was destroyed on purpose stays so.
-    let generation = replicas.iter().map(|(replica, _)| replica.group).max()?;
-    replicas.retain(|(replica, _)| replica.group == generation);
-    replicas.sort_by_key(|(replica, _)| Reverse(*replica));
-    let (mut best, mut wrong) = (None::<Replayed<Kv>>, None);
-    for (replica, node) in replicas {
-        match node.replay(replica.group, COMMAND_VERSION, empty) {
-            Ok(whole) if whole.error.is_none() && best.is_none() && wrong.is_none() => {
-                return Some(whole);
-            }
-            Ok(mut part) => {
-                wrong = wrong.or(part.error.take());
-                if best.as_ref().is_none_or(|best| best.last < part.last) {
-                    best = Some(part);
+/// The data directories of one cluster.
+struct Directories {
+    nodes: Vec<OfflineNode>,
+    initial: SlotMap,
+}
+
+impl Directories {
+    /// Returns the latest generation of every group that has a replica.
+    fn groups(&self) -> BTreeMap<u64, GroupId> {
+        let replicas = self.nodes.iter().flat_map(OfflineNode::replicas);
+        let ascending: BTreeSet<GroupId> = replicas.map(|replica| replica.group).collect();
+        ascending.into_iter().map(|group| (group.number(), group)).collect()
+    }
+
+    /// Returns the latest destroyed generation of each group number.
+    fn destroyed(&self) -> BTreeMap<u64, GroupId> {
+        let ascending: BTreeSet<_> = self.nodes.iter().flat_map(OfflineNode::destroyed).collect();
+        ascending.into_iter().map(|group| (group.number(), group)).collect()
+    }
+
+    /// Replays every group to learn its slots. The states are dropped, and replayed again by
+    /// `write`, so that only one is in memory at a time.
+    fn survey(&mut self) -> Vec<Found> {
+        let (destroyed, mut found, mut progress) = (self.destroyed(), Vec::new(), Progress::new());
+        for (number, group) in self.groups() {
+            progress.print(|| format!("examining group {number}"));
+            let replayed = self.newest(group);
+            let error = replayed.as_ref().map_or_else(Some, |replayed| replayed.error.as_ref());
+            error.iter().for_each(|error| eprintln!("group {number}: {error}"));
+            let Ok(Replayed { machine, error, .. }) = replayed else { continue };
+            let condition = match error {
+                _ if destroyed.get(&number) >= Some(&group) => Condition::Destroyed,
+                Some(_) => Condition::Truncated,
+                None => Condition::Whole,
+            };
+            found.push(Found::new(group, &machine.ownership(), condition));
+        }
+        found
+    }
+
+    fn write(&mut self, selection: &Selection, out: &mut dyn Write) -> Result<u64, BackupError> {
+        let mut file = SlotWriter::new(out)?;
+        for (group, slots) in selection.sources() {
+            file.write(&self.newest(*group)?.machine, slots)?;
+        }
+        Ok(file.finish()?)
+    }
+
+    /// Replays the most advanced replica of a group. If that one is untrusted or cannot be read to
+    /// its end, returns the most advanced state available, with the first error.
+    fn newest(&mut self, group: GroupId) -> Result<Replayed<Kv>, OfflineError> {
+        let (initial, cluster) = (self.initial, self.nodes.first().map_or(0, OfflineNode::cluster));
+        let empty = || Kv::for_group(group, initial, cluster);
+        let nodes = self.nodes.iter_mut();
+        let replicas = nodes.filter_map(|node| Some((node.replica(group.number())?, node)));
+        let mut replicas: Vec<_> = replicas.filter(|(replica, _)| replica.group == group).collect();
+        replicas.sort_by_key(|(replica, _)| Reverse(*replica));
+        let (mut best, mut error) = (None::<Replayed<Kv>>, None);
+        for (_, node) in replicas {
+            match node.replay(group, COMMAND_VERSION, empty) {
+                Ok(whole) if whole.error.is_none() && error.is_none() => return Ok(whole),
+                Ok(mut part) => {
+                    error = error.or(part.error.take());
+                    if best.as_ref().is_none_or(|best| best.last < part.last) {
+                        best = Some(part);
+                    }
                 }
+                Err(cause) => error = error.or(Some(cause)),
             }
-            Err(error) => wrong = wrong.or(Some(error)),
+        }
+        match (best, error) {
+            (Some(best), error) => Ok(Replayed { error, ..best }),
+            (None, Some(error)) => Err(error),
+            (None, None) => unreachable!("only groups with a replica are replayed"),
         }
     }
-    if let Some(error) = &wrong {
-        eprintln!("group {number}: {error}");
+
+    fn check_complete(&self, found: &[Found], selection: &Selection) -> Result<(), BackupError> {
+        let truncated = found.iter().filter(|found| found.condition() == Condition::Truncated);
+        let mut stale: Vec<_> =
+            truncated.map(|f| format!("group {}", f.group().number())).collect();
+        if !selection.superseded().is_empty() {
+            stale.push(format!("slots {} (moved to a lost replica)", selection.superseded()));
+        }
+        let slots = selection.missing();
+        if slots.is_empty() && stale.is_empty() {
+            return Ok(());
+        }
+        let groups: Vec<_> = self.lost_groups(found, slots).iter().map(u64::to_string).collect();
+        let missing = match (slots.is_empty(), groups.is_empty()) {
+            (true, _) => "none".to_owned(),
+            (false, true) => format!("slots {slots}"),
+            (false, false) => {
+                format!("slots {slots} (last known in group {})", groups.join(", "))
+            }
+        };
+        let stale = if stale.is_empty() { "none".to_owned() } else { stale.join(", ") };
+        Err(BackupError::Incomplete { missing, stale })
     }
-    best.map(|best| Replayed { error: wrong, ..best })
+
+    /// Returns the last known owners of the `missing` slots, except for destroyed groups.
+    fn lost_groups(&self, found: &[Found], missing: &SlotSet) -> BTreeSet<u64> {
+        let table = SlotTable::new(self.initial);
+        found.iter().for_each(|found| table.merge(found.released()));
+        let (groups, destroyed) = (self.groups(), self.destroyed());
+        let exists =
+            |number: &u64| destroyed.get(number).is_none_or(|d| Some(d) < groups.get(number));
+        let slots = missing.ranges().iter().flat_map(|range| range.first..=range.last);
+        slots.map(|slot| table.group_of(slot).number()).filter(exists).collect()
+    }
 }

@@ -1,132 +1,188 @@
-//! Writes the groups of a cluster to an RDB file, each as of one log index.
+//! Writes the slots of a cluster to an RDB file, each as of one log index of its owner.
 //!
 //! For one group at a time, the leader takes a regular snapshot, which is downloaded and loaded
-//! into a local state machine.
+//! into a local state machine. A slot is written from the first snapshot that owns it. A slot that
+//! moved to a group that was already read, or was in transit, is picked up by a later pass.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, Cursor, Read, Write};
-use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use engine::{GroupId, GroupReport, NodeId, SNAPSHOT_PART_BYTES, StateMachine};
 use wal::snapshot::FileReader;
 
+use super::owners::{self, Owned};
 use super::{BackupError, Progress};
+use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::Cluster;
-use crate::kv::{Kv, KvGauges};
+use crate::kv::Kv;
 use crate::rdb::Writer;
 use crate::resp::reply::Reply;
-use crate::slots::{SlotMap, SlotRange, slot_of};
+use crate::slots::{SLOTS, SlotMap, SlotRange, SlotSet, SlotTable, slot_of};
 
 /// Interval between polls for a finished snapshot.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Before a group is tried again.
+/// The pause between passes over the groups.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Writes all keys to `out`. Gives how many there were.
-pub(super) fn save(
-    cluster: &mut Cluster,
-    slots: SlotMap,
-    timeout: Duration,
-    out: &mut dyn Write,
-) -> Result<u64, BackupError> {
-    write_groups(slots, out, |group| fetch(cluster, group, slots, timeout).map(Some))
+/// An RDB file that takes each slot at most once.
+pub(super) struct SlotWriter<'o> {
+    writer: Writer<&'o mut dyn Write>,
+    unwritten: SlotSet,
+    keys: u64,
+    progress: Progress,
 }
 
-/// Writes the keys of all groups to `out`, but of those of which there is nothing. Gives how many
-/// there were.
-pub(super) fn write_groups(
-    slots: SlotMap,
-    out: &mut dyn Write,
-    mut fetch: impl FnMut(GroupId) -> Result<Option<Kv>, BackupError>,
-) -> Result<u64, BackupError> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let mut writer = Writer::new(out, now.as_secs())?;
-    let (mut keys, mut progress) = (0, Progress::new());
-    for number in 1..=slots.groups() {
-        if let Some(kv) = fetch(GroupId(number as u64))? {
-            for (key, deadline, held) in kv.contents() {
-                held.write(&mut writer, key, deadline)?;
-                keys += 1;
-            }
-        }
-        progress.print(|| format!("saved {number} of {} groups, {keys} keys", slots.groups()));
+impl<'o> SlotWriter<'o> {
+    pub(super) fn new(out: &'o mut dyn Write) -> io::Result<Self> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let writer = Writer::new(out, now.as_secs())?;
+        Ok(Self { writer, unwritten: SlotRange::ALL.into(), keys: 0, progress: Progress::new() })
     }
-    writer.finish()?;
-    Ok(keys)
-}
 
-/// Fetches a group's state, including every write acknowledged before this call. Retries across
-/// leader changes and node failures until `timeout` expires.
-fn fetch(
-    cluster: &mut Cluster,
-    group: GroupId,
-    slots: SlotMap,
-    timeout: Duration,
-) -> Result<Kv, BackupError> {
-    let range = slots.range_of(group).unwrap_or(SlotRange::ALL);
-    let until = Instant::now() + timeout;
-    let mut progress = Progress::new();
-    loop {
-        match try_to_fetch(cluster, group, range, until) {
-            Ok(kv) => return Ok(kv),
-            Err(why) if Instant::now() > until => {
-                return Err(BackupError::Group { group, patience: timeout, why: why.to_string() });
-            }
-            Err(why) => {
-                progress.print(|| format!("retrying group {group}: {why}"));
-                thread::sleep(RETRY_DELAY);
-            }
+    /// Writes the keys of `slots`, which `kv` must hold, except for slots that are already written.
+    pub(super) fn write(&mut self, kv: &Kv, slots: &SlotSet) -> io::Result<()> {
+        let slots = slots.intersection(&self.unwritten);
+        for (key, deadline, held) in kv.contents_in(&slots) {
+            held.write(&mut self.writer, key, deadline)?;
+            self.keys += 1;
         }
+        self.unwritten = self.unwritten.difference(&slots);
+        let written = usize::from(SLOTS) - self.unwritten.len();
+        self.progress.print(|| format!("saved {written} of {SLOTS} slots, {} keys", self.keys));
+        Ok(())
+    }
+
+    /// Ends the file and returns the number of keys.
+    pub(super) fn finish(self) -> io::Result<u64> {
+        self.writer.finish()?;
+        Ok(self.keys)
     }
 }
 
-fn try_to_fetch(
-    cluster: &mut Cluster,
-    group: GroupId,
-    range: SlotRange,
-    until: Instant,
-) -> Result<Kv, Box<dyn Error>> {
-    let seen = cluster.look().remove(&group).unwrap_or_default();
-    let (leader, _) = seen.leader().ok_or("no reachable leader")?;
-    // Who answers this leads, and has applied whatever was acknowledged before.
-    cluster.command(leader, &[b"EXISTS", &key_of(range)])?;
-    let id = group.to_string();
-    let report = cluster.ask(leader, &["STATUS", &id])?;
-    let applied = GroupReport::parse(report.trim_end()).ok_or("malformed group report")?.applied;
-    let index = loop {
-        let newest = cluster.ask(leader, &["SNAPSHOT", &id, &applied.to_string()])?;
-        if newest.parse::<u64>()? >= applied.0 {
-            break newest;
-        }
-        if Instant::now() > until {
-            return Err("timed out waiting for a snapshot; see the leader's log".into());
-        }
-        thread::sleep(POLL_INTERVAL);
-    };
-    let parts = SnapshotReader {
-        cluster,
-        leader,
-        id,
-        index,
-        offset: 0,
-        part: Cursor::default(),
-        over: false,
-    };
-    let mut reader = FileReader::new(parts)?;
-    let mut kv = Kv::new(range, 0, Arc::<KvGauges>::default());
-    let mut piece = Vec::new();
-    while reader.next(&mut piece)? {
-        kv.restore_piece(&piece)?;
-    }
-    Ok(kv)
+/// A running cluster to back up.
+pub(super) struct Source {
+    cluster: Cluster,
+    cluster_id: u128,
+    initial: SlotMap,
 }
 
-/// A key that belongs to a group.
-fn key_of(range: SlotRange) -> Vec<u8> {
-    let is_in = |key: &Vec<u8>| (range.first..=range.last).contains(&slot_of(key));
-    (0u64..).map(|n| n.to_string().into_bytes()).find(is_in).unwrap_or_default()
+impl Source {
+    pub(super) fn new(cluster: Cluster, cluster_id: u128, initial: SlotMap) -> Self {
+        Self { cluster, cluster_id, initial }
+    }
+
+    /// Writes all keys to `out` and returns their number. Retries across leader changes, node
+    /// failures and handoffs until no slot was saved for `timeout`.
+    pub(super) fn save(
+        &mut self,
+        timeout: Duration,
+        out: &mut dyn Write,
+    ) -> Result<u64, BackupError> {
+        let mut file = SlotWriter::new(out)?;
+        let (mut until, mut progress) = (Instant::now() + timeout, Progress::new());
+        loop {
+            let mut failures = BTreeMap::new();
+            for (group, seen) in self.cluster.look() {
+                match self.fetch(group, &seen, &file.unwritten, until) {
+                    Ok(Some((kv, slots))) => {
+                        file.write(&kv, &slots)?;
+                        until = Instant::now() + timeout;
+                    }
+                    Ok(None) => {}
+                    Err(why) => drop(failures.insert(group.number(), why.to_string())),
+                }
+                if file.unwritten.is_empty() {
+                    return Ok(file.finish()?);
+                }
+            }
+            let (group, why) = self.obstacle(&file.unwritten, failures);
+            if Instant::now() > until {
+                return Err(BackupError::Group { group, patience: timeout, why });
+            }
+            progress.print(|| format!("retrying group {group}: {why}"));
+            thread::sleep(RETRY_DELAY);
+        }
+    }
+
+    /// Returns the presumed owner of the first unwritten slot, and why it could not be read.
+    fn obstacle(
+        &mut self,
+        unwritten: &SlotSet,
+        mut failures: BTreeMap<u64, String>,
+    ) -> (GroupId, String) {
+        let table = SlotTable::new(self.initial);
+        owners::refresh(&mut self.cluster, &table);
+        let group = table.group_of(unwritten.ranges().first().map_or(0, |range| range.first));
+        let unowned = || format!("no reachable group owns slots {unwritten}");
+        (group, failures.remove(&group.number()).unwrap_or_else(unowned))
+    }
+
+    /// Fetches a group's state and the `wanted` slots that it owns, if there are any. The state
+    /// includes every write to those slots that was acknowledged before this call.
+    fn fetch(
+        &mut self,
+        group: GroupId,
+        seen: &Seen,
+        wanted: &SlotSet,
+        until: Instant,
+    ) -> Result<Option<(Kv, SlotSet)>, Box<dyn Error>> {
+        let (leader, _) = seen.leader().ok_or("no reachable leader")?;
+        let before = Owned::read(&mut self.cluster, leader, group, self.initial)?;
+        let slots = before.slots().intersection(wanted);
+        let Some(key) = key_in(&slots) else { return Ok(None) };
+        // Only the leader of the key's owner replies, and only after applying all acknowledged
+        // writes. The second read proves that this group was the owner.
+        self.cluster.command(leader, &[b"EXISTS", &key])?;
+        let after = Owned::read(&mut self.cluster, leader, group, self.initial)?;
+        if !before.kept_until(&after).contains(slot_of(&key)) {
+            return Err("its slots are moving".into());
+        }
+        let kv = self.download(leader, group, until)?;
+        let slots = kv.ownership().slots().intersection(wanted);
+        Ok((!slots.is_empty()).then_some((kv, slots)))
+    }
+
+    /// Loads a snapshot that covers everything `leader` has applied.
+    fn download(
+        &mut self,
+        leader: NodeId,
+        group: GroupId,
+        until: Instant,
+    ) -> Result<Kv, Box<dyn Error>> {
+        let (cluster, id) = (&mut self.cluster, group.0.to_string());
+        let report = cluster.ask(leader, &["STATUS", &id])?;
+        let report = GroupReport::parse(report.trim_end()).ok_or("malformed group report")?;
+        let index = loop {
+            let newest = cluster.ask(leader, &["SNAPSHOT", &id, &report.applied.to_string()])?;
+            if newest.parse::<u64>()? >= report.applied.0 {
+                break newest;
+            }
+            if Instant::now() > until {
+                return Err("timed out waiting for a snapshot; see the leader's log".into());
+            }
+            thread::sleep(POLL_INTERVAL);
+        };
+        let part = Cursor::default();
+        let parts = SnapshotReader { cluster, leader, id, index, offset: 0, part, over: false };
+        let mut reader = FileReader::new(parts)?;
+        let mut kv = Kv::for_group(group, self.initial, self.cluster_id);
+        let mut chunk = Vec::new();
+        while reader.next(&mut chunk)? {
+            kv.restore_piece(&chunk)?;
+        }
+        Ok(kv)
+    }
+}
+
+/// Returns a key in one of the slots, or `None` if there are no slots.
+fn key_in(slots: &SlotSet) -> Option<Vec<u8>> {
+    if slots.is_empty() {
+        return None;
+    }
+    (0u64..).map(|n| n.to_string().into_bytes()).find(|key| slots.contains(slot_of(key)))
 }
 
 /// Reads a snapshot file from a node, chunk by chunk.

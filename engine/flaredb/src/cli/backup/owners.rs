@@ -1,0 +1,89 @@
+//! Finds out which slots the groups of a running cluster own.
+
+use std::error::Error;
+
+use engine::{GroupId, NodeId};
+
+use crate::cli::admin::remote::{AskError, Cluster};
+use crate::kv::handoff::Ownership;
+use crate::slots::{Assignment, SlotMap, SlotSet, SlotTable};
+
+/// The slots that a group owned at one point in time.
+#[derive(Debug)]
+pub(super) struct Owned {
+    /// Slots and epoch of each partition.
+    partitions: Vec<(SlotSet, u32)>,
+    /// Whether the group is known to have had no keys.
+    is_empty: bool,
+}
+
+impl Owned {
+    /// Reads the ownership of `group`, linearizably. A node without handoff support proves that
+    /// the `initial` map still applies.
+    pub(super) fn read(
+        cluster: &mut Cluster,
+        leader: NodeId,
+        group: GroupId,
+        initial: SlotMap,
+    ) -> Result<Self, Box<dyn Error>> {
+        match cluster.ask(leader, &["OWNERSHIP", &group.0.to_string()]) {
+            Ok(json) => {
+                let Ownership { partitions, .. } = serde_json::from_str(&json)?;
+                let is_empty = partitions.iter().all(|partition| partition.keys == 0);
+                let partitions = partitions.into_iter().map(|p| (p.slots, p.epoch)).collect();
+                Ok(Self { partitions, is_empty })
+            }
+            Err(AskError::Refused(text)) if text.contains("unknown subcommand") => {
+                let partition = initial.range_of(group).map(|range| (range.into(), 0));
+                Ok(Self { partitions: partition.into_iter().collect(), is_empty: false })
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(super) fn slots(&self) -> SlotSet {
+        self.partitions.iter().fold(SlotSet::default(), |all, (slots, _)| all.union(slots))
+    }
+
+    pub(super) fn has_no_keys(&self) -> bool {
+        self.is_empty
+    }
+
+    /// Returns the slots that the group owned without interruption from `self` until `later`.
+    pub(super) fn kept_until(&self, later: &Self) -> SlotSet {
+        let mut kept = SlotSet::default();
+        for (slots, epoch) in &self.partitions {
+            for (still, _) in later.partitions.iter().filter(|(_, other)| other == epoch) {
+                kept = kept.union(&slots.intersection(still));
+            }
+        }
+        kept
+    }
+}
+
+/// Merges the slot tables of all reachable nodes into `table`. The result is only a hint.
+pub(super) fn refresh(cluster: &mut Cluster, table: &SlotTable) {
+    for node in cluster.nodes() {
+        let Ok(json) = cluster.ask(node, &["SLOTS"]) else { continue };
+        if let Ok(assignments) = serde_json::from_str::<Vec<Assignment>>(&json) {
+            table.merge(&assignments);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slots::SlotRange;
+
+    #[test]
+    fn slots_that_left_or_came_back_were_not_kept() {
+        let owned = |partitions: &[(u16, u16, u32)]| {
+            let partition = |&(first, last, epoch)| (SlotRange { first, last }.into(), epoch);
+            Owned { partitions: partitions.iter().map(partition).collect(), is_empty: false }
+        };
+        let before = owned(&[(0, 99, 0), (200, 299, 3)]);
+        let later = owned(&[(0, 49, 0), (50, 59, 2), (100, 199, 3), (200, 299, 3)]);
+        assert_eq!(before.kept_until(&later).to_string(), "0-49,200-299");
+    }
+}
