@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use flaredb::config::{Config, NodeEntry, NumberOrWord, Partial};
 use flaredb::node::Node;
 use ports::address;
+use serde_json::json;
 
 fn config(folder: &std::path::Path, http: SocketAddr) -> Config {
     let flags = Partial {
@@ -180,6 +181,80 @@ fn a_node_shows_how_it_is() {
 
     node.shutdown();
     assert!(TcpStream::connect(addr).is_err(), "the port is closed");
+}
+
+/// Sends an inline command and returns everything that the node replies.
+fn call(addr: SocketAddr, line: &str) -> String {
+    let mut stream = TcpStream::connect(addr).unwrap();
+    write!(stream, "{line}\r\nQUIT\r\n").unwrap();
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).unwrap();
+    reply
+}
+
+fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !holds() {
+        assert!(started.elapsed() < Duration::from_secs(30), "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn every_view_follows_slot_ownership() {
+    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
+    let config = config(folder.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    let node = Node::start(&config).unwrap();
+    let (addr, client) = (node.http_addr().unwrap(), config.nodes[0].client);
+    let admin = |words: &str| {
+        wait_for(words, || !call(client, &format!("FLARE.ADMIN {words}")).starts_with('-'));
+    };
+    let state = || serde_json::from_str::<serde_json::Value>(&get(addr, "/v1/state").1).unwrap();
+    admin("CREATE 3 1");
+    admin("CREATE 4 1");
+    admin("HANDOFF 1 100 199 3");
+    wait_for("the slots move", || {
+        let state = state();
+        state["groups"][2]["slots"] == json!([[100, 199]]) && state["slots_in_transit"] == json!([])
+    });
+    // Group 5 never gets a leader, because node 9 is silent. This handoff keeps running.
+    let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    admin(&format!("NODE 9 1 {} -", silent.local_addr().unwrap()));
+    admin("CREATE 5 1 9");
+    admin("HANDOFF 2 16000 16383 5");
+    wait_for("the handoff is listed", || state()["handoffs"][0]["to"] == 5);
+
+    let state = state();
+    let slots =
+        |place: usize| ["slots", "first_slot", "last_slot"].map(|k| &state["groups"][place][k]);
+    assert_eq!(json!(slots(0)), json!([[[0, 99], [200, 8191]], 0, 99]));
+    assert_eq!(json!(slots(3)), json!([[], 1, 0]));
+    assert_eq!(state["ok"], true, "a group without slots needs no leader");
+
+    let run = |words: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
+        let output = command.args(words).args(["--at", &addr.to_string()]).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let assert_has = |text: String, expected: &[&str]| {
+        expected.iter().for_each(|part| assert!(text.contains(part), "no {part} in\n{text}"));
+    };
+    let metrics = ["flaredb_handoffs 1\n", "_slots_in_transit 0\n", "_cluster_groups 5\n"];
+    assert_has(get(addr, "/metrics").1, &metrics);
+    let info = [
+        "group1:slots=0-99,leader=1,core=0,keys=0,ranges=0-99;200-8191\r",
+        "group4:slots=none,",
+        "handoff2:to=5,ranges=16000-16383,percent=",
+    ];
+    assert_has(call(client, "INFO groups handoffs"), &info);
+    assert_has(run(&["status"]), &["group 2 -> 5: copying", "group 5 (slots none) has no leader"]);
+    let top = ["handoff group 2 -> 5", "slots 16000-16383", "0-99,200-8191"];
+    assert_has(run(&["top", "--once", "--every", "50ms"]), &top);
+    match rendered(addr) {
+        None => println!("skipped: chromium is not installed"),
+        Some(page) => assert_has(page, &["<td>0–99, 200–8191</td>", "<td>2 → 5</td>"]),
+    }
+    node.shutdown();
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! INFO: node status and statistics, using Redis's field names where they exist.
 
+use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 
-use engine::{Counter, Durations, LogSync, NodeView, ShardMetrics};
+use engine::{Counter, Durations, GroupId, LogSync, NodeView, ShardMetrics};
 
 use crate::command::SPECS;
 use crate::config::tuning::Tunable;
 use crate::rdb::REDIS_VERSION;
+use crate::slots::{SlotRange, SlotSet};
 use crate::state::Server;
 use crate::state::error_stats;
 use crate::state::loading::Loading;
@@ -18,7 +20,7 @@ use crate::state::topology::{Endpoint, Health};
 /// Sections that are shown only if they are asked for, or all.
 const DETAILS: [&str; 2] = ["commandstats", "latencystats"];
 
-const SECTIONS: [&str; 17] = [
+const SECTIONS: [&str; 18] = [
     "server",
     "clients",
     "memory",
@@ -30,6 +32,7 @@ const SECTIONS: [&str; 17] = [
     "errorstats",
     "raft",
     "groups",
+    "handoffs",
     "cores",
     "stages",
     "cluster",
@@ -78,6 +81,7 @@ impl Page<'_> {
             "errorstats" => self.errors(),
             "raft" => self.raft(),
             "groups" => self.groups(),
+            "handoffs" => self.handoffs(),
             "cores" => self.cores(),
             "stages" => self.stages(),
             "cluster" => self.cluster(),
@@ -263,18 +267,42 @@ impl Page<'_> {
         let led = self.server.led(self.view).count();
         self.line("groups", self.view.groups().len());
         self.line("groups_led", led);
+        let mut owned: BTreeMap<u64, Vec<SlotRange>> = BTreeMap::new();
+        for assignment in self.server.slot_table().assignments().iter() {
+            owned.entry(assignment.group).or_default().push(assignment.slots);
+        }
         for group in self.view.groups().iter() {
             let leader = self.view.leader(group.id).map_or(0, |node| node.0);
-            let Some(range) = self.server.slots().range_of(group.id) else {
-                continue;
-            };
+            let slots = owned.remove(&group.id.number()).into_iter().flatten().collect();
+            let ranges = ranges(&slots);
+            // Existing parsers expect one range in `slots`.
+            let first = ranges.split(';').next().unwrap_or_default();
             let keys = self.server.gauges(group.id).map_or(0, |gauges| gauges.keys.read());
-            let shard = self.view.shard_of(group.id);
+            let core = self.view.shard_of(group.id);
+            let fields = format!("slots={first},leader={leader},core={core},keys={keys}");
+            self.line(&format!("group{}", group.id), format_args!("{fields},ranges={ranges}"));
+        }
+    }
+
+    /// The handoffs whose source has a replica here, named after their source.
+    fn handoffs(&mut self) {
+        let active = self.server.active_handoffs();
+        let jobs = active.iter().filter_map(|group| Some((group.group, group.outgoing.as_ref()?)));
+        self.line("handoffs", jobs.clone().count());
+        let assignments = self.server.slot_table().assignments();
+        let in_transit = assignments.iter().filter(|assignment| assignment.in_transit);
+        self.line("slots_in_transit", in_transit.map(|a| a.slots.len()).sum::<usize>());
+        for (from, job) in jobs {
+            let [from, to] = [from, job.to].map(|id| GroupId(id).number());
+            let [throttled, released] = [job.throttled, job.released].map(u8::from);
             self.line(
-                &format!("group{}", group.id),
+                &format!("handoff{from}"),
                 format_args!(
-                    "slots={}-{},leader={leader},core={shard},keys={keys}",
-                    range.first, range.last
+                    "to={to},ranges={},percent={},copied_bytes={},throttled={throttled},\
+                     released={released}",
+                    ranges(&job.slots),
+                    job.percent,
+                    job.copied_bytes
                 ),
             );
         }
@@ -350,6 +378,12 @@ impl Page<'_> {
             self.line("db0", format_args!("keys={keys},expires={expiring},avg_ttl=0"));
         }
     }
+}
+
+/// Returns `0-99;200-299` or `none`. A comma would end the field.
+fn ranges(slots: &SlotSet) -> String {
+    let all: Vec<_> = slots.ranges().iter().map(|r| format!("{}-{}", r.first, r.last)).collect();
+    if all.is_empty() { "none".to_owned() } else { all.join(";") }
 }
 
 fn mebibytes(bytes: u64) -> f64 {

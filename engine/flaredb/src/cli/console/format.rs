@@ -1,5 +1,7 @@
 //! Human-readable formatting of counts, sizes and durations.
 
+use crate::server::http::ownership::HandoffStats;
+
 /// A number with a unit of thousands: `980`, `12.3k`, `4.56M`.
 pub(super) fn count(n: u64) -> String {
     scaled(n, 1000.0, ["", "k", "M", "G", "T"])
@@ -44,6 +46,13 @@ pub(super) fn age(seconds: u64) -> String {
         () if minutes > 0 => format!("{minutes}m {}s", seconds % 60),
         () => format!("{seconds}s"),
     }
+}
+
+/// A handoff: `group 1 -> 4: copying, 40%, 3.20 MiB, slots 100-199`.
+pub(super) fn handoff(handoff: &HandoffStats) -> String {
+    let HandoffStats { from, to, percent, .. } = handoff;
+    let (phase, copied) = (handoff.phase(), bytes(handoff.copied_bytes));
+    format!("group {from} -> {to}: {phase}, {percent}%, {copied}, slots {}", handoff.slots)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::poll::Sample;
+use crate::server::http::ownership::{HandoffStats, Ranges};
 use crate::server::http::state::{GroupState, NodeState, StageState};
 
 /// Health and per-second activity of a cluster.
@@ -12,6 +13,7 @@ use crate::server::http::state::{GroupState, NodeState, StageState};
 pub(super) struct Overview {
     pub(super) nodes: Vec<NodeStats>,
     pub(super) groups: Vec<GroupStats>,
+    pub(super) handoffs: Vec<HandoffStats>,
     /// Addresses that do not answer, and why.
     pub(super) silent: BTreeMap<String, String>,
     /// Nodes of the cluster that were not asked or do not answer, and where clients reach them.
@@ -56,8 +58,10 @@ pub(super) struct CoreStats {
 #[derive(Debug, Serialize)]
 pub(super) struct GroupStats {
     pub(super) group: u64,
+    /// With `last_slot`, the first range of `slots`; 1 and 0 if there is none.
     pub(super) first_slot: u16,
     pub(super) last_slot: u16,
+    pub(super) slots: Ranges,
     pub(super) leader: Option<u64>,
     pub(super) core: usize,
     pub(super) keys: u64,
@@ -85,7 +89,7 @@ impl Overview {
         }
         nodes.sort_by_key(|node| node.node);
         let missing = missing(now);
-        Self { nodes, groups: groups(now), silent, missing }
+        Self { nodes, groups: groups(now), handoffs: handoffs(now), silent, missing }
     }
 
     /// How many nodes there should be: as many as the nodes know of, or were asked.
@@ -192,6 +196,7 @@ fn groups(now: &Sample) -> Vec<GroupStats> {
                 group: group.id,
                 first_slot: group.first_slot,
                 last_slot: group.last_slot,
+                slots: group.slots(),
                 leader: group.leader,
                 core: group.core,
                 keys: group.keys,
@@ -204,9 +209,66 @@ fn groups(now: &Sample) -> Vec<GroupStats> {
     all.into_values().collect()
 }
 
+/// Returns the running handoffs. The source's leader decides, if it replied: a follower may still
+/// show a handoff that has ended.
+fn handoffs(now: &Sample) -> Vec<HandoffStats> {
+    let states = || now.nodes.iter().filter_map(|(_, state)| state.as_ref().ok());
+    let leads = |state: &NodeState, id| {
+        state.groups.iter().any(|group| group.id == id && group.leader == Some(state.node))
+    };
+    let mut all = BTreeMap::new();
+    for state in states() {
+        for handoff in &state.handoffs {
+            if leads(state, handoff.from) || !states().any(|other| leads(other, handoff.from)) {
+                all.insert(handoff.from, handoff.clone());
+            }
+        }
+    }
+    all.into_values().collect()
+}
+
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
+
+    /// The state of a node without handoff support. Node 1 leads the only group.
+    fn old_state(node: u64) -> Value {
+        json!({
+            "version": "", "node": node, "uptime_seconds": 0, "fsync_micros": null, "ok": true,
+            "nodes": [], "cores": [], "stages": {},
+            "groups": [{
+                "id": 1, "first_slot": 0, "last_slot": 16_383, "leader": 1, "core": 0,
+                "here": true, "keys": 0, "bytes": 0, "applied": 1, "lag": null
+            }]
+        })
+    }
+
+    fn overview(states: &[&Value]) -> Overview {
+        let node = |state: &&Value| {
+            (([127, 0, 0, 1], 1).into(), Ok(serde_json::from_value((*state).clone()).unwrap()))
+        };
+        let nodes = states.iter().map(node).collect();
+        let sample = Sample { at: std::time::Instant::now(), nodes };
+        Overview::between(&sample, &sample)
+    }
+
+    #[test]
+    fn an_old_node_has_one_range_per_group() {
+        assert_eq!(overview(&[&old_state(1)]).groups[0].slots.to_string(), "0-16383");
+    }
+
+    #[test]
+    fn a_follower_reports_a_handoff_only_in_place_of_its_leader() {
+        let mut follower = old_state(2);
+        follower["handoffs"] = json!([{
+            "from": 1, "to": 2, "slots": [[5, 9]], "percent": 50, "copied_bytes": 7,
+            "throttled": false, "released": false
+        }]);
+        assert_eq!(overview(&[&follower]).handoffs[0].slots.to_string(), "5-9");
+        assert!(overview(&[&follower, &old_state(1)]).handoffs.is_empty());
+    }
 
     fn stage(below: &[u64], count: u64) -> StageState {
         StageState { count, p50_micros: 0, p99_micros: 0, below: below.to_vec() }

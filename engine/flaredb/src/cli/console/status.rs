@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::format::{age, bytes, count, micros};
+use super::format::{age, bytes, count, handoff, micros};
 use super::stats::{GroupStats, NodeStats, Overview};
 
 /// Groups with trouble that are named.
@@ -10,7 +10,7 @@ const GROUPS_NAMED: usize = 10;
 
 /// The whole text.
 pub(super) fn text(overview: &Overview) -> String {
-    let Overview { nodes, groups, silent, missing } = overview;
+    let Overview { nodes, groups, handoffs, silent, missing } = overview;
     let (up, all) = (nodes.len(), overview.nodes_expected());
     let led = groups.iter().filter(|group| group.leader.is_some()).count();
     let mut text = String::new();
@@ -43,6 +43,12 @@ pub(super) fn text(overview: &Overview) -> String {
             micros(fsync_micros.unwrap_or(0)),
         );
     }
+    if !handoffs.is_empty() {
+        text += "\nslot handoffs:\n";
+    }
+    for running in handoffs {
+        let _ = writeln!(text, "  {}", handoff(running));
+    }
     for (addr, why) in silent {
         let _ = writeln!(text, "\nno reply from {addr}: {why}");
     }
@@ -55,8 +61,8 @@ pub(super) fn text(overview: &Overview) -> String {
     }
     let trouble: Vec<&GroupStats> = groups.iter().filter(|group| group.leader.is_none()).collect();
     for group in trouble.iter().take(GROUPS_NAMED) {
-        let GroupStats { group, first_slot, last_slot, .. } = group;
-        let _ = writeln!(text, "\ngroup {group} (slots {first_slot}-{last_slot}) has no leader");
+        let GroupStats { group, slots, .. } = group;
+        let _ = writeln!(text, "\ngroup {group} (slots {slots}) has no leader");
     }
     if trouble.len() > GROUPS_NAMED {
         let _ = writeln!(text, "and {} more groups", trouble.len() - GROUPS_NAMED);

@@ -14,7 +14,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
 
 use super::ConsoleError;
-use super::format::{age, bytes, count, micros};
+use super::format::{age, bytes, count, handoff, micros};
 use super::poll::Sample;
 use super::stats::{GroupStats, Overview};
 
@@ -22,6 +22,8 @@ use super::stats::{GroupStats, Overview};
 const HISTORY: usize = 400;
 /// Cells between two columns of a table.
 const GAP: u16 = 2;
+/// The widest list of slot ranges. A longer one is shown as a count.
+const SLOTS_WIDTH_MAX: usize = 35;
 
 /// Draws until somebody wants to leave.
 pub(super) fn run(nodes: &[SocketAddr], every: Duration) -> Result<(), ConsoleError> {
@@ -71,6 +73,7 @@ fn wait_for_quit(timeout: Duration) -> std::io::Result<bool> {
 pub(super) fn text(overview: &Overview, columns: u16) -> Result<String, std::io::Error> {
     let cores = overview.cores().count();
     let lines = 8 + overview.nodes_expected() + cores + overview.groups.len();
+    let lines = lines + handoff_lines(overview).len();
     let height = u16::try_from(lines).unwrap_or(u16::MAX).min(u16::MAX / columns);
     let mut terminal = Terminal::new(TestBackend::new(columns, height))?;
     let drawn = terminal.draw(|frame| screen(frame, overview, &VecDeque::new()))?;
@@ -85,7 +88,8 @@ pub(super) fn text(overview: &Overview, columns: u16) -> Result<String, std::io:
 fn screen(frame: &mut Frame<'_>, overview: &Overview, history: &VecDeque<u64>) {
     let height = |rows: usize| Constraint::Length(u16::try_from(rows).unwrap_or(u16::MAX));
     let chart = if history.is_empty() { 0 } else { 3 };
-    let [title, load, _, by_node, _, by_core, _, by_group] = Layout::vertical([
+    let handoffs = handoff_lines(overview);
+    let [title, load, _, by_node, _, by_core, _, by_handoff, by_group] = Layout::vertical([
         height(1),
         height(chart),
         height(1),
@@ -93,6 +97,7 @@ fn screen(frame: &mut Frame<'_>, overview: &Overview, history: &VecDeque<u64>) {
         height(1),
         height(overview.cores().count() + 1),
         height(1),
+        height(handoffs.len()),
         Constraint::Fill(1),
     ])
     .areas(frame.area());
@@ -102,7 +107,15 @@ fn screen(frame: &mut Frame<'_>, overview: &Overview, history: &VecDeque<u64>) {
     frame.render_widget(chart, load);
     frame.render_widget(node_table(overview, by_node.width), by_node);
     frame.render_widget(core_table(overview, by_core.width), by_core);
+    frame.render_widget(Paragraph::new(handoffs), by_handoff);
     group_table(frame, overview, by_group);
+}
+
+/// One line per running handoff, and a blank line after them.
+fn handoff_lines(overview: &Overview) -> Vec<Line<'static>> {
+    let line = |running| Line::from(format!("handoff {}", handoff(running))).fg(Color::Cyan);
+    let blank = overview.handoffs.first().map(|_| Line::default());
+    overview.handoffs.iter().map(line).chain(blank).collect()
 }
 
 fn headline(overview: &Overview, has_keys: bool) -> Paragraph<'_> {
@@ -214,6 +227,11 @@ fn group_table(frame: &mut Frame<'_>, overview: &Overview, area: Rect) {
     let lag = |group: &GroupStats| group.lag.iter().flat_map(|lag| lag.values()).max().copied();
     let mut groups: Vec<&GroupStats> = overview.groups.iter().collect();
     groups.sort_by_key(|group| (group.leader.is_some(), group.group));
+    let slots = |group: &GroupStats| match group.slots.to_string() {
+        ranges if ranges.len() <= SLOTS_WIDTH_MAX => ranges,
+        _ => format!("{} slots", group.slots.slot_count()),
+    };
+    let width = groups.iter().map(|group| slots(group).len() as u16).fold(13, u16::max);
     let rows = groups.into_iter().map(|group| {
         let style = match group.leader {
             None => Style::new().fg(Color::Red),
@@ -221,7 +239,7 @@ fn group_table(frame: &mut Frame<'_>, overview: &Overview, area: Rect) {
         };
         let texts = [
             group.group.to_string(),
-            format!("{}-{}", group.first_slot, group.last_slot),
+            slots(group),
             group.leader.map_or("none".into(), |node| format!("{node}.{}", group.core)),
             count(group.keys),
             bytes(group.bytes),
@@ -230,7 +248,7 @@ fn group_table(frame: &mut Frame<'_>, overview: &Overview, area: Rect) {
         (style, texts)
     });
     let head = ["group", "slots", "leader", "keys", "memory", "max replica lag"];
-    frame.render_widget(table(area.width, head, [5, 13, 6, 7, 10, 15], rows), area);
+    frame.render_widget(table(area.width, head, [5, width, 6, 7, 10, 15], rows), area);
 }
 
 #[cfg(test)]
@@ -267,7 +285,8 @@ mod tests {
             cores: vec![core],
         };
         let missing = BTreeMap::from([(2, Some("10.20.30.42:7000".into()))]);
-        Overview { nodes: vec![node], groups: Vec::new(), silent: BTreeMap::new(), missing }
+        let (groups, handoffs) = (Vec::new(), Vec::new());
+        Overview { nodes: vec![node], groups, handoffs, silent: BTreeMap::new(), missing }
     }
 
     #[test]

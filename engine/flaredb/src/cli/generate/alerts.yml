@@ -12,6 +12,24 @@ groups:
           description: >-
             Some groups have lost quorum. Start the nodes that `flaredb status` lists as missing. If they are
             permanently lost, recover the data on the surviving nodes with `flaredb salvage`.
+      - alert: FlareDBSlotsInTransit
+        expr: flaredb_slots_in_transit > 0 and changes(flaredb_slots_in_transit[1m]) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} slots are stuck between two groups, as seen by {{ $labels.instance }}"
+          description: >-
+            The source of a handoff has released the slots, but the target does not serve them. Restore the quorum
+            of both groups; `flaredb status` names them. The handoff then finishes by itself.
+      - alert: FlareDBHandoffStalled
+        expr: flaredb_handoffs > 0 and changes(flaredb_handoff_copied_bytes[2m]) == 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "The slot handoffs on {{ $labels.instance }} make no progress"
+          description: >-
+            Check with `flaredb status` that the target group has a leader, or stop the handoff with
+            `flaredb admin slots cancel`.
       - alert: FlareDBDiskFull
         expr: max by (instance) (flaredb_disk_full) == 1
         labels: { severity: critical }

@@ -1,4 +1,4 @@
-//! The Grafana dashboard: four rows of key panels, and a collapsed row of the other core metrics.
+//! The Grafana dashboard: five rows of key panels, and a collapsed row of the other core metrics.
 
 use engine::{MetricInfo, ShardMetrics};
 use serde_json::{Value, json};
@@ -13,7 +13,8 @@ const SELECTOR: &str = "{instance=~\"$instance\"}";
 /// The whole dashboard, over what Prometheus reads from `/metrics`.
 pub(super) fn dashboard() -> Value {
     let rows = [("Health", health()), ("Clients", clients()), ("Writes", writes())];
-    let rows = rows.into_iter().chain([("Disk and memory", space())]);
+    let rows =
+        rows.into_iter().chain([("Disk and memory", space()), ("Slot handoffs", handoffs())]);
     let (mut panels, mut top) = (Vec::new(), 0);
     for (title, row) in rows {
         panels.push(heading(title, top));
@@ -105,6 +106,22 @@ fn space() -> Vec<Value> {
         panel("Memory", memory, "bytes", &memories),
         panel("WAL throughput", "WAL bytes written per second.", "Bps", &[("", rate("wal_bytes"))]),
         panel("WAL live size", kept, "bytes", &[("", sum("wal_live_bytes"))]),
+    ]
+}
+
+fn handoffs() -> Vec<Value> {
+    let running = "Handoffs from groups that the node leads, and the cluster's group count.";
+    let counts = [
+        ("running", sum("handoffs")),
+        ("throttling writes", sum("handoffs_throttled")),
+        ("groups", sum("cluster_groups")),
+    ];
+    let copied = "Bytes copied by running handoffs. A flat line above zero is a stalled handoff.";
+    let transit = "Slots between two groups. Their commands wait, normally for milliseconds.";
+    vec![
+        panel("Handoffs and groups", running, "short", &counts),
+        panel("Handoff progress", copied, "bytes", &[("", sum("handoff_copied_bytes"))]),
+        panel("Slots in transit", transit, "short", &[("", sum("slots_in_transit"))]),
     ]
 }
 

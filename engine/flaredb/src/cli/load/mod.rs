@@ -59,7 +59,7 @@ pub fn duration(text: &str) -> Result<Duration, &'static str> {
 struct Counters {
     replies: AtomicU64,
     errors: AtomicU64,
-    /// Commands whose leader had changed since they were sent.
+    /// Commands whose leader or group had changed since they were sent.
     redirected: AtomicU64,
 }
 
@@ -99,7 +99,7 @@ pub fn drive(nodes: &[Node], duration: Duration, stop: &AtomicBool) -> Result<()
     println!("errors        {}", counters.errors.load(Ordering::Relaxed));
     match counters.redirected.load(Ordering::Relaxed) {
         0 => {}
-        redirected => println!("redirected    {redirected} (leader changes)"),
+        redirected => println!("redirected    {redirected} (leader changes or handoffs)"),
     }
     failed.map_or(Ok(()), Err)
 }
@@ -157,7 +157,7 @@ fn work(
     let mut histogram = histogram();
     let mut random = (view.node().0 << 32) | (number as u64 + 1);
     let (mut output, mut input) = (Vec::new(), Vec::new());
-    let slots = node.server().slots();
+    let slots = node.server().slot_table();
     while !ended.load(Ordering::Relaxed) {
         output.clear();
         let mut sent = 0;

@@ -3,6 +3,7 @@
 //! It is read-only and runs on its own thread, off the data path. It exposes no keys or values, but
 //! it shows the cluster topology and has no authentication: bind it to a trusted network.
 
+pub(crate) mod ownership;
 pub(crate) mod state;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

@@ -8,12 +8,16 @@ use engine::{AdminOp, Durations, GroupId, GroupReport};
 use serde::{Deserialize, Serialize};
 
 use super::Source;
+use super::ownership::{self, HandoffStats, Ranges};
+use crate::slots::SlotRange;
 use crate::state::DoorCounters;
 use crate::state::process::resident_bytes;
 use crate::state::topology::Health;
 
 /// Durations are counted below 2^n microseconds, for n from 0 to this.
 const POWERS: u32 = 24;
+/// `first_slot` and `last_slot` of a group without slots. Older tools require numbers there.
+const EMPTY_RANGE: (u16, u16) = (1, 0);
 
 /// A node and what it sees.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -27,6 +31,11 @@ pub(crate) struct NodeState {
     pub(crate) ok: bool,
     pub(crate) nodes: Vec<PeerState>,
     pub(crate) groups: Vec<GroupState>,
+    /// The handoffs whose source has a replica here.
+    #[serde(default)]
+    pub(crate) handoffs: Vec<HandoffStats>,
+    #[serde(default)]
+    pub(crate) slots_in_transit: Ranges,
     /// Counters and gauges by name, for each core.
     pub(crate) cores: Vec<BTreeMap<String, u64>>,
     /// How long requests stay in each stage, all cores together.
@@ -44,8 +53,11 @@ pub(crate) struct PeerState {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct GroupState {
     pub(crate) id: u64,
+    /// With `last_slot`, the group's first range, or [`EMPTY_RANGE`].
     pub(crate) first_slot: u16,
     pub(crate) last_slot: u16,
+    /// All its ranges. Older nodes omit this; use [`GroupState::slots`].
+    slots: Option<Ranges>,
     pub(crate) leader: Option<u64>,
     /// The core that has it, the same on every node.
     pub(crate) core: usize,
@@ -56,6 +68,13 @@ pub(crate) struct GroupState {
     pub(crate) applied: Option<u64>,
     /// If it is led here: by how many entries the other members are behind, by node.
     pub(crate) lag: Option<BTreeMap<u64, u64>>,
+}
+
+impl GroupState {
+    pub(crate) fn slots(&self) -> Ranges {
+        let only = SlotRange { first: self.first_slot, last: self.last_slot };
+        self.slots.clone().unwrap_or_else(|| Ranges::from_iter([only]))
+    }
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -71,8 +90,10 @@ impl NodeState {
     pub(super) async fn of(source: &Source) -> Self {
         let (view, server) = (&source.view, &source.server);
         let reports = reports(source).await;
+        let owned = ownership::slots_by_group(server);
         let group = |spec: &engine::GroupSpec| {
-            let range = server.slots().range_of(spec.id)?;
+            let slots = owned.get(&spec.id.number()).cloned().unwrap_or_default();
+            let (first_slot, last_slot) = slots.first().unwrap_or(EMPTY_RANGE);
             let gauges = server.gauges(spec.id);
             let report = reports.get(&spec.id.number());
             let lag = |report: &GroupReport| {
@@ -81,10 +102,11 @@ impl NodeState {
                 };
                 report.peers.iter().map(behind).collect()
             };
-            Some(GroupState {
+            GroupState {
                 id: spec.id.number(),
-                first_slot: range.first,
-                last_slot: range.last,
+                first_slot,
+                last_slot,
+                slots: Some(slots),
                 leader: view.leader(spec.id).map(|node| node.0),
                 core: view.shard_of(spec.id),
                 here: report.is_some(),
@@ -92,7 +114,7 @@ impl NodeState {
                 bytes: gauges.map_or(0, |gauges| gauges.bytes.read()),
                 applied: report.map(|report| report.applied.0),
                 lag: report.filter(|report| report.leads).map(lag),
-            })
+            }
         };
         let node = |spec: &engine::NodeSpec| PeerState {
             id: spec.id.0,
@@ -112,7 +134,9 @@ impl NodeState {
             fsync_micros: view.fsync().map(|time| time.as_micros() as u64),
             ok: Health::of(view, server.slot_table()).is_ok(),
             nodes: view.nodes().iter().map(node).collect(),
-            groups: view.groups().iter().filter_map(group).collect(),
+            groups: view.groups().iter().map(group).collect(),
+            handoffs: ownership::handoffs(server),
+            slots_in_transit: ownership::slots_in_transit(server),
             cores: view.shards().iter().enumerate().map(core).collect(),
             stages: stages(source),
         }
@@ -147,7 +171,7 @@ fn stages(source: &Source) -> BTreeMap<String, StageState> {
     names.map(stage).collect()
 }
 
-/// What the engine does not count: the Redis door, and memory.
+/// Renders the metrics that the engine does not have: commands, slots and memory.
 pub(super) fn server_metrics(Source { view, server, .. }: &Source) -> String {
     type Read = fn(&DoorCounters) -> u64;
     let all: [(&str, &str, Read); 4] = [
@@ -174,8 +198,28 @@ pub(super) fn server_metrics(Source { view, server, .. }: &Source) -> String {
         }
     }
     let served = Health::of(view, server.slot_table()).reachable;
+    // Only the source's leader reports a handoff, so that a sum over nodes counts it once.
+    let mut handoffs = ownership::handoffs(server);
+    handoffs.retain(|handoff| handoff.is_led_here(view));
     for (name, help, value) in [
         ("slots_served", "Slots whose leader this node can reach.", u64::from(served)),
+        (
+            "slots_in_transit",
+            "Slots released by their source group and not yet known to be served by their target.",
+            ownership::slots_in_transit(server).slot_count(),
+        ),
+        ("cluster_groups", "Groups in the cluster, as known here.", view.groups().len() as u64),
+        ("handoffs", "Running slot handoffs from groups led by this node.", handoffs.len() as u64),
+        (
+            "handoffs_throttled",
+            "Running slot handoffs from groups led by this node that throttle writes.",
+            handoffs.iter().filter(|handoff| handoff.throttled).count() as u64,
+        ),
+        (
+            "handoff_copied_bytes",
+            "Bytes copied so far by the running slot handoffs from groups led by this node.",
+            handoffs.iter().map(|handoff| handoff.copied_bytes).sum(),
+        ),
         (
             "memory_bytes",
             "Memory used by keys and values on this node, in bytes.",

@@ -1,0 +1,126 @@
+//! Slot ownership and running handoffs, as `/v1/state` and the metrics report them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use engine::{GroupId, NodeView};
+use serde::{Deserialize, Serialize};
+
+use crate::kv::handoff::Ownership;
+use crate::slots::SlotRange;
+use crate::state::Server;
+
+/// Ascending slot ranges. In JSON each is an array of its first and last slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Ranges(Vec<(u16, u16)>);
+
+impl Ranges {
+    /// Appends a range that lies above all others.
+    fn push(&mut self, SlotRange { first, last }: SlotRange) {
+        match self.0.last_mut() {
+            Some((_, end)) if *end + 1 == first => *end = last,
+            _ => self.0.push((first, last)),
+        }
+    }
+
+    pub(crate) fn first(&self) -> Option<(u16, u16)> {
+        self.0.first().copied()
+    }
+
+    pub(crate) fn slot_count(&self) -> u64 {
+        self.0.iter().map(|(first, last)| u64::from(last.saturating_sub(*first)) + 1).sum()
+    }
+}
+
+impl fmt::Display for Ranges {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ranges: Vec<_> = self.0.iter().map(|(first, last)| format!("{first}-{last}")).collect();
+        if ranges.is_empty() { f.write_str("none") } else { f.write_str(&ranges.join(",")) }
+    }
+}
+
+impl FromIterator<SlotRange> for Ranges {
+    fn from_iter<I: IntoIterator<Item = SlotRange>>(ascending: I) -> Self {
+        let mut ranges = Self::default();
+        ascending.into_iter().for_each(|range| ranges.push(range));
+        ranges
+    }
+}
+
+/// A running handoff, as a replica of its source sees it. Field names are JSON keys.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct HandoffStats {
+    /// The number of the source group.
+    pub(crate) from: u64,
+    /// The number of the target group.
+    pub(crate) to: u64,
+    /// The slots that are being copied.
+    pub(crate) slots: Ranges,
+    pub(crate) percent: u8,
+    pub(crate) copied_bytes: u64,
+    /// Writes to the slots are slowed down, so that the copy can catch up.
+    pub(crate) throttled: bool,
+    /// The source has stopped serving the slots and waits for the target.
+    pub(crate) released: bool,
+}
+
+impl HandoffStats {
+    fn of(ownership: &Ownership) -> Option<Self> {
+        let job = ownership.outgoing.as_ref()?;
+        Some(Self {
+            from: GroupId(ownership.group).number(),
+            to: GroupId(job.to).number(),
+            slots: job.slots.ranges().iter().copied().collect(),
+            percent: job.percent,
+            copied_bytes: job.copied_bytes,
+            throttled: job.throttled,
+            released: job.released,
+        })
+    }
+
+    pub(crate) fn phase(&self) -> &'static str {
+        match self {
+            Self { released: true, .. } => "released",
+            Self { throttled: true, .. } => "throttled",
+            _ => "copying",
+        }
+    }
+
+    pub(crate) fn is_led_here(&self, view: &NodeView) -> bool {
+        view.leader(GroupId(self.from)) == Some(view.node())
+    }
+}
+
+/// Returns the handoffs whose source has a replica on this node.
+pub(crate) fn handoffs(server: &Server) -> Vec<HandoffStats> {
+    server.active_handoffs().iter().filter_map(HandoffStats::of).collect()
+}
+
+/// Returns the slots of each group number in this node's slot table.
+pub(crate) fn slots_by_group(server: &Server) -> BTreeMap<u64, Ranges> {
+    let mut groups: BTreeMap<u64, Ranges> = BTreeMap::new();
+    for assignment in server.slot_table().assignments().iter() {
+        groups.entry(assignment.group).or_default().push(assignment.slots);
+    }
+    groups
+}
+
+/// Returns the slots that their source has released and their target is not yet known to serve.
+pub(crate) fn slots_in_transit(server: &Server) -> Ranges {
+    let assignments = server.slot_table().assignments();
+    assignments.iter().filter(|assignment| assignment.in_transit).map(|a| a.slots).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adjacent_ranges_are_joined() {
+        let ranges = [(0, 9), (10, 19), (30, 30)].map(|(first, last)| SlotRange { first, last });
+        let ranges = Ranges::from_iter(ranges);
+        assert_eq!((ranges.to_string().as_str(), ranges.slot_count()), ("0-19,30-30", 21));
+        assert_eq!(serde_json::to_string(&ranges).unwrap(), "[[0,19],[30,30]]");
+        assert_eq!(Ranges::default().to_string(), "none");
+    }
+}
