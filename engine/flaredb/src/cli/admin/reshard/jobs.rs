@@ -136,7 +136,8 @@ pub(super) fn run(client: &mut Client<'_>, jobs: &[Job]) -> Result<(), ReshardEr
             return result.and(Err(ReshardError::Stalled { group, timeout }));
         }
     }
-    if let Some(job) = jobs.first().filter(|_| result.is_ok()) {
+    // Some slots may have moved even if a job failed.
+    if let Some(job) = jobs.first() {
         client.sync(job.to);
     }
     result
@@ -177,7 +178,11 @@ pub(super) fn remove_empty_target(client: &mut Client<'_>, split: Job) -> Result
     let Job { from, to, .. } = split;
     let aborted = |target: &Ownership| target.incoming.iter().all(|copy| copy.from != from.0);
     let Some(target) = wait_for(client, to, aborted)? else { return Ok(()) };
-    if !target.slots().is_empty() || !target.incoming.is_empty() {
+    if !target.slots().is_empty() {
+        println!("group {}: kept, because it already owns slots {}", to.number(), target.slots());
+        return Ok(());
+    }
+    if !target.incoming.is_empty() {
         return Ok(());
     }
     // Retiring the group first makes it refuse any handoff that starts in the meantime.
