@@ -10,6 +10,7 @@ use crate::suites::catchup::CatchupArgs;
 use crate::suites::cluster::ClusterArgs;
 use crate::suites::core::{BareArgs, CoreArgs};
 use crate::suites::faults::FaultsArgs;
+use crate::suites::reshard::ReshardArgs;
 use crate::suites::scale::{FailoverArgs, IdleArgs, NodeArgs};
 use crate::suites::shards::ShardsArgs;
 use crate::suites::wal::{OpenArgs, WalArgs};
@@ -48,6 +49,8 @@ pub(crate) enum Suite {
     Catchup(CatchupArgs),
     /// Measure write latency while a node is killed or paused.
     Faults(FaultsArgs),
+    /// Measure write latency and copy rate while a group splits, against Valkey.
+    Reshard(ReshardArgs),
     /// Measure single-node throughput through the library API, by shard count.
     Shards(ShardsArgs),
     /// Measure the consensus core in one thread, without I/O.

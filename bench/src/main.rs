@@ -58,6 +58,11 @@ fn run(cli: Cli) -> Result<bool, BenchError> {
             write_json(args.json, &found)?;
             true
         }
+        Suite::Reshard(args) => {
+            let found = suites::reshard::run(&args)?;
+            write_json(args.json, &found)?;
+            true
+        }
         Suite::Shards(args) => {
             let found = suites::shards::run(&args)?;
             write_json(args.json, &found)?;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -18,6 +18,10 @@ use crate::nodes::{NODES, Nodes};
 /// Writers; each waits for its answer before its next write is sent, late if need be.
 const WRITERS: u64 = 16;
 const VALUE: [u8; 128] = [b'x'; 128];
+/// Keys per writer and slot range.
+const KEYS_PER_WRITER: u64 = 100;
+/// The most keys that a probe creates in one slot range.
+pub(crate) const PROBE_KEYS: u64 = WRITERS * KEYS_PER_WRITER;
 /// How long somebody is looked for who takes a write.
 const GIVE_UP: Duration = Duration::from_secs(30);
 
@@ -30,6 +34,7 @@ type Sample = (Instant, Duration);
 /// The writers, which go on until this is dropped.
 pub(crate) struct Probe {
     stop: Arc<AtomicBool>,
+    failures: Arc<AtomicU64>,
     samples: Vec<Arc<Mutex<Vec<Sample>>>>,
     writers: Vec<JoinHandle<Result<(), BenchError>>>,
 }
@@ -62,16 +67,28 @@ impl Probe {
                     .to_owned(),
             ));
         }
+        let addresses: Vec<_> = (1..=NODES).map(|node| nodes.client(node)).collect();
+        Self::start_on_slots(&addresses, &others, rate)
+    }
+
+    /// Starts to write `rate` times per second, which must not be 0, to keys in these slot ranges.
+    pub(crate) fn start_on_slots(
+        nodes: &[SocketAddr],
+        slots: &[(usize, usize)],
+        rate: u64,
+    ) -> Result<Self, BenchError> {
         let stop = Arc::new(AtomicBool::new(false));
+        let failures = Arc::new(AtomicU64::new(0));
         let (mut samples, mut writers) = (Vec::new(), Vec::new());
         let interval = Duration::from_nanos(WRITERS * 1_000_000_000 / rate);
         for number in 0..WRITERS {
             let kept = Arc::new(Mutex::new(Vec::new()));
             let mut writer = Writer {
                 number,
-                nodes: (1..=NODES).map(|node| nodes.client(node)).collect(),
-                slots: others.clone(),
-                conversations: (0..NODES).map(|_| None).collect(),
+                nodes: nodes.to_vec(),
+                slots: slots.to_vec(),
+                conversations: nodes.iter().map(|_| None).collect(),
+                failures: Arc::clone(&failures),
                 samples: Arc::clone(&kept),
                 stop: Arc::clone(&stop),
             };
@@ -80,7 +97,7 @@ impl Probe {
             let run = move || writer.run(interval, interval * number as u32 / WRITERS as u32);
             writers.push(thread.spawn(run).tried("starting a writer")?);
         }
-        Ok(Self { stop, samples, writers })
+        Ok(Self { stop, failures, samples, writers })
     }
 
     /// Whether all writers still write.
@@ -109,6 +126,41 @@ impl Probe {
             (place as f64 * step.as_secs_f64(), took.as_secs_f64() * 1e3)
         };
         longest.into_iter().map(point).collect()
+    }
+
+    /// Waits until every write that was due before `until` has been answered, and thus recorded.
+    pub(crate) fn wait_for_replies(&self, until: Instant) -> Result<(), BenchError> {
+        let is_past = |samples: &Arc<Mutex<Vec<Sample>>>| {
+            let samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
+            samples.last().is_some_and(|(due, _)| *due >= until)
+        };
+        while !self.samples.iter().all(is_past) {
+            self.check()?;
+            if until.elapsed() > 2 * GIVE_UP {
+                let text = "the server cannot sustain the probe's write rate; lower --rate";
+                return Err(BenchError::Usage(text.to_owned()));
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+        Ok(())
+    }
+
+    /// Returns the number of attempts that got neither a success nor a redirect.
+    pub(crate) fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
+    }
+
+    /// Returns the highest latency, in milliseconds, of the writes that were waiting at any time
+    /// between `from` and `until`.
+    pub(crate) fn longest_in_flight(&self, from: Instant, until: Instant) -> f64 {
+        let mut longest = Duration::ZERO;
+        for samples in &self.samples {
+            let samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
+            let waiting =
+                samples.iter().filter(|(due, took)| *due <= until && *due + *took >= from);
+            longest = waiting.fold(longest, |longest, (_, took)| longest.max(*took));
+        }
+        longest.as_secs_f64() * 1e3
     }
 
     /// The writes that were due in a stretch of time and are answered.
@@ -146,6 +198,7 @@ struct Writer {
     nodes: Vec<SocketAddr>,
     slots: Vec<(usize, usize)>,
     conversations: Vec<Option<Conversation>>,
+    failures: Arc<AtomicU64>,
     samples: Arc<Mutex<Vec<Sample>>>,
     stop: Arc<AtomicBool>,
 }
@@ -172,7 +225,8 @@ impl Writer {
     /// A key of the group at this place; a hundred of them per writer.
     fn key(&self, place: usize, count: u64) -> String {
         let (first, last) = self.slots[place];
-        let names = (count % 100 * 1_000_000..).map(|n| format!("small:{}:{n}", self.number));
+        let names =
+            (count % KEYS_PER_WRITER * 1_000_000..).map(|n| format!("small:{}:{n}", self.number));
         let mut inside =
             names.into_iter().filter(|key| (first..=last).contains(&slot(key.as_bytes())));
         inside.next().unwrap_or_default()
@@ -191,11 +245,13 @@ impl Writer {
                     let told = told.and_then(|address| address.parse().ok());
                     let place = self.nodes.iter().position(|at| Some(*at) == told);
                     if place.is_none() {
+                        self.failures.fetch_add(1, Ordering::Relaxed);
                         thread::sleep(Duration::from_millis(5));
                     }
                     node = place.unwrap_or((node + 1) % self.nodes.len());
                 }
                 other => {
+                    self.failures.fetch_add(1, Ordering::Relaxed);
                     self.conversations[node] = None;
                     last = Some(format!("{other:?}"));
                     node = (node + 1) % self.nodes.len();
@@ -215,5 +271,24 @@ impl Writer {
             return Err(BenchError::Answer("no connection".to_owned()));
         };
         conversation.ask(&[b"SET", key.as_bytes(), &VALUE])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_is_in_flight_from_its_scheduled_time_until_its_reply() {
+        let (zero, ms) = (Instant::now(), Duration::from_millis);
+        let samples = vec![(zero, ms(50)), (zero + ms(90), ms(20)), (zero + ms(130), ms(70))];
+        let probe = Probe {
+            stop: Arc::default(),
+            failures: Arc::default(),
+            samples: vec![Arc::new(Mutex::new(samples))],
+            writers: Vec::new(),
+        };
+        let longest = |from, until| probe.longest_in_flight(zero + ms(from), zero + ms(until));
+        assert_eq!([longest(60, 80), longest(100, 120), longest(100, 140)], [0.0, 20.0, 70.0]);
     }
 }

@@ -7,6 +7,16 @@ pub(crate) fn next_random(mut x: u64) -> u64 {
     x ^ (x << 17)
 }
 
+/// Returns bytes that do not compress.
+pub(crate) fn incompressible(length: usize) -> Vec<u8> {
+    let mut state = 0x9e37_79b9_7f4a_7c15;
+    let next = || {
+        state = next_random(state);
+        (state >> 32) as u8
+    };
+    std::iter::repeat_with(next).take(length).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod core;
 pub(crate) mod faults;
 pub(crate) mod limits;
+pub(crate) mod reshard;
 pub(crate) mod scale;
 pub(crate) mod shards;
 pub(crate) mod wal;

@@ -16,11 +16,12 @@ use crate::machine::{self, Machine};
 use crate::peers::{FlaredbOptions, flaredb_program};
 use crate::report::{Figures, Found, Page, Part, Verdict, write_percentiles};
 use crate::suites;
-use parts::PARTS;
+use parts::{PARTS, Plan};
 
 const EXAMPLES: &str = "Examples:
   bench all --quick --dir /var/lib/flaredb
-  bench all --dir /var/lib/flaredb --out report-2";
+  bench all --dir /var/lib/flaredb --out report-2
+  bench all --only faults,reshard --dir /var/lib/flaredb";
 
 /// `bench all`
 #[derive(Debug, Args)]
@@ -35,6 +36,9 @@ pub(crate) struct AllArgs {
     /// Output directory for report.html, report.json and the .hgrm latency histograms.
     #[arg(long, default_value = "bench-report")]
     out: PathBuf,
+    /// Run only these suites, comma-separated [default: all].
+    #[arg(long, value_delimiter = ',', value_name = "SUITES")]
+    only: Vec<String>,
 }
 
 /// What `report.json` holds.
@@ -51,17 +55,18 @@ struct Saved<'a> {
 
 /// Measures everything; true if all of it has figures.
 pub(crate) fn run(args: &AllArgs) -> Result<bool, BenchError> {
+    let plans = select(&args.only, args.quick)?;
     let (machine, started) = (Machine::look(), Instant::now());
     let before = taken_by_others();
     std::fs::create_dir_all(&args.out).tried(format!("creating {}", args.out.display()))?;
     build_what_is_missing()?;
     let (mut parts, mut latencies) = (Vec::new(), Vec::new());
-    for (nth, plan) in PARTS.iter().enumerate() {
+    for (nth, (plan, lines)) in plans.iter().enumerate() {
         let mut found = Found::default();
-        for line in plan.commands(args.quick) {
+        for line in lines {
             let seconds = started.elapsed().as_secs();
             let time = format!("{}:{:02}", seconds / 60, seconds % 60);
-            eprintln!("\n[{} of {}, {time}] {}: {line}", nth + 1, PARTS.len(), plan.title);
+            eprintln!("\n[{} of {}, {time}] {}: {line}", nth + 1, plans.len(), plan.title);
             match measure(line, &args.dir) {
                 Ok(more) => found.extend(more),
                 Err(error) => found.invalid.push(format!("{line}: {error}")),
@@ -78,6 +83,23 @@ pub(crate) fn run(args: &AllArgs) -> Result<bool, BenchError> {
     let valid = write(&args.out, &page)?;
     println!("\nwrote {} after {seconds} s", args.out.join("report.html").display());
     Ok(valid)
+}
+
+/// Returns the parts that run any of the suites in `only`, with those suites' command lines. An
+/// empty list selects every suite.
+fn select(
+    only: &[String],
+    quick: bool,
+) -> Result<Vec<(&'static Plan, Vec<&'static str>)>, BenchError> {
+    let runs = |line: &str, suite: &str| line.split(' ').next() == Some(suite);
+    let all = PARTS.iter().flat_map(|plan| plan.commands(quick));
+    if let Some(name) = only.iter().find(|suite| !all.clone().any(|line| runs(line, suite))) {
+        return Err(BenchError::Usage(format!("--only: the report has no suite named {name}")));
+    }
+    let wanted = |line: &&str| only.is_empty() || only.iter().any(|suite| runs(line, suite));
+    let lines = |plan: &Plan| plan.commands(quick).iter().copied().filter(wanted).collect();
+    let plans = PARTS.iter().map(|plan| (plan, lines(plan)));
+    Ok(plans.filter(|(_, lines): &(_, Vec<_>)| !lines.is_empty()).collect())
 }
 
 /// Processor seconds that neither this program nor what it started has used so far.
@@ -152,6 +174,7 @@ fn measure(line: &str, dir: &Path) -> Result<Found, BenchError> {
             let report = suites::catchup::run(&args)?;
             figures(report.figures, report.verdicts)
         }
+        Suite::Reshard(args) => suites::reshard::run(&args)?.found(),
         _ => {
             return Err(BenchError::Usage(format!("not a suite that `bench all` can run: {line}")));
         }
@@ -174,6 +197,15 @@ fn build_what_is_missing() -> Result<(), BenchError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_selects_suites_by_name() {
+        assert_eq!(select(&[], true).unwrap().len(), PARTS.len());
+        let selected = select(&["failover".to_owned()], true).unwrap();
+        let lines: Vec<_> = selected.into_iter().map(|(_, lines)| lines).collect();
+        assert_eq!(lines, [["failover --groups 15000 --rounds 1"]]);
+        assert!(select(&["fail".to_owned()], true).is_err());
+    }
 
     #[test]
     fn every_part_is_a_command() {

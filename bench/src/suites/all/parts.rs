@@ -24,7 +24,7 @@ impl Plan {
     }
 }
 
-pub(super) const PARTS: [Plan; 9] = [
+pub(super) const PARTS: [Plan; 10] = [
     Plan {
         title: "Hardware limits",
         words: "Upper bounds for any system on this machine: durable writes with direct I/O, \
@@ -134,6 +134,16 @@ pub(super) const PARTS: [Plan; 9] = [
                 snapshots. Measures the effect on clients of other groups.",
         quick: &["catchup --mib 256 --seconds 4"],
         thorough: &["catchup --mib 1024 --seconds 10"],
+        proofs: &[],
+    },
+    Plan {
+        title: "Splitting a group",
+        words: "Half of a loaded group's slots move to a new group, while 1,000 writes per second \
+                go to each half. FlareDB commits every write and the copy on two of three \
+                replicas. Valkey, if installed, runs an atomic slot migration between two \
+                primaries with appendfsync always, each with two asynchronous replicas.",
+        quick: &["reshard --bytes 128MiB --seconds 3"],
+        thorough: &["reshard --bytes 1GiB --seconds 10 --rounds 3"],
         proofs: &[],
     },
 ];

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::error::BenchError;
 use crate::load::{Conversation, Reply, command, slot};
 use crate::nodes::Nodes;
-use crate::random::next_random;
+use crate::random::incompressible;
 
 /// SETs of one batch.
 const BATCH: usize = 64;
@@ -75,14 +75,4 @@ fn key_in(number: &mut u64, slots: (usize, usize)) -> String {
             return key;
         }
     }
-}
-
-/// Bytes that nobody can make smaller.
-fn incompressible(length: usize) -> Vec<u8> {
-    let mut state = 0x9e37_79b9_7f4a_7c15;
-    let next = || {
-        state = next_random(state);
-        (state >> 32) as u8
-    };
-    std::iter::repeat_with(next).take(length).collect()
 }

@@ -1,0 +1,126 @@
+//! `bench reshard`: write latency and copy rate while half of a group's slots move.
+
+mod fill;
+mod flaredb;
+mod measure;
+mod report;
+mod valkey;
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::error::BenchError;
+use crate::load::SLOTS;
+use crate::machine::Machine;
+use crate::peers::{FlaredbOptions, flaredb_program};
+use crate::process::{Scratch, on_path};
+use crate::report::print_goals;
+
+use flaredb::Flaredb;
+use measure::measure;
+use report::ReshardReport;
+use valkey::Valkey;
+
+const EXAMPLES: &str = "Examples:
+  bench reshard --dir /var/lib/flaredb
+  bench reshard --bytes 64MiB --seconds 3 --valkey /opt/valkey/bin/valkey-server";
+
+/// The slots that stay and those that move, both ends included.
+const STAYING: (usize, usize) = (0, SLOTS / 2 - 1);
+const MOVING: (usize, usize) = (SLOTS / 2, SLOTS - 1);
+
+/// Arguments of `bench reshard`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct ReshardArgs {
+    /// Data to load into the group before it splits, in bytes, KiB, MiB or GiB.
+    #[arg(long, default_value = "1GiB", value_parser = size)]
+    bytes: u64,
+    /// Value size of that data.
+    #[arg(long, default_value = "1KiB", value_parser = size)]
+    value_bytes: u64,
+    /// Rate of 128-byte SETs to each half of the slots, per second.
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
+    rate: u64,
+    /// Duration of the warm-up and of the phases before and after the split, in seconds.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: u64,
+    /// Number of rounds; each starts new clusters.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    rounds: u64,
+    /// Directory for temporary data, on the disk under test (not tmpfs).
+    #[arg(long, default_value = ".")]
+    dir: PathBuf,
+    /// Path of the flaredb binary [default: next to this executable, then on PATH].
+    #[arg(long)]
+    flaredb: Option<PathBuf>,
+    /// Extra line for each node's config file, such as `snapshot_log_bytes = 1000000` (repeatable).
+    #[arg(long = "setting")]
+    settings: Vec<String>,
+    /// Path of valkey-server, version 9 or later [default: on PATH, or else skipped].
+    #[arg(long)]
+    valkey: Option<PathBuf>,
+    /// Asynchronous replicas of each Valkey primary.
+    #[arg(long, default_value_t = 2)]
+    valkey_replicas: usize,
+    /// Also write the results to this file as JSON.
+    #[arg(long)]
+    pub(crate) json: Option<PathBuf>,
+}
+
+/// Parses a positive size such as `4096` or `64MiB`.
+fn size(text: &str) -> Result<u64, String> {
+    let units = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("", 1)];
+    let parse = |(unit, factor)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor);
+    let bytes = units.into_iter().find_map(parse).filter(|bytes| *bytes > 0);
+    bytes.ok_or_else(|| "expected a positive size, such as 4096, 64MiB or 1GiB".to_owned())
+}
+
+/// Measures and prints.
+pub(crate) fn run(args: &ReshardArgs) -> Result<ReshardReport, BenchError> {
+    let machine = Machine::look();
+    machine.print();
+    let options = FlaredbOptions { binary: args.flaredb.clone(), ..FlaredbOptions::default() };
+    let flaredb = flaredb_program(&options)?;
+    let valkey = args.valkey.clone().or_else(|| on_path("valkey-server"));
+    let valkey = match valkey::check(valkey) {
+        Ok(program) => Some(program),
+        Err(reason) if args.valkey.is_some() => return Err(BenchError::Usage(reason)),
+        Err(reason) => {
+            println!("\nValkey is skipped: {reason}");
+            None
+        }
+    };
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    for round in 0..args.rounds {
+        // The order alternates, so that neither system always runs after the other.
+        for is_ours in [round % 2 == 0, round % 2 == 1] {
+            let scratch = Scratch::new(&args.dir, "reshard")?;
+            if is_ours {
+                let settings = args.settings.join("\n");
+                let mut system = Flaredb::start(flaredb.clone(), scratch.path(), &settings)?;
+                ours.push(measure(&mut system, args)?);
+            } else if let Some(program) = &valkey {
+                let mut system = Valkey::start(program, scratch.path(), args.valkey_replicas)?;
+                theirs.push(measure(&mut system, args)?);
+            }
+        }
+    }
+    let report = ReshardReport::new(machine, ours, theirs);
+    print_goals(report.verdicts());
+    Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_take_binary_units() {
+        assert_eq!(["7", "2KiB", "1GiB"].map(size), [Ok(7), Ok(2048), Ok(1 << 30)]);
+        for bad in ["", "0", "MiB", "1GB", "-1", "99999999999999GiB"] {
+            assert!(size(bad).is_err(), "{bad}");
+        }
+    }
+}
