@@ -14,12 +14,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use linearizability::{Verdict, check};
-use support::chaos::explain::{explain, smallest};
-use support::chaos::history::{Action, Condition, Operation, Outcome};
+use support::chaos::explain::assert_linearizable;
+use support::chaos::history::{Action, Operation, Outcome};
 use support::chaos::nemesis::Nemesis;
 use support::chaos::probe::{Answer, Probe};
-use support::chaos::worker::{self, Histories, Log, Shared};
+use support::chaos::worker::{self, Log, Shared};
 use support::cluster::Cluster;
 use support::hosts::Hosts;
 use support::node::{ask, wait_for};
@@ -32,8 +31,6 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// What a node of this size may have in memory at any time, in bytes: a quarter of it for what it
 /// holds, and the rest for whatever waits while a disk, a peer or a client does not go on.
 const RESIDENT_MAX: u64 = 128 << 20;
-/// How far the search may go for a single key.
-const PLACES: usize = 2_000_000;
 
 /// Says how to do the same again, if the test fails.
 struct Repeat {
@@ -195,37 +192,14 @@ fn assert_counts(cluster: &mut Cluster, held: u64) {
     });
 }
 
-/// Judges every key for itself.
-fn assert_linearizable(histories: &Histories) {
-    let began = Instant::now();
-    let mut violations = Vec::new();
-    let mut undecided = Vec::new();
-    for (key, history) in histories {
-        match check(history, None, PLACES) {
-            Verdict::Linearizable => {}
-            Verdict::Violation => violations.push(key),
-            Verdict::Undecided => undecided.push((key, history.len())),
-        }
-    }
-    let sizes = histories.values().map(Vec::len);
-    println!(
-        "{} operations on {} keys, {} at most on one, judged in {:?}",
-        sizes.clone().sum::<usize>(),
-        histories.len(),
-        sizes.max().unwrap_or_default(),
-        began.elapsed()
-    );
-    for key in violations.iter().take(3) {
-        eprintln!("{}", explain(key, &histories[*key]));
-    }
-    assert!(violations.is_empty(), "violated: {violations:?}");
-    assert!(undecided.is_empty(), "too much to search: {undecided:?}");
-}
-
 mod planted {
     //! The judge finds what is wrong and accepts what only looks wrong.
 
+    use linearizability::{Verdict, check};
+
     use super::*;
+    use crate::support::chaos::explain::{explain, smallest};
+    use crate::support::chaos::history::Condition;
 
     fn known(client: usize, started: u64, ended: u64, action: Action, reply: Reply) -> Operation {
         Operation { client, started, action, outcome: Outcome::Known { ended, reply } }

@@ -6,7 +6,10 @@ use std::time::{Duration, Instant};
 use linearizability::{Verdict, check, check_from};
 
 use super::history::{Action, Operation, Outcome};
+use super::worker::Histories;
 
+/// The search limit for the whole history of one key.
+const HISTORY_PLACES: usize = 2_000_000;
 /// How far a single search may go while a piece is being made smaller.
 const PLACES: usize = 20_000;
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -99,4 +102,31 @@ pub(crate) fn explain(key: &str, history: &[Operation]) -> String {
     }
     writeln!(text, " out of {} operations on this key", history.len()).unwrap();
     text
+}
+
+/// Checks the history of each key, and prints the first violations.
+pub(crate) fn assert_linearizable(histories: &Histories) {
+    let began = Instant::now();
+    let mut violations = Vec::new();
+    let mut undecided = Vec::new();
+    for (key, history) in histories {
+        match check(history, None, HISTORY_PLACES) {
+            Verdict::Linearizable => {}
+            Verdict::Violation => violations.push(key),
+            Verdict::Undecided => undecided.push((key, history.len())),
+        }
+    }
+    let sizes = histories.values().map(Vec::len);
+    println!(
+        "{} operations on {} keys, {} at most on one, judged in {:?}",
+        sizes.clone().sum::<usize>(),
+        histories.len(),
+        sizes.max().unwrap_or_default(),
+        began.elapsed()
+    );
+    for key in violations.iter().take(3) {
+        eprintln!("{}", explain(key, &histories[*key]));
+    }
+    assert!(violations.is_empty(), "violated: {violations:?}");
+    assert!(undecided.is_empty(), "too much to search: {undecided:?}");
 }

@@ -61,6 +61,11 @@ const PARTITIONS: [Fault; 8] = [
 
 const SHORTAGES: [Fault; 4] = [Fault::Fill, Fault::FillTwo, Fault::FillAll, Fault::KillFull];
 
+const KILLS: [Fault; 4] = [Fault::Kill, Fault::Kill, Fault::KillTwo, Fault::KillAll];
+
+const PAUSES: [Fault; 5] =
+    [Fault::Pause, Fault::Pause, Fault::PauseTwo, Fault::KillPaused, Fault::KillDuringPause];
+
 /// Whoever makes the faults.
 pub(crate) struct Nemesis {
     rng: Rng,
@@ -90,6 +95,24 @@ impl Nemesis {
         kinds.extend(cluster.hosts.is_some().then_some(&PARTITIONS[..]));
         kinds.extend(cluster.disks.is_some().then_some(&SHORTAGES[..]));
         let kind = *self.rng.pick(&kinds);
+        self.inject(cluster, kind);
+        if self.rng.below(2) == 0 {
+            cluster.wait_until_ready();
+            self.say("ready");
+        }
+        self.wait(0, 1500);
+    }
+
+    /// Injects and undoes a kill, a pause or a partition. The kinds rotate, so that even a short
+    /// run has each of them.
+    pub(crate) fn strike_in_rotation(&mut self, cluster: &mut Cluster) {
+        let mut kinds = vec![&KILLS[..], &PAUSES[..]];
+        kinds.extend(cluster.hosts.is_some().then_some(&PARTITIONS[..]));
+        let injected: u64 = self.done.values().sum();
+        self.inject(cluster, kinds[injected as usize % kinds.len()]);
+    }
+
+    fn inject(&mut self, cluster: &mut Cluster, kind: &[Fault]) {
         let fault = *self.rng.pick(kind);
         *self.done.entry(fault).or_default() += 1;
         let first = self.victim(cluster);
@@ -111,11 +134,6 @@ impl Nemesis {
         }
         self.say("undone");
         self.weigh(cluster);
-        if self.rng.below(2) == 0 {
-            cluster.wait_until_ready();
-            self.say("ready");
-        }
-        self.wait(0, 1500);
     }
 
     fn kill(&mut self, cluster: &mut Cluster, nodes: &[usize]) {

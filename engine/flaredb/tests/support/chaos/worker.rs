@@ -93,7 +93,7 @@ impl Log {
 
 /// A key in use now: half of the work goes to few keys that live shortly, half to many that
 /// outlive a long fault.
-fn key(rng: &mut Rng, now: u64) -> (u64, String) {
+pub(crate) fn key(rng: &mut Rng, now: u64) -> (u64, String) {
     let (place, life) = if rng.below(2) == 0 {
         (rng.below(BRIEF), 400)
     } else {
@@ -108,7 +108,7 @@ fn key(rng: &mut Rng, now: u64) -> (u64, String) {
 }
 
 /// Something to do to a key of this kind; what it writes is never written again.
-fn action(rng: &mut Rng, kind: u64, unique: &str) -> Action {
+pub(crate) fn action(rng: &mut Rng, kind: u64, unique: &str) -> Action {
     if rng.below(5) < 2 {
         return Action::Get;
     }

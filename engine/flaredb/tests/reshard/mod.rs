@@ -1,0 +1,6 @@
+//! Support for `cluster_reshard`.
+
+pub(crate) mod checks;
+pub(crate) mod clients;
+pub(crate) mod dataset;
+pub(crate) mod operator;
