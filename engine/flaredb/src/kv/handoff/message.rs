@@ -79,7 +79,8 @@ pub(super) enum Failure {
 /// The kinds of items in a batch. An item is its kind, a varint length and a payload.
 ///
 /// The source also prefixes its marks of changed state with these bytes, and sends marks in
-/// ascending order. So a `CLEAR` precedes later changes, and a `CLOSE_SESSION` later uses of its ID.
+/// ascending order. So a `CLEAR` precedes later changes, and a `CLOSE_SESSION` precedes later uses
+/// of its ID.
 pub(super) mod item {
     /// Removes all keys.
     pub(crate) const CLEAR: u8 = 0;

@@ -7,8 +7,8 @@
 //! | step | effect |
 //! |---|---|
 //! | offer | The target creates a hidden partition, or refuses. |
-//! | batch, repeated | The source sends records, and again those that change. The target acknowledges. |
-//! | check | A batch that leaves nothing to send carries key counts. The target verifies them, or refuses. |
+//! | batch, repeated | The source sends records, and again those that change. |
+//! | check | The target verifies the key counts of a batch that left nothing to send. |
 //! | release | The commit point. The source sends the last batch and stops serving, in one entry. |
 //! | owned | The target serves the slots. The source then sweeps its copy. |
 //!

@@ -387,7 +387,8 @@ proptest! {
         }
         let bytes: usize = kv.partitions[0].table.iter().map(|record| record.packed().len()).sum();
         prop_assert_eq!(kv.partitions[0].record_bytes, bytes);
-        let expiring = kv.partitions[0].table.iter().filter(|record| record.deadline().is_some()).count();
+        let records = kv.partitions[0].table.iter();
+        let expiring = records.filter(|record| record.deadline().is_some()).count();
         prop_assert_eq!(kv.partitions[0].deadlines.len(), expiring);
     }
 

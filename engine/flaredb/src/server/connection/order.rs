@@ -91,7 +91,7 @@ impl Order {
         }
     }
 
-    /// The copies end with the original. Fences with a lifetime of their own would renew each other.
+    /// The copies end with the original. Fences with their own lifetimes would renew each other.
     fn copy_fence(&mut self, fence: Fence, groups: &[GroupId]) {
         for group in groups {
             let copy = Fence { needs_drain: false, is_settled: true, ..fence };

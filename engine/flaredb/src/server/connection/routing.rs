@@ -151,7 +151,7 @@ impl Connection {
         }
     }
 
-    /// Parks a request that its group refused because the slot has moved. Returns any other outcome.
+    /// Parks a request that its group refused because the slot has moved. Returns other outcomes.
     pub(super) fn settle_moved(&mut self, ticket: Ticket, outcome: Outcome) -> Option<Outcome> {
         let Some(request) = outcome.as_ref().ok().and_then(routing::moved) else {
             return Some(outcome);
