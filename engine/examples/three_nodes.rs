@@ -1,10 +1,12 @@
-//! A counter replicated on three nodes, with a client that follows redirects to the leader.
+//! A counter replicated on three nodes, with a client that follows redirects to the leader, and a
+//! consistent snapshot of all groups.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use engine::{
-    ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, Outcome,
-    RequestError, StateMachine,
+    ApplyBatch, Client, Cut, CutReader, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec,
+    Outcome, RequestError, StateMachine,
 };
 
 /// Sums the bytes of all commands.
@@ -64,6 +66,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let reply = add(&clients, group.id, 2)?;
         assert_eq!(reply.as_ref(), 42u64.to_be_bytes());
         println!("group {}: 42, durable on at least two nodes", group.id);
+    }
+    let mut client = clients[0].clone();
+    let cut = Cut::take(&mut client, Duration::from_secs(10))?;
+    add(&clients, GroupId(1), 1)?;
+    let mut reader = CutReader::new(&cut, &mut client);
+    for at in cut.groups() {
+        assert_eq!(reader.read(at, Counter::default)?.0, 42);
+        println!("group {}: 42 at entry {}, without the later write", at.group, at.last);
     }
     engines.into_iter().for_each(Engine::shutdown);
     Ok(())

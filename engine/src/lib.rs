@@ -39,6 +39,7 @@ mod transport;
 
 pub use api::admin::{AdminError, AdminOp, DRAINING, SNAPSHOT_PART_BYTES};
 pub use api::config::EngineConfig;
+pub use api::cut::{Cut, CutError, CutGroup};
 pub use api::error::RestoreError;
 pub use api::error::StartError;
 pub use api::limits::Limits;
@@ -56,6 +57,7 @@ pub use host::handle::ShardHandle;
 pub use io::identity::{key_groups_of, shards_of};
 pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
 pub use node::client::{Client, Pending};
+pub use node::cut::{CutReader, CutTransport};
 pub use node::engine::{Engine, EngineBuilder};
 pub use node::inquiry::ask_key_groups;
 pub use node::offline::{OfflineError, OfflineNode, OfflineReplica, Replayed};

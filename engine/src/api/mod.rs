@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod codec;
 pub(crate) mod config;
+pub(crate) mod cut;
 pub(crate) mod error;
 pub(crate) mod limits;
 pub(crate) mod log_sync;

@@ -74,6 +74,13 @@ pub trait StateMachine: 'static {
         None
     }
 
+    /// Returns whether a [`Cut`](crate::Cut) may show the current state. Return `false` during the
+    /// short steps of a protocol between groups at which a reader could not make sense of it. The
+    /// cut is then attempted again.
+    fn is_settled(&self) -> bool {
+        true
+    }
+
     /// Replaces the timestamp in a request that another node forwarded with `unix_ms`, the wall
     /// clock of this node. Implement it if requests carry a time, so that a wrong clock affects
     /// only the groups that its node leads. The result must be the same variant of [`Op`].

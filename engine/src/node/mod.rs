@@ -1,6 +1,7 @@
 //! A whole node as embedders see it: startup, clients, metrics and offline access. The top layer.
 
 pub(crate) mod client;
+pub(crate) mod cut;
 pub(crate) mod engine;
 pub(crate) mod inquiry;
 mod listeners;

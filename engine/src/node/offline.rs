@@ -281,7 +281,7 @@ impl Core {
     }
 }
 
-fn apply(machine: &mut impl StateMachine, commands: &mut Vec<Entry>) {
+pub(super) fn apply(machine: &mut impl StateMachine, commands: &mut Vec<Entry>) {
     let (mut replies, mut taken) = (Replies::default(), 0);
     while taken < commands.len() {
         let mut batch = ApplyBatch::new(&commands[taken..], &mut replies);

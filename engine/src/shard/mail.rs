@@ -9,6 +9,7 @@ use bytes::Bytes;
 use raft_core::{GroupId, Storage, Tick};
 
 use super::Shard;
+use super::cut::is_cut_ticket;
 use crate::api::mailbox::Mailbox;
 use crate::api::request::Outcome;
 
@@ -22,8 +23,8 @@ const BACKOFF_DOUBLINGS: u32 = 7;
 /// A sending and a receiving group.
 type Pair = (GroupId, GroupId);
 
-/// A mailbox packet. Submit it as a forwarded write on the shard of `group`, and report the outcome
-/// with `ticket` to the shard that produced it.
+/// A mailbox packet, or a request of a cut. Submit it as a forwarded write on the shard of `group`,
+/// and report the outcome with `ticket` to the shard that produced it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct MailPacket {
@@ -93,6 +94,9 @@ impl<S: Storage> Shard<S> {
 
     /// Takes the next packet that is due. Call it after each turn, until it returns `None`.
     pub(crate) fn take_mail(&mut self) -> Option<MailPacket> {
+        if let Some(packet) = self.take_cut_packet() {
+            return Some(packet);
+        }
         while self.mail.next_deadline()? <= self.now {
             let (_, pair) = self.mail.timers.pop_first()?;
             if let Some(packet) = self.next_packet(pair) {
@@ -129,6 +133,9 @@ impl<S: Storage> Shard<S> {
 
     /// Reports the outcome of a packet from [`Shard::take_mail`].
     pub(crate) fn mail_outcome(&mut self, ticket: u64, outcome: &Outcome) {
+        if is_cut_ticket(ticket) {
+            return self.cut_outcome(ticket, outcome);
+        }
         let Some((pair @ (from, to), has_data)) = self.mail.in_flight.remove(&ticket) else {
             return;
         };

@@ -9,6 +9,7 @@
 mod apply;
 pub mod bare;
 mod config;
+mod cut;
 mod effects;
 mod forward;
 mod mail;
@@ -35,6 +36,7 @@ use raft_core::{Config, GroupId, LogId, NodeId, Storage, Term, Tick};
 
 use self::config::{ShardLimits, beat_config};
 pub(crate) use self::config::{core_config, limits, ticks_asleep, ticks_per_turn};
+use self::cut::Cuts;
 pub(crate) use self::effects::{Effects, Persisted};
 use self::forward::Forwarding;
 use self::mail::Mail;
@@ -52,6 +54,7 @@ use self::replica::Replica;
 use self::snapshot::Snapshots;
 pub(crate) use self::snapshot::jobs::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
 use crate::api::config::EngineConfig;
+use crate::api::cut::is_address;
 use crate::api::error::StartError;
 use crate::api::protocol::TIMER;
 use crate::api::reply::{ReplyTo, Request};
@@ -97,6 +100,7 @@ pub(crate) struct Shard<S: Storage> {
     pipelines: Pipelines,
     forwarding: Forwarding,
     mail: Mail,
+    cuts: Cuts,
     replays: Replays,
     snapshots: Snapshots,
     membership: Membership<S>,
@@ -138,6 +142,7 @@ impl<S: Storage> Shard<S> {
             pipelines: Pipelines::default(),
             forwarding: Forwarding::default(),
             mail: Mail::default(),
+            cuts: Cuts::default(),
             replays: Replays::default(),
             snapshots: Snapshots::new(limits.snapshot_log_bytes),
             membership: Membership::new(),
@@ -232,6 +237,11 @@ impl<S: Storage> Shard<S> {
         self.raft.share_beats(beat_config(config, incarnation));
     }
 
+    /// The time after this many election timeouts.
+    fn after_timeouts(&self, election_timeouts: u64) -> Tick {
+        Tick(self.now.0 + election_timeouts * self.limits.outcome_timeout_ticks / 2)
+    }
+
     /// The current Raft time.
     pub(crate) fn now(&self) -> Tick {
         self.now
@@ -270,6 +280,7 @@ impl<S: Storage> Shard<S> {
             balance,
             self.next_forwarding(),
             self.mail.next_deadline(),
+            self.cuts.next_deadline().map(|at| at.max(self.now)),
         ]
         .into_iter()
         .flatten()
@@ -354,6 +365,10 @@ impl<S: Storage> Shard<S> {
             self.settle_reads(&mut ready, io);
         }
         self.ready = ready;
+        // Writes that a pause has held back are proposed in the next turn.
+        let was_paused = self.cuts.is_paused();
+        self.advance_cuts(io);
+        more |= was_paused && !self.cuts.is_paused();
         self.report_disk_space();
         self.watch_replays();
         self.drop_unwanted(io);
@@ -398,6 +413,9 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn request(&mut self, request: Request, io: &mut impl Effects) {
         self.metrics.requests.add(1);
         self.requests += 1;
+        if is_address(request.group) && !matches!(request.op, Op::Admin(_)) {
+            return self.cut_request(request.group, request.op, request.reply_to, io);
+        }
         self.pipelines.lift_older(request.group, &request.reply_to);
         // Writes can stay pending for as long as a quorum has full disks. Reads must continue, and
         // so must the administrative operations that free space.

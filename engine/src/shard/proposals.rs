@@ -98,6 +98,7 @@ impl<S: Storage> Shard<S> {
             }
             // Unreachable: both are handled before this point.
             Op::Admin(_) | Op::ReadHere(_) => self.refuse(group, to, BUSY_RETRY, io),
+            Op::Write(_) if self.cuts.is_paused() => self.park(group, op, to, until, io),
             Op::Write(_) if self.persistence.is_stuck() => self.refuse(group, to, LOG_RETRY, io),
             Op::Write(_) if self.persistence.bytes() > self.limits.log_fill_bytes_max => {
                 self.refuse(group, to, BUSY_RETRY, io);

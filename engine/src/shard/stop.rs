@@ -28,6 +28,7 @@ impl<S: Storage> Shard<S> {
                 self.reply(to, Err(RequestError::Uncertain { id: unknown }), io);
             }
         }
+        self.end_cuts(io);
         self.end_forwarding(io);
         self.wake_sleepers(Tick(u64::MAX), io);
         self.parked.clear();

@@ -154,6 +154,11 @@ impl Statement {
         self.ids(&[DEBIT])
     }
 
+    /// The IDs of all incoming transfers.
+    pub(crate) fn credits(&self) -> Vec<u64> {
+        self.ids(&[CREDIT])
+    }
+
     /// The journal position of each outgoing transfer, by ID.
     pub(crate) fn debit_positions(&self) -> BTreeMap<u64, u64> {
         let debits = (1..).zip(&self.journal).filter(|(_, record)| record[0] == DEBIT);

@@ -18,16 +18,16 @@ const REPLICATED: &[&[u64]] = &[&[1, 2, 3], &[2, 3, 1]];
 const SEPARATE: &[&[u64]] = &[&[1], &[2]];
 const GROUP: GroupId = GroupId(1);
 
-struct Cluster {
-    engines: Vec<Engine>,
+pub(crate) struct Cluster {
+    pub(crate) engines: Vec<Engine>,
     nodes: Vec<NodeSpec>,
     /// Forwards from node 4.
-    client: Client,
+    pub(crate) client: Client,
     dir: TempDir,
 }
 
 impl Cluster {
-    fn start(placement: &[&[u64]], adjust: impl Fn(&mut EngineConfig)) -> Self {
+    pub(crate) fn start(placement: &[&[u64]], adjust: impl Fn(&mut EngineConfig)) -> Self {
         let (dir, nodes) = (data_dir(), nodes(4));
         let engines = Vec::from_iter((1..=4).map(|node| {
             let mut config = config(node, &nodes, placement, dir.path());

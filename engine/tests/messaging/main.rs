@@ -1,9 +1,10 @@
-//! Request forwarding and mailboxes, through the public API and over real sockets.
+//! Request forwarding, mailboxes and cuts, through the public API and over real sockets.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod bank;
 mod crashes;
+mod cuts;
 mod embedded;
 mod mock_peer;
 mod protocol;

@@ -5,6 +5,7 @@
 //! does not lead refuses it, and the origin tries again.
 
 mod origin;
+mod relay;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -14,11 +15,13 @@ use bytes::BytesMut;
 use raft_core::{NodeId, Storage};
 
 use self::origin::Origin;
+use self::relay::Relays;
 pub use self::wire::ForwardingError;
 use self::wire::{Body, PAYLOAD_BYTES_MAX, Record};
 use super::replica::Replica;
 use super::{Effects, Shard};
 use crate::api::codec::consume;
+use crate::api::cut::is_address;
 use crate::api::reply::{Forwarded, LOCAL_SESSION, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 
@@ -55,6 +58,7 @@ pub(super) struct Forwarding {
     /// The node is shutting down, and refuses the requests of other nodes.
     refusing: bool,
     origin: Origin,
+    relays: Relays,
 }
 
 impl Forwarding {
@@ -80,6 +84,7 @@ impl<S: Storage> Shard<S> {
     pub(super) fn close_forwarding(&mut self, node: NodeId) {
         if let Some(link) = self.forwarding.links.remove(&node).flatten() {
             self.forwarding.origin.peer_lost(node);
+            self.forwarding.relays.peer_lost(node);
             self.pipelines.forget_session(link.session);
         }
     }
@@ -118,6 +123,7 @@ impl<S: Storage> Shard<S> {
         while let Some(record) = Record::take(&mut input)? {
             let Record { group, id, body } = record;
             match body {
+                Body::Outcome(outcome) if is_address(group) => self.finish_relay(id, outcome, io),
                 Body::Outcome(outcome) => self.forwarding.origin.record_outcome(group, id, outcome),
                 Body::Request { op, pipeline, follows } => {
                     let unsent = self.forwarding.link(node).map_or(0, |link| link.output.len());

@@ -179,12 +179,14 @@ impl<S: Storage> Shard<S> {
     /// When `advance_forwarding` has work next.
     pub(in crate::shard) fn next_forwarding(&self) -> Option<Tick> {
         let Origin { outcomes, timers, .. } = &self.forwarding.origin;
-        if outcomes.is_empty() { timers.first().map(|(at, _)| *at) } else { Some(self.now) }
+        let next = if outcomes.is_empty() { timers.first().map(|t| t.0) } else { Some(self.now) };
+        next.into_iter().chain(self.forwarding.relays.next_deadline()).min()
     }
 
     /// Delivers outcomes, and sends the requests that are due.
     pub(in crate::shard) fn advance_forwarding(&mut self, io: &mut impl Effects) {
         self.settle_forwarded(io);
+        self.expire_relays(self.now, io);
         while let Some(&(at, group)) = self.forwarding.origin.timers.first() {
             if at > self.now {
                 break;
@@ -203,6 +205,7 @@ impl<S: Storage> Shard<S> {
         let Origin { streams, outcomes, .. } = &mut self.forwarding.origin;
         streams.iter_mut().for_each(|(group, stream)| stream.abandon(*group, outcomes));
         self.settle_forwarded(io);
+        self.expire_relays(Tick(u64::MAX), io);
         self.forwarding.origin.timers.clear();
         for (group, mut stream) in std::mem::take(&mut self.forwarding.origin.streams) {
             stream.end_round(self.now);
@@ -210,10 +213,6 @@ impl<S: Storage> Shard<S> {
                 self.finish_forwarded(group, request, Err(RequestError::Stopped), io);
             }
         }
-    }
-
-    fn after_timeouts(&self, election_timeouts: u64) -> Tick {
-        Tick(self.now.0 + election_timeouts * self.limits.outcome_timeout_ticks / 2)
     }
 
     fn settle_forwarded(&mut self, io: &mut impl Effects) {

@@ -115,9 +115,9 @@ fn encode_error(error: RequestError) -> (u8, u64, u64) {
         RequestError::Busy { retry_after } => (5, retry_after.as_millis() as u64, 0),
         RequestError::TooLarge => (6, 0, 0),
         RequestError::TooNew { node } => (7, node.0, 0),
-        RequestError::Stopped => (8, 0, 0),
+        // Only a relayed read of a snapshot file can be `Refused`.
+        RequestError::Stopped | RequestError::Refused(_) => (8, 0, 0),
         RequestError::Uncertain { id } => (9, id.term.0, id.index.0),
-        RequestError::Refused(_) => unreachable!("admin requests are not forwarded"),
     }
 }
 

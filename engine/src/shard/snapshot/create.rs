@@ -33,12 +33,12 @@ impl Creating {
 impl<S: Storage> Shard<S> {
     /// Records that `bytes` more bytes of log, up to `last`, are applied.
     pub(in crate::shard) fn note_applied(&mut self, group: GroupId, last: LogId, bytes: u64) {
-        let log_bytes_max = self.snapshots.log_bytes_max;
+        let (log_bytes_max, is_delayed) = (self.snapshots.log_bytes_max, self.cuts.retains(bytes));
         if let Some(replica) = self.replica(group) {
             replica.applied = last;
             let before = replica.log_bytes;
             replica.log_bytes = before.saturating_add(bytes);
-            if before < log_bytes_max && replica.log_bytes >= log_bytes_max {
+            if before < log_bytes_max && replica.log_bytes >= log_bytes_max && !is_delayed {
                 self.snapshots.due.push_back(group);
             }
         }
@@ -50,6 +50,14 @@ impl<S: Storage> Shard<S> {
         if !self.snapshots.due.contains(&group) {
             self.snapshots.due.push_back(group);
         }
+    }
+
+    /// Schedules the snapshots that a cut has delayed.
+    pub(in crate::shard) fn want_overdue_snapshots(&mut self) {
+        // `u64::MAX` marks a state machine without snapshots.
+        let overdue = self.snapshots.log_bytes_max..u64::MAX;
+        let groups = self.replicas().filter(|r| overdue.contains(&r.log_bytes)).map(|r| r.id);
+        Vec::from_iter(groups).into_iter().for_each(|group| self.want_snapshot(group));
     }
 
     /// Advances the snapshot in progress, or starts the next one. Only one runs at a time, because
@@ -147,6 +155,7 @@ impl<S: Storage> Shard<S> {
         };
         let older = replica.snapshot;
         replica.snapshot = meta.last.index;
+        self.cuts.snapshot_replaced(group, older);
         let through = self.compaction_limit(group, older);
         io.keep_snapshot(group, meta);
         tracing::debug!(%group, last = %meta.last, %through, "snapshot saved");

@@ -1,0 +1,243 @@
+//! Takes a consistent cut and reads the state of its groups, from a thread that may block.
+
+use std::error::Error;
+use std::io::{self, Read};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes};
+use raft_core::{Entry, GroupId, Index, LogId, NodeId, Term};
+use wal::snapshot::FileReader;
+
+use super::client::Client;
+use super::offline::apply;
+use crate::api::admin::SNAPSHOT_PART_BYTES;
+use crate::api::cut::{Cut, CutError, CutGroup, CutRequest, TakeOptions, take_words};
+use crate::api::request::{Outcome, RequestError};
+use crate::api::state_machine::StateMachine;
+
+/// The pause between attempts grows by this much, up to [`BACKOFF_MAX`].
+const BACKOFF: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The same after a pause that timed out, so that writes stall for a tenth of the time at most.
+const STALL_BACKOFF: Duration = Duration::from_secs(1);
+const STALL_BACKOFF_MAX: Duration = Duration::from_secs(3);
+/// How long to wait for a replica that is behind, before trying another.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a failed read of a snapshot part is repeated.
+const PART_RETRIES: usize = 3;
+/// How often the pins are renewed while states are being read.
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Carries the requests of a cut to any node of the cluster.
+///
+/// [`Client`] implements it. A tool outside the cluster implements it with its own protocol, whose
+/// server passes each request on as an [`Op::Read`](crate::Op::Read).
+pub trait CutTransport {
+    /// Submits `request` as a read of `address`, and waits for its outcome.
+    ///
+    /// # Errors
+    /// The error of the read. [`RequestError::Busy`] must be passed on; any other failure may be
+    /// reported as [`RequestError::Stopped`].
+    fn request(&mut self, address: GroupId, request: Bytes) -> Outcome;
+}
+
+impl CutTransport for Client {
+    fn request(&mut self, address: GroupId, request: Bytes) -> Outcome {
+        self.read(address, request).wait()
+    }
+}
+
+impl Cut {
+    /// Takes a cut of all groups. Writes pause meanwhile for about one commit and two round trips;
+    /// reads continue. Failed attempts are repeated until `timeout`.
+    ///
+    /// The replicas then keep what a [`CutReader`] needs. That ends when the reader is dropped, or
+    /// after 60 election timeouts without a read.
+    ///
+    /// # Errors
+    /// The error of the last attempt.
+    pub fn take(transport: &mut impl CutTransport, timeout: Duration) -> Result<Self, CutError> {
+        Self::retry(transport, timeout, false)
+    }
+
+    /// Like [`Cut::take`], but leaves out the groups that have no leader with a quorum.
+    ///
+    /// # Errors
+    /// The error of the last attempt.
+    pub fn take_available(
+        transport: &mut impl CutTransport,
+        timeout: Duration,
+    ) -> Result<Self, CutError> {
+        Self::retry(transport, timeout, true)
+    }
+
+    fn retry(
+        transport: &mut impl CutTransport,
+        timeout: Duration,
+        partial: bool,
+    ) -> Result<Self, CutError> {
+        let (started, mut failures, mut stalls) = (Instant::now(), 0, 0);
+        loop {
+            let (address, request) = TakeOptions { attempt: stalls.into(), partial }.request();
+            let reply = transport.request(address, request);
+            let reply = reply.map_err(|error| CutError::Request(error.to_string()));
+            let error = match reply.and_then(|reply| Self::parse(&reply)) {
+                result @ (Ok(_) | Err(CutError::Unsupported(_))) => return result,
+                Err(error) => error,
+            };
+            if started.elapsed() >= timeout {
+                return Err(error);
+            }
+            thread::sleep(if matches!(error, CutError::TimedOut(_)) {
+                stalls += 1u32;
+                (STALL_BACKOFF * stalls).min(STALL_BACKOFF_MAX)
+            } else {
+                failures += 1u32;
+                (BACKOFF * failures).min(BACKOFF_MAX)
+            });
+        }
+    }
+}
+
+/// Rebuilds the state of groups at a [`Cut`]. Dropping it lets the replicas compact their logs.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct CutReader<'a, T: CutTransport> {
+    cut: &'a Cut,
+    transport: &'a mut T,
+    renewed: Instant,
+}
+
+impl<'a, T: CutTransport> CutReader<'a, T> {
+    /// Creates a reader. It sends nothing yet.
+    pub fn new(cut: &'a Cut, transport: &'a mut T) -> Self {
+        Self { cut, transport, renewed: Instant::now() }
+    }
+
+    /// Returns the state of one of [`Cut::groups`], built from a replica's snapshot and log.
+    /// `machine` creates the group's empty state machine.
+    ///
+    /// # Errors
+    /// [`CutError::Unavailable`] if no replica can serve it: they are down, the group has been
+    /// destroyed, or it has written so much since the cut that its log had to be compacted.
+    pub fn read<M: StateMachine>(
+        &mut self,
+        group: &CutGroup,
+        machine: impl Fn() -> M,
+    ) -> Result<M, CutError> {
+        // The second pass covers a replica that replaced its snapshot during the first.
+        for node in group.replicas.iter().chain(&group.replicas) {
+            match self.read_from(*node, group, machine()) {
+                Ok(machine) => return Ok(machine),
+                Err(cause) => {
+                    tracing::debug!(group = %group.group, %node, %cause, "cut read failed")
+                }
+            }
+        }
+        Err(CutError::Unavailable(group.group))
+    }
+
+    /// Keeps the cut readable. Call it during long work between two reads; it sends at most one
+    /// request per second.
+    pub fn renew(&mut self) {
+        if self.renewed.elapsed() > RENEW_INTERVAL {
+            self.renewed = Instant::now();
+            self.pin(true);
+        }
+    }
+
+    fn read_from<M: StateMachine>(
+        &mut self,
+        node: NodeId,
+        &CutGroup { group, last: LogId { index: last, .. }, .. }: &CutGroup,
+        mut machine: M,
+    ) -> Result<M, Box<dyn Error>> {
+        const MALFORMED: &str = "malformed reply";
+        let mut reply = self.ask(node, group, CutRequest::Base { group, last })?;
+        let [mut applied] = take_words(&mut reply).ok_or(MALFORMED)?.map(Index);
+        if applied > Index(0) {
+            let snapshot = applied;
+            let mut file = FileReader::new(Parts::new(|offset| {
+                // A slow disk can exceed the timeout of one request. Do not lose the whole file.
+                let request = CutRequest::Part { group, snapshot, offset };
+                (0..PART_RETRIES).fold(self.ask(node, group, request), |outcome, _| {
+                    outcome.or_else(|_| self.ask(node, group, request))
+                })
+            }))?;
+            let mut chunk = Vec::new();
+            while file.next(&mut chunk)? {
+                machine.restore_piece(&chunk)?;
+            }
+            machine.installed();
+        }
+        while applied < last {
+            let request = CutRequest::Entries { group, first: applied.next(), last };
+            let mut reply = self.ask(node, group, request)?;
+            let end = take_words(&mut reply).map(|[end]| Index(end));
+            applied = end.filter(|end| applied < *end && *end <= last).ok_or(MALFORMED)?;
+            let mut commands = Vec::new();
+            while let Some([term, index, length]) = take_words(&mut reply) {
+                let length = usize::try_from(length).ok().filter(|length| *length <= reply.len());
+                let command = reply.split_to(length.ok_or(MALFORMED)?);
+                if machine.command_version(&command) == u8::MAX {
+                    return Err("the log has a command from a newer version".into());
+                }
+                commands.push(Entry::command(LogId::new(Term(term), Index(index)), command));
+            }
+            apply(&mut machine, &mut commands);
+        }
+        Ok(machine)
+    }
+
+    /// Asks the shard of `group` on `node`, and waits while it is busy.
+    fn ask(&mut self, node: NodeId, group: GroupId, request: CutRequest) -> Outcome {
+        self.renew();
+        let started = Instant::now();
+        loop {
+            match self.transport.request(self.cut.address_of(group), request.encode(node)) {
+                Err(RequestError::Busy { retry_after }) if started.elapsed() < REPLICA_TIMEOUT => {
+                    thread::sleep(retry_after);
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn pin(&mut self, keep: bool) {
+        let request = CutRequest::PinAll { cut: self.cut.id(), keep }.encode(NodeId(0));
+        // After a failure the pins expire by themselves.
+        let _ = self.transport.request(self.cut.address_of(GroupId(0)), request);
+    }
+}
+
+impl<T: CutTransport> Drop for CutReader<'_, T> {
+    fn drop(&mut self) {
+        self.pin(false);
+    }
+}
+
+/// Reads a snapshot file part by part. `fetch` returns the part at an offset.
+struct Parts<F> {
+    fetch: F,
+    /// The offset of the next part, or `None` after the last one.
+    next: Option<u64>,
+    part: Bytes,
+}
+
+impl<F> Parts<F> {
+    fn new(fetch: F) -> Self {
+        Self { fetch, next: Some(0), part: Bytes::new() }
+    }
+}
+
+impl<F: FnMut(u64) -> Outcome> Read for Parts<F> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if let Some(offset) = self.next.filter(|_| self.part.is_empty()) {
+            self.part = (self.fetch)(offset).map_err(io::Error::other)?;
+            let length = self.part.len();
+            self.next = (length == SNAPSHOT_PART_BYTES).then_some(offset + length as u64);
+        }
+        (&mut self.part).reader().read(out)
+    }
+}

@@ -1,0 +1,304 @@
+//! Runs one attempt at a cut at a time, in three rounds over every shard of every node.
+//!
+//! 1. *Probe* finds the shards that reply, and avoids a pause that could not succeed.
+//! 2. *Pause* is acknowledged by a shard once its leaders have applied all that they proposed.
+//! 3. *Resume* is sent once all have acknowledged. At that instant no group can commit a write.
+//!
+//! A leader may have been deposed without knowing it. So its position counts only if a quorum still
+//! reports its term in the last round, which is the proof that ReadIndex gives, without a message
+//! per group. Timeouts only make an attempt fail; they never make a cut valid.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use raft_core::{GroupId, LogId, NodeId, Storage, Tick};
+
+use crate::api::cut::{Cut, CutError, CutGroup, CutRequest, ReplicaReport, TakeOptions, address};
+use crate::api::reply::ReplyTo;
+use crate::api::request::Outcome;
+use crate::shard::mail::MailPacket;
+use crate::shard::{Effects, Shard};
+
+/// Tells the coordinator's requests from mailbox packets, which take the same way through the host.
+const TICKET_FLAG: u64 = 1 << 63;
+/// The first attempt may pause for the wait for a leader divided by this number: 100 ms by default.
+const PAUSE_DIVISOR: u64 = 7;
+/// Later attempts may pause up to this many times as long.
+const PAUSE_FACTOR_MAX: u64 = 3;
+
+pub(in crate::shard) fn is_cut_ticket(ticket: u64) -> bool {
+    ticket & TICKET_FLAG != 0
+}
+
+/// A node and the index of one of its shards.
+type Participant = (NodeId, usize);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Round {
+    Probe,
+    Pause,
+    Resume,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    caller: ReplyTo,
+    cut: u64,
+    partial: bool,
+    pause_ticks: u64,
+    round: Round,
+    deadline: Tick,
+    participants: Vec<Participant>,
+    /// By ticket.
+    awaited: BTreeMap<u64, Participant>,
+    /// The participants that have failed in this round.
+    failed: Vec<Participant>,
+    reports: Vec<(NodeId, ReplicaReport)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Coordinator {
+    queue: VecDeque<(TakeOptions, ReplyTo)>,
+    running: Option<Attempt>,
+    outgoing: VecDeque<MailPacket>,
+    last_ticket: u64,
+}
+
+impl Coordinator {
+    pub(super) fn next_deadline(&self) -> Option<Tick> {
+        let attempt = self.running.as_ref();
+        let due = attempt.map(|a| if a.awaited.is_empty() { Tick(0) } else { a.deadline });
+        due.or(self.queue.front().map(|_| Tick(0)))
+    }
+
+    pub(super) fn into_callers(self) -> impl Iterator<Item = ReplyTo> {
+        self.running
+            .map(|attempt| attempt.caller)
+            .into_iter()
+            .chain(self.queue.into_iter().map(|q| q.1))
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    pub(super) fn queue_cut(&mut self, options: TakeOptions, caller: ReplyTo) {
+        self.cuts.coordinator.queue.push_back((options, caller));
+    }
+
+    pub(in crate::shard) fn take_cut_packet(&mut self) -> Option<MailPacket> {
+        self.cuts.coordinator.outgoing.pop_front()
+    }
+
+    pub(in crate::shard) fn cut_outcome(&mut self, ticket: u64, outcome: &Outcome) {
+        let Some(attempt) = &mut self.cuts.coordinator.running else { return };
+        let Some(from) = attempt.awaited.remove(&ticket) else { return };
+        match outcome.as_ref().ok().and_then(|reply| ReplicaReport::decode_all(reply)) {
+            Some(reports) => attempt.reports.extend(reports.into_iter().map(|r| (from.0, r))),
+            None => attempt.failed.push(from),
+        }
+    }
+
+    pub(super) fn pin_everywhere(&mut self, cut: u64, keep: bool) {
+        self.send_to_all(&self.all_shards(), CutRequest::Pin { cut, keep });
+    }
+
+    fn all_shards(&self) -> Vec<Participant> {
+        let nodes = self.view.nodes();
+        nodes.iter().flat_map(|node| (0..self.shards as usize).map(|s| (node.id, s))).collect()
+    }
+
+    /// Returns the receivers by ticket.
+    fn send_to_all(
+        &mut self,
+        to: &[Participant],
+        request: CutRequest,
+    ) -> BTreeMap<u64, Participant> {
+        let (coordinator, shards) = (&mut self.cuts.coordinator, self.shards as usize);
+        let send = |&(node, shard): &Participant| {
+            coordinator.last_ticket += 1;
+            let ticket = TICKET_FLAG | coordinator.last_ticket;
+            let (group, command) = (address(shard, shards), request.encode(node));
+            coordinator.outgoing.push_back(MailPacket { ticket, group, command });
+            (ticket, (node, shard))
+        };
+        to.iter().map(send).collect()
+    }
+
+    pub(super) fn advance_coordinator(&mut self, io: &mut impl Effects) {
+        let (now, coordinator) = (self.now, &mut self.cuts.coordinator);
+        if let Some(attempt) =
+            coordinator.running.take_if(|a| a.awaited.is_empty() || a.deadline <= now)
+        {
+            self.end_cut_round(attempt, io);
+        } else if coordinator.running.is_none() {
+            if let Some((options, caller)) = coordinator.queue.pop_front() {
+                self.begin_cut(options, caller, io);
+            }
+        }
+    }
+
+    fn begin_cut(&mut self, options: TakeOptions, caller: ReplyTo, io: &mut impl Effects) {
+        if let Some(node) = self.peer_without_forwarding() {
+            return self.reply(caller, Ok(Cut::encode(&Err(CutError::Unsupported(node)))), io);
+        }
+        let factor = options.attempt.saturating_add(1).min(PAUSE_FACTOR_MAX);
+        let attempt = Attempt {
+            caller,
+            // A collision could only end a pin early, or fail an attempt.
+            cut: [self.node.0, self.index as u64, self.now.0, self.cuts.coordinator.last_ticket]
+                .into_iter()
+                .fold(0, |id: u64, word| id.rotate_left(16) ^ word),
+            partial: options.partial,
+            pause_ticks: (factor * self.limits.leaderless_wait_ticks / PAUSE_DIVISOR).max(2),
+            round: Round::Probe,
+            deadline: self.now,
+            participants: self.all_shards(),
+            awaited: BTreeMap::new(),
+            failed: Vec::new(),
+            reports: Vec::new(),
+        };
+        self.begin_cut_round(attempt, Round::Probe);
+    }
+
+    fn begin_cut_round(&mut self, mut attempt: Attempt, round: Round) {
+        let Attempt { cut, pause_ticks: ticks, .. } = attempt;
+        let (request, deadline) = match round {
+            Round::Probe => (CutRequest::Probe, Tick(self.now.0 + 2 * ticks)),
+            Round::Pause => (CutRequest::Pause { cut, ticks }, Tick(self.now.0 + ticks)),
+            Round::Resume => (CutRequest::Resume { cut }, self.after_timeouts(1)),
+        };
+        attempt.awaited = self.send_to_all(&attempt.participants, request);
+        (attempt.round, attempt.deadline) = (round, deadline);
+        self.cuts.coordinator.running = Some(attempt);
+    }
+
+    /// Like [`positions`], but also requires the groups of which this node has only heard.
+    fn complete_positions(
+        &self,
+        reports: Vec<(NodeId, ReplicaReport)>,
+        partial: bool,
+    ) -> Result<Vec<CutGroup>, CutError> {
+        let found = positions(reports, partial)?;
+        let is_absent = |id: &GroupId| {
+            found.binary_search_by_key(&id.number(), |at| at.group.number()).is_err()
+        };
+        match self.view.groups().iter().map(|spec| spec.id).find(is_absent) {
+            Some(group) if !partial => Err(CutError::NoLeader(group)),
+            _ => Ok(found),
+        }
+    }
+
+    fn end_cut_round(&mut self, mut attempt: Attempt, io: &mut impl Effects) {
+        let mut failed = std::mem::take(&mut attempt.failed);
+        failed.extend(attempt.awaited.values());
+        let reports = std::mem::take(&mut attempt.reports);
+        let result = match (attempt.round, failed.first()) {
+            (Round::Probe, _) => {
+                attempt.participants.retain(|participant| !failed.contains(participant));
+                match self.complete_positions(reports, attempt.partial) {
+                    Ok(_) => return self.begin_cut_round(attempt, Round::Pause),
+                    Err(error) => {
+                        return self.reply(attempt.caller, Ok(Cut::encode(&Err(error))), io);
+                    }
+                }
+            }
+            (Round::Pause, None) => return self.begin_cut_round(attempt, Round::Resume),
+            (Round::Pause, Some((node, _))) => {
+                self.send_to_all(&attempt.participants, CutRequest::Resume { cut: attempt.cut });
+                Err(CutError::TimedOut(*node))
+            }
+            (Round::Resume, Some((node, _))) => Err(CutError::TimedOut(*node)),
+            (Round::Resume, None) => self.complete_positions(reports, attempt.partial),
+        };
+        if result.is_err() {
+            self.pin_everywhere(attempt.cut, false);
+        }
+        let cut = result.map(|groups| Cut::new(attempt.cut, self.shards as usize, groups));
+        self.reply(attempt.caller, Ok(Cut::encode(&cut)), io);
+    }
+}
+
+/// Finds the confirmed position of every reported group, or with `partial` of those that have one.
+fn positions(
+    mut reports: Vec<(NodeId, ReplicaReport)>,
+    partial: bool,
+) -> Result<Vec<CutGroup>, CutError> {
+    reports.sort_by_key(|(_, report)| (report.group.number(), report.group));
+    let mut groups = Vec::new();
+    for replicas in reports.chunk_by(|a, b| a.1.group.number() == b.1.group.number()) {
+        // Replicas of an earlier generation are leftovers.
+        let group = replicas.last().map_or(GroupId(0), |(_, report)| report.group);
+        let replicas = &replicas[replicas.partition_point(|(_, report)| report.group < group)..];
+        let confirmed = replicas.iter().find_map(|(node, report)| {
+            let leader = report.leader.as_ref()?;
+            let follows = |voter: &&NodeId| {
+                replicas.iter().any(|(node, other)| node == *voter && other.term == report.term)
+            };
+            let is_quorum = |voters: &Vec<NodeId>| {
+                voters.is_empty() || 2 * voters.iter().filter(follows).count() > voters.len()
+            };
+            leader.voters.iter().all(is_quorum).then_some((*node, report.term, leader))
+        });
+        if partial && confirmed.is_none() {
+            continue;
+        }
+        let (node, term, leader) = confirmed.ok_or(CutError::NoLeader(group))?;
+        if !leader.is_settled {
+            return Err(CutError::Unsettled(group));
+        }
+        let others = replicas.iter().map(|(other, _)| *other).filter(|other| *other != node);
+        let replicas = [node].into_iter().chain(others).collect();
+        groups.push(CutGroup { group, last: LogId::new(term, leader.index), replicas });
+    }
+    Ok(groups)
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Index, Term};
+
+    use super::*;
+    use crate::api::cut::LeaderReport;
+
+    const GROUP: GroupId = GroupId(1);
+
+    /// Node 1 leads in term 5. The other nodes report these terms.
+    fn reports(voters: [&[u64]; 2], terms: &[(u64, u64)]) -> Vec<(NodeId, ReplicaReport)> {
+        let voters = voters.map(|nodes| nodes.iter().copied().map(NodeId).collect());
+        let leader = Some(LeaderReport { index: Index(9), is_settled: true, voters });
+        let others = terms.iter().map(|&(node, term)| {
+            (NodeId(node), ReplicaReport { group: GROUP, term: Term(term), leader: None })
+        });
+        others.chain([(NodeId(1), ReplicaReport { group: GROUP, term: Term(5), leader })]).collect()
+    }
+
+    #[test]
+    fn a_leader_needs_a_quorum_of_each_configuration_in_its_term() {
+        let (three, joint): ([&[u64]; 2], [&[u64]; 2]) =
+            ([&[1, 2, 3], &[]], [&[1, 2, 3], &[1, 4, 5]]);
+        for (voters, terms, is_confirmed) in [
+            (three, &[(2, 5)][..], true),
+            (three, &[(2, 5), (3, 6)], true),
+            (three, &[], false),
+            (three, &[(2, 6), (3, 4)], false),
+            (three, &[(7, 5)], false),
+            (joint, &[(2, 5), (3, 5)], false),
+            (joint, &[(2, 5), (5, 5)], true),
+        ] {
+            let found = positions(reports(voters, terms), false)
+                .map(|all| (all[0].last, all[0].replicas[0]));
+            let position = (LogId::new(Term(5), Index(9)), NodeId(1));
+            let expected = is_confirmed.then_some(position).ok_or(CutError::NoLeader(GROUP));
+            assert_eq!(found, expected, "{terms:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_latest_generation_counts() {
+        let mut all = reports([&[1], &[]], &[(2, 5)]);
+        let later = GROUP.next_generation().unwrap();
+        all[1].1.group = later;
+        assert_eq!(positions(all.clone(), false).unwrap()[0].replicas, [NodeId(1)]);
+        (all[0].1.group, all[1].1.group) = (later, GROUP);
+        assert_eq!(positions(all.clone(), true), Ok(Vec::new()));
+        assert_eq!(positions(all, false), Err(CutError::NoLeader(later)));
+    }
+}

@@ -1,0 +1,226 @@
+//! Consistent cuts: one log index per group, all current at one instant.
+//!
+//! `coordinator` runs the rounds. This file is a shard's part in them: it holds back writes between
+//! `Pause` and `Resume`, and keeps the logs that the cut needs. `export` serves those logs.
+
+mod coordinator;
+mod export;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use raft_core::{GroupId, Index, LogId, NodeId, Role, Storage, Tick};
+
+use self::coordinator::Coordinator;
+pub(super) use self::coordinator::is_cut_ticket;
+use super::replica::Replica;
+use super::{Effects, Shard};
+use crate::api::cut::{CutRequest, LeaderReport, ReplicaReport};
+use crate::api::reply::ReplyTo;
+use crate::api::request::{Op, RequestError};
+
+/// A pin ends this long after its last renewal, in election timeouts.
+const PIN_TIMEOUTS: u64 = 60;
+/// Pins delay snapshots until the shard has applied this many times the log that triggers one.
+const PIN_LOG_FACTOR: u64 = 16;
+
+/// A period without new proposals, on behalf of one cut.
+#[derive(Debug)]
+struct Pause {
+    until: Tick,
+    /// The coordinator's request, until the groups in `busy` have applied their last proposal.
+    waiter: Option<ReplyTo>,
+    busy: Vec<GroupId>,
+    /// Where each group that this shard leads stood when the coordinator got its reply.
+    positions: BTreeMap<GroupId, LogId>,
+}
+
+/// The state of a shard's cuts, by cut ID. Empty while there are none.
+#[derive(Debug, Default)]
+pub(super) struct Cuts {
+    pauses: BTreeMap<u64, Pause>,
+    /// When each pin expires.
+    pins: BTreeMap<u64, Tick>,
+    /// The bytes of log that pins may still retain. Snapshots are delayed while this is not zero.
+    log_budget: u64,
+    /// The snapshot before the newest, of the groups that took one while pinned.
+    older_snapshots: BTreeMap<GroupId, Index>,
+    coordinator: Coordinator,
+}
+
+impl Cuts {
+    pub(super) fn is_paused(&self) -> bool {
+        !self.pauses.is_empty()
+    }
+
+    /// Counts applied log. Returns whether a snapshot that it makes due must be delayed.
+    pub(super) fn retains(&mut self, bytes: u64) -> bool {
+        // `advance_cuts` takes the last byte, because it must schedule the delayed snapshots then.
+        self.log_budget = self.log_budget.saturating_sub(bytes).max(self.log_budget.min(1));
+        self.log_budget > 0
+    }
+
+    /// A group has taken a snapshot. It still has the `older` one, and the log after that.
+    pub(super) fn snapshot_replaced(&mut self, group: GroupId, older: Index) {
+        if !self.pins.is_empty() {
+            self.older_snapshots.insert(group, older);
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Tick> {
+        let pauses = self.pauses.values().map(|pause| pause.until);
+        pauses.chain(self.pins.values().copied()).chain(self.coordinator.next_deadline()).min()
+    }
+}
+
+impl Replica {
+    /// Whether this leader has committed an entry of its term and applied all that it has proposed.
+    fn is_drained(&self) -> bool {
+        self.applied.term == self.newest.term && self.applied.index >= self.newest.index
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// Handles a request to a shard address.
+    pub(super) fn cut_request(
+        &mut self,
+        address: GroupId,
+        op: Op,
+        to: ReplyTo,
+        io: &mut impl Effects,
+    ) {
+        let (Op::Read(bytes) | Op::Write(bytes)) = op else {
+            return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
+        };
+        let Some((node, request)) = CutRequest::decode(&bytes).filter(|_| !self.failed) else {
+            return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
+        };
+        if node != self.node && node != NodeId(0) {
+            return self.relay(node, address, bytes, to, io);
+        }
+        let outcome = match request {
+            CutRequest::Take(options) => return self.queue_cut(options, to),
+            CutRequest::Pause { cut, ticks } => return self.pause(cut, ticks, to, io),
+            CutRequest::Part { group, snapshot, offset } => {
+                return self.read_snapshot(group, snapshot, offset, to, io);
+            }
+            CutRequest::PinAll { cut, keep } => {
+                self.pin_everywhere(cut, keep);
+                Ok(Bytes::new())
+            }
+            CutRequest::Pin { cut, keep } => {
+                self.renew_pin(cut, keep);
+                Ok(Bytes::new())
+            }
+            CutRequest::Probe => Ok(self.report_replicas(|replica| Some(replica.applied))),
+            CutRequest::Resume { cut } => self.resume(cut, io).ok_or(RequestError::NoLeader),
+            CutRequest::Base { group, last } => self.export_base(group, last),
+            CutRequest::Entries { group, first, last } => self.export_log(group, first, last, io),
+        };
+        self.reply(to, outcome, io);
+    }
+
+    fn pause(&mut self, cut: u64, ticks: u64, to: ReplyTo, io: &mut impl Effects) {
+        self.end_pause(cut, io);
+        // Parked writes must not time out.
+        let until = Tick(self.now.0 + ticks.min(self.limits.leaderless_wait_ticks / 2).max(2));
+        let busy = self.replicas().filter(|r| r.leading && !r.is_drained()).map(|r| r.id).collect();
+        let pause = Pause { until, waiter: Some(to), busy, positions: BTreeMap::new() };
+        self.cuts.pauses.insert(cut, pause);
+        if self.cuts.pins.is_empty() {
+            self.cuts.log_budget = self.limits.snapshot_log_bytes.saturating_mul(PIN_LOG_FACTOR);
+        }
+        self.cuts.pins.insert(cut, self.after_timeouts(PIN_TIMEOUTS));
+    }
+
+    /// Ends a pause. Returns the report if the pause has lasted since it was acknowledged.
+    fn resume(&mut self, cut: u64, io: &mut impl Effects) -> Option<Bytes> {
+        let pause = self.cuts.pauses.get(&cut).filter(|pause| pause.waiter.is_none());
+        // The state machines still stand at these positions.
+        let report = pause.map(|pause| {
+            self.report_replicas(|r| pause.positions.get(&r.id).copied().filter(|_| r.is_drained()))
+        });
+        self.end_pause(cut, io);
+        report
+    }
+
+    fn end_pause(&mut self, cut: u64, io: &mut impl Effects) {
+        let Some(pause) = self.cuts.pauses.remove(&cut) else { return };
+        if let Some(waiter) = pause.waiter {
+            self.reply(waiter, Err(RequestError::NoLeader), io);
+        }
+        if !self.cuts.is_paused() {
+            let groups: BTreeSet<_> = self.parked.iter().map(|(_, group)| *group).collect();
+            groups.into_iter().for_each(|group| self.unpark(group, io));
+        }
+    }
+
+    /// Reports the running replicas. One counts as the leader if it leads in the term of its
+    /// `position`.
+    fn report_replicas(&self, position: impl Fn(&Replica) -> Option<LogId>) -> Bytes {
+        ReplicaReport::encode_all(self.replicas().filter(|r| !r.stopped).filter_map(|replica| {
+            let core = self.raft.replica(replica.id)?;
+            let leads = |at: &LogId| core.role() == Role::Leader && core.term() == at.term;
+            let leader = position(replica).filter(leads).map(|at| LeaderReport {
+                index: at.index,
+                is_settled: replica.machine.is_settled(),
+                voters: [core.conf().voters.clone(), core.conf().voters_outgoing.clone()],
+            });
+            Some(ReplicaReport { group: replica.id, term: core.term(), leader })
+        }))
+    }
+
+    fn renew_pin(&mut self, cut: u64, keep: bool) {
+        let until = if keep { self.after_timeouts(PIN_TIMEOUTS) } else { self.now };
+        self.cuts.pins.entry(cut).and_modify(|pin| *pin = until);
+    }
+
+    /// Acknowledges the pauses that have drained, and ends the pauses and pins that have expired.
+    pub(super) fn advance_cuts(&mut self, io: &mut impl Effects) {
+        self.advance_coordinator(io);
+        if self.cuts.pins.is_empty() && self.cuts.pauses.is_empty() {
+            return;
+        }
+        let now = self.now;
+        for cut in Vec::from_iter(self.cuts.pauses.keys().copied()) {
+            if self.cuts.pauses[&cut].until <= now {
+                self.end_pause(cut, io);
+            } else if let Some(waiter) = self.finish_draining(cut) {
+                self.reply(waiter, Ok(Bytes::new()), io);
+            }
+        }
+        self.cuts.pins.retain(|_, until| *until > now);
+        if self.cuts.pins.is_empty() {
+            self.cuts.older_snapshots.clear();
+        }
+        let must_compact =
+            self.cuts.pins.is_empty() || self.cuts.log_budget == 1 || self.persistence.is_stuck();
+        if must_compact && std::mem::take(&mut self.cuts.log_budget) > 0 {
+            self.want_overdue_snapshots();
+        }
+    }
+
+    /// Records the positions of a pause and returns its waiter, once no proposal is in flight.
+    fn finish_draining(&mut self, cut: u64) -> Option<ReplyTo> {
+        let mut pause = self.cuts.pauses.remove(&cut)?;
+        pause
+            .busy
+            .retain(|group| self.replica(*group).is_some_and(|r| r.leading && !r.is_drained()));
+        let waiter = pause.waiter.take_if(|_| pause.busy.is_empty());
+        if waiter.is_some() {
+            let drained = self.replicas().filter(|r| r.leading && r.is_drained());
+            pause.positions = drained.map(|replica| (replica.id, replica.applied)).collect();
+        }
+        self.cuts.pauses.insert(cut, pause);
+        waiter
+    }
+
+    /// The shard stops: gives every request about a cut its outcome.
+    pub(super) fn end_cuts(&mut self, io: &mut impl Effects) {
+        let Cuts { pauses, coordinator, .. } = std::mem::take(&mut self.cuts);
+        let waiters = pauses.into_values().filter_map(|pause| pause.waiter);
+        for waiter in waiters.chain(coordinator.into_callers()) {
+            self.reply(waiter, Err(RequestError::Stopped), io);
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Relays a request for a shard address to the same shard of one given node.
+//!
+//! Unlike a forwarded request, it is sent once and has no order relative to others.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use raft_core::{GroupId, NodeId, Storage, Tick};
+
+use super::wire::{Body, Record};
+use crate::api::protocol::PipelineId;
+use crate::api::reply::ReplyTo;
+use crate::api::request::{Op, Outcome, RequestError};
+use crate::shard::{Effects, Shard};
+
+/// How long a reply may take, in election timeouts.
+const REPLY_TIMEOUTS: u64 = 2;
+
+/// The relayed requests that have no outcome yet, by ID, with their receiver and deadline.
+#[derive(Debug, Default)]
+pub(super) struct Relays {
+    pending: BTreeMap<u64, (NodeId, Tick, ReplyTo)>,
+    last_id: u64,
+}
+
+impl Relays {
+    pub(super) fn next_deadline(&self) -> Option<Tick> {
+        self.pending.values().map(|(_, deadline, _)| *deadline).min()
+    }
+
+    pub(super) fn peer_lost(&mut self, lost: NodeId) {
+        for (_, deadline, _) in self.pending.values_mut().filter(|(node, ..)| *node == lost) {
+            *deadline = Tick(0);
+        }
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    pub(in crate::shard) fn relay(
+        &mut self,
+        node: NodeId,
+        address: GroupId,
+        request: Bytes,
+        to: ReplyTo,
+        io: &mut impl Effects,
+    ) {
+        let (id, deadline) =
+            (self.forwarding.relays.last_id + 1, self.after_timeouts(REPLY_TIMEOUTS));
+        // A request makes one hop.
+        let link = self.forwarding.link(node).filter(|_| !matches!(to, ReplyTo::Forwarded(_)));
+        let Some(link) = link.filter(|link| !link.is_congested()) else {
+            return self.reply(to, Err(RequestError::Stopped), io);
+        };
+        let body =
+            Body::Request { op: Op::Read(request), pipeline: PipelineId::FIRST, follows: false };
+        Record { group: address, id, body }.encode(&mut link.output);
+        self.forwarding.relays.last_id = id;
+        self.forwarding.relays.pending.insert(id, (node, deadline, to));
+    }
+
+    pub(super) fn finish_relay(&mut self, id: u64, outcome: Outcome, io: &mut impl Effects) {
+        if let Some((.., to)) = self.forwarding.relays.pending.remove(&id) {
+            self.reply(to, outcome, io);
+        }
+    }
+
+    /// Fails the relayed requests whose deadline is not after `now`.
+    pub(super) fn expire_relays(&mut self, now: Tick, io: &mut impl Effects) {
+        let due = self.forwarding.relays.pending.iter().filter(|(_, (_, at, _))| *at <= now);
+        for id in Vec::from_iter(due.map(|(id, _)| *id)) {
+            self.finish_relay(id, Err(RequestError::Stopped), io);
+        }
+    }
+
+    /// A connected peer whose version has no forwarding stream, if there is one.
+    pub(in crate::shard) fn peer_without_forwarding(&self) -> Option<NodeId> {
+        self.forwarding.links.iter().find(|(_, link)| link.is_none()).map(|(node, _)| *node)
+    }
+}
