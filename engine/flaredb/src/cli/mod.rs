@@ -103,8 +103,8 @@ Environment:
     Admin(AdminOptions),
     /// Back up a running cluster to a Redis-compatible RDB file
     #[command(after_help = "\
-The backup contains every write acknowledged before it started. Each group is captured at its own
-point in time. The cluster keeps serving requests.
+The backup contains every write acknowledged before it started. All keys are captured at one
+point in time, for which writes pause briefly. The cluster keeps serving requests.
 
 Examples:
   flaredb backup nightly.rdb

@@ -3,12 +3,15 @@
 
 use std::net::SocketAddr;
 
-use engine::{AdminOp, ConfChange, ConfStep, GroupId, Index, NodeId, NodeRecord, NodeSpec, Op};
+use engine::{
+    AdminOp, ConfChange, ConfStep, GROUP_NUMBER_MAX, GroupId, Index, NodeId, NodeRecord, NodeSpec,
+    Op,
+};
 
 use super::{Action, Call, CommandError, CommandResult, Merge, Sub, Target, handoffs};
 use crate::kv::COMMAND_VERSION;
 
-pub(super) static ADMIN: [Sub; 24] = [
+pub(super) static ADMIN: [Sub; 25] = [
     Sub { name: "me", arity: 2, run: me },
     Sub { name: "groups", arity: 2, run: groups },
     Sub { name: "nodes", arity: 2, run: nodes },
@@ -25,6 +28,7 @@ pub(super) static ADMIN: [Sub; 24] = [
     Sub { name: "drain", arity: 3, run: drain },
     Sub { name: "snapshot", arity: 4, run: snapshot },
     Sub { name: "part", arity: 5, run: part },
+    Sub { name: "cut", arity: 4, run: cut },
     Sub { name: "slots", arity: 2, run: handoffs::slots },
     Sub { name: "sync", arity: 3, run: handoffs::sync },
     Sub { name: "upgraded", arity: 2, run: handoffs::upgraded },
@@ -174,4 +178,14 @@ fn snapshot(call: &mut Call<'_>) -> CommandResult {
 fn part(call: &mut Call<'_>) -> CommandResult {
     let (index, offset) = (Index(number(call, 3)?), number(call, 4)?);
     at(group(call)?, AdminOp::SnapshotPart { index, offset })
+}
+
+/// CUT address request: passes on a request of an [`engine::CutTransport`].
+fn cut(call: &mut Call<'_>) -> CommandResult {
+    let address = group(call)?;
+    if address.number() <= GROUP_NUMBER_MAX {
+        return Err(CommandError::SYNTAX);
+    }
+    let op = Op::Read(call.args.at(3).to_vec().into());
+    Ok(Action::FanOut(Target::Shards(vec![address]), Merge::Text, op))
 }

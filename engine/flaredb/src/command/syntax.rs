@@ -128,7 +128,7 @@ pub(super) static COMMANDS: [(&str, &str); 108] = [
 ];
 
 /// The name, syntax and summary of each subcommand.
-pub(super) static SUBCOMMANDS: [(&str, &str, &str); 67] = [
+pub(super) static SUBCOMMANDS: [(&str, &str, &str); 68] = [
     ("client|getname", "", "Returns this connection's name."),
     ("client|id", "", "Returns this connection's ID."),
     ("client|info", "", "Describes this connection."),
@@ -191,6 +191,7 @@ pub(super) static SUBCOMMANDS: [(&str, &str, &str); 67] = [
         "group node ...",
         "Creates the local replica of a new group with these voters. Run it on every voter.",
     ),
+    ("flare.admin|cut", "address request", "Runs one step of a consistent backup."),
     (
         "flare.admin|destroy",
         "group",

@@ -303,6 +303,11 @@ impl StateMachine for Kv {
         Some(&self.mailbox)
     }
 
+    fn is_settled(&self) -> bool {
+        // No group serves slots that are in transit.
+        !self.has_slots_in_transit()
+    }
+
     fn digest(&self) -> u64 {
         let state = self.encode_handoff_state().map_or(0, |state| hash(3, &state));
         self.partitions.iter().fold(state, |sum, p| sum.rotate_left(1).wrapping_add(p.digest()))

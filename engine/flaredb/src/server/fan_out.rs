@@ -159,7 +159,8 @@ impl FanOut {
     ) -> Vec<usize> {
         let Some(request) = self.requests.get_mut(index) else { return Vec::new() };
         let in_election = std::mem::take(&mut request.in_election);
-        let is_read = request.probing || matches!(request.op, Op::Read(_));
+        let is_read =
+            request.probing || matches!(request.op, Op::Read(_)) && self.merge != Merge::Text;
         let outcome = match outcome {
             Ok(reply) if self.merge == Merge::Text => Ok(reply),
             Ok(_) if request.probing && overdue => Err(RequestError::NoLeader),

@@ -138,6 +138,8 @@ fn backup_and_restore_are_complete_while_slots_keep_moving() {
                 restore(&cluster, &latest, if version == 0 { &[] } else { &["--replace"] })
                     .unwrap();
                 assert_complete(backup(&cluster, "60s"), &latest);
+                let per_group = ["--per-group", "--timeout=60s", "--at", &at.to_string()];
+                assert_complete(export("backup", &per_group), &latest);
             }
         });
         // The slots move between the groups that a backup reads first and last.
@@ -204,4 +206,46 @@ fn salvage_is_complete_after_a_crash_during_handoffs() {
         (1..=3).for_each(|node| cluster.kill(node));
         assert_complete(salvage(&cluster, &[1, 2, 3]), &all);
     }
+}
+
+/// A client sets `b`, then `a`, whose group is read later. `BACKUPS` sets the number of backups.
+#[test]
+fn a_backup_holds_a_state_that_existed_while_leaders_and_slots_move() {
+    let backups = std::env::var("BACKUPS").map_or(10, |count| count.parse().unwrap());
+    let cluster = Cluster::start("cut");
+    let (at, acknowledged) = (cluster.client(2), AtomicU64::new(0));
+    assert!(slot("b") > GROUP_1_LAST && slot("b") < slot("a"));
+    thread::scope(|scope| {
+        let checker = scope.spawn(|| {
+            for _ in 0..backups {
+                let before = acknowledged.load(Ordering::SeqCst);
+                wait_for("a write", PATIENCE, || acknowledged.load(Ordering::SeqCst) > before);
+                let (file, error) = backup(&cluster, "60s");
+                assert_eq!(error, None);
+                let [b, a] =
+                    ["b", "a"].map(|key| file.as_ref().unwrap()[key].parse::<u64>().unwrap());
+                assert!(a > before && (a..=a + 1).contains(&b), "a = {a}, b = {b}");
+            }
+        });
+        let mut client = ClusterClient::new(&cluster.layout.clients);
+        let mut owners = [2, 1];
+        for n in (1..).take_while(|_| !checker.is_finished()) {
+            for key in ["b", "a"] {
+                crate::done(&mut client, &["SET", key, &n.to_string()]);
+            }
+            acknowledged.store(n, Ordering::SeqCst);
+            if n % 50 == 0 {
+                let leader = cluster.client(n as usize / 50 % 3 + 1);
+                drop(ask(
+                    leader,
+                    &["FLARE.ADMIN", "TRANSFER", "6", &(n / 150 % 3 + 1).to_string()],
+                ));
+                let [from, to] = owners;
+                if ownership(at, from).slots().contains(slot("b")) {
+                    admin(at, &format!("HANDOFF {from} 3000 4000 {to}"));
+                    owners.reverse();
+                }
+            }
+        }
+    });
 }

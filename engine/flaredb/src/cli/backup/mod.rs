@@ -1,9 +1,10 @@
 //! `flaredb backup`, `restore` and `salvage`: export and import all keys as one RDB file.
 //!
-//! Redis can load a backup, and a Redis dump can be restored. A backup reads a snapshot of each
-//! group from its leader, a restore writes keys as an ordinary client, and a salvage reads the data
+//! Redis can load a backup, and a Redis dump can be restored. A backup reads every group at a
+//! consistent cut, a restore writes keys as an ordinary client, and a salvage reads the data
 //! directories of stopped nodes.
 
+mod cut;
 mod owners;
 mod restore;
 mod salvage;
@@ -73,6 +74,9 @@ struct ConnectOptions {
 pub struct BackupOptions {
     /// RDB file to write, or - for standard output
     file: PathBuf,
+    /// Save each group at its own point in time, without pausing writes
+    #[arg(long)]
+    per_group: bool,
     #[command(flatten)]
     connect: ConnectOptions,
 }
@@ -216,11 +220,22 @@ fn connect(connect: &ConnectOptions) -> Result<(Cluster, SlotMap, Dialer), Backu
 /// # Errors
 /// See [`BackupError`]. On failure no file is created and an existing file is unchanged.
 pub fn backup(options: &BackupOptions) -> Result<(), BackupError> {
-    let (cluster, initial, _) = connect(&options.connect)?;
+    let (mut cluster, initial, _) = connect(&options.connect)?;
     let cluster_id = u128::from_str_radix(&cluster.who(options.connect.at)?.cluster, 16)
         .map_err(|error| AskError::Refused(format!("malformed cluster ID: {error}")))?;
-    let mut source = save::Source::new(cluster, cluster_id, initial);
-    let keys = write_atomically(&options.file, |out| source.save(options.connect.timeout, out))?;
+    let (path, timeout) = (&options.file, options.connect.timeout);
+    let take_cut = || cut::save(&mut cluster, path, timeout, (initial, cluster_id));
+    let at_cut = (!options.per_group).then(take_cut).transpose()?;
+    if let Some(Err(node)) = at_cut {
+        eprintln!("node {node} runs an older version, so each group is saved at its own time");
+    }
+    let keys = match at_cut {
+        Some(Ok(keys)) => keys,
+        _ => {
+            let mut source = save::Source::new(cluster, cluster_id, initial);
+            write_atomically(path, |out| source.save(timeout, out))?
+        }
+    };
     eprintln!("saved {keys} keys to {}", options.file.display());
     Ok(())
 }

@@ -74,6 +74,10 @@ impl Kv {
         self.handoffs.as_ref()?.outgoing.as_ref()
     }
 
+    pub(in crate::kv) fn has_slots_in_transit(&self) -> bool {
+        self.outgoing().is_some_and(|out| out.released)
+    }
+
     /// The owned slots that a job has yet to release.
     fn slots_left(&self, job: &Job) -> SlotSet {
         self.slots().intersection(&job.range.into())

@@ -133,6 +133,7 @@ fn released_slots_are_refused_hidden_from_counts_and_swept() {
         assert_eq!(routing::moved(&cluster.apply(group, &write)).as_ref(), Some(&write));
         assert_eq!(routing::moved(&read(cluster.group(group), &get)).as_ref(), Some(&get));
     }
+    assert!(!cluster.group(1).is_settled());
     assert!(routing::moved(&cluster.apply(1, &Write::Clear.encode(2))).is_some());
     let kept = cluster.group(1).contents().count();
     let size = read(cluster.group(1), &Query::Size.encode(2));
