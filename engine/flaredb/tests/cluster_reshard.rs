@@ -5,7 +5,7 @@
 //! | Variable | Meaning | Default | Full size |
 //! |---|---|---|---|
 //! | `FLAREDB_RESHARD_GROUPS` | Groups after the last split | 5 | 48 |
-//! | `FLAREDB_RESHARD_MIB` | Size of the preloaded data | 2 | 48 |
+//! | `FLAREDB_RESHARD_MIB` | Size of the preloaded data | 2 | 16 or more |
 //! | `FLAREDB_RESHARD_SEED` | Seed of the commands, merges and faults | random | |
 //!
 //! Partitions need root and nftables. Without them, nodes are only killed and paused.

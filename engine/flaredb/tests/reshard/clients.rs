@@ -27,7 +27,7 @@ use crate::support::tools;
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Parts of errors after which a command was not applied.
-const REFUSALS: [&str; 13] = [
+const REFUSALS: [&str; 14] = [
     "MOVED",
     "CLUSTERDOWN",
     "LOADING",
@@ -38,6 +38,7 @@ const REFUSALS: [&str; 13] = [
     "SlotNotCoveredError",
     "TTL exhausted",
     "Redis Cluster cannot be connected",
+    "could not agree on a valid slots cache",
     "Failed to refresh slots cache",
     "None of startup nodes",
     "Connection refused",
@@ -114,6 +115,10 @@ struct Output {
     broken: usize,
     /// Whether a pipeline failed as a whole, so that its commands have no results of their own.
     aborted: bool,
+    /// Positions of the redirected commands that ioredis resent one by one. Reported only under
+    /// faults, where their separate retries can overtake each other.
+    #[serde(default)]
+    detached: Vec<usize>,
 }
 
 /// One driver process.
@@ -201,22 +206,32 @@ impl Client {
         let append = Action::Append("b".to_owned());
         let actions = [Action::Get, Action::set("a"), Action::Get, append, Action::Get];
         let batch: Vec<_> = actions.into_iter().map(|action| (key.clone(), action)).collect();
-        let Some(replies) = self.execute(id, shared, &batch, log) else { return false };
+        let Some((replies, detached)) = self.execute(id, shared, &batch, log) else { return false };
         let text = |text: &str| Reply::Text(text.to_owned());
         let expected = [Reply::Nil, text("OK"), text("a"), Reply::Integer(2), text("ab")];
-        assert_eq!(replies, expected, "{:?}: the pipeline on {key} was reordered", self.library);
+        // After the first redirect, the node must redirect the rest of the pipeline too.
+        let intact = expected.len() - detached.len();
+        assert!(
+            detached.iter().copied().eq(intact..expected.len())
+                && replies[..intact] == expected[..intact],
+            "{:?}: the pipeline on {key} was reordered: {replies:?}, resent singly: {detached:?}",
+            self.library
+        );
+        if replies != expected {
+            println!("ioredis reordered the commands {detached:?} while resending: {replies:?}");
+        }
         true
     }
 
-    /// Runs a batch and records it. Returns the replies if every command succeeded and none can
-    /// have been resent.
+    /// Runs a batch and records it. If every command succeeded and no connection broke, returns
+    /// the replies and [`Output::detached`].
     fn execute(
         &mut self,
         id: usize,
         shared: &Shared,
         batch: &[(String, Action)],
         log: &mut Log,
-    ) -> Option<Vec<Reply>> {
+    ) -> Option<(Vec<Reply>, Vec<usize>)> {
         let commands: Vec<_> = batch.iter().map(|(key, action)| action.words(key)).collect();
         let line = serde_json::to_string(&commands).unwrap() + "\n";
         let started = shared.now();
@@ -239,7 +254,7 @@ impl Client {
             }
             log.record(key, attempt, answer, ended);
         }
-        (replies.len() == batch.len() && output.broken == 0).then_some(replies)
+        (replies.len() == batch.len() && output.broken == 0).then_some((replies, output.detached))
     }
 
     /// Panics on an error that no fault explains.

@@ -24,11 +24,25 @@ client.on("error", (error) => {
 const call = (target, [name, ...rest]) => target[name.toLowerCase()](...rest);
 const failure = (error) => ({ error: String(error) });
 
-async function execute(commands) {
+// ioredis resends each redirected command of a pipeline on its own. Observe which ones it does.
+const detached = new Set();
+if (faults) {
+  const send = client.sendCommand;
+  client.sendCommand = (command, ...rest) => {
+    if (command.redirection) detached.add(command);
+    return send.call(client, command, ...rest);
+  };
+}
+
+async function execute(commands, output) {
   if (commands.length === 1) return [await call(client, commands[0])];
   const pipeline = client.pipeline();
   for (const words of commands) call(pipeline, words);
-  return (await pipeline.exec()).map(([error, value]) => (error ? failure(error) : value));
+  const queue = [...pipeline._queue];
+  detached.clear();
+  const results = await pipeline.exec();
+  output.detached = queue.flatMap((command, place) => (detached.has(command) ? [place] : []));
+  return results.map(([error, value]) => (error ? failure(error) : value));
 }
 
 client.once("ready", async () => {
@@ -37,7 +51,7 @@ client.once("ready", async () => {
     const commands = JSON.parse(line);
     const output = { broken: 0, aborted: false };
     try {
-      output.results = await execute(commands);
+      output.results = await execute(commands, output);
     } catch (error) {
       output.results = commands.map(() => failure(error));
       output.aborted = commands.length > 1;
