@@ -27,7 +27,7 @@ use crate::support::tools;
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Parts of errors after which a command was not applied.
-const REFUSALS: [&str; 14] = [
+const REFUSALS: [&str; 15] = [
     "MOVED",
     "CLUSTERDOWN",
     "LOADING",
@@ -36,6 +36,7 @@ const REFUSALS: [&str; 14] = [
     "ClusterDownError",
     "BusyLoadingError",
     "SlotNotCoveredError",
+    "All slots are not covered",
     "TTL exhausted",
     "Redis Cluster cannot be connected",
     "could not agree on a valid slots cache",
