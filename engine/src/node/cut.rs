@@ -238,6 +238,8 @@ impl<F: FnMut(u64) -> Outcome> Read for Parts<F> {
             let length = self.part.len();
             self.next = (length == SNAPSHOT_PART_BYTES).then_some(offset + length as u64);
         }
-        (&mut self.part).reader().read(out)
+        let length = self.part.as_ref().read(out)?;
+        self.part.advance(length);
+        Ok(length)
     }
 }
