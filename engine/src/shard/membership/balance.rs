@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{GroupId, NodeId, RaftCore, Storage, Tick};
+use raft_core::{GroupId, Index, NodeId, RaftCore, Storage, Tick};
 
 use super::control::ControlMessage;
 use crate::shard::Shard;
@@ -111,7 +111,7 @@ impl<S: Storage> Shard<S> {
         self.membership.draining || self.persistence.is_full(self.now)
     }
 
-    /// Sends this shard's load and leader announcements to a newly connected peer.
+    /// Tells a newly connected peer this shard's load, leaderships and destroyed groups.
     pub(crate) fn greet(&mut self, node: NodeId) {
         self.balance.lost(node);
         // The peer's earlier membership checks may concern a previous replica.
@@ -121,6 +121,10 @@ impl<S: Storage> Shard<S> {
         let untold = self.replicas().filter(|r| r.leading && !self.voters(r.id).contains(&node));
         for group in untold.map(|r| r.id).collect::<Vec<_>>() {
             self.announce_leader(group, Some(node));
+        }
+        // A replica that never campaigns would not ask, and neither would a node without one.
+        for group in self.raft.tombstones().filter(|t| t.gone).map(|t| t.group) {
+            self.membership.send(node, ControlMessage::Gone { group, epoch: Index(0), gone: true });
         }
     }
 

@@ -22,17 +22,21 @@ impl<S: Storage> Shard<S> {
                     }
                 }
             }
-            ControlMessage::Gone { group, epoch, gone } => {
+            ControlMessage::Gone { group, gone: true, .. } => {
+                // The view may list a group of the configuration that no peer has announced.
+                let listed = self.view.with_group(group, |spec| spec.id);
+                let known = self.current_generation(group).or(listed);
+                if let Some(group) = known.filter(|known| *known <= group && self.may_hold(group)) {
+                    tracing::info!(%group, %from, "group destroyed");
+                    self.destroy_replica(group, true, Vec::new(), io);
+                }
+            }
+            ControlMessage::Gone { group, epoch, gone: false } => {
+                // A leader knows the membership better than the sender.
                 let leads = self.replica(group).is_some_and(|replica| replica.leading);
-                // A leader knows the membership better than the sender, but may not know that the
-                // group was destroyed.
-                let ends = match gone {
-                    true => self.current_generation(group) == Some(group),
-                    false => !leads && self.was_removed(group, epoch),
-                };
-                if ends {
-                    tracing::info!(%group, %from, destroyed = gone, "removed from the group");
-                    self.destroy_replica(group, gone, Vec::new(), io);
+                if !leads && self.was_removed(group, epoch) {
+                    tracing::info!(%group, %from, "removed from the group");
+                    self.destroy_replica(group, false, Vec::new(), io);
                 }
             }
             ControlMessage::Lacks { group, through } => {

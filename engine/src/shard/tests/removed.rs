@@ -222,6 +222,22 @@ fn a_destroyed_group_ends_where_it_is_led() {
 
 /// Who votes alone has nothing to say to the others of its group.
 #[test]
+fn a_joining_replica_learns_at_a_reconnection_that_its_group_was_destroyed() {
+    let mut cluster = Cluster::led();
+    found(&mut cluster, 2);
+    admin(&mut cluster, 0, 1, remove(3));
+    spread_notes(&mut cluster);
+    admin(&mut cluster, 2, 1, AdminOp::Join);
+    destroy(&mut cluster, 0);
+    cluster.members[0].world.notes.clear();
+    cluster.pass(300);
+    assert!(cluster.members[2].shard.replica(GROUP).is_some(), "the announcement was lost");
+    cluster.members[0].shard.greet(NodeId(3));
+    spread_notes(&mut cluster);
+    assert!(cluster.members[2].shard.replica(GROUP).is_none());
+}
+
+#[test]
 fn a_destroyed_group_ends_where_it_has_its_only_voter() {
     let mut cluster = Cluster::led();
     for (ticket, node) in [(1, 2), (2, 3)] {
