@@ -19,39 +19,37 @@ use crate::Nanos;
 use crate::disk::{Disk, GroupStorage, NodeLog};
 use crate::faults::Plan;
 use crate::lanes::Lanes;
-use crate::machine::{AppliedList, Machine};
+use crate::machine::{AppliedList, Machine, MachineFactory};
 use crate::messaging::{MessagingState, StaleReplies};
 use crate::mishaps::shuffle::Shuffle;
 use crate::node::{Host, Node, STORE};
 use crate::plant::Plant;
 use crate::records::begun_with;
+use crate::reshard::NodeContext;
 use crate::snapshots::{Desk, Newest, Shelf};
 
-const CLUSTER: u128 = 0xC1;
+pub(crate) const CLUSTER: u128 = 0xC1;
 
 impl Node {
-    /// Starts the shard from its disk.
+    /// Starts the shard from its disk. The resharding workload supplies `context`.
     pub(crate) fn boot(
         &mut self,
         now: Nanos,
         plan: &Plan,
         plant: Option<Plant>,
+        context: Option<&NodeContext>,
     ) -> Result<(), String> {
         let (log, next_segment) = self.open_log(plan, plant)?;
         let config = config(self.id(), plan);
-        let view = Arc::new(NodeView::new(
-            self.id(),
-            CLUSTER,
-            config.nodes.clone(),
-            config.groups.clone(),
-            plan.shards,
-            None,
-        ));
+        let view = context.map_or_else(|| new_view(self.id(), plan), NodeContext::view);
         let mut shard = BareShard::new(self.shard, &config, Arc::clone(&view));
         shard.share_beats(&config, self.incarnation);
         let (applied, clock_ms) = (AppliedList::default(), Rc::new(Cell::new(self.wall_ms(now))));
         let (mut terms, newest) = (BTreeMap::new(), Newest::default());
-        let make = self.machines(&applied, &clock_ms, plan, plant);
+        let make = match context {
+            Some(context) => context.machines(&applied),
+            None => self.machines(&applied, &clock_ms, plan, plant),
+        };
         let catalogue = self.remember(&log, &config, plant)?;
         shard.remember(&catalogue);
         for origin in catalogue.origins() {
@@ -59,7 +57,7 @@ impl Node {
             let mut machine = make(group);
             // What was being installed on an empty disk is nothing yet.
             let begun = origin.conf.voters.len() < 2 || log.last(group) > Index(0);
-            let restored = if begun { self.restore(&mut machine, plant)? } else { None };
+            let restored = if begun { self.restore(group, &mut *machine, plant)? } else { None };
             if let Some(mut meta) = restored {
                 if plant == Some(Plant::RemovedVotes) && !origin.conf.voters.is_empty() {
                     meta.conf = origin.conf.clone();
@@ -69,12 +67,12 @@ impl Node {
             terms.insert(group, log.terms(group));
             let storage = self.storage(&log, origin, &newest, plant);
             let spec = GroupSpec { id: group, replicas: begun_with(origin, &config) };
-            let created = shard.create(&spec, &config, storage, Box::new(machine));
+            let created = shard.create(&spec, &config, storage, machine);
             created.map_err(|error| self.cannot_start(&error))?;
         }
         self.bury_leftovers(&log, &catalogue)?;
         shard.set_founder(founder(&log, &newest), &config);
-        shard.set_machines(Rc::new(move |group| Box::new(make(group))));
+        shard.set_machines(make);
         let clock = self.clock(now);
         let lanes = Lanes::new(self.hello(plan), plan.nodes, clock);
         shard.campaign_where_preferred(|node| node == self.id());
@@ -86,6 +84,7 @@ impl Node {
             shuffle: Shuffle::default(),
             stale_replies: StaleReplies::default(),
             view,
+            reports_peers: context.is_none() || self.shard == 0,
             shelf: Rc::clone(&self.shelf),
             newest,
             desk: Desk::default(),
@@ -148,14 +147,14 @@ impl Node {
         clock_ms: &Rc<Cell<u64>>,
         plan: &Plan,
         plant: Option<Plant>,
-    ) -> impl Fn(GroupId) -> Machine + use<> {
+    ) -> MachineFactory {
         let (node, applied, clock_ms) = (self.node, Rc::clone(applied), Rc::clone(clock_ms));
         let messaging = plan.messaging;
-        move |group: GroupId| {
+        Rc::new(move |group: GroupId| {
             let messaging = messaging.map(|plan| MessagingState::new(group, plan.plant));
             let kv = Kv::new(SlotRange::ALL, group.0, Arc::default());
             let (applied, clock_ms) = (Rc::clone(&applied), Rc::clone(&clock_ms));
-            Machine {
+            Box::new(Machine {
                 kv,
                 messaging,
                 group,
@@ -164,21 +163,23 @@ impl Node {
                 clock_ms,
                 plant,
                 answers: BTreeMap::new(),
-            }
-        }
+            })
+        })
     }
 
     /// Fills a state machine from the newest snapshot that can be read; what that stands for.
     fn restore(
         &self,
-        machine: &mut Machine,
+        group: GroupId,
+        machine: &mut dyn StateMachine,
         plant: Option<Plant>,
     ) -> Result<Option<SnapshotMeta>, String> {
         let shelf = self.shelf.borrow();
-        let Some(kept) = shelf.newest(machine.group) else { return Ok(None) };
+        let Some(kept) = shelf.newest(group) else { return Ok(None) };
         for piece in &kept.pieces {
             machine.restore_piece(piece).map_err(|error| self.cannot_start(&error))?;
         }
+        machine.installed();
         let mut meta = kept.meta.clone();
         if plant == Some(Plant::RepeatAfterSnapshot) {
             meta.last.index = meta.last.index.prev();
@@ -187,7 +188,7 @@ impl Node {
     }
 
     fn hello(&self, plan: &Plan) -> Hello {
-        let forwarding = plan.messaging.map_or(0, |_| net::FEATURE_FORWARDING);
+        let forwarding = if plan.has_forwarding() { net::FEATURE_FORWARDING } else { 0 };
         Hello {
             protocol_version: PROTOCOL_VERSION,
             cluster_id: CLUSTER,
@@ -253,6 +254,11 @@ pub(crate) fn setup(plan: &Plan, shard: usize, epoch: u64) -> Setup {
     }
 }
 
+pub(crate) fn new_view(node: NodeId, plan: &Plan) -> Arc<NodeView> {
+    let EngineConfig { nodes, groups, .. } = config(node, plan);
+    Arc::new(NodeView::new(node, CLUSTER, nodes, groups, plan.shards, None))
+}
+
 fn config(node: NodeId, plan: &Plan) -> EngineConfig {
     let ids: Vec<NodeId> = (1..=plan.nodes as u64).map(NodeId).collect();
     let peer_addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
@@ -264,6 +270,9 @@ fn config(node: NodeId, plan: &Plan) -> EngineConfig {
     config.snapshot_log_bytes = plan.snapshot_log_bytes;
     if let Some(messaging) = plan.messaging {
         messaging.configure(&mut config);
+    }
+    if let Some(reshard) = plan.reshard {
+        reshard.configure(&mut config);
     }
     config.groups = (1..=plan.groups)
         .map(|group| {

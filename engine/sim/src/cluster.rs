@@ -18,6 +18,7 @@ use crate::operator::Operator;
 use crate::oracle::{Broken, Note, Oracle};
 use crate::plant::Plant;
 use crate::queue::{Event, Queue};
+use crate::reshard::Reshard;
 use crate::rng::Rng;
 use crate::trace::Trace;
 use crate::turn::Effect;
@@ -44,6 +45,7 @@ pub(crate) struct Cluster {
     pub(crate) lives: Lives,
     pub(crate) operator: Operator,
     pub(crate) messaging: Messaging,
+    pub(crate) reshard: Reshard,
     pub(crate) wishes: u64,
     pub(crate) oracle: Oracle,
     pub(crate) trace: Trace,
@@ -75,7 +77,9 @@ impl Cluster {
         let options = scenario.options;
         let mut rng = Rng::new(seed);
         let mut plan = Plan::draw(&mut rng, options);
-        if scenario.messaging || scenario.messaging_plant.is_some() {
+        if scenario.reshard || scenario.reshard_plant.is_some() {
+            plan.use_reshard(&mut rng);
+        } else if scenario.messaging || scenario.messaging_plant.is_some() {
             plan.add_messaging(scenario.messaging_plant, &mut rng);
         }
         let network = Network::new(plan.nodes, Rng::new(rng.next()));
@@ -114,6 +118,7 @@ impl Cluster {
             lives: Lives::new(plan.groups),
             operator: Operator::default(),
             messaging: Messaging::default(),
+            reshard: Reshard::default(),
             wishes: 0,
             oracle: Oracle::default(),
             trace: Trace::new(options.trace_from, options.until),
@@ -160,6 +165,7 @@ impl Cluster {
         }
         self.plan_new_disk();
         self.start_messaging();
+        self.start_reshard();
         while let Some((at, event)) = self.queue.pop() {
             if self.failure.is_some() || self.ended || at > self.until {
                 return;
@@ -258,6 +264,7 @@ impl Cluster {
             self.hold(law);
         }
         self.check_changes(place);
+        self.check_handoffs(place);
         for (ticket, outcome) in effect.replies {
             self.outcome(place, ticket, outcome);
         }

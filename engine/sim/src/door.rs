@@ -14,6 +14,7 @@ use crate::node::{Host, Input};
 use crate::operator::is_order;
 use crate::plant::Plant;
 use crate::queue::Event;
+use crate::reshard::is_reshard;
 use crate::turn::{Effect, with_shard};
 use crate::workload::{Action, Deed};
 
@@ -96,6 +97,9 @@ impl Cluster {
     pub(crate) fn outcome(&mut self, place: usize, ticket: u64, outcome: Outcome) {
         if is_messaging(ticket) {
             return self.messaging_outcome(ticket, outcome);
+        }
+        if is_reshard(ticket) {
+            return self.reshard_outcome(ticket, outcome);
         }
         if is_order(ticket) {
             let at = self.client_delay();

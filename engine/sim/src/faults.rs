@@ -5,6 +5,7 @@ use wal::SyncMethod;
 
 use crate::messaging::MessagingPlan;
 use crate::plant::Plant;
+use crate::reshard::ReshardPlan;
 use crate::rng::Rng;
 use crate::workload::{KINDS, Kind};
 use crate::{NANOS_PER_MS, Nanos, Options};
@@ -172,9 +173,15 @@ pub(crate) struct Plan {
     /// A disk is replaced.
     pub(crate) new_disk: bool,
     pub(crate) messaging: Option<MessagingPlan>,
+    pub(crate) reshard: Option<ReshardPlan>,
 }
 
 impl Plan {
+    /// Whether the nodes support request forwarding.
+    pub(crate) fn has_forwarding(&self) -> bool {
+        self.messaging.is_some() || self.reshard.is_some()
+    }
+
     /// The places of the shards of a node, in order of shard.
     pub(crate) fn places(&self, node: usize) -> impl Iterator<Item = usize> + use<> {
         let nodes = self.nodes;
@@ -223,6 +230,7 @@ impl Plan {
             sync: SyncMethod::Dsync,
             new_disk: false,
             messaging: None,
+            reshard: None,
         };
         // No number of its own: what else a seed draws stays the same.
         if plan.write_nanos / 1000 % 2 == 1 {

@@ -25,7 +25,10 @@ impl Cluster {
         }
         broken.extend(self.disagreements());
         broken.extend(self.unwanted());
-        broken.extend(self.undelivered_mail().err());
+        broken.extend(match self.plan.reshard {
+            Some(_) => self.judge_reshard().err(),
+            None => self.undelivered_mail().err(),
+        });
         for node in &self.nodes {
             let open = node.host.as_ref().and_then(|h| h.asked.keys().next());
             if let Some(ticket) = open {
@@ -80,7 +83,7 @@ impl Cluster {
 
 impl Cluster {
     /// Groups whose members are not those that were wanted last.
-    fn unwanted(&self) -> Vec<String> {
+    pub(crate) fn unwanted(&self) -> Vec<String> {
         let mut broken = Vec::new();
         for node in &self.nodes {
             let there = node.host.iter().flat_map(|host| host.shard.raft().groups());

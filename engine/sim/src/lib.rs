@@ -17,7 +17,8 @@
 //! assert_eq!(report.hash, sim::run_elsewhere(1, options).hash);
 //! ```
 //!
-//! A [`Scenario`] can add request forwarding, pipelines and mail between groups to a run.
+//! A [`Scenario`] can add request forwarding, pipelines and mail between groups to a run. It
+//! can also replace the clients with Redis connections, and move slots between groups.
 //!
 //! Start reading at [`run`], then `cluster.rs` (event loop), `turn.rs` (one iteration of a node),
 //! `oracle.rs` (invariants) and `plant.rs` (planted bugs). See also `engine/docs/TESTING.md`.
@@ -26,6 +27,7 @@ mod beyond;
 mod boot;
 mod clients;
 mod cluster;
+mod counts;
 mod damage;
 mod disk;
 mod door;
@@ -47,6 +49,7 @@ mod plant;
 mod queue;
 mod records;
 mod requests;
+mod reshard;
 mod rng;
 mod scenario;
 mod snapshots;
@@ -59,8 +62,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 pub use faults::{FAULTS, Fault};
+pub use flaredb::plant::Plant as ReshardPlant;
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use plant::Plant;
+pub use reshard::{RESHARD_PLANT_SEEDS, ReshardCounts};
 pub use scenario::{Scenario, ScenarioReport};
 
 /// Virtual time, in nanoseconds since the start of the run.

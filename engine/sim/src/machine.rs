@@ -28,6 +28,9 @@ pub(crate) struct AppliedEntry {
 /// What the replicas of a node have applied since somebody looked.
 pub(crate) type AppliedList = Rc<RefCell<Vec<AppliedEntry>>>;
 
+/// Creates empty state machines.
+pub(crate) type MachineFactory = Rc<dyn Fn(GroupId) -> Box<dyn StateMachine>>;
+
 /// A replica's state machine.
 pub(crate) struct Machine {
     pub(crate) kv: Kv,

@@ -23,6 +23,7 @@ use crate::cli::Bug;
   sim swarm --seeds 0..50 --once --plant forget-vote
                                          see which seeds detect a planted bug
   sim swarm --seeds 0..100 --messaging   add forwarding, pipelines and mail between groups
+  sim swarm --seeds 0..100 --reshard     split, merge and move slots under Redis clients
   sim beyond --seeds 0..100              lose more disks than Raft tolerates
   sim deaths --seeds 0..4                crash a node at every WAL operation
   sim plants                             check that every planted bug is detected
@@ -71,6 +72,9 @@ struct One {
     /// Also run request forwarding, pipelines and mail between groups.
     #[arg(long)]
     messaging: bool,
+    /// Split, merge and move slots while Redis clients run.
+    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
+    reshard: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -78,9 +82,9 @@ struct One {
 
 impl One {
     fn scenario(&self) -> Scenario {
-        let Self { plant, members, beyond, leases, messaging, dies_at, .. } = *self;
+        let Self { plant, members, beyond, leases, messaging, reshard, dies_at, .. } = *self;
         let options = Options { members, beyond, leases, dies_at, ..Options::default() };
-        cli::planted(Scenario::from(options).with_messaging(messaging), plant)
+        cli::planted(Scenario::from(options).with_messaging(messaging).with_reshard(reshard), plant)
     }
 }
 
@@ -105,6 +109,9 @@ struct Many {
     /// Also run request forwarding, pipelines and mail between groups.
     #[arg(long)]
     messaging: bool,
+    /// Split, merge and move slots while Redis clients run.
+    #[arg(long, conflicts_with_all = ["messaging"])]
+    reshard: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

@@ -19,7 +19,7 @@ use crate::{NANOS_PER_MS, Nanos};
 /// How long the clients go on after that.
 const SERVE_MS: u64 = 2000;
 /// How long the replicas may take after the last client to become equal.
-const SETTLE_MS: u64 = 5000;
+pub(crate) const SETTLE_MS: u64 = 5000;
 
 impl Node {
     pub(crate) fn new(node: usize, shard: usize, rng: &mut Rng) -> Self {
@@ -55,15 +55,20 @@ impl Cluster {
             return;
         }
         let fault = self.plan.faults[self.rng.place(self.plan.faults.len())];
-        let place = self.victim();
-        *self.faults.entry(fault).or_default() += 1;
-        self.trace.note(self.now, &[5, fault as u64, place as u64], || {
-            format!("FAULT {fault:?} at node {}", place + 1)
-        });
-        self.inflict(fault, place);
+        let node = self.victim();
+        self.inject(fault, node);
         let pause = self.rng.between(1, 2 * self.plan.pause_ms) * NANOS_PER_MS;
         self.queue.push(self.now + pause, Event::Fault);
         self.burst_around(self.now + pause);
+    }
+
+    /// Counts, traces and inflicts a fault.
+    pub(crate) fn inject(&mut self, fault: Fault, node: usize) {
+        *self.faults.entry(fault).or_default() += 1;
+        self.trace.note(self.now, &[5, fault as u64, node as u64], || {
+            format!("FAULT {fault:?} at node {}", node + 1)
+        });
+        self.inflict(fault, node);
     }
 
     /// Leaders are hit more often than their number would have it.
@@ -236,6 +241,9 @@ impl Cluster {
             for place in self.plan.places(node) {
                 self.wake(place, self.now);
             }
+        }
+        if self.plan.reshard.is_some() {
+            return self.await_settled();
         }
         self.make_all();
         let served = self.now + (self.plan.recovery_ms + SERVE_MS) * NANOS_PER_MS;

@@ -122,6 +122,8 @@ pub(crate) struct Host {
     pub(crate) shuffle: Shuffle,
     pub(crate) stale_replies: StaleReplies,
     pub(crate) view: Arc<NodeView>,
+    /// Whether this shard records peer connections in the view. In a shared view only shard 0 does.
+    pub(crate) reports_peers: bool,
     pub(crate) shelf: Rc<RefCell<Shelf>>,
     pub(crate) newest: Newest,
     pub(crate) desk: Desk,
@@ -172,7 +174,9 @@ impl Host {
 
     /// The lane to a node is up no more.
     pub(crate) fn lane_down(&mut self, peer: NodeId) {
-        self.view.note_connected(peer, false);
+        if self.reports_peers {
+            self.view.note_connected(peer, false);
+        }
         self.shard.lost(peer);
         self.lane_lost(peer);
     }

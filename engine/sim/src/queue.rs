@@ -9,6 +9,7 @@ use wal::op::OpId;
 use crate::Nanos;
 use crate::faults::Ending;
 use crate::network::Side;
+use crate::reshard::ReshardEvent;
 use crate::workload::Action;
 
 /// Something that happens.
@@ -48,6 +49,8 @@ pub(crate) enum Event {
     LatePacket { node: usize, group: GroupId, command: Bytes },
     /// Groups are told to close their channels to destroyed groups.
     CloseChannels,
+    /// An event of the resharding workload.
+    Reshard(ReshardEvent),
     /// Somebody wants other members in a group.
     Wish,
     /// The operator looks at the nodes, and goes on.

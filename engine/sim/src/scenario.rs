@@ -4,7 +4,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 
 use crate::cluster::Cluster;
-use crate::{MessagingCounts, MessagingPlant, Options, PANICKED_AT, Report};
+use crate::{
+    MessagingCounts, MessagingPlant, Options, PANICKED_AT, Report, ReshardCounts, ReshardPlant,
+};
 
 /// [`Options`] together with the optional workloads. Create it with `Scenario::from(options)`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -16,6 +18,10 @@ pub struct Scenario {
     pub messaging: bool,
     /// The messaging bug to plant, if any. Implies `messaging`.
     pub messaging_plant: Option<MessagingPlant>,
+    /// Run the resharding workload instead of the others.
+    pub reshard: bool,
+    /// The handoff bug to plant, if any. Implies `reshard`.
+    pub reshard_plant: Option<ReshardPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -26,6 +32,8 @@ pub struct ScenarioReport {
     pub report: Report,
     /// The statistics of the messaging workload; all zero without it.
     pub messaging: MessagingCounts,
+    /// The statistics of the resharding workload; all zero without it.
+    pub reshard: ReshardCounts,
 }
 
 impl From<Options> for Scenario {
@@ -41,18 +49,27 @@ impl Scenario {
         Self { messaging, ..self }
     }
 
+    /// Turns the resharding workload on or off.
+    #[must_use]
+    pub fn with_reshard(self, reshard: bool) -> Self {
+        Self { reshard, ..self }
+    }
+
     /// Like [`run`](crate::run), for this scenario.
     #[must_use]
     pub fn run(self, seed: u64) -> ScenarioReport {
         let mut cluster = Cluster::new(seed, self);
+        flaredb::plant::set(self.reshard_plant);
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
+        flaredb::plant::set(None);
         if let Err(panic) = ended {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
             let place = PANICKED_AT.take();
             cluster.fail(format!("panic: {} {place}", text.unwrap_or_default()));
         }
-        ScenarioReport { messaging: cluster.messaging.counts.clone(), report: cluster.report() }
+        let (messaging, reshard) = (cluster.messaging.counts.clone(), cluster.reshard.counts());
+        ScenarioReport { messaging, reshard, report: cluster.report() }
     }
 
     /// Like [`run_elsewhere`](crate::run_elsewhere), for this scenario.

@@ -8,6 +8,7 @@ use wal::uring::BEACON_AFTER;
 
 use engine::Op;
 use engine::bare::{BareShard, SnapshotJob, ticks_asleep, ticks_per_turn};
+use flaredb::kv::COMMAND_VERSION;
 use net::{Bulk, FORWARDING_TAG};
 
 use crate::cluster::Cluster;
@@ -168,9 +169,12 @@ impl Cluster {
         };
         if came_up {
             host.lane_lost(peer);
-            host.view.note_connected(peer, true);
+            if host.reports_peers {
+                host.view.note_connected(peer, true);
+            }
+            host.view.note_command_version(peer, COMMAND_VERSION);
             host.shard.peer_up(peer, true);
-            if self.plan.messaging.is_some() {
+            if self.plan.has_forwarding() {
                 host.shard.open_forwarding(peer, true);
             }
             let lanes = &host.lanes;

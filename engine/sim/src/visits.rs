@@ -47,6 +47,7 @@ impl Cluster {
             Event::Burst { client, repeat } => self.burst(client, repeat),
             Event::LatePacket { node, group, command } => self.inject_packet(node, group, command),
             Event::CloseChannels => self.close_channels(),
+            Event::Reshard(event) => self.reshard_event(event),
             Event::Wish => self.wish(),
             Event::Operate => self.operate(),
             Event::Order { node, ticket, group, order } => {
@@ -182,6 +183,7 @@ impl Cluster {
             return;
         }
         self.trace.note(self.now, &[2, node as u64], || format!("node {} starts", node + 1));
+        self.start_server(node);
         for place in self.plan.places(node) {
             match self.start_shard(place) {
                 Ok(()) => self.wake(place, self.now),
@@ -189,6 +191,7 @@ impl Cluster {
                     for place in self.plan.places(node) {
                         self.nodes[place].host = None;
                     }
+                    self.stop_server(node);
                     let excused = self.plan.places(node).any(|place| self.nodes[place].suspect);
                     if !excused {
                         return self.fail(what);
@@ -207,7 +210,7 @@ impl Cluster {
         let ours = |group: &GroupId| shard_of(*group, plan.shards) == node.shard;
         self.oracle.restarted(node.node, |group| ours(&group), &node.shelf.borrow());
         let before = node.log.clone();
-        node.boot(now, &plan, plant)?;
+        node.boot(now, &plan, plant, self.reshard.context(node.node))?;
         let law = node.forgets_nothing(before.as_deref());
         let healed = self.healed.is_some();
         if let Some(host) = &mut node.host {

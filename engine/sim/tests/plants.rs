@@ -1,7 +1,9 @@
 //! Checks that a few seeds detect selected planted bugs through the expected invariant. `sim
 //! plants` checks all of them.
 
-use sim::{MessagingPlant, Options, Plant, Scenario, run, run_elsewhere};
+use sim::{
+    MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, ReshardPlant, Scenario, run, run_elsewhere,
+};
 
 /// The seeds that are tried, the quickest first.
 const SEEDS: [u64; 7] = [1, 4, 10, 13, 5, 3, 44];
@@ -73,6 +75,31 @@ fn messaging_bugs_are_found() {
         let mut scenario = Scenario::default();
         scenario.messaging_plant = Some(plant);
         let seeds = [first].into_iter().chain(0..plant.seeds());
+        let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
+        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+    }
+}
+
+#[test]
+fn handoff_bugs_are_found() {
+    // The first seed detects the bug quickly. The others allow for changes to the traces.
+    for (plant, first, invariant) in [
+        (ReshardPlant::OwnershipNotChecked, 3, "Linearizability"),
+        (ReshardPlant::ServeBeforeRelease, 3, "One Owner"),
+        (ReshardPlant::CancelAfterRelease, 11, "One Owner"),
+        (ReshardPlant::DeletionNotTracked, 11, "Equal Contents"),
+        (ReshardPlant::RenameNotTracked, 2, "Copy Verified"),
+        (ReshardPlant::SessionsDropped, 2, "Once Replays"),
+        (ReshardPlant::ClockDropped, 11, "Equal Contents"),
+        (ReshardPlant::HiddenPartitionExpires, 7, "Copy Verified"),
+        (ReshardPlant::FailedImportAcknowledged, 3, "Equal Contents"),
+        (ReshardPlant::LeftoversRevive, 35, "Equal Contents"),
+        (ReshardPlant::ReroutedWriteOvertaken, 34, "Pipeline Order"),
+        (ReshardPlant::NewGroupOwnsAllSlots, 4, "One Owner"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.reshard_plant = Some(plant);
+        let seeds = [first].into_iter().chain(0..RESHARD_PLANT_SEEDS);
         let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
         assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
     }

@@ -99,3 +99,20 @@ fn messaging_is_deterministic() {
     let (one, two) = (scenario.run(4), scenario.run_elsewhere(4));
     assert_eq!((one.report.hash, one.messaging), (two.report.hash, two.messaging));
 }
+
+#[test]
+fn slots_move_under_faults() {
+    let ran = Scenario::default().with_reshard(true).run(1);
+    assert_eq!(ran.report.failure, None, "`sim run --reshard --seed 1` shows the trace");
+    let counts = ran.reshard;
+    let releases = counts.iter().find(|(area, step, _)| (*area, *step) == ("steps", "release"));
+    assert!(releases.is_some_and(|(.., count)| count > 0), "no slot moved:\n{counts}");
+}
+
+#[test]
+fn resharding_is_deterministic() {
+    let short = Options { until: 4000 * NANOS_PER_MS, ..Options::default() };
+    let scenario = Scenario::from(short).with_reshard(true);
+    let (one, two) = (scenario.run(1), scenario.run_elsewhere(1));
+    assert_eq!((one.report.hash, one.reshard), (two.report.hash, two.reshard));
+}

@@ -151,6 +151,13 @@ impl<'a> ProtocolContext<'a> {
         }
     }
 
+    /// For tests: makes [`ProtocolContext::is_full`] true once the list of requests has this
+    /// length. The default is 1024.
+    #[must_use]
+    pub fn with_request_limit(self, requests: usize) -> Self {
+        Self { outstanding_max: requests, ..self }
+    }
+
     /// Sends a request to a group. Its outcome comes through [`Protocol::on_outcome`], never from
     /// inside this call.
     pub fn submit(&mut self, group: GroupId, op: Op, ticket: Ticket) {

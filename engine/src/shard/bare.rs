@@ -82,6 +82,8 @@ pub trait ShardIo {
 pub struct RequestOptions {
     forward: bool,
     connection: Option<(u64, Option<PipelineId>)>,
+    overtakes: bool,
+    unawaited: bool,
 }
 
 impl RequestOptions {
@@ -96,6 +98,20 @@ impl RequestOptions {
     #[must_use]
     pub fn connection(self, key: u64, pipeline: Option<PipelineId>) -> Self {
         Self { connection: Some((key, pipeline)), ..self }
+    }
+
+    /// Whether the connection may have writes in flight, which a read must not overtake. The
+    /// default is true.
+    #[must_use]
+    pub fn follows_writes(self, follows: bool) -> Self {
+        Self { overtakes: !follows, ..self }
+    }
+
+    /// Whether the connection submitted the request with [`Ticket::NOBODY`]. Its outcome is still
+    /// delivered with the ticket given to [`BareShard::submit`].
+    #[must_use]
+    pub fn unawaited(self, unawaited: bool) -> Self {
+        Self { unawaited, ..self }
     }
 }
 
@@ -184,13 +200,15 @@ impl<S: Storage> BareShard<S> {
         io: &mut impl ShardIo,
     ) {
         let caller = match options.connection {
-            Some((key, pipeline)) => Caller::Connection {
-                key,
-                ticket: Ticket(ticket),
-                bytes: 0,
-                pipeline,
-                follows: true,
-            },
+            Some((key, pipeline)) => {
+                // The shard ignores the key of an unawaited request, so it can carry the ticket.
+                let (key, ticket) = if options.unawaited {
+                    (ticket, Ticket::NOBODY)
+                } else {
+                    (key, Ticket(ticket))
+                };
+                Caller::Connection { key, ticket, bytes: 0, pipeline, follows: !options.overtakes }
+            }
             None => Caller::Handle { key: ticket, follows: false },
         };
         let reply_to = ReplyTo::Shard { shard: 0, caller };
@@ -384,7 +402,10 @@ impl<W: ShardIo> Effects for Bridge<'_, W> {
     fn reply(&mut self, to: ReplyTo, outcome: Outcome) {
         match to {
             ReplyTo::Shard {
-                caller: Caller::Handle { key, .. } | Caller::Connection { ticket: Ticket(key), .. },
+                caller:
+                    Caller::Handle { key, .. }
+                    | Caller::Connection { key, ticket: Ticket::NOBODY, .. }
+                    | Caller::Connection { ticket: Ticket(key), .. },
                 ..
             } => self.0.reply(key, outcome),
             // `BareShard::request` creates no other kind of caller.

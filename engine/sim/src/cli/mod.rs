@@ -9,13 +9,14 @@ use std::sync::LazyLock;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use sim::{MessagingPlant, Plant, Scenario};
+use sim::{MessagingPlant, Plant, ReshardPlant, Scenario};
 
 /// A value of `--plant`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {
     Base(Plant),
     Messaging(MessagingPlant),
+    Reshard(ReshardPlant),
 }
 
 impl Bug {
@@ -23,6 +24,7 @@ impl Bug {
         match self {
             Self::Base(plant) => plant.seeds(),
             Self::Messaging(plant) => plant.seeds(),
+            Self::Reshard(_) => sim::RESHARD_PLANT_SEEDS,
         }
     }
 }
@@ -31,7 +33,9 @@ impl ValueEnum for Bug {
     fn value_variants<'a>() -> &'a [Self] {
         static ALL: LazyLock<Vec<Bug>> = LazyLock::new(|| {
             let messaging = MessagingPlant::value_variants().iter().copied().map(Bug::Messaging);
-            Plant::value_variants().iter().copied().map(Bug::Base).chain(messaging).collect()
+            let reshard = ReshardPlant::value_variants().iter().copied().map(Bug::Reshard);
+            let base = Plant::value_variants().iter().copied().map(Bug::Base);
+            base.chain(messaging).chain(reshard).collect()
         });
         &ALL
     }
@@ -40,6 +44,7 @@ impl ValueEnum for Bug {
         match self {
             Self::Base(plant) => plant.to_possible_value(),
             Self::Messaging(plant) => plant.to_possible_value(),
+            Self::Reshard(plant) => plant.to_possible_value(),
         }
     }
 }
@@ -53,6 +58,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
     match bug {
         Some(Bug::Base(plant)) => scenario.options.plant = Some(plant),
         Some(Bug::Messaging(plant)) => scenario.messaging_plant = Some(plant),
+        Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
         None => {}
     }
     scenario

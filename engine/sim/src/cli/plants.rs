@@ -45,7 +45,8 @@ pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
 fn finds(plant: Bug, seed: u64) -> Option<Failure> {
     let leases = plant == Bug::Base(Plant::LeaseOutlivesStall);
     let sound = Scenario::from(Options { leases, ..Options::default() })
-        .with_messaging(matches!(plant, Bug::Messaging(_)));
+        .with_messaging(matches!(plant, Bug::Messaging(_)))
+        .with_reshard(matches!(plant, Bug::Reshard(_)));
     let faulty = planted(sound, Some(plant));
     let found = faulty.run(seed).report;
     let failure = match found.failure {

@@ -9,9 +9,9 @@ use std::thread;
 
 use sim::{Options, Report, Scenario, ScenarioReport};
 
-use super::planted;
 use super::replay::{tell_difference, tell_failure};
 use super::total::Total;
+use super::{Bug, planted};
 use crate::{Many, One, Sweep};
 
 /// How many of the seeds that failed are listed.
@@ -28,9 +28,14 @@ pub(crate) fn one(one: &One) -> ExitCode {
 }
 
 pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
+    if beyond && (many.reshard || matches!(many.plant, Some(Bug::Reshard(_)))) {
+        eprintln!("error: `sim beyond` does not support the resharding workload; use `sim swarm`");
+        return ExitCode::from(2);
+    }
     let Many { members, leases, .. } = *many;
     let options = Options { beyond, members, leases, ..Options::default() };
-    let given = planted(Scenario::from(options).with_messaging(many.messaging), many.plant);
+    let scenario = Scenario::from(options).with_messaging(many.messaging);
+    let given = planted(scenario.with_reshard(many.reshard), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();
     all(&wanted, many.jobs, many.once)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use sim::{FAULTS, Fault, MessagingCounts, ScenarioReport};
+use sim::{FAULTS, Fault, MessagingCounts, ReshardCounts, ScenarioReport};
 
 /// What runs came to, all together.
 #[derive(Default)]
@@ -29,6 +29,7 @@ pub(super) struct Total {
     checked: u64,
     undecided: u64,
     messaging: MessagingCounts,
+    reshard: ReshardCounts,
     faults: BTreeMap<Fault, u64>,
 }
 
@@ -36,6 +37,7 @@ impl Total {
     pub(super) fn add(&mut self, ran: &ScenarioReport) {
         let report = &ran.report;
         self.messaging.merge(&ran.messaging);
+        self.reshard.merge(&ran.reshard);
         self.runs += 1;
         self.traces = self.traces.wrapping_add(report.hash);
         self.simulated += u128::from(report.simulated);
@@ -80,6 +82,9 @@ impl fmt::Display for Total {
         }
         if self.messaging != MessagingCounts::default() {
             write!(f, "{}", self.messaging)?;
+        }
+        if self.reshard != ReshardCounts::default() {
+            write!(f, "{}", self.reshard)?;
         }
         writeln!(f, "committed   {} entries", self.committed)?;
         writeln!(f, "invariants  {} checks", self.checked)?;

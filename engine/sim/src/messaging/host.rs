@@ -40,7 +40,7 @@ pub(super) enum Caller {
 }
 
 /// A request in the input queue of its group's shard.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Submission {
     pub(crate) ticket: u64,
     pub(crate) group: GroupId,
@@ -74,7 +74,7 @@ impl Cluster {
         self.messaging.last_ticket
     }
 
-    pub(super) fn replica_at(
+    pub(crate) fn replica_at(
         &self,
         node: usize,
         group: GroupId,
@@ -135,7 +135,10 @@ impl Cluster {
     /// Takes the mail packets and forwarding bytes that a turn produced.
     pub(crate) fn flush_messaging(&mut self, place: usize) {
         while let Some(packet) = self.nodes[place].host.as_mut().and_then(|h| h.shard.take_mail()) {
-            self.send_packet(place, &packet);
+            match self.plan.reshard {
+                Some(_) => self.send_handoff_mail(place, packet),
+                None => self.send_packet(place, &packet),
+            }
         }
         let keeps_replies = self.has_planted(MessagingPlant::ReplyAcrossReconnect);
         let Some(host) = &mut self.nodes[place].host else { return };
@@ -158,6 +161,7 @@ impl Cluster {
                         }
                     }
                     KIND_REPLY => {}
+                    _ if self.plan.messaging.is_none() => {}
                     KIND_ERROR => self.messaging.counts.add(Count::WireErrors),
                     _ => self.messaging.counts.add(Count::WireRequests),
                 }

@@ -21,6 +21,7 @@ impl Cluster {
             format!("node {} dies{}", node + 1, if silent { " in silence" } else { "" })
         });
         self.plan.places(node).for_each(|place| self.kill_shard(place));
+        self.stop_server(node);
         for group in self.groups() {
             let law = self.durable(group);
             self.hold(law);

@@ -1,0 +1,367 @@
+//! Client connections. The server side drives a real `flaredb::Connection` by the rules of the
+//! engine's `transport/client/connection.rs`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::{Buf, BytesMut};
+use engine::bare::RequestOptions;
+use engine::{ConnectionInfo, GroupId, NodeId, Op, Outcome, Protocol, ProtocolContext, Ticket};
+use flaredb::resp::reply::{Reply, put_command};
+
+use super::host::{Caller, client_addr};
+use super::{Count, ReshardEvent};
+use crate::cluster::Cluster;
+use crate::{NANOS_PER_MS, Nanos};
+
+/// The longest wait of a connection for its shard's next loop iteration.
+const ITERATION: Nanos = 50_000;
+/// The longest network delay between a client and a node.
+const LATENCY: Nanos = 400_000;
+/// A connection polls while a slot is in transit. After this many round trips its requests travel
+/// ever more slowly, which keeps a long wait cheap to simulate.
+const FAST_ROUND_TRIPS: u64 = 8;
+
+/// The client at the other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Peer {
+    Data(usize),
+    Keyspace,
+    Operator,
+}
+
+/// The words of a command.
+pub(super) type Words = Vec<String>;
+
+/// Splits a command at spaces.
+pub(super) fn words(command: &str) -> Words {
+    command.split(' ').map(str::to_owned).collect()
+}
+
+/// The replies to a pipeline with their arrival times. Some are missing if the connection ended.
+pub(super) type Replies = Vec<(Nanos, Reply)>;
+
+/// A path on which messages stay in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Channel {
+    Input,
+    Output,
+    /// To the group with this number.
+    Requests(u64),
+    Outcomes(u64),
+}
+
+/// A pipeline whose replies the client awaits.
+struct Awaited {
+    id: u64,
+    commands: usize,
+    /// A further delay of its requests, at most.
+    stall: Nanos,
+    replies: Replies,
+    /// The start of an incomplete reply.
+    partial: BytesMut,
+}
+
+/// The server side of a connection.
+struct Socket {
+    protocol: flaredb::Connection,
+    input: BytesMut,
+    outcomes: Vec<(Ticket, Outcome)>,
+    outstanding: usize,
+    /// A write was submitted since the connection last had no request in flight.
+    wrote: bool,
+    /// The protocol called `hold` when it was last fed.
+    asked_hold: bool,
+    wants_input: bool,
+    /// A `Resume` event is queued.
+    is_resuming: bool,
+    /// The calls that have submitted requests since the last output.
+    round_trips: u64,
+}
+
+struct Connection {
+    peer: Peer,
+    node: usize,
+    /// `None` after the node has crashed.
+    socket: Option<Socket>,
+    awaited: Option<Awaited>,
+    /// The arrival time of the last message on each channel.
+    arrivals: BTreeMap<Channel, Nanos>,
+}
+
+/// The open connections, by ID. A client has at most one per node.
+#[derive(Default)]
+pub(super) struct Connections(BTreeMap<u64, Connection>);
+
+impl Connections {
+    fn socket(&mut self, id: u64) -> Option<&mut Socket> {
+        self.0.get_mut(&id)?.socket.as_mut()
+    }
+}
+
+impl Cluster {
+    /// Returns the client's connection to `node`, or `None` if the node is down.
+    pub(super) fn connect(&mut self, peer: Peer, node: usize) -> Option<u64> {
+        let mut open = self.reshard.connections.0.iter().filter(|(_, c)| c.socket.is_some());
+        if let Some((id, _)) = open.find(|(_, c)| (c.peer, c.node) == (peer, node)) {
+            return Some(*id);
+        }
+        let server = Arc::clone(&self.reshard.context(node)?.server);
+        let (id, shard) = (self.reshard.next_id(), self.rng.place(self.plan.shards));
+        let info = ConnectionInfo { id, peer: client_addr(NodeId(0)), shard };
+        let socket = Some(Socket {
+            protocol: flaredb::Connection::new(info, server),
+            input: BytesMut::new(),
+            outcomes: Vec::new(),
+            outstanding: 0,
+            wrote: false,
+            asked_hold: false,
+            wants_input: false,
+            is_resuming: false,
+            round_trips: 0,
+        });
+        let connection =
+            Connection { peer, node, socket, awaited: None, arrivals: BTreeMap::new() };
+        self.reshard.connections.0.insert(id, connection);
+        Some(id)
+    }
+
+    /// Sends a pipeline. The commands of one segment arrive together.
+    pub(super) fn send_pipeline(&mut self, connection: u64, segments: &[Vec<Words>]) {
+        let (id, commands) = (self.reshard.next_id(), segments.iter().map(Vec::len).sum());
+        let commit_time = self.commit_time();
+        let Some(open) = self.reshard.connections.0.get_mut(&connection) else { return };
+        // A stall lets a handoff commit between the segments, with earlier ones still in flight.
+        let stall = if segments.len() > 1 && self.rng.one_in(2) { 8 * commit_time } else { 0 };
+        open.awaited =
+            Some(Awaited { id, commands, stall, replies: Vec::new(), partial: BytesMut::new() });
+        let (peer, node) = (open.peer, open.node + 1);
+        for (place, segment) in segments.iter().enumerate() {
+            let mut bytes = Vec::new();
+            for command in segment {
+                put_command(&mut bytes, &Vec::from_iter(command.iter().map(String::as_bytes)));
+            }
+            self.trace.note(self.now, &[44, connection, crate::hash(&bytes)], || {
+                let text = Vec::from_iter(segment.iter().map(|words| words.join(" "))).join("; ");
+                format!("{peer:?} to node {node}, connection {connection}: {text}")
+            });
+            let delay = if place == 0 { LATENCY } else { commit_time + stall };
+            let event = ReshardEvent::Input { connection, bytes };
+            self.transmit(connection, Channel::Input, delay, event);
+        }
+        // Without faults, a client waits long enough to notice a connection that never replies.
+        let timeout_ms =
+            if self.plan.faults.is_empty() { 5000 } else { self.rng.between(300, 4000) };
+        let event = ReshardEvent::Timeout { connection, pipeline: id };
+        self.schedule(self.now + timeout_ms * NANOS_PER_MS, event);
+    }
+
+    fn transmit(
+        &mut self,
+        connection: u64,
+        channel: Channel,
+        mut delay: Nanos,
+        event: ReshardEvent,
+    ) {
+        let Some(open) = self.reshard.connections.0.get_mut(&connection) else { return };
+        if let (Channel::Requests(_), Some(awaited)) = (channel, &mut open.awaited) {
+            delay += std::mem::take(&mut awaited.stall);
+        }
+        let last = open.arrivals.entry(channel).or_default();
+        let at = (self.now + self.rng.between(delay / 8, delay)).max(*last);
+        *last = at;
+        self.schedule(at, event);
+    }
+
+    pub(super) fn receive_input(&mut self, connection: u64, bytes: &[u8]) {
+        let Some(socket) = self.reshard.connections.socket(connection) else { return };
+        socket.input.extend_from_slice(bytes);
+        socket.wants_input = true;
+        self.resume_soon(connection);
+    }
+
+    /// Sends an outcome from its shard to its connection.
+    pub(super) fn return_outcome(&mut self, id: u64, from: GroupId, ticket: Ticket, with: Outcome) {
+        let event = ReshardEvent::Outcome { connection: id, ticket, outcome: with };
+        self.transmit(id, Channel::Outcomes(from.number()), self.reshard_plan().hop, event);
+    }
+
+    pub(super) fn receive_outcome(&mut self, connection: u64, ticket: Ticket, outcome: Outcome) {
+        let Some(socket) = self.reshard.connections.socket(connection) else { return };
+        socket.outcomes.push((ticket, outcome));
+        self.resume_soon(connection);
+    }
+
+    fn resume_soon(&mut self, connection: u64) {
+        let Some(socket) = self.reshard.connections.socket(connection) else { return };
+        if !std::mem::replace(&mut socket.is_resuming, true) {
+            let at = self.now + self.rng.between(1000, ITERATION);
+            self.schedule(at, ReshardEvent::Resume { connection });
+        }
+    }
+
+    /// Makes one protocol call: with the pending outcomes, or with the input if there are none.
+    pub(super) fn resume(&mut self, connection: u64) {
+        let Some(node) = self.reshard.connections.0.get(&connection).map(|c| c.node) else {
+            return;
+        };
+        if self.nodes[node].paused_until > self.now {
+            let at = self.nodes[node].paused_until.min(self.now + 100 * NANOS_PER_MS);
+            return self.schedule(at, ReshardEvent::Resume { connection });
+        }
+        let (limit, unix_ms) =
+            (self.reshard_plan().requests_max, self.nodes[node].wall_ms(self.now));
+        let Some((process, view)) = self.reshard.context(node).map(|c| (c.process, c.view()))
+        else {
+            return;
+        };
+        let Some(socket) = self.reshard.connections.socket(connection) else { return };
+        let (mut output, mut requests, mut closing) = (Vec::new(), Vec::new(), false);
+        socket.outstanding -= socket.outcomes.len();
+        let mut context =
+            ProtocolContext::new(&mut output, &mut requests, &mut closing, &view, unix_ms)
+                .with_request_limit(limit.saturating_sub(socket.outstanding));
+        let (is_feeding, unread) = (socket.outcomes.is_empty(), socket.input.len());
+        for (ticket, outcome) in socket.outcomes.drain(..) {
+            socket.protocol.on_outcome(ticket, outcome, &mut context);
+        }
+        if is_feeding {
+            socket.protocol.on_bytes(&mut socket.input, &mut context);
+            (socket.asked_hold, socket.wants_input) = (context.is_held(), false);
+        }
+        let (is_full, forwarded) = (context.is_full(), context.forwarded().to_vec());
+        let submitted = socket.submit(connection, requests, &forwarded);
+        let has_input = !socket.input.is_empty();
+        let is_waiting = is_full || socket.asked_hold || has_input;
+        socket.wants_input |= !is_feeding && has_input && !is_full
+            || socket.asked_hold && socket.input.len() < unread && socket.outstanding == 0
+            || !output.is_empty() && (is_waiting || socket.protocol.kept_bytes() > 0);
+        socket.is_resuming = false;
+        socket.round_trips += u64::from(!submitted.is_empty());
+        socket.round_trips *= u64::from(output.is_empty());
+        let backoff = socket.round_trips.saturating_sub(FAST_ROUND_TRIPS) * 2 * NANOS_PER_MS;
+        if socket.wants_input {
+            self.resume_soon(connection);
+        }
+        if closing {
+            self.fail(format!("Client Errors: node {} closed connection {connection}", node + 1));
+        }
+        self.reshard.counts.add_if(!forwarded.is_empty(), Count::Forwarded);
+        for (group, op, ticket, options) in submitted {
+            self.trace.note(self.now, &[45, connection, group.0, ticket.0], || {
+                format!("connection {connection} {ticket:?}: group {group} {op:?} {options:?}")
+            });
+            let caller = Caller::Connection { connection, group, ticket };
+            let submission = self.reshard.submission(group, op, options, caller);
+            let place = self.plan.place_of(node, group);
+            let event = ReshardEvent::Submit { place, process, submission };
+            let hop = self.reshard_plan().hop + backoff;
+            self.transmit(connection, Channel::Requests(group.number()), hop, event);
+        }
+        if !output.is_empty() {
+            let event = ReshardEvent::Output { connection, bytes: output };
+            self.transmit(connection, Channel::Output, LATENCY, event);
+        }
+    }
+
+    pub(super) fn receive_output(&mut self, connection: u64, bytes: &[u8]) {
+        let Some(open) = self.reshard.connections.0.get_mut(&connection) else { return };
+        let peer = open.peer;
+        self.trace.note(self.now, &[46, connection, crate::hash(bytes)], || {
+            format!("{peer:?} from connection {connection}: {}", bytes.escape_ascii())
+        });
+        let surplus = format!("One Answer: connection {connection} sent a surplus or bad reply");
+        let Some(mut awaited) = open.awaited.take() else { return self.fail(surplus) };
+        awaited.partial.extend_from_slice(bytes);
+        while let Ok(Some((reply, length))) = Reply::parse(&awaited.partial) {
+            awaited.partial.advance(length);
+            awaited.replies.push((self.now, reply));
+        }
+        if awaited.replies.len() < awaited.commands {
+            open.awaited = Some(awaited);
+        } else if awaited.replies.len() > awaited.commands || !awaited.partial.is_empty() {
+            self.fail(surplus);
+        } else {
+            if open.socket.is_none() {
+                self.reshard.connections.0.remove(&connection);
+            }
+            self.deliver_replies(peer, awaited.replies);
+        }
+    }
+
+    /// The client closes the connection if it still awaits this pipeline.
+    pub(super) fn time_out(&mut self, connection: u64, pipeline: u64) {
+        let all = &mut self.reshard.connections.0;
+        let awaited = all.get(&connection).and_then(|open| open.awaited.as_ref());
+        if awaited.is_none_or(|awaited| awaited.id != pipeline) {
+            return;
+        }
+        let Some(Connection { peer, socket, awaited, arrivals, .. }) = all.remove(&connection)
+        else {
+            return;
+        };
+        self.trace.note(self.now, &[47, connection], || {
+            format!("{peer:?} gives up on connection {connection}")
+        });
+        let is_idle = socket.is_some_and(|socket| socket.outstanding == 0 && !socket.is_resuming);
+        if is_idle && arrivals.values().all(|at| *at < self.now) {
+            self.fail(format!(
+                "One Answer: connection {connection} owes a reply but has no request in flight"
+            ));
+        } else if self.plan.faults.is_empty() {
+            self.fail(format!("Client Errors: connection {connection} timed out without a fault"));
+        }
+        self.deliver_replies(peer, awaited.map(|awaited| awaited.replies).unwrap_or_default());
+    }
+
+    /// Ends the connections of a node that has crashed. Their clients notice shortly.
+    pub(super) fn break_connections(&mut self, node: usize) {
+        let mut timeouts = Vec::new();
+        self.reshard.connections.0.retain(|id, open| {
+            if open.node != node {
+                return true;
+            }
+            open.socket = None;
+            let pipeline = open.awaited.as_ref().map(|awaited| awaited.id);
+            timeouts.extend(pipeline.map(|pipeline| (*id, pipeline)));
+            pipeline.is_some()
+        });
+        for (connection, pipeline) in timeouts {
+            let at = self.within_ms(20);
+            self.schedule(at, ReshardEvent::Timeout { connection, pipeline });
+        }
+    }
+
+    /// Whether any client awaits a reply.
+    pub(super) fn has_pipelines_in_flight(&self) -> bool {
+        self.reshard.connections.0.values().any(|open| open.awaited.is_some())
+    }
+
+    fn deliver_replies(&mut self, peer: Peer, replies: Replies) {
+        match peer {
+            Peer::Data(client) => self.requests_answered(client, &replies),
+            Peer::Keyspace => self.keyspace_command_answered(&replies),
+            Peer::Operator => self.operator_answered(&replies),
+        }
+    }
+}
+
+impl Socket {
+    /// Counts new requests as in flight, and adds their options.
+    fn submit(
+        &mut self,
+        connection: u64,
+        requests: Vec<(GroupId, Op, Ticket)>,
+        forwarded: &[usize],
+    ) -> Vec<(GroupId, Op, Ticket, RequestOptions)> {
+        self.wrote &= self.outstanding > 0;
+        self.outstanding += requests.len();
+        let options = RequestOptions::default().connection(connection, self.protocol.pipeline());
+        let with_options = |(index, (group, op, ticket))| {
+            self.wrote |= matches!(op, Op::Write(_)) && ticket != Ticket::NOBODY;
+            let options = options.forward(forwarded.contains(&index)).follows_writes(self.wrote);
+            (group, op, ticket, options.unawaited(ticket == Ticket::NOBODY))
+        };
+        requests.into_iter().enumerate().map(with_options).collect()
+    }
+}

@@ -1,0 +1,66 @@
+//! Counts that show which handoff paths a run exercised.
+
+use crate::counts::counts;
+
+counts! {
+    /// How often each resharding path was taken. Displays as one line per area.
+    ReshardCounts
+    "operator" {
+        Splits "splits",
+        Merges "merges",
+        Moves "moves",
+        MovesBack "moves back",
+        Cancels "cancels",
+        AdminCommands "accepted over RESP",
+    }
+    "steps" {
+        Start "start",
+        Offer "offer",
+        Batch "batch",
+        Ack "ack",
+        CatchUp "catch-up",
+        Throttle "throttle",
+        Release "release",
+        Owned "owned",
+        Sweep "sweep",
+        Cancel "cancel",
+        Discard "discard",
+        Retire "retire",
+    }
+    "crashes at" {
+        AtStart "start",
+        AtOffer "offer",
+        AtBatch "batch",
+        AtAck "ack",
+        AtCatchUp "catch-up",
+        AtThrottle "throttle",
+        AtRelease "release",
+        AtOwned "owned",
+        AtSweep "sweep",
+        AtCancel "cancel",
+        AtDiscard "discard",
+        AtRetire "retire",
+    }
+    "handoffs" {
+        KeysCompared "keys compared",
+        Restores "snapshots restored during one",
+    }
+    "clients" {
+        Moved "moved",
+        Refused "refused",
+        Overtaken "overtaken",
+        Uncertain "uncertain",
+        Forwarded "forwarded",
+        ReadOnly "readonly",
+        OnceResolved "once resolved",
+        OnceReplayed "once replayed",
+        WatchedCommits "watched commits",
+        WatchedAborts "watched aborts",
+    }
+    "keyspace" {
+        Scans "scans",
+        ScansAcrossRelease "across a release",
+        FailedScans "failed scans",
+        Flushes "flushes",
+    }
+}

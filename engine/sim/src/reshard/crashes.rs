@@ -1,0 +1,105 @@
+//! Faults that hit the source or target of a handoff at a chosen protocol step.
+
+use engine::GroupId;
+
+use super::ownership::Transition;
+use super::{Count, ReshardEvent};
+use crate::cluster::Cluster;
+use crate::faults::{Fault, Step};
+use crate::{NANOS_PER_MS, Nanos};
+
+/// Each step, the count of its crashes, and the odds against a crash. Frequent steps have longer
+/// odds, so that rare ones are hit too.
+const STEPS: [(Count, Count, u64); 12] = [
+    (Count::Start, Count::AtStart, 10),
+    (Count::Offer, Count::AtOffer, 12),
+    (Count::Batch, Count::AtBatch, 25),
+    (Count::Ack, Count::AtAck, 60),
+    (Count::CatchUp, Count::AtCatchUp, 50),
+    (Count::Throttle, Count::AtThrottle, 6),
+    (Count::Release, Count::AtRelease, 5),
+    (Count::Owned, Count::AtOwned, 6),
+    (Count::Sweep, Count::AtSweep, 12),
+    (Count::Cancel, Count::AtCancel, 5),
+    (Count::Discard, Count::AtDiscard, 5),
+    (Count::Retire, Count::AtRetire, 3),
+];
+
+#[derive(Default)]
+pub(super) struct Crashes {
+    /// The cluster gets until this time to make progress.
+    next_at: Nanos,
+}
+
+impl Cluster {
+    /// Handles what the shard at `place` was the first to apply in the turn that is ending.
+    pub(crate) fn check_handoffs(&mut self, place: usize) {
+        if self.plan.reshard.is_none() {
+            return;
+        }
+        self.note_clocks();
+        let findings = self.reshard.ownership.borrow_mut().take_findings();
+        self.reshard.counts.merge(&findings.counts);
+        for transition in findings.transitions {
+            let Transition { group, step, ref detail, .. } = transition;
+            self.trace.note(self.now, &[48, group.0, step as u64], || {
+                format!(
+                    "HANDOFF group {group} on node {}: {step:?} {detail}",
+                    self.plan.name(place)
+                )
+            });
+            self.reshard.counts.add(step);
+            self.wake_clients();
+            self.follow_transition(&transition);
+            self.maybe_crash(place, &transition);
+        }
+        findings.violations.into_iter().for_each(|what| self.fail(what));
+    }
+
+    fn maybe_crash(&mut self, place: usize, transition: &Transition) {
+        let Some((_, count, odds)) = STEPS.iter().find(|(step, ..)| *step == transition.step)
+        else {
+            return;
+        };
+        let is_calm = self.plan.faults.is_empty() || self.healed.is_some();
+        if is_calm || self.now < self.reshard.crashes.next_at || !self.rng.one_in(*odds) {
+            return;
+        }
+        self.reshard.crashes.next_at = self.now + self.rng.between(100, 2000) * NANOS_PER_MS;
+        let (node, peer) = (place % self.plan.nodes, transition.peer.unwrap_or(transition.group));
+        let (fault, victims) = match self.rng.below(12) {
+            0..=2 => {
+                // In this very turn, before or after its messages leave.
+                let step =
+                    [Step::BeforeSubmit, Step::BeforeSend, Step::AfterSend][self.rng.place(3)];
+                self.nodes[place].dies = Some((step, 0));
+                return self.reshard.counts.add(*count);
+            }
+            3 | 4 => (Fault::Kill, Vec::from_iter(self.leader_of(peer))),
+            5 => (Fault::Kill, self.leader_of(peer).into_iter().chain([node]).collect()),
+            6 => (Fault::Power, self.replicas_of(transition.group)),
+            7 => (Fault::Kill, self.replicas_of(peer)),
+            8 => (Fault::Transfer, vec![node]),
+            9 => (Fault::Isolate, vec![node]),
+            // A follower misses the step.
+            10 => (Fault::Isolate, vec![self.rng.place(self.plan.nodes)]),
+            _ => (Fault::Pause, Vec::from_iter(self.leader_of(peer))),
+        };
+        let is_crash = matches!(fault, Fault::Kill | Fault::Power) && !victims.is_empty();
+        self.reshard.counts.add_if(is_crash, *count);
+        let at = self.now + self.rng.below(2 * self.plan.write_nanos);
+        for node in victims {
+            self.schedule(at, ReshardEvent::Crash { fault, node });
+        }
+    }
+
+    pub(super) fn replicas_of(&self, group: GroupId) -> Vec<usize> {
+        (0..self.plan.nodes).filter(|node| self.replica_at(*node, group).is_some()).collect()
+    }
+
+    pub(super) fn crash(&mut self, fault: Fault, node: usize) {
+        if self.healed.is_none() {
+            self.inject(fault, node);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The end of a run: all handoffs must finish without traffic, and then every key is read.
+
+use flaredb::slots::{SlotRange, SlotSet, slot_of};
+
+use super::ReshardEvent;
+use super::model::key_names;
+use crate::cluster::Cluster;
+use crate::mishaps::SETTLE_MS;
+use crate::oracle::Broken;
+use crate::queue::Event;
+use crate::{NANOS_PER_MS, Nanos};
+
+/// How long the clients continue after healing.
+const TRAFFIC: Nanos = 500 * NANOS_PER_MS;
+/// How long the cluster may take to settle after healing.
+const SETTLING_MAX: Nanos = 40_000 * NANOS_PER_MS;
+const CHECK_INTERVAL: Nanos = 250 * NANOS_PER_MS;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    #[default]
+    Running,
+    /// The cluster has settled, and the clients read every key.
+    Verifying,
+}
+
+impl Cluster {
+    /// Whether the clients generate new requests.
+    pub(super) fn has_traffic(&self) -> bool {
+        self.healed.is_none_or(|at| self.now < at + TRAFFIC)
+    }
+
+    /// Runs periodically after healing, until it schedules the end of the run.
+    pub(crate) fn await_settled(&mut self) {
+        if self.quiet {
+            return self.await_outcomes();
+        }
+        let is_idle = !self.has_traffic()
+            && !self.has_pipelines_in_flight()
+            && self.reshard.clients.iter().all(|client| client.is_idle());
+        let busy = || "Recovery: a client is still waiting".to_owned();
+        match self.settled().and_then(|()| is_idle.then_some(()).ok_or_else(busy)) {
+            Ok(()) if self.reshard.phase == Phase::Running => {
+                self.reshard.phase = Phase::Verifying;
+                self.read_everything();
+            }
+            Ok(()) => self.quiet = true,
+            Err(what) if self.healed.is_some_and(|at| self.now > at + SETTLING_MAX) => {
+                return self.fail(what);
+            }
+            Err(_) => {}
+        }
+        self.schedule(self.now + CHECK_INTERVAL, ReshardEvent::CheckSettled);
+    }
+
+    /// A request that is forwarded to a destroyed group takes many election timeouts to fail.
+    fn await_outcomes(&mut self) {
+        let mut hosts = self.nodes.iter().filter_map(|node| node.host.as_ref());
+        let is_overdue = self.healed.is_some_and(|at| self.now > at + 2 * SETTLING_MAX);
+        if is_overdue || hosts.all(|host| host.asked.is_empty()) {
+            self.queue.push(self.now + SETTLE_MS * NANOS_PER_MS, Event::Judge);
+        } else {
+            self.schedule(self.now + CHECK_INTERVAL, ReshardEvent::CheckSettled);
+        }
+    }
+
+    pub(crate) fn judge_reshard(&mut self) -> Broken {
+        self.settled()?;
+        self.swept()?;
+        self.undecided += self.reshard.history.check()?;
+        Ok(())
+    }
+
+    /// Searches a snapshot of each replica for the keys of slots that it does not own.
+    fn swept(&mut self) -> Broken {
+        let check = self.reshard.ownership.borrow();
+        for (group, ownership) in check.groups().filter(|(group, _)| self.lives.has(*group)) {
+            let owned = ownership.slots();
+            for host in self.nodes.iter_mut().filter_map(|node| node.host.as_mut()) {
+                let Some(machine) = host.shard.machine(group) else { continue };
+                let (mut bytes, mut has_more) = (Vec::new(), machine.begin_snapshot());
+                while has_more {
+                    let mut chunk = Vec::new();
+                    has_more = machine.snapshot_piece(1 << 16, &mut chunk);
+                    bytes.append(&mut chunk);
+                }
+                if let Some(key) = key_names(&bytes).find(|key| !owned.contains(slot_of(key))) {
+                    let key = key.escape_ascii();
+                    return Err(format!("Swept: group {group} still has a record of key {key}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn settled(&self) -> Broken {
+        if let Some(number) = self.lives.coming.keys().next() {
+            return Err(format!("Recovery: group {number} was not created"));
+        }
+        let check = self.reshard.ownership.borrow();
+        let mut unowned = SlotSet::from(SlotRange::ALL);
+        for (group, ownership) in check.groups().filter(|(group, _)| self.lives.has(*group)) {
+            if !ownership.is_idle() || ownership.retiring {
+                return Err(format!("Handoffs End: group {group} is still at {ownership:?}"));
+            }
+            if self.leader_of(group).is_none() {
+                return Err(format!("Recovery: group {group} has no leader"));
+            }
+            unowned = unowned.difference(&ownership.slots());
+        }
+        if !unowned.is_empty() {
+            return Err(format!("One Owner: no group owns slots {unowned}"));
+        }
+        self.unwanted().into_iter().next().map_or(Ok(()), Err)?;
+        (0..self.plan.nodes).try_for_each(|node| self.node_settled(node))
+    }
+
+    /// Checks a node's slot table against the replicated ownership.
+    fn node_settled(&self, node: usize) -> Broken {
+        let (check, name) = (self.reshard.ownership.borrow(), node + 1);
+        let Some(context) = self.reshard.context(node) else {
+            return Err(format!("Recovery: node {name} is not running"));
+        };
+        if let Some(active) = context.server.active_handoffs().first() {
+            return Err(format!("Handoffs End: a replica on node {name} is still at {active:?}"));
+        }
+        for assignment in context.server.slot_table().assignments().iter() {
+            let mut wrong = SlotSet::from(assignment.slots);
+            for (_, ownership) in check.groups().filter(|(id, _)| id.number() == assignment.group) {
+                for partition in ownership.partitions.iter().filter(|p| p.epoch == assignment.epoch)
+                {
+                    wrong = wrong.difference(&partition.slots);
+                }
+            }
+            if assignment.in_transit || !wrong.is_empty() {
+                return Err(format!("Tables Agree: node {name} still has {assignment:?}"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,135 @@
+//! Wraps the state machine of the real server, and reports what it applies to the checkers.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use engine::{ApplyBatch, Entry, GroupId, LogId, Mailbox, Op, Replies, RestoreError, StateMachine};
+use flaredb::kv::Kv;
+
+use super::ownership::OwnershipCheck;
+use crate::machine::{AppliedEntry, AppliedList};
+
+/// Replicas compare their digests at the indexes that are a multiple of this.
+const DIGEST_EVERY: u64 = 4;
+
+pub(super) struct ObservedKv {
+    group: GroupId,
+    kv: Kv,
+    applied: AppliedList,
+    ownership: Rc<RefCell<OwnershipCheck>>,
+    was_restored: bool,
+}
+
+impl ObservedKv {
+    pub(super) fn new(
+        group: GroupId,
+        kv: Kv,
+        applied: AppliedList,
+        ownership: Rc<RefCell<OwnershipCheck>>,
+    ) -> Self {
+        ownership.borrow_mut().created(group, &kv);
+        Self { group, kv, applied, ownership, was_restored: false }
+    }
+
+    /// Applies entries as one batch and returns their replies.
+    fn apply_entries(&mut self, entries: &[Entry]) -> Vec<Vec<u8>> {
+        let mut replies = Replies::default();
+        self.kv.apply(&mut ApplyBatch::new(entries, &mut replies));
+        for (place, entry) in entries.iter().enumerate() {
+            let is_due = entry.id.index.0 % DIGEST_EVERY == 0 && place + 1 == entries.len();
+            self.applied.borrow_mut().push(AppliedEntry {
+                group: self.group,
+                id: entry.id,
+                data: crate::hash(&entry.data),
+                digest: is_due.then(|| self.kv.digest()),
+                changes: Vec::new(),
+            });
+        }
+        (0..entries.len()).map(|place| replies.reply(place).to_vec()).collect()
+    }
+}
+
+impl StateMachine for ObservedKv {
+    /// The first replica to reach an entry applies it alone, so that the checker sees every state.
+    /// The others keep the engine's batches.
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
+        let mut commands = Vec::from_iter(batch.upcoming()).into_iter();
+        let mut replies = Vec::new().into_iter();
+        while let Some((id, _, reply)) = batch.next_entry() {
+            if replies.len() == 0 {
+                let known = self.ownership.borrow().applied_from(self.group, id, commands.len());
+                let ids: &[LogId] = if known.is_empty() { &[id] } else { &known };
+                let entries = ids.iter().zip(&mut commands);
+                let entries =
+                    Vec::from_iter(entries.map(|(id, data)| Entry::command(*id, data.clone())));
+                replies = self.apply_entries(&entries).into_iter();
+                if known.is_empty() {
+                    self.ownership.borrow_mut().applied(self.group, &entries[0], &self.kv);
+                }
+            }
+            reply.extend(replies.next().unwrap_or_default());
+        }
+    }
+
+    fn command_version(&self, command: &[u8]) -> u8 {
+        self.kv.command_version(command)
+    }
+
+    fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) {
+        self.kv.read(query, reply);
+    }
+
+    fn read_shared(&mut self, query: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
+        self.kv.read_shared(query, reply)
+    }
+
+    fn expect(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
+        self.kv.expect(queries);
+    }
+
+    fn is_final(&self, answer: &[u8]) -> bool {
+        self.kv.is_final(answer)
+    }
+
+    fn digest(&self) -> u64 {
+        self.kv.digest()
+    }
+
+    fn mailbox(&self) -> Option<&Mailbox> {
+        self.kv.mailbox()
+    }
+
+    fn is_settled(&self) -> bool {
+        self.kv.is_settled()
+    }
+
+    fn restamp(&self, op: Op, unix_ms: u64) -> Op {
+        self.kv.restamp(op, unix_ms)
+    }
+
+    fn begin_snapshot(&mut self) -> bool {
+        self.kv.begin_snapshot()
+    }
+
+    fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
+        // Small chunks let entries be applied between them.
+        self.kv.snapshot_piece(bytes.min(1024), piece)
+    }
+
+    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+        self.was_restored = true;
+        self.kv.restore_piece(piece)
+    }
+
+    fn installed(&mut self) {
+        self.kv.installed();
+        if self.was_restored {
+            self.ownership.borrow_mut().restored(&self.kv);
+        }
+    }
+
+    fn free_piece(&mut self) -> bool {
+        self.kv.free_piece()
+    }
+}

@@ -1,0 +1,188 @@
+//! The operator that splits, merges and moves slots, and cancels handoffs.
+//!
+//! It does not wait for its requests, so jobs overlap and conflict. The membership operator creates
+//! the groups that it asks for, and the nodes destroy the retired ones by themselves.
+
+use std::collections::BTreeSet;
+
+use engine::{GroupId, NodeId, Op};
+use flaredb::kv::handoff::{Control, Ownership};
+use flaredb::slots::{SLOTS, SlotRange, SlotSet};
+
+use super::connection::{Peer, Replies, words};
+use super::host::Caller;
+use super::model::ok;
+use super::ownership::Transition;
+use super::{Count, ReshardEvent};
+use crate::cluster::Cluster;
+
+const GROUPS_MAX: usize = 5;
+
+/// A job: the source, the slots and the target.
+type Job = (GroupId, SlotRange, GroupId);
+
+#[derive(Default)]
+pub(super) struct SlotOperator {
+    /// The job that reverses the last handoff.
+    reverse: Option<Job>,
+    /// The last group that has retired. It may be destroyed at any time.
+    retired: Option<GroupId>,
+    /// The highest group number used.
+    last_number: u64,
+    awaits_reply: bool,
+}
+
+impl SlotOperator {
+    pub(super) fn last_moved(&self) -> SlotSet {
+        self.reverse.iter().map(|(_, range, _)| *range).collect()
+    }
+}
+
+impl Cluster {
+    pub(super) fn follow_transition(&mut self, transition: &Transition) {
+        let Transition { group, step, peer, ref slots, .. } = *transition;
+        match (step, peer, slots.ranges().first()) {
+            (Count::Owned, Some(from), Some(range)) => {
+                self.reshard.operator.reverse = Some((group, *range, from));
+                if self.rng.one_in(4) {
+                    // Early enough to meet the sweep.
+                    let at = self.now + self.rng.below(8 * self.commit_time());
+                    self.schedule(at, ReshardEvent::MoveBack);
+                }
+            }
+            (Count::Retire, ..) if self.lives.has(group) => {
+                self.lives.living.remove(&group.number());
+                self.lives.destroyed += 1;
+                self.operator.wants_nothing_of(group);
+                self.reshard.operator.retired = Some(group);
+            }
+            _ => {}
+        }
+    }
+
+    fn groups_where(&self, fits: impl Fn(&Ownership) -> bool) -> Vec<GroupId> {
+        let check = self.reshard.ownership.borrow();
+        let groups =
+            check.groups().filter(|(id, ownership)| self.lives.has(*id) && fits(ownership));
+        groups.map(|(id, _)| id).collect()
+    }
+
+    fn choose_from<T: Copy>(&mut self, all: &[T]) -> Option<T> {
+        all.get(self.rng.place(all.len())).copied()
+    }
+
+    pub(super) fn operate_slots(&mut self) {
+        if self.healed.is_some() {
+            return;
+        }
+        let at = self.within_ms(self.reshard_plan().operator_ms);
+        self.schedule(at, ReshardEvent::Send(Peer::Operator));
+        let empty = self.groups_where(|group| group.partitions.is_empty() && !group.retiring);
+        if empty.is_empty() && self.lives.coming.is_empty() && self.groups().len() < GROUPS_MAX {
+            self.create_group();
+        }
+        if self.reshard_plan().moves_replicas && self.rng.one_in(8) {
+            let (groups, voters) = (self.groups(), self.any_voters());
+            self.wishes += 1;
+            self.choose_from(&groups)
+                .into_iter()
+                .for_each(|group| self.want(group, voters.clone()));
+        }
+        let busy = self.groups_where(|group| group.outgoing.is_some());
+        match self.choose_from(&busy) {
+            Some(group) if self.rng.one_in(5) => {
+                self.reshard.counts.add(Count::Cancels);
+                self.control(group, &Control::Cancel, &format!("CANCEL {}", group.0));
+            }
+            Some(_) if self.rng.one_in(2) => {}
+            _ => self.start_job(&empty),
+        }
+    }
+
+    fn any_voters(&mut self) -> BTreeSet<NodeId> {
+        let (size, mut voters) = ([1, 2, 3, 3, 3, 3, 3, 3][self.rng.place(8)], BTreeSet::new());
+        while voters.len() < size {
+            voters.insert(NodeId(self.rng.between(1, self.plan.nodes as u64)));
+        }
+        voters
+    }
+
+    /// Creates a group with a new number, or the next generation of a destroyed one.
+    fn create_group(&mut self) {
+        let is_running = self.nodes.iter().all(|node| node.host.is_some());
+        let is_reusable = |group: &GroupId| {
+            group.number() > self.plan.groups
+                && !self.lives.living.contains_key(&group.number())
+                && is_running
+                && self.replicas_of(*group).is_empty()
+        };
+        let reused = self.reshard.operator.retired.filter(is_reusable).map(GroupId::number);
+        let last_number = &mut self.reshard.operator.last_number;
+        let number = reused.unwrap_or(self.plan.groups.max(*last_number) + 1);
+        *last_number = number.max(*last_number);
+        let voters = self.any_voters();
+        self.turn_over(number, voters);
+    }
+
+    /// A slot of an object in use, or its neighbour.
+    fn any_boundary(&mut self) -> u16 {
+        let history = &self.reshard.history;
+        let slot = history.objects[history.active[self.rng.place(history.active.len())]].slot;
+        (slot + self.rng.below(3) as u16).saturating_sub(1).min(SLOTS - 1)
+    }
+
+    fn start_job(&mut self, empty: &[GroupId]) {
+        let owners = self.groups_where(|group| !group.partitions.is_empty());
+        let Some(from) = self.choose_from(&owners) else { return };
+        let mut targets = self.groups();
+        targets.extend(self.reshard.operator.retired.filter(|_| self.rng.one_in(4)));
+        targets.retain(|group| *group != from);
+        let Some(to) = self.choose_from(&targets) else { return };
+        let (one, other) = (self.any_boundary(), self.any_boundary());
+        let upper = SlotRange { first: one, last: SLOTS - 1 };
+        let middle = SlotRange { first: one.min(other), last: one.max(other) };
+        let (kind, job) =
+            match (self.rng.below(8), self.choose_from(empty), self.reshard.operator.reverse) {
+                (0 | 1, Some(empty), _) => (Count::Splits, (from, upper, empty)),
+                (2 | 3, _, Some(reverse)) => (Count::MovesBack, reverse),
+                (4, ..) if owners.len() > 1 => (Count::Merges, (from, SlotRange::ALL, to)),
+                _ => (Count::Moves, (from, middle, to)),
+            };
+        let batch_bytes = [64, 64, 128, 128, 256, 600, 4000][self.rng.place(7)];
+        self.request_job(kind, job, batch_bytes);
+    }
+
+    pub(super) fn move_back(&mut self) {
+        if let (Some(job), None) = (self.reshard.operator.reverse, self.healed) {
+            self.request_job(Count::MovesBack, job, 4000);
+        }
+    }
+
+    fn request_job(&mut self, kind: Count, (from, range, to): Job, batch_bytes: u32) {
+        self.reshard.counts.add(kind);
+        let retire = kind == Count::Merges;
+        let (first, last, suffix) = (range.first, range.last, if retire { " RETIRE" } else { "" });
+        let command = format!("HANDOFF {} {first} {last} {}{suffix}", from.0, to.0);
+        self.control(from, &Control::Start { to, range, retire, batch_bytes }, &command);
+    }
+
+    /// Sends a command through any node: as `control`, which sets the batch size, or over RESP.
+    fn control(&mut self, group: GroupId, control: &Control, command: &str) {
+        let node = self.rng.place(self.plan.nodes);
+        self.trace.note(self.now, &[49, group.0, node as u64], || {
+            format!("OPERATOR through node {}, group {group}: {control:?}", node + 1)
+        });
+        if self.reshard.operator.awaits_reply || !self.rng.one_in(5) {
+            self.forward_from(node, group, Op::Write(control.encode()), Caller::Operator);
+        } else if let Some(connection) = self.connect(Peer::Operator, node) {
+            self.reshard.operator.awaits_reply = true;
+            self.send_pipeline(connection, &[vec![words(&format!("FLARE.ADMIN {command}"))]]);
+        }
+    }
+
+    pub(super) fn operator_answered(&mut self, replies: &Replies) {
+        self.reshard.operator.awaits_reply = false;
+        let is_accepted = replies.first().is_some_and(|(_, reply)| *reply == ok());
+        self.reshard.counts.add_if(is_accepted, Count::AdminCommands);
+    }
+}
