@@ -107,7 +107,12 @@ impl Surroundings for Effects<'_> {
         }
         if let Some(first) = entries.first() {
             let terms = self.terms.entry(group).or_default();
-            let replace = !terms.split_off(&first.id.index).is_empty();
+            let replaced = terms.split_off(&first.id.index);
+            // A later leader may send a node the entries of a term that the node once led.
+            let hard_state = hard_state.or_else(|| Some(log.index().group(group)?.hard_state()));
+            let term = hard_state.unwrap_or_default().term;
+            let is_current = entries.last().is_some_and(|entry| entry.id.term >= term);
+            let replace = is_current && !replaced.is_empty();
             let prev = terms.last_key_value().map(|(_, term)| *term).unwrap_or_default();
             terms.extend(entries.iter().map(|e| (e.id.index, e.id.term)));
             self.notes.push(Note::Appended { group, prev, entries: digest_of(entries), replace });

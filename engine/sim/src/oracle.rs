@@ -13,7 +13,8 @@ mod members;
 /// Something a node did that laws speak about.
 #[derive(Clone, Debug)]
 pub(crate) enum Note {
-    /// Entries were given to the log, behind an entry of this term; they may replace others.
+    /// Entries were appended after one of term `prev`. `replace` is set if they overwrite others
+    /// and end in the node's current term.
     Appended { group: GroupId, prev: Term, entries: Vec<(LogId, u64)>, replace: bool },
     /// A vote left the node.
     Voted { group: GroupId, term: Term, candidate: NodeId },
