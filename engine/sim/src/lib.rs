@@ -65,7 +65,7 @@ pub use faults::{FAULTS, Fault};
 pub use flaredb::plant::Plant as ReshardPlant;
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use plant::Plant;
-pub use reshard::{RESHARD_PLANT_SEEDS, ReshardCounts};
+pub use reshard::{CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts};
 pub use scenario::{Scenario, ScenarioReport};
 
 /// Virtual time, in nanoseconds since the start of the run.

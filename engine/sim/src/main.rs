@@ -75,6 +75,9 @@ struct One {
     /// Split, merge and move slots while Redis clients run.
     #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
     reshard: bool,
+    /// With --reshard, also take consistent cuts.
+    #[arg(long, requires = "reshard")]
+    cuts: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -84,7 +87,13 @@ impl One {
     fn scenario(&self) -> Scenario {
         let Self { plant, members, beyond, leases, messaging, reshard, dies_at, .. } = *self;
         let options = Options { members, beyond, leases, dies_at, ..Options::default() };
-        cli::planted(Scenario::from(options).with_messaging(messaging).with_reshard(reshard), plant)
+        cli::planted(
+            Scenario::from(options)
+                .with_messaging(messaging)
+                .with_reshard(reshard)
+                .with_cuts(self.cuts),
+            plant,
+        )
     }
 }
 
@@ -112,6 +121,9 @@ struct Many {
     /// Split, merge and move slots while Redis clients run.
     #[arg(long, conflicts_with_all = ["messaging"])]
     reshard: bool,
+    /// With --reshard, also take consistent cuts.
+    #[arg(long, requires = "reshard")]
+    cuts: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

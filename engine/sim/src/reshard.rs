@@ -11,6 +11,7 @@ mod clocks;
 mod connection;
 mod counts;
 mod crashes;
+mod cuts;
 mod history;
 mod host;
 mod judge;
@@ -24,7 +25,8 @@ mod requests;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use engine::{EngineConfig, Outcome, Ticket};
+use bytes::Bytes;
+use engine::{EngineConfig, GroupId, Op, Outcome, Ticket};
 use flaredb::kv::COMMAND_VERSION;
 
 use self::clients::DataClient;
@@ -33,6 +35,7 @@ use self::connection::{Connections, Peer};
 use self::counts::Count;
 pub use self::counts::ReshardCounts;
 use self::crashes::Crashes;
+pub use self::cuts::CutPlant;
 use self::history::History;
 use self::host::Servers;
 pub(crate) use self::host::{NodeContext, is_reshard};
@@ -146,6 +149,10 @@ pub(crate) enum ReshardEvent {
     MoveBack,
     /// A fault hits a node shortly after a protocol step.
     Crash { fault: Fault, node: usize },
+    /// A node is asked for a consistent cut.
+    TakeCut,
+    /// A request of a cut's coordinator leaves its shard, unless the process has ended.
+    SendCutRequest { place: usize, process: u64, ticket: u64, group: GroupId, request: Bytes },
     /// A wall clock leaps ahead.
     ClockLeap,
     /// The end of the run checks whether the cluster has settled.
@@ -209,6 +216,7 @@ impl Cluster {
         }
         self.start_clocks();
         self.start_clients();
+        self.schedule_cut();
         self.schedule(STARTUP + 50 * NANOS_PER_MS, ReshardEvent::Send(Peer::Operator));
         self.schedule(STARTUP + 100 * NANOS_PER_MS, ReshardEvent::Send(Peer::Keyspace));
         self.queue.push(STARTUP, Event::Operate);
@@ -233,6 +241,14 @@ impl Cluster {
             ReshardEvent::Maintain { node, process } => self.maintain(node, process),
             ReshardEvent::MoveBack => self.move_back(),
             ReshardEvent::Crash { fault, node } => self.crash(fault, node),
+            ReshardEvent::TakeCut => self.take_cut(),
+            ReshardEvent::SendCutRequest { place, process, ticket, group, request } => {
+                let node = place % self.plan.nodes;
+                if self.runs(node, process) {
+                    let caller = host::Caller::Mail { place, ticket };
+                    self.forward_from(node, group, Op::Write(request), caller);
+                }
+            }
             ReshardEvent::ClockLeap => self.leap_clock(),
             ReshardEvent::CheckSettled => self.await_settled(),
         }

@@ -5,7 +5,8 @@ use std::thread;
 
 use crate::cluster::Cluster;
 use crate::{
-    MessagingCounts, MessagingPlant, Options, PANICKED_AT, Report, ReshardCounts, ReshardPlant,
+    CutPlant, MessagingCounts, MessagingPlant, Options, PANICKED_AT, Report, ReshardCounts,
+    ReshardPlant,
 };
 
 /// [`Options`] together with the optional workloads. Create it with `Scenario::from(options)`.
@@ -22,6 +23,10 @@ pub struct Scenario {
     pub reshard: bool,
     /// The handoff bug to plant, if any. Implies `reshard`.
     pub reshard_plant: Option<ReshardPlant>,
+    /// Run the resharding workload, and take consistent cuts during it.
+    pub cuts: bool,
+    /// The bug to plant in those cuts, if any. Implies `cuts`.
+    pub cut_plant: Option<CutPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -55,10 +60,20 @@ impl Scenario {
         Self { reshard, ..self }
     }
 
+    /// Turns the cuts during the resharding workload on or off.
+    #[must_use]
+    pub fn with_cuts(self, cuts: bool) -> Self {
+        Self { cuts, ..self }
+    }
+
     /// Like [`run`](crate::run), for this scenario.
     #[must_use]
     pub fn run(self, seed: u64) -> ScenarioReport {
-        let mut cluster = Cluster::new(seed, self);
+        let cuts = self.cuts || self.cut_plant.is_some();
+        let mut cluster = Cluster::new(seed, self.with_reshard(self.reshard || cuts));
+        if cuts {
+            cluster.reshard.enable_cuts(self.cut_plant);
+        }
         flaredb::plant::set(self.reshard_plant);
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         flaredb::plant::set(None);

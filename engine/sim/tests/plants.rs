@@ -2,7 +2,8 @@
 //! plants` checks all of them.
 
 use sim::{
-    MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, ReshardPlant, Scenario, run, run_elsewhere,
+    CutPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, ReshardPlant, Scenario, run,
+    run_elsewhere,
 };
 
 /// The seeds that are tried, the quickest first.
@@ -99,6 +100,21 @@ fn handoff_bugs_are_found() {
     ] {
         let mut scenario = Scenario::default();
         scenario.reshard_plant = Some(plant);
+        let seeds = [first].into_iter().chain(0..RESHARD_PLANT_SEEDS);
+        let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
+        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+    }
+}
+
+#[test]
+fn cut_bugs_are_found() {
+    for (plant, first, invariant) in [
+        (CutPlant::CutWithoutPause, 0, "Cut Instant"),
+        (CutPlant::ExpiredPauseAccepted, 0, "Cut Instant"),
+        (CutPlant::UnsettledCutAccepted, 2, "Cut Settled"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.cut_plant = Some(plant);
         let seeds = [first].into_iter().chain(0..RESHARD_PLANT_SEEDS);
         let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
         assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");

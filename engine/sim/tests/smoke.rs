@@ -116,3 +116,11 @@ fn resharding_is_deterministic() {
     let (one, two) = (scenario.run(1), scenario.run_elsewhere(1));
     assert_eq!((one.report.hash, one.reshard), (two.report.hash, two.reshard));
 }
+
+#[test]
+fn cuts_are_consistent_while_slots_move() {
+    let short = Options { until: 5000 * NANOS_PER_MS, ..Options::default() };
+    let ran = Scenario::from(short).with_cuts(true).run(1);
+    assert_eq!(ran.report.failure, None, "`sim run --reshard --cuts --seed 1` shows the trace");
+    assert!(ran.reshard.iter().any(|count| matches!(count, ("cuts", "taken", 1..))));
+}

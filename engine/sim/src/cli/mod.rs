@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use sim::{MessagingPlant, Plant, ReshardPlant, Scenario};
+use sim::{CutPlant, MessagingPlant, Plant, ReshardPlant, Scenario};
 
 /// A value of `--plant`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +17,7 @@ pub(crate) enum Bug {
     Base(Plant),
     Messaging(MessagingPlant),
     Reshard(ReshardPlant),
+    Cut(CutPlant),
 }
 
 impl Bug {
@@ -24,7 +25,7 @@ impl Bug {
         match self {
             Self::Base(plant) => plant.seeds(),
             Self::Messaging(plant) => plant.seeds(),
-            Self::Reshard(_) => sim::RESHARD_PLANT_SEEDS,
+            Self::Reshard(_) | Self::Cut(_) => sim::RESHARD_PLANT_SEEDS,
         }
     }
 }
@@ -35,7 +36,8 @@ impl ValueEnum for Bug {
             let messaging = MessagingPlant::value_variants().iter().copied().map(Bug::Messaging);
             let reshard = ReshardPlant::value_variants().iter().copied().map(Bug::Reshard);
             let base = Plant::value_variants().iter().copied().map(Bug::Base);
-            base.chain(messaging).chain(reshard).collect()
+            let cuts = CutPlant::value_variants().iter().copied().map(Bug::Cut);
+            base.chain(messaging).chain(reshard).chain(cuts).collect()
         });
         &ALL
     }
@@ -44,6 +46,7 @@ impl ValueEnum for Bug {
         match self {
             Self::Base(plant) => plant.to_possible_value(),
             Self::Messaging(plant) => plant.to_possible_value(),
+            Self::Cut(plant) => plant.to_possible_value(),
             Self::Reshard(plant) => plant.to_possible_value(),
         }
     }
@@ -59,6 +62,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         Some(Bug::Base(plant)) => scenario.options.plant = Some(plant),
         Some(Bug::Messaging(plant)) => scenario.messaging_plant = Some(plant),
         Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
+        Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
         None => {}
     }
     scenario

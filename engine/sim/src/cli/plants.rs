@@ -46,7 +46,8 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
     let leases = plant == Bug::Base(Plant::LeaseOutlivesStall);
     let sound = Scenario::from(Options { leases, ..Options::default() })
         .with_messaging(matches!(plant, Bug::Messaging(_)))
-        .with_reshard(matches!(plant, Bug::Reshard(_)));
+        .with_reshard(matches!(plant, Bug::Reshard(_)))
+        .with_cuts(matches!(plant, Bug::Cut(_)));
     let faulty = planted(sound, Some(plant));
     let found = faulty.run(seed).report;
     let failure = match found.failure {

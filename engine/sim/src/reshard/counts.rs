@@ -57,6 +57,10 @@ counts! {
         WatchedCommits "watched commits",
         WatchedAborts "watched aborts",
     }
+    "cuts" {
+        Cuts "taken",
+        FailedCuts "failed attempts",
+    }
     "keyspace" {
         Scans "scans",
         ScansAcrossRelease "across a release",

@@ -66,6 +66,7 @@ pub(super) enum Caller {
     Connection { connection: u64, group: GroupId, ticket: Ticket },
     Mail { place: usize, ticket: u64 },
     Maintenance { node: usize, ticket: u64 },
+    Cut { node: usize, requested: u64 },
     Operator,
 }
 
@@ -152,6 +153,9 @@ impl Cluster {
             let (name, bytes) = (self.plan.name(place), command.len());
             format!("node {name} packet {ticket}: {bytes} bytes for group {group}")
         });
+        if group.number() > engine::GROUP_NUMBER_MAX {
+            return self.delay_cut_request(place, ticket, group, &command);
+        }
         let caller = Caller::Mail { place, ticket };
         self.forward_from(place % self.plan.nodes, group, Op::Write(command), caller);
     }
@@ -195,6 +199,7 @@ impl Cluster {
                     context.maintenance.outcome(&context.server, ticket, outcome);
                 }
             }
+            Caller::Cut { node, requested } => self.cut_taken(node, requested, outcome),
             Caller::Operator => {}
         }
     }

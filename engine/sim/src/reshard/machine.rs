@@ -101,7 +101,7 @@ impl StateMachine for ObservedKv {
     }
 
     fn is_settled(&self) -> bool {
-        self.kv.is_settled()
+        self.kv.is_settled() || self.ownership.borrow().cuts.accepts_unsettled()
     }
 
     fn restamp(&self, op: Op, unix_ms: u64) -> Op {

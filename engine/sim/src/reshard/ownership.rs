@@ -10,6 +10,7 @@ use flaredb::kv::handoff::Ownership;
 use flaredb::kv::{Held, Kv, Write};
 use flaredb::slots::SlotSet;
 
+use super::cuts::CutCheck;
 use super::{Count, ReshardCounts};
 
 /// The deadline and the fields of a key, each with its value and deadline. A string is one field
@@ -54,6 +55,7 @@ struct Group {
 
 #[derive(Default)]
 pub(super) struct OwnershipCheck {
+    pub(super) cuts: CutCheck,
     groups: BTreeMap<GroupId, Group>,
     in_transit: Vec<InTransit>,
     releases: u64,
@@ -145,6 +147,7 @@ impl OwnershipCheck {
         let Some(group) = self.groups.get_mut(&id) else { return };
         group.log.push(entry.id);
         let new = kv.ownership();
+        self.cuts.note(id, entry.id.index, new.outgoing.as_ref().is_none_or(|o| !o.released));
         let old = std::mem::replace(&mut group.ownership, new.clone());
         if let Some(why) = new.failure.as_ref().filter(|why| why.contains("verification")) {
             self.findings.violations.push(format!("Copy Verified: group {id} reports: {why}"));

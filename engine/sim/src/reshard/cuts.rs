@@ -1,0 +1,174 @@
+//! Takes consistent cuts during the resharding workload, and checks each of them.
+//!
+//! Commands are numbered in the order in which their first replica applies them. A valid cut is a
+//! prefix of that order, and includes all that was applied when it was requested.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use clap::ValueEnum;
+use engine::{Cut, GroupId, Index, Op, Outcome};
+
+use super::host::Caller;
+use super::{Count, Reshard, ReshardEvent};
+use crate::cluster::Cluster;
+
+/// The longest pause between two cuts.
+const INTERVAL_MS: u64 = 400;
+/// The longest delay of a coordinator's request.
+const DELAY_MS: u64 = 20;
+/// The kinds of requests in `CUTS.md`.
+const PIN_ALL: u64 = 2;
+const PROBE: u64 = 3;
+const PAUSE: u64 = 4;
+const RESUME: u64 = 5;
+const PIN: u64 = 6;
+
+/// A deliberate bug in the simulated host or state machine while it takes cuts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[non_exhaustive]
+pub enum CutPlant {
+    /// A shard acknowledges a pause without holding back its writes.
+    CutWithoutPause,
+    /// A shard reports its positions although its pause has expired.
+    ExpiredPauseAccepted,
+    /// A cut may show slots that are in transit.
+    UnsettledCutAccepted,
+}
+
+/// An applied command.
+struct Applied {
+    index: Index,
+    /// Its position in the order of all groups, from 1.
+    number: u64,
+    is_settled: bool,
+}
+
+/// The commands of all groups.
+#[derive(Default)]
+pub(super) struct CutCheck {
+    enabled: bool,
+    plant: Option<CutPlant>,
+    logs: BTreeMap<GroupId, Vec<Applied>>,
+    applied: u64,
+}
+
+impl CutCheck {
+    /// The first replica has applied a command.
+    pub(super) fn note(&mut self, group: GroupId, index: Index, is_settled: bool) {
+        self.applied += 1;
+        self.logs.entry(group).or_default().push(Applied {
+            index,
+            number: self.applied,
+            is_settled,
+        });
+    }
+
+    pub(super) fn accepts_unsettled(&self) -> bool {
+        self.plant == Some(CutPlant::UnsettledCutAccepted)
+    }
+
+    /// `requested` is the number of commands that were applied when the cut was requested.
+    fn check(&self, cut: &Cut, requested: u64) -> Result<(), String> {
+        let (mut last_inside, mut first_outside) = (requested, (u64::MAX, GroupId(0)));
+        for at in cut.groups() {
+            let log = self.logs.get(&at.group).map_or(&[][..], Vec::as_slice);
+            let (inside, outside) = log.split_at(log.partition_point(|c| c.index <= at.last.index));
+            if inside.last().is_some_and(|command| !command.is_settled) {
+                return Err(format!("Cut Settled: group {} has slots in transit", at.group));
+            }
+            last_inside = last_inside.max(inside.last().map_or(0, |command| command.number));
+            if let Some(command) = outside.first() {
+                first_outside = first_outside.min((command.number, at.group));
+            }
+        }
+        let (number, group) = first_outside;
+        if number <= last_inside {
+            return Err(format!(
+                "Cut Instant: the cut lacks command {number} of group {group}, but is as late as \
+                 command {last_inside}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Applies the planted bug to a request.
+    fn tamper(&self, request: &[u8]) -> Bytes {
+        let mut words = words(request);
+        match (self.plant, words[1]) {
+            (Some(CutPlant::CutWithoutPause), PAUSE) => words[1] = PIN,
+            (Some(CutPlant::ExpiredPauseAccepted), PAUSE) => words[3] = 0,
+            (Some(CutPlant::CutWithoutPause | CutPlant::ExpiredPauseAccepted), RESUME) => {
+                words[1] = PROBE;
+            }
+            _ => {}
+        }
+        encode(&words)
+    }
+}
+
+fn words(mut bytes: &[u8]) -> Vec<u64> {
+    std::iter::from_fn(|| bytes::Buf::try_get_u64_le(&mut bytes).ok()).collect()
+}
+
+fn encode(words: &[u64]) -> Bytes {
+    words.iter().flat_map(|word| word.to_le_bytes()).collect()
+}
+
+impl Reshard {
+    pub(crate) fn enable_cuts(&mut self, plant: Option<CutPlant>) {
+        let cuts = &mut self.ownership.borrow_mut().cuts;
+        (cuts.enabled, cuts.plant) = (true, plant);
+    }
+}
+
+impl Cluster {
+    pub(super) fn schedule_cut(&mut self) {
+        if self.reshard.ownership.borrow().cuts.enabled && self.has_traffic() {
+            let at = self.within_ms(INTERVAL_MS);
+            self.schedule(at, ReshardEvent::TakeCut);
+        }
+    }
+
+    pub(super) fn take_cut(&mut self) {
+        self.schedule_cut();
+        let node = self.rng.place(self.plan.nodes);
+        if self.reshard.context(node).is_some() {
+            let (address, request) = Cut::request(self.rng.between(0, 2));
+            let requested = self.reshard.ownership.borrow().cuts.applied;
+            self.forward_from(node, address, Op::Read(request), Caller::Cut { node, requested });
+        }
+    }
+
+    /// Spreads the requests of a round over time, so that commands commit between them.
+    pub(super) fn delay_cut_request(
+        &mut self,
+        place: usize,
+        ticket: u64,
+        group: GroupId,
+        request: &[u8],
+    ) {
+        let request = self.reshard.ownership.borrow().cuts.tamper(request);
+        let node = place % self.plan.nodes;
+        let Some(process) = self.reshard.context(node).map(|context| context.process) else {
+            return;
+        };
+        let at = self.within_ms(DELAY_MS);
+        self.schedule(at, ReshardEvent::SendCutRequest { place, process, ticket, group, request });
+    }
+
+    pub(super) fn cut_taken(&mut self, node: usize, requested: u64, outcome: Outcome) {
+        let Some((cut, reply)) = outcome.ok().and_then(|r| Some((Cut::parse(&r).ok()?, r))) else {
+            return self.reshard.counts.add(Count::FailedCuts);
+        };
+        self.reshard.counts.add(Count::Cuts);
+        let checked = self.reshard.ownership.borrow().cuts.check(&cut, requested);
+        if let Err(what) = checked {
+            return self.fail(what);
+        }
+        if self.reshard.context(node).is_some() {
+            let release = encode(&[0, PIN_ALL, words(&reply)[1], 0, 0]);
+            self.forward_from(node, Cut::request(0).0, Op::Read(release), Caller::Operator);
+        }
+    }
+}
