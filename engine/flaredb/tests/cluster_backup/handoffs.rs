@@ -169,6 +169,9 @@ fn slots_of_a_lost_group_fail_a_backup_and_are_named_by_a_salvage() {
 
     let (file, error) = backup(&cluster, "2s");
     let error = error.unwrap();
+    assert!(file.is_none() && error.contains("group 7 has no leader"), "{error}");
+    let (file, error) = export("backup", &["--per-group", "--timeout=2s", "--at", &at.to_string()]);
+    let error = error.unwrap();
     assert!(file.is_none() && error.contains("2000-2730"), "{error}");
 
     (1..=2).for_each(|node| cluster.kill(node));
