@@ -28,6 +28,8 @@ pub(crate) struct Session {
     pub(crate) name: Vec<u8>,
     /// Reads may be answered by a replica that does not lead.
     pub(crate) read_only: bool,
+    /// Whether the client connected to the standalone port, where the cluster is one server.
+    pub(crate) standalone: bool,
     /// What was queued since MULTI.
     pub(crate) transaction: Option<Transaction>,
     /// Keys that the next transaction depends on, and their versions.
@@ -118,6 +120,7 @@ impl Session {
             authenticated: server.settings().password.is_none(),
             name: Vec::new(),
             read_only: false,
+            standalone: false,
             transaction: None,
             watched: Watched::default(),
             server,

@@ -139,6 +139,15 @@ impl Connection {
         }
     }
 
+    /// Creates the state of a new connection to the standalone port, where the whole cluster looks
+    /// like one Redis server.
+    #[must_use]
+    pub fn standalone(info: ConnectionInfo, server: Arc<Server>) -> Self {
+        let mut connection = Self::new(info, server);
+        connection.session.standalone = true;
+        connection
+    }
+
     /// Asks the group of a slot.
     fn submit(
         &mut self,
