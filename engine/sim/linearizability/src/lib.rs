@@ -7,6 +7,10 @@
 //!
 //! [`Operation`] defines the object: a register, a counter, or keys that are written together.
 //! Check each object separately, as linearizability is compositional (Herlihy and Wing, 1990).
+//!
+//! For transactions over many keys, where that search is too slow, use [`list_append`].
+
+pub mod list_append;
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
