@@ -2,7 +2,6 @@
 
 use std::io::Write as _;
 use std::net::TcpStream;
-use std::os::fd::OwnedFd;
 use std::time::Instant;
 
 use bytes::BytesMut;
@@ -10,6 +9,7 @@ use net::{Hello, SocketEvent, SocketId};
 use raft_core::NodeId;
 
 use super::Host;
+use super::listener::AcceptedClient;
 use super::mesh::ShardMessage;
 use crate::telemetry::events::Event;
 use crate::transport::peer::PeerEvent;
@@ -22,8 +22,10 @@ impl Host {
     pub(super) fn socket_event(&mut self, event: SocketEvent, now: Instant) {
         match event {
             SocketEvent::Accepted { listener, fd, peer } => {
-                if self.work.client_listener == Some(listener) {
-                    self.work.arrived.push_back((fd, peer));
+                let known = self.work.client_listeners.iter().find(|(id, _)| *id == listener);
+                if let Some((_, service)) = known {
+                    let service = service.clone();
+                    self.work.arrived.push_back(AcceptedClient { fd, peer, service });
                 } else {
                     let socket = self.sockets.adopt(fd);
                     self.handshakes.add(socket, peer, now, &mut self.sockets);
@@ -52,10 +54,10 @@ impl Host {
     /// system calls and memory. Returns whether more are waiting.
     pub(super) fn adopt_accepted(&mut self) -> bool {
         for _ in 0..ACCEPTS_PER_TURN {
-            let Some((fd, peer)) = self.work.arrived.pop_front() else {
+            let Some(client) = self.work.arrived.pop_front() else {
                 return false;
             };
-            self.place_client(fd, peer);
+            self.place_client(client);
         }
         !self.work.arrived.is_empty()
     }
@@ -199,34 +201,32 @@ impl Host {
     }
 
     /// Assigns a new client to a shard: round-robin, or by port if each shard has its own.
-    fn place_client(&mut self, fd: OwnedFd, peer: std::net::SocketAddr) {
+    fn place_client(&mut self, client: AcceptedClient) {
         let total: u64 = self.view.shards().iter().map(|s| s.connections.read()).sum();
         if total >= self.connections_max as u64 {
             self.metrics.connections_refused.add(1);
             // The new socket's send buffer is empty, so this does not block. A TLS client could not
             // read it.
             if !self.connections.is_secure() {
-                let _ = TcpStream::from(fd).write(self.max_clients_reply);
+                let _ = TcpStream::from(client.fd).write(self.max_clients_reply);
             }
             return;
         }
         let mut shard = self.index;
-        if !self.view.has_port_per_shard() {
+        if !client.service.stays_on_shard {
             shard = self.work.next_client_shard % self.mesh.shards();
             self.work.next_client_shard += 1;
         }
         if shard == self.index {
-            self.adopt_client(fd, peer);
+            self.adopt_client(client);
         } else {
             // If the mesh queue is full, the shard is overloaded and the connection is dropped.
-            let _ = self.mesh.send(shard, ShardMessage::Connection { fd, peer });
+            let _ = self.mesh.send(shard, ShardMessage::Connection(client));
         }
     }
 
-    pub(super) fn adopt_client(&mut self, fd: OwnedFd, peer: std::net::SocketAddr) {
-        let Some(protocol) = self.protocol.clone() else {
-            return;
-        };
+    pub(super) fn adopt_client(&mut self, client: AcceptedClient) {
+        let AcceptedClient { fd, peer, service } = client;
         if self.shutdown.refuses_requests() {
             return;
         }
@@ -238,7 +238,7 @@ impl Host {
         if let Some(secure) = secure {
             self.sockets.secure(socket, Box::new(secure));
         }
-        self.connections.add(socket, peer, &*protocol);
+        self.connections.add(socket, peer, &*service.protocol);
         self.metrics.connections_accepted.add(1);
     }
 }

@@ -16,6 +16,7 @@ use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use net::{Hello, Secure};
 
 use super::handle::ShardTask;
+use super::listener::AcceptedClient;
 use crate::api::limits::Limits;
 use crate::api::reply::{Caller, Request};
 use crate::api::request::Outcome;
@@ -33,7 +34,7 @@ pub(crate) enum ShardMessage {
     /// A peer connection for this shard, with its hello and the bytes read after it.
     PeerConnection { fd: OwnedFd, hello: Hello, input: BytesMut, secure: Option<Box<Secure>> },
     /// A client's connection.
-    Connection { fd: OwnedFd, peer: std::net::SocketAddr },
+    Connection(AcceptedClient),
     /// Closes the client connection with this key.
     Disconnect(u64),
     /// The result of a snapshot job.

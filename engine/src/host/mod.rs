@@ -7,6 +7,7 @@
 mod effects;
 pub(crate) mod handle;
 mod inbound;
+pub(crate) mod listener;
 mod membership;
 pub(crate) mod mesh;
 pub(crate) mod open;
@@ -18,8 +19,7 @@ mod yielding;
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
-use std::os::fd::OwnedFd;
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,10 +27,10 @@ use net::{SocketEvent, SocketId, SocketLimits, Sockets};
 
 use self::effects::{HostEffects, Outgoing};
 use self::handle::ShardHandle;
+use self::listener::{AcceptedClient, ClientListener, Service};
 use self::mesh::{Mesh, MeshReceiver, ShardMessage};
 use self::shutdown::Shutdown;
 use self::yielding::YieldPolicy;
-use crate::api::protocol::ProtocolFactory;
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::NodeView;
@@ -66,7 +66,6 @@ pub(crate) struct Host {
     catchup: CatchUp,
     snapshots: SnapshotTable,
     connections: Connections,
-    protocol: Option<Arc<ProtocolFactory>>,
     handle: ShardHandle,
     mesh: Mesh,
     receiver: MeshReceiver,
@@ -98,12 +97,11 @@ struct Work {
     now: Instant,
     /// The Unix time in microseconds, sampled once per turn.
     unix_micros: u64,
-    /// Clients that were accepted but are not registered yet.
-    arrived: VecDeque<(OwnedFd, SocketAddr)>,
+    arrived: VecDeque<AcceptedClient>,
     next_client_shard: usize,
     /// A full mesh queue refused the node list; it is sent again in the next turn.
     resend_nodes: bool,
-    client_listener: Option<SocketId>,
+    client_listeners: Vec<(SocketId, Service)>,
     /// When to send the next keepalive to the senders of snapshots being restored.
     remind_at: Option<Instant>,
     timings: Timings,
@@ -125,7 +123,7 @@ impl Work {
             arrived: VecDeque::new(),
             next_client_shard: 0,
             resend_nodes: false,
-            client_listener: None,
+            client_listeners: Vec::new(),
             remind_at: None,
             timings: Timings::new(Instant::now()),
         }
@@ -140,9 +138,11 @@ impl Host {
 
     /// Starts accepting peers and clients. Only shard 0 listens, unless each shard has its own
     /// client port.
-    fn listen(&mut self, peers: Option<TcpListener>, clients: Option<TcpListener>) {
+    fn listen(&mut self, peers: Option<TcpListener>, clients: Vec<ClientListener>) {
         peers.map(|peers| self.sockets.listen(peers));
-        self.work.client_listener = clients.map(|clients| self.sockets.listen(clients));
+        for ClientListener { socket, service } in clients {
+            self.work.client_listeners.push((self.sockets.listen(socket), service));
+        }
     }
 
     /// Runs the event loop until shutdown or failure.
@@ -387,7 +387,7 @@ impl Host {
                     }
                     self.adopt_peer(socket, &hello, &input);
                 }
-                ShardMessage::Connection { fd, peer } => self.adopt_client(fd, peer),
+                ShardMessage::Connection(client) => self.adopt_client(client),
                 ShardMessage::Disconnect(key) => {
                     self.connections.disconnect(key, &mut self.sockets)
                 }

@@ -10,6 +10,7 @@ use raft_core::{BootError, ConfState, Index};
 use wal::WalConfig;
 
 use super::handle::ShardHandle;
+use super::listener::ClientListener;
 use super::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
 use super::recovery::{delete_destroyed, load_catalogue, replica_factory};
 use super::shutdown::Shutdown;
@@ -17,7 +18,6 @@ use super::yielding::YieldPolicy;
 use super::{Host, Work};
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
-use crate::api::protocol::ProtocolFactory;
 use crate::api::state_machine::MachineFactory;
 use crate::api::view::NodeView;
 use crate::io::catchup::CatchUp;
@@ -47,9 +47,8 @@ pub(crate) struct ShardInit {
     pub(crate) mesh: Mesh,
     pub(crate) receiver: MeshReceiver,
     pub(crate) machines: Arc<MachineFactory>,
-    pub(crate) protocol: Option<Arc<ProtocolFactory>>,
     /// This shard's listeners for peers and for clients.
-    pub(crate) listeners: (Option<TcpListener>, Option<TcpListener>),
+    pub(crate) listeners: (Option<TcpListener>, Vec<ClientListener>),
     pub(crate) tls: Option<Tls>,
     pub(crate) client_tls: Option<ClientTls>,
 }
@@ -64,7 +63,6 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         mesh,
         receiver,
         machines,
-        protocol,
         listeners,
         tls,
         client_tls,
@@ -183,7 +181,6 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
             Arc::clone(&view.shards()[index]),
             client_tls,
         ),
-        protocol,
         handle: ShardHandle::new(index, Arc::clone(&view)),
         shutdown: Shutdown::Running,
         work: Work::new(mesh.shards()),

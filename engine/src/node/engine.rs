@@ -1,5 +1,6 @@
 //! Node startup and shutdown.
 
+use std::net::TcpListener;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory};
 use crate::api::state_machine::{MachineFactory, StateMachine};
 use crate::api::view::{GroupSpec, NodeView};
 use crate::host::handle::{ShardHandle, ShardTask};
+use crate::host::listener::{ClientListener, Service};
 use crate::host::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
 use crate::host::open::{ShardInit, open_shard};
 use crate::io::identity::Identity;
@@ -35,6 +37,7 @@ pub struct EngineBuilder {
     config: EngineConfig,
     machines: Option<Arc<MachineFactory>>,
     protocol: Option<Arc<ProtocolFactory>>,
+    listeners: Vec<ClientListener>,
 }
 
 impl EngineBuilder {
@@ -60,19 +63,36 @@ impl EngineBuilder {
         self
     }
 
+    /// Also accepts clients on `socket`, and serves each with a protocol from `make`. May be called
+    /// more than once.
+    ///
+    /// Bind the socket with [`bind_listener`](crate::bind_listener); its `local_addr` tells which
+    /// port was chosen for port 0. The address is not advertised to other nodes. Its clients are
+    /// spread over all shards, and share the [`Limits`](crate::Limits), the TLS settings and the
+    /// shutdown of the client port.
+    #[must_use]
+    pub fn listener<F>(mut self, socket: TcpListener, make: F) -> Self
+    where
+        F: Fn(ConnectionInfo) -> Box<dyn Protocol> + Send + Sync + 'static,
+    {
+        let service = Service { protocol: Arc::new(make), stays_on_shard: false };
+        self.listeners.push(ClientListener { socket, service });
+        self
+    }
+
     /// Starts the node. Returns once every shard has recovered its WAL; elections and log replay
     /// continue in the background.
     ///
     /// # Errors
     /// A [`StartError`] with the cause. No shard is left running.
     pub fn start(self) -> Result<Engine, StartError> {
-        let Self { config, machines, protocol } = self;
+        let Self { config, machines, protocol, listeners } = self;
         config.validate()?;
         let machines = machines.ok_or(StartError::Config("a state machine is required"))?;
         check_memlock(config.shards)?;
         ring::probe().map_err(StartError::Uring)?;
         // Bind first, so that a port conflict leaves the data directory untouched.
-        let listeners = Listeners::bind(&config, protocol.is_some())?;
+        let listeners = Listeners::bind(&config, protocol, listeners)?;
         let identity = identity::open(&config)?;
         log::warn_of_known_faults(&config.data);
         let log_sync = log::resolve_sync(config.log_sync, &config.data)?;
@@ -95,7 +115,7 @@ impl EngineBuilder {
         let (mesh, receivers) =
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine { view, mesh, threads: Vec::new() };
-        engine.spawn(config, identity, receivers, machines, protocol, listeners)?;
+        engine.spawn(config, identity, receivers, machines, listeners)?;
         Ok(engine)
     }
 }
@@ -104,7 +124,7 @@ impl Engine {
     /// Returns a builder for a node with this configuration.
     #[must_use]
     pub fn builder(config: EngineConfig) -> EngineBuilder {
-        EngineBuilder { config, machines: None, protocol: None }
+        EngineBuilder { config, machines: None, protocol: None, listeners: Vec::new() }
     }
 
     /// Returns this node's view of the cluster.
@@ -187,7 +207,6 @@ impl Engine {
         identity: Identity,
         receivers: Vec<MeshReceiver>,
         machines: Arc<MachineFactory>,
-        protocol: Option<Arc<ProtocolFactory>>,
         mut listeners: Listeners,
     ) -> Result<(), StartError> {
         let tls = config.tls.as_ref().map(TlsFiles::load).transpose()?;
@@ -204,7 +223,6 @@ impl Engine {
                 mesh: self.mesh.clone(),
                 receiver,
                 machines: Arc::clone(&machines),
-                protocol: protocol.clone(),
                 listeners: listeners.of_next_shard(),
                 tls: tls.clone(),
                 client_tls: client_tls.clone(),

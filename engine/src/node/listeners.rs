@@ -2,39 +2,51 @@
 
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
+use crate::api::protocol::ProtocolFactory;
+use crate::host::listener::{ClientListener, Service};
 
-/// The listening sockets. Shard 0 accepts peers; shard 0 or every shard accepts clients.
+/// The listening sockets. Shard 0 accepts on all of them, unless each shard has a client port.
 pub(super) struct Listeners {
     peers: Option<TcpListener>,
-    clients: VecDeque<TcpListener>,
+    clients: VecDeque<ClientListener>,
+    /// Those that the embedder has bound.
+    extra: Vec<ClientListener>,
 }
 
 impl Listeners {
-    /// Binds the peer port and, with `serve`, the client ports. A single node without clients binds
-    /// nothing.
-    pub(super) fn bind(config: &EngineConfig, serve: bool) -> Result<Self, StartError> {
+    /// Binds the peer port and, with a `protocol`, the client ports. A single node without clients
+    /// binds nothing.
+    pub(super) fn bind(
+        config: &EngineConfig,
+        protocol: Option<Arc<ProtocolFactory>>,
+        extra: Vec<ClientListener>,
+    ) -> Result<Self, StartError> {
         let Some(own) = config.nodes.iter().find(|n| n.id == config.node) else {
             return Err(StartError::Config("the node ID must be listed among the cluster's nodes"));
         };
         let ports = if config.client_port_per_shard { config.shards as u16 } else { 1 };
         let mut clients = VecDeque::new();
-        if let Some(first) = own.client_addr.filter(|_| serve) {
+        if let Some((first, protocol)) = own.client_addr.zip(protocol) {
+            let service = Service { protocol, stays_on_shard: config.client_port_per_shard };
             for place in 0..ports {
                 let port = first.port().checked_add(place);
                 let port = port.ok_or(StartError::Config("a client port is above 65535"))?;
-                clients.push_back(net::bind_listener(SocketAddr::new(first.ip(), port))?);
+                let socket = net::bind_listener(SocketAddr::new(first.ip(), port))?;
+                clients.push_back(ClientListener { socket, service: service.clone() });
             }
         }
-        let alone = config.nodes.len() == 1 && clients.is_empty();
+        let alone = config.nodes.len() == 1 && clients.is_empty() && extra.is_empty();
         let peers = if alone { None } else { Some(net::bind_listener(own.peer_addr)?) };
-        Ok(Self { peers, clients })
+        Ok(Self { peers, clients, extra })
     }
 
     /// Takes the peer and client listeners of the next shard.
-    pub(super) fn of_next_shard(&mut self) -> (Option<TcpListener>, Option<TcpListener>) {
-        (self.peers.take(), self.clients.pop_front())
+    pub(super) fn of_next_shard(&mut self) -> (Option<TcpListener>, Vec<ClientListener>) {
+        let clients = self.clients.pop_front().into_iter().chain(self.extra.drain(..));
+        (self.peers.take(), clients.collect())
     }
 }
