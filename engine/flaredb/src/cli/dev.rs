@@ -203,7 +203,9 @@ fn config(options: &DevOptions, id: u64, dir: &Path) -> Result<Config, DevError>
         ..Partial::default()
     };
     let none = Partial::default();
-    Ok(Config::merge(&none, &none, &flags)?)
+    let mut config = Config::merge(&none, &none, &flags)?;
+    config.standalone = (id == 1).then(|| local(0));
+    Ok(config)
 }
 
 fn wait_until_ready(nodes: &[Node], stop: &AtomicBool) -> Result<(), DevError> {
@@ -233,6 +235,9 @@ fn announce(options: &DevOptions, nodes: &[Node], dir: &DataDir) {
     let kept = if dir.temporary { " (removed on exit)" } else { "" };
     println!("data:    {}{kept}", dir.path.display());
     println!("connect: redis-cli -c -p {}", options.port);
+    if let Some(addr) = nodes.first().and_then(Node::standalone_addr) {
+        println!("         redis-cli -p {}  (standalone port, for any Redis client)", addr.port());
+    }
     if let Some(addr) = nodes.first().and_then(Node::http_addr) {
         println!("status:  http://{addr}/");
     }

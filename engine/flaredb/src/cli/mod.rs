@@ -29,7 +29,7 @@ use self::generate::GenerateOptions;
 use self::inspect::InspectOptions;
 use self::selftest::SelftestOptions;
 use self::start::StartOptions;
-use crate::config::{Config, Partial};
+use crate::config::{Config, Source};
 use crate::server::node::Node;
 
 const EXAMPLES: &str = "\
@@ -77,6 +77,7 @@ Environment:
 Examples:
   flaredb start --config node.toml
   flaredb start --config node.toml --check
+  flaredb start --config node.toml --standalone 127.0.0.1:6379
   flaredb start --config node4.toml --join
   FLAREDB_CORES=4 flaredb start --config node.toml --node 2")]
     Start(Box<StartOptions>),
@@ -189,8 +190,8 @@ pub fn run() -> ExitCode {
             Err(error) => fail(2, &error),
         },
         Command::CheckConfig { config } => {
-            let none = Partial::default();
-            let checked = Partial::from_file(&config)
+            let none = Source::default();
+            let checked = Source::from_file(&config)
                 .and_then(|file| Config::merge_for_start(&file, &none, &none));
             match checked {
                 Ok(_) => {
@@ -263,6 +264,9 @@ fn start(mut config: Config) -> ExitCode {
     };
     let fsync = node.fsync_text();
     println!("node {} of cluster {} is up; fsync latency: {fsync}", config.node, config.cluster);
+    if let Some(addr) = node.standalone_addr() {
+        println!("standalone port: {addr}");
+    }
     if let Some(addr) = node.http_addr() {
         println!("status page, metrics and health: http://{addr}/");
     }

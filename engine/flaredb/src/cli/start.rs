@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::config::{Config, ConfigError, Partial, nodes, number_or_word};
+use crate::config::{Config, ConfigError, Partial, Source, nodes, number_or_word};
 
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
@@ -85,6 +85,10 @@ pub(super) struct StartOptions {
     /// [env: FLAREDB_CLIENT_ENDPOINT]
     #[arg(long, value_name = "MODE")]
     client_endpoint: Option<String>,
+    /// IP:port for clients without cluster support, where the whole cluster looks like one Redis
+    /// server [default: none] [env: FLAREDB_STANDALONE]
+    #[arg(long, value_name = "ADDR")]
+    standalone: Option<SocketAddr>,
     /// IP:port for health checks, metrics and the status page, which have no authentication
     /// [default: none] [env: FLAREDB_HTTP]
     #[arg(long, value_name = "ADDR")]
@@ -101,9 +105,9 @@ pub(super) struct StartOptions {
 impl StartOptions {
     /// Merges these flags with the environment and the configuration file.
     pub(super) fn config(&self) -> Result<Config, ConfigError> {
-        let file = self.config.as_deref().map(Partial::from_file).transpose()?.unwrap_or_default();
-        let environment = Partial::from_environment(std::env::vars_os())?;
-        let flags = Partial {
+        let file = self.config.as_deref().map(Source::from_file).transpose()?.unwrap_or_default();
+        let environment = Source::from_environment(std::env::vars_os())?;
+        let partial = Partial {
             node: self.node,
             cluster: self.cluster.clone(),
             nodes: self.nodes.as_deref().map(nodes).transpose()?,
@@ -133,6 +137,7 @@ impl StartOptions {
             limits: None,
             tuning: None,
         };
+        let flags = Source { partial, standalone: self.standalone };
         Config::merge_for_start(&file, &environment, &flags)
     }
 }

@@ -1,5 +1,6 @@
 //! Formats the effective configuration for `flaredb start --check`.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use engine::OnDamage;
@@ -28,7 +29,9 @@ impl Config {
         let client_tls = file(self.client_tls.as_ref().map(|tls| &tls.cert));
         let memory =
             self.memory_bytes_max.map_or_else(|| "(no limit)".to_owned(), |max| max.to_string());
-        let http = self.http.map_or_else(|| "(none)".to_owned(), |addr| addr.to_string());
+        let address = |addr: Option<SocketAddr>| {
+            addr.map_or_else(|| "(none)".to_owned(), |addr| addr.to_string())
+        };
         let tuned = self.tuning.iter().map(|(name, value)| format!("{name}={value}"));
         let tuned = tuned.collect::<Vec<_>>().join(",");
         let tuning = if tuned.is_empty() { "(defaults)".to_owned() } else { tuned };
@@ -56,7 +59,8 @@ impl Config {
             ("memory_bytes_max", memory),
             ("password", password.to_owned()),
             ("client_endpoint", if self.port_per_core { "core" } else { "node" }.to_owned()),
-            ("http", http),
+            ("standalone", address(self.standalone)),
+            ("http", address(self.http)),
             ("log", self.log.clone()),
             ("log_json", self.log_json.to_string()),
             ("tls", tls),

@@ -24,6 +24,7 @@ pub use self::error::ConfigError;
 pub use self::limits::LimitsEntry;
 use self::settings::Settings;
 pub use self::sources::Partial;
+pub(crate) use self::sources::Source;
 pub use self::tls::{ClientTlsEntry, TlsEntry};
 use self::values::{check_tuning, cores, invalid, is_auto, log_sync, on_corruption, port_per_core};
 pub use self::values::{nodes, number_or_word};
@@ -125,6 +126,9 @@ pub struct Config {
     pub password: Option<String>,
     /// Whether each core has its own client port and is advertised as a Redis Cluster node.
     pub port_per_core: bool,
+    /// Listen address of the standalone port, where the whole cluster looks like one Redis server.
+    /// Port 0 picks a free port; `None` disables it.
+    pub standalone: Option<SocketAddr>,
     /// HTTP listen address; `None` disables HTTP.
     pub http: Option<SocketAddr>,
     /// Log level or filter, such as `info,engine=debug`.
@@ -144,7 +148,7 @@ pub struct Config {
 
 /// Takes each setting from the last origin that has it, and notes which that was.
 struct Merge<'a> {
-    layers: [(&'a Partial, Origin); 3],
+    layers: [(&'a Source, Origin); 3],
     origins: BTreeMap<&'static str, Origin>,
 }
 
@@ -153,6 +157,14 @@ impl Merge<'_> {
         &mut self,
         key: &'static str,
         of: impl Fn(&Partial) -> Option<&T>,
+    ) -> Option<T> {
+        self.take_from_source(key, |source| of(&source.partial))
+    }
+
+    fn take_from_source<T: Clone>(
+        &mut self,
+        key: &'static str,
+        of: impl Fn(&Source) -> Option<&T>,
     ) -> Option<T> {
         let given = self.layers.iter().rev().find_map(|(layer, o)| Some((of(layer)?, *o)));
         self.origins.insert(key, given.map_or(Origin::Default, |(_, origin)| origin));
@@ -173,7 +185,8 @@ impl Config {
         environment: &Partial,
         flags: &Partial,
     ) -> Result<Self, ConfigError> {
-        let config = Self::merge_for_start(file, environment, flags)?;
+        let [file, environment, flags] = [file, environment, flags].map(|p| p.clone().into());
+        let config = Self::merge_for_start(&file, &environment, &flags)?;
         if config.lacks_groups() {
             let why = "`join` requires the cluster's initial group count; see `FLARE.ADMIN ME`";
             return Err(ConfigError::Needed { key: "groups", why });
@@ -183,9 +196,9 @@ impl Config {
 
     /// Like [`Self::merge`], but a joining node may lack `groups`; see [`Self::learn_groups`].
     pub(crate) fn merge_for_start(
-        file: &Partial,
-        environment: &Partial,
-        flags: &Partial,
+        file: &Source,
+        environment: &Source,
+        flags: &Source,
     ) -> Result<Self, ConfigError> {
         let layers =
             [(file, Origin::File), (environment, Origin::Environment), (flags, Origin::Flag)];
@@ -244,6 +257,7 @@ impl Config {
             port_per_core: port_per_core(
                 merge.take("client_endpoint", |p| p.client_endpoint.as_ref()),
             )?,
+            standalone: merge.take_from_source("standalone", |s| s.standalone.as_ref()),
             http: merge.take("http", |p| p.http.as_ref()),
             log: merge.take("log", |p| p.log.as_ref()).unwrap_or_else(|| "info".into()),
             log_json: merge.take("log_json", |p| p.log_json.as_ref()).unwrap_or(false),
@@ -282,6 +296,7 @@ impl Config {
                        client_endpoint = \"core\", each node uses one port per core)";
             return Err(invalid("nodes", one.id, why));
         }
+        self.check_standalone(ports)?;
         if self.replicas == 0 {
             return Err(invalid("replicas", self.replicas, "expected at least 1"));
         }
@@ -312,6 +327,28 @@ impl Config {
         }
         check_tuning(&self.tuning)?;
         Ok(self.engine().validate()?)
+    }
+
+    /// Rejects a standalone address on which this node listens for something else.
+    fn check_standalone(&self, client_ports: usize) -> Result<(), ConfigError> {
+        let Some(addr) = self.standalone.filter(|addr| addr.port() != 0) else { return Ok(()) };
+        let overlaps = |first: SocketAddr, ports: usize| {
+            let is_wildcard = first.ip().is_unspecified() || addr.ip().is_unspecified();
+            let offset = addr.port().checked_sub(first.port());
+            (is_wildcard || first.ip() == addr.ip())
+                && offset.is_some_and(|n| usize::from(n) < ports)
+        };
+        let own = self.nodes.iter().find(|node| node.id == self.node);
+        let why = if own.is_some_and(|own| overlaps(own.client, client_ports)) {
+            "this is a client port of the node; choose another port"
+        } else if own.is_some_and(|own| overlaps(own.peer, 1)) {
+            "this is the peer port of the node; choose another port"
+        } else if self.http.is_some_and(|http| overlaps(http, 1)) {
+            "this is the HTTP port of the node; choose another port"
+        } else {
+            return Ok(());
+        };
+        Err(invalid("standalone", addr, why))
     }
 
     /// Returns the cluster ID, a hash of the cluster name.

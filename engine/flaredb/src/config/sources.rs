@@ -6,12 +6,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use toml::de::{DeTable, Deserializer, ValueDeserializer};
 
 use super::aliases::explain_conflict;
 use super::values::{address, boolean, explained, invalid, nodes, number, number_or_word, secret};
 use super::{ClientTlsEntry, ConfigError, LimitsEntry, NodeEntry, NumberOrWord, TlsEntry};
 
 /// Unvalidated settings from one source. `None` defers to a lower-precedence source or the default.
+///
+/// It has no `standalone` setting: set [`Config::standalone`](super::Config::standalone) instead.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct Partial {
@@ -71,6 +74,61 @@ pub struct Partial {
     pub tuning: Option<BTreeMap<String, i64>>,
 }
 
+/// All settings of one source. [`Partial`] is a released exhaustive type, so newer ones are here.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Source {
+    pub(crate) partial: Partial,
+    /// Listen address of the standalone port.
+    pub(crate) standalone: Option<SocketAddr>,
+}
+
+impl From<Partial> for Source {
+    fn from(partial: Partial) -> Self {
+        Self { partial, standalone: None }
+    }
+}
+
+impl Source {
+    /// Like [`Partial::from_file`].
+    pub(crate) fn from_file(path: &Path) -> Result<Self, ConfigError> {
+        read_toml(path, |text| {
+            let mut table = DeTable::parse(text)?;
+            let standalone = table.get_mut().remove("standalone").map(ValueDeserializer::from);
+            let standalone = standalone.map(SocketAddr::deserialize).transpose()?;
+            Ok(Self { partial: Partial::deserialize(Deserializer::from(table))?, standalone })
+        })
+    }
+
+    /// Like [`Partial::from_environment`].
+    pub(crate) fn from_environment(
+        variables: impl Iterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, ConfigError> {
+        let (own, others): (Vec<_>, Vec<_>) =
+            variables.partition(|(name, _)| name == "FLAREDB_STANDALONE");
+        let standalone =
+            own.last().map(|(_, value)| address("standalone", &value.to_string_lossy()));
+        let partial = Partial::from_environment(others.into_iter())?;
+        Ok(Self { partial, standalone: standalone.transpose()? })
+    }
+}
+
+fn read_toml<T>(
+    path: &Path,
+    parse: impl FnOnce(&str) -> Result<T, toml::de::Error>,
+) -> Result<T, ConfigError> {
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
+    parse(&text).map_err(|error| {
+        if let Some(message) = explain_conflict(error.message()) {
+            return ConfigError::Toml { path: path.to_owned(), message };
+        }
+        let before = error.span().and_then(|span| text.get(..span.start));
+        let line = before.unwrap_or_default().matches('\n').count() + 1;
+        let message = explained(error.message());
+        ConfigError::Toml { path: path.to_owned(), message: format!("line {line}: {message}") }
+    })
+}
+
 impl Partial {
     /// Reads settings from a TOML file.
     ///
@@ -78,17 +136,7 @@ impl Partial {
     /// Fails if the file is unreadable or malformed, has an unknown key, or sets both a key and its
     /// alias.
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
-        toml::from_str(&text).map_err(|error| {
-            if let Some(message) = explain_conflict(error.message()) {
-                return ConfigError::Toml { path: path.to_owned(), message };
-            }
-            let before = error.span().and_then(|span| text.get(..span.start));
-            let line = before.unwrap_or_default().matches('\n').count() + 1;
-            let message = explained(error.message());
-            ConfigError::Toml { path: path.to_owned(), message: format!("line {line}: {message}") }
-        })
+        read_toml(path, |text| toml::from_str(text))
     }
 
     /// Reads settings from the variables whose names start with `FLAREDB_`.

@@ -78,12 +78,13 @@ fn a_joining_node_does_not_use_the_default_number_of_groups() {
     let folder = tempfile::tempdir().unwrap();
     let (none, data) = (Partial::default(), Some(folder.path().to_owned()));
     let file = Partial { groups: None, join: Some(true), data, ..file() };
-    let config = Config::merge_for_start(&file, &none, &none).unwrap();
+    let (source, empty) = (file.clone().into(), Source::default());
+    let config = Config::merge_for_start(&source, &empty, &empty).unwrap();
     assert!(config.lacks_groups() && config.describe().contains("(from the cluster)"));
     let error = Config::merge(&file, &none, &none).unwrap_err();
     assert!(matches!(error, ConfigError::Needed { key: "groups", .. }), "{error}");
     std::fs::write(folder.path().join("GROUPS"), "77\n").unwrap();
-    let config = Config::merge_for_start(&file, &none, &none).unwrap();
+    let config = Config::merge_for_start(&source, &empty, &empty).unwrap();
     assert_eq!((config.lacks_groups(), config.groups), (false, 77));
 }
 
@@ -112,6 +113,57 @@ fn mistakes_are_named() {
     assert!(with(|p| p.tuning = tuned("timeout", -1)).contains("out of range"));
     assert!(with(|p| p.tuning = tuned("save", 1)).contains("no such setting"));
     assert!(with(|p| p.tuning = tuned("maxmemory", 1)).contains("memory_bytes_max"));
+}
+
+#[test]
+fn the_standalone_address_comes_from_any_source() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.toml");
+    let read = |line: &str| {
+        let example = std::fs::read_to_string(EXAMPLE).unwrap();
+        std::fs::write(&path, format!("\n{line}\n{example}")).unwrap();
+        Source::from_file(&path).map_err(|error| error.to_string())
+    };
+    let variable = |value: &str| {
+        Source::from_environment([("FLAREDB_STANDALONE".into(), value.into())].into_iter())
+    };
+    let (file, none) = (read("standalone = '127.0.0.1:1'").unwrap(), Source::default());
+    for (environment, expected) in [
+        (&none, "standalone         file           127.0.0.1:1\n"),
+        (&variable("127.0.0.1:2").unwrap(), "standalone         environment    127.0.0.1:2\n"),
+    ] {
+        let lines = Config::merge_for_start(&file, environment, &none).unwrap().describe();
+        assert!(lines.contains(expected), "{lines}");
+    }
+    for (line, expected) in [
+        ("standalone = '6379'", "line 2: expected IP:port"),
+        ("standalon = '127.0.0.1:1'", "line 2: unknown field `standalon`"),
+    ] {
+        let error = read(line).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert!(variable("6379").unwrap_err().to_string().contains("for `standalone`"));
+}
+
+#[test]
+fn the_standalone_port_differs_from_the_other_ports_of_the_node() {
+    let partial = parse("cores = 2\nclient_endpoint = 'core'").unwrap();
+    let error = |addr: &str| {
+        let flags = Source { partial: partial.clone(), standalone: addr.parse().ok() };
+        let merged = Config::merge_for_start(&file().into(), &Source::default(), &flags);
+        merged.err().map(|error| error.to_string())
+    };
+    for (addr, port) in [
+        ("10.0.0.1:7000", "client port"),
+        ("0.0.0.0:7001", "client port"),
+        ("10.0.0.1:7100", "peer port"),
+        ("127.0.0.1:9700", "HTTP port"),
+    ] {
+        assert!(error(addr).unwrap().contains(port), "{addr}");
+    }
+    for addr in ["10.0.0.1:7002", "127.0.0.1:7000", "0.0.0.0:0"] {
+        assert_eq!(error(addr), None);
+    }
 }
 
 #[test]

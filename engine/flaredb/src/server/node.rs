@@ -29,17 +29,27 @@ impl Node {
     /// Starts a node and returns once its shards are running. Groups may not have leaders yet.
     ///
     /// # Errors
-    /// [`StartError`] if the engine or the HTTP listener cannot start. Nothing is left running.
+    /// [`StartError`] if the engine or a listener cannot start. Nothing is left running.
     pub fn start(config: &Config) -> Result<Self, StartError> {
         // First: a port that is taken is known before anything runs.
         let listener = config.http.map(engine::bind_listener).transpose()?;
+        let standalone = config.standalone.map(engine::bind_listener).transpose()?;
         let server = Server::new(config.settings());
         let cluster_id = config.cluster_id();
         let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
-        let engine = Engine::builder(config.engine())
+        let mut builder = Engine::builder(config.engine())
             .state_machine(move |group| Box::new(machines.state_machine(group, cluster_id)))
-            .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))))
-            .start()?;
+            .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))));
+        if let Some(socket) = standalone {
+            if let Some(addr) = socket.local_addr().ok().or(config.standalone) {
+                server.set_standalone_addr(addr);
+            }
+            let server = Arc::clone(&server);
+            builder = builder.listener(socket, move |info| {
+                Box::new(Connection::standalone(info, Arc::clone(&server)))
+            });
+        }
+        let engine = builder.start()?;
         server.set_client(engine.client());
         let source = Source {
             view: engine.view(),
@@ -58,6 +68,12 @@ impl Node {
     #[must_use]
     pub fn http_addr(&self) -> Option<SocketAddr> {
         self.http.as_ref().map(Http::addr)
+    }
+
+    /// Returns the address of the standalone port, if one is configured.
+    #[must_use]
+    pub fn standalone_addr(&self) -> Option<SocketAddr> {
+        self.server.standalone_addr()
     }
 
     /// Returns this node's live view of cluster membership and group leaders.

@@ -11,6 +11,7 @@ pub(crate) mod topology;
 pub(crate) mod totals;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
@@ -57,7 +58,7 @@ pub struct DoorCounters {
 /// A client in the list of clients.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientEntry {
-    pub(crate) addr: std::net::SocketAddr,
+    pub(crate) addr: SocketAddr,
     pub(crate) name: String,
     pub(crate) lib_name: String,
     pub(crate) lib_ver: String,
@@ -106,6 +107,7 @@ pub struct Server {
     baseline: Mutex<Baseline>,
     /// Reaches the shards that hold connections, once they run.
     client: OnceLock<Client>,
+    standalone_addr: OnceLock<SocketAddr>,
     /// When totals were noted last, in milliseconds since 1970.
     sampled: AtomicU64,
     /// When the memory of keys was added up last, likewise.
@@ -136,6 +138,7 @@ impl Server {
             slow: Mutex::default(),
             baseline: Mutex::default(),
             client: OnceLock::new(),
+            standalone_addr: OnceLock::new(),
             sampled: AtomicU64::new(0),
             memory_checked_ms: AtomicU64::new(0),
             sessions: AtomicU64::new(0),
@@ -265,6 +268,15 @@ impl Server {
     /// Stores the engine client once the shards are running.
     pub(crate) fn set_client(&self, client: Client) {
         let _ = self.client.set(client);
+    }
+
+    /// Stores the address of the standalone port once it is bound.
+    pub(crate) fn set_standalone_addr(&self, addr: SocketAddr) {
+        let _ = self.standalone_addr.set(addr);
+    }
+
+    pub(crate) fn standalone_addr(&self) -> Option<SocketAddr> {
+        self.standalone_addr.get().copied()
     }
 
     /// Ends the connection of a client.

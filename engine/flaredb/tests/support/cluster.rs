@@ -40,6 +40,8 @@ pub(crate) struct Layout {
     pub(crate) connections_max: Option<u64>,
     pub(crate) peers: Vec<SocketAddr>,
     pub(crate) clients: Vec<SocketAddr>,
+    /// The standalone ports; empty for none.
+    pub(crate) standalone: Vec<SocketAddr>,
 }
 
 impl Layout {
@@ -57,6 +59,7 @@ impl Layout {
             connections_max: None,
             peers: addresses,
             clients,
+            standalone: Vec::new(),
         }
     }
 
@@ -72,6 +75,9 @@ impl Layout {
         );
         if self.clients.iter().any(|client| !client.ip().is_loopback()) {
             text.push_str(&format!("password = \"{PASSWORD}\"\n"));
+        }
+        if let Some(addr) = self.standalone.get(node - 1) {
+            text.push_str(&format!("standalone = \"{addr}\"\n"));
         }
         if self.read_leases {
             text.push_str("read_leases = true\n");
@@ -171,6 +177,15 @@ impl Cluster {
         cluster
     }
 
+    /// Gives every node, including later joiners, a standalone port. Call it before they start.
+    pub(crate) fn with_standalone(mut self) -> Self {
+        self.layout.standalone = match self.hosts {
+            Some(_) => self.layout.clients.iter().map(|c| SocketAddr::new(c.ip(), 6379)).collect(),
+            None => addresses(self.nodes.len()),
+        };
+        self
+    }
+
     /// Starts one node more, which waits to be told to take part. Returns its number.
     pub(crate) fn start_joiner(&mut self) -> usize {
         let node = self.prepare_joiner();
@@ -183,9 +198,12 @@ impl Cluster {
 
     /// Gives one node more its addresses. Returns its number.
     pub(crate) fn prepare_joiner(&mut self) -> usize {
-        let addresses = addresses(2);
+        let addresses = addresses(3);
         self.layout.peers.push(addresses[0]);
         self.layout.clients.push(addresses[1]);
+        if !self.layout.standalone.is_empty() {
+            self.layout.standalone.push(addresses[2]);
+        }
         self.nodes.push(None);
         self.nodes.len()
     }
@@ -206,6 +224,11 @@ impl Cluster {
     /// Where clients reach a node.
     pub(crate) fn client(&self, node: usize) -> SocketAddr {
         self.layout.clients[node - 1]
+    }
+
+    /// The standalone port of a node; see [`Self::with_standalone`].
+    pub(crate) fn standalone_addr(&self, node: usize) -> SocketAddr {
+        self.layout.standalone[node - 1]
     }
 
     /// Where peers reach a node.
