@@ -116,6 +116,7 @@ fn is_normal(call: &Call<'_>, word: usize) -> Result<bool, CommandError> {
 struct KillFilter {
     id: Option<u64>,
     addr: Option<String>,
+    local_addr: Option<String>,
     /// For so many seconds they have been connected at least.
     age: u64,
     /// A filter that nobody passes was given.
@@ -142,8 +143,7 @@ fn kill_filter(call: &Call<'_>) -> Result<KillFilter, CommandError> {
         } else if call.is(place, "addr") {
             filter.addr = Some(text(value));
         } else if call.is(place, "laddr") {
-            let own = call.view.node_spec(call.view.node()).and_then(|node| node.client_addr);
-            filter.matches_none |= own.is_none_or(|own| own.to_string() != text(value));
+            filter.local_addr = Some(text(value));
         } else if call.is(place, "user") {
             if call.args.at(value) != b"default" {
                 return Err(CommandError::no_such_user(call.args.at(value)));
@@ -162,14 +162,18 @@ fn kill_filter(call: &Call<'_>) -> Result<KillFilter, CommandError> {
 }
 
 fn client_kill(call: &mut Call<'_>) -> CommandResult {
-    let KillFilter { id, addr, age, matches_none, skip_me } = kill_filter(call)?;
+    let KillFilter { id, addr, local_addr, age, matches_none, skip_me } = kill_filter(call)?;
     let me = call.session.id;
+    let port_of = |entry: &ClientEntry| {
+        call.server().listen_addr(call.view, entry.standalone).map(|addr| addr.to_string())
+    };
     let found: Vec<u64> = {
         let clients = call.server().clients();
         let matching = clients.iter().filter(|(other, entry)| {
             !matches_none
                 && id.is_none_or(|id| id == **other)
                 && addr.as_ref().is_none_or(|addr| *addr == entry.addr.to_string())
+                && (local_addr.is_none() || local_addr == port_of(entry))
                 && entry.since.elapsed().as_secs() >= age
                 && !(skip_me && **other == me)
         });

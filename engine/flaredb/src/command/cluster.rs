@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 
 use engine::Op;
 
-use super::{Action, Call, CommandError, CommandResult, KeyScan, Sub};
+use super::connection::check_cluster_port;
+use super::{Action, Call, CommandError, CommandResult, KeyScan, Sub, dispatch};
 use crate::kv::Query;
 use crate::kv::query::Only;
 use crate::resp::Writer;
@@ -27,6 +28,13 @@ pub(super) static CLUSTER: [Sub; 10] = [
     Sub { name: "getkeysinslot", arity: 4, run: getkeysinslot },
     Sub { name: "links", arity: 2, run: links },
 ];
+
+pub(super) fn run(call: &mut Call<'_>) -> CommandResult {
+    // As in Redis, an unknown subcommand is reported first.
+    call.spec.sub(&call.args)?;
+    check_cluster_port(call)?;
+    dispatch(call)
+}
 
 fn known_owners(call: &Call<'_>) -> Vec<OwnedRange> {
     owners(call.view, call.server().slot_table())

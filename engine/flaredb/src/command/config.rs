@@ -14,13 +14,13 @@ pub(super) static CONFIG: [Sub; 3] = [
 /// Every setting and its value. A password is not shown to anyone.
 fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
     let settings = call.server().settings();
-    let client = call.view.node_spec(call.view.node()).and_then(|node| node.client_addr);
+    let client = call.session.listen_addr(call.view);
     let protected = if settings.password.is_some() { "no" } else { "yes" };
     let mut all = vec![
         ("appendfsync", "always".into()),
         ("appendonly", "yes".into()),
         ("bind", client.map(|addr| addr.ip().to_string()).unwrap_or_default()),
-        ("cluster-enabled", "yes".into()),
+        ("cluster-enabled", if call.session.standalone { "no" } else { "yes" }.into()),
         ("databases", "1".into()),
         ("maxclients", settings.clients_max.to_string()),
         ("maxmemory-policy", "noeviction".into()),

@@ -1,20 +1,28 @@
-//! Connection commands: PING, ECHO, HELLO, AUTH, SELECT, READONLY, READWRITE, RESET and QUIT.
+//! Connection commands: PING, ECHO, HELLO, AUTH, SELECT, RESET, QUIT and the cluster modes.
 
 use super::{Action, Call, CommandError, CommandResult, clients};
 use crate::kv::number::parse_i64;
 use crate::rdb::REDIS_VERSION;
 use crate::resp::Version;
 
-pub(super) fn ok(call: &mut Call<'_>) -> CommandResult {
+/// Refuses a cluster command on the standalone port.
+pub(super) fn check_cluster_port(call: &Call<'_>) -> Result<(), CommandError> {
+    if call.session.standalone { Err(CommandError::CLUSTER_DISABLED) } else { Ok(()) }
+}
+
+pub(super) fn asking(call: &mut Call<'_>) -> CommandResult {
+    check_cluster_port(call)?;
     call.status("OK")
 }
 
 pub(super) fn readonly(call: &mut Call<'_>) -> CommandResult {
+    check_cluster_port(call)?;
     call.session.read_only = true;
     call.status("OK")
 }
 
 pub(super) fn readwrite(call: &mut Call<'_>) -> CommandResult {
+    check_cluster_port(call)?;
     call.session.read_only = false;
     call.status("OK")
 }
@@ -44,10 +52,11 @@ pub(super) fn reset(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn select(call: &mut Call<'_>) -> CommandResult {
-    if call.database(1)? != 0 {
-        return Err(CommandError::SELECT);
+    match call.database(1)? {
+        0 => call.status("OK"),
+        _ if call.session.standalone => Err(CommandError::BAD_DB),
+        _ => Err(CommandError::SELECT),
     }
-    call.status("OK")
 }
 
 pub(super) fn auth(call: &mut Call<'_>) -> CommandResult {
@@ -110,7 +119,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
 
 fn greet(call: &mut Call<'_>) {
     let id = call.session.id as i64;
-    let version = call.session.version;
+    let (version, mode) = (call.session.version, call.session.mode());
     let mut writer = call.writer();
     writer.map(7);
     for (key, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
@@ -121,7 +130,7 @@ fn greet(call: &mut Call<'_>) {
     writer.integer(version.number());
     writer.bulk(b"id");
     writer.integer(id);
-    for (key, value) in [("mode", "cluster"), ("role", "master")] {
+    for (key, value) in [("mode", mode), ("role", "master")] {
         writer.bulk(key.as_bytes());
         writer.bulk(value.as_bytes());
     }

@@ -49,6 +49,8 @@ impl CommandError {
         BAD_CURSOR = "ERR invalid cursor";
         UNKNOWN_CURSOR = "ERR invalid cursor: it has expired or is not from this node; restart the \
             scan from cursor 0";
+        FOREIGN_CURSOR = "ERR invalid cursor: it is not from a standalone port; restart the scan \
+            from cursor 0";
         SCAN_MOVED = "ERR SCAN cursor refers to slots that another node now leads; restart the \
             scan from cursor 0";
         BAD_COUNT_SLOT = "ERR Invalid slot";
@@ -96,6 +98,8 @@ impl CommandError {
         LONG_VALUE = LONG_STRING;
         BAD_PAYLOAD = "ERR DUMP payload version or checksum are wrong";
         SELECT = "ERR SELECT is not allowed in cluster mode";
+        MOVE = "ERR MOVE is not allowed in cluster mode";
+        CLUSTER_DISABLED = "ERR This instance has cluster support disabled";
         NESTED = "ERR MULTI calls can not be nested";
         EXEC_ALONE = "ERR EXEC without MULTI";
         DISCARD_ALONE = "ERR DISCARD without MULTI";

@@ -6,6 +6,7 @@ use std::fmt::{Display, Write as _};
 use engine::{Counter, Durations, GroupId, LogSync, NodeView, ShardMetrics};
 
 use crate::command::SPECS;
+use crate::command::session::Session;
 use crate::config::tuning::Tunable;
 use crate::rdb::REDIS_VERSION;
 use crate::slots::{SlotRange, SlotSet};
@@ -42,11 +43,16 @@ const SECTIONS: [&str; 18] = [
 ];
 
 /// The sections asked for, or all: each a heading and lines of `field:value`.
-pub(crate) fn text(server: &Server, view: &NodeView, unix_ms: u64, sections: &[Vec<u8>]) -> String {
+pub(crate) fn text(
+    session: &Session,
+    view: &NodeView,
+    unix_ms: u64,
+    sections: &[Vec<u8>],
+) -> String {
     let asked = |name: &str| sections.iter().any(|wanted| wanted == name.as_bytes());
     let everything = asked("all") || asked("everything");
     let usual = everything || sections.is_empty() || asked("default");
-    let mut page = Page { text: String::new(), server, view, unix_ms };
+    let mut page = Page { text: String::new(), server: session.server(), session, view, unix_ms };
     for name in SECTIONS {
         if asked(name) || if DETAILS.contains(&name) { everything } else { usual } {
             page.section(name);
@@ -58,6 +64,7 @@ pub(crate) fn text(server: &Server, view: &NodeView, unix_ms: u64, sections: &[V
 struct Page<'a> {
     text: String,
     server: &'a Server,
+    session: &'a Session,
     view: &'a NodeView,
     unix_ms: u64,
 }
@@ -100,10 +107,16 @@ impl Page<'_> {
         self.view.shards().iter().map(|shard| counter(shard).read()).sum()
     }
 
-    /// Keys, keys with a deadline and buried keys, of the groups led here.
-    fn keys_led(&self) -> [u64; 3] {
+    /// Keys, keys with a deadline and expired keys of the groups led here. On the standalone port,
+    /// of all groups with a replica here.
+    fn key_counts(&self) -> [u64; 3] {
+        let (groups, node) = (self.view.groups(), self.view.node());
+        let counted = groups.iter().filter(|group| match self.session.standalone {
+            true => group.replicas.contains(&node),
+            false => self.view.leader(group.id) == Some(node),
+        });
         let mut sums = [0; 3];
-        for gauges in self.server.led(self.view).filter_map(|group| self.server.gauges(group)) {
+        for gauges in counted.filter_map(|group| self.server.gauges(group.id)) {
             let each = [&gauges.keys, &gauges.keys_with_deadline, &gauges.keys_expired];
             for (sum, gauge) in sums.iter_mut().zip(each) {
                 *sum += gauge.read();
@@ -118,14 +131,10 @@ impl Page<'_> {
 
     fn server(&mut self) {
         let uptime = self.view.uptime().as_secs();
-        let port = self
-            .view
-            .node_spec(self.view.node())
-            .and_then(|node| node.client_addr)
-            .map_or(0, |addr| addr.port());
+        let port = self.session.listen_addr(self.view).map_or(0, |addr| addr.port());
         self.line("redis_version", REDIS_VERSION);
         self.line("flaredb_version", env!("CARGO_PKG_VERSION"));
-        self.line("redis_mode", "cluster");
+        self.line("redis_mode", self.session.mode());
         self.line("os", std::env::consts::OS);
         self.line("arch_bits", usize::BITS);
         self.line("process_id", std::process::id());
@@ -202,7 +211,7 @@ impl Page<'_> {
     fn stats(&mut self) {
         let rates = self.server.rates(self.server.totals(self.view));
         let totals = self.server.totals_since_reset(self.view);
-        let [_, _, expired] = self.keys_led();
+        let [_, _, expired] = self.key_counts();
         self.line("total_connections_received", totals.connections);
         self.line("total_commands_processed", totals.commands);
         self.line("instantaneous_ops_per_sec", rates.commands);
@@ -366,6 +375,9 @@ impl Page<'_> {
     }
 
     fn cluster(&mut self) {
+        if self.session.standalone {
+            return self.line("cluster_enabled", 0);
+        }
         let health = Health::of(self.view, self.server.slot_table());
         self.line("cluster_enabled", 1);
         self.line("cluster_state", if health.is_ok() { "ok" } else { "fail" });
@@ -373,7 +385,7 @@ impl Page<'_> {
     }
 
     fn keyspace(&mut self) {
-        let [keys, expiring, _] = self.keys_led();
+        let [keys, expiring, _] = self.key_counts();
         if keys > 0 {
             self.line("db0", format_args!("keys={keys},expires={expiring},avg_ttl=0"));
         }

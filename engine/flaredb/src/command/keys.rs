@@ -123,9 +123,17 @@ pub(super) fn copy(call: &mut Call<'_>) -> CommandResult {
     match database {
         0 if key == to => Err(CommandError::SAME_KEY),
         0 => call.write(&Write::Copy { key, to, replace }),
-        1..DATABASES => Err(CommandError::COPY_DB),
+        1..DATABASES if !call.session.standalone => Err(CommandError::COPY_DB),
         _ => Err(CommandError::BAD_DB),
     }
+}
+
+/// MOVE key db
+pub(super) fn move_key(call: &mut Call<'_>) -> CommandResult {
+    if !call.session.standalone {
+        return Err(CommandError::MOVE);
+    }
+    Err(if call.database(2)? == 0 { CommandError::SAME_KEY } else { CommandError::BAD_DB })
 }
 
 /// Refuses a command for all of this node's slots that could silently miss some.
@@ -225,6 +233,9 @@ pub(super) fn scan(call: &mut Call<'_>) -> CommandResult {
 
 /// The page that a cursor requests. `None` if a scan begins on a node that serves no slots.
 fn scan_page(call: &Call<'_>, cursor: u64) -> Result<Option<ScanPage>, CommandError> {
+    if call.session.standalone {
+        return ScanPage::of_cluster(cursor).map(Some).ok_or(CommandError::FOREIGN_CURSOR);
+    }
     let server = call.server();
     let begin = || {
         let slots = local_slots(call.view, server.slot_table());

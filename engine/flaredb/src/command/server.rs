@@ -22,7 +22,7 @@ pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
 
 pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
     let sections: Vec<Vec<u8>> = call.args.from(1).map(<[u8]>::to_ascii_lowercase).collect();
-    let text = info::text(call.server(), call.view, call.now, &sections);
+    let text = info::text(call.session, call.view, call.now, &sections);
     call.writer().verbatim(&text);
     Ok(Action::Replied)
 }

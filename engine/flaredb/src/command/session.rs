@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
-use engine::ConnectionInfo;
+use engine::{ConnectionInfo, NodeView};
 
 use crate::command::Spec;
 use crate::resp::{KeptArgs, Version};
@@ -107,6 +107,7 @@ impl Session {
             resp: 2,
             since: Instant::now(),
             active: Arc::clone(&active),
+            standalone: false,
             // Whoever is refused never gets to log in.
             known: server.settings().password.is_none() && is_local(addr),
         };
@@ -130,6 +131,16 @@ impl Session {
     /// What the connections of this node share.
     pub(crate) fn server(&self) -> &Server {
         &self.server
+    }
+
+    /// The server mode that HELLO and INFO report.
+    pub(crate) fn mode(&self) -> &'static str {
+        if self.standalone { "standalone" } else { "cluster" }
+    }
+
+    /// The listen address of the port that the client connected to.
+    pub(crate) fn listen_addr(&self, view: &NodeView) -> Option<SocketAddr> {
+        self.server.listen_addr(view, self.standalone)
     }
 
     /// Changes the client's line in the list of clients.

@@ -4,7 +4,7 @@
 //! arguments, `{}` groups, `|` separates alternatives, and `...` follows a repeatable argument.
 
 /// The name and syntax of each command.
-pub(super) static COMMANDS: [(&str, &str); 108] = [
+pub(super) static COMMANDS: [(&str, &str); 109] = [
     ("get", "key"),
     (
         "set",
@@ -78,6 +78,7 @@ pub(super) static COMMANDS: [(&str, &str); 108] = [
     ("rename", "key newkey"),
     ("renamenx", "key newkey"),
     ("copy", "key newkey [DB database] [REPLACE]"),
+    ("move", "key database"),
     ("object", ""),
     ("dump", "key"),
     ("restore", "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"),

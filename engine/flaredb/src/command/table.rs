@@ -271,6 +271,7 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
         keys::renamenx,
     ),
     generic("copy", -3, STORE, (1, 2, 1), "Copies a key within its slot.", keys::copy),
+    generic("move", 3, WRITE | FAST, ONE, "Always fails: there is one database.", keys::move_key),
     family(
         Category::Generic,
         "object",
@@ -463,7 +464,10 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
         "Reports command latency.",
         &latency::LATENCY,
     ),
-    family(Cluster, "cluster", LOADING | STALE, NONE, "Reports the topology.", &cluster::CLUSTER),
+    Spec {
+        subs: &cluster::CLUSTER,
+        ..other(Cluster, "cluster", -2, LOADING | STALE, "Reports the topology.", cluster::run)
+    },
     other(
         Cluster,
         "readonly",
@@ -480,7 +484,7 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
         "Restores linearizable reads from the leader on this connection.",
         connection::readwrite,
     ),
-    other(Cluster, "asking", 1, FAST, "Does nothing; accepted for compatibility.", connection::ok),
+    other(Cluster, "asking", 1, FAST, "Accepted for compatibility; no effect.", connection::asking),
     family(
         Cluster,
         "flare.admin",

@@ -121,6 +121,11 @@ impl FanOut {
         Self { page: Some(page), ..Self::new(Merge::Page, requests) }
     }
 
+    /// Sends every request to its group's leader, on whichever node that is.
+    pub(crate) fn forward_all(&mut self) {
+        self.requests.iter_mut().for_each(|request| request.forwarded = true);
+    }
+
     /// The cursor after a page of a SCAN, given the place at which its slots continue, if they do.
     pub(crate) fn next_cursor(&self, place: Option<u64>) -> Option<u64> {
         Some(self.page?.next_cursor(self.last_slot, place))

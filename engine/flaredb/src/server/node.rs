@@ -46,7 +46,9 @@ impl Node {
             }
             let server = Arc::clone(&server);
             builder = builder.listener(socket, move |info| {
-                Box::new(Connection::standalone(info, Arc::clone(&server)))
+                let connection = Connection::standalone(info, Arc::clone(&server));
+                server.clients().entry(info.id).and_modify(|entry| entry.standalone = true);
+                Box::new(connection)
             });
         }
         let engine = builder.start()?;

@@ -13,6 +13,11 @@ use super::{SLOTS, SlotRange};
 pub struct SlotSet(Vec<SlotRange>);
 
 impl SlotSet {
+    /// The set of all slots.
+    pub(crate) fn all() -> Self {
+        SlotRange { first: 0, last: super::SLOTS - 1 }.into()
+    }
+
     /// Returns the ranges in ascending order.
     #[must_use]
     pub fn ranges(&self) -> &[SlotRange] {

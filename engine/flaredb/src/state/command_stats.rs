@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use engine::{Durations, Histogram};
 
 /// Number of commands. It is the array length of the command table, so the compiler checks it.
-pub(crate) const COMMAND_COUNT: usize = 108;
+pub(crate) const COMMAND_COUNT: usize = 109;
 
 /// Per-command latency histograms of one shard. Written only by the shard's thread.
 #[derive(Debug)]

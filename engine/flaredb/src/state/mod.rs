@@ -66,6 +66,8 @@ pub(crate) struct ClientEntry {
     pub(crate) since: Instant,
     /// When it last sent anything, in seconds since 1970.
     pub(crate) active: Arc<AtomicU64>,
+    /// Whether it connected to the standalone port.
+    pub(crate) standalone: bool,
     /// Whether it has logged in, or need not.
     pub(crate) known: bool,
 }
@@ -277,6 +279,11 @@ impl Server {
 
     pub(crate) fn standalone_addr(&self) -> Option<SocketAddr> {
         self.standalone_addr.get().copied()
+    }
+
+    /// The address of the standalone port or of the cluster port.
+    pub(crate) fn listen_addr(&self, view: &NodeView, standalone: bool) -> Option<SocketAddr> {
+        if standalone { self.standalone_addr() } else { view.node_spec(view.node())?.client_addr }
     }
 
     /// Ends the connection of a client.

@@ -12,7 +12,8 @@
 //! A *run* is a range of consecutive slots in one partition. A handoff can only shorten it and
 //! keeps the order of its keys, so a cursor stays valid wherever its slot moves.
 //!
-//! The node remembers recent scopes, and finds a cursor's scope by the checksum.
+//! The node remembers recent scopes, and finds a cursor's scope by the checksum. On the standalone
+//! port the scope is always all slots, so its cursors work on every node.
 
 use std::collections::VecDeque;
 
@@ -31,6 +32,12 @@ fn cursor(fingerprint: u64, slot: u16, place: u64) -> u64 {
     MARKER | checksum & (MARKER - 1) & !POSITION_MASK | position
 }
 
+/// The slot and the place in its run that a cursor names.
+fn position(cursor: u64) -> (u16, u64) {
+    let slot = ((cursor & POSITION_MASK) >> SCAN_BUCKET_BITS) as u16;
+    (slot, (cursor & ((1 << SCAN_BUCKET_BITS) - 1)) << (PLACE_BITS - SCAN_BUCKET_BITS))
+}
+
 /// The page that a cursor requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScanPage {
@@ -44,6 +51,13 @@ pub(crate) struct ScanPage {
 }
 
 impl ScanPage {
+    /// The page that a cursor requests in a scan of all slots, or `None` if it is from another scan.
+    pub(crate) fn of_cluster(given: u64) -> Option<Self> {
+        let (scope, (slot, from)) = (Scope::new(SlotSet::all()), position(given));
+        let is_valid = given == 0 || cursor(scope.fingerprint, slot, from) == given;
+        scope.page(slot, from).filter(|_| is_valid)
+    }
+
     /// The cursor of the following page, given the last slot of the run and the place at which the
     /// run continues, if it does.
     pub(crate) fn next_cursor(&self, last: u16, place: Option<u64>) -> u64 {
@@ -63,6 +77,12 @@ struct Scope {
 }
 
 impl Scope {
+    fn new(slots: SlotSet) -> Self {
+        let ends = slots.ranges().iter().flat_map(|range| [range.first, range.last]);
+        let fingerprint = ends.fold(0, |seed, slot| hash(seed, &slot.to_le_bytes()));
+        Self { fingerprint, slots }
+    }
+
     /// Returns `None` if the slot is outside the scope.
     fn page(&self, slot: u16, from: u64) -> Option<ScanPage> {
         let slots = self.slots.range_from(slot).filter(|range| range.first == slot)?;
@@ -84,8 +104,7 @@ impl Scans {
 
     /// Returns the page that a cursor requests, or `None` if it belongs to no known scope.
     pub(crate) fn resume(&mut self, given: u64) -> Option<ScanPage> {
-        let slot = ((given & POSITION_MASK) >> SCAN_BUCKET_BITS) as u16;
-        let from = (given & ((1 << SCAN_BUCKET_BITS) - 1)) << (PLACE_BITS - SCAN_BUCKET_BITS);
+        let (slot, from) = position(given);
         let fits = |scope: &&Scope| {
             cursor(scope.fingerprint, slot, from) == given && scope.slots.contains(slot)
         };
@@ -100,9 +119,7 @@ impl Scans {
     }
 
     fn intern(&mut self, slots: SlotSet) -> &Scope {
-        let ends = slots.ranges().iter().flat_map(|range| [range.first, range.last]);
-        let fingerprint = ends.fold(0, |seed, slot| hash(seed, &slot.to_le_bytes()));
-        let scope = Scope { fingerprint, slots };
+        let scope = Scope::new(slots);
         if let Some(index) = self.0.iter().position(|known| *known == scope) {
             return self.touch(index);
         }

@@ -132,6 +132,12 @@ pub(crate) fn local_groups(view: &NodeView, table: &SlotTable) -> Vec<GroupId> {
     local.map(|(_, group)| group.id).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
+/// The groups that own slots.
+pub(crate) fn owning_groups(table: &SlotTable) -> Vec<GroupId> {
+    let owners: BTreeSet<_> = table.assignments().iter().map(|a| GroupId(a.group)).collect();
+    owners.into_iter().collect()
+}
+
 /// The slots that this node serves.
 pub(crate) fn local_slots(view: &NodeView, table: &SlotTable) -> SlotSet {
     let (assignments, groups) = (table.assignments(), view.groups());

@@ -10,7 +10,7 @@ use crate::kv::later;
 use crate::kv::query::Only;
 use crate::server::fan_out::FanOut;
 use crate::slots::SlotRange;
-use crate::state::topology::{local_slots, remote_leader};
+use crate::state::topology::remote_leader;
 
 /// Minimum interval between expiry passes while over the memory limit.
 const EXPIRE_EVERY_MS: u64 = 100;
@@ -145,7 +145,7 @@ impl Connection {
                 let table = self.server.slot_table();
                 let slots = match key_scan.only {
                     Only::Slot(slot) => SlotRange { first: slot, last: slot }.into(),
-                    _ => local_slots(view, table),
+                    _ => self.served_slots(view),
                 };
                 self.submit_all(FanOut::of_keys(key_scan, &slots, table), context);
             }

@@ -3,17 +3,27 @@
 //! Except for an admin step, such a command is *exclusive*: no other request of the connection is
 //! in flight with it. That keeps it in order although its requests may be forwarded, and although
 //! one group's refusal makes the client resend it to all of them.
+//!
+//! The cluster port serves the slots that this node leads. The standalone port serves all slots.
 
-use engine::{Op, Outcome, ProtocolContext, Ticket};
+use engine::{NodeView, Op, Outcome, ProtocolContext, Ticket};
 
 use super::routing::WAIT_MS_MAX;
 use super::{Connection, State, index_of, render};
 use crate::command::{Merge, Target};
 use crate::server::fan_out::{FanOut, Request, without_redirect};
-use crate::slots::Route;
-use crate::state::topology::{local_groups, local_slots, remote_leader};
+use crate::slots::{Route, SlotSet};
+use crate::state::topology::{local_groups, local_slots, owning_groups, remote_leader};
 
 impl Connection {
+    /// The slots that a keyspace command on this connection covers.
+    pub(super) fn served_slots(&self, view: &NodeView) -> SlotSet {
+        match self.session.standalone {
+            true => SlotSet::all(),
+            false => local_slots(view, self.server.slot_table()),
+        }
+    }
+
     /// Submits `op` to its target, for one merged reply.
     pub(super) fn fan_out(
         &mut self,
@@ -26,7 +36,8 @@ impl Connection {
         let each =
             |groups: Vec<_>| groups.into_iter().map(|g| Request::new(g, op.clone())).collect();
         let requests = match target {
-            Target::LocalSlots => Request::for_slots(&local_slots(view, table), &op, table),
+            Target::LocalSlots => Request::for_slots(&self.served_slots(view), &op, table),
+            Target::LocalGroups if self.session.standalone => each(owning_groups(table)),
             Target::LocalGroups => each(local_groups(view, table)),
             Target::Shards(groups) => each(groups),
             Target::Leader(group) => vec![Request::new(group, op).forwarded()],
@@ -51,6 +62,9 @@ impl Connection {
             }
             if let Some(error) = self.order.spread_fence(&groups) {
                 return self.refuse_and_fence(0, &groups, error, context);
+            }
+            if self.session.standalone {
+                fan_out.forward_all();
             }
         }
         let ticket = self.ticket();
@@ -111,6 +125,9 @@ impl Connection {
         let State::FanOut(fan_out) = &mut pending.state else { return };
         let trace = pending.trace;
         let overdue = trace.age_ms(context) > WAIT_MS_MAX;
+        // On the standalone port a redirect is a failure to forward, and a SCAN cursor stays valid.
+        let hides_redirects = self.session.standalone && fan_out.is_exclusive();
+        let outcome = if hides_redirects { outcome.map_err(without_redirect) } else { outcome };
         for index in fan_out.add(index_of(ticket), outcome, self.server.slot_table(), overdue) {
             let request = &fan_out.requests()[index];
             send(request, request.op(), with_index(ticket, index), context);
