@@ -152,14 +152,14 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
         }
         let value = match key.as_str() {
             "nodes" => "1=[::1]:1/[::1]:2",
-            "http" => "[::1]:3",
+            "http" | "standalone" => "[::1]:3",
             "cores" | "groups" | "log_bytes_max" | "memory_bytes_max" => "1",
             _ => default.unwrap_or("1"),
         };
         let actual = effective(check(dir.path(), "").env(tag("[env: ").unwrap(), value), &key);
         assert_eq!(actual, format!("environment {value}"), "{key}");
     }
-    assert_eq!(settings, 21, "{help}");
+    assert_eq!(settings, 22, "{help}");
 }
 
 const KEYS: [&str; 2] = ["on_wal_corruption", "on_log_damage"];

@@ -51,7 +51,7 @@ pub(crate) struct ScanPage {
 }
 
 impl ScanPage {
-    /// The page that a cursor requests in a scan of all slots, or `None` if it is from another scan.
+    /// The page that a cursor requests in a scan of all slots, or `None` for a foreign cursor.
     pub(crate) fn of_cluster(given: u64) -> Option<Self> {
         let (scope, (slot, from)) = (Scope::new(SlotSet::all()), position(given));
         let is_valid = given == 0 || cursor(scope.fingerprint, slot, from) == given;

@@ -29,7 +29,8 @@ fn retry(client: &mut Connection, line: &str) -> Reply {
     let mut reply = Reply::Nil;
     wait_for(line, TIMEOUT, || {
         reply = call(client, line);
-        !matches!(&reply, Reply::Error(e) if e.starts_with("CLUSTERDOWN") || e.starts_with("LOADING"))
+        let Reply::Error(error) = &reply else { return true };
+        !error.starts_with("CLUSTERDOWN") && !error.starts_with("LOADING")
     });
     reply
 }
