@@ -24,13 +24,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use reshard::checks::{Memory, assert_keys};
 use reshard::clients::{Client, Libraries};
 use reshard::dataset::{Dataset, pipeline};
-use reshard::operator::{Operator, Progress, assert_groups};
-use support::chaos::Rng;
 use support::chaos::explain::assert_linearizable;
 use support::chaos::history::{Action, Operation, Outcome};
 use support::chaos::nemesis::Nemesis;
+use support::chaos::operator::{Operator, Progress, assert_groups};
 use support::chaos::probe::Answer;
 use support::chaos::worker::{self, Log, Shared};
+use support::chaos::{Rng, StopOnDrop};
 use support::cluster::Cluster;
 use support::hosts::Hosts;
 use support::resp::Reply;
@@ -69,15 +69,6 @@ fn groups_split_and_merge_under_faults() {
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(format!("FLAREDB_RESHARD_{name}")).map_or(default, |text| text.parse().unwrap())
-}
-
-/// Stops the clients when dropped, so that a panic does not wait for them forever.
-struct StopOnDrop<'a>(&'a Shared);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.end.store(true, Ordering::Relaxed);
-    }
 }
 
 struct Run {
@@ -175,7 +166,7 @@ impl Run {
         let raw_clients = worker::start(&shared);
         let shared = &*shared;
         thread::scope(|scope| {
-            let stop = StopOnDrop(shared);
+            let stop = StopOnDrop(&shared.end);
             let clients = clients.iter_mut().zip(RAW_CLIENTS..);
             let clients: Vec<_> =
                 clients.map(|(client, id)| scope.spawn(move || client.work(id, shared))).collect();

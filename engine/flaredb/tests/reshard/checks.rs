@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::support::chaos::eventually;
 use crate::support::cluster::Cluster;
 use crate::support::node::{info, info_number, resident_bytes};
 use crate::support::resp::{Connection, Reply};
@@ -16,18 +16,6 @@ const DATASET_PERCENT: u64 = 5;
 /// and allocator pages that any load leaves behind.
 const RESIDENT_PERCENT: u64 = 25;
 const RESIDENT_SLACK_BYTES: u64 = 16 << 20;
-
-/// Repeats `check` until it succeeds. Panics with its last error after the timeout.
-pub(crate) fn eventually<T>(mut check: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match check() {
-            Ok(value) => return value,
-            Err(error) => assert!(Instant::now() < deadline, "after {TIMEOUT:?}: {error}"),
-        }
-        thread::sleep(Duration::from_millis(200));
-    }
-}
 
 /// Checks that the nodes together serve exactly these keys, each once, and that every node's
 /// replicas hold as many. Retries, because a leader that moves between two nodes' scans makes them

@@ -3,4 +3,3 @@
 pub(crate) mod checks;
 pub(crate) mod clients;
 pub(crate) mod dataset;
-pub(crate) mod operator;

@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::checks::eventually;
-use crate::support::chaos::Rng;
+use super::{Rng, eventually};
 use crate::support::hosts::PASSWORD;
 use crate::support::node::{PROGRAM, ask, info};
 use crate::support::resp::Reply;
@@ -116,15 +115,7 @@ impl<'a> Operator<'a> {
     }
 
     fn run(&mut self, words: &str) -> Result<(), String> {
-        let node = self.rng.pick(self.nodes);
-        let mut command = Command::new(PROGRAM);
-        command.args(["admin", "--at", &node.to_string()]).args(words.split(' '));
-        command.env_remove("FLAREDB_PASSWORD");
-        if !node.ip().is_loopback() {
-            command.env("FLAREDB_PASSWORD", PASSWORD);
-        }
-        let output = tools::run(&mut command, "", STEP_TIMEOUT);
-        if output.status.success() { Ok(()) } else { Err(tools::text(&output)) }
+        run_at(*self.rng.pick(self.nodes), "admin", &words.split(' ').collect::<Vec<_>>())
     }
 
     /// Waits until all nodes agree on the owner of every slot. Returns each owner's slot count.
@@ -147,6 +138,19 @@ impl<'a> Operator<'a> {
         }
         owners
     }
+}
+
+/// Runs a `flaredb` subcommand against a node, which may be on another host. The error is the
+/// command's output.
+pub(crate) fn run_at(node: SocketAddr, subcommand: &str, words: &[&str]) -> Result<(), String> {
+    let mut command = Command::new(PROGRAM);
+    command.args([subcommand, "--at", &node.to_string()]).args(words);
+    command.env_remove("FLAREDB_PASSWORD");
+    if !node.ip().is_loopback() {
+        command.env("FLAREDB_PASSWORD", PASSWORD);
+    }
+    let output = tools::run(&mut command, "", STEP_TIMEOUT);
+    if output.status.success() { Ok(()) } else { Err(tools::text(&output)) }
 }
 
 /// Waits until every node knows exactly this many groups, so that none is left without slots.
