@@ -13,6 +13,7 @@ use crate::suites::faults::FaultsArgs;
 use crate::suites::reshard::ReshardArgs;
 use crate::suites::scale::{FailoverArgs, IdleArgs, NodeArgs};
 use crate::suites::shards::ShardsArgs;
+use crate::suites::txn::TxnArgs;
 use crate::suites::wal::{OpenArgs, WalArgs};
 
 const EXAMPLES: &str = "Examples:
@@ -51,6 +52,8 @@ pub(crate) enum Suite {
     Faults(FaultsArgs),
     /// Measure write latency and copy rate while a group splits, against Valkey.
     Reshard(ReshardArgs),
+    /// Measure cross-group transactions, forwarding, consistent cuts and single-key CPU cost.
+    Txn(TxnArgs),
     /// Measure single-node throughput through the library API, by shard count.
     Shards(ShardsArgs),
     /// Measure the consensus core in one thread, without I/O.

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::meter;
+
 /// Clock ticks per second in `/proc`: fixed on Linux for everything user space sees.
 const PROC_TICKS_PER_SECOND: f64 = 100.0;
 /// A machine that keeps less than this of one processor busy is quiet.
@@ -91,8 +93,10 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 
 /// Seconds of processor time that a process has used so far, all its threads together.
 pub(crate) fn cpu_seconds(pid: u32) -> f64 {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    process_ticks(&stat).map_or(0.0, |ticks| ticks as f64 / PROC_TICKS_PER_SECOND)
+    let mut clock = 0;
+    // SAFETY: the call writes only to `clock`.
+    let failed = unsafe { libc::clock_getcpuclockid(pid as libc::pid_t, &mut clock) };
+    if failed == 0 { meter::seconds(clock) } else { 0.0 }
 }
 
 /// Seconds of processor time that this process has used so far, and its children that have ended.
@@ -104,15 +108,6 @@ pub(crate) fn own_seconds() -> f64 {
     let ticks =
         after_name.split(' ').skip(11).take(4).filter_map(|ticks| ticks.parse::<u64>().ok());
     ticks.sum::<u64>() as f64 / PROC_TICKS_PER_SECOND
-}
-
-/// User and system ticks of a `/proc/<pid>/stat` line; the name in it may hold blanks and brackets.
-fn process_ticks(stat: &str) -> Option<u64> {
-    let (_, after_name) = stat.rsplit_once(") ")?;
-    let mut fields = after_name.split(' ').skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
 }
 
 /// Seconds of processor time that all processes and the kernel together have used so far.
@@ -157,13 +152,6 @@ pub(crate) fn steal_seconds() -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ticks_are_found_behind_any_name() {
-        let line = "17 (a) b (c)) S 1 17 17 0 -1 4194560 1 0 0 0 250 50 0 0 20 0 4 0 9 1 2";
-        assert_eq!(process_ticks(line), Some(300));
-        assert_eq!(process_ticks("17 (cut"), None);
-    }
 
     #[test]
     fn a_busy_process_uses_processor_time() {

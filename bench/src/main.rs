@@ -63,6 +63,11 @@ fn run(cli: Cli) -> Result<bool, BenchError> {
             write_json(args.json, &found)?;
             true
         }
+        Suite::Txn(args) => {
+            let found = suites::txn::run(&args)?;
+            write_json(args.json, &found)?;
+            found.is_valid()
+        }
         Suite::Shards(args) => {
             let found = suites::shards::run(&args)?;
             write_json(args.json, &found)?;

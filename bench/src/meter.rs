@@ -73,7 +73,8 @@ pub(crate) fn thread_seconds() -> f64 {
     seconds(libc::CLOCK_THREAD_CPUTIME_ID)
 }
 
-fn seconds(clock: libc::clockid_t) -> f64 {
+/// Reads a clock; 0 if it does not exist.
+pub(crate) fn seconds(clock: libc::clockid_t) -> f64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call writes the time to where it is told and nothing else.
     let failed = unsafe { libc::clock_gettime(clock, &mut now) };

@@ -6,9 +6,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use clap::Args;
+
 use crate::error::{BenchError, Tried};
 use crate::load::ask;
-use crate::process::{Server, free_ports, local};
+use crate::peers::{FlaredbOptions, Running, flaredb_program};
+use crate::process::{Scratch, Server, free_ports, local};
 
 /// How many nodes there are.
 pub(crate) const NODES: usize = 3;
@@ -31,30 +34,72 @@ pub(crate) struct Nodes {
     folder: PathBuf,
     clients: Vec<SocketAddr>,
     peers: Vec<SocketAddr>,
+    /// Empty if the nodes have no standalone port.
+    standalone: Vec<SocketAddr>,
     groups: usize,
     settings: String,
     running: Vec<Option<Server>>,
     starts: usize,
 }
 
+/// Options of the suites that start [`Nodes`].
+#[derive(Clone, Debug, Args)]
+pub(crate) struct NodesArgs {
+    /// Directory for temporary data, on the disk under test (not tmpfs).
+    #[arg(long, default_value = ".")]
+    dir: PathBuf,
+    /// Path of the flaredb binary [default: next to this executable, then on PATH].
+    #[arg(long)]
+    flaredb: Option<PathBuf>,
+    /// Extra line for each node's config file, such as `snapshot_log_bytes = 1000000` (repeatable).
+    #[arg(long = "setting")]
+    settings: Vec<String>,
+}
+
+impl NodesArgs {
+    /// Creates a temporary directory on the disk under test.
+    pub(crate) fn scratch(&self, name: &str) -> Result<Scratch, BenchError> {
+        Scratch::new(&self.dir, name)
+    }
+
+    /// Returns the same options for another binary.
+    pub(crate) fn with_binary(&self, binary: &Path) -> Self {
+        Self { flaredb: Some(binary.to_owned()), ..self.clone() }
+    }
+
+    /// Starts three nodes with this many groups, and waits until every slot has a leader.
+    pub(crate) fn start(&self, scratch: &Scratch, groups: usize) -> Result<Nodes, BenchError> {
+        Nodes::start(self, scratch.path(), groups, false)
+    }
+
+    /// Like [`NodesArgs::start`], but each node also opens a standalone port.
+    pub(crate) fn start_with_standalone(
+        &self,
+        scratch: &Scratch,
+        groups: usize,
+    ) -> Result<Nodes, BenchError> {
+        Nodes::start(self, scratch.path(), groups, true)
+    }
+}
+
 impl Nodes {
-    /// Starts three nodes with this many groups and these further settings, and waits until every
-    /// slot is led.
-    pub(crate) fn start(
-        program: PathBuf,
+    fn start(
+        args: &NodesArgs,
         folder: &Path,
         groups: usize,
-        settings: &str,
+        standalone: bool,
     ) -> Result<Self, BenchError> {
-        let ports = free_ports(2 * NODES)?;
+        let options = FlaredbOptions { binary: args.flaredb.clone(), ..FlaredbOptions::default() };
+        let ports = free_ports(if standalone { 3 * NODES } else { 2 * NODES })?;
         let address = |port: &u16| local(*port);
         let mut nodes = Self {
-            program,
+            program: flaredb_program(&options)?,
             folder: folder.to_owned(),
             clients: ports[..NODES].iter().map(address).collect(),
-            peers: ports[NODES..].iter().map(address).collect(),
+            peers: ports[NODES..2 * NODES].iter().map(address).collect(),
+            standalone: ports[2 * NODES..].iter().map(address).collect(),
             groups,
-            settings: settings.to_owned(),
+            settings: args.settings.join("\n"),
             running: (0..NODES).map(|_| None).collect(),
             starts: 0,
         };
@@ -70,6 +115,16 @@ impl Nodes {
     /// Where clients reach a node.
     pub(crate) fn client(&self, node: usize) -> SocketAddr {
         self.clients[node - 1]
+    }
+
+    /// Returns each node's cluster address with its standalone address, if it has one.
+    pub(crate) fn standalone_addresses(&self) -> Vec<(SocketAddr, SocketAddr)> {
+        self.clients.iter().copied().zip(self.standalone.iter().copied()).collect()
+    }
+
+    /// Hands the processes over as a target of the load generator.
+    pub(crate) fn into_running(self) -> Result<Running, BenchError> {
+        Running::of_cluster(self.running.into_iter().flatten().collect(), self.clients[0])
     }
 
     /// `kill -9`.
@@ -90,6 +145,9 @@ impl Nodes {
         fs::write(&path, self.toml(node)).tried(format!("writing {}", path.display()))?;
         let mut command = Command::new(&self.program);
         command.arg("start").arg("--config").arg(&path);
+        if let Some(address) = self.standalone.get(node - 1) {
+            command.arg("--standalone").arg(address.to_string());
+        }
         let log = self.folder.join(format!("node-{node}-{}.log", self.starts));
         self.running[node - 1] = Some(Server::start("flaredb", &mut command, log)?);
         Ok(())

@@ -12,10 +12,11 @@ use hdrhistogram::Histogram;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 
+use super::keys::{Turn, key};
 use super::slots::slot;
-use super::wire::{Wire, wire};
+use super::wire::{Decoded, Wire, wire};
 use super::workload::Chooser;
-use super::{Plan, Routing, STALL, Target, Window, histogram};
+use super::{Errors, OnError, Plan, Routing, STALL, Target, Window, histogram};
 use crate::error::{BenchError, Tried};
 use crate::meter;
 
@@ -36,6 +37,11 @@ struct Connection {
 /// A client: a connection to each endpoint it may need.
 struct Client {
     connections: Vec<Connection>,
+    /// Its number among the clients of all threads.
+    number: usize,
+    /// Operations chosen so far, and those that succeeded inside the window.
+    sequence: usize,
+    succeeded: u64,
     waiting: usize,
     /// When the operations under way were to be sent: what makes them late counts.
     due: Instant,
@@ -58,7 +64,7 @@ struct Driver<'a> {
     later: BinaryHeap<Reverse<(Instant, usize)>>,
     /// Clients with nothing left to do.
     done: usize,
-    value: Vec<u8>,
+    errors: Errors,
     chunk: Vec<u8>,
     latency: Histogram<u64>,
 }
@@ -68,6 +74,9 @@ pub(super) struct Heard {
     pub(super) latency: Histogram<u64>,
     /// Processor seconds that the thread itself took.
     pub(super) busy: f64,
+    pub(super) errors: Errors,
+    /// The fewest successful operations of any client.
+    pub(super) client_ops_min: u64,
 }
 
 /// Runs every `threads`-th client until the window ends.
@@ -95,7 +104,7 @@ pub(super) fn drive(
         chooser: Chooser::new(
             plan.workload,
             plan.access,
-            plan.keys,
+            plan.keys.count(),
             (thread as u64, threads as u64),
         ),
         interval: plan.rate.map(|rate| {
@@ -103,7 +112,7 @@ pub(super) fn drive(
         }),
         later: BinaryHeap::new(),
         done: 0,
-        value: vec![b'x'; plan.value_bytes],
+        errors: Errors::default(),
         chunk: vec![0; CHUNK_BYTES],
         latency: histogram()?,
     };
@@ -111,7 +120,8 @@ pub(super) fn drive(
         driver.connect(number)?;
     }
     let busy = driver.run()?;
-    Ok(Heard { latency: driver.latency, busy })
+    let client_ops_min = driver.clients.iter().map(|client| client.succeeded).min().unwrap_or(0);
+    Ok(Heard { latency: driver.latency, busy, errors: driver.errors, client_ops_min })
 }
 
 impl Driver<'_> {
@@ -122,9 +132,22 @@ impl Driver<'_> {
             let endpoint = if self.per_client == 1 { number % endpoints.len() } else { place };
             let address = endpoints[endpoint];
             let id = self.clients.len() * self.per_client + place;
-            connections.push(open(address, self.target, &self.epoll, id as u64)?);
+            connections.push(open(
+                address,
+                wire(self.target.dialect, self.plan),
+                &self.epoll,
+                id as u64,
+            )?);
         }
-        self.clients.push(Client { connections, waiting: 0, due: Instant::now(), again: None });
+        self.clients.push(Client {
+            connections,
+            number,
+            sequence: 0,
+            succeeded: 0,
+            waiting: 0,
+            due: Instant::now(),
+            again: None,
+        });
         Ok(())
     }
 
@@ -170,7 +193,7 @@ impl Driver<'_> {
         let (client_place, place) = (id / self.per_client, id % self.per_client);
         let client = &mut self.clients[client_place];
         let connection = &mut client.connections[place];
-        let answers = connection.receive(&mut self.chunk)?;
+        let Decoded { answers, errors, .. } = connection.receive(&mut self.chunk)?;
         connection.flush(&self.epoll, id as u64)?;
         if answers == 0 {
             return Ok(());
@@ -180,10 +203,18 @@ impl Driver<'_> {
             return Err(BenchError::Answer("more replies than requests".to_owned()));
         }
         client.waiting -= answers;
-        if now >= self.window.from && now < self.window.until {
+        let succeeded = (answers - errors.len()) as u64;
+        for error in errors {
+            match self.plan.on_error {
+                OnError::Stop => return Err(BenchError::Answer(error)),
+                OnError::Count => self.errors.record(error),
+            }
+        }
+        if succeeded > 0 && now >= self.window.from && now < self.window.until {
+            client.succeeded += succeeded;
             let nanos = now.saturating_duration_since(client.due).as_nanos() as u64;
             self.latency
-                .record_n(nanos.max(1), answers as u64)
+                .record_n(nanos.max(1), succeeded)
                 .map_err(|error| BenchError::Usage(error.to_string()))?;
         }
         if client.waiting > 0 {
@@ -232,18 +263,24 @@ impl Driver<'_> {
     /// Chooses operations until one connection has a batch; none when nothing is left to do.
     fn choose_batch(&mut self, client_place: usize) -> Option<usize> {
         let client = &mut self.clients[client_place];
-        let mut key = *b"key:000000000000";
         loop {
-            let Some((op, number)) = self.chooser.choose(&mut client.again) else {
+            let Some((op, index)) = self.chooser.choose(&mut client.again) else {
                 return client.connections.iter().position(|c| c.chosen > 0);
             };
-            write_digits(number, &mut key[4..]);
+            let (clients, sequence) = (self.plan.clients, client.sequence);
+            client.sequence += 1;
+            let turn = Turn { client: client.number, clients, sequence };
+            let (first, second) = self.plan.keys.pick(index, turn);
+            let first = key(first);
             let place = match &self.target.routing {
                 Routing::PerClient => 0,
-                Routing::Slots(leaders) => usize::from(leaders[slot(&key)]),
+                Routing::Slots(leaders) => usize::from(leaders[slot(&first)]),
             };
             let Connection { wire, batch, chosen, .. } = &mut client.connections[place];
-            wire.encode(op, &key, &self.value, batch);
+            match second {
+                None => wire.encode(op, &[&first], batch),
+                Some(second) => wire.encode(op, &[&first, &key(second)], batch),
+            }
             *chosen += 1;
             if *chosen == self.plan.depth {
                 return Some(place);
@@ -254,7 +291,7 @@ impl Driver<'_> {
 
 fn open(
     address: SocketAddr,
-    target: &Target,
+    wire: Box<dyn Wire>,
     epoll: &OwnedFd,
     id: u64,
 ) -> Result<Connection, BenchError> {
@@ -267,7 +304,7 @@ fn open(
         .tried("adding a connection to epoll")?;
     let mut connection = Connection {
         stream,
-        wire: wire(target.dialect),
+        wire,
         input: Vec::new(),
         output: Vec::new(),
         batch: Vec::new(),
@@ -279,17 +316,17 @@ fn open(
 }
 
 impl Connection {
-    /// Reads what has come in; how many operations it answers.
-    fn receive(&mut self, chunk: &mut [u8]) -> Result<usize, BenchError> {
+    /// Reads and decodes the replies that have arrived.
+    fn receive(&mut self, chunk: &mut [u8]) -> Result<Decoded, BenchError> {
         match self.stream.read(chunk) {
             Ok(0) => return Err(BenchError::Answer("the connection was closed".to_owned())),
             Ok(read) => self.input.extend_from_slice(&chunk[..read]),
-            Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(0),
+            Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(Decoded::default()),
             Err(error) => return Err(error).tried("reading a reply"),
         }
         let decoded = self.wire.decode(&self.input, &mut self.output)?;
         self.input.drain(..decoded.consumed);
-        Ok(decoded.answers)
+        Ok(decoded)
     }
 
     /// Sends as much as the socket takes, and watches for room if something is left.
@@ -310,24 +347,5 @@ impl Connection {
             self.watched = wanted;
         }
         Ok(())
-    }
-}
-
-fn write_digits(mut number: u64, digits: &mut [u8]) {
-    for digit in digits.iter_mut().rev() {
-        *digit = b'0' + (number % 10) as u8;
-        number /= 10;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn digits_fill_the_key() {
-        let mut key = *b"key:999999999999";
-        write_digits(1203, &mut key[4..]);
-        assert_eq!(&key, b"key:000000001203");
     }
 }

@@ -1,6 +1,7 @@
 //! Minimal etcd client for load generation: gRPC over HTTP/2 without TLS.
 //!
-//! Response headers are not decoded. A unary call succeeded if its response has a DATA frame.
+//! Response headers are not decoded. A unary call succeeded if its response has a DATA frame. The
+//! response to a Txn must also report success and two results.
 
 use super::wire::{Decoded, Op, Wire};
 use crate::error::BenchError;
@@ -26,17 +27,14 @@ const FLAG_END_HEADERS: u8 = 4;
 /// One HTTP/2 connection to an etcd server.
 #[derive(Debug)]
 pub(crate) struct Grpc {
+    value: Vec<u8>,
     next_stream: u32,
+    /// Streams of Txn calls, and their response so far.
+    transactions: Vec<(u32, Vec<u8>)>,
     /// Streams that have had data and wait for their end.
     answered: Vec<u32>,
     /// Bytes received since the server's window was last opened.
     received: u32,
-}
-
-impl Default for Grpc {
-    fn default() -> Self {
-        Self { next_stream: 1, answered: Vec::new(), received: 0 }
-    }
 }
 
 impl Wire for Grpc {
@@ -46,19 +44,32 @@ impl Wire for Grpc {
         frame(WINDOW_UPDATE, 0, 0, &WINDOW_BYTES.to_be_bytes(), out);
     }
 
-    fn encode(&mut self, op: Op, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
+    fn encode(&mut self, op: Op, keys: &[&[u8]], out: &mut Vec<u8>) {
         let stream = self.next_stream;
         self.next_stream += 2;
+        let mut message = Vec::new();
         let method = match op {
-            Op::Set => "/etcdserverpb.KV/Put",
-            Op::Get => "/etcdserverpb.KV/Range",
+            Op::Set => {
+                message = self.put(keys[0]);
+                "/etcdserverpb.KV/Put"
+            }
+            Op::Get => {
+                bytes_field(1, keys[0], &mut message);
+                "/etcdserverpb.KV/Range"
+            }
+            Op::SetPair => {
+                // Field 2 is both `RequestOp.request_put` and `TxnRequest.success`.
+                for key in keys {
+                    let mut request = Vec::new();
+                    bytes_field(2, &self.put(key), &mut request);
+                    bytes_field(2, &request, &mut message);
+                }
+                self.transactions.push((stream, Vec::new()));
+                "/etcdserverpb.KV/Txn"
+            }
+            Op::GetPair | Op::IncrementPair => unreachable!("no suite sends {op:?} to etcd"),
         };
         frame(HEADERS, FLAG_END_HEADERS, stream, &request_headers(method), out);
-        let mut message = Vec::with_capacity(key.len() + value.len() + 16);
-        bytes_field(1, key, &mut message);
-        if op == Op::Set {
-            bytes_field(2, value, &mut message);
-        }
         let mut body = vec![0];
         body.extend_from_slice(&(message.len() as u32).to_be_bytes());
         body.extend_from_slice(&message);
@@ -69,7 +80,10 @@ impl Wire for Grpc {
         let mut decoded = Decoded::default();
         while let Some((header, payload)) = take_frame(&input[decoded.consumed..])? {
             decoded.consumed += FRAME_HEADER_BYTES + payload.len();
-            decoded.answers += usize::from(self.receive(header, payload, out)?);
+            if let Some(outcome) = self.receive(header, payload, out)? {
+                decoded.answers += 1;
+                decoded.errors.extend(outcome.err());
+            }
         }
         Ok(decoded)
     }
@@ -84,46 +98,65 @@ struct Header {
 }
 
 impl Grpc {
-    /// Takes a frame in; true if it ends a call that succeeded.
+    /// `value` is written by every put.
+    pub(super) fn new(value: Vec<u8>) -> Self {
+        Self { value, next_stream: 1, transactions: Vec::new(), answered: Vec::new(), received: 0 }
+    }
+
+    /// Returns a `PutRequest`.
+    fn put(&self, key: &[u8]) -> Vec<u8> {
+        let mut message = Vec::with_capacity(key.len() + self.value.len() + 16);
+        bytes_field(1, key, &mut message);
+        bytes_field(2, &self.value, &mut message);
+        message
+    }
+
+    /// Takes a frame in; returns the outcome of the call that it ends, if any.
     fn receive(
         &mut self,
         header: Header,
         payload: &[u8],
         out: &mut Vec<u8>,
-    ) -> Result<bool, BenchError> {
+    ) -> Result<Option<Result<(), String>>, BenchError> {
         let Header { kind, flags, stream } = header;
-        let refused = |what: &str| {
+        let describe = |what: &str| {
             let text: String = payload.iter().map(|&b| printable(b)).collect();
-            Err(BenchError::Answer(format!("{what}: {text}")))
+            format!("{what}: {text}")
         };
+        let refused = |what| Err(BenchError::Answer(describe(what)));
+        let transaction = self.transactions.iter().position(|(id, _)| *id == stream);
         match kind {
             DATA => {
                 self.open_window(payload.len() as u32, out);
+                if let Some(place) = transaction {
+                    self.transactions[place].1.extend_from_slice(payload);
+                }
                 if !self.answered.contains(&stream) {
                     self.answered.push(stream);
                 }
-                Ok(false)
+                Ok(None)
             }
             HEADERS if flags & FLAG_END_STREAM != 0 => {
-                match self.answered.iter().position(|&s| s == stream) {
-                    Some(place) => {
-                        self.answered.swap_remove(place);
-                        Ok(true)
-                    }
-                    None => refused("gRPC call failed"),
-                }
+                let response = transaction.map(|place| self.transactions.swap_remove(place).1);
+                let Some(place) = self.answered.iter().position(|&s| s == stream) else {
+                    return Ok(Some(Err(describe("gRPC call failed"))));
+                };
+                self.answered.swap_remove(place);
+                let wrong = response.filter(|response| !is_txn_success(response));
+                let wrong = wrong.map(|bytes| format!("wrong reply: {}", bytes.escape_ascii()));
+                Ok(Some(wrong.map_or(Ok(()), Err)))
             }
             SETTINGS if flags & FLAG_ACK == 0 => {
                 frame(SETTINGS, FLAG_ACK, 0, &[], out);
-                Ok(false)
+                Ok(None)
             }
             PING if flags & FLAG_ACK == 0 => {
                 frame(PING, FLAG_ACK, 0, payload, out);
-                Ok(false)
+                Ok(None)
             }
             RST_STREAM => refused("gRPC call reset (RST_STREAM)"),
             GOAWAY => refused("server closed the connection (GOAWAY)"),
-            _ => Ok(false),
+            _ => Ok(None),
         }
     }
 
@@ -187,6 +220,23 @@ fn short_text(text: &str, block: &mut Vec<u8>) {
     block.extend_from_slice(text.as_bytes());
 }
 
+/// Returns whether a framed `TxnResponse` has `succeeded` set, and two responses.
+fn is_txn_success(response: &[u8]) -> bool {
+    const SUCCEEDED: u8 = 2 << 3;
+    const RESPONSE: u8 = 3 << 3 | 2;
+    let (mut rest, mut succeeded, mut responses) =
+        (response.get(5..).unwrap_or_default(), false, 0);
+    // Without previous values, every field is shorter than 128 bytes.
+    while let [tag, value, tail @ ..] = rest {
+        succeeded |= (*tag, *value) == (SUCCEEDED, 1);
+        responses += usize::from(*tag == RESPONSE);
+        let length = if *tag == SUCCEEDED { 0 } else { usize::from(*value) };
+        let Some(tail) = tail.get(length..) else { return false };
+        rest = tail;
+    }
+    succeeded && responses == 2
+}
+
 /// A protobuf field of bytes.
 fn bytes_field(number: u8, bytes: &[u8], message: &mut Vec<u8>) {
     message.push(number << 3 | 2);
@@ -214,7 +264,7 @@ mod tests {
 
     #[test]
     fn a_call_with_data_is_an_answer() {
-        let mut grpc = Grpc::default();
+        let mut grpc = Grpc::new(Vec::new());
         let mut bytes = reply(1);
         bytes.extend(reply(3));
         let whole = bytes.len();
@@ -225,10 +275,27 @@ mod tests {
     }
 
     #[test]
-    fn a_call_without_data_spoils_the_run() {
+    fn a_call_without_data_is_an_error() {
         let mut bytes = Vec::new();
         frame(HEADERS, FLAG_END_STREAM, 1, b"bad", &mut bytes);
-        assert!(Grpc::default().decode(&bytes, &mut Vec::new()).is_err());
+        let decoded = Grpc::new(Vec::new()).decode(&bytes, &mut Vec::new()).unwrap();
+        assert_eq!(decoded.errors, ["gRPC call failed: bad"]);
+    }
+
+    #[test]
+    fn a_txn_must_succeed_with_two_responses() {
+        let errors = |message: &[u8]| {
+            let (mut grpc, mut bytes) = (Grpc::new(Vec::new()), Vec::new());
+            grpc.encode(Op::SetPair, &[b"a", b"b"], &mut Vec::new());
+            frame(DATA, 0, 1, &[0, 0, 0, 0, message.len() as u8], &mut bytes);
+            frame(DATA, 0, 1, message, &mut bytes);
+            frame(HEADERS, FLAG_END_STREAM, 1, b"", &mut bytes);
+            grpc.decode(&bytes, &mut Vec::new()).unwrap().errors.len()
+        };
+        let (header, succeeded, put) = (b"\x0a\x02\x18\x07", b"\x10\x01", b"\x1a\x02\x12\x00");
+        assert_eq!(errors(&[&header[..], succeeded, put, put].concat()), 0);
+        assert_eq!(errors(&[&header[..], succeeded, put].concat()), 1);
+        assert_eq!(errors(&[&header[..], put, put].concat()), 1);
     }
 
     #[test]
@@ -236,7 +303,7 @@ mod tests {
         let (mut bytes, mut out) = (Vec::new(), Vec::new());
         frame(SETTINGS, 0, 0, &[], &mut bytes);
         frame(PING, 0, 0, b"12345678", &mut bytes);
-        Grpc::default().decode(&bytes, &mut out).unwrap();
+        Grpc::new(Vec::new()).decode(&bytes, &mut out).unwrap();
         assert_eq!(out.len(), 2 * FRAME_HEADER_BYTES + 8);
         assert_eq!((out[3], out[4]), (SETTINGS, FLAG_ACK));
     }

@@ -5,8 +5,12 @@
 //! a batch's scheduled time even if the previous batch delayed it, which avoids coordinated
 //! omission.
 
+mod args;
+mod bulk;
+mod checked;
 mod client;
 mod grpc;
+mod keys;
 mod resp;
 mod slots;
 mod wire;
@@ -18,14 +22,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use serde::Serialize;
 
 use crate::error::{BenchError, Tried};
 use crate::machine;
 
-pub(crate) use resp::{Conversation, Reply, ask, command};
+pub(crate) use args::LoadArgs;
+pub(crate) use bulk::{bulk_slot, bulk_write};
+pub(crate) use keys::{Keys, key};
+pub(crate) use resp::{Conversation, Reply, ask};
 pub(crate) use slots::{SLOTS, slot};
 pub(crate) use wire::Dialect;
-pub(crate) use workload::{Access, Workload};
+pub(crate) use workload::{Access, Shape, Workload};
 
 /// How long nothing may be answered before a run is given up.
 const STALL: Duration = Duration::from_secs(10);
@@ -36,7 +44,7 @@ const FILL: Duration = Duration::from_secs(120);
 const FILL_CLIENTS: usize = 16;
 
 /// Which endpoint gets an operation.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Routing {
     /// Every client stays with one endpoint; clients are dealt out evenly.
     PerClient,
@@ -45,7 +53,7 @@ pub(crate) enum Routing {
 }
 
 /// Whom to load.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     /// Where clients connect.
     pub(crate) endpoints: Vec<SocketAddr>,
@@ -55,8 +63,38 @@ pub(crate) struct Target {
     pub(crate) dialect: Dialect,
 }
 
+/// What an error reply or a wrong reply does to a run. A redirect always ends it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnError {
+    /// The run fails.
+    Stop,
+    /// It is counted in [`Measured::errors`], and the run continues.
+    Count,
+}
+
+/// Operations that got an error reply or a wrong reply.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Errors {
+    pub(crate) count: u64,
+    /// The description of the first one.
+    pub(crate) first: Option<String>,
+}
+
+impl Errors {
+    /// Counts one error.
+    pub(crate) fn record(&mut self, description: String) {
+        self.merge(Self { count: 1, first: Some(description) });
+    }
+
+    /// Adds later errors.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.count += other.count;
+        self.first = self.first.take().or(other.first);
+    }
+}
+
 /// What to send, and how long.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Plan {
     /// The operations.
     pub(crate) workload: Workload,
@@ -70,8 +108,10 @@ pub(crate) struct Plan {
     pub(crate) depth: usize,
     /// Bytes of a value.
     pub(crate) value_bytes: usize,
-    /// How many different keys there are.
-    pub(crate) keys: u64,
+    /// The keys that operations use.
+    pub(crate) keys: Keys,
+    /// What a failed operation does to the run.
+    pub(crate) on_error: OnError,
     /// Threads of the load generator.
     pub(crate) threads: usize,
     /// Time before counting starts.
@@ -83,7 +123,7 @@ pub(crate) struct Plan {
 /// What came of it.
 #[derive(Debug)]
 pub(crate) struct Measured {
-    /// Operations answered in the time that counts.
+    /// Operations that succeeded in the time that counts.
     pub(crate) ops: u64,
     /// Their latencies in nanoseconds.
     pub(crate) latency: Histogram<u64>,
@@ -97,6 +137,27 @@ pub(crate) struct Measured {
     pub(crate) other_cpu: f64,
     /// Seconds taken away by the hypervisor in that time.
     pub(crate) steal: f64,
+    /// The fewest successful operations of any client in that time.
+    pub(crate) client_ops_min: u64,
+    /// Failed operations, including those of the warm-up.
+    pub(crate) errors: Errors,
+}
+
+impl Measured {
+    /// Returns the rate of successful operations.
+    pub(crate) fn per_second(&self) -> f64 {
+        self.ops as f64 / self.elapsed.as_secs_f64()
+    }
+
+    /// Returns a quantile of the latency, in milliseconds.
+    pub(crate) fn millis(&self, quantile: f64) -> f64 {
+        self.latency.value_at_quantile(quantile) as f64 / 1e6
+    }
+
+    /// Returns the cores that other processes and the hypervisor used.
+    pub(crate) fn lost_cores(&self) -> f64 {
+        (self.other_cpu + self.steal) / self.elapsed.as_secs_f64()
+    }
 }
 
 /// When a load thread starts to count and when it ends.
@@ -115,8 +176,8 @@ pub(crate) fn histogram() -> Result<Histogram<u64>, BenchError> {
 /// Puts the load on the target; `server_cpu` says how many processor seconds the servers have used.
 ///
 /// # Errors
-/// Any connection that breaks, any error answer, any stall, and a load generator that was the
-/// bottleneck itself: such a run has no figure.
+/// Any connection that breaks, any error under [`OnError::Stop`], any stall, and a load generator
+/// that was the bottleneck itself: such a run has no figure.
 pub(crate) fn run(
     target: &Target,
     plan: &Plan,
@@ -127,7 +188,7 @@ pub(crate) fn run(
     let threads = plan.threads.clamp(1, plan.clients.max(1));
     let workers: Result<Vec<_>, BenchError> = (0..threads)
         .map(|thread| {
-            let (target, plan) = (target.clone(), *plan);
+            let (target, plan) = (target.clone(), plan.clone());
             thread::Builder::new()
                 .name(format!("load-{thread}"))
                 .spawn(move || client::drive(&target, &plan, thread, threads, window))
@@ -140,11 +201,14 @@ pub(crate) fn run(
     thread::sleep(window.until.saturating_duration_since(Instant::now()));
     let after = usage(&server_cpu);
     let (mut latency, mut client_cpu) = (histogram()?, 0.0);
+    let (mut errors, mut client_ops_min) = (Errors::default(), u64::MAX);
     for worker in workers {
         let part =
             worker.join().map_err(|_| BenchError::Usage("a load thread panicked".to_owned()))??;
         latency.add(&part.latency).map_err(|error| BenchError::Usage(error.to_string()))?;
         client_cpu += part.busy;
+        errors.merge(part.errors);
+        client_ops_min = client_ops_min.min(part.client_ops_min);
     }
     let server_cpu = after.servers - before.servers;
     check_client(client_cpu / plan.measured.as_secs_f64(), threads)?;
@@ -156,6 +220,8 @@ pub(crate) fn run(
         client_cpu,
         other_cpu: (after.busy - before.busy - server_cpu - client_cpu).max(0.0),
         steal: after.steal - before.steal,
+        client_ops_min,
+        errors,
     })
 }
 
@@ -176,11 +242,12 @@ pub(crate) fn fill(target: &Target, plan: &Plan) -> Result<(), BenchError> {
     let window = Window { from, until: from + FILL };
     let (workload, access) = (Workload::Fill, Access::Uniform);
     let (clients, depth, rate) = (FILL_CLIENTS, 16, None);
-    let plan = Plan { workload, access, clients, depth, rate, ..*plan };
+    let plan = Plan { workload, access, clients, depth, rate, ..plan.clone() };
+    let keys = plan.keys.count();
     let written = client::drive(target, &plan, 0, 1, window)?.latency.len();
-    if written < plan.keys {
+    if written < keys {
         let seconds = FILL.as_secs();
-        let what = format!("only {written} of {} keys were written within {seconds} s", plan.keys);
+        let what = format!("only {written} of {keys} keys were written within {seconds} s");
         return Err(BenchError::Answer(what));
     }
     Ok(())
@@ -238,7 +305,8 @@ mod tests {
             clients: 1,
             depth: 1,
             value_bytes: 8,
-            keys: 100,
+            keys: Keys::First(100),
+            on_error: OnError::Stop,
             threads: 1,
             warmup: Duration::ZERO,
             measured: Duration::from_millis(900),
@@ -250,6 +318,15 @@ mod tests {
         let target = server("-OVERLOADED try again\r\n", Duration::ZERO);
         let error = run(&target, &plan(Some(100.0)), || 0.0).unwrap_err();
         assert!(error.to_string().contains("OVERLOADED"), "{error}");
+    }
+
+    #[test]
+    fn counted_errors_are_not_operations() {
+        let target = server("-OVERLOADED try again\r\n", Duration::ZERO);
+        let plan = Plan { on_error: OnError::Count, ..plan(Some(100.0)) };
+        let Measured { ops, errors, .. } = run(&target, &plan, || 0.0).unwrap();
+        assert_eq!((ops, errors.first.as_deref()), (0, Some("OVERLOADED try again")));
+        assert!(errors.count > 1);
     }
 
     #[test]

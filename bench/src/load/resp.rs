@@ -4,7 +4,6 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use super::wire::{Decoded, Op, Wire};
 use crate::error::{BenchError, Tried};
 
 /// Replies nested deeper than this are not looked at.
@@ -37,30 +36,6 @@ impl Reply {
     }
 }
 
-/// The Redis protocol on a connection of the load.
-#[derive(Debug)]
-pub(crate) struct Resp;
-
-impl Wire for Resp {
-    fn greet(&mut self, _: &mut Vec<u8>) {}
-
-    fn encode(&mut self, op: Op, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
-        match op {
-            Op::Set => command(&[b"SET", key, value], out),
-            Op::Get => command(&[b"GET", key], out),
-        }
-    }
-
-    fn decode(&mut self, input: &[u8], _: &mut Vec<u8>) -> Result<Decoded, BenchError> {
-        let mut decoded = Decoded::default();
-        while let Some(length) = skip(&input[decoded.consumed..])? {
-            decoded.consumed += length;
-            decoded.answers += 1;
-        }
-        Ok(decoded)
-    }
-}
-
 /// Appends a command.
 pub(crate) fn command(words: &[&[u8]], out: &mut Vec<u8>) {
     header(b'*', words.len(), out);
@@ -71,7 +46,7 @@ pub(crate) fn command(words: &[&[u8]], out: &mut Vec<u8>) {
     }
 }
 
-fn header(kind: u8, number: usize, out: &mut Vec<u8>) {
+pub(super) fn header(kind: u8, number: usize, out: &mut Vec<u8>) {
     out.push(kind);
     // Room for the digits of any usize; the load would otherwise spend its time in `format!`.
     let mut digits = [0u8; 20];
@@ -89,27 +64,6 @@ fn header(kind: u8, number: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The length of the reply at the front, without making anything of it; an error reply is an error.
-fn skip(input: &[u8]) -> Result<Option<usize>, BenchError> {
-    let Some(end) = line_end(input) else {
-        return Ok(None);
-    };
-    let line = &input[..end];
-    match line.first() {
-        Some(b'+' | b':' | b'_') => Ok(Some(end + 2)),
-        Some(b'$') if &line[1..] == b"-1" => Ok(Some(end + 2)),
-        Some(b'$') => {
-            let whole = end + 2 + number(&line[1..])? + 2;
-            Ok((input.len() >= whole).then_some(whole))
-        }
-        _ => {
-            let text = String::from_utf8_lossy(line).into_owned();
-            let moved = line.starts_with(b"-MOVED");
-            Err(if moved { BenchError::Moved(text) } else { BenchError::Answer(text) })
-        }
-    }
-}
-
 fn line_end(input: &[u8]) -> Option<usize> {
     input.windows(2).position(|pair| pair == b"\r\n")
 }
@@ -120,7 +74,7 @@ fn number(digits: &[u8]) -> Result<usize, BenchError> {
 }
 
 /// The reply at the front and its length.
-fn parse(input: &[u8], depth: usize) -> Result<Option<(Reply, usize)>, BenchError> {
+pub(super) fn parse(input: &[u8], depth: usize) -> Result<Option<(Reply, usize)>, BenchError> {
     let Some(end) = line_end(input) else {
         return Ok(None);
     };
@@ -224,26 +178,6 @@ impl Conversation {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_command_is_framed() {
-        let mut out = Vec::new();
-        Resp.encode(Op::Set, b"k", b"0123456789", &mut out);
-        assert_eq!(out, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$10\r\n0123456789\r\n");
-    }
-
-    #[test]
-    fn answers_are_counted_and_rests_are_kept() {
-        let input = b"+OK\r\n$3\r\nabc\r\n$-1\r\n:7\r\n$5\r\nab";
-        let decoded = Resp.decode(input, &mut Vec::new()).unwrap();
-        assert_eq!((decoded.answers, decoded.consumed), (4, input.len() - 6));
-    }
-
-    #[test]
-    fn an_error_answer_spoils_the_run() {
-        let error = Resp.decode(b"+OK\r\n-MOVED 1 x\r\n", &mut Vec::new());
-        assert!(error.unwrap_err().to_string().contains("MOVED 1 x"));
-    }
 
     #[test]
     fn nested_replies_are_parsed_whole_or_not_at_all() {

@@ -2,8 +2,9 @@
 
 use crate::error::BenchError;
 
+use super::checked::Resp;
 use super::grpc::Grpc;
-use super::resp::Resp;
+use super::{Plan, Workload};
 
 /// An operation of the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +13,12 @@ pub(crate) enum Op {
     Set,
     /// Read a random key, linearizably where the server can.
     Get,
+    /// Write two keys atomically.
+    SetPair,
+    /// Read two keys atomically. RESP only.
+    GetPair,
+    /// Increment two counters atomically. RESP only.
+    IncrementPair,
 }
 
 /// The protocols the load can speak.
@@ -24,12 +31,14 @@ pub(crate) enum Dialect {
 }
 
 /// What a look at received bytes gave.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decoded {
     /// Bytes that are done with.
     pub(crate) consumed: usize,
-    /// Operations answered.
+    /// Operations answered, including those that failed.
     pub(crate) answers: usize,
+    /// One description per operation that got an error or a wrong reply.
+    pub(crate) errors: Vec<String>,
 }
 
 /// One connection's protocol, without its socket.
@@ -37,17 +46,19 @@ pub(crate) trait Wire {
     /// Appends what a new connection says first.
     fn greet(&mut self, out: &mut Vec<u8>);
 
-    /// Appends an operation.
-    fn encode(&mut self, op: Op, key: &[u8], value: &[u8], out: &mut Vec<u8>);
+    /// Appends an operation on one key, or on the two keys of a pair.
+    fn encode(&mut self, op: Op, keys: &[&[u8]], out: &mut Vec<u8>);
 
     /// Looks at received bytes; appends to `out` what the protocol itself must answer.
     fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<Decoded, BenchError>;
 }
 
 /// A fresh connection's protocol.
-pub(crate) fn wire(dialect: Dialect) -> Box<dyn Wire> {
+pub(crate) fn wire(dialect: Dialect, plan: &Plan) -> Box<dyn Wire> {
+    let value = vec![b'x'; plan.value_bytes];
     match dialect {
-        Dialect::Resp => Box::new(Resp),
-        Dialect::Etcd => Box::<Grpc>::default(),
+        // YCSB D may read a key before its insert has been applied.
+        Dialect::Resp => Box::new(Resp::new(&value, plan.workload == Workload::YcsbD)),
+        Dialect::Etcd => Box::new(Grpc::new(value)),
     }
 }

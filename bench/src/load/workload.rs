@@ -1,9 +1,40 @@
 //! Workloads and key distributions.
 
+use std::fmt;
+
 use serde::Serialize;
 
 use super::wire::Op;
 use crate::random::next_random;
+use crate::report::shown;
+
+/// One kind of load.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub(crate) struct Shape {
+    /// What clients do.
+    pub(crate) workload: Workload,
+    /// How many there are.
+    pub(crate) clients: usize,
+    /// Operations that each of them has under way.
+    pub(crate) depth: usize,
+    /// Operations per second of all together; none: as many as are answered.
+    pub(crate) rate: Option<f64>,
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { workload, clients, depth, rate } = self;
+        let s = if *clients == 1 { "" } else { "s" };
+        write!(f, "{}, {clients} client{s}", workload.title())?;
+        if *depth > 1 {
+            write!(f, " × {depth}")?;
+        }
+        match rate {
+            Some(rate) => write!(f, ", {}/s asked", shown(*rate)),
+            None => Ok(()),
+        }
+    }
+}
 
 /// What clients do. The letters are the core workloads of YCSB; its E scans ranges, which a store
 /// of hashed slots does not have.
@@ -27,6 +58,15 @@ pub(crate) enum Workload {
     /// Write every key once, and end.
     #[value(skip)]
     Fill,
+    /// Atomic writes of two keys.
+    #[value(skip)]
+    Mset,
+    /// Atomic reads of two keys.
+    #[value(skip)]
+    Mget,
+    /// MULTI, an INCR of each of two keys, and EXEC.
+    #[value(skip)]
+    Exec,
 }
 
 /// Which keys are popular.
@@ -56,12 +96,15 @@ impl Workload {
             Self::YcsbD => "YCSB D",
             Self::YcsbF => "YCSB F",
             Self::Fill => "fill",
+            Self::Mset => "MSET",
+            Self::Mget => "MGET",
+            Self::Exec => "MULTI/EXEC",
         }
     }
 
     /// Whether it reads: the keys must be there then.
     pub(crate) fn reads(self) -> bool {
-        !matches!(self, Self::Set | Self::Fill)
+        !matches!(self, Self::Set | Self::Fill | Self::Mset | Self::Exec)
     }
 
     /// Whether operations follow from the answers to earlier ones: then one is under way at a time.
@@ -71,7 +114,10 @@ impl Workload {
 
     /// How keys are chosen if nobody says so.
     pub(crate) fn access(self) -> Access {
-        if matches!(self, Self::Set | Self::Get) { Access::Uniform } else { Access::Zipf }
+        match self {
+            Self::YcsbA | Self::YcsbB | Self::YcsbC | Self::YcsbD | Self::YcsbF => Access::Zipf,
+            _ => Access::Uniform,
+        }
     }
 }
 
@@ -121,6 +167,9 @@ impl Chooser {
             Workload::Fill if self.next >= self.keys => return None,
             Workload::Fill => (Op::Set, self.fresh()),
             Workload::Set => (Op::Set, self.key()),
+            Workload::Mset => (Op::SetPair, self.key()),
+            Workload::Mget => (Op::GetPair, self.key()),
+            Workload::Exec => (Op::IncrementPair, self.key()),
             Workload::Get | Workload::YcsbC => (Op::Get, self.key()),
             Workload::YcsbA if percent < 50 => (Op::Set, self.key()),
             Workload::YcsbB if percent < 5 => (Op::Set, self.key()),

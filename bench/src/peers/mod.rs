@@ -5,6 +5,7 @@ mod etcd;
 mod flaredb;
 mod redis;
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -122,11 +123,27 @@ impl Peer {
 }
 
 impl Running {
+    /// Takes over the processes of a FlareDB cluster, once they have come to rest.
+    pub(crate) fn of_cluster(servers: Vec<Server>, node: SocketAddr) -> Result<Self, BenchError> {
+        let mut running = Self { servers, target: flaredb::target(node)? };
+        running.come_to_rest();
+        running.target = flaredb::target(node)?;
+        Ok(running)
+    }
+
+    /// Fails with [`BenchError::Moved`] if the leaders are no longer those of `target`.
+    pub(crate) fn check_leaders(&self) -> Result<(), BenchError> {
+        if flaredb::target(self.target.endpoints[0])? == self.target {
+            return Ok(());
+        }
+        Err(BenchError::Moved("CLUSTER SLOTS has changed".to_owned()))
+    }
+
     /// Does something that no leader may change during. If one does, looks who leads now, and
     /// begins again.
     pub(crate) fn steadily<T>(
         &mut self,
-        act: impl Fn(&Self) -> Result<T, BenchError>,
+        mut act: impl FnMut(&Self) -> Result<T, BenchError>,
     ) -> Result<T, BenchError> {
         for _ in 0..MOVES_MAX {
             match act(self) {

@@ -9,10 +9,8 @@ use serde::Serialize;
 
 use crate::error::BenchError;
 use crate::machine::Machine;
-use crate::nodes::Nodes;
-use crate::peers::{FlaredbOptions, flaredb_program};
+use crate::nodes::{Nodes, NodesArgs};
 use crate::probe::{Latency, Probe};
-use crate::process::Scratch;
 use crate::report::{Axis, Better, Chart, Figures, Line, Role};
 
 const EXAMPLES: &str = "Examples:
@@ -56,12 +54,8 @@ pub(crate) struct FaultsArgs {
     /// Total rate of 128-byte SETs, per second.
     #[arg(long, default_value_t = 1000)]
     pub(crate) rate: u64,
-    /// Directory for temporary data, on the disk under test (not tmpfs).
-    #[arg(long, default_value = ".")]
-    pub(crate) dir: PathBuf,
-    /// Path of the flaredb binary [default: next to this executable, then on PATH].
-    #[arg(long)]
-    pub(crate) flaredb: Option<PathBuf>,
+    #[command(flatten)]
+    nodes: NodesArgs,
     /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
@@ -108,9 +102,8 @@ pub(crate) fn run(args: &FaultsArgs) -> Result<FaultsReport, BenchError> {
 }
 
 fn measure(args: &FaultsArgs, fault: Fault) -> Result<Course, BenchError> {
-    let options = FlaredbOptions { binary: args.flaredb.clone(), ..FlaredbOptions::default() };
-    let scratch = Scratch::new(&args.dir, "faults")?;
-    let mut nodes = Nodes::start(flaredb_program(&options)?, scratch.path(), GROUPS, "")?;
+    let scratch = args.nodes.scratch("faults")?;
+    let mut nodes = args.nodes.start(&scratch, GROUPS)?;
     let probe = Probe::start(&nodes, 0, args.rate)?;
     let wait = |time| {
         thread::sleep(time);

@@ -9,4 +9,5 @@ pub(crate) mod limits;
 pub(crate) mod reshard;
 pub(crate) mod scale;
 pub(crate) mod shards;
+pub(crate) mod txn;
 pub(crate) mod wal;

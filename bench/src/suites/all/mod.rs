@@ -175,6 +175,7 @@ fn measure(line: &str, dir: &Path) -> Result<Found, BenchError> {
             figures(report.figures, report.verdicts)
         }
         Suite::Reshard(args) => suites::reshard::run(&args)?.found(),
+        Suite::Txn(args) => suites::txn::run(&args)?.found(),
         _ => {
             return Err(BenchError::Usage(format!("not a suite that `bench all` can run: {line}")));
         }

@@ -24,7 +24,7 @@ impl Plan {
     }
 }
 
-pub(super) const PARTS: [Plan; 10] = [
+pub(super) const PARTS: [Plan; 11] = [
     Plan {
         title: "Hardware limits",
         words: "Upper bounds for any system on this machine: durable writes with direct I/O, \
@@ -144,6 +144,15 @@ pub(super) const PARTS: [Plan; 10] = [
                 primaries with appendfsync always, each with two asynchronous replicas.",
         quick: &["reshard --bytes 128MiB --seconds 3"],
         thorough: &["reshard --bytes 1GiB --seconds 10 --rounds 3"],
+        proofs: &[],
+    },
+    Plan {
+        title: "Transactions, forwarding and cuts",
+        words: "Atomic operations on two keys in different groups, against etcd's Txn and one \
+                Redis with appendfsync always. Single-key commands through the standalone port of \
+                a node that must forward them. Write latency while consistent cuts are taken.",
+        quick: &["txn --part transactions,forwarding,cuts --rounds 1"],
+        thorough: &["txn --part transactions,forwarding,cuts --seconds 3 --rounds 5"],
         proofs: &[],
     },
 ];

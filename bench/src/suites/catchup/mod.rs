@@ -10,10 +10,8 @@ use serde::Serialize;
 
 use crate::error::BenchError;
 use crate::machine::Machine;
-use crate::nodes::Nodes;
-use crate::peers::{FlaredbOptions, flaredb_program};
+use crate::nodes::{Nodes, NodesArgs};
 use crate::probe::{Latency, Probe};
-use crate::process::Scratch;
 use crate::report::{Asked, Better, Figures, Goal, Role, Verdict, judge, print_goals};
 
 use fill::fill;
@@ -52,15 +50,8 @@ pub(crate) struct CatchupArgs {
     /// Duration of the warm-up and of each baseline phase, in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Directory for temporary data, on the disk under test (not tmpfs).
-    #[arg(long, default_value = ".")]
-    dir: PathBuf,
-    /// Path of the flaredb binary [default: next to this executable, then on PATH].
-    #[arg(long)]
-    flaredb: Option<PathBuf>,
-    /// Extra line for each node's config file, such as `snapshot_log_bytes = 1000000` (repeatable).
-    #[arg(long = "setting")]
-    settings: Vec<String>,
+    #[command(flatten)]
+    nodes: NodesArgs,
     /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
@@ -92,11 +83,8 @@ pub(crate) fn run(args: &CatchupArgs) -> Result<CatchupReport, BenchError> {
     let machine = Machine::look();
     machine.print();
     println!();
-    let options = FlaredbOptions { binary: args.flaredb.clone(), ..FlaredbOptions::default() };
-    let scratch = Scratch::new(&args.dir, "catchup")?;
-    let program = flaredb_program(&options)?;
-    let settings = args.settings.join("\n");
-    let mut nodes = Nodes::start(program, scratch.path(), GROUPS, &settings)?;
+    let scratch = args.nodes.scratch("catchup")?;
+    let mut nodes = args.nodes.start(&scratch, GROUPS)?;
     let probe = Probe::start(&nodes, FILLED, args.rate)?;
     let quiet = Duration::from_secs(args.seconds);
     let mut phases = Vec::new();

@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 
 use super::{ClusterPlan, Shape};
 use crate::error::BenchError;
-use crate::load::{Access, Workload};
+use crate::load::{Access, LoadArgs, Workload};
 use crate::peers::{FlaredbOptions, Peer};
 
 const EXAMPLES: &str = "Examples:
@@ -64,28 +64,14 @@ pub(crate) struct ClusterArgs {
     /// scheduled time [default: closed loop].
     #[arg(long, value_delimiter = ',')]
     rate: Vec<f64>,
-    /// Value size, in bytes.
-    #[arg(long, default_value_t = 128)]
-    bytes: usize,
-    /// Number of distinct keys.
-    #[arg(long, default_value_t = 100_000)]
-    keys: u64,
     /// Duration of each measurement, in seconds, after a warm-up of up to 1 s.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
     /// Number of rounds; each starts every system with empty data.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Seconds to wait at most for an idle machine before each measurement [default: no wait].
-    #[arg(long)]
-    quiet: Option<u64>,
-    /// Retry a measurement (up to 8 attempts) if other processes and the hypervisor used more than
-    /// this many cores [default: no retry].
-    #[arg(long)]
-    lost_max: Option<f64>,
-    /// Number of load generator threads.
-    #[arg(long, default_value_t = 1)]
-    threads: usize,
+    #[command(flatten)]
+    load: LoadArgs,
     /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     dir: PathBuf,
@@ -104,8 +90,8 @@ impl ClusterArgs {
     /// Every load that follows from the lists, on everybody who was named.
     pub(crate) fn plan(self) -> Result<ClusterPlan, BenchError> {
         let zero = self.clients.contains(&0) || self.pipeline.contains(&0) || self.seconds == 0;
-        if zero || self.keys == 0 || self.rate.iter().any(|rate| rate.is_nan() || *rate <= 0.0) {
-            let zero = "--clients, --pipeline, --rate, --keys and --seconds must be positive";
+        if zero || self.rate.iter().any(|rate| rate.is_nan() || *rate <= 0.0) {
+            let zero = "--clients, --pipeline, --rate and --seconds must be positive";
             return Err(BenchError::Usage(zero.to_owned()));
         }
         if self.op.iter().any(|op| op.waits()) && self.pipeline.iter().any(|depth| *depth > 1) {
@@ -139,13 +125,9 @@ impl ClusterArgs {
                 arguments: self.flaredb_args,
                 at: self.at,
             },
-            value_bytes: self.bytes,
-            keys: self.keys,
-            threads: self.threads,
+            load: self.load,
             measured: Duration::from_secs(self.seconds),
             rounds: self.rounds,
-            quiet: self.quiet.map(Duration::from_secs),
-            lost_max: self.lost_max,
             folder: self.dir,
         })
     }

@@ -5,7 +5,6 @@ mod charts;
 mod figures;
 mod table;
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,46 +13,16 @@ use serde::Serialize;
 
 use crate::error::BenchError;
 use crate::limits::{self, DiskRate, Loopback};
-use crate::load::{self, Access, Measured, Plan, Workload};
-use crate::machine::{self, Machine};
-use crate::peers::{FlaredbOptions, Peer, Running};
+use crate::load::{self, Access, LoadArgs, Measured, Plan, Shape};
+use crate::machine::Machine;
+use crate::peers::{FlaredbOptions, Peer};
 use crate::process::Scratch;
-use crate::report::{Figures, Verdict, judge, print_goals, shown};
+use crate::report::{Figures, Verdict, judge, print_goals};
 use crate::suites::limits::print_disk;
 pub(crate) use args::ClusterArgs;
 
-/// How often a run is repeated when it was disturbed; the last one counts, with what disturbed it.
-const ATTEMPTS_MAX: usize = 8;
 /// Seconds that the limits are measured in each round.
 const LIMITS: Duration = Duration::from_secs(1);
-
-/// One kind of load.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub(crate) struct Shape {
-    /// What clients do.
-    pub(crate) workload: Workload,
-    /// How many there are.
-    pub(crate) clients: usize,
-    /// Operations that each of them has under way.
-    pub(crate) depth: usize,
-    /// Operations per second of all together; none: as many as are answered.
-    pub(crate) rate: Option<f64>,
-}
-
-impl fmt::Display for Shape {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { workload, clients, depth, rate } = self;
-        let s = if *clients == 1 { "" } else { "s" };
-        write!(f, "{}, {clients} client{s}", workload.title())?;
-        if *depth > 1 {
-            write!(f, " × {depth}")?;
-        }
-        match rate {
-            Some(rate) => write!(f, ", {}/s asked", shown(*rate)),
-            None => Ok(()),
-        }
-    }
-}
 
 /// What to measure.
 #[derive(Clone, Debug)]
@@ -62,13 +31,9 @@ pub(crate) struct ClusterPlan {
     pub(crate) flaredb: FlaredbOptions,
     pub(crate) shapes: Vec<Shape>,
     pub(crate) access: Option<Access>,
-    pub(crate) value_bytes: usize,
-    pub(crate) keys: u64,
-    pub(crate) threads: usize,
+    pub(crate) load: LoadArgs,
     pub(crate) measured: Duration,
     pub(crate) rounds: usize,
-    pub(crate) quiet: Option<Duration>,
-    pub(crate) lost_max: Option<f64>,
     pub(crate) folder: PathBuf,
 }
 
@@ -179,7 +144,9 @@ fn measure(
             if !there {
                 load::fill(&running.target, &plan.load(shape))?;
             }
-            undisturbed(plan, peer, shape, round, running)
+            let label = format!("round {round}  {:<26}", peer.title());
+            let once = || load::run(&running.target, &plan.load(shape), || running.cpu_seconds());
+            Ok(figures(peer, shape, round, plan.load.undisturbed(&label, once)?))
         });
         match run {
             Ok(run) => {
@@ -197,58 +164,21 @@ fn measure(
 
 impl ClusterPlan {
     fn load(&self, shape: Shape) -> Plan {
-        Plan {
-            workload: shape.workload,
-            access: self.access.unwrap_or(shape.workload.access()),
-            rate: shape.rate,
-            clients: shape.clients,
-            depth: shape.depth,
-            value_bytes: self.value_bytes,
-            keys: self.keys,
-            threads: self.threads,
-            warmup: (self.measured / 2).min(Duration::from_secs(1)),
-            measured: self.measured,
-        }
-    }
-}
-
-/// One run; again, if others took too much of the processors meanwhile.
-fn undisturbed(
-    plan: &ClusterPlan,
-    peer: Peer,
-    shape: Shape,
-    round: usize,
-    running: &Running,
-) -> Result<Run, BenchError> {
-    let mut attempt = 1;
-    loop {
-        if plan.quiet.is_some_and(|patience| !machine::wait_until_quiet(patience)) {
-            println!("round {round}  machine still busy after the --quiet timeout; continuing");
-        }
-        let measured = load::run(&running.target, &plan.load(shape), || running.cpu_seconds())?;
-        let run = figures(peer, shape, round, measured);
-        let lost = run.other_cores + run.stolen_cores;
-        if plan.lost_max.is_none_or(|max| lost <= max) || attempt == ATTEMPTS_MAX {
-            return Ok(run);
-        }
-        println!(
-            "round {round}  {:<26} repeating: lost {lost:.2} cores to other work",
-            peer.title()
-        );
-        attempt += 1;
+        let warmup = (self.measured / 2).min(Duration::from_secs(1));
+        let plan = self.load.plan(shape, warmup, self.measured);
+        Plan { access: self.access.unwrap_or(plan.access), ..plan }
     }
 }
 
 fn figures(peer: Peer, shape: Shape, round: usize, measured: Measured) -> Run {
     let seconds = measured.elapsed.as_secs_f64();
-    let millis = |q| measured.latency.value_at_quantile(q) as f64 / 1e6;
     Run {
         peer,
         shape,
         round,
-        per_second: measured.ops as f64 / seconds,
-        p50_millis: millis(0.5),
-        p99_millis: millis(0.99),
+        per_second: measured.per_second(),
+        p50_millis: measured.millis(0.5),
+        p99_millis: measured.millis(0.99),
         server_cores: measured.server_cpu / seconds,
         // Nobody here knows what servers elsewhere take.
         per_cpu_second: match measured.server_cpu {

@@ -1,7 +1,6 @@
 //! FlareDB: group 1 hands half of its slots to group 2.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -23,8 +22,7 @@ pub(super) struct Flaredb {
 }
 
 impl Flaredb {
-    pub(super) fn start(program: PathBuf, dir: &Path, settings: &str) -> Result<Self, BenchError> {
-        let nodes = Nodes::start(program, dir, 1, settings)?;
+    pub(super) fn new(nodes: Nodes) -> Result<Self, BenchError> {
         let control = Conversation::open(nodes.client(1), REPLY_TIMEOUT)?;
         Ok(Self { nodes, control })
     }

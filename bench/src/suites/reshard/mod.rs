@@ -13,8 +13,8 @@ use clap::Args;
 use crate::error::BenchError;
 use crate::load::SLOTS;
 use crate::machine::Machine;
-use crate::peers::{FlaredbOptions, flaredb_program};
-use crate::process::{Scratch, on_path};
+use crate::nodes::NodesArgs;
+use crate::process::on_path;
 use crate::report::print_goals;
 
 use flaredb::Flaredb;
@@ -49,15 +49,8 @@ pub(crate) struct ReshardArgs {
     /// Number of rounds; each starts new clusters.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
-    /// Directory for temporary data, on the disk under test (not tmpfs).
-    #[arg(long, default_value = ".")]
-    dir: PathBuf,
-    /// Path of the flaredb binary [default: next to this executable, then on PATH].
-    #[arg(long)]
-    flaredb: Option<PathBuf>,
-    /// Extra line for each node's config file, such as `snapshot_log_bytes = 1000000` (repeatable).
-    #[arg(long = "setting")]
-    settings: Vec<String>,
+    #[command(flatten)]
+    nodes: NodesArgs,
     /// Path of valkey-server, version 9 or later [default: on PATH, or else skipped].
     #[arg(long)]
     valkey: Option<PathBuf>,
@@ -81,8 +74,6 @@ fn size(text: &str) -> Result<u64, String> {
 pub(crate) fn run(args: &ReshardArgs) -> Result<ReshardReport, BenchError> {
     let machine = Machine::look();
     machine.print();
-    let options = FlaredbOptions { binary: args.flaredb.clone(), ..FlaredbOptions::default() };
-    let flaredb = flaredb_program(&options)?;
     let valkey = args.valkey.clone().or_else(|| on_path("valkey-server"));
     let valkey = match valkey::check(valkey) {
         Ok(program) => Some(program),
@@ -96,10 +87,9 @@ pub(crate) fn run(args: &ReshardArgs) -> Result<ReshardReport, BenchError> {
     for round in 0..args.rounds {
         // The order alternates, so that neither system always runs after the other.
         for is_ours in [round % 2 == 0, round % 2 == 1] {
-            let scratch = Scratch::new(&args.dir, "reshard")?;
+            let scratch = args.nodes.scratch("reshard")?;
             if is_ours {
-                let settings = args.settings.join("\n");
-                let mut system = Flaredb::start(flaredb.clone(), scratch.path(), &settings)?;
+                let mut system = Flaredb::new(args.nodes.start(&scratch, 1)?)?;
                 ours.push(measure(&mut system, args)?);
             } else if let Some(program) = &valkey {
                 let mut system = Valkey::start(program, scratch.path(), args.valkey_replicas)?;

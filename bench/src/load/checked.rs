@@ -1,0 +1,163 @@
+//! The load's operations in RESP, and the check of each reply against its operation.
+
+use std::collections::VecDeque;
+
+use super::resp::{Reply, command, header, parse};
+use super::wire::{Decoded, Op, Wire};
+use crate::error::BenchError;
+
+/// One connection to a Redis-compatible server.
+#[derive(Debug)]
+pub(super) struct Resp {
+    value: Vec<u8>,
+    /// The encoded replies to a GET and to an MGET of two keys.
+    get_reply: Vec<u8>,
+    mget_reply: Vec<u8>,
+    /// Whether a GET may find no value.
+    may_miss: bool,
+    in_flight: VecDeque<Op>,
+}
+
+impl Resp {
+    /// `value` is written by every write, and expected from every read.
+    pub(super) fn new(value: &[u8], may_miss: bool) -> Self {
+        let mut get_reply = Vec::new();
+        header(b'$', value.len(), &mut get_reply);
+        get_reply.extend([value, b"\r\n"].concat());
+        let mget_reply = [b"*2\r\n", &get_reply[..], &get_reply].concat();
+        Self { value: value.to_vec(), get_reply, mget_reply, may_miss, in_flight: VecDeque::new() }
+    }
+
+    /// Returns the length of the operation's replies, and their description if they are wrong.
+    /// Returns `None` if they are incomplete.
+    fn check(&self, op: Op, input: &[u8]) -> Result<Option<(usize, Option<String>)>, BenchError> {
+        let (expected, count): (Option<&[u8]>, _) = match op {
+            Op::Set | Op::SetPair => (Some(b"+OK\r\n"), 1),
+            Op::Get => (Some(&self.get_reply), 1),
+            Op::GetPair => (Some(&self.mget_reply), 1),
+            Op::IncrementPair => (None, 4),
+        };
+        if let Some(expected) = expected.filter(|expected| input.starts_with(expected)) {
+            return Ok(Some((expected.len(), None)));
+        }
+        let (mut replies, mut length) = (Vec::new(), 0);
+        for _ in 0..count {
+            let Some((reply, used)) = parse(&input[length..], 0)? else { return Ok(None) };
+            replies.push(reply);
+            length += used;
+        }
+        let is_right = match op {
+            Op::Get => self.may_miss && replies == [Reply::Nil],
+            Op::IncrementPair => is_atomic_increment(&replies),
+            Op::Set | Op::SetPair | Op::GetPair => false,
+        };
+        let error = replies.into_iter().find_map(|reply| match reply {
+            Reply::Error(text) => Some(text),
+            _ => None,
+        });
+        let wrong = || format!("wrong reply: {}", input[..length.min(80)].escape_ascii());
+        match error {
+            Some(text) if text.starts_with("MOVED") => Err(BenchError::Moved(text)),
+            error => Ok(Some((length, error.or_else(|| (!is_right).then(wrong))))),
+        }
+    }
+}
+
+/// The two counters of a pair are only incremented together, so they must be equal.
+fn is_atomic_increment(replies: &[Reply]) -> bool {
+    let [Reply::Text(multi), Reply::Text(first), Reply::Text(second), Reply::List(exec)] = replies
+    else {
+        return false;
+    };
+    let is_queued = multi == b"OK" && first == b"QUEUED" && second == b"QUEUED";
+    is_queued && matches!(exec[..], [Reply::Integer(a), Reply::Integer(b)] if a == b && a > 0)
+}
+
+impl Wire for Resp {
+    fn greet(&mut self, _: &mut Vec<u8>) {}
+
+    fn encode(&mut self, op: Op, keys: &[&[u8]], out: &mut Vec<u8>) {
+        let value = &self.value;
+        match op {
+            Op::Set => command(&[b"SET", keys[0], value], out),
+            Op::Get => command(&[b"GET", keys[0]], out),
+            Op::SetPair => command(&[b"MSET", keys[0], value, keys[1], value], out),
+            Op::GetPair => command(&[b"MGET", keys[0], keys[1]], out),
+            Op::IncrementPair => {
+                command(&[b"MULTI"], out);
+                keys.iter().for_each(|key| command(&[b"INCR", key], out));
+                command(&[b"EXEC"], out);
+            }
+        }
+        self.in_flight.push_back(op);
+    }
+
+    fn decode(&mut self, input: &[u8], _: &mut Vec<u8>) -> Result<Decoded, BenchError> {
+        let mut decoded = Decoded::default();
+        while decoded.consumed < input.len() {
+            let unasked = || BenchError::Answer("more replies than requests".to_owned());
+            let op = *self.in_flight.front().ok_or_else(unasked)?;
+            let Some((length, error)) = self.check(op, &input[decoded.consumed..])? else { break };
+            self.in_flight.pop_front();
+            decoded.consumed += length;
+            decoded.answers += 1;
+            decoded.errors.extend(error);
+        }
+        Ok(decoded)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decode(ops: &[Op], input: &str) -> Result<Decoded, BenchError> {
+        let mut resp = Resp::new(b"abc", false);
+        ops.iter().for_each(|op| resp.encode(*op, &[b"a", b"b"], &mut Vec::new()));
+        resp.decode(input.as_bytes(), &mut Vec::new())
+    }
+
+    #[test]
+    fn a_command_is_framed() {
+        let mut out = Vec::new();
+        Resp::new(b"0123456789", false).encode(Op::Set, &[b"k"], &mut out);
+        assert_eq!(out, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$10\r\n0123456789\r\n");
+    }
+
+    #[test]
+    fn an_operation_is_answered_by_its_last_byte() {
+        for (op, reply) in [
+            (Op::SetPair, "+OK\r\n"),
+            (Op::Get, "$3\r\nabc\r\n"),
+            (Op::GetPair, "*2\r\n$3\r\nabc\r\n$3\r\nabc\r\n"),
+            (Op::IncrementPair, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:7\r\n:7\r\n"),
+        ] {
+            for end in 0..reply.len() {
+                let decoded = decode(&[op, op], &format!("{reply}{}", &reply[..end])).unwrap();
+                assert_eq!(decoded, Decoded { consumed: reply.len(), answers: 1, errors: vec![] });
+            }
+        }
+    }
+
+    #[test]
+    fn wrong_replies_and_errors_are_reported() {
+        for (op, reply) in [
+            (Op::SetPair, "-CROSSSLOT keys\r\n"),
+            (Op::Get, "$-1\r\n"),
+            (Op::Get, "$3\r\nabd\r\n"),
+            (Op::GetPair, "*2\r\n$3\r\nabc\r\n$-1\r\n"),
+            (Op::IncrementPair, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:7\r\n:6\r\n"),
+            (Op::IncrementPair, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*-1\r\n"),
+            (Op::IncrementPair, "+OK\r\n+QUEUED\r\n-CROSSSLOT keys\r\n-EXECABORT\r\n"),
+        ] {
+            let decoded = decode(&[op, Op::Set], &format!("{reply}+OK\r\n")).unwrap();
+            assert_eq!((decoded.answers, decoded.errors.len()), (2, 1), "{reply}");
+        }
+    }
+
+    #[test]
+    fn redirects_and_extra_replies_end_the_run() {
+        assert!(matches!(decode(&[Op::Set], "-MOVED 1 x\r\n"), Err(BenchError::Moved(_))));
+        assert!(matches!(decode(&[Op::Set], "+OK\r\n+OK\r\n"), Err(BenchError::Answer(_))));
+    }
+}
