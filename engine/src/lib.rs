@@ -33,6 +33,10 @@ mod api;
 mod host;
 mod io;
 mod node;
+#[cfg(feature = "planted-bugs")]
+pub mod plant;
+#[cfg(not(feature = "planted-bugs"))]
+mod plant;
 mod shard;
 mod telemetry;
 mod transport;
@@ -51,7 +55,10 @@ pub use api::protocol::{
 };
 pub use api::report::{GroupReport, PeerReport};
 pub use api::request::{Op, Outcome, RequestError};
-pub use api::state_machine::{ApplyBatch, Replies, StateMachine};
+pub use api::state_machine::{Admission, ApplyBatch, Replies, StateMachine};
+pub use api::transactions::{
+    Decision, Part, Participant, Scope, TransactionId, TransactionStats, Transactions,
+};
 pub use api::view::{GROUP_NUMBER_MAX, GroupSpec, NodeSpec, NodeView, shard_of};
 pub use host::handle::ShardHandle;
 pub use io::identity::{key_groups_of, shards_of};

@@ -52,6 +52,14 @@ struct Channel {
     inbox: BytesMut,
 }
 
+impl Channel {
+    /// The part of a packet's data that comes next in the stream.
+    fn new_bytes<'a>(&self, offset: u64, data: &'a [u8]) -> &'a [u8] {
+        let duplicate = self.received.checked_sub(offset).and_then(|n| usize::try_from(n).ok());
+        duplicate.and_then(|bytes| data.get(bytes..)).unwrap_or_default()
+    }
+}
+
 /// Why [`Mailbox::send`] failed. The message was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -127,14 +135,33 @@ impl Mailbox {
         Some(self.accept(packet, reply).unwrap_or_default())
     }
 
-    fn accept(&mut self, mut packet: &[u8], reply: &mut Vec<u8>) -> Option<Messages> {
+    /// Returns the messages that [`Mailbox::receive`] would yield now, without any change.
+    pub fn peek(&self, command: &Bytes) -> Option<Messages> {
+        let ([from, _, offset], data) = self.parse(command.strip_prefix(self.prefix)?)?;
+        let unused = Channel::default();
+        let channel = self.channels.get(&GroupId(from)).unwrap_or(&unused);
+        let new = channel.new_bytes(offset, data);
+        let length = channel.inbox.first_chunk().map_or(0, |first| u32::from_le_bytes(*first));
+        let mut framed = match channel.inbox.len() {
+            0 => command.slice_ref(new),
+            held if held + new.len() < 4 + length as usize => Bytes::new(),
+            _ => [&channel.inbox[..], new].concat().into(),
+        };
+        framed.truncate(if channel.closed { 0 } else { complete_bytes(&framed) });
+        Some(Messages { from: GroupId(from), framed })
+    }
+
+    /// The sender, acknowledged offset, data offset and data of a packet for this group.
+    fn parse<'a>(&self, mut packet: &'a [u8]) -> Option<([u64; 3], &'a [u8])> {
         if packet.len() < HEADER_BYTES || packet.get_u8() != FORMAT {
             return None;
         }
         let [from, to, acked, offset] = [(); 4].map(|()| packet.get_u64_le());
-        if GroupId(to) != self.group {
-            return None;
-        }
+        (GroupId(to) == self.group).then_some(([from, acked, offset], packet))
+    }
+
+    fn accept(&mut self, packet: &[u8], reply: &mut Vec<u8>) -> Option<Messages> {
+        let ([from, acked, offset], data) = self.parse(packet)?;
         let channel =
             Some(self.channels.entry(GroupId(from)).or_default()).filter(|c| !c.closed)?;
         let trimmed = usize::try_from(acked.saturating_sub(channel.acked)).ok();
@@ -143,8 +170,7 @@ impl Mailbox {
         channel.acked += trimmed as u64;
         self.pending_bytes -= trimmed;
 
-        let duplicate = channel.received.checked_sub(offset).and_then(|n| usize::try_from(n).ok());
-        let new = duplicate.and_then(|bytes| packet.get(bytes..)).unwrap_or_default();
+        let new = channel.new_bytes(offset, data);
         channel.inbox.put_slice(new);
         channel.received += new.len() as u64;
         reply.put_slice(self.prefix);
@@ -296,7 +322,10 @@ mod tests {
     }
 
     fn apply(mailbox: &mut Mailbox, packet: &[u8]) -> Vec<Bytes> {
-        mailbox.receive(packet, &mut Vec::new()).unwrap().map(|(_, message)| message).collect()
+        let peeked = Vec::from_iter(mailbox.peek(&packet.to_vec().into()).unwrap_or_default());
+        let received = Vec::from_iter(mailbox.receive(packet, &mut Vec::new()).unwrap());
+        assert_eq!(peeked, received);
+        received.into_iter().map(|(_, message)| message).collect()
     }
 
     #[test]

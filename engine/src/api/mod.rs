@@ -14,4 +14,5 @@ pub(crate) mod reply;
 pub(crate) mod report;
 pub(crate) mod request;
 pub(crate) mod state_machine;
+pub(crate) mod transactions;
 pub(crate) mod view;

@@ -91,6 +91,34 @@ pub trait StateMachine: 'static {
         op
     }
 
+    /// Returns whether this state machine implements [`StateMachine::admit`]. A new leader then
+    /// takes requests only after it has applied the entries of earlier terms.
+    fn defers_replies(&self) -> bool {
+        false
+    }
+
+    /// On the leader: decides how a write or a linearizable read is submitted. `unix_ms` is this
+    /// node's wall clock. Called for every request, so it should be fast.
+    ///
+    /// The entries that are not applied yet are those reported to [`StateMachine::proposed`].
+    fn admit(&self, op: &Op, unix_ms: u64) -> Admission {
+        let _ = (op, unix_ms);
+        Admission::default()
+    }
+
+    /// On the leader: `command` was appended to the log. It may never be applied, so this must not
+    /// change the replicated state.
+    fn proposed(&mut self, id: LogId, command: &Bytes) {
+        let _ = (id, command);
+    }
+
+    /// Returns a command that the leader proposes every two election timeouts, for as long as this
+    /// returns one. Counting these commands gives deterministic timeouts. Called after every batch
+    /// on the leader, so it should be fast.
+    fn timer_command(&self) -> Option<Bytes> {
+        None
+    }
+
     /// Starts a snapshot of the current state and abandons any snapshot in progress. Entries
     /// applied later must not appear in it. Must be fast: pin the state or use copy-on-write.
     ///
@@ -129,6 +157,30 @@ pub trait StateMachine: 'static {
     }
 }
 
+/// How the leader submits a request. The default is to submit it unchanged.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Admission {
+    pub(crate) may_wait: bool,
+    pub(crate) command: Option<Bytes>,
+}
+
+impl Admission {
+    /// The reply may be [deferred](ApplyBatch::defer). Until it comes, the leader holds back the
+    /// later requests of the same [pipeline](crate::Protocol::pipeline) to this group. Forwarded
+    /// requests and those of other callers are not held back.
+    #[must_use]
+    pub fn may_wait(self) -> Self {
+        Self { may_wait: true, ..self }
+    }
+
+    /// Proposes `command` in place of the write or read.
+    #[must_use]
+    pub fn propose(self, command: Bytes) -> Self {
+        Self { command: Some(command), ..self }
+    }
+}
+
 /// The entries of one `apply` call, and the buffer for their replies.
 #[derive(Debug)]
 pub struct ApplyBatch<'a> {
@@ -148,6 +200,9 @@ const BYTES_KEPT: usize = 1 << 20;
 pub struct Replies {
     bytes: Vec<u8>,
     ends: Vec<usize>,
+    /// In ascending order.
+    deferred: Vec<LogId>,
+    completed: Vec<(LogId, Option<Bytes>)>,
 }
 
 impl Replies {
@@ -156,6 +211,20 @@ impl Replies {
         self.bytes.clear();
         self.bytes.shrink_to(BYTES_KEPT);
         self.ends.clear();
+        self.deferred.clear();
+        self.completed.clear();
+    }
+
+    /// Returns the entries passed to [`ApplyBatch::defer`].
+    #[must_use]
+    pub fn deferred(&self) -> &[LogId] {
+        &self.deferred
+    }
+
+    /// Returns the entries and replies passed to [`ApplyBatch::complete`].
+    #[must_use]
+    pub fn completed(&self) -> &[(LogId, Option<Bytes>)] {
+        &self.completed
     }
 
     /// Returns the reply to the entry at position `place` of the batch; empty if there is none.
@@ -186,6 +255,27 @@ impl<'a> ApplyBatch<'a> {
     /// Returns the number of entries consumed. The size limit never blocks the first entry.
     pub(crate) fn taken(&self) -> usize {
         self.next
+    }
+
+    pub(crate) fn last_taken(&self) -> Option<LogId> {
+        self.entries[..self.next].last().map(|entry| entry.id)
+    }
+
+    /// Defers the reply to an entry of this batch until [`ApplyBatch::complete`]. Without that, the
+    /// caller gets [`Uncertain`](crate::RequestError::Uncertain) after twelve election timeouts.
+    ///
+    /// # Panics
+    /// If entries are not deferred in log order.
+    pub fn defer(&mut self, entry: LogId) {
+        let deferred = &mut self.replies.deferred;
+        assert!(deferred.last().is_none_or(|last| *last < entry), "deferred out of order");
+        deferred.push(entry);
+    }
+
+    /// Replies to an entry that this batch or an earlier one has deferred. `None` means that it has
+    /// had no effect and never will: the caller gets [`NoLeader`](crate::RequestError::NoLeader).
+    pub fn complete(&mut self, entry: LogId, reply: Option<Bytes>) {
+        self.replies.completed.push((entry, reply));
     }
 
     /// Returns the remaining commands without consuming them, for prefetching.

@@ -173,6 +173,7 @@ impl Host {
     /// Runs one turn. Returns whether more work is ready.
     fn turn(&mut self, now: Instant) -> bool {
         self.work.unix_micros = time::unix_micros();
+        self.shard.set_unix_ms(self.work.unix_micros / 1000);
         self.work.now = now;
         self.reap(now);
         let mut busy = self.adopt_accepted() | self.receive_messages(now);

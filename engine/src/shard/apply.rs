@@ -88,15 +88,16 @@ impl<S: Storage> Shard<S> {
         // Writes still pending at or below this index were replaced, for example by a no-op.
         let claimed = self.claim(group, last, io);
         debug_assert!(claimed.is_none(), "an applied entry was claimed twice");
-        let is_replaying = |replica: &mut Replica| replica.is_replaying();
-        let was_replaying = self.replica(group).is_some_and(is_replaying);
+        let is_catching_up = |replica: &mut Replica| replica.is_catching_up();
+        let was_catching_up = self.replica(group).is_some_and(is_catching_up);
         self.note_applied(group, last, bytes);
         self.check_mailbox(group);
+        self.check_timer(group);
         self.serve_reads(group, last.index, None, io);
         if self.raft.applied(group, Applied(last.index)).is_err() {
             tracing::error!(%group, "applied entries of an unknown group");
         }
-        if was_replaying && !self.replica(group).is_some_and(is_replaying) {
+        if was_catching_up && !self.replica(group).is_some_and(is_catching_up) {
             self.unpark(group, io);
         }
     }
@@ -120,13 +121,15 @@ impl<S: Storage> Shard<S> {
             replica.machine.apply(&mut batch);
             let (now, later) = rest.split_at(batch.taken().max(1));
             rest = later;
-            if replica.writes.is_empty() {
-                continue;
-            }
+            let now = if replica.writes.is_empty() { &[] } else { now };
             // Consecutive writes usually have equal replies, which share one allocation.
             let mut reply = Bytes::new();
             for (place, entry) in now.iter().enumerate() {
                 if let Some(reply_to) = self.claim(group, entry.id, io) {
+                    if replies.deferred().binary_search(&entry.id).is_ok() {
+                        self.defer(group, entry.id, reply_to);
+                        continue;
+                    }
                     if reply != replies.reply(place) {
                         reply = Bytes::copy_from_slice(replies.reply(place));
                     }
@@ -135,6 +138,7 @@ impl<S: Storage> Shard<S> {
                     self.reply(reply_to, Ok(own), io);
                 }
             }
+            self.complete_deferred(group, &replies, io);
         }
         self.replies = replies;
     }

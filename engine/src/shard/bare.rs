@@ -157,6 +157,11 @@ impl<S: Storage> BareShard<S> {
         self.shard.advance_to(now);
     }
 
+    /// Sets the wall clock that is passed to [`StateMachine::admit`].
+    pub fn set_unix_ms(&mut self, unix_ms: u64) {
+        self.shard.set_unix_ms(unix_ms);
+    }
+
     /// Returns the current Raft time.
     #[must_use]
     pub fn now(&self) -> Tick {

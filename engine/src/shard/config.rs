@@ -5,7 +5,7 @@ use std::time::Duration;
 use multi_raft::BeatConfig;
 use raft_core::GroupId;
 
-use super::mail::PACKET_BYTES_MAX;
+use super::mail::packet_bytes_max;
 use crate::api::config::EngineConfig;
 
 /// Maximum concurrent elections per shard.
@@ -48,7 +48,7 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         unit_bytes_max: super::persist::unit_bytes_max(config.segment_bytes),
         snapshot_log_bytes: config.snapshot_log_bytes,
         command_version: config.command_version,
-        packet_bytes_max: core_config(config, GroupId(0)).entry_bytes_max.min(PACKET_BYTES_MAX),
+        packet_bytes_max: packet_bytes_max(core_config(config, GroupId(0)).entry_bytes_max),
     }
 }
 

@@ -12,18 +12,27 @@ use super::Shard;
 use super::cut::is_cut_ticket;
 use crate::api::mailbox::Mailbox;
 use crate::api::request::Outcome;
+use crate::api::state_machine::StateMachine;
 
 /// The largest packet, unless the entry size limit is lower.
-pub(super) const PACKET_BYTES_MAX: usize = 256 << 10;
+const PACKET_BYTES_MAX: usize = 256 << 10;
+/// The room in an entry for a header that `StateMachine::admit` puts before a packet.
+const HEADROOM_BYTES: usize = 16;
+/// The ticket of a packet whose outcome does not matter.
+pub(super) const UNTRACKED: u64 = 0;
 /// How long to wait for return mail before an acknowledgement gets a log entry of its own.
 const ACK_DELAY_TICKS: u64 = 5;
 /// The pause after a failure doubles this many times, from one tick.
 const BACKOFF_DOUBLINGS: u32 = 7;
 
+pub(super) fn packet_bytes_max(entry_bytes_max: usize) -> usize {
+    entry_bytes_max.saturating_sub(HEADROOM_BYTES).min(PACKET_BYTES_MAX)
+}
+
 /// A sending and a receiving group.
 type Pair = (GroupId, GroupId);
 
-/// A mailbox packet, or a request of a cut. Submit it as a forwarded write on the shard of `group`,
+/// A mailbox packet, a timer command or a request of a cut. Submit it as a forwarded write on the shard of `group`,
 /// and report the outcome with `ticket` to the shard that produced it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -73,8 +82,12 @@ impl Mail {
 }
 
 impl<S: Storage> Shard<S> {
+    pub(super) fn led_machine(&self, group: GroupId) -> Option<&dyn StateMachine> {
+        Some(&*self.replica_of_number(group).filter(|r| r.id == group && r.leading)?.machine)
+    }
+
     fn led_mailbox(&self, group: GroupId) -> Option<&Mailbox> {
-        self.replica_of_number(group).filter(|r| r.id == group && r.leading)?.machine.mailbox()
+        self.led_machine(group)?.mailbox()
     }
 
     /// Looks for messages to send. Called when `group` has applied entries or is newly led here.
@@ -94,7 +107,7 @@ impl<S: Storage> Shard<S> {
 
     /// Takes the next packet that is due. Call it after each turn, until it returns `None`.
     pub(crate) fn take_mail(&mut self) -> Option<MailPacket> {
-        if let Some(packet) = self.take_cut_packet() {
+        if let Some(packet) = self.take_cut_packet().or_else(|| self.take_timer_packet()) {
             return Some(packet);
         }
         while self.mail.next_deadline()? <= self.now {

@@ -10,6 +10,7 @@ mod apply;
 pub mod bare;
 mod config;
 mod cut;
+mod deferred;
 mod effects;
 mod forward;
 mod mail;
@@ -37,6 +38,7 @@ use raft_core::{Config, GroupId, LogId, NodeId, Storage, Term, Tick};
 use self::config::{ShardLimits, beat_config};
 pub(crate) use self::config::{core_config, limits, ticks_asleep, ticks_per_turn};
 use self::cut::Cuts;
+use self::deferred::Deferred;
 pub(crate) use self::effects::{Effects, Persisted};
 use self::forward::Forwarding;
 use self::mail::Mail;
@@ -80,6 +82,8 @@ pub(crate) struct Shard<S: Storage> {
     shards: u64,
     limits: ShardLimits,
     now: Tick,
+    /// The node's wall clock. Only state machines use it.
+    unix_ms: u64,
     requests: usize,
     next_read: u64,
     /// Bytes of read replies in this turn.
@@ -98,6 +102,7 @@ pub(crate) struct Shard<S: Storage> {
     outcome_deadlines: VecDeque<(Tick, GroupId, Term)>,
     persistence: Persistence,
     pipelines: Pipelines,
+    deferred: Deferred,
     forwarding: Forwarding,
     mail: Mail,
     cuts: Cuts,
@@ -129,6 +134,7 @@ impl<S: Storage> Shard<S> {
             shards: shards as u64,
             limits,
             now: Tick(0),
+            unix_ms: 0,
             requests: 0,
             next_read: 0,
             answer_bytes: 0,
@@ -140,6 +146,7 @@ impl<S: Storage> Shard<S> {
             outcome_deadlines: VecDeque::new(),
             persistence: Persistence::default(),
             pipelines: Pipelines::default(),
+            deferred: Deferred::default(),
             forwarding: Forwarding::default(),
             mail: Mail::default(),
             cuts: Cuts::default(),
@@ -265,6 +272,11 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    /// Sets the wall clock that is passed to [`StateMachine::admit`].
+    pub(crate) fn set_unix_ms(&mut self, unix_ms: u64) {
+        self.unix_ms = unix_ms;
+    }
+
     /// Returns the time of the next timer.
     pub(crate) fn next_deadline(&self) -> Option<Tick> {
         let parked = self.parked.first().map(|(at, _)| *at);
@@ -280,6 +292,7 @@ impl<S: Storage> Shard<S> {
             balance,
             self.next_forwarding(),
             self.mail.next_deadline(),
+            self.deferred.next_deadline(),
             self.cuts.next_deadline().map(|at| at.max(self.now)),
         ]
         .into_iter()
@@ -374,6 +387,7 @@ impl<S: Storage> Shard<S> {
         self.drop_unwanted(io);
         more |= self.take_snapshots(io) | self.snapshots.free_retired();
         self.expire(io);
+        self.expire_deferred(io);
         self.expire_fences();
         self.balance_leaders();
         self.flush_control(io);
@@ -405,6 +419,7 @@ impl<S: Storage> Shard<S> {
         self.requests = self.requests.saturating_sub(1);
         match to {
             ReplyTo::Forwarded(to) => self.reply_forwarded(to, outcome),
+            to if self.deferred.has_holds() => self.reply_and_release(to, outcome, io),
             to => io.reply(to, outcome),
         }
     }
@@ -424,7 +439,8 @@ impl<S: Storage> Shard<S> {
             Op::Read(_) | Op::ReadHere(_) => 2 * self.limits.requests_max,
             Op::Admin(_) => usize::MAX,
         };
-        if self.requests > requests_max {
+        // Deferred requests must not keep out the mail that completes them.
+        if self.requests > requests_max.saturating_add(self.deferred.len()) {
             return self.refuse(request.group, request.reply_to, Duration::from_millis(10), io);
         }
         match request.op {

@@ -14,6 +14,7 @@ use super::replica::{Parked, WaitingRead, WaitingWrite};
 use super::{Effects, Shard};
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
+use crate::api::state_machine::Admission;
 
 /// The retry delay for a request refused because of a byte limit.
 pub(super) const BUSY_RETRY: Duration = Duration::from_millis(5);
@@ -31,6 +32,7 @@ impl<S: Storage> Shard<S> {
         until: Option<Tick>,
         io: &mut impl Effects,
     ) {
+        let Some((op, to)) = self.deferred.pass(group, op, to) else { return };
         let node = self.node;
         let full = self.answer_bytes > self.limits.answer_bytes_max;
         let Some(replica) = self.replica(group) else {
@@ -54,7 +56,7 @@ impl<S: Storage> Shard<S> {
             return self.reply(to, Ok(shared.unwrap_or_else(|| answer.into())), io);
         }
         match (leading, leader) {
-            (true, _) if replica.is_replaying() => self.park(group, op, to, until, io),
+            (true, _) if replica.is_catching_up() => self.park(group, op, to, until, io),
             // Preserve order: an earlier write of this caller may be parked.
             (true, _) if !replica.parked.is_empty() && to.follows_writes() => {
                 self.park(group, op, to, until, io);
@@ -80,32 +82,59 @@ impl<S: Storage> Shard<S> {
         if let Some(error) = self.order_violation(group, &to) {
             return self.reject(group, to, error, io);
         }
-        let lagging = match &op {
-            Op::Write(command) => self.outdated_member(group, command),
-            _ => None,
-        };
-        if let Some(node) = lagging {
-            return self.reject(group, to, RequestError::TooNew { node }, io);
+        let unix_ms = self.unix_ms;
+        let Some(replica) = self.replica(group) else { return };
+        let Admission { may_wait, command } = replica.machine.admit(&op, unix_ms);
+        if may_wait {
+            self.deferred.hold(group, &to);
         }
-        match op {
-            Op::Read(query) => {
-                let Some(replica) = self.replica(group) else { return };
-                let floor = replica.newest;
-                replica.reads_open.push_back(WaitingRead { query, reply_to: to, floor });
-                if replica.reads_open.len() == 1 {
-                    self.reads_open.push(group);
-                }
+        let postponed = match (&command, op) {
+            (Some(command), op) => self.propose(group, command, to, io).map(|to| (op, to)),
+            (None, Op::Write(data)) => {
+                self.propose(group, &data, to, io).map(|to| (Op::Write(data), to))
             }
+            (None, Op::Read(query)) => return self.queue_read(group, query, to),
             // Unreachable: both are handled before this point.
-            Op::Admin(_) | Op::ReadHere(_) => self.refuse(group, to, BUSY_RETRY, io),
-            Op::Write(_) if self.cuts.is_paused() => self.park(group, op, to, until, io),
-            Op::Write(_) if self.persistence.is_stuck() => self.refuse(group, to, LOG_RETRY, io),
-            Op::Write(_) if self.persistence.bytes() > self.limits.log_fill_bytes_max => {
-                self.refuse(group, to, BUSY_RETRY, io);
+            (None, Op::Admin(_) | Op::ReadHere(_)) => {
+                return self.refuse(group, to, BUSY_RETRY, io);
             }
-            Op::Write(data) => match self.raft.propose(group, data.clone()) {
+        };
+        if let Some((op, to)) = postponed {
+            self.park(group, op, to, until, io);
+        }
+    }
+
+    fn queue_read(&mut self, group: GroupId, query: Bytes, reply_to: ReplyTo) {
+        let Some(replica) = self.replica(group) else { return };
+        let floor = replica.newest;
+        replica.reads_open.push_back(WaitingRead { query, reply_to, floor });
+        if replica.reads_open.len() == 1 {
+            self.reads_open.push(group);
+        }
+    }
+
+    /// Proposes a command or refuses it. Returns the caller if the request must be parked instead.
+    #[inline]
+    fn propose(
+        &mut self,
+        group: GroupId,
+        command: &Bytes,
+        to: ReplyTo,
+        io: &mut impl Effects,
+    ) -> Option<ReplyTo> {
+        if let Some(node) = self.outdated_member(group, command) {
+            self.reject(group, to, RequestError::TooNew { node }, io);
+        } else if self.cuts.is_paused() {
+            return Some(to);
+        } else if self.persistence.is_stuck() {
+            self.refuse(group, to, LOG_RETRY, io);
+        } else if self.persistence.bytes() > self.limits.log_fill_bytes_max {
+            self.refuse(group, to, BUSY_RETRY, io);
+        } else {
+            match self.raft.propose(group, command.clone()) {
                 Ok(id) => {
                     self.time_commit(group, id, io);
+                    self.replica(group)?.machine.proposed(id, command);
                     self.await_outcome(group, id, to);
                 }
                 Err(multi_raft::ProposeError::UnknownGroup) => {
@@ -118,14 +147,15 @@ impl<S: Storage> Shard<S> {
                     }
                     // A transfer soon completes or aborts.
                     ProposeError::NotLeader { .. } | ProposeError::Transferring { .. } => {
-                        self.park(group, Op::Write(data), to, until, io);
+                        return Some(to);
                     }
                     ProposeError::Busy => self.refuse(group, to, BUSY_RETRY, io),
                     ProposeError::TooLarge => self.reject(group, to, RequestError::TooLarge, io),
                     ProposeError::Stopped => self.reject(group, to, RequestError::Stopped, io),
                 },
-            },
+            }
         }
+        None
     }
 
     pub(crate) fn refuse(

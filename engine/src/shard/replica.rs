@@ -73,6 +73,13 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
+    /// Whether this leader must apply more entries of earlier terms before it takes requests.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.leading
+            && self.applied.term < self.newest.term
+            && (self.is_replaying() || self.machine.defers_replies())
+    }
+
     /// Whether this replica leads but still has many entries of earlier terms to apply, as after a
     /// start. It cannot serve requests until they are applied.
     pub(super) fn is_replaying(&self) -> bool {

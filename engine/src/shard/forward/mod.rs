@@ -125,6 +125,7 @@ impl<S: Storage> Shard<S> {
             match body {
                 Body::Outcome(outcome) if is_address(group) => self.finish_relay(id, outcome, io),
                 Body::Outcome(outcome) => self.forwarding.origin.record_outcome(group, id, outcome),
+                Body::Deferred => self.forwarding.origin.record_deferral(group, id),
                 Body::Request { op, pipeline, follows } => {
                     let unsent = self.forwarding.link(node).map_or(0, |link| link.output.len());
                     if unsent > OUTPUT_BYTES_MAX {
@@ -182,6 +183,16 @@ impl<S: Storage> Shard<S> {
     /// Whether the connection that carried a request still exists.
     pub(super) fn is_origin_connected(&mut self, from: &Forwarded) -> bool {
         from.session == LOCAL_SESSION || self.forwarding.session(from.session).is_some()
+    }
+
+    /// Tells the origin of a request not to wait for it before it sends the next round. That round
+    /// may carry the mail that completes the request.
+    pub(super) fn announce_deferral(&mut self, Forwarded { session, group, id, .. }: Forwarded) {
+        if session == LOCAL_SESSION {
+            self.forwarding.origin.record_deferral(group, id);
+        } else if let Some(link) = self.forwarding.session(session) {
+            Record { group, id, body: Body::Deferred }.encode(&mut link.output);
+        }
     }
 
     /// Returns the outcome of a forwarded request to its origin.

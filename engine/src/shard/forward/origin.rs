@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
@@ -15,6 +16,7 @@ use crate::api::protocol::PipelineId;
 use crate::api::reply::{Forwarded, LOCAL_SESSION, ReplyTo};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::GroupSpec;
+use crate::shard::deferred::DEFERRAL_TIMEOUTS;
 use crate::shard::proposals::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
 
@@ -40,6 +42,18 @@ struct Attempt {
     lost_at: Tick,
     request: Queued,
 }
+
+/// A request whose reply is deferred.
+#[derive(Debug)]
+struct Detached {
+    group: GroupId,
+    receiver: NodeId,
+    lost_at: Tick,
+    request: Queued,
+}
+
+/// Groups, request IDs and outcomes. `None` announces that the outcome is deferred.
+type Outcomes = VecDeque<(GroupId, u64, Option<Outcome>)>;
 
 /// The requests for one group. Exists only while there are any.
 #[derive(Debug, Default)]
@@ -71,7 +85,9 @@ pub(super) struct Origin {
     /// When each stream must be advanced.
     timers: BTreeSet<(Tick, GroupId)>,
     /// Outcomes to handle in the next turn, in order of arrival.
-    outcomes: VecDeque<(GroupId, u64, Outcome)>,
+    outcomes: Outcomes,
+    /// The requests that have left their round because their reply is deferred, by ID.
+    deferred: BTreeMap<u64, Detached>,
     /// The size of all queued requests.
     bytes: usize,
     last_id: u64,
@@ -80,7 +96,20 @@ pub(super) struct Origin {
 
 impl Origin {
     pub(super) fn record_outcome(&mut self, group: GroupId, id: u64, outcome: Outcome) {
-        self.outcomes.push_back((group, id, outcome));
+        self.outcomes.push_back((group, id, Some(outcome)));
+    }
+
+    pub(super) fn record_deferral(&mut self, group: GroupId, id: u64) {
+        self.outcomes.push_back((group, id, None));
+    }
+
+    fn abandon_deferred(&mut self, is_lost: impl Fn(&Detached) -> bool) {
+        let lost = self.deferred.iter().filter(|(_, detached)| is_lost(detached));
+        self.outcomes.extend(lost.map(|(id, d)| (d.group, *id, Some(Err(RequestError::LOST)))));
+    }
+
+    fn next_deferral_deadline(&self) -> Option<Tick> {
+        self.deferred.values().next().map(|oldest| oldest.lost_at)
     }
 
     /// The outcomes that `node` still owes are lost.
@@ -90,6 +119,7 @@ impl Origin {
                 stream.abandon(*group, &mut self.outcomes);
             }
         }
+        self.abandon_deferred(|detached| detached.receiver == node);
     }
 
     fn schedule(&mut self, group: GroupId, at: Tick) {
@@ -101,9 +131,16 @@ impl Origin {
 
 impl Stream {
     /// Ends the round without waiting for its outcomes.
-    fn abandon(&mut self, group: GroupId, outcomes: &mut VecDeque<(GroupId, u64, Outcome)>) {
+    fn abandon(&mut self, group: GroupId, outcomes: &mut Outcomes) {
         self.round = None;
-        outcomes.extend(self.sent.iter().map(|sent| (group, sent.id, Err(RequestError::LOST))));
+        let lost = |sent: &Attempt| (group, sent.id, Some(Err(RequestError::LOST)));
+        outcomes.extend(self.sent.iter().map(lost));
+    }
+
+    /// Takes a request out of the round, because the receiver has applied it.
+    fn detach(&mut self, id: u64) -> Option<Queued> {
+        // For the round, that is a success.
+        self.settle(id, &Ok(Bytes::new()))
     }
 
     /// Returns the request if the outcome is final. An outcome that comes too late is ignored.
@@ -180,11 +217,16 @@ impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn next_forwarding(&self) -> Option<Tick> {
         let Origin { outcomes, timers, .. } = &self.forwarding.origin;
         let next = if outcomes.is_empty() { timers.first().map(|t| t.0) } else { Some(self.now) };
-        next.into_iter().chain(self.forwarding.relays.next_deadline()).min()
+        let deferred = self.forwarding.origin.next_deferral_deadline();
+        next.into_iter().chain(deferred).chain(self.forwarding.relays.next_deadline()).min()
     }
 
     /// Delivers outcomes, and sends the requests that are due.
     pub(in crate::shard) fn advance_forwarding(&mut self, io: &mut impl Effects) {
+        let (now, origin) = (self.now, &mut self.forwarding.origin);
+        if origin.next_deferral_deadline().is_some_and(|at| at <= now) {
+            origin.abandon_deferred(|detached| detached.lost_at <= now);
+        }
         self.settle_forwarded(io);
         self.expire_relays(self.now, io);
         while let Some(&(at, group)) = self.forwarding.origin.timers.first() {
@@ -204,6 +246,7 @@ impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn end_forwarding(&mut self, io: &mut impl Effects) {
         let Origin { streams, outcomes, .. } = &mut self.forwarding.origin;
         streams.iter_mut().for_each(|(group, stream)| stream.abandon(*group, outcomes));
+        self.forwarding.origin.abandon_deferred(|_| true);
         self.settle_forwarded(io);
         self.expire_relays(Tick(u64::MAX), io);
         self.forwarding.origin.timers.clear();
@@ -217,13 +260,35 @@ impl<S: Storage> Shard<S> {
 
     fn settle_forwarded(&mut self, io: &mut impl Effects) {
         while let Some((group, id, outcome)) = self.forwarding.origin.outcomes.pop_front() {
-            let Some(stream) = self.forwarding.origin.streams.get_mut(&group) else { continue };
-            let finished = stream.settle(id, &outcome);
-            if stream.sent.is_empty() {
-                self.forwarding.origin.schedule(group, self.now);
+            // The receiver gives up first, unless it is frozen.
+            let lost_at = self.after_timeouts(DEFERRAL_TIMEOUTS + 1);
+            let origin = &mut self.forwarding.origin;
+            if let Some(Detached { request, .. }) = origin.deferred.remove(&id) {
+                self.finish_forwarded(
+                    group,
+                    request,
+                    outcome.unwrap_or(Err(RequestError::LOST)),
+                    io,
+                );
+                continue;
             }
-            if let Some(request) = finished {
-                self.finish_forwarded(group, request, outcome, io);
+            let Some(stream) = origin.streams.get_mut(&group) else { continue };
+            let receiver = stream.receiver;
+            let finished = match &outcome {
+                Some(outcome) => stream.settle(id, outcome),
+                None => stream.detach(id),
+            };
+            if stream.sent.is_empty() {
+                origin.schedule(group, self.now);
+            }
+            match (finished, outcome) {
+                (Some(request), Some(outcome)) => {
+                    self.finish_forwarded(group, request, outcome, io)
+                }
+                (Some(request), None) => {
+                    origin.deferred.insert(id, Detached { group, receiver, lost_at, request });
+                }
+                (None, _) => {}
             }
         }
     }

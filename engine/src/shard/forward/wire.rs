@@ -17,6 +17,7 @@ const WRITE: u8 = 1;
 const READ: u8 = 2;
 const REPLY: u8 = 3;
 const ERROR: u8 = 4;
+const DEFERRED: u8 = 5;
 
 /// A peer violated the forwarding protocol. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,6 +48,8 @@ pub(super) enum Body {
         follows: bool,
     },
     Outcome(Outcome),
+    /// The request is applied, and its outcome follows later.
+    Deferred,
 }
 
 impl Record {
@@ -63,6 +66,7 @@ impl Record {
                 };
                 (kind, u8::from(*follows), pipeline.to_wire(), data)
             }
+            Body::Deferred => (DEFERRED, 0, 0, &[]),
             Body::Outcome(Ok(reply)) => (REPLY, 0, 0, reply),
             Body::Outcome(Err(error)) => {
                 let (code, first, second) = encode_error(*error);
@@ -98,6 +102,7 @@ impl Record {
                 let op = if kind == WRITE { Op::Write(payload) } else { Op::Read(payload) };
                 Body::Request { op, pipeline, follows: detail == 1 }
             }
+            (DEFERRED, 0, None) if length == 0 => Body::Deferred,
             (REPLY, 0, None) => Body::Outcome(Ok(payload)),
             (ERROR, code, None) if length == 16 => Body::Outcome(Err(decode_error(code, payload)?)),
             _ => return Err(ForwardingError::Malformed),
@@ -154,6 +159,7 @@ mod tests {
             request(Op::Write("hi".into()), true),
             request(Op::Read("".into()), false),
             Body::Outcome(Ok("ok".into())),
+            Body::Deferred,
         ];
         let words = Bytes::from_iter(1..=16);
         bodies.extend(

@@ -179,6 +179,7 @@ impl<S: Storage> Shard<S> {
         tracing::info!(%group, last = %meta.last, "snapshot installed");
         self.snapshots.retired.extend(old);
         self.abort_snapshot(group, io);
+        self.fail_deferred(group, io);
         io.keep_snapshot(group, meta);
         io.snapshot(SnapshotJob::Installed { group, index: meta.last.index });
         true

@@ -1,0 +1,166 @@
+//! The lock table of a group. Locks are exclusive, and granted in the order of their requests.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::message::Blob;
+use super::{Caller, TransactionId};
+
+/// What a request waits for.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Target {
+    /// Sorted, without duplicates.
+    Keys(Vec<Blob>),
+    /// All earlier requests. If it `blocks`, all later requests wait for it.
+    Group { blocks: bool },
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Owner {
+    Transaction {
+        id: TransactionId,
+        attempt: u32,
+    },
+    /// A command of this group alone. It runs as soon as it is granted, and holds nothing.
+    Command(Caller),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) owner: Owner,
+    pub(super) target: Target,
+    /// The input of the transaction's `prepare`, or the command.
+    pub(super) payload: Blob,
+    pub(super) granted: bool,
+    /// The timer commands since the request arrived.
+    pub(super) age: u8,
+}
+
+impl Request {
+    pub(super) fn keys(&self) -> &[Blob] {
+        match &self.target {
+            Target::Keys(keys) => keys,
+            Target::Group { .. } => &[],
+        }
+    }
+}
+
+/// Only `requests` is stored. The other fields are its indexes.
+#[derive(Debug, Default)]
+pub(super) struct Locks {
+    /// By sequence number, which is the order of arrival.
+    requests: BTreeMap<u64, Request>,
+    queues: BTreeMap<Blob, VecDeque<u64>>,
+    /// The requests that block the whole group.
+    barriers: BTreeSet<u64>,
+    by_transaction: BTreeMap<TransactionId, u64>,
+    /// The requests that may have become grantable.
+    candidates: BTreeSet<u64>,
+}
+
+impl Locks {
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// The requests with their sequence numbers, oldest first.
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, &Request)> {
+        self.requests.iter().map(|(number, request)| (*number, request))
+    }
+
+    /// The number of keys that some request holds or waits for.
+    pub(super) fn keys(&self) -> usize {
+        self.queues.len()
+    }
+
+    /// Whether a new request for `key` would wait.
+    pub(super) fn is_taken(&self, key: &[u8]) -> bool {
+        !self.barriers.is_empty() || self.queues.contains_key(key)
+    }
+
+    pub(super) fn is_held(&self, key: &[u8]) -> bool {
+        self.queues.get(key).is_some_and(|queue| self.requests[&queue[0]].granted)
+    }
+
+    pub(super) fn find(&self, id: TransactionId) -> Option<u64> {
+        self.by_transaction.get(&id).copied()
+    }
+
+    pub(super) fn get(&self, number: u64) -> &Request {
+        &self.requests[&number]
+    }
+
+    /// Appends a request. Returns whether it must wait.
+    pub(super) fn push(&mut self, request: Request) -> bool {
+        let number = self.requests.last_key_value().map_or(0, |(last, _)| last + 1);
+        for key in request.keys() {
+            self.queues.entry(key.clone()).or_default().push_back(number);
+        }
+        if matches!(request.target, Target::Group { blocks: true }) {
+            self.barriers.insert(number);
+        }
+        if let Owner::Transaction { id, .. } = request.owner {
+            self.by_transaction.insert(id, number);
+        }
+        self.requests.insert(number, request);
+        let is_grantable = self.is_grantable(number);
+        if is_grantable {
+            self.candidates.insert(number);
+        }
+        !is_grantable
+    }
+
+    pub(super) fn remove(&mut self, number: u64) -> Option<Request> {
+        let request = self.requests.remove(&number)?;
+        for key in request.keys() {
+            let Some(queue) = self.queues.get_mut(key) else { continue };
+            if let Ok(place) = queue.binary_search(&number) {
+                queue.remove(place);
+            }
+            self.candidates.extend(queue.front());
+            if queue.is_empty() {
+                self.queues.remove(key);
+            }
+        }
+        if let Owner::Transaction { id, .. } = request.owner {
+            self.by_transaction.remove(&id);
+        }
+        if self.barriers.remove(&number) {
+            self.candidates.extend(self.requests.keys());
+        }
+        self.candidates.extend(self.requests.keys().next());
+        Some(request)
+    }
+
+    /// Grants the oldest request that no longer has to wait, and returns its number.
+    pub(super) fn grant_next(&mut self) -> Option<u64> {
+        loop {
+            let number = self.candidates.pop_first()?;
+            if self.is_grantable(number) {
+                self.requests.get_mut(&number)?.granted = true;
+                return Some(number);
+            }
+        }
+    }
+
+    fn is_grantable(&self, number: u64) -> bool {
+        self.requests.get(&number).filter(|request| !request.granted).is_some_and(|request| {
+            match &request.target {
+                Target::Keys(keys) => {
+                    self.barriers.first().is_none_or(|barrier| *barrier > number)
+                        && keys.iter().all(|key| self.queues[key][0] == number)
+                }
+                Target::Group { .. } => self.requests.keys().next() == Some(&number),
+            }
+        })
+    }
+
+    pub(super) fn age(&mut self) {
+        self.requests.values_mut().for_each(|request| request.age = request.age.saturating_add(1));
+    }
+}

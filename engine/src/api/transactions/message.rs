@@ -1,0 +1,77 @@
+//! The messages between a coordinator and its participants, in the postcard format.
+//!
+//! The order of variants and fields is a part of the format.
+
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// A byte string that is encoded with one copy rather than byte by byte.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Blob(pub(super) Bytes);
+
+impl Serialize for Blob {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Blob {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(|bytes| Self(Bytes::copy_from_slice(bytes)))
+    }
+}
+
+impl std::borrow::Borrow<[u8]> for Blob {
+    fn borrow(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// A message about the transaction `id` of the coordinator.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Message {
+    pub(super) id: u64,
+    pub(super) body: Body,
+}
+
+/// A participant can be asked for its locks again after a `Release`. `attempt` tells the replies
+/// to these requests apart.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Body {
+    Lock {
+        attempt: u32,
+        keys: Vec<Blob>,
+        input: Blob,
+    },
+    /// Withdraws a `Lock`, whether it is granted or not.
+    Release,
+    /// Runs the work. The locks are then released, unless the participant is to `keep` them.
+    Commit {
+        work: Blob,
+        keep: bool,
+    },
+    /// The `Lock` waits for other requests. `Locked` or `Refused` follows.
+    Queued {
+        attempt: u32,
+    },
+    /// The vote is `None` if it is too large.
+    Locked {
+        attempt: u32,
+        vote: Option<Blob>,
+    },
+    /// The participant holds no locks, and the transaction ends with this reply.
+    Refused {
+        attempt: u32,
+        reply: Blob,
+    },
+    /// The result is `None` if it is too large.
+    Done {
+        result: Option<Blob>,
+    },
+}
+
+/// Appends a value in the postcard format.
+pub(super) fn put(out: &mut Vec<u8>, value: &impl Serialize) {
+    let written = postcard::to_io(value, out);
+    assert!(written.is_ok(), "postcard cannot encode this type");
+}

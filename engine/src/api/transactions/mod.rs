@@ -1,0 +1,441 @@
+//! Strictly serializable transactions across groups: two-phase locking over mailboxes.
+//!
+//! # Invariants
+//! - A transaction commits in the entry in which its coordinator has every vote. It holds all its
+//!   locks at that point, which is its place in the serial order.
+//! - Only the coordinator ends a transaction. A participant never gives up a lock by itself.
+//! - Timers only abort what has not committed, so safety needs no clock.
+
+mod coordinator;
+mod interface;
+mod locks;
+mod message;
+mod participant;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use raft_core::{GroupId, Index, LogId, Term};
+use serde::{Deserialize, Serialize};
+
+use self::coordinator::{Branch, Open, Step};
+pub use self::interface::{Decision, Part, Participant, Scope, TransactionStats};
+use self::locks::{Locks, Owner, Request, Target};
+use self::message::{Blob, Body, Message};
+use super::error::RestoreError;
+use super::state_machine::ApplyBatch;
+use crate::plant::Plant;
+
+/// The first byte of the encoded state.
+const FORMAT: u8 = 1;
+/// A group refuses new work while it has this many transactions, or this many lock requests.
+const REQUESTS_MAX: usize = 1 << 16;
+/// A transaction is refused while this many bytes of mail wait for one of its groups.
+const BACKLOG_BYTES_MAX: u64 = 32 << 20;
+
+/// Identifies a transaction in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TransactionId {
+    coordinator: u64,
+    number: u64,
+}
+
+impl TransactionId {
+    /// The group that coordinates it.
+    #[must_use]
+    pub fn coordinator(self) -> GroupId {
+        GroupId(self.coordinator)
+    }
+}
+
+/// The term and index of an entry whose reply is deferred.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Caller(u64, u64);
+
+impl From<Caller> for LogId {
+    fn from(Caller(term, index): Caller) -> Self {
+        Self::new(Term(term), Index(index))
+    }
+}
+
+/// The locks of a group and the transactions that it coordinates, as a part of a state machine's
+/// replicated state.
+///
+/// `examples/bank.rs` is a complete program. A state machine that embeds this, and a
+/// [`Mailbox`](crate::Mailbox), must:
+///
+/// - implement [`Participant`] for its data;
+/// - pass each message to [`Transactions::receive`], and call [`Transactions::end_batch`] at the
+///   end of `apply`;
+/// - [`enqueue`](Transactions::enqueue) every command that [must wait](Transactions::must_wait);
+/// - return a [`timer_command`](crate::StateMachine::timer_command) while it
+///   [needs one](Transactions::needs_timer), and apply it with [`Transactions::on_timer`];
+/// - include [`Transactions::encode`] in its snapshots and its digest.
+///
+/// An unlogged read of a locked key could miss a transaction that is already acknowledged. Turn it
+/// into a command in [`StateMachine::admit`](crate::StateMachine::admit).
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Transactions {
+    group: GroupId,
+    tag: &'static [u8],
+    last_number: u64,
+    open: BTreeMap<u64, Open>,
+    /// The open transactions that have released their locks in this group, and will ask again.
+    released: BTreeSet<u64>,
+    locks: Locks,
+    /// The messages of this group to itself. Empty between calls.
+    local: VecDeque<Message>,
+    /// For [`Transactions::end_batch`].
+    deferred: Vec<LogId>,
+    completed: Vec<(LogId, Option<Bytes>)>,
+    /// On the leader: the checksums of the keys that unapplied entries will lock, each with the
+    /// last such entry. `None` stands for every key. Not replicated.
+    claims: BTreeMap<Option<u32>, Index>,
+}
+
+impl Transactions {
+    /// The largest part, vote, work or result, in bytes.
+    pub const PAYLOAD_BYTES_MAX: usize = 15 << 20;
+    /// After this many timer commands, an undecided transaction or a queued command is refused.
+    const TIMEOUT_AGE: u8 = 3;
+    /// After this many timer commands, a transaction has lasted for a whole period.
+    const BLOCKED_AGE: u8 = 2;
+
+    /// Creates the empty state of `group`. Its messages start with `tag`, which must be the same in
+    /// all groups. It may be empty if the mailbox carries no other messages.
+    #[must_use]
+    pub fn new(group: GroupId, tag: &'static [u8]) -> Self {
+        Self {
+            group,
+            tag,
+            last_number: 0,
+            open: BTreeMap::new(),
+            released: BTreeSet::new(),
+            locks: Locks::default(),
+            local: VecDeque::new(),
+            deferred: Vec::new(),
+            completed: Vec::new(),
+            claims: BTreeMap::new(),
+        }
+    }
+
+    /// Begins a transaction that this group coordinates, and defers the reply to `entry` until it
+    /// ends. `plan` is passed to [`Participant::decide`] and [`Participant::finish`].
+    ///
+    /// The caller gets [`RequestError::NoLeader`](crate::RequestError::NoLeader), and nothing has
+    /// changed, if a group is closed or overloaded, if a part or its work is too large, or if the
+    /// locks are not granted within three timer commands.
+    ///
+    /// # Panics
+    /// If there are no parts, or two for one group.
+    pub fn begin(
+        &mut self,
+        state: &mut impl Participant,
+        entry: LogId,
+        plan: Bytes,
+        mut parts: Vec<Part>,
+    ) {
+        parts.sort_unstable_by_key(|part| part.group.0);
+        assert!(!parts.is_empty(), "a transaction has at least one part");
+        assert!(parts.is_sorted_by(|a, b| a.group.0 < b.group.0), "a group has at most one part");
+        let mailbox = state.mailbox();
+        let is_acceptable = |part: &Part| {
+            let backlog = mailbox.unacknowledged(part.group);
+            // A key's length takes at most four bytes.
+            let bytes = part.keys.iter().map(|key| 4 + key.len()).sum::<usize>() + part.input.len();
+            !mailbox.is_closed(part.group)
+                && backlog.end - backlog.start <= BACKLOG_BYTES_MAX
+                && bytes <= Self::PAYLOAD_BYTES_MAX
+        };
+        let is_acceptable = parts.iter().all(is_acceptable);
+        let Some(caller) = self.accept(entry, is_acceptable) else { return };
+        let branches = parts.into_iter().map(|Part { group, keys, input }| Branch {
+            group: group.0,
+            keys: distinct(keys),
+            input: Blob(input),
+            attempt: 0,
+            step: Step::Idle,
+        });
+        let (caller, plan, branches) = (Some(caller), Blob(plan), branches.collect());
+        self.last_number += 1;
+        let open = Open { caller, plan, branches, committed: false, collected: 0, age: 0 };
+        self.advance(state, self.last_number, open);
+        self.settle(state);
+    }
+
+    /// Returns whether a command of this group alone would have to wait for locks.
+    #[must_use]
+    pub fn must_wait(&self, scope: Scope<'_>) -> bool {
+        match scope {
+            Scope::Keys(keys) => keys.iter().any(|key| self.locks.is_taken(key)),
+            Scope::Earlier | Scope::All => !self.locks.is_empty(),
+        }
+    }
+
+    /// Passes `command` to [`Participant::run`] once it need not wait, and defers the reply to
+    /// `entry` until then. It is refused like a transaction if it waits too long.
+    pub fn enqueue(
+        &mut self,
+        state: &mut impl Participant,
+        entry: LogId,
+        scope: Scope<'_>,
+        command: Bytes,
+    ) {
+        let Some(caller) = self.accept(entry, true) else { return };
+        let target = match scope {
+            Scope::Keys(keys) => {
+                Target::Keys(distinct(keys.iter().copied().map(Bytes::copy_from_slice).collect()))
+            }
+            Scope::Earlier | Scope::All => Target::Group { blocks: scope == Scope::All },
+        };
+        let (owner, payload) = (Owner::Command(caller), Blob(command));
+        self.locks.push(Request { owner, target, payload, granted: false, age: 0 });
+        self.settle(state);
+    }
+
+    /// Defers the reply to an entry, or refuses the entry.
+    fn accept(&mut self, entry: LogId, is_acceptable: bool) -> Option<Caller> {
+        self.deferred.push(entry);
+        if !is_acceptable || self.open.len().max(self.locks.len()) >= REQUESTS_MAX {
+            self.completed.push((entry, None));
+            return None;
+        }
+        Some(Caller(entry.term.0, entry.index.0))
+    }
+
+    /// Handles a message from the mailbox. Returns `false` if it is not about transactions.
+    pub fn receive(&mut self, state: &mut impl Participant, from: GroupId, message: &[u8]) -> bool {
+        let Some(message) = self.decode(message) else { return false };
+        self.handle(state, from, message);
+        self.settle(state);
+        true
+    }
+
+    /// Applies the timer command.
+    pub fn on_timer(&mut self, state: &mut impl Participant) {
+        self.age_transactions(state);
+        self.age_requests(state);
+        self.settle(state);
+    }
+
+    /// Returns whether the leader should propose timer commands.
+    #[must_use]
+    pub fn needs_timer(&self) -> bool {
+        // The newest are the youngest.
+        let request = self.locks.iter().next_back().map(|(_, request)| request.age);
+        let open = self.open.values().next_back().map(|open| open.age);
+        request.into_iter().chain(open).any(|age| age < Self::TIMEOUT_AGE)
+    }
+
+    /// Stops waiting for a group that was destroyed. Call it after
+    /// [`Mailbox::close`](crate::Mailbox::close). The transactions that it coordinated are aborted
+    /// here, although it may have committed them elsewhere.
+    pub fn forget(&mut self, state: &mut impl Participant, peer: GroupId) {
+        self.release_where(state, |id, _| id.coordinator() == peer);
+        self.forget_branches(state, peer);
+        self.settle(state);
+    }
+
+    /// Hands the deferred and completed replies to the engine. Call it at the end of `apply`.
+    pub fn end_batch(&mut self, batch: &mut ApplyBatch<'_>) {
+        self.deferred.drain(..).for_each(|entry| batch.defer(entry));
+        self.completed.drain(..).for_each(|(entry, reply)| batch.complete(entry, reply));
+        if let Some(applied) = batch.last_taken() {
+            self.claims.retain(|_, entry| *entry > applied.index);
+        }
+    }
+
+    /// On the leader: notes that a proposed entry will ask for locks. Call it from
+    /// [`StateMachine::proposed`](crate::StateMachine::proposed) if you use
+    /// [`Transactions::may_wait`]. It does not change the replicated state.
+    pub fn claim(&mut self, entry: LogId, scope: Scope<'_>) {
+        let mut claim = |key| self.claims.extend([(key, entry.index)]);
+        match scope {
+            Scope::Keys(keys) => keys.iter().for_each(|key| claim(Some(crc32c::crc32c(key)))),
+            // It takes no key, but other requests for the whole group wait for it.
+            Scope::Earlier => claim(Some(0)),
+            Scope::All => claim(None),
+        }
+    }
+
+    /// Like [`Transactions::claim`], for a message from [`Mailbox::peek`](crate::Mailbox::peek).
+    pub fn claim_message(&mut self, entry: LogId, message: &[u8]) {
+        if let Some(Message { body: Body::Lock { keys, .. }, .. }) = self.decode(message) {
+            self.claim(entry, Scope::Keys(&Vec::from_iter(keys.iter().map(|key| &key.0[..]))));
+        }
+    }
+
+    /// On the leader: returns whether a command that is proposed now may have to wait.
+    #[must_use]
+    pub fn may_wait(&self, scope: Scope<'_>) -> bool {
+        // An open transaction asks for its locks here again after it has waited elsewhere.
+        let is_reclaimed = |branch: &Branch| match scope {
+            Scope::Keys(keys) => keys
+                .iter()
+                .any(|key| branch.keys.binary_search_by(|own| own.0[..].cmp(key)).is_ok()),
+            Scope::Earlier | Scope::All => true,
+        };
+        let is_claimed = match scope {
+            _ if self.claims.is_empty() => false,
+            Scope::Keys(keys) if !self.claims.contains_key(&None) => {
+                keys.iter().any(|key| self.claims.contains_key(&Some(crc32c::crc32c(key))))
+            }
+            _ => true,
+        };
+        let mut released = self.released.iter().filter_map(|id| self.open[id].branch(self.group));
+        is_claimed || self.must_wait(scope) || released.any(is_reclaimed)
+    }
+
+    /// Returns whether no lock is held, requested or claimed, and no transaction is open.
+    #[must_use]
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.locks.is_empty() && self.open.is_empty() && self.claims.is_empty()
+    }
+
+    /// Returns whether a transaction holds the lock of `key`.
+    #[must_use]
+    pub fn is_locked(&self, key: &[u8]) -> bool {
+        self.locks.is_held(key)
+    }
+
+    /// Returns the transactions that hold locks in this group, with their keys.
+    pub fn holders(&self) -> impl Iterator<Item = (TransactionId, impl Iterator<Item = &[u8]>)> {
+        self.locks.iter().filter_map(|(_, request)| match request.owner {
+            Owner::Transaction { id, .. } if request.granted => {
+                Some((id, request.keys().iter().map(|key| &key.0[..])))
+            }
+            _ => None,
+        })
+    }
+
+    /// Returns the committed work that other groups have not confirmed.
+    ///
+    /// To read a [`Cut`](crate::Cut), apply each item to its group if the transaction is still among
+    /// that group's [holders](Transactions::holders). The cut then shows every transaction either
+    /// whole or not at all.
+    pub fn unconfirmed(&self) -> impl Iterator<Item = (TransactionId, GroupId, &Bytes)> {
+        self.open.iter().flat_map(|(number, open)| {
+            let id = TransactionId { coordinator: self.group.0, number: *number };
+            open.branches.iter().filter_map(move |branch| match &branch.step {
+                Step::Committing { work } => Some((id, GroupId(branch.group), &work.0)),
+                _ => None,
+            })
+        })
+    }
+
+    /// Returns the other groups of the blocked transactions, with repetitions.
+    pub fn blockers(&self) -> impl Iterator<Item = GroupId> {
+        let branches = self.blocked_open().flat_map(|open| &open.branches);
+        let awaited = branches.filter(|branch| {
+            matches!(branch.step, Step::Requested | Step::Queued | Step::Committing { .. })
+        });
+        let awaited = awaited.map(|branch| GroupId(branch.group));
+        awaited.filter(|group| *group != self.group).chain(self.blocked_coordinators())
+    }
+
+    fn blocked_open(&self) -> impl Iterator<Item = &Open> {
+        self.open.values().take_while(|open| open.age >= Self::BLOCKED_AGE)
+    }
+
+    /// One item for each blocked transaction of another group that has a lock request here.
+    fn blocked_coordinators(&self) -> impl Iterator<Item = GroupId> {
+        let old = self.locks.iter().take_while(|(_, request)| request.age >= Self::BLOCKED_AGE);
+        old.filter_map(|(_, request)| match request.owner {
+            Owner::Transaction { id, .. } if id.coordinator() != self.group => {
+                Some(id.coordinator())
+            }
+            _ => None,
+        })
+    }
+
+    /// Returns the numbers of transactions and locks.
+    #[must_use]
+    pub fn stats(&self) -> TransactionStats {
+        TransactionStats {
+            open: self.open.len() as u64,
+            blocked: (self.blocked_open().count() + self.blocked_coordinators().count()) as u64,
+            locked_keys: self.locks.keys() as u64,
+        }
+    }
+
+    /// Appends the replicated state, for a snapshot or a digest.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let requests = Vec::from_iter(self.locks.iter().map(|(_, request)| request));
+        message::put(out, &(FORMAT, self.last_number, &self.open, requests));
+    }
+
+    /// Replaces the state with the output of [`Transactions::encode`] at the start of `bytes`.
+    /// Returns the bytes after it.
+    ///
+    /// # Errors
+    /// If the encoding is malformed or truncated. The state is unchanged.
+    pub fn restore<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], RestoreError> {
+        let Ok(((FORMAT, last_number, open, requests), rest)) =
+            postcard::take_from_bytes::<(u8, u64, BTreeMap<u64, Open>, Vec<Request>)>(bytes)
+        else {
+            return Err(RestoreError("malformed transaction state"));
+        };
+        *self = Self { last_number, ..Self::new(self.group, self.tag) };
+        open.into_iter().for_each(|(number, open)| self.store(number, open));
+        if !Plant::LocksNotRestored.is_enabled() {
+            for request in requests {
+                self.locks.push(request);
+            }
+        }
+        Ok(rest)
+    }
+
+    fn decode(&self, message: &[u8]) -> Option<Message> {
+        postcard::from_bytes(message.strip_prefix(self.tag)?).ok()
+    }
+
+    fn handle(&mut self, state: &mut impl Participant, from: GroupId, message: Message) {
+        let id = TransactionId { coordinator: from.0, number: message.id };
+        match message.body {
+            Body::Lock { attempt, keys, input } => self.on_lock(state, id, attempt, keys, input),
+            Body::Release => self.on_release(state, id),
+            Body::Commit { work, keep } => self.on_commit(state, id, &work.0, keep),
+            response => self.on_response(state, from, message.id, response),
+        }
+    }
+
+    /// Takes every step that needs no other group.
+    fn settle(&mut self, state: &mut impl Participant) {
+        loop {
+            if let Some(message) = self.local.pop_front() {
+                self.handle(state, self.group, message);
+            } else if let Some(number) = self.locks.grant_next() {
+                self.on_grant(state, number);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn send(&mut self, state: &mut impl Participant, to: GroupId, id: u64, body: Body) {
+        let message = Message { id, body };
+        if to == self.group {
+            return self.local.push_back(message);
+        }
+        let mut bytes = Vec::with_capacity(128);
+        bytes.extend_from_slice(self.tag);
+        message::put(&mut bytes, &message);
+        // Only a closed channel refuses it, and `forget` ends what waits for that group.
+        let _ = state.mailbox().send(to, &bytes);
+    }
+
+    fn bounded(bytes: Bytes) -> Option<Blob> {
+        (bytes.len() <= Self::PAYLOAD_BYTES_MAX).then_some(Blob(bytes))
+    }
+}
+
+fn distinct(mut keys: Vec<Bytes>) -> Vec<Blob> {
+    keys.sort_unstable();
+    keys.dedup();
+    keys.into_iter().map(Blob).collect()
+}

@@ -1,0 +1,101 @@
+//! A participant's side of a transaction, and the commands that wait for its locks.
+
+use super::locks::{Owner, Request, Target};
+use super::message::{Blob, Body};
+use super::{Participant, TransactionId, Transactions};
+use crate::plant::Plant;
+
+impl Transactions {
+    pub(super) fn on_lock(
+        &mut self,
+        state: &mut impl Participant,
+        id: TransactionId,
+        attempt: u32,
+        keys: Vec<Blob>,
+        input: Blob,
+    ) {
+        let (owner, target) = (Owner::Transaction { id, attempt }, Target::Keys(keys));
+        if self.locks.push(Request { owner, target, payload: input, granted: false, age: 0 }) {
+            self.respond(state, id, Body::Queued { attempt });
+        }
+    }
+
+    /// Prepares or runs a request that has just been granted.
+    pub(super) fn on_grant(&mut self, state: &mut impl Participant, number: u64) {
+        let request = self.locks.get(number);
+        match request.owner {
+            Owner::Command(caller) => {
+                let reply = state.run(&request.payload.0);
+                self.locks.remove(number);
+                self.completed.push((caller.into(), Some(reply)));
+            }
+            Owner::Transaction { id, attempt } => {
+                let keys = Vec::from_iter(request.keys().iter().map(|key| &key.0[..]));
+                let body = match state.prepare(&keys, &request.payload.0) {
+                    Ok(vote) => Body::Locked { attempt, vote: Self::bounded(vote) },
+                    Err(reply) => {
+                        self.locks.remove(number);
+                        Body::Refused { attempt, reply: Self::bounded(reply).unwrap_or_default() }
+                    }
+                };
+                self.respond(state, id, body);
+            }
+        }
+    }
+
+    pub(super) fn on_commit(
+        &mut self,
+        state: &mut impl Participant,
+        id: TransactionId,
+        work: &[u8],
+        keep: bool,
+    ) {
+        let is_held = self.locks.find(id).is_some_and(|number| self.locks.get(number).granted);
+        debug_assert!(is_held || Plant::enabled().is_some(), "{id:?} commits without its locks");
+        let result = is_held.then(|| state.commit(work)).and_then(Self::bounded);
+        if !keep {
+            self.on_release(state, id);
+        }
+        self.respond(state, id, Body::Done { result });
+    }
+
+    pub(super) fn on_release(&mut self, state: &mut impl Participant, id: TransactionId) {
+        let request = self.locks.find(id).and_then(|number| self.locks.remove(number));
+        if let Some(request) = request.filter(|request| request.granted) {
+            request.keys().iter().for_each(|key| state.unlocked(&key.0));
+        }
+    }
+
+    /// Refuses the commands that have waited too long. A transaction's locks never time out, because
+    /// it may have committed.
+    pub(super) fn age_requests(&mut self, state: &mut impl Participant) {
+        self.locks.age();
+        let old = self.locks.iter().take_while(|(_, request)| request.age >= Self::TIMEOUT_AGE);
+        for (number, owner) in Vec::from_iter(old.map(|(number, request)| (number, request.owner)))
+        {
+            if let Owner::Command(caller) = owner {
+                self.locks.remove(number);
+                self.completed.push((caller.into(), None));
+            }
+        }
+        if Plant::ParticipantTimesOut.is_enabled() {
+            self.release_where(state, |_, request| request.age >= 1);
+        }
+    }
+
+    pub(super) fn release_where(
+        &mut self,
+        state: &mut impl Participant,
+        is_wanted: impl Fn(TransactionId, &Request) -> bool,
+    ) {
+        let wanted = self.locks.iter().filter_map(|(_, request)| match request.owner {
+            Owner::Transaction { id, .. } if is_wanted(id, request) => Some(id),
+            _ => None,
+        });
+        Vec::from_iter(wanted).into_iter().for_each(|id| self.on_release(state, id));
+    }
+
+    fn respond(&mut self, state: &mut impl Participant, to: TransactionId, body: Body) {
+        self.send(state, to.coordinator(), to.number, body);
+    }
+}

@@ -1,0 +1,42 @@
+//! Planted bugs in transactions, which verify that the simulator detects real defects.
+//!
+//! Without the `planted-bugs` feature no bug can be enabled, and the checks compile to nothing.
+
+/// A deliberate bug.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[cfg_attr(not(feature = "planted-bugs"), expect(unreachable_pub))]
+pub enum Plant {
+    /// A participant releases its locks after a timeout.
+    ParticipantTimesOut,
+    /// A timeout aborts a committed transaction.
+    AbortAfterCommit,
+    /// A waiting transaction keeps its locks in higher groups.
+    WaitsWithLaterLocks,
+    /// A snapshot does not restore the locks.
+    LocksNotRestored,
+}
+
+#[cfg(feature = "planted-bugs")]
+thread_local! {
+    static ENABLED: std::cell::Cell<Option<Plant>> = const { std::cell::Cell::new(None) };
+}
+
+/// Enables one bug, or none, on the calling thread.
+#[cfg(feature = "planted-bugs")]
+pub fn set(plant: Option<Plant>) {
+    ENABLED.set(plant);
+}
+
+impl Plant {
+    pub(crate) fn is_enabled(self) -> bool {
+        Self::enabled() == Some(self)
+    }
+
+    pub(crate) fn enabled() -> Option<Self> {
+        #[cfg(feature = "planted-bugs")]
+        return ENABLED.get();
+        #[cfg(not(feature = "planted-bugs"))]
+        None
+    }
+}

@@ -1,0 +1,204 @@
+//! Deferred replies: a command waits in the state machine, and a later entry completes it.
+//!
+//! A command that waits takes effect after later entries of its group. To keep a client connection
+//! in order, the leader *holds back* its further requests to that group until the reply. So the
+//! state machine must announce, before a command is proposed, that it may wait.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use raft_core::{GroupId, LogId, Storage, Tick};
+
+use super::mail::{MailPacket, UNTRACKED};
+use super::{Effects, Shard};
+use crate::api::protocol::Ticket;
+use crate::api::reply::{Caller, ReplyTo, Source};
+use crate::api::request::{Op, Outcome, RequestError};
+use crate::api::state_machine::Replies;
+
+/// The period of a state machine's timer, in election timeouts.
+const TIMER_TIMEOUTS: u64 = 2;
+/// A deferred reply becomes `Uncertain` after this many election timeouts.
+pub(super) const DEFERRAL_TIMEOUTS: u64 = 12;
+
+/// The requests that a connection has sent to a group after one that may wait.
+#[derive(Debug)]
+struct Hold {
+    /// The request that may wait.
+    ticket: Ticket,
+    later: VecDeque<(Op, ReplyTo)>,
+}
+
+/// The deferred replies, held requests and timers of a shard.
+#[derive(Debug, Default)]
+pub(super) struct Deferred {
+    /// By the applied entry, with the deadline.
+    callers: BTreeMap<(GroupId, LogId), (Tick, ReplyTo)>,
+    deadlines: BTreeSet<(Tick, GroupId, LogId)>,
+    holds: BTreeMap<(Source, GroupId), Hold>,
+    /// The number of requests in all holds.
+    held: usize,
+    /// In the order of their deadlines.
+    timers: VecDeque<(Tick, GroupId)>,
+    armed: BTreeSet<GroupId>,
+}
+
+impl Deferred {
+    /// The number of requests that wait for other requests.
+    pub(super) fn len(&self) -> usize {
+        self.callers.len() + self.held
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Tick> {
+        let reply = self.deadlines.first().map(|(at, ..)| *at);
+        reply.into_iter().chain(self.timers.front().map(|(at, _)| *at)).min()
+    }
+
+    /// Holds back the requests that the connection of `to` sends to `group` from now on.
+    pub(super) fn hold(&mut self, group: GroupId, to: &ReplyTo) {
+        if let Some((source, ticket)) = pipelined(to) {
+            self.holds.entry((source, group)).or_insert(Hold { ticket, later: VecDeque::new() });
+        }
+    }
+
+    /// Keeps a request that must wait for an earlier one, and returns any other.
+    #[inline]
+    pub(super) fn pass(&mut self, group: GroupId, op: Op, to: ReplyTo) -> Option<(Op, ReplyTo)> {
+        if self.holds.is_empty() {
+            return Some((op, to));
+        }
+        let hold = pipelined(&to).and_then(|(source, ticket)| {
+            self.holds.get_mut(&(source, group)).filter(|hold| hold.ticket != ticket)
+        });
+        let Some(hold) = hold else { return Some((op, to)) };
+        hold.later.push_back((op, to));
+        self.held += 1;
+        None
+    }
+
+    pub(super) fn has_holds(&self) -> bool {
+        !self.holds.is_empty()
+    }
+
+    fn take_hold(&mut self, to: &ReplyTo) -> Option<((Source, GroupId), Hold)> {
+        let (source, ticket) = pipelined(to)?;
+        let mut own = self.holds.range((source, GroupId(0))..=(source, GroupId(u64::MAX)));
+        let key = *own.find(|(_, hold)| hold.ticket == ticket)?.0;
+        self.holds.remove_entry(&key)
+    }
+
+    fn take_caller(&mut self, group: GroupId, id: LogId) -> Option<ReplyTo> {
+        let (deadline, to) = self.callers.remove(&(group, id))?;
+        self.deadlines.remove(&(deadline, group, id));
+        Some(to)
+    }
+}
+
+/// The connection and ticket of a request that belongs to a pipeline of this node.
+fn pipelined(to: &ReplyTo) -> Option<(Source, Ticket)> {
+    let ReplyTo::Shard { caller: Caller::Connection { ticket, .. }, .. } = to else { return None };
+    Some((to.pipeline()?.source, *ticket))
+}
+
+impl<S: Storage> Shard<S> {
+    /// Delivers an outcome, then routes the requests that were held back for it.
+    #[cold]
+    pub(super) fn reply_and_release(
+        &mut self,
+        to: ReplyTo,
+        outcome: Outcome,
+        io: &mut impl Effects,
+    ) {
+        let is_uncertain = matches!(outcome, Err(RequestError::Uncertain { .. }));
+        let hold = self.deferred.take_hold(&to);
+        io.reply(to, outcome);
+        let Some((key @ (_, group), Hold { mut later, .. })) = hold else { return };
+        while let Some((op, to)) = later.pop_front() {
+            self.deferred.held -= 1;
+            if is_uncertain {
+                // The command may still take effect, so this one could overtake it.
+                self.reject(group, to, RequestError::NoLeader, io);
+            } else {
+                self.route(group, op, to, None, io);
+            }
+            if let Some(next) = self.deferred.holds.get_mut(&key) {
+                return next.later = later;
+            }
+        }
+    }
+
+    /// Keeps the caller of an applied entry until the state machine completes it.
+    pub(super) fn defer(&mut self, group: GroupId, id: LogId, to: ReplyTo) {
+        let deadline = self.after_timeouts(DEFERRAL_TIMEOUTS);
+        self.deferred.callers.insert((group, id), (deadline, to));
+        self.deferred.deadlines.insert((deadline, group, id));
+    }
+
+    /// Delivers the replies that a batch has completed. A former leader does so too.
+    pub(super) fn complete_deferred(
+        &mut self,
+        group: GroupId,
+        replies: &Replies,
+        io: &mut impl Effects,
+    ) {
+        for (id, reply) in replies.completed() {
+            match (self.deferred.take_caller(group, *id), reply) {
+                (Some(to), Some(reply)) => self.reply(to, Ok(reply.clone()), io),
+                (Some(to), None) => self.reject(group, to, RequestError::NoLeader, io),
+                (None, _) => {}
+            }
+        }
+        for id in replies.deferred() {
+            if let Some(&(_, ReplyTo::Forwarded(to))) = self.deferred.callers.get(&(group, *id)) {
+                self.announce_deferral(to);
+            }
+        }
+    }
+
+    pub(super) fn expire_deferred(&mut self, io: &mut impl Effects) {
+        while let Some(&(_, group, id)) =
+            self.deferred.deadlines.first().filter(|d| d.0 <= self.now)
+        {
+            self.abandon_deferred(group, id, io);
+        }
+    }
+
+    /// The replica will not apply the entries that complete its deferred replies.
+    pub(super) fn fail_deferred(&mut self, group: GroupId, io: &mut impl Effects) {
+        let own = self.deferred.callers.range((group, LogId::default())..).map(|(key, _)| *key);
+        for (_, id) in Vec::from_iter(own.take_while(|(of, _)| *of == group)) {
+            self.abandon_deferred(group, id, io);
+        }
+    }
+
+    fn abandon_deferred(&mut self, group: GroupId, id: LogId, io: &mut impl Effects) {
+        if let Some(to) = self.deferred.take_caller(group, id) {
+            self.reply(to, Err(RequestError::Uncertain { id }), io);
+        }
+    }
+
+    /// Starts the timer of a group that this shard leads, if its state machine needs one.
+    pub(super) fn check_timer(&mut self, group: GroupId) {
+        if !self.deferred.armed.contains(&group) && self.timer_packet(group).is_some() {
+            self.deferred.armed.insert(group);
+            self.deferred.timers.push_back((self.after_timeouts(TIMER_TIMEOUTS), group));
+        }
+    }
+
+    /// Takes the next timer command that is due. If it is lost, the next period repeats it.
+    pub(super) fn take_timer_packet(&mut self) -> Option<MailPacket> {
+        loop {
+            let &(_, group) = self.deferred.timers.front().filter(|(at, _)| *at <= self.now)?;
+            self.deferred.timers.pop_front();
+            self.deferred.armed.remove(&group);
+            self.check_timer(group);
+            if let Some(packet) = self.timer_packet(group) {
+                return Some(packet);
+            }
+        }
+    }
+
+    fn timer_packet(&self, group: GroupId) -> Option<MailPacket> {
+        let command = self.led_machine(group)?.timer_command()?;
+        Some(MailPacket { ticket: UNTRACKED, group, command })
+    }
+}
