@@ -1,4 +1,4 @@
-//! Planted bugs in the slot handoff, which verify that the simulator detects real defects.
+//! Planted bugs in handoffs and transactions, which verify that the simulator detects real defects.
 //!
 //! Without the `planted-bugs` feature no bug can be enabled, and the checks compile to nothing.
 
@@ -30,6 +30,34 @@ pub enum Plant {
     ReroutedWriteOvertaken,
     /// A new group starts with all slots.
     NewGroupOwnsAllSlots,
+    /// A read of a locked key does not wait.
+    ReadIgnoresLock,
+    /// A write to a locked key does not wait if the key does not exist.
+    AbsentKeyNotLocked,
+    /// A key that a transaction only watches is not locked.
+    WatchedKeyNotLocked,
+    /// A participant releases its locks after a timeout.
+    ParticipantTimesOut,
+    /// A timeout aborts a committed transaction.
+    AbortAfterCommit,
+    /// A snapshot does not restore the locks.
+    LocksNotRestored,
+    /// A watched key expires between its check and the commit.
+    LockedKeyExpires,
+    /// A waiting transaction keeps its locks in higher groups, so transactions can deadlock.
+    WaitsWithLaterLocks,
+    /// A read of several groups is not validated by a second round.
+    SecondReadSkipped,
+    /// The second round of a read compares only values.
+    ReadComparesValues,
+    /// A handoff releases slots that have locked keys.
+    ReleaseWithLockHeld,
+    /// The retry of a `FLARE.ONCE` transaction does not wait for the first attempt.
+    OnceRetryBeginsAgain,
+    /// The later commands of a connection overtake one that waits for a lock.
+    WaitingCommandOvertaken,
+    /// The reader of a cut does not complete the committed transactions.
+    CutIgnoresCommits,
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -40,7 +68,15 @@ thread_local! {
 /// Enables one bug, or none, on the calling thread.
 #[cfg(feature = "planted-bugs")]
 pub fn set(plant: Option<Plant>) {
+    use engine::plant::Plant as InEngine;
     ENABLED.set(plant);
+    engine::plant::set(match plant {
+        Some(Plant::ParticipantTimesOut) => Some(InEngine::ParticipantTimesOut),
+        Some(Plant::AbortAfterCommit) => Some(InEngine::AbortAfterCommit),
+        Some(Plant::LocksNotRestored) => Some(InEngine::LocksNotRestored),
+        Some(Plant::WaitsWithLaterLocks) => Some(InEngine::WaitsWithLaterLocks),
+        _ => None,
+    });
 }
 
 impl Plant {

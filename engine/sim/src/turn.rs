@@ -39,6 +39,7 @@ impl Cluster {
         let Some(mut host) = self.nodes[place].host.take() else { return };
         let clock = self.nodes[place].clock(self.now);
         host.clock_ms.set(self.nodes[place].wall_ms(self.now));
+        host.shard.set_unix_ms(host.clock_ms.get());
         let mut effect = Effect::default();
         let of_log = |input: &Input| matches!(input, Input::Done { .. } | Input::Segment { .. });
         let learnt = host.inputs.iter().any(of_log);

@@ -3,6 +3,8 @@
 
 use std::borrow::Cow;
 
+use engine::NodeId;
+
 use crate::kv::LONG_STRING;
 
 /// Arguments quoted in the error about an unknown command.
@@ -35,7 +37,8 @@ impl CommandError {
         NOT_A_LONG = "ERR value is out of range, value must between -9223372036854775807 and \
             9223372036854775807";
         OUT_OF_RANGE = "ERR value is out of range";
-        CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot";
+        MANY_KEYS = "ERR a command or transaction across slots may name at most 10000 keys; nothing \
+            was changed";
         NO_AUTH = "NOAUTH Authentication required.";
         FULL = "OOM command not allowed when used memory > 'maxmemory'.";
         WRONG_PASS = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -213,6 +216,17 @@ impl CommandError {
         }
         text.extend(quoted);
         Self::owned(text)
+    }
+
+    /// Keys are in several slots, but `node` may not support that.
+    pub(crate) fn cross_slot(node: NodeId, is_version_known: bool) -> Self {
+        let why = match is_version_known {
+            true => "runs an older version; upgrade it first",
+            false => "is down and its version is unknown; start it or remove it first",
+        };
+        Self::formatted(format!(
+            "CROSSSLOT Keys in request don't hash to the same slot, and node {node} {why}"
+        ))
     }
 
     pub(crate) fn formatted(text: String) -> Self {

@@ -224,6 +224,10 @@ impl Page<'_> {
         self.line("total_error_replies", totals.errors.iter().sum::<u64>());
         self.line("redirects", totals.redirects);
         self.line("protocol_errors", totals.protocol_errors);
+        let transactions = self.server.transaction_stats();
+        self.line("transactions_open", transactions.open);
+        self.line("transactions_blocked", transactions.blocked);
+        self.line("locked_keys", transactions.locked_keys);
         self.line("expired_keys", expired);
         self.line("evicted_keys", 0);
         self.line("keyspace_hits", totals.hits);

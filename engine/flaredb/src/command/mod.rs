@@ -31,7 +31,7 @@ mod transactions;
 use bytes::Bytes;
 use engine::{GroupId, NodeView, Op};
 
-use crate::command::session::Session;
+use crate::command::session::{Session, Span};
 use crate::kv::number::parse_i64;
 use crate::kv::query::Only;
 use crate::kv::{Query, Write, names_of, restored};
@@ -74,7 +74,7 @@ pub(crate) enum Action {
     Keyed(Op),
     /// Ask the group of the command's keys, and tell the client something else than it answers.
     Transform(Op, Transform),
-    /// Ask the group of this slot.
+    /// Ask the group of this slot, unless the keys are in several.
     Slot(u16, Op),
     /// Ask the group of the command's keys for their versions, and watch them.
     Watch(Vec<Vec<u8>>, Op),
@@ -214,18 +214,14 @@ impl Call<'_> {
     }
 }
 
-/// The slot that all keys of a command have; none if it has no keys.
-pub(crate) fn slot(spec: &Spec, args: &Args<'_>) -> Result<Option<u16>, CommandError> {
+/// The slots of a command's keys.
+pub(crate) fn slots(spec: &Spec, args: &Args<'_>) -> Span {
     let Some((first, last)) = spec.key_range(args.len()) else {
-        return Ok(None);
+        return Span::None;
     };
     let slot = slot_of(args.at(first));
-    for number in (first..=last).step_by(spec.key_step).skip(1) {
-        if slot_of(args.at(number)) != slot {
-            return Err(CommandError::CROSS_SLOT);
-        }
-    }
-    Ok(Some(slot))
+    let mut others = (first..=last).step_by(spec.key_step).skip(1);
+    if others.all(|number| slot_of(args.at(number)) == slot) { Span::One(slot) } else { Span::Many }
 }
 
 /// The name and arity of a subcommand, and what it does.

@@ -37,9 +37,34 @@ pub(crate) struct Session {
     server: Arc<Server>,
 }
 
-/// Keys of one slot and what was there when each was watched first.
+/// The slots of some keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Span {
+    #[default]
+    None,
+    One(u16),
+    Many,
+}
+
+impl Span {
+    pub(crate) fn join(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::None, span) | (span, Self::None) => span,
+            _ if self == other => self,
+            _ => Self::Many,
+        }
+    }
+
+    /// The only slot.
+    pub(crate) fn slot(self) -> Option<u16> {
+        if let Self::One(slot) = self { Some(slot) } else { None }
+    }
+}
+
+/// Watched keys, each with its version at its first WATCH.
 #[derive(Debug, Default)]
 pub(crate) struct Watched {
+    pub(crate) span: Span,
     pub(crate) versions: BTreeMap<Vec<u8>, Vec<u8>>,
     /// What they take in an entry, in bytes, about.
     pub(crate) bytes: usize,
@@ -51,30 +76,24 @@ impl Watched {
 
     pub(crate) fn add(&mut self, key: Vec<u8>, version: Vec<u8>) {
         let bytes = key.len() + Self::KEY_OVERHEAD;
+        self.span = self.span.join(Span::One(slot_of(&key)));
         if let Entry::Vacant(place) = self.versions.entry(key) {
             place.insert(version);
             self.bytes += bytes;
         }
-    }
-
-    /// The slot of all of them, if there are any.
-    pub(crate) fn slot(&self) -> Option<u16> {
-        self.versions.first_key_value().map(|(key, _)| slot_of(key))
     }
 }
 
 /// An open transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
-    /// The slot of all its keys, once there is one.
-    pub(crate) slot: Option<u16>,
+    /// The slots of its keys, including the watched ones.
+    pub(crate) span: Span,
     pub(crate) steps: Vec<Queued>,
     /// How many bytes the steps have.
     pub(crate) bytes: usize,
     /// Whether a command was refused, so that EXEC does nothing.
     pub(crate) failed: bool,
-    /// Whether its keys are of more than one slot.
-    pub(crate) cross_slot: bool,
     /// Whether one of its steps may need more memory.
     pub(crate) grows: bool,
 }

@@ -1,13 +1,12 @@
-//! MULTI, EXEC, DISCARD, WATCH and UNWATCH. A transaction is replicated as one log entry.
+//! MULTI, EXEC, DISCARD, WATCH and UNWATCH. A transaction is submitted as one write.
 
 use engine::Op;
 
 use super::{Action, Call, CommandError, CommandResult, Spec};
-use crate::command::session::{Queued, Transaction, Watched};
+use crate::command::session::{Queued, Span, Transaction, Watched};
 use crate::kv::entry::{Step, transaction};
 use crate::kv::query::versions;
 use crate::resp::{Args, Writer};
-use crate::slots::slot_of;
 
 /// Watched keys go into the entry of the transaction: they may take so many bytes.
 const WATCHED_BYTES_MAX: usize = 2 << 20;
@@ -16,8 +15,8 @@ pub(super) fn multi(call: &mut Call<'_>) -> CommandResult {
     if call.session.transaction.is_some() {
         return Err(CommandError::NESTED);
     }
-    let slot = call.session.watched.slot();
-    call.session.transaction = Some(Transaction { slot, ..Transaction::default() });
+    let span = call.session.watched.span;
+    call.session.transaction = Some(Transaction { span, ..Transaction::default() });
     call.status("OK")
 }
 
@@ -30,15 +29,11 @@ pub(super) fn discard(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
-    let Some(Transaction { slot, steps, failed, cross_slot, grows, .. }) =
-        call.session.transaction.take()
+    let Some(Transaction { span, steps, failed, grows, .. }) = call.session.transaction.take()
     else {
         return Err(CommandError::EXEC_ALONE);
     };
     let watched = std::mem::take(&mut call.session.watched);
-    if cross_slot {
-        return Err(CommandError::CROSS_SLOT);
-    }
     if failed {
         return Err(CommandError::ABORTED);
     }
@@ -46,7 +41,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         return Err(CommandError::FULL_EXEC);
     }
     // Nothing of it is for a group.
-    let alone = slot.is_none() && steps.iter().all(|step| matches!(step, Queued::Command(..)));
+    let alone = span == Span::None && steps.iter().all(|step| matches!(step, Queued::Command(..)));
     let steps = encode_steps(call, steps, alone)?;
     if alone {
         call.writer().array(steps.len());
@@ -55,7 +50,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
     }
     let watched = watched.versions.iter().flat_map(|(key, version)| [&key[..], &version[..]]);
     let entry = transaction(call.now, watched, steps.iter().map(Vec::as_slice));
-    Ok(Action::Slot(slot.unwrap_or(0), Op::Write(entry)))
+    Ok(Action::Slot(span.slot().unwrap_or(0), Op::Write(entry)))
 }
 
 /// The steps as they go into the log. What is about the connection or the server is done before,
@@ -104,10 +99,6 @@ fn reply(call: &mut Call<'_>, spec: &'static Spec, args: Args<'_>) -> Vec<u8> {
 pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
     if call.session.transaction.is_some() {
         return Err(CommandError::WATCH_INSIDE);
-    }
-    let slot = slot_of(call.args.at(1));
-    if call.session.watched.slot().is_some_and(|watched| watched != slot) {
-        return Err(CommandError::CROSS_SLOT);
     }
     let bytes = call.args.from(1).map(|key| key.len() + Watched::KEY_OVERHEAD).sum::<usize>();
     if call.session.watched.bytes + bytes > WATCHED_BYTES_MAX {

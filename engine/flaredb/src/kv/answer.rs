@@ -22,6 +22,9 @@ const OLD: u8 = b'?';
 /// The envelopes of `routing.rs`. [`Answer::decode`] does not accept them.
 pub(super) const MOVED: u8 = b'>';
 pub(super) const COVERED: u8 = b'[';
+/// The envelopes of `distributed`, likewise.
+pub(super) const REROUTE: u8 = b'<';
+pub(super) const VERSIONED: u8 = b'^';
 
 /// No item of an array may be this long; it stands for nil.
 const NIL_LENGTH: u64 = u32::MAX as u64;

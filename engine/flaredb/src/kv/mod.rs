@@ -23,6 +23,7 @@ mod answer;
 mod apply;
 mod codec;
 mod cursor;
+pub(crate) mod distributed;
 pub mod entry;
 mod export;
 mod fields;
@@ -32,9 +33,11 @@ pub mod handoff;
 mod hash;
 mod hashes;
 mod increment;
+mod keys;
 pub mod number;
 mod object_info;
 mod partition;
+mod pins;
 pub mod query;
 mod random;
 mod read;
@@ -56,12 +59,16 @@ mod versions;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::{ApplyBatch, Counter, GroupId, Mailbox, Op, RestoreError, StateMachine};
+use engine::{
+    Admission, ApplyBatch, Counter, GroupId, Index, LogId, Mailbox, Op, RestoreError, StateMachine,
+    TransactionStats, Transactions,
+};
 
 pub(crate) use answer::names_of;
 pub use answer::{Answer, Items};
 pub(crate) use apply::LONG_STRING;
 pub use codec::List;
+pub use distributed::CutTransactions;
 pub use entry::Write;
 pub use export::Held;
 pub(crate) use hash::hash;
@@ -72,11 +79,12 @@ pub use sessions::session_number;
 pub(crate) use time::later;
 pub(crate) use transaction::{ABSENT, restored};
 pub use versions::COMMAND_VERSION;
-pub(crate) use versions::HANDOFF_VERSION;
+pub(crate) use versions::{HANDOFF_VERSION, TRANSACTION_VERSION};
 
 use crate::plant::Plant;
 use crate::slots::{SlotMap, SlotRange, SlotSet};
 use apply::LOOK_AHEAD;
+use distributed::WriteIndex;
 use handoff::{GroupSnapshot, Handoffs, NodeOwnership, Ownership};
 use partition::{Descriptor, Partition};
 
@@ -127,6 +135,15 @@ pub struct Kv {
     /// its snapshots are those of command version 1.
     handoffs: Option<Box<Handoffs>>,
     mailbox: Mailbox,
+    /// `None` until a transaction across slots is proposed or applied here.
+    transactions: Option<Box<Transactions>>,
+    /// Some such transaction has been applied, so `transactions` is a part of the snapshots.
+    has_transacted: bool,
+    /// The part of the node's totals that this replica has added.
+    published: TransactionStats,
+    /// The last applied entry. Zero if there is none since the creation or the restore.
+    applied: Index,
+    write_index: Option<Box<WriteIndex>>,
     /// A timestamp that the clocks of all serving partitions have been advanced to.
     stamp: Option<u64>,
     snapshot: GroupSnapshot,
@@ -193,6 +210,11 @@ impl Kv {
             owners: initial.map(|range| (range, 0)).into_iter().collect(),
             handoffs: None,
             mailbox: Mailbox::new(group, &[codec::VERSION, entry::MAIL]),
+            transactions: None,
+            has_transacted: false,
+            published: TransactionStats::default(),
+            applied: Index(0),
+            write_index: None,
             stamp: None,
             snapshot: GroupSnapshot::default(),
             gauges,
@@ -229,6 +251,9 @@ impl Kv {
         self.gauges.keys_expired.set(earlier + sum(|p| p.expired as usize));
         let dates = self.serving().map(|p| p.clock.date_of(p.clock.now));
         self.gauges.clock.set(dates.min().unwrap_or(0));
+        if self.has_transacted {
+            self.publish_transactions(self.transaction_stats());
+        }
         if std::mem::take(&mut self.report_due) {
             self.publish_report();
         }
@@ -238,6 +263,9 @@ impl Kv {
 impl Drop for Kv {
     fn drop(&mut self) {
         self.set_throttled(None);
+        if self.published != TransactionStats::default() {
+            self.publish_transactions(TransactionStats::default());
+        }
     }
 }
 
@@ -253,11 +281,19 @@ impl StateMachine for Kv {
                 }));
             }
             // It ends before the entries do when their replies are long.
-            let Some((_, data, reply)) = batch.next_entry() else {
+            let Some((id, data, reply)) = batch.next_entry() else {
                 break;
             };
-            self.apply_entry(data, reply);
+            self.applied = id.index;
+            if let Some(index) = &mut self.write_index {
+                index.begin_entry(id.index);
+            }
+            self.apply_entry(id, data, reply);
         }
+        if let Some(transactions) = &mut self.transactions {
+            transactions.end_batch(batch);
+        }
+        self.write_index.take_if(|index| index.is_unused());
         self.free_removed();
         self.publish();
     }
@@ -301,6 +337,22 @@ impl StateMachine for Kv {
 
     fn mailbox(&self) -> Option<&Mailbox> {
         Some(&self.mailbox)
+    }
+
+    fn defers_replies(&self) -> bool {
+        true
+    }
+
+    fn admit(&self, op: &Op, unix_ms: u64) -> Admission {
+        self.admission(op, unix_ms)
+    }
+
+    fn proposed(&mut self, id: LogId, command: &Bytes) {
+        self.claim_locks(id, command);
+    }
+
+    fn timer_command(&self) -> Option<Bytes> {
+        self.timer()
     }
 
     fn is_settled(&self) -> bool {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fields::Fields;
 use super::handoff::Tracker;
+use super::pins::Pins;
 use super::record::{Head, Record};
 use super::segment::Segment;
 use super::sessions::{Sessions, sum_of};
@@ -57,6 +58,7 @@ pub(super) struct Partition {
     pub(super) sessions: Sessions,
     pub(super) deadlines: BTreeSet<(u64, u64)>,
     pub(super) clock: GroupClock,
+    pub(super) pins: Pins,
     /// The number of keys in each slot of the descriptor's range.
     pub(super) slot_sizes: Vec<u32>,
     /// The number of keys in slots that it no longer serves.
@@ -82,6 +84,7 @@ impl Partition {
             sessions: Sessions::default(),
             deadlines: BTreeSet::new(),
             clock: GroupClock::default(),
+            pins: Pins::default(),
             slot_sizes: vec![0; descriptor.range.len()],
             unowned: 0,
             record_bytes: 0,
@@ -270,7 +273,7 @@ impl Partition {
             let Some(&(deadline, place)) = self.deadlines.first() else {
                 return;
             };
-            if deadline >= self.clock.now {
+            if deadline >= self.pins.limit(self.clock.now) {
                 return;
             }
             let key = self.table.at(place).find(|r| r.deadline() == Some(deadline));
@@ -289,7 +292,8 @@ impl Partition {
     /// Removes up to `limit` expired hash fields.
     pub(super) fn remove_expired_fields(&mut self, limit: usize) {
         for _ in 0..limit {
-            let Some((hash, name)) = self.fields.remove_expired(self.clock.now) else { return };
+            let now = self.pins.limit(self.clock.now);
+            let Some((hash, name)) = self.fields.remove_expired(now) else { return };
             let Some(place) = self.fields.ttl_index.key_of(hash) else { continue };
             let owns = |record: &&Record| record.head().is_some_and(|head| head.hash == hash);
             let owner = self.table.at(place).find(owns).map(|r| (r.key().to_vec(), r.head()));

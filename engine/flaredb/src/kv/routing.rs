@@ -6,12 +6,14 @@
 //! of slots. Its reply then says which of them it *covered*.
 
 use bytes::Bytes;
-use engine::Op;
+use engine::{LogId, Op};
 
-use super::answer::{COVERED, MOVED, behind, bulk_or_nil, error, integer, status};
+use super::answer::{COVERED, MOVED, behind, bulk_or_nil, error, integer, old, status};
 use super::apply::{LOOK_AHEAD, UNKNOWN_ENTRY};
 use super::codec::{header, put_value, start, take_value};
-use super::entry::{self, Step};
+use super::distributed::is_distributed;
+use super::entry;
+use super::keys::{slot_of_query, slot_of_write};
 use super::partition::Partition;
 use super::read::UNKNOWN_QUERY;
 use super::record::Record;
@@ -53,7 +55,7 @@ pub(crate) fn overtaken() -> Bytes {
     reply.into()
 }
 
-fn put_moved(reply: &mut Vec<u8>, request: &[u8]) {
+pub(super) fn put_moved(reply: &mut Vec<u8>, request: &[u8]) {
     reply.push(MOVED);
     reply.extend_from_slice(request);
 }
@@ -61,66 +63,6 @@ fn put_moved(reply: &mut Vec<u8>, request: &[u8]) {
 fn put_covered(reply: &mut Vec<u8>, slots: &SlotSet) {
     reply.push(COVERED);
     put_value(reply, slots);
-}
-
-/// The slot of a write's first key. All keys of an entry share one slot.
-fn slot_of_write(write: Write<'_>) -> Option<u16> {
-    let key = match write {
-        Write::AdvanceClock | Write::Clear | Write::Forget(_) => return None,
-        Write::Once { entry, .. } => return slot_of_write(Write::decode(entry)?.1),
-        Write::Transaction { watched, steps } if watched.is_empty() => {
-            return steps.iter().find_map(|step| match Step::decode(step)? {
-                Step::Write(entry) => slot_of_write(Write::decode(entry)?.1),
-                Step::Read(query) => slot_of_query(Query::decode(query)?.1),
-                Step::Known(_) => None,
-            });
-        }
-        Write::Transaction { watched: keys, .. }
-        | Write::Delete(keys)
-        | Write::SetMany { pairs: keys, .. } => keys.iter().next()?,
-        Write::Take(key)
-        | Write::Persist(key)
-        | Write::Set { key, .. }
-        | Write::DeleteIf { key, .. }
-        | Write::Add { key, .. }
-        | Write::AddFloat { key, .. }
-        | Write::Append { key, .. }
-        | Write::SetRange { key, .. }
-        | Write::Expire { key, .. }
-        | Write::GetExpire { key, .. }
-        | Write::Rename { key, .. }
-        | Write::Copy { key, .. }
-        | Write::HashSet { key, .. }
-        | Write::HashSetFor { key, .. }
-        | Write::HashExpire { key, .. }
-        | Write::HashRemove { key, .. }
-        | Write::HashAdd { key, .. }
-        | Write::HashAddFloat { key, .. } => key,
-    };
-    Some(slot_of(key))
-}
-
-fn slot_of_query(query: Query<'_>) -> Option<u16> {
-    let key = match query {
-        Query::Size | Query::Scan { .. } | Query::Random(_) | Query::Recent(_) => return None,
-        Query::SlotSize(slot) => return Some(slot),
-        Query::Many(keys) | Query::Count(keys) | Query::Versions(keys) => keys.iter().next()?,
-        Query::Get(key)
-        | Query::Length(key)
-        | Query::Kind(key)
-        | Query::HashSize(key)
-        | Query::Dump(key)
-        | Query::Life { key, .. }
-        | Query::Range { key, .. }
-        | Query::HashField { key, .. }
-        | Query::HashMany { key, .. }
-        | Query::HashLives { key, .. }
-        | Query::HashAll { key, .. }
-        | Query::HashScan { key, .. }
-        | Query::HashRandom { key, .. }
-        | Query::Fact { key, .. } => key,
-    };
-    Some(slot_of(key))
 }
 
 /// How many expired keys an entry removes.
@@ -135,7 +77,7 @@ impl Kv {
     }
 
     /// The index of the partition that serves `slot`.
-    fn owner(&self, slot: u16) -> Option<usize> {
+    pub(super) fn owner(&self, slot: u16) -> Option<usize> {
         let found = self.owners.get(self.owners.partition_point(|(range, _)| range.last < slot));
         let owner = found.filter(|(range, _)| range.first <= slot).map(|(_, index)| *index);
         if owner.is_none() && Plant::OwnershipNotChecked.is_enabled() {
@@ -172,8 +114,22 @@ impl Kv {
 
     /// Applies one entry. Malformed bytes change nothing and get the same error on every replica.
     #[inline]
-    pub(super) fn apply_entry(&mut self, data: &[u8], reply: &mut Vec<u8>) {
-        match Write::decode(data) {
+    pub(super) fn apply_entry(&mut self, id: LogId, data: &[u8], reply: &mut Vec<u8>) {
+        if self.transactions.is_none() && !is_distributed(data)
+            || self.apply_with_locks(id, data, reply).is_none()
+        {
+            self.execute(data, reply);
+        }
+    }
+
+    /// Applies an entry that need not wait for locks.
+    #[inline]
+    pub(super) fn execute(&mut self, data: &[u8], reply: &mut Vec<u8>) {
+        let decoded = Write::decode(data);
+        if let (Some(index), Some((_, write))) = (&mut self.write_index, decoded) {
+            index.note_write(write);
+        }
+        match decoded {
             Some((stamp, write)) if self.is_unchanged() => {
                 self.partitions[0].apply(stamp, write, expiry_budget(write), reply);
             }
@@ -201,6 +157,7 @@ impl Kv {
                 if slots.is_empty() {
                     put_moved(reply, data);
                 } else {
+                    self.write_index = None;
                     put_covered(reply, &slots);
                     self.apply_to_slots(&slots, stamp, Write::Clear, reply);
                 }
@@ -249,7 +206,7 @@ impl Kv {
 
     /// Every write advances the clocks of all serving partitions, as if they had one clock.
     /// Repeating a timestamp would change none of them.
-    fn advance_clocks(&mut self, stamp: u64) {
+    pub(super) fn advance_clocks(&mut self, stamp: u64) {
         if self.stamp.replace(stamp) == Some(stamp) {
             return;
         }
@@ -265,11 +222,15 @@ impl Kv {
 
     /// Appends the reply to a query, or returns it as shared memory.
     #[inline]
-    pub(super) fn answer(&self, data: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
+    pub(super) fn answer(&mut self, data: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
         // `Recent` may wrap a query for the group.
         let is_for_partition = data.get(1).is_some_and(|operation| *operation < query::RECENT);
         if is_for_partition && self.is_unchanged() {
             return self.partitions[0].answer(data, reply);
+        }
+        if let Some((query::READ_KEYS, stamp, queries)) = header(data) {
+            self.read_keys(stamp, queries, reply);
+            return None;
         }
         self.route_query(data, reply)
     }
@@ -286,6 +247,12 @@ impl Kv {
             }
             return None;
         };
+        // A follower read has a staleness bound, which a locked key may exceed.
+        let is_follower_read = stamp.is_none() && query::stamp(data) != Some(0);
+        if is_follower_read && self.has_locked_key(query) {
+            old(reply);
+            return None;
+        }
         let owner = match query {
             _ if self.is_unchanged() => Some(0),
             Query::Size | Query::Random(_) => {

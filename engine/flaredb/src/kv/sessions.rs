@@ -42,6 +42,14 @@ pub const fn session_number(unix_ms: u64, low: u64) -> u64 {
     unix_ms << SESSION_BITS | low & ((1 << SESSION_BITS) - 1)
 }
 
+/// The numbers of a [`Write::Once`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Numbered {
+    pub(super) session: u64,
+    pub(super) write: u64,
+    pub(super) first: u64,
+}
+
 /// A client's numbered writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Session {
@@ -223,14 +231,46 @@ impl Partition {
             }
             Some((_, inner)) => inner,
         };
+        if let Some(session) = self.open_session(number, write, first, reply) {
+            let start = reply.len();
+            self.write(inner, reply);
+            self.cache_reply(number, session, write, &reply[start..]);
+        }
+    }
+
+    /// Returns whether a transaction across slots is to be applied. If not, appends its reply.
+    pub(super) fn is_new_write(&mut self, once: Numbered, reply: &mut Vec<u8>) -> bool {
+        let session = self.open_session(once.session, once.write, once.first, reply);
+        session.map(|session| self.sessions.put(once.session, session)).is_some()
+    }
+
+    /// Caches the reply to a write that [`Partition::is_new_write`] has accepted.
+    pub(super) fn finish_write(&mut self, once: Numbered, answer: &[u8]) {
+        // The client may have closed the session or acknowledged the write meanwhile.
+        let Some(session) = self.sessions.take(once.session) else { return };
+        if once.write < session.first || session.answers.contains_key(&once.write) {
+            return self.sessions.put(once.session, session);
+        }
+        self.track(|tracker| tracker.session_used(once.session, once.write));
+        self.cache_reply(once.session, session, once.write, answer);
+    }
+
+    /// Takes out the session if the write is to be applied. Otherwise appends the reply.
+    fn open_session(
+        &mut self,
+        number: u64,
+        write: u64,
+        first: u64,
+        reply: &mut Vec<u8>,
+    ) -> Option<Session> {
         self.track(|tracker| tracker.session_used(number, write));
         let known = self.sessions.take(number);
         let is_new = known.is_none();
-        let mut session = match known {
-            Some(session) => session,
-            None if number <= self.sessions.forgotten => return error(reply, LOST),
-            None => Session::default(),
-        };
+        if is_new && number <= self.sessions.forgotten {
+            error(reply, LOST);
+            return None;
+        }
+        let mut session = known.unwrap_or_default();
         session.used = self.clock.now;
         session.acknowledge(first);
         if write < session.first {
@@ -240,19 +280,22 @@ impl Partition {
         } else if self.sessions.bytes + session.bytes > BYTES_MAX {
             error(reply, FULL);
             if is_new {
-                return;
+                return None;
             }
         } else {
-            let start = reply.len();
-            self.write(inner, reply);
-            let answer = &reply[start..];
-            if answer.len() > ANSWER_BYTES_MAX {
-                let mut instead = Vec::new();
-                error(&mut instead, NOT_KEPT);
-                session.keep(write, &instead);
-            } else {
-                session.keep(write, answer);
-            }
+            return Some(session);
+        }
+        self.sessions.put(number, session);
+        None
+    }
+
+    fn cache_reply(&mut self, number: u64, mut session: Session, write: u64, answer: &[u8]) {
+        if answer.len() > ANSWER_BYTES_MAX {
+            let mut instead = Vec::new();
+            error(&mut instead, NOT_KEPT);
+            session.keep(write, &instead);
+        } else {
+            session.keep(write, answer);
         }
         self.sessions.put(number, session);
     }

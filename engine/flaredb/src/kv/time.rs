@@ -6,7 +6,7 @@
 //! timestamps until they agree with it again.
 
 /// Clocks that differ by more, in milliseconds, are not both right.
-const STEP_MS: u64 = 60_000;
+pub(super) const STEP_MS: u64 = 60_000;
 
 /// The clock of one group, in milliseconds since 1970 where no clock was ever wrong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use super::{EXPIRED_PER_ENTRY, List, Partition, Query, Write};
 
 /// What a transaction may add to the memory of every replica, in bytes, before no more of its
 /// writes are done: its own length says little, as a few bytes may copy or extend a long value.
-const GROWTH_MAX: usize = 64 << 20;
+pub(super) const GROWTH_MAX: usize = 64 << 20;
 
 /// When the answers have so many bytes nothing more is read, as in an answer that a session keeps:
 /// every replica makes them, one after the other, and only the leader has somebody to tell.
@@ -22,9 +22,10 @@ const READ_BYTES_MAX: usize = sessions::ANSWER_BYTES_MAX;
 // Sessions cache these replies, so the texts are replicated state and must not change.
 const TOO_MUCH: &str = "ERR the reply would be longer than 4 MiB with those before it in the \
                         transaction; ask for less at once";
-const TOO_LARGE: &str = "ERR the step was not taken: the transaction needs more than 64 MiB";
+pub(super) const TOO_LARGE: &str =
+    "ERR the step was not taken: the transaction needs more than 64 MiB";
 const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
-const TAKEN: &str = "ERR the step was taken, but all replies together would be too long";
+pub(super) const TAKEN: &str = "ERR the step was taken, but all replies together would be too long";
 
 impl Partition {
     /// Takes all steps unless a watched key has changed. Every step has an answer of its own; one
@@ -66,7 +67,7 @@ impl Partition {
 
     /// Through how many fields a step may go, if it reads a hash that has dead ones. They are in no
     /// answer but take their time, so each counts as a byte of one.
-    fn fields_scanned(&self, step: &[u8]) -> Option<usize> {
+    pub(super) fn fields_scanned(&self, step: &[u8]) -> Option<usize> {
         let Step::Read(query) = Step::decode(step)? else { return None };
         let (Query::HashAll { key, .. } | Query::HashRandom { key, .. } | Query::Dump(key)) =
             Query::decode(query)?.1
@@ -78,7 +79,7 @@ impl Partition {
     }
 
     /// Bytes of all records: the same on every replica.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.record_bytes + self.fields.bytes()
     }
 
@@ -98,7 +99,7 @@ impl Partition {
         record.map_or(ABSENT, |record| (seen(record) | 1).to_le_bytes())
     }
 
-    fn step(&mut self, step: &[u8], answer: &mut Vec<u8>) {
+    pub(super) fn step(&mut self, step: &[u8], answer: &mut Vec<u8>) {
         match Step::decode(step) {
             Some(Step::Known(bytes)) => written(answer, bytes),
             Some(Step::Read(query)) => self.answer_now(query, answer),
@@ -118,7 +119,7 @@ impl Partition {
 }
 
 /// Whether a step may change something: that does not depend on how long the answers are by now.
-fn is_write(step: &[u8]) -> bool {
+pub(super) fn is_write(step: &[u8]) -> bool {
     matches!(Step::decode(step), Some(Step::Write(_)))
 }
 

@@ -6,15 +6,18 @@
 
 use std::cmp::Ordering;
 
-use super::codec::{Reader, VERSION};
+use super::codec::{Reader, VERSION, header};
 use super::entry::{self, Step};
 use super::query;
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 2;
+pub const COMMAND_VERSION: u8 = 3;
 
 /// The command version that introduced slot handoffs.
 pub(crate) const HANDOFF_VERSION: u8 = 2;
+
+/// The command version that introduced transactions across slots.
+pub(crate) const TRANSACTION_VERSION: u8 = 3;
 
 /// The version of what a later program has written.
 const LATER: u8 = u8::MAX;
@@ -24,6 +27,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::DELETE_IF, query::RECENT),
     (entry::HASH_SET_FOR, query::DUMP),
     (entry::MAIL, query::DUMP),
+    (entry::TIMER, query::READ_KEYS),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -45,6 +49,8 @@ pub(super) fn of_entry(bytes: &[u8]) -> u8 {
     let inner = match *operation {
         entry::TRANSACTION => of_steps(rest),
         entry::ONCE => of_once(rest),
+        entry::BEGIN => header(bytes).and_then(|(.., plan)| Reader(plan).bytes()).map(of_step),
+        entry::LOGGED_READ => header(bytes).map(|(.., query)| of_query(query)),
         _ => return own,
     };
     own.max(inner.unwrap_or(0))
@@ -53,12 +59,15 @@ pub(super) fn of_entry(bytes: &[u8]) -> u8 {
 fn of_steps(bytes: &[u8]) -> Option<u8> {
     let mut reader = Reader(bytes);
     let (_stamp, _watched) = (reader.u64()?, reader.bytes()?);
-    let of_step = |step| match Step::decode(step) {
+    reader.list()?.iter().map(of_step).max()
+}
+
+fn of_step(step: &[u8]) -> u8 {
+    match Step::decode(step) {
         Some(Step::Write(entry)) => of_entry(entry),
         Some(Step::Read(query)) => of_query(query),
         Some(Step::Known(_)) | None => 0,
-    };
-    reader.list()?.iter().map(of_step).max()
+    }
 }
 
 fn of_once(bytes: &[u8]) -> Option<u8> {
@@ -104,7 +113,7 @@ mod tests {
     #[test]
     fn what_a_later_program_wrote_is_known_as_such() {
         let mut later = Write::Take(b"k").encode(1).to_vec();
-        later[1] = entry::MAIL + 1;
+        later[1] = entry::TIMER + 1;
         assert_eq!(of_entry(&later), LATER);
         (later[0], later[1]) = (VERSION + 1, 0);
         assert_eq!(of_entry(&later), LATER);

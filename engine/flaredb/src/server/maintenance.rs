@@ -1,7 +1,7 @@
 //! The periodic work that slot handoffs need from a node.
 //!
 //! - A node that lacks a replica of some group asks other nodes for their slot tables.
-//! - A group that has a handoff or mail with a destroyed group is told so.
+//! - A group that has a handoff, mail or a transaction with a destroyed group is told so.
 //! - A group that has been merged away is destroyed, even if the command that started the merge is
 //!   gone.
 
@@ -151,6 +151,6 @@ impl Maintenance {
 fn peers(state: &Ownership) -> impl Iterator<Item = GroupId> {
     let sources = state.incoming.iter().map(|incoming| incoming.from);
     let targets = state.outgoing.iter().map(|outgoing| outgoing.to);
-    let all = sources.chain(targets).chain(state.mail_to.iter().copied());
+    let all = sources.chain(targets).chain(state.mail_to.iter().chain(&state.blocked_by).copied());
     all.filter(|peer| *peer != state.group).map(GroupId)
 }

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
-use engine::{Client, Counter, Durations, GroupId, NodeId, NodeView};
+use engine::{Client, Counter, Durations, GroupId, NodeId, NodeView, TransactionStats};
 
 use self::command_stats::CommandTimes;
 use self::error_stats::ErrorCounts;
@@ -27,7 +27,7 @@ use self::totals::{Rates, Totals};
 use crate::config::settings::Settings;
 use crate::config::tuning::{Tunable, Tuning};
 use crate::kv::handoff::{NodeOwnership, Ownership};
-use crate::kv::{Kv, KvGauges, session_number};
+use crate::kv::{Kv, KvGauges, TRANSACTION_VERSION, session_number};
 use crate::resp::Limits;
 use crate::slots::{SlotMap, SlotTable};
 
@@ -174,6 +174,25 @@ impl Server {
     #[must_use]
     pub fn active_handoffs(&self) -> Vec<Ownership> {
         self.ownership.active()
+    }
+
+    /// Returns the sums of the transactions and locks of all local replicas.
+    #[must_use]
+    pub fn transaction_stats(&self) -> TransactionStats {
+        self.ownership.transactions().stats()
+    }
+
+    /// Returns a node that may not support transactions across slots, and whether its version is
+    /// known. Once a local replica has had one, that has been established for all nodes.
+    pub(crate) fn node_without_transactions(&self, view: &NodeView) -> Option<(NodeId, bool)> {
+        if self.ownership.transactions().is_used() {
+            return None;
+        }
+        let nodes = view.nodes();
+        let others = nodes.iter().map(|node| node.id).filter(|node| *node != view.node());
+        let mut versions = others.map(|node| (node, view.command_version(node)));
+        let (node, version) = versions.find(|(_, version)| *version < Some(TRANSACTION_VERSION))?;
+        Some((node, version.is_some()))
     }
 
     pub(crate) fn is_starting(&self) -> bool {

@@ -33,7 +33,7 @@ impl ObservedKv {
     }
 
     /// Applies entries as one batch and returns their replies.
-    fn apply_entries(&mut self, entries: &[Entry]) -> Vec<Vec<u8>> {
+    fn apply_entries(&mut self, entries: &[Entry]) -> Replies {
         let mut replies = Replies::default();
         self.kv.apply(&mut ApplyBatch::new(entries, &mut replies));
         for (place, entry) in entries.iter().enumerate() {
@@ -46,7 +46,7 @@ impl ObservedKv {
                 changes: Vec::new(),
             });
         }
-        (0..entries.len()).map(|place| replies.reply(place).to_vec()).collect()
+        replies
     }
 }
 
@@ -56,6 +56,7 @@ impl StateMachine for ObservedKv {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         let mut commands = Vec::from_iter(batch.upcoming()).into_iter();
         let mut replies = Vec::new().into_iter();
+        let (mut deferred, mut completed) = (Vec::new(), Vec::new());
         while let Some((id, _, reply)) = batch.next_entry() {
             if replies.len() == 0 {
                 let known = self.ownership.borrow().applied_from(self.group, id, commands.len());
@@ -63,13 +64,35 @@ impl StateMachine for ObservedKv {
                 let entries = ids.iter().zip(&mut commands);
                 let entries =
                     Vec::from_iter(entries.map(|(id, data)| Entry::command(*id, data.clone())));
-                replies = self.apply_entries(&entries).into_iter();
+                let all = self.apply_entries(&entries);
+                replies =
+                    Vec::from_iter((0..entries.len()).map(|n| all.reply(n).to_vec())).into_iter();
+                deferred.extend_from_slice(all.deferred());
+                completed.extend_from_slice(all.completed());
                 if known.is_empty() {
                     self.ownership.borrow_mut().applied(self.group, &entries[0], &self.kv);
                 }
             }
             reply.extend(replies.next().unwrap_or_default());
         }
+        deferred.into_iter().for_each(|entry| batch.defer(entry));
+        completed.into_iter().for_each(|(entry, reply)| batch.complete(entry, reply));
+    }
+
+    fn defers_replies(&self) -> bool {
+        self.kv.defers_replies()
+    }
+
+    fn admit(&self, op: &Op, unix_ms: u64) -> engine::Admission {
+        self.kv.admit(op, unix_ms)
+    }
+
+    fn proposed(&mut self, id: LogId, command: &Bytes) {
+        self.kv.proposed(id, command);
+    }
+
+    fn timer_command(&self) -> Option<Bytes> {
+        self.kv.timer_command()
     }
 
     fn command_version(&self, command: &[u8]) -> u8 {

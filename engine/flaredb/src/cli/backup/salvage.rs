@@ -103,6 +103,12 @@ impl Directories {
         for (group, slots) in selection.sources() {
             file.write(&self.newest(*group)?.machine, slots)?;
         }
+        if let open @ 1.. = file.transactions_in_progress() {
+            eprintln!(
+                "warning: {open} cross-slot transactions were in progress; those whose commit was \
+                 lost with a replica may be incomplete"
+            );
+        }
         Ok(file.finish()?)
     }
 

@@ -17,7 +17,7 @@ use super::owners::{self, Owned};
 use super::{BackupError, Progress};
 use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::Cluster;
-use crate::kv::Kv;
+use crate::kv::{CutTransactions, Kv};
 use crate::rdb::Writer;
 use crate::resp::reply::Reply;
 use crate::slots::{SLOTS, SlotMap, SlotRange, SlotSet, SlotTable, slot_of};
@@ -31,6 +31,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(super) struct SlotWriter<'o> {
     writer: Writer<&'o mut dyn Write>,
     unwritten: SlotSet,
+    /// The locked keys are written last.
+    transactions: CutTransactions,
     keys: u64,
     progress: Progress,
 }
@@ -39,24 +41,44 @@ impl<'o> SlotWriter<'o> {
     pub(super) fn new(out: &'o mut dyn Write) -> io::Result<Self> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let writer = Writer::new(out, now.as_secs())?;
-        Ok(Self { writer, unwritten: SlotRange::ALL.into(), keys: 0, progress: Progress::new() })
+        let transactions = CutTransactions::default();
+        Ok(Self {
+            writer,
+            unwritten: SlotRange::ALL.into(),
+            transactions,
+            keys: 0,
+            progress: Progress::new(),
+        })
     }
 
     /// Writes the keys of `slots`, which `kv` must hold, except for slots that are already written.
     pub(super) fn write(&mut self, kv: &Kv, slots: &SlotSet) -> io::Result<()> {
         let slots = slots.intersection(&self.unwritten);
-        for (key, deadline, held) in kv.contents_in(&slots) {
-            held.write(&mut self.writer, key, deadline)?;
-            self.keys += 1;
-        }
+        self.transactions.add_slots(kv, &slots);
+        self.write_unlocked(kv, &slots)?;
         self.unwritten = self.unwritten.difference(&slots);
         let written = usize::from(SLOTS) - self.unwritten.len();
         self.progress.print(|| format!("saved {written} of {SLOTS} slots, {} keys", self.keys));
         Ok(())
     }
 
-    /// Ends the file and returns the number of keys.
-    pub(super) fn finish(self) -> io::Result<u64> {
+    fn write_unlocked(&mut self, kv: &Kv, slots: &SlotSet) -> io::Result<()> {
+        for (key, deadline, held) in kv.contents_in(slots).filter(|(key, ..)| !kv.is_locked(key)) {
+            held.write(&mut self.writer, key, deadline)?;
+            self.keys += 1;
+        }
+        Ok(())
+    }
+
+    /// Returns the number of transactions that held locks in the groups written so far.
+    pub(super) fn transactions_in_progress(&self) -> usize {
+        self.transactions.in_progress()
+    }
+
+    /// Completes the committed transactions, ends the file and returns the number of keys.
+    pub(super) fn finish(mut self) -> io::Result<u64> {
+        let completed = std::mem::take(&mut self.transactions).finish();
+        self.write_unlocked(&completed, &SlotSet::all())?;
         self.writer.finish()?;
         Ok(self.keys)
     }

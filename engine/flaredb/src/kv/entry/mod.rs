@@ -41,6 +41,10 @@ pub(super) const HASH_SET_FOR: u8 = 24;
 pub(super) const CLEAR_SLOTS: u8 = 25;
 pub(super) const CONTROL: u8 = 26;
 pub(super) const MAIL: u8 = 27;
+pub(super) const BEGIN: u8 = 28;
+pub(super) const STAMPED_MAIL: u8 = 29;
+pub(super) const LOGGED_READ: u8 = 30;
+pub(super) const TIMER: u8 = 31;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

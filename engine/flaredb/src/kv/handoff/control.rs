@@ -114,5 +114,6 @@ impl Kv {
         self.discard_incoming(peer);
         self.end_job_for(peer, Failure::TargetDestroyed);
         self.mailbox.close(peer);
+        self.forget_transactions_with(peer);
     }
 }

@@ -1,7 +1,8 @@
 //! The messages between the source and the target of a handoff, in the postcard format.
 //!
 //! The order of variants and fields is a part of the format. `id` names one handoff of the source,
-//! which ignores replies to a handoff that it has cancelled.
+//! which ignores replies to a handoff that it has cancelled. The variant number 127 is taken by the
+//! messages of transactions.
 
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +75,8 @@ pub(super) enum Failure {
     Backlog,
     #[error("verification of the copy failed; please report this as a bug")]
     Verification,
+    #[error("a blocked transaction has locked some of the slots; see `flaredb status`")]
+    Locked,
 }
 
 /// The kinds of items in a batch. An item is its kind, a varint length and a payload.

@@ -80,19 +80,29 @@ impl Handoffs {
 }
 
 impl Kv {
-    /// The handoff state, for changing it. The first call ends the use of the old snapshot format.
+    /// The handoff state, for changing it.
     fn handoffs(&mut self) -> &mut Handoffs {
+        self.report_due = true;
+        self.use_mail()
+    }
+
+    /// Call before the mailbox changes. The first call ends the use of the old snapshot format.
+    pub(super) fn use_mail(&mut self) -> &mut Handoffs {
         if self.handoffs.is_none() && self.initial.is_none() {
             self.remove_partition(0);
         }
-        self.report_due = true;
+        // A published report may name mail that is acknowledged now.
+        self.report_due |= self.report.is_some();
         self.handoffs.get_or_insert_default()
     }
 
     pub(super) fn receive_mail(&mut self, messages: Messages) {
         // Even a packet without a complete message changes the mailbox.
-        self.handoffs();
+        self.use_mail();
         for (from, bytes) in messages {
+            if self.receive_transaction_message(from, &bytes) {
+                continue;
+            }
             match take_value(&bytes) {
                 Some((Message::Offer(offer), _)) => self.on_offer(from, offer),
                 Some((Message::Batch(batch), items)) => self.on_batch(from, &batch, items),
@@ -147,6 +157,8 @@ impl Kv {
         let assignments: Vec<_> = Assignment::of(&slots, group, epoch).collect();
         tracing::info!(%group, %slots, epoch, "serving new slots");
         partition.set_slots(slots);
+        // The keys may have changed while another group had them.
+        self.write_index = None;
         self.index_partitions();
         self.announce(&assignments);
     }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::kv::answer::{bulk, error};
 use crate::kv::codec::{put_value, start};
+use crate::kv::distributed::TransactionTotals;
 use crate::kv::{Answer, Kv, PLACE_BITS, query};
 use crate::slots::{Assignment, SlotMap, SlotRange, SlotSet, SlotTable, slot_of};
 
@@ -39,6 +40,9 @@ pub struct Ownership {
     pub sweeping: bool,
     /// The groups that have not acknowledged all its mail.
     pub mail_to: Vec<u64>,
+    /// The groups that its blocked transactions wait for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked_by: Vec<u64>,
 }
 
 /// A partition that a group serves.
@@ -94,11 +98,11 @@ impl Ownership {
         self.partitions.iter().flat_map(|partition| partition.slots.ranges()).copied().collect()
     }
 
-    /// Returns whether the group has no handoff, sweep or mail in progress.
+    /// Returns whether the group has no handoff, sweep, mail or blocked transaction.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let has_handoff = self.outgoing.is_some() || !self.incoming.is_empty();
-        !has_handoff && !self.sweeping && self.mail_to.is_empty()
+        !has_handoff && !self.sweeping && self.mail_to.is_empty() && self.blocked_by.is_empty()
     }
 
     /// Returns whether the group has been merged away, so that it is safe to destroy.
@@ -138,15 +142,24 @@ pub(crate) struct NodeOwnership {
     table: SlotTable,
     /// The replicas that are busy with a handoff or retired, by group number.
     active: Mutex<BTreeMap<u64, Weak<Ownership>>>,
+    transactions: TransactionTotals,
 }
 
 impl NodeOwnership {
     pub(crate) fn new(initial: SlotMap) -> Self {
-        Self { table: SlotTable::new(initial), active: Mutex::default() }
+        Self {
+            table: SlotTable::new(initial),
+            active: Mutex::default(),
+            transactions: TransactionTotals::default(),
+        }
     }
 
     pub(crate) fn table(&self) -> &SlotTable {
         &self.table
+    }
+
+    pub(crate) fn transactions(&self) -> &TransactionTotals {
+        &self.transactions
     }
 
     pub(crate) fn active(&self) -> Vec<Ownership> {
@@ -199,6 +212,7 @@ impl Kv {
             retiring: handoffs.retiring,
             sweeping: handoffs.sweeping,
             mail_to: self.mailbox.destinations().map(|group| group.0).collect(),
+            blocked_by: self.blockers(),
         }
     }
 
@@ -268,6 +282,7 @@ impl Kv {
         let mut active = node.lock();
         if report.is_idle() && !report.retiring {
             active.remove(&self.group.number());
+            self.report = None;
         } else {
             active.insert(self.group.number(), Arc::downgrade(&report));
             self.report = Some(report);

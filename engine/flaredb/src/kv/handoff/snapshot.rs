@@ -10,7 +10,7 @@
 //! | 9 | end of the handoff state | its last part |
 //!
 //! The state is `Handoffs` and the list of partition descriptors, in the postcard format, followed
-//! by the mailbox.
+//! by the mailbox, and by the transaction state once the group has had a transaction across slots.
 
 use std::collections::VecDeque;
 
@@ -46,6 +46,7 @@ impl Kv {
         let mut state = Vec::new();
         put_value(&mut state, &(handoffs, descriptors));
         self.mailbox.encode(&mut state);
+        self.encode_transactions(&mut state);
         Some(state)
     }
 
@@ -120,8 +121,8 @@ impl Kv {
         let ((handoffs, descriptors), rest) =
             take_value::<(Handoffs, Vec<Descriptor>)>(&state).ok_or(MALFORMED)?;
         let exists = |id: u64| descriptors.iter().any(|descriptor| descriptor.id == id);
-        let is_valid = self.mailbox.restore(rest)?.is_empty()
-            && descriptors.iter().all(|descriptor| descriptor.range.is_valid())
+        let rest = self.mailbox.restore(rest)?;
+        let is_valid = descriptors.iter().all(|descriptor| descriptor.range.is_valid())
             && handoffs.outgoing.iter().all(|outgoing| exists(outgoing.partition))
             && handoffs.incoming.values().all(|incoming| exists(incoming.partition));
         if !is_valid {
@@ -131,6 +132,6 @@ impl Kv {
         self.partitions = descriptors.into_iter().map(create).collect();
         self.handoffs = Some(Box::new(handoffs));
         self.index_partitions();
-        Ok(())
+        self.restore_transactions(rest)
     }
 }

@@ -22,6 +22,8 @@ const THROTTLE_TIMEOUT_MS: u64 = 250;
 const THROTTLE_DOUBLINGS: u32 = 4;
 /// The job fails if the target is silent for this long.
 const TIMEOUT_MS: u64 = 60_000;
+/// The job fails if it waits this long for locks, because no transaction can use its slots meanwhile.
+const LOCK_TIMEOUT_MS: u64 = 10_000;
 /// The job fails if the names of changed keys and fields take more than this.
 const BACKLOG_BYTES_MAX: usize = 32 << 20;
 /// A batch exceeds its size by at most one record or cached reply, and must fit in one message.
@@ -60,6 +62,10 @@ pub(super) struct Outgoing {
 impl Outgoing {
     fn to(&self) -> GroupId {
         GroupId(self.job.to)
+    }
+
+    fn awaits_locks(&self) -> bool {
+        self.unacknowledged == 0 && !self.released
     }
 
     /// Its assignments after the release.
@@ -150,6 +156,10 @@ impl Kv {
     /// Fills the window, and stores `out` as the outgoing handoff.
     fn send_batches(&mut self, mut out: Outgoing) {
         while !out.released {
+            // A lock never moves. `resume_handoff` continues once the last one is released.
+            if out.checked && self.has_locks_in(&out.slots) {
+                break;
+            }
             let partition = self.partition(out.partition);
             let Some(tracker) = &partition.descriptor.tracker else { break };
             // Clients wait for the last batch, so nothing may be queued before it.
@@ -177,6 +187,21 @@ impl Kv {
             }
         }
         self.handoffs().outgoing = Some(out);
+    }
+
+    /// Whether a handoff of `slot` needs transactions to stay away, in order to reach its release.
+    pub(in crate::kv) fn is_closing(&self, slot: u16) -> bool {
+        let is_closing = |out: &&Outgoing| out.throttled || out.awaits_locks();
+        self.outgoing().filter(is_closing).is_some_and(|out| out.slots.contains(slot))
+    }
+
+    /// Continues a handoff that was waiting for locks, if they are released.
+    pub(in crate::kv) fn resume_handoff(&mut self) {
+        if self.outgoing().is_some_and(|out| out.awaits_locks() && !self.has_locks_in(&out.slots)) {
+            if let Some(out) = self.handoffs().outgoing.take() {
+                self.send_batches(Outgoing { silent_since: None, ..out });
+            }
+        }
     }
 
     /// The commit point: the group stops serving the slots.
@@ -292,7 +317,9 @@ impl Kv {
             (out.throttled, self.report_due) = (false, true);
             out.throttle_timeouts += 1;
         }
-        if silent_ms > TIMEOUT_MS {
+        if out.awaits_locks() && silent_ms > LOCK_TIMEOUT_MS {
+            self.end_job_for(to, Failure::Locked);
+        } else if silent_ms > TIMEOUT_MS {
             self.end_job_for(to, Failure::TargetSilent);
         } else if backlog > BACKLOG_BYTES_MAX || out.throttle_timeouts > 2 * THROTTLE_DOUBLINGS {
             self.end_job_for(to, Failure::Backlog);

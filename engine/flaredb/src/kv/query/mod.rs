@@ -35,6 +35,7 @@ pub(super) const DUMP: u8 = 23;
 // Operations on the group as a whole. They are not a `Query`.
 pub(super) const READ_SLOTS: u8 = 24;
 pub(super) const INSPECT: u8 = 25;
+pub(super) const READ_KEYS: u8 = 26;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use engine::{Op, ProtocolContext, RequestError};
 use super::Connection;
 use super::routing::RouteCheck;
 use super::timing::CommandTrace;
+use crate::command::session::Span;
 use crate::command::{self, Action, Call, Category, CommandError, Once};
 use crate::kv::later;
 use crate::kv::query::Only;
@@ -41,16 +42,24 @@ impl Connection {
         if !self.session.authenticated && spec.flags & command::NO_AUTH == 0 {
             return self.reject(&CommandError::NO_AUTH, context);
         }
-        let slot = match command::slot(spec, &args) {
-            Ok(slot) => slot.or_else(|| self.slot_of_exec(spec)),
-            Err(error) => return self.reject(&error, context),
-        };
+        let own = command::slots(spec, &args);
+        let span = self.span_of(spec, own);
+        let forwards = span == Span::Many || self.session.standalone;
+        let slot = span.slot();
         let micros = context.unix_micros();
         self.trace = CommandTrace::new(spec, &args, micros);
         let route = self.server.slot_table().route(slot.unwrap_or(0));
         let group = route.group();
         let mut here = false;
-        if let Some(slot) = slot {
+        if span == Span::Many {
+            if let Some((node, is_known)) = self.server.node_without_transactions(view) {
+                return self.reject(&CommandError::cross_slot(node, is_known), context);
+            }
+        }
+        if self.must_change_path(forwards) {
+            return self.order.drain();
+        }
+        if let Some(slot) = slot.filter(|_| !forwards) {
             let mut unreachable = None;
             if !self.routing.is_settled(route) {
                 let (words, writes) = (args.len(), spec.flags & command::READ == 0);
@@ -92,14 +101,14 @@ impl Connection {
             if once.is_some() {
                 return self.reject(&CommandError::NOT_ONCE, context);
             }
-            if slot.is_none() && spec.category != Category::Generic {
+            if own == Span::None && spec.category != Category::Generic {
                 return self.defer_until_exec(spec, args.keep(), context);
             }
             let mut out = Vec::new();
             let mut call =
                 Call { args, spec, now, micros, view, session: &mut self.session, out: &mut out };
             let executed = (spec.run)(&mut call);
-            return self.enqueue(slot, executed, out, context);
+            return self.enqueue(own, executed, out, context);
         }
         // Those of a transaction that is taken now.
         let steps = self.session.transaction.as_ref().map_or(0, |open| open.steps.len());
@@ -115,6 +124,14 @@ impl Connection {
             _ => None,
         };
         match executed {
+            Ok(Action::Keyed(op) | Action::Transform(op, _)) if forwards => {
+                self.forward(op, spec.values(args.len()), context);
+            }
+            Ok(Action::Slot(_, op)) if forwards => self.forward(op, steps, context),
+            Ok(Action::Watch(keys, op)) if forwards => {
+                self.watch(keys);
+                self.forward(op, 0, context);
+            }
             Ok(Action::Keyed(mut op) | Action::Transform(mut op, _)) => {
                 let values = spec.values(args.len());
                 if let Op::Read(query) = &op {
@@ -136,7 +153,10 @@ impl Connection {
                     None => self.submit(given, route, steps, op, context),
                 }
             }
-            Ok(Action::Watch(keys, op)) => self.watch(slot.unwrap_or(0), route, keys, op, context),
+            Ok(Action::Watch(keys, op)) => {
+                self.watch(keys);
+                self.submit(slot.unwrap_or(0), route, 0, op, context);
+            }
             Ok(Action::Page(page, op)) => {
                 self.submit_all(FanOut::of_page(*page, &op, self.server.slot_table()), context);
             }

@@ -17,6 +17,7 @@ use crate::slots::Route;
 use crate::state::{DoorCounters, Server};
 use budget::ReplyBudget;
 use clock::{DeferredRead, StalledRead};
+use forward::{Forwarded, is_forwarded};
 use order::Order;
 use reply_queue::{LONG_BYTES_MIN, is_behind};
 use routing::{MovedRequest, Routing, is_probe};
@@ -26,6 +27,7 @@ use transaction::PendingWatch;
 mod budget;
 mod clock;
 mod execute;
+mod forward;
 mod keyspace;
 mod order;
 mod render;
@@ -57,6 +59,7 @@ pub struct Connection {
     front: u64,
     order: Order,
     routing: Routing,
+    forwarded: Forwarded,
     /// The input bytes that the last call of `on_bytes` left.
     unparsed: usize,
     /// Reads that wait for the group clock to be advanced.
@@ -125,6 +128,7 @@ impl Connection {
             front: 0,
             order: Order::default(),
             routing: Routing::default(),
+            forwarded: Forwarded::default(),
             unparsed: 0,
             deferred_reads: Vec::new(),
             watching: None,
@@ -238,6 +242,7 @@ impl Connection {
             || self.watching.is_some()
             || self.order.is_draining()
             || self.runs_exclusive_command()
+            || self.forwarded.is_full()
             || self.waiting_bytes > WAITING_BYTES_MAX
             || self.budget.is_spent()
             || context.output().len() > WAITING_BYTES_MAX
@@ -250,9 +255,16 @@ impl Connection {
             return;
         };
         let outcome = self.keep_order(place, group, outcome, context.view());
+        self.finish(ticket, outcome, context);
+    }
+
+    /// Makes an outcome the reply to its command.
+    #[inline]
+    fn finish(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
         let outcome = self.settle_watch(ticket, outcome);
+        let place = self.place_of(ticket);
         let Some(pending) = self.queue.get_mut(place) else { return };
-        let trace = pending.trace;
+        let (trace, group) = (pending.trace, pending.route.group());
         let outcome = match trace.transform {
             Some(transform) => outcome.map(|answer| transform.apply(answer)),
             None => outcome,
@@ -307,6 +319,7 @@ impl Protocol for Connection {
                 Err(error) => self.fail(error, context),
             }
         }
+        self.start_forwarded(context);
         if commands > 0 {
             self.mark_active(context);
         }
@@ -328,6 +341,8 @@ impl Protocol for Connection {
     fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
         if is_probe(ticket) {
             self.settle_probe(ticket, &outcome, context);
+        } else if is_forwarded(ticket) {
+            self.settle_forwarded(ticket, outcome, context);
         } else if let Some(outcome) = self.settle_clock(ticket, outcome, context) {
             if self.fan_out_of(ticket).is_some() {
                 self.settle_fan_out(ticket, outcome, context);
@@ -340,7 +355,8 @@ impl Protocol for Connection {
 
     fn pipeline(&self) -> Option<PipelineId> {
         // These run alone and need no fence, which would refuse the requests that they forward.
-        let is_alone = self.runs_exclusive_command() || self.routing.is_probing();
+        let is_alone =
+            self.runs_exclusive_command() || self.routing.is_probing() || self.forwarded.is_busy();
         (!is_alone).then(|| self.order.pipeline())
     }
 

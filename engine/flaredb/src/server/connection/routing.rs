@@ -18,7 +18,7 @@ use crate::state::topology::remote_leader;
 /// How long a command waits for the new owner of its slot. Covers the election of a leader.
 pub(super) const WAIT_MS_MAX: u64 = 5000;
 /// A longer wait is probably for an election, so the connection then pauses between probes.
-const EAGER_MS: u64 = 20;
+pub(super) const EAGER_MS: u64 = 20;
 /// The tickets of a probe and of the pause after it. No request number is this high.
 const PROBE: Ticket = Ticket(u64::MAX - 1);
 const PAUSE: Ticket = Ticket(u64::MAX - 2);

@@ -4,12 +4,11 @@ use bytes::Bytes;
 use engine::{Op, Outcome, ProtocolContext, Ticket};
 
 use super::Connection;
-use crate::command::session::{Queued, Transaction, Watched};
+use crate::command::session::{Queued, Span, Transaction, Watched};
 use crate::command::{Action, CommandError, CommandResult, Spec};
 use crate::kv::Answer;
 use crate::kv::entry::Step;
 use crate::resp::{KeptArgs, Writer};
-use crate::slots::Route;
 
 /// The reply to a command that is executed later is taken to have so many bytes. So there are not
 /// more of them than can be executed in one go.
@@ -28,7 +27,7 @@ impl Connection {
     /// Makes a command a step of the open transaction. `replied` is what it wrote, if anything.
     pub(super) fn enqueue(
         &mut self,
-        slot: Option<u16>,
+        span: Span,
         executed: CommandResult,
         mut replied: Vec<u8>,
         context: &mut ProtocolContext<'_>,
@@ -49,9 +48,7 @@ impl Connection {
         let Some(transaction) = &mut self.session.transaction else {
             return;
         };
-        transaction.cross_slot |=
-            slot.is_some() && transaction.slot.is_some() && slot != transaction.slot;
-        transaction.slot = transaction.slot.or(slot);
+        transaction.span = transaction.span.join(span);
         transaction.grows |= grows;
         let step = step.encode();
         let bytes = step.len();
@@ -100,10 +97,17 @@ impl Connection {
         self.session.watched = Watched::default();
     }
 
-    /// The slot in which EXEC does what was queued, if this is EXEC. Who leads it elsewhere is told
-    /// before anything is done.
-    pub(super) fn slot_of_exec(&self, spec: &Spec) -> Option<u16> {
-        self.session.transaction.as_ref().filter(|_| spec.name == "exec")?.slot
+    /// The slots by which a command is routed: its own, and those of the transaction that it joins
+    /// or executes.
+    #[inline]
+    pub(super) fn span_of(&self, spec: &Spec, own: Span) -> Span {
+        match &self.session.transaction {
+            Some(open) if own != Span::None || spec.name == "exec" => own.join(open.span),
+            None if self.session.watched.span != Span::None && spec.name == "watch" => {
+                own.join(self.session.watched.span)
+            }
+            _ => own,
+        }
     }
 
     /// Refuses a command that could not even become a step: an open transaction has failed.
@@ -118,17 +122,9 @@ impl Connection {
         }
     }
 
-    /// Asks for the versions of keys. Nothing more is taken from the client until they are known.
-    pub(super) fn watch(
-        &mut self,
-        slot: u16,
-        route: Route,
-        keys: Vec<Vec<u8>>,
-        op: Op,
-        context: &mut ProtocolContext<'_>,
-    ) {
+    /// The next request asks for the versions of keys. Parsing pauses until they are known.
+    pub(super) fn watch(&mut self, keys: Vec<Vec<u8>>) {
         self.watching = Some(PendingWatch { ticket: self.ticket(), keys });
-        self.submit(slot, route, 0, op, context);
     }
 
     /// Notes the versions of watched keys if that is what the outcome is about.

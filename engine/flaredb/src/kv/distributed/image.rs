@@ -1,0 +1,105 @@
+//! Images: the value and deadlines of a key, in a form that another partition can store.
+//!
+//! An absent key has an empty image. Any other starts with the date of its partition's clock and the
+//! key's deadline. A string follows as `0` and the value. A hash follows as `1` and the deadline,
+//! name and value of each field. Deadlines are varints: Unix milliseconds plus one, or 0 for none.
+
+use std::sync::Arc;
+
+use crate::kv::codec::{Reader, put_bytes, put_varint};
+use crate::kv::fields::field;
+use crate::kv::partition::{Descriptor, Partition};
+use crate::kv::record::Record;
+use crate::kv::time::STEP_MS;
+use crate::slots::{SlotRange, SlotSet};
+
+const STRING: u8 = 0;
+const HASH: u8 = 1;
+
+impl Partition {
+    /// Creates a partition that belongs to no group, with its clock at a date.
+    pub(super) fn scratch(seed: u64, date: u64) -> Self {
+        let range = SlotRange { first: 0, last: 0 };
+        let descriptor = Descriptor::new(0, seed, range, SlotSet::from(range), 0);
+        let mut partition = Self::new(descriptor, Arc::default());
+        partition.clock.now = date;
+        partition
+    }
+
+    pub(super) fn date_now(&self) -> u64 {
+        self.clock.date_of(self.clock.now)
+    }
+
+    pub(super) fn live_record(&self, key: &[u8]) -> Option<&Record> {
+        let record = self.table.find(self.table.place(key), key);
+        record.filter(|record| self.is_live(record, self.clock.now))
+    }
+
+    /// Returns the image of a key at a time, or `None` if it exceeds `bytes_max`.
+    pub(super) fn image(&self, key: &[u8], time: u64, bytes_max: usize) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        let record = self.table.find(self.table.place(key), key);
+        let Some(record) = record.filter(|record| self.is_live(record, time)) else {
+            return Some(out);
+        };
+        let date = |record: &Record| {
+            record.deadline().map_or(0, |at| self.clock.date_of(at).saturating_add(1))
+        };
+        put_varint(&mut out, self.clock.date_of(time));
+        put_varint(&mut out, date(record));
+        let Some(head) = record.head() else {
+            out.push(STRING);
+            out.extend_from_slice(record.value());
+            return (out.len() <= bytes_max).then_some(out);
+        };
+        out.push(HASH);
+        let (mut fields, mut bytes) = (Vec::new(), out.len());
+        for record in self.fields.of(head.hash).filter(|record| record.lives_at(time)) {
+            bytes += field(record).len() + record.value().len() + 3;
+            if bytes > bytes_max {
+                return None;
+            }
+            fields.push(record);
+        }
+        // Replicas may store fields in different orders, and an image is replicated state.
+        fields.sort_unstable_by_key(|record| field(record));
+        for record in fields {
+            put_varint(&mut out, date(record));
+            put_bytes(&mut out, field(record));
+            put_bytes(&mut out, record.value());
+        }
+        Some(out)
+    }
+
+    /// Replaces a key with an image. Deadlines keep their dates, unless the two clocks are so far
+    /// apart that one is wrong. They then keep their remaining time.
+    pub(super) fn store_image(&mut self, key: &[u8], image: &[u8]) -> Option<()> {
+        let (source, own) = (Reader(image).varint().unwrap_or(0), self.date_now());
+        let shift = if own.abs_diff(source) > STEP_MS { own as i64 - source as i64 } else { 0 };
+        self.store_shifted(key, image, shift)
+    }
+
+    /// Replaces a key with an image whose deadlines are moved by `shift` milliseconds.
+    pub(super) fn store_shifted(&mut self, key: &[u8], image: &[u8], shift: i64) -> Option<()> {
+        let (place, clock) = (self.table.place(key), self.clock);
+        self.take(place, key);
+        let time =
+            |date: u64| Some(clock.time_of(date.checked_sub(1)?.saturating_add_signed(shift)));
+        let mut reader = Reader(image);
+        let (_source, deadline) = (reader.varint()?, time(reader.varint()?));
+        if reader.u8()? == STRING {
+            self.put(place, key, reader.rest(), deadline);
+            return Some(());
+        }
+        let mut head = self.new_hash();
+        while !reader.is_empty() {
+            let (deadline, name, value) =
+                (time(reader.varint()?), reader.bytes()?, reader.bytes()?);
+            self.set_field(&mut head, name, value, deadline);
+        }
+        if head.fields > 0 {
+            self.add(place, Record::hash(key, head, deadline));
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,314 @@
+//! Executes a group's part of a distributed transaction, and decides it at the coordinator.
+//!
+//! A vote is one of the bytes below. `READY` is followed by the images of the fetched keys. Work is a
+//! list of items: encoded steps, and the two kinds below.
+
+use bytes::Bytes;
+use engine::{Decision, GroupId, Mailbox, Participant, Transactions};
+
+use super::plan::{Plan, READ_TOO_LONG, pairs};
+use crate::kv::answer::{ArrayWriter, REROUTE, error};
+use crate::kv::apply::UNKNOWN_ENTRY;
+use crate::kv::codec::{Reader, header, put_bytes, put_varint, with_stamp};
+use crate::kv::keys::Keys;
+use crate::kv::partition::Partition;
+use crate::kv::transaction::{GROWTH_MAX, TAKEN, TOO_LARGE, is_write};
+use crate::kv::{Kv, entry};
+use crate::plant::Plant;
+use crate::slots::slot_of;
+
+const READY: u8 = 0;
+const CHANGED: u8 = 1;
+const OVERSIZED: u8 = 2;
+
+/// A key and its new image. Has no answer.
+const STORE: u8 = 0x80;
+/// The answer to a step that the coordinator has run.
+const ECHO: u8 = 0x81;
+
+/// The size of all fetched values of a transaction.
+const FETCHED_BYTES_MAX: usize = 4 << 20;
+/// The answers of one group. The rest of a message is for the errors that replace further ones.
+pub(super) const RESULT_BYTES_MAX: usize = 12 << 20;
+
+// Sessions cache this reply, so the text is replicated state and must not change.
+const FETCHED_TOO_MUCH: &str = "ERR the values that move between slots exceed 4 MiB; nothing was \
+                                changed. Give the keys one hash tag";
+
+/// The group that did not own a key, if the reply says that the request must be routed again.
+pub(crate) fn rerouted(reply: &[u8]) -> Option<GroupId> {
+    Reader(reply.strip_prefix(&[REROUTE])?).varint().map(GroupId)
+}
+
+pub(super) fn put_reroute(reply: &mut Vec<u8>, group: GroupId) {
+    reply.push(REROUTE);
+    put_varint(reply, group.0);
+}
+
+fn failure(text: &str) -> Bytes {
+    let mut reply = Vec::new();
+    error(&mut reply, text);
+    reply.into()
+}
+
+/// Runs the steps of one transaction in one place, within the limits on replies and memory.
+#[derive(Debug, Default)]
+pub(super) struct Runner {
+    /// The size of the answers, and the expired hash fields that reads have passed.
+    read_bytes: usize,
+    grown_bytes: usize,
+    answer: Vec<u8>,
+}
+
+impl Runner {
+    /// Returns the answer to a step. A pinned key is seen at the time when it was checked.
+    fn run(&mut self, partition: &mut Partition, step: &[u8]) -> &[u8] {
+        let (now, mut time, is_write) = (partition.clock.now, partition.clock.now, is_write(step));
+        self.answer.clear();
+        if is_write && self.grown_bytes > GROWTH_MAX {
+            error(&mut self.answer, TOO_LARGE);
+            return &self.answer;
+        }
+        if is_write || self.read_bytes <= RESULT_BYTES_MAX {
+            if partition.pins.limit(now) < now {
+                let pinned = |key| partition.pins.time_of(key).unwrap_or(now);
+                Keys::of_step(step).for_each(&mut |key| time = time.min(pinned(key)));
+            }
+            let before = partition.bytes();
+            partition.clock.now = time;
+            self.read_bytes += partition.fields_scanned(step).unwrap_or(0);
+            partition.step(step, &mut self.answer);
+            partition.clock.now = now;
+            self.grown_bytes += partition.bytes().saturating_sub(before);
+        }
+        self.read_bytes += self.answer.len();
+        // A write's answer is kept unless the error would be shorter.
+        if self.read_bytes > RESULT_BYTES_MAX && (!is_write || self.answer.len() > TAKEN.len()) {
+            self.answer.clear();
+            error(&mut self.answer, if is_write { TAKEN } else { READ_TOO_LONG });
+        }
+        &self.answer
+    }
+
+    /// Does one item of work in the partition that `locate` finds for its key. Returns its answer.
+    pub(super) fn work<'s, 'p>(
+        &'s mut self,
+        item: &'s [u8],
+        locate: impl FnOnce(&[u8]) -> Option<&'p mut Partition>,
+    ) -> Option<&'s [u8]> {
+        match item.split_first()? {
+            (&ECHO, answer) => Some(answer),
+            (&STORE, operands) => {
+                let mut reader = Reader(operands);
+                let key = reader.bytes()?;
+                locate(key)?.store_image(key, reader.rest());
+                None
+            }
+            _ => Some(self.run(locate(Keys::of_step(item).first()?)?, item)),
+        }
+    }
+}
+
+/// The data of a group, while its [`Transactions`] are borrowed separately.
+pub(super) struct Data<'a>(pub(super) &'a mut Kv);
+
+impl Data<'_> {
+    fn partition_of(&mut self, key: &[u8]) -> Option<&mut Partition> {
+        self.0.owner(slot_of(key)).map(|index| &mut self.0.partitions[index])
+    }
+
+    /// Checks the watched keys and collects the fetched ones.
+    fn vote(&mut self, input: &[u8]) -> Option<Vec<u8>> {
+        let mut vote = vec![READY];
+        for (key, version) in pairs(Reader(input).list()?) {
+            let partition = self.partition_of(key)?;
+            let now = partition.clock.now;
+            if version.is_empty() {
+                let room = FETCHED_BYTES_MAX.saturating_sub(vote.len());
+                let Some(image) = partition.image(key, now, room) else {
+                    return Some(vec![OVERSIZED]);
+                };
+                put_bytes(&mut vote, &image);
+                continue;
+            }
+            let record = partition.live_record(key);
+            if version != partition.version_of(record, now) {
+                return Some(vec![CHANGED]);
+            }
+            let expires = record.is_some_and(|record| {
+                record.deadline().is_some() || record.head().is_some_and(|head| head.has_ttl)
+            });
+            if expires && !Plant::LockedKeyExpires.is_enabled() {
+                partition.pins.add(key, now);
+            }
+        }
+        Some(vote)
+    }
+
+    /// Returns the work of each group, and the reply if the work cannot affect it.
+    fn divide(
+        &mut self,
+        plan: &Plan<'_>,
+        votes: &[Option<&[u8]>],
+    ) -> Option<(Vec<Bytes>, Option<Vec<u8>>)> {
+        let mut work = vec![Vec::new(); votes.len()];
+        let mut scratch = None;
+        if !plan.fetched.is_empty() {
+            scratch = Some(self.fetch(plan, votes)?);
+        }
+        let images = |scratch: &Partition| -> Option<Vec<Vec<u8>>> {
+            let image = |key: &&[u8]| scratch.image(key, scratch.clock.now, usize::MAX);
+            plan.fetched.iter().map(image).collect()
+        };
+        let before = scratch.as_ref().and_then(images).unwrap_or_default();
+        let (mut runner, mut known) = (Runner::default(), Some(Vec::new()));
+        for step in &plan.steps {
+            let out = &mut work[plan.executor(step)];
+            let answer = match scratch.as_mut().filter(|_| plan.fetched.contains(step.key)) {
+                Some(scratch) => {
+                    let answer = runner.run(scratch, &step.encoded);
+                    put_bytes(out, &[&[ECHO], answer].concat());
+                    Some(answer.to_vec())
+                }
+                None => {
+                    put_bytes(out, &step.encoded);
+                    step.is_blind.then(|| b"+OK".to_vec())
+                }
+            };
+            known = known.zip(answer).map(|(mut known, answer)| {
+                known.push(answer);
+                known
+            });
+        }
+        let after = scratch.as_ref().and_then(images).unwrap_or_default();
+        for ((key, before), after) in plan.fetched.iter().zip(before).zip(after) {
+            if before != after {
+                let mut item = vec![STORE];
+                put_bytes(&mut item, key);
+                item.extend_from_slice(&after);
+                put_bytes(&mut work[plan.part_of(key)], &item);
+            }
+        }
+        if work.iter().any(|work| work.len() > Transactions::PAYLOAD_BYTES_MAX) {
+            return None;
+        }
+        let reply = known.map(|all| plan.merge(&Vec::from_iter(all.iter().map(|a| Some(&a[..])))));
+        Some((work.into_iter().map(Bytes::from).collect(), reply))
+    }
+
+    /// Returns a scratch partition with the fetched keys, or `None` if they are too large.
+    fn fetch(&mut self, plan: &Plan<'_>, votes: &[Option<&[u8]>]) -> Option<Partition> {
+        let images = votes.iter().map(|vote| (*vote)?.strip_prefix(&[READY]).map(Reader));
+        let mut images: Vec<_> = images.collect::<Option<_>>()?;
+        if images.iter().map(|reader| reader.0.len()).sum::<usize>() > FETCHED_BYTES_MAX {
+            return None;
+        }
+        let own = self.partition_of(plan.first_key()?)?;
+        let mut scratch = Partition::scratch(own.descriptor.seed, own.date_now());
+        for key in &plan.fetched {
+            scratch.store_image(key, images[plan.part_of(key)].bytes()?);
+        }
+        Some(scratch)
+    }
+
+    /// The partition that keeps the session of a plan.
+    fn session_partition(&mut self, plan: &Plan<'_>) -> Option<&mut Partition> {
+        self.partition_of(plan.first_key()?)
+    }
+
+    /// Caches the reply of a `FLARE.ONCE` transaction, and returns it.
+    fn conclude(&mut self, plan: &Plan<'_>, reply: Vec<u8>) -> Bytes {
+        if let Some((once, partition)) = plan.once.zip(self.session_partition(plan)) {
+            partition.finish_write(once, &reply);
+        }
+        reply.into()
+    }
+}
+
+impl Participant for Data<'_> {
+    fn mailbox(&mut self) -> &mut Mailbox {
+        &mut self.0.mailbox
+    }
+
+    fn prepare(&mut self, keys: &[&[u8]], input: &[u8]) -> Result<Bytes, Bytes> {
+        let serves = |slot| self.0.owner(slot).is_some() && !self.0.is_closing(slot);
+        let vote = keys.iter().all(|key| serves(slot_of(key))).then(|| self.vote(input)).flatten();
+        vote.map(Bytes::from).ok_or_else(|| {
+            let mut reply = Vec::new();
+            put_reroute(&mut reply, self.0.group);
+            reply.into()
+        })
+    }
+
+    fn decide(&mut self, plan: &[u8], votes: &[Option<&[u8]>]) -> Decision {
+        let Some(plan) = Plan::decode(plan) else { return Decision::abort(failure(UNKNOWN_ENTRY)) };
+        // A retry locks the same first key, so it gets here after the first attempt has ended.
+        if let Some((once, partition)) = plan.once.zip(self.session_partition(&plan)) {
+            let mut reply = Vec::new();
+            if !partition.is_new_write(once, &mut reply) {
+                return Decision::abort(reply.into());
+            }
+        }
+        if votes.contains(&Some(&[CHANGED])) {
+            return Decision::abort(self.conclude(&plan, plan.changed_reply()));
+        }
+        match self.divide(&plan, votes) {
+            None => Decision::abort(self.conclude(&plan, failure(FETCHED_TOO_MUCH).into())),
+            Some((work, Some(reply))) => {
+                Decision::commit(work).with_reply(self.conclude(&plan, reply))
+            }
+            Some((work, None))
+                if plan.once.is_some() && !Plant::OnceRetryBeginsAgain.is_enabled() =>
+            {
+                Decision::commit(work).keeping_own_locks()
+            }
+            Some((work, None)) => Decision::commit(work),
+        }
+    }
+
+    fn commit(&mut self, work: &[u8]) -> Bytes {
+        let (mut result, mut runner) = (Vec::new(), Runner::default());
+        let mut answers = ArrayWriter::answers(&mut result);
+        self.0.partitions.iter_mut().for_each(|partition| partition.copied = 0);
+        for item in Reader(work).list().into_iter().flat_map(|list| list.iter()) {
+            let kv = &mut *self.0;
+            let answer = runner.work(item, move |key| {
+                let slot = slot_of(key);
+                let index = kv.owner(slot)?;
+                if let Some(writes) = kv.write_index.as_mut() {
+                    writes.note_slot(slot);
+                }
+                kv.partitions[index].track(|tracker| tracker.begin_entry(slot));
+                Some(&mut kv.partitions[index])
+            });
+            answer.into_iter().for_each(|answer| answers.item(Some(answer)));
+        }
+        answers.finish_array();
+        result.into()
+    }
+
+    fn finish(&mut self, plan: &[u8], results: &[Option<&[u8]>]) -> Bytes {
+        let Some(plan) = Plan::decode(plan) else { return failure(UNKNOWN_ENTRY) };
+        self.conclude(&plan, plan.merge_results(results))
+    }
+
+    fn run(&mut self, command: &[u8]) -> Bytes {
+        let mut reply = Vec::new();
+        match header(command) {
+            Some((entry::LOGGED_READ, _, query)) => self.0.answer_logged(query, &mut reply),
+            Some((_, stamp, _)) => {
+                // After a long wait, its own stamp would look like that of a wrong clock.
+                let stamp = self.0.serving().map(Partition::date_now).min().unwrap_or(stamp);
+                self.0.execute(&with_stamp(command.to_vec().into(), stamp), &mut reply);
+            }
+            None => error(&mut reply, UNKNOWN_ENTRY),
+        }
+        reply.into()
+    }
+
+    fn unlocked(&mut self, key: &[u8]) {
+        if let Some(partition) = self.partition_of(key) {
+            partition.pins.remove(key);
+        }
+    }
+}

@@ -1,0 +1,428 @@
+//! Divides a request into steps for the groups that own its keys, and merges their replies.
+//!
+//! MSET, DEL, MGET and EXISTS become one step per key. Each step runs where its key lives. Only if a
+//! RENAME, COPY or MSETNX spans slots are keys *fetched*: the coordinator then runs all steps on
+//! those keys, and the owners store the results.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
+
+use bytes::Bytes;
+use engine::{GroupId, Op, Part};
+
+use crate::kv::answer::{ArrayWriter, changed, error, integer, status, written};
+use crate::kv::codec::{Reader, put_bytes, put_varint, start};
+use crate::kv::entry::{self, FieldAnswer, Life, Presence, SetAnswer, Step};
+use crate::kv::keys::Keys;
+use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
+use crate::kv::sessions::Numbered;
+use crate::kv::transaction::TAKEN;
+use crate::kv::{ABSENT, Answer, List, Query, Write, query};
+use crate::plant::Plant;
+use crate::slots::slot_of;
+
+/// The most keys that a distributed transaction may name, counting repetitions.
+pub(crate) const KEYS_MAX: usize = 10_000;
+
+// Sessions cache these replies, so the texts are replicated state and must not change.
+pub(super) const READ_TOO_LONG: &str =
+    "ERR the replies from one group would exceed 12 MiB; read fewer keys at once";
+const LOST: &str = "ERR the command was executed, but its reply was too long or its group is gone";
+
+/// Whether an answer was replaced by an error because of the other answers of its transaction.
+pub(crate) fn is_over_limit(answer: &[u8]) -> bool {
+    let is = |text: &str| Answer::decode(answer) == Some(Answer::Error(text.as_bytes()));
+    answer.first() == Some(&b'-') && [READ_TOO_LONG, LOST, TAKEN].into_iter().any(is)
+}
+
+/// A request, divided into steps.
+#[derive(Debug, Default)]
+pub(crate) struct Plan<'a> {
+    pub(super) once: Option<Numbered>,
+    form: Form,
+    /// Keys and their versions.
+    watched: Vec<(&'a [u8], &'a [u8])>,
+    /// How the reply to each command is made of those to its next steps, and their number.
+    commands: Vec<(Merge<'a>, usize)>,
+    pub(super) steps: Vec<KeyStep<'a>>,
+    pub(super) fetched: BTreeSet<&'a [u8]>,
+    /// The owner of each slot, as an index into `groups`.
+    routes: BTreeMap<u16, usize>,
+    /// In ascending order.
+    groups: Vec<GroupId>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Form {
+    #[default]
+    Command,
+    Exec,
+    /// MSETNX: an MSET that watches its keys for being absent.
+    SetIfAbsent,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Merge<'a> {
+    /// The reply of the only step, or that of the first if all have succeeded.
+    First,
+    Sum,
+    Concatenate,
+    /// Has no steps: the connection has executed the command.
+    Known(&'a [u8]),
+}
+
+/// An encoded [`Step`] whose keys are all in one slot or all fetched.
+#[derive(Debug)]
+pub(super) struct KeyStep<'a> {
+    pub(super) key: &'a [u8],
+    /// Its keys if it has several.
+    several: Option<Keys<'a>>,
+    pub(super) encoded: Vec<u8>,
+    /// Its reply is `OK` whatever the key holds.
+    pub(super) is_blind: bool,
+}
+
+impl<'a> KeyStep<'a> {
+    fn keys(&self) -> Keys<'a> {
+        self.several.unwrap_or(Keys::One(self.key))
+    }
+}
+
+/// A write or a linearizable read, as a step.
+pub(crate) fn step_of(op: &Op) -> Step<'_> {
+    match op {
+        Op::Write(entry) => Step::Write(entry),
+        Op::Read(query) => Step::Read(query),
+        Op::ReadHere(_) | Op::Admin(_) => unreachable!("local requests are not forwarded"),
+    }
+}
+
+impl<'a> Plan<'a> {
+    /// Returns the number of keys that a request names, and their slots in ascending order.
+    pub(crate) fn slots_of(op: &Op) -> (usize, Vec<u16>) {
+        let mut slots = Vec::new();
+        Keys::of_request(step_of(op)).for_each(&mut |key| slots.push(slot_of(key)));
+        let count = slots.len();
+        slots.sort_unstable();
+        slots.dedup();
+        (count, slots)
+    }
+
+    /// Whether a request has the same effect and reply as one step among many of a transaction: it
+    /// names one key, and if it writes, it neither returns a value nor creates a much larger one.
+    pub(crate) fn is_batchable(op: &Op) -> bool {
+        let has_one_key = match Keys::of_request(step_of(op)) {
+            Keys::Listed(list, step) => list.len() == step,
+            keys => matches!(keys, Keys::One(_)),
+        };
+        let Op::Write(entry) = op else { return has_one_key };
+        has_one_key
+            && !matches!(
+                Write::decode(entry).map(|(_, write)| write),
+                Some(
+                    Write::Set { answer: SetAnswer::Old, .. }
+                        | Write::HashExpire { answer: FieldAnswer::Value, .. }
+                        | Write::Take(_)
+                        | Write::GetExpire { .. }
+                        | Write::SetRange { .. }
+                        | Write::Once { .. }
+                )
+            )
+    }
+
+    /// Plans a request, given the owner of each of its slots.
+    pub(crate) fn new(op: &'a Op, routes: &[(u16, GroupId)]) -> Option<Self> {
+        Self::of(step_of(op), routes)
+    }
+
+    /// Encodes the entry that begins the transaction at its [coordinator](Plan::coordinator).
+    pub(crate) fn begin(op: &Op, routes: &[(u16, GroupId)], stamp: u64) -> Bytes {
+        let mut out = start(entry::BEGIN, stamp, op.bytes() + 8 + 4 * routes.len());
+        put_bytes(&mut out, &step_of(op).encode());
+        for (slot, group) in routes {
+            put_varint(&mut out, u64::from(*slot));
+            put_varint(&mut out, group.0);
+        }
+        out.into()
+    }
+
+    /// Decodes the operands of that entry.
+    pub(super) fn decode(operands: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader(operands);
+        let (request, mut routes) = (Step::decode(reader.bytes()?)?, Vec::new());
+        while !reader.is_empty() {
+            routes.push((u16::try_from(reader.varint()?).ok()?, GroupId(reader.varint()?)));
+        }
+        Self::of(request, &routes)
+    }
+
+    fn of(request: Step<'a>, routes: &[(u16, GroupId)]) -> Option<Self> {
+        let mut plan = Self::default();
+        plan.add_request(request)?;
+        plan.groups = routes.iter().map(|(_, group)| *group).collect();
+        plan.groups.sort_unstable_by_key(|group| group.0);
+        plan.groups.dedup();
+        plan.routes =
+            BTreeMap::from_iter(routes.iter().map(|(slot, group)| {
+                (*slot, plan.groups.partition_point(|other| other.0 < group.0))
+            }));
+        let (mut unsplit, mut spans_slots, mut is_routed) = (Vec::new(), false, true);
+        for step in plan.steps.iter().filter(|step| step.several.is_some()) {
+            step.keys().for_each(&mut |key| {
+                spans_slots |= slot_of(key) != slot_of(step.key);
+                unsplit.push(key);
+            });
+        }
+        plan.fetched = unsplit.into_iter().filter(|_| spans_slots).collect();
+        plan.for_each_key(&mut |key| is_routed &= plan.routes.contains_key(&slot_of(key)));
+        (is_routed && plan.first_key().is_some()).then_some(plan)
+    }
+
+    fn add_request(&mut self, request: Step<'a>) -> Option<()> {
+        let Step::Write(entry) = request else { return self.add_command(request) };
+        match Write::decode(entry)?.1 {
+            Write::Once { session, write, first, entry } if self.once.is_none() => {
+                self.once = Some(Numbered { session, write, first });
+                self.add_request(Step::Write(entry))
+            }
+            Write::Transaction { watched, steps } => {
+                (self.form, self.watched) = (Form::Exec, pairs(watched).collect());
+                steps.iter().try_for_each(|step| self.add_command(Step::decode(step)?))
+            }
+            Write::SetMany { pairs: all, only_if_none: true } => {
+                self.form = Form::SetIfAbsent;
+                self.watched = pairs(all).map(|(key, _)| (key, &ABSENT[..])).collect();
+                self.add_sets(all);
+                Some(())
+            }
+            _ => self.add_command(request),
+        }
+    }
+
+    fn add_command(&mut self, command: Step<'a>) -> Option<()> {
+        let write = |entry: Bytes| Step::Write(&entry).encode();
+        let read = |query: Bytes| Step::Read(&query).encode();
+        let (keys, is_blind) = match command {
+            Step::Known(reply) => {
+                self.commands.push((Merge::Known(reply), 0));
+                return Some(());
+            }
+            Step::Write(entry) => match Write::decode(entry)?.1 {
+                Write::SetMany { pairs, only_if_none: false } => {
+                    self.add_sets(pairs);
+                    return Some(());
+                }
+                Write::Delete(keys) => {
+                    return self.add_each(Merge::Sum, keys, |k| write(entry::delete(0, once(k))));
+                }
+                Write::Transaction { .. } | Write::Once { .. } => return None,
+                write @ Write::Set {
+                    presence: Presence::Any, answer: SetAnswer::Status, ..
+                } => (Keys::of_write(write), true),
+                write => (Keys::of_write(write), false),
+            },
+            Step::Read(query) => match Query::decode(query)?.1 {
+                Query::Count(keys) => {
+                    return self.add_each(Merge::Sum, keys, |k| read(query::count(0, once(k))));
+                }
+                Query::Many(keys) => {
+                    return self
+                        .add_each(Merge::Concatenate, keys, |k| read(query::many(0, once(k))));
+                }
+                Query::Versions(keys) => {
+                    let encode = |key| read(query::versions(0, once(key)));
+                    return self.add_each(Merge::Concatenate, keys, encode);
+                }
+                query => (Keys::of_query(query), false),
+            },
+        };
+        let several = Some(keys).filter(|keys| !matches!(keys, Keys::One(_)));
+        let encoded = command.encode();
+        self.steps.push(KeyStep { key: keys.first()?, several, encoded, is_blind });
+        self.commands.push((Merge::First, 1));
+        Some(())
+    }
+
+    fn add_each(
+        &mut self,
+        merge: Merge<'a>,
+        keys: List<'a>,
+        encode: impl Fn(&'a [u8]) -> Vec<u8>,
+    ) -> Option<()> {
+        let step = |key| KeyStep { key, several: None, encoded: encode(key), is_blind: false };
+        self.steps.extend(keys.iter().map(step));
+        self.commands.push((merge, keys.len()));
+        Some(())
+    }
+
+    fn add_sets(&mut self, all: List<'a>) {
+        let (life, presence, answer) = (Life::Forever, Presence::Any, SetAnswer::Status);
+        self.steps.extend(pairs(all).map(|(key, value)| {
+            let entry = Write::Set { key, value, life, presence, answer }.encode(0);
+            KeyStep { key, several: None, encoded: Step::Write(&entry).encode(), is_blind: true }
+        }));
+        self.commands.push((Merge::First, all.len() / 2));
+    }
+
+    /// The key whose partition keeps the session. A retry may omit WATCH, so a step's key is first.
+    pub(super) fn first_key(&self) -> Option<&'a [u8]> {
+        self.steps.first().map(|step| step.key).or(self.watched.first().map(|(key, _)| *key))
+    }
+
+    /// The index of the first key's group.
+    pub(super) fn own_part(&self) -> usize {
+        self.first_key().map_or(0, |key| self.part_of(key))
+    }
+
+    /// The group that coordinates the transaction.
+    pub(crate) fn coordinator(&self) -> GroupId {
+        self.groups[self.own_part()]
+    }
+
+    pub(crate) fn groups(&self) -> &[GroupId] {
+        &self.groups
+    }
+
+    /// The index of a key's group.
+    pub(super) fn part_of(&self, key: &[u8]) -> usize {
+        self.routes[&slot_of(key)]
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        let is_read =
+            |step: &KeyStep<'_>| matches!(Step::decode(&step.encoded), Some(Step::Read(_)));
+        self.watched.is_empty() && self.once.is_none() && self.steps.iter().all(is_read)
+    }
+
+    fn for_each_key(&self, visit: &mut dyn FnMut(&'a [u8])) {
+        self.watched.iter().for_each(|(key, _)| visit(key));
+        self.steps.iter().for_each(|step| step.keys().for_each(visit));
+    }
+
+    pub(super) fn keys_in(&self, group: GroupId) -> Vec<&'a [u8]> {
+        let mut keys = Vec::new();
+        self.for_each_key(&mut |key| {
+            keys.extend((self.groups[self.part_of(key)] == group).then_some(key));
+        });
+        keys
+    }
+
+    /// What to lock in each group. The input lists its watched keys, each with its version, and its
+    /// fetched keys, each with an empty item.
+    pub(super) fn parts(&self) -> Vec<Part> {
+        let mut parts = vec![(Vec::new(), Vec::new()); self.groups.len()];
+        let mut lock = |key: &[u8]| parts[self.part_of(key)].0.push(Bytes::copy_from_slice(key));
+        match Plant::WatchedKeyNotLocked.is_enabled() {
+            true => self.steps.iter().for_each(|step| step.keys().for_each(&mut lock)),
+            false => self.for_each_key(&mut lock),
+        }
+        let fetched = self.fetched.iter().map(|key| (*key, &[][..]));
+        for (key, version) in self.watched.iter().copied().chain(fetched) {
+            let input = &mut parts[self.part_of(key)].1;
+            put_bytes(input, key);
+            put_bytes(input, version);
+        }
+        let parts = self.groups.iter().zip(parts);
+        parts.map(|(group, (keys, input))| Part::new(*group, keys, input.into())).collect()
+    }
+
+    /// The index of the group that replies to a step.
+    pub(super) fn executor(&self, step: &KeyStep<'_>) -> usize {
+        if self.fetched.contains(step.key) { self.own_part() } else { self.part_of(step.key) }
+    }
+
+    /// The reply if a watched key has changed.
+    pub(super) fn changed_reply(&self) -> Vec<u8> {
+        let mut reply = Vec::new();
+        if self.form == Form::SetIfAbsent {
+            integer(&mut reply, 0)
+        } else {
+            changed(&mut reply)
+        }
+        reply
+    }
+
+    /// The reply, given each group's list of answers to its steps.
+    pub(super) fn merge_results(&self, results: &[Option<&[u8]>]) -> Vec<u8> {
+        let mut results =
+            Vec::from_iter(results.iter().map(|result| match result.and_then(Answer::decode) {
+                Some(Answer::Answers(answers)) => Some(answers.iter()),
+                _ => None,
+            }));
+        let next = |step| results.get_mut(self.executor(step))?.as_mut()?.next()?;
+        self.merge(&Vec::from_iter(self.steps.iter().map(next)))
+    }
+
+    /// The reply, given the answer to each step.
+    pub(super) fn merge(&self, mut answers: &[Option<&[u8]>]) -> Vec<u8> {
+        let mut replies = self.commands.iter().map(|(merge, steps)| {
+            let own;
+            (own, answers) = answers.split_at(*steps);
+            merge.apply(own)
+        });
+        let mut reply = Vec::new();
+        match self.form {
+            Form::Command => reply = replies.next().unwrap_or_default(),
+            Form::SetIfAbsent => integer(&mut reply, 1),
+            Form::Exec => {
+                let mut all = ArrayWriter::answers(&mut reply);
+                for mut one in replies {
+                    if all.bytes() + one.len() > ANSWER_BYTES_MAX {
+                        one.clear();
+                        error(&mut one, TAKEN);
+                    }
+                    all.item(Some(&one));
+                }
+                all.finish_array();
+            }
+        }
+        reply
+    }
+}
+
+impl Merge<'_> {
+    fn apply(self, answers: &[Option<&[u8]>]) -> Vec<u8> {
+        let mut reply = Vec::new();
+        let decoded = || answers.iter().map(|answer| answer.and_then(Answer::decode));
+        if let Some(place) = decoded().position(|a| matches!(a, None | Some(Answer::Error(_)))) {
+            match answers[place] {
+                Some(failure) => reply.extend_from_slice(failure),
+                None => error(&mut reply, LOST),
+            }
+            return reply;
+        }
+        match self {
+            Self::Known(bytes) => written(&mut reply, bytes),
+            Self::First => match answers.first() {
+                Some(Some(answer)) => reply.extend_from_slice(answer),
+                _ => status(&mut reply, "OK"),
+            },
+            Self::Sum => {
+                let numbers =
+                    decoded().map(|a| if let Some(Answer::Integer(n)) = a { n } else { 0 });
+                integer(&mut reply, numbers.sum());
+            }
+            Self::Concatenate
+                if answers.iter().flatten().map(|a| a.len()).sum::<usize>() > ANSWER_BYTES_MAX =>
+            {
+                error(&mut reply, TOO_LONG);
+            }
+            Self::Concatenate => {
+                let mut array = ArrayWriter::array(&mut reply);
+                for answer in decoded() {
+                    if let Some(Answer::Array(items)) = answer {
+                        items.iter().for_each(|item| array.item(item));
+                    }
+                }
+                array.finish_array();
+            }
+        }
+        reply
+    }
+}
+
+/// The items of a list, two at a time.
+pub(super) fn pairs(list: List<'_>) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut items = list.iter();
+    std::iter::from_fn(move || Some((items.next()?, items.next()?)))
+}

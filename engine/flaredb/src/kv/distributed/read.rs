@@ -1,0 +1,149 @@
+//! Reads the keys of several groups without locks or log entries.
+//!
+//! The connection sends the same linearizable query to each group twice. If no key was locked or
+//! written in either round or between them, the values were all current when the first round ended.
+//! Equal values would not prove that, because a write can be reverted. So each reply also has a
+//! *version*: a log index that is applied, and after which none of the keys was written.
+//!
+//! The query's operands are a list of queries. The reply is the version (8 bytes, little-endian) and
+//! the list of answers. It is `Changed` if the request must take locks instead.
+
+use bytes::Bytes;
+use engine::Index;
+
+use super::participant::{RESULT_BYTES_MAX, put_reroute};
+use super::plan::{Plan, READ_TOO_LONG};
+use crate::kv::answer::{ArrayWriter, VERSIONED, changed, error};
+use crate::kv::codec::{Reader, listing, with_stamp};
+use crate::kv::entry::Step;
+use crate::kv::keys::Keys;
+use crate::kv::{Answer, Kv, Write, query};
+use crate::plant::Plant;
+use crate::slots::slot_of;
+
+/// Slots share this many versions. A collision only makes a read take locks.
+const BUCKETS: usize = 1024;
+/// The index is dropped after this many entries without a read.
+const IDLE_ENTRIES: u64 = 1 << 16;
+
+/// When the slots of a replica were last written. Not replicated, and kept only while it is used.
+#[derive(Debug)]
+pub(in crate::kv) struct WriteIndex {
+    versions: [Index; BUCKETS],
+    applied: Index,
+    last_read: Index,
+}
+
+impl WriteIndex {
+    pub(in crate::kv) fn begin_entry(&mut self, index: Index) {
+        self.applied = index;
+    }
+
+    pub(in crate::kv) fn note_write(&mut self, write: Write<'_>) {
+        match Keys::of_write(write) {
+            Keys::WritesAll => self.versions.fill(self.applied),
+            keys => keys.first().into_iter().for_each(|key| self.note_slot(slot_of(key))),
+        }
+    }
+
+    pub(super) fn note_slot(&mut self, slot: u16) {
+        self.versions[usize::from(slot) % BUCKETS] = self.applied;
+    }
+
+    pub(in crate::kv) fn is_unused(&self) -> bool {
+        self.applied.0 - self.last_read.0 > IDLE_ENTRIES
+    }
+}
+
+impl Kv {
+    pub(in crate::kv) fn read_keys(&mut self, stamp: u64, queries: &[u8], reply: &mut Vec<u8>) {
+        let start = reply.len();
+        if let Err(is_moved) = self.try_read_keys(stamp, queries, reply) {
+            reply.truncate(start);
+            if is_moved { put_reroute(reply, self.group) } else { changed(reply) }
+        }
+    }
+
+    /// An error says whether a slot is not served here.
+    fn try_read_keys(&mut self, stamp: u64, queries: &[u8], out: &mut Vec<u8>) -> Result<(), bool> {
+        // A replica that was just restored does not know its log index.
+        let applied = Some(self.applied).filter(|index| index.0 > 0).ok_or(false)?;
+        let new =
+            || Box::new(WriteIndex { versions: [applied; BUCKETS], applied, last_read: applied });
+        self.write_index.get_or_insert_with(new).last_read = applied;
+        let versions = &self.write_index.as_ref().ok_or(false)?.versions;
+        out.push(VERSIONED);
+        let (head, mut version, mut answer) = (out.len(), Index(0), Vec::new());
+        out.extend_from_slice(&[0; 8]);
+        let mut answers = ArrayWriter::answers(out);
+        let mut read_bytes = 0;
+        for query in Reader(queries).list().ok_or(false)?.iter() {
+            let key = Keys::of_read(query).first().ok_or(false)?;
+            let slot = slot_of(key);
+            let partition = &self.partitions[self.owner(slot).ok_or(true)?];
+            if self.is_locked(key) && !Plant::ReadIgnoresLock.is_enabled() {
+                return Err(false);
+            }
+            version = version.max(versions[usize::from(slot) % BUCKETS]);
+            answer.clear();
+            let mut shared = None;
+            if read_bytes <= RESULT_BYTES_MAX {
+                shared = partition.answer(&with_stamp(query.to_vec().into(), stamp), &mut answer);
+                read_bytes += shared.as_ref().map_or(answer.len(), Bytes::len);
+            }
+            if read_bytes > RESULT_BYTES_MAX {
+                (shared, answer) = (None, Vec::new());
+                error(&mut answer, READ_TOO_LONG);
+            }
+            // The expiry of a key must be logged before it is reported.
+            let answer = Some(shared.as_deref().unwrap_or(&answer)).filter(|a| Answer::is_final(a));
+            answers.item(Some(answer.ok_or(false)?));
+        }
+        answers.finish_array();
+        out[head..head + 8].copy_from_slice(&version.0.to_le_bytes());
+        Ok(())
+    }
+}
+
+/// The replies of all groups of a plan to one round of reads.
+#[derive(Debug)]
+pub(crate) struct ReadRound(Vec<Bytes>);
+
+impl ReadRound {
+    /// The query for each group of a read-only plan.
+    pub(crate) fn queries(plan: &Plan<'_>, stamp: u64) -> Vec<Bytes> {
+        let mut queries = vec![Vec::new(); plan.groups().len()];
+        for step in &plan.steps {
+            if let Some(Step::Read(query)) = Step::decode(&step.encoded) {
+                queries[plan.part_of(step.key)].push(query);
+            }
+        }
+        queries
+            .iter()
+            .map(|all| listing(query::READ_KEYS, stamp, &[], all.iter().copied()))
+            .collect()
+    }
+
+    /// Returns `None` if the request must take locks.
+    pub(crate) fn new(replies: Vec<Bytes>) -> Option<Self> {
+        let is_valid = |reply: &Bytes| reply.len() > 9 && reply[0] == VERSIONED;
+        replies.iter().all(is_valid).then_some(Self(replies))
+    }
+
+    /// Whether this round confirms an `earlier` one. An expiry is not a write, but it is logged
+    /// before it shows, and changes an answer for good.
+    pub(crate) fn confirms(&self, earlier: &Self) -> bool {
+        let skipped = if Plant::ReadComparesValues.is_enabled() { 9 } else { 0 };
+        self.0.iter().zip(&earlier.0).all(|(new, old)| new[skipped..] == old[skipped..])
+    }
+
+    /// Whether this round needs no confirmation.
+    pub(crate) fn is_atomic(&self) -> bool {
+        self.0.len() == 1 || Plant::SecondReadSkipped.is_enabled()
+    }
+
+    /// The reply to the request.
+    pub(crate) fn reply(&self, plan: &Plan<'_>) -> Bytes {
+        plan.merge_results(&Vec::from_iter(self.0.iter().map(|reply| Some(&reply[9..])))).into()
+    }
+}

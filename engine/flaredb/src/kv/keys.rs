@@ -1,0 +1,166 @@
+//! The keys that a write or a query names.
+
+use engine::Scope;
+
+use super::codec::{header, take_value};
+use super::entry::{self, Step};
+use super::{Query, Write, query};
+use crate::slots::{SlotSet, slot_of};
+
+/// The slot of a write's first key. Outside a distributed transaction, all its keys share it.
+pub(super) fn slot_of_write(write: Write<'_>) -> Option<u16> {
+    Keys::of_write(write).first().map(slot_of)
+}
+
+pub(super) fn slot_of_query(query: Query<'_>) -> Option<u16> {
+    match query {
+        Query::SlotSize(slot) => Some(slot),
+        _ => Keys::of_query(query).first().map(slot_of),
+    }
+}
+
+/// The keys of a request, in the order of its arguments.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Keys<'a> {
+    None,
+    One(&'a [u8]),
+    Two(&'a [u8], &'a [u8]),
+    /// Every item of the list, or with a step of 2 every other one.
+    Listed(super::List<'a>, usize),
+    Transaction {
+        watched: super::List<'a>,
+        steps: super::List<'a>,
+    },
+    /// It reads all keys of the group, or of a slot.
+    ReadsAll,
+    WritesAll,
+}
+
+impl<'a> Keys<'a> {
+    pub(super) fn of_write(write: Write<'a>) -> Self {
+        match write {
+            Write::AdvanceClock | Write::Forget(_) => Self::None,
+            Write::Clear => Self::WritesAll,
+            Write::Once { entry, .. } => {
+                Write::decode(entry).map_or(Self::None, |(_, inner)| Self::of_write(inner))
+            }
+            Write::Transaction { watched, steps } => Self::Transaction { watched, steps },
+            Write::Delete(keys) => Self::Listed(keys, 1),
+            Write::SetMany { pairs, .. } => Self::Listed(pairs, 2),
+            Write::Rename { key, to, .. } | Write::Copy { key, to, .. } => Self::Two(key, to),
+            Write::Take(key)
+            | Write::Persist(key)
+            | Write::Set { key, .. }
+            | Write::DeleteIf { key, .. }
+            | Write::Add { key, .. }
+            | Write::AddFloat { key, .. }
+            | Write::Append { key, .. }
+            | Write::SetRange { key, .. }
+            | Write::Expire { key, .. }
+            | Write::GetExpire { key, .. }
+            | Write::HashSet { key, .. }
+            | Write::HashSetFor { key, .. }
+            | Write::HashExpire { key, .. }
+            | Write::HashRemove { key, .. }
+            | Write::HashAdd { key, .. }
+            | Write::HashAddFloat { key, .. } => Self::One(key),
+        }
+    }
+
+    pub(super) fn of_query(query: Query<'a>) -> Self {
+        match query {
+            Query::Size | Query::Scan { .. } | Query::Random(_) | Query::SlotSize(_) => {
+                Self::ReadsAll
+            }
+            Query::Recent(_) => Self::None,
+            Query::Many(keys) | Query::Count(keys) | Query::Versions(keys) => Self::Listed(keys, 1),
+            Query::Get(key)
+            | Query::Length(key)
+            | Query::Kind(key)
+            | Query::HashSize(key)
+            | Query::Dump(key)
+            | Query::Life { key, .. }
+            | Query::Range { key, .. }
+            | Query::HashField { key, .. }
+            | Query::HashMany { key, .. }
+            | Query::HashLives { key, .. }
+            | Query::HashAll { key, .. }
+            | Query::HashScan { key, .. }
+            | Query::HashRandom { key, .. }
+            | Query::Fact { key, .. } => Self::One(key),
+        }
+    }
+
+    pub(super) fn of_step(step: &'a [u8]) -> Self {
+        Step::decode(step).map_or(Self::None, Self::of_request)
+    }
+
+    pub(super) fn of_request(request: Step<'a>) -> Self {
+        let keys = match request {
+            Step::Write(entry) => Write::decode(entry).map(|(_, write)| Self::of_write(write)),
+            Step::Read(query) => Query::decode(query).map(|(_, query)| Self::of_query(query)),
+            Step::Known(_) => None,
+        };
+        keys.unwrap_or(Self::None)
+    }
+
+    /// The keys of any entry that takes effect in one group.
+    pub(super) fn of_entry(data: &'a [u8]) -> Self {
+        match header(data) {
+            Some((entry::CLEAR_SLOTS, ..)) => Self::WritesAll,
+            Some((entry::LOGGED_READ, _, query)) => Self::of_read(query),
+            _ => Write::decode(data).map_or(Self::None, |(_, write)| Self::of_write(write)),
+        }
+    }
+
+    /// The keys of any query whose result must not miss a transaction.
+    pub(super) fn of_read(data: &'a [u8]) -> Self {
+        let inner = match header(data) {
+            Some((query::RECENT, _, inner)) => return Self::of_read(inner),
+            Some((query::READ_SLOTS, _, operands)) => take_value::<SlotSet>(operands).map(|t| t.1),
+            _ => Some(data),
+        };
+        inner.and_then(Query::decode).map_or(Self::None, |(_, query)| Self::of_query(query))
+    }
+
+    #[inline]
+    pub(super) fn first(self) -> Option<&'a [u8]> {
+        match self {
+            Self::None | Self::ReadsAll | Self::WritesAll => None,
+            Self::One(key) | Self::Two(key, _) => Some(key),
+            Self::Listed(list, _) => list.iter().next(),
+            Self::Transaction { watched, steps } => watched
+                .iter()
+                .next()
+                .or_else(|| steps.iter().find_map(|s| Self::of_step(s).first())),
+        }
+    }
+
+    pub(super) fn for_each(self, visit: &mut dyn FnMut(&'a [u8])) {
+        match self {
+            Self::None | Self::ReadsAll | Self::WritesAll => {}
+            Self::One(key) => visit(key),
+            Self::Two(key, other) => [key, other].into_iter().for_each(visit),
+            Self::Listed(list, step) => list.iter().step_by(step).for_each(visit),
+            Self::Transaction { watched, steps } => {
+                watched.iter().step_by(2).for_each(&mut *visit);
+                steps.iter().for_each(|step| Self::of_step(step).for_each(visit));
+            }
+        }
+    }
+
+    /// Calls `act` with the locks that the request must wait for, unless it names no keys.
+    pub(super) fn with_scope<T>(self, act: impl FnOnce(Scope<'_>) -> T) -> Option<T> {
+        Some(match self {
+            Self::None => return None,
+            Self::ReadsAll => act(Scope::Earlier),
+            Self::WritesAll => act(Scope::All),
+            Self::One(key) => act(Scope::Keys(&[key])),
+            _ => {
+                let mut keys = Vec::new();
+                self.for_each(&mut |key| keys.push(key));
+                act(Scope::Keys(&keys))
+            }
+        })
+    }
+}
