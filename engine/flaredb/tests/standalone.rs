@@ -4,8 +4,12 @@
 
 #[path = "standalone/access.rs"]
 mod access;
+#[path = "standalone/clients.rs"]
+mod clients;
 #[path = "standalone/keyspace.rs"]
 mod keyspace;
+#[path = "standalone/routing.rs"]
+mod routing;
 mod support;
 
 use std::net::SocketAddr;

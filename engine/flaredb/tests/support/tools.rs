@@ -56,8 +56,13 @@ pub(crate) fn text(output: &Output) -> String {
 
 /// A Python with redis-py, made once per build folder; says so if it cannot be had.
 pub(crate) fn python_with_redis() -> Option<PathBuf> {
+    python_with("redis-py", &["redis"])
+}
+
+/// The same with other packages, in a directory of this name.
+pub(crate) fn python_with(name: &str, packages: &[&str]) -> Option<PathBuf> {
     let python = find("python3")?;
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("redis-py");
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let inside = folder.join("bin/python");
     let done = folder.join("installed");
     if done.exists() {
@@ -66,7 +71,7 @@ pub(crate) fn python_with_redis() -> Option<PathBuf> {
     let mut make = Command::new(python);
     make.args(["-m", "venv"]).arg(&folder);
     let mut install = Command::new(&inside);
-    install.args(["-m", "pip", "install", "--quiet", "redis"]);
+    install.args(["-m", "pip", "install", "--quiet"]).args(packages);
     for command in [&mut make, &mut install] {
         let output = run(command, "", Duration::from_secs(180));
         if !output.status.success() {
@@ -81,8 +86,13 @@ pub(crate) fn python_with_redis() -> Option<PathBuf> {
 /// A folder of node modules with ioredis in it, made once per build folder, and the program to run
 /// scripts with; says so if they cannot be had.
 pub(crate) fn node_with_ioredis() -> Option<(PathBuf, PathBuf)> {
+    node_with("ioredis", &["ioredis"])
+}
+
+/// The same with other packages, in a directory of this name.
+pub(crate) fn node_with(name: &str, packages: &[&str]) -> Option<(PathBuf, PathBuf)> {
     let (node, npm) = (find("node")?, find("npm")?);
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("ioredis");
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let modules = folder.join("node_modules");
     let done = folder.join("installed");
     if done.exists() {
@@ -91,7 +101,7 @@ pub(crate) fn node_with_ioredis() -> Option<(PathBuf, PathBuf)> {
     fs::create_dir_all(&folder).unwrap();
     let mut install = Command::new(npm);
     install.args(["install", "--silent", "--no-fund", "--no-audit", "--prefix"]);
-    install.arg(&folder).arg("ioredis");
+    install.arg(&folder).args(packages);
     let output = run(&mut install, "", Duration::from_secs(180));
     if !output.status.success() {
         println!("skipped: {install:?}: {}", text(&output));
