@@ -15,7 +15,7 @@ use self::authority::Authority;
 use crate::support::cluster::fresh_folder;
 use crate::support::hosts::Hosts;
 use crate::support::node::{PROGRAM, Process, wait_for};
-use crate::support::ports::address;
+use crate::support::ports::{address, port_with};
 use crate::support::resp::Reply;
 use crate::support::tools;
 use crate::{TIMEOUT, call, connect, text};
@@ -29,7 +29,8 @@ struct Node {
 
 impl Node {
     fn spawn(mut command: Command, standalone: SocketAddr, toml: &str) -> Self {
-        let (directory, client) = (fresh_folder(), address());
+        let directory = fresh_folder();
+        let client = SocketAddr::from(([127, 0, 0, 1], port_with(&[1])));
         let config = directory.path().join("node.toml");
         fs::write(&config, toml).unwrap();
         command.args(["start", "--node=1", "--cluster=access", "--cores=2", "--pin=false"]);
@@ -131,6 +132,15 @@ fn both_ports_share_the_client_limit_and_the_idle_timeout() {
     }
     assert_eq!(call(&mut clients[0], "CONFIG SET timeout 1"), text("OK"));
     assert!(clients[1].is_closed_soon());
+}
+
+#[test]
+fn clients_are_spread_over_the_cores_even_if_each_core_has_a_port() {
+    let (_node, addr) = Node::start("client_endpoint = 'core'");
+    let mut clients = [addr; 4].map(connect);
+    clients.iter_mut().for_each(|client| assert_eq!(call(client, "PING"), text("PONG")));
+    let info = call(&mut clients[0], "INFO cores");
+    assert_eq!(info.text().matches(",connections_accepted=2,").count(), 2, "{info:?}");
 }
 
 #[test]

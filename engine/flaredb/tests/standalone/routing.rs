@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
 use crate::support::resp::{Connection, Reply, command};
 use crate::{call, connect, key_of_each_group, start, text};
@@ -16,7 +17,9 @@ fn pipeline(client: &mut Connection, lines: &[String]) -> Vec<Reply> {
 
 #[test]
 fn no_command_is_redirected() {
-    let mut cluster = start("forwarding");
+    let mut cluster = Cluster::prepare("forwarding").with_standalone();
+    cluster.layout.cores = 2;
+    cluster.start_all();
     let joiner = cluster.start_joiner();
     let (peer, port) = (cluster.peer(joiner), cluster.client(joiner));
     cluster.admin(1, &format!("node add {joiner} --peer {peer} --client {port}")).unwrap();
