@@ -33,8 +33,12 @@ impl Load {
     }
 
     fn name(self) -> String {
-        let kind = if self.all_groups { "standalone port, all groups," } else { "forwarded" };
-        format!("{kind} {}", self.shape())
+        let shape = self.shape();
+        if self.all_groups {
+            format!("standalone {shape}, all groups")
+        } else {
+            format!("forwarded {shape}")
+        }
     }
 }
 
