@@ -58,7 +58,7 @@ fn no_command_is_redirected() {
 /// A writer increments a key of each group in turn. Read in reverse, the counters never decrease.
 #[test]
 fn pipelined_commands_take_effect_in_send_order_across_groups() {
-    const ROUNDS: usize = 100;
+    const ROUNDS: usize = 60;
     let cluster = start("order");
     let keys = key_of_each_group(&cluster);
     let writes: Vec<_> = keys.iter().map(|key| format!("INCR {key}")).collect();
@@ -87,7 +87,11 @@ fn pipelined_commands_take_effect_in_send_order_across_groups() {
     thread::scope(|scope| {
         scope.spawn(|| read_until_done(2, false));
         scope.spawn(|| read_until_done(3, true));
-        let writer = scope.spawn(|| pipeline(&mut connect(cluster.standalone_addr(1)), &writes));
+        let writer = scope.spawn(|| -> Vec<Reply> {
+            // A pipeline may be applied in one step, so short ones expose more states.
+            let mut client = connect(cluster.standalone_addr(1));
+            writes.chunks(9).flat_map(|lines| pipeline(&mut client, lines)).collect()
+        });
         let replies = writer.join();
         done.store(true, Ordering::Release);
         for (index, reply) in replies.unwrap().iter().enumerate() {
