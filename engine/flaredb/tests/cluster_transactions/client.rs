@@ -38,9 +38,9 @@ impl Request {
     }
 
     /// Wraps the command, or the EXEC, in FLARE.ONCE.
-    pub(crate) fn once(mut self, session: i64, sequence: u64) -> Self {
-        let sequence = sequence.to_string();
-        let head = ["FLARE.ONCE".to_owned(), session.to_string(), sequence.clone(), sequence];
+    pub(crate) fn once(mut self, session: i64, sequence: u64, first: u64) -> Self {
+        let (sequence, first) = (sequence.to_string(), first.to_string());
+        let head = ["FLARE.ONCE".to_owned(), session.to_string(), sequence, first];
         self.0.last_mut().unwrap().splice(..0, head);
         self
     }

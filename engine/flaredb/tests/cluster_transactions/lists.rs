@@ -1,5 +1,6 @@
 //! List-append clients. A list is a string of numbers, each followed by a space.
 
+use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
@@ -14,6 +15,8 @@ use crate::support::resp::Reply;
 /// Keys in use at one time. The window advances, so that lists stay short.
 const WINDOW: u64 = 12;
 const APPENDS_PER_KEY: u64 = 50;
+/// Replies that a session leaves unacknowledged, so that it can repeat a write after a handoff.
+const REPLIES_KEPT: u64 = 16;
 
 #[derive(Clone, Copy)]
 enum Step {
@@ -81,7 +84,8 @@ impl Lists {
         if plan.steps.iter().all(|step| matches!(step, Step::Read(_))) {
             return;
         }
-        let request = plan.request.clone().once(session.id, session.next_sequence);
+        let first = session.next_sequence.saturating_sub(REPLIES_KEPT);
+        let request = plan.request.clone().once(session.id, session.next_sequence, first);
         session.next_sequence += 1;
         let (started, mut uncertain) = (self.now(), false);
         let answer = loop {
@@ -101,13 +105,11 @@ impl Lists {
         if uncertain {
             client.counts.add("lists: FLARE.ONCE retried after an unknown outcome");
         }
-        if client.rng.below(4) == 0 {
-            client.disconnect();
-            if let Some(repeated) = client.reply(&request) {
-                assert_eq!(repeated, reply, "the repetition of {request:?}");
-                client.counts.add("lists: FLARE.ONCE repeated after its reply");
-            }
+        session.answered.push_back((request, reply));
+        if session.answered.len() as u64 > REPLIES_KEPT {
+            session.answered.pop_front();
         }
+        session.repeat_one(client);
     }
 
     /// Records a read of all keys that began at `started` and has just ended.
@@ -162,12 +164,23 @@ impl Lists {
 pub(crate) struct Session {
     id: i64,
     next_sequence: u64,
+    /// The latest writes with their replies.
+    answered: VecDeque<(Request, Reply)>,
 }
 
 impl Session {
     pub(crate) fn open(client: &mut Client) -> Self {
         let id = client.retry(&Request::command(["FLARE.SESSION", "OPEN"])).integer();
-        Self { id, next_sequence: 0 }
+        Self { id, next_sequence: 0, answered: VecDeque::new() }
+    }
+
+    /// Sends an answered write again. It must get the same reply.
+    fn repeat_one(&mut self, client: &mut Client) {
+        let (request, reply) = client.rng.pick(self.answered.make_contiguous());
+        if let Some(repeated) = client.reply(request) {
+            assert_eq!(repeated, *reply, "the repetition of {request:?}");
+            client.counts.add("lists: FLARE.ONCE repeated after its reply");
+        }
     }
 }
 
