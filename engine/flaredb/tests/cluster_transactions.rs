@@ -26,6 +26,8 @@ mod limits;
 mod lists;
 #[path = "cluster_transactions/liveness.rs"]
 mod liveness;
+#[path = "cluster_transactions/once.rs"]
+mod once;
 #[path = "cluster_transactions/soak.rs"]
 mod soak;
 mod support;
