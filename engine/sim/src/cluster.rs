@@ -77,7 +77,9 @@ impl Cluster {
         let options = scenario.options;
         let mut rng = Rng::new(seed);
         let mut plan = Plan::draw(&mut rng, options);
-        if scenario.reshard || scenario.reshard_plant.is_some() {
+        if scenario.has_transactions() {
+            plan.use_transactions(&mut rng);
+        } else if scenario.reshard || scenario.reshard_plant.is_some() {
             plan.use_reshard(&mut rng);
         } else if scenario.messaging || scenario.messaging_plant.is_some() {
             plan.add_messaging(scenario.messaging_plant, &mut rng);

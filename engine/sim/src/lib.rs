@@ -18,7 +18,8 @@
 //! ```
 //!
 //! A [`Scenario`] can add request forwarding, pipelines and mail between groups to a run. It
-//! can also replace the clients with Redis connections, and move slots between groups.
+//! can also replace the clients with Redis connections, move slots between groups, and run
+//! transactions across them.
 //!
 //! Start reading at [`run`], then `cluster.rs` (event loop), `turn.rs` (one iteration of a node),
 //! `oracle.rs` (invariants) and `plant.rs` (planted bugs). See also `engine/docs/TESTING.md`.
@@ -65,7 +66,10 @@ pub use faults::{FAULTS, Fault};
 pub use flaredb::plant::Plant as ReshardPlant;
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use plant::Plant;
-pub use reshard::{CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts};
+pub use reshard::{
+    CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, TRANSACTION_PLANT_SEEDS, TransactionCounts,
+    TransactionPlant,
+};
 pub use scenario::{Scenario, ScenarioReport};
 
 /// Virtual time, in nanoseconds since the start of the run.

@@ -24,6 +24,8 @@ use crate::cli::Bug;
                                          see which seeds detect a planted bug
   sim swarm --seeds 0..100 --messaging   add forwarding, pipelines and mail between groups
   sim swarm --seeds 0..100 --reshard     split, merge and move slots under Redis clients
+  sim swarm --seeds 0..100 --transactions
+                                         run transactions across groups while slots move
   sim beyond --seeds 0..100              lose more disks than Raft tolerates
   sim deaths --seeds 0..4                crash a node at every WAL operation
   sim plants                             check that every planted bug is detected
@@ -78,6 +80,9 @@ struct One {
     /// With --reshard, also take consistent cuts.
     #[arg(long, requires = "reshard")]
     cuts: bool,
+    /// Run transactions across groups while slots move and cuts are taken.
+    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
+    transactions: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -91,7 +96,8 @@ impl One {
             Scenario::from(options)
                 .with_messaging(messaging)
                 .with_reshard(reshard)
-                .with_cuts(self.cuts),
+                .with_cuts(self.cuts)
+                .with_transactions(self.transactions),
             plant,
         )
     }
@@ -124,6 +130,9 @@ struct Many {
     /// With --reshard, also take consistent cuts.
     #[arg(long, requires = "reshard")]
     cuts: bool,
+    /// Run transactions across groups while slots move and cuts are taken.
+    #[arg(long, conflicts_with_all = ["messaging"])]
+    transactions: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

@@ -89,6 +89,11 @@ pub(crate) fn digest_of(entries: &[Entry]) -> Vec<(LogId, u64)> {
 }
 
 impl Oracle {
+    /// The node that has been seen leading a group in this term.
+    pub(crate) fn leader(&self, group: GroupId, term: Term) -> Option<usize> {
+        self.leaders.get(&(group, term)).copied()
+    }
+
     /// The newest entry of a group known to be committed.
     pub(crate) fn top(&self, group: GroupId) -> LogId {
         self.top.get(&group).copied().unwrap_or_default()

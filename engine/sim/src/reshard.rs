@@ -4,7 +4,7 @@
 //! `flaredb::Connection` (`connection`). `clients` and `keyspace` send the commands, and `history`
 //! checks their replies against `model`. `operator` starts handoffs, `machine` and `ownership`
 //! observe them, and `crashes` interrupts them. Without the flag, nothing here draws a random
-//! number or adds an event.
+//! number or adds an event. `transactions` replaces the clients with others.
 
 mod clients;
 mod clocks;
@@ -21,6 +21,7 @@ mod model;
 mod operator;
 mod ownership;
 mod requests;
+mod transactions;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -43,6 +44,8 @@ use self::judge::Phase;
 use self::keyspace::KeyspaceClient;
 use self::operator::SlotOperator;
 use self::ownership::OwnershipCheck;
+pub use self::transactions::{TRANSACTION_PLANT_SEEDS, TransactionCounts, TransactionPlant};
+use self::transactions::{TransactionPlan, Transactions};
 use crate::cluster::Cluster;
 use crate::faults::{Fault, Plan};
 use crate::messaging::Submission;
@@ -78,6 +81,7 @@ pub(crate) struct ReshardPlan {
     moves_replicas: bool,
     /// The entry size limit, which also limits a mail packet.
     entry_bytes: usize,
+    transactions: Option<TransactionPlan>,
 }
 
 impl Plan {
@@ -112,6 +116,7 @@ impl Plan {
             has_flushes: rng.one_in(4),
             moves_replicas: has_faults && moves_replicas,
             entry_bytes: [1024, 8192][rng.place(2)],
+            transactions: None,
         });
     }
 }
@@ -153,6 +158,8 @@ pub(crate) enum ReshardEvent {
     TakeCut,
     /// A request of a cut's coordinator leaves its shard, unless the process has ended.
     SendCutRequest { place: usize, process: u64, ticket: u64, group: GroupId, request: Bytes },
+    /// The transaction clients start a burst of requests.
+    Burst,
     /// A wall clock leaps ahead.
     ClockLeap,
     /// The end of the run checks whether the cluster has settled.
@@ -167,6 +174,7 @@ pub(crate) struct Reshard {
     connections: Connections,
     clients: Vec<DataClient>,
     keyspace: KeyspaceClient,
+    transactions: Transactions,
     operator: SlotOperator,
     crashes: Crashes,
     clocks: Clocks,
@@ -182,6 +190,10 @@ pub(crate) struct Reshard {
 impl Reshard {
     pub(crate) fn counts(&self) -> ReshardCounts {
         self.counts.clone()
+    }
+
+    pub(crate) fn transaction_counts(&self) -> TransactionCounts {
+        self.transactions.counts()
     }
 
     /// Returns a number that is unique within the run.
@@ -215,10 +227,14 @@ impl Cluster {
             return;
         }
         self.start_clocks();
-        self.start_clients();
+        if self.has_transactions() {
+            self.start_transactions();
+        } else {
+            self.start_clients();
+            self.schedule(STARTUP + 100 * NANOS_PER_MS, ReshardEvent::Send(Peer::Keyspace));
+        }
         self.schedule_cut();
         self.schedule(STARTUP + 50 * NANOS_PER_MS, ReshardEvent::Send(Peer::Operator));
-        self.schedule(STARTUP + 100 * NANOS_PER_MS, ReshardEvent::Send(Peer::Keyspace));
         self.queue.push(STARTUP, Event::Operate);
     }
 
@@ -226,6 +242,7 @@ impl Cluster {
         self.note_clocks();
         match event {
             ReshardEvent::Send(Peer::Data(client)) => self.send_requests(client),
+            ReshardEvent::Send(Peer::Transactions(client)) => self.send_transactions(client),
             ReshardEvent::Send(Peer::Keyspace) => self.send_keyspace_command(),
             ReshardEvent::Send(Peer::Operator) => self.operate_slots(),
             ReshardEvent::Input { connection, bytes } => self.receive_input(connection, &bytes),
@@ -249,6 +266,7 @@ impl Cluster {
                     self.forward_from(node, group, Op::Write(request), caller);
                 }
             }
+            ReshardEvent::Burst => self.start_burst(),
             ReshardEvent::ClockLeap => self.leap_clock(),
             ReshardEvent::CheckSettled => self.await_settled(),
         }

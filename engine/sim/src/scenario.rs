@@ -6,7 +6,7 @@ use std::thread;
 use crate::cluster::Cluster;
 use crate::{
     CutPlant, MessagingCounts, MessagingPlant, Options, PANICKED_AT, Report, ReshardCounts,
-    ReshardPlant,
+    ReshardPlant, TransactionCounts, TransactionPlant,
 };
 
 /// [`Options`] together with the optional workloads. Create it with `Scenario::from(options)`.
@@ -21,12 +21,17 @@ pub struct Scenario {
     pub messaging_plant: Option<MessagingPlant>,
     /// Run the resharding workload instead of the others.
     pub reshard: bool,
-    /// The handoff bug to plant, if any. Implies `reshard`.
+    /// The bug to plant in `flaredb`, if any. Implies `reshard`; a bug in transactions also needs
+    /// `transactions`.
     pub reshard_plant: Option<ReshardPlant>,
     /// Run the resharding workload, and take consistent cuts during it.
     pub cuts: bool,
     /// The bug to plant in those cuts, if any. Implies `cuts`.
     pub cut_plant: Option<CutPlant>,
+    /// Run the resharding workload with clients that send transactions across groups.
+    pub transactions: bool,
+    /// The bug to plant in the simulated state machine, if any. Implies `transactions`.
+    pub transaction_plant: Option<TransactionPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -39,6 +44,8 @@ pub struct ScenarioReport {
     pub messaging: MessagingCounts,
     /// The statistics of the resharding workload; all zero without it.
     pub reshard: ReshardCounts,
+    /// The statistics of the transaction workload; all zero without it.
+    pub transactions: TransactionCounts,
 }
 
 impl From<Options> for Scenario {
@@ -66,6 +73,16 @@ impl Scenario {
         Self { cuts, ..self }
     }
 
+    /// Turns the transaction workload on or off.
+    #[must_use]
+    pub fn with_transactions(self, transactions: bool) -> Self {
+        Self { transactions, ..self }
+    }
+
+    pub(crate) fn has_transactions(self) -> bool {
+        self.transactions || self.transaction_plant.is_some()
+    }
+
     /// Like [`run`](crate::run), for this scenario.
     #[must_use]
     pub fn run(self, seed: u64) -> ScenarioReport {
@@ -74,6 +91,7 @@ impl Scenario {
         if cuts {
             cluster.reshard.enable_cuts(self.cut_plant);
         }
+        cluster.reshard.plant_in_transactions(self.transaction_plant);
         flaredb::plant::set(self.reshard_plant);
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         flaredb::plant::set(None);
@@ -84,7 +102,8 @@ impl Scenario {
             cluster.fail(format!("panic: {} {place}", text.unwrap_or_default()));
         }
         let (messaging, reshard) = (cluster.messaging.counts.clone(), cluster.reshard.counts());
-        ScenarioReport { messaging, reshard, report: cluster.report() }
+        let transactions = cluster.reshard.transaction_counts();
+        ScenarioReport { messaging, reshard, transactions, report: cluster.report() }
     }
 
     /// Like [`run_elsewhere`](crate::run_elsewhere), for this scenario.

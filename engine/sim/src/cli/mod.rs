@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use sim::{CutPlant, MessagingPlant, Plant, ReshardPlant, Scenario};
+use sim::{CutPlant, MessagingPlant, Plant, ReshardPlant, Scenario, TransactionPlant};
 
 /// A value of `--plant`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +18,7 @@ pub(crate) enum Bug {
     Messaging(MessagingPlant),
     Reshard(ReshardPlant),
     Cut(CutPlant),
+    Transaction(TransactionPlant),
 }
 
 impl Bug {
@@ -25,7 +26,17 @@ impl Bug {
         match self {
             Self::Base(plant) => plant.seeds(),
             Self::Messaging(plant) => plant.seeds(),
-            Self::Reshard(_) | Self::Cut(_) => sim::RESHARD_PLANT_SEEDS,
+            _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
+            _ => sim::RESHARD_PLANT_SEEDS,
+        }
+    }
+
+    fn needs_transactions(self) -> bool {
+        match self {
+            // The bugs in transactions follow those in handoffs.
+            Self::Reshard(plant) => plant > ReshardPlant::NewGroupOwnsAllSlots,
+            Self::Transaction(_) => true,
+            Self::Base(_) | Self::Messaging(_) | Self::Cut(_) => false,
         }
     }
 }
@@ -37,7 +48,8 @@ impl ValueEnum for Bug {
             let reshard = ReshardPlant::value_variants().iter().copied().map(Bug::Reshard);
             let base = Plant::value_variants().iter().copied().map(Bug::Base);
             let cuts = CutPlant::value_variants().iter().copied().map(Bug::Cut);
-            base.chain(messaging).chain(reshard).chain(cuts).collect()
+            let stamps = TransactionPlant::value_variants().iter().copied().map(Bug::Transaction);
+            base.chain(messaging).chain(reshard).chain(cuts).chain(stamps).collect()
         });
         &ALL
     }
@@ -47,6 +59,7 @@ impl ValueEnum for Bug {
             Self::Base(plant) => plant.to_possible_value(),
             Self::Messaging(plant) => plant.to_possible_value(),
             Self::Cut(plant) => plant.to_possible_value(),
+            Self::Transaction(plant) => plant.to_possible_value(),
             Self::Reshard(plant) => plant.to_possible_value(),
         }
     }
@@ -63,7 +76,9 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         Some(Bug::Messaging(plant)) => scenario.messaging_plant = Some(plant),
         Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
+        Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),
         None => {}
     }
+    scenario.transactions |= bug.is_some_and(Bug::needs_transactions);
     scenario
 }

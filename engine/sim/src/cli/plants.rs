@@ -47,7 +47,8 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
     let sound = Scenario::from(Options { leases, ..Options::default() })
         .with_messaging(matches!(plant, Bug::Messaging(_)))
         .with_reshard(matches!(plant, Bug::Reshard(_)))
-        .with_cuts(matches!(plant, Bug::Cut(_)));
+        .with_cuts(matches!(plant, Bug::Cut(_)))
+        .with_transactions(plant.needs_transactions());
     let faulty = planted(sound, Some(plant));
     let found = faulty.run(seed).report;
     let failure = match found.failure {

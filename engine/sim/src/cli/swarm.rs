@@ -28,13 +28,16 @@ pub(crate) fn one(one: &One) -> ExitCode {
 }
 
 pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
-    if beyond && (many.reshard || matches!(many.plant, Some(Bug::Reshard(_) | Bug::Cut(_)))) {
+    let implies_reshard =
+        many.plant.is_some_and(|bug| !matches!(bug, Bug::Base(_) | Bug::Messaging(_)));
+    if beyond && (many.reshard || many.transactions || implies_reshard) {
         eprintln!("error: `sim beyond` does not support the resharding workload; use `sim swarm`");
         return ExitCode::from(2);
     }
     let Many { members, leases, .. } = *many;
     let options = Options { beyond, members, leases, ..Options::default() };
-    let scenario = Scenario::from(options).with_messaging(many.messaging);
+    let scenario =
+        Scenario::from(options).with_messaging(many.messaging).with_transactions(many.transactions);
     let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();
     all(&wanted, many.jobs, many.once)

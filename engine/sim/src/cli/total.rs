@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use sim::{FAULTS, Fault, MessagingCounts, ReshardCounts, ScenarioReport};
+use sim::{FAULTS, Fault, MessagingCounts, ReshardCounts, ScenarioReport, TransactionCounts};
 
 /// What runs came to, all together.
 #[derive(Default)]
@@ -30,6 +30,7 @@ pub(super) struct Total {
     undecided: u64,
     messaging: MessagingCounts,
     reshard: ReshardCounts,
+    transactions: TransactionCounts,
     faults: BTreeMap<Fault, u64>,
 }
 
@@ -38,6 +39,7 @@ impl Total {
         let report = &ran.report;
         self.messaging.merge(&ran.messaging);
         self.reshard.merge(&ran.reshard);
+        self.transactions.merge(&ran.transactions);
         self.runs += 1;
         self.traces = self.traces.wrapping_add(report.hash);
         self.simulated += u128::from(report.simulated);
@@ -85,6 +87,9 @@ impl fmt::Display for Total {
         }
         if self.reshard != ReshardCounts::default() {
             write!(f, "{}", self.reshard)?;
+        }
+        if self.transactions != TransactionCounts::default() {
+            write!(f, "{}", self.transactions)?;
         }
         writeln!(f, "committed   {} entries", self.committed)?;
         writeln!(f, "invariants  {} checks", self.checked)?;

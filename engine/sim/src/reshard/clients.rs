@@ -360,6 +360,9 @@ impl Cluster {
 
     /// Ends the pause of the clients when a handoff starts or resumes.
     pub(super) fn wake_clients(&mut self) {
+        if self.has_transactions() {
+            return self.focus_clients(8);
+        }
         let last = std::mem::replace(&mut self.reshard.last_step_at, self.now);
         if self.now >= last + 8 * self.commit_time() {
             (0..CLIENTS).for_each(|client| self.think_for(client, 2));

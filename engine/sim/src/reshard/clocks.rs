@@ -18,6 +18,8 @@ pub(super) struct Clocks {
     drift: u64,
     /// The largest offset that any clock has had.
     skew_ms: u64,
+    /// The largest offset that each node's clock has had.
+    node_skews_ms: Vec<u64>,
 }
 
 impl Clocks {
@@ -68,6 +70,17 @@ impl Cluster {
     pub(super) fn note_clocks(&mut self) {
         let skews = self.nodes.iter().map(|node| node.wall_skew_ms);
         self.reshard.clocks.skew_ms = skews.fold(self.reshard.clocks.skew_ms, u64::max);
+        let peaks = &mut self.reshard.clocks.node_skews_ms;
+        peaks.resize(self.plan.nodes, 0);
+        for (peak, node) in peaks.iter_mut().zip(&self.nodes) {
+            *peak = node.wall_skew_ms.max(*peak);
+        }
+    }
+
+    /// The wall clock of `node` has never been later than this.
+    pub(super) fn wall_ceiling_ms(&self, node: usize) -> u64 {
+        let (peak_ms, node) = (self.reshard.clocks.node_skews_ms[node], &self.nodes[node]);
+        node.wall_ms(self.now) - node.wall_skew_ms + peak_ms
     }
 
     /// Sets the clock of a leader far ahead for a moment.

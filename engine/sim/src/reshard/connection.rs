@@ -10,6 +10,7 @@ use engine::{ConnectionInfo, GroupId, NodeId, Op, Outcome, Protocol, ProtocolCon
 use flaredb::resp::reply::{Reply, put_command};
 
 use super::host::{Caller, client_addr};
+use super::transactions::is_standalone;
 use super::{Count, ReshardEvent};
 use crate::cluster::Cluster;
 use crate::{NANOS_PER_MS, Nanos};
@@ -26,6 +27,7 @@ const FAST_ROUND_TRIPS: u64 = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Peer {
     Data(usize),
+    Transactions(usize),
     Keyspace,
     Operator,
 }
@@ -85,6 +87,8 @@ struct Connection {
     /// `None` after the node has crashed.
     socket: Option<Socket>,
     awaited: Option<Awaited>,
+    /// A further delay of every request to a group, at most.
+    lag: Nanos,
     /// The arrival time of the last message on each channel.
     arrivals: BTreeMap<Channel, Nanos>,
 }
@@ -109,8 +113,14 @@ impl Cluster {
         let server = Arc::clone(&self.reshard.context(node)?.server);
         let (id, shard) = (self.reshard.next_id(), self.rng.place(self.plan.shards));
         let info = ConnectionInfo { id, peer: client_addr(NodeId(0)), shard };
+        let protocol = match peer {
+            Peer::Transactions(client) if is_standalone(client) => {
+                flaredb::Connection::standalone(info, server)
+            }
+            _ => flaredb::Connection::new(info, server),
+        };
         let socket = Some(Socket {
-            protocol: flaredb::Connection::new(info, server),
+            protocol,
             input: BytesMut::new(),
             outcomes: Vec::new(),
             outstanding: 0,
@@ -121,9 +131,18 @@ impl Cluster {
             round_trips: 0,
         });
         let connection =
-            Connection { peer, node, socket, awaited: None, arrivals: BTreeMap::new() };
+            Connection { peer, node, socket, awaited: None, lag: 0, arrivals: BTreeMap::new() };
         self.reshard.connections.0.insert(id, connection);
         Some(id)
+    }
+
+    /// Closes a connection that awaits no reply.
+    pub(super) fn disconnect(&mut self, connection: u64) {
+        self.reshard.connections.0.remove(&connection);
+    }
+
+    pub(super) fn set_lag(&mut self, connection: u64, lag: Nanos) {
+        self.reshard.connections.0.entry(connection).and_modify(|open| open.lag = lag);
     }
 
     /// Sends a pipeline. The commands of one segment arrive together.
@@ -156,6 +175,14 @@ impl Cluster {
         self.schedule(self.now + timeout_ms * NANOS_PER_MS, event);
     }
 
+    /// Makes the client give up on its pipeline at `at`, unless it has all replies by then.
+    pub(super) fn time_out_early(&mut self, connection: u64, at: Nanos) {
+        let awaited = self.reshard.connections.0.get(&connection).and_then(|c| c.awaited.as_ref());
+        if let Some(pipeline) = awaited.map(|awaited| awaited.id) {
+            self.schedule(at, ReshardEvent::Timeout { connection, pipeline });
+        }
+    }
+
     fn transmit(
         &mut self,
         connection: u64,
@@ -165,7 +192,7 @@ impl Cluster {
     ) {
         let Some(open) = self.reshard.connections.0.get_mut(&connection) else { return };
         if let (Channel::Requests(_), Some(awaited)) = (channel, &mut open.awaited) {
-            delay += std::mem::take(&mut awaited.stall);
+            delay += std::mem::take(&mut awaited.stall) + open.lag;
         }
         let last = open.arrivals.entry(channel).or_default();
         let at = (self.now + self.rng.between(delay / 8, delay)).max(*last);
@@ -340,6 +367,7 @@ impl Cluster {
     fn deliver_replies(&mut self, peer: Peer, replies: Replies) {
         match peer {
             Peer::Data(client) => self.requests_answered(client, &replies),
+            Peer::Transactions(client) => self.transactions_answered(client, &replies),
             Peer::Keyspace => self.keyspace_command_answered(&replies),
             Peer::Operator => self.operator_answered(&replies),
         }

@@ -54,6 +54,7 @@ impl Cluster {
             self.maybe_crash(place, &transition);
         }
         findings.violations.into_iter().for_each(|what| self.fail(what));
+        self.check_locks(place);
     }
 
     fn maybe_crash(&mut self, place: usize, transition: &Transition) {
@@ -61,23 +62,34 @@ impl Cluster {
         else {
             return;
         };
-        let is_calm = self.plan.faults.is_empty() || self.healed.is_some();
-        if is_calm || self.now < self.reshard.crashes.next_at || !self.rng.one_in(*odds) {
-            return;
+        if self.is_fault_due(*odds) {
+            let Transition { group, peer, .. } = *transition;
+            let is_crash = self.inject_near(place, group, peer.unwrap_or(group));
+            self.reshard.counts.add_if(is_crash, *count);
         }
+    }
+
+    pub(super) fn is_fault_due(&mut self, odds: u64) -> bool {
+        let is_calm = self.plan.faults.is_empty() || self.healed.is_some();
+        !is_calm && self.now >= self.reshard.crashes.next_at && self.rng.one_in(odds)
+    }
+
+    /// Injects a fault into `group`, whose replica at `place` has just applied a step, or into its
+    /// `peer` in that protocol. Returns whether a node crashes.
+    pub(super) fn inject_near(&mut self, place: usize, group: GroupId, peer: GroupId) -> bool {
         self.reshard.crashes.next_at = self.now + self.rng.between(100, 2000) * NANOS_PER_MS;
-        let (node, peer) = (place % self.plan.nodes, transition.peer.unwrap_or(transition.group));
+        let node = place % self.plan.nodes;
         let (fault, victims) = match self.rng.below(12) {
             0..=2 => {
                 // In this very turn, before or after its messages leave.
                 let step =
                     [Step::BeforeSubmit, Step::BeforeSend, Step::AfterSend][self.rng.place(3)];
                 self.nodes[place].dies = Some((step, 0));
-                return self.reshard.counts.add(*count);
+                return true;
             }
             3 | 4 => (Fault::Kill, Vec::from_iter(self.leader_of(peer))),
             5 => (Fault::Kill, self.leader_of(peer).into_iter().chain([node]).collect()),
-            6 => (Fault::Power, self.replicas_of(transition.group)),
+            6 => (Fault::Power, self.replicas_of(group)),
             7 => (Fault::Kill, self.replicas_of(peer)),
             8 => (Fault::Transfer, vec![node]),
             9 => (Fault::Isolate, vec![node]),
@@ -86,11 +98,11 @@ impl Cluster {
             _ => (Fault::Pause, Vec::from_iter(self.leader_of(peer))),
         };
         let is_crash = matches!(fault, Fault::Kill | Fault::Power) && !victims.is_empty();
-        self.reshard.counts.add_if(is_crash, *count);
         let at = self.now + self.rng.below(2 * self.plan.write_nanos);
         for node in victims {
             self.schedule(at, ReshardEvent::Crash { fault, node });
         }
+        is_crash
     }
 
     pub(super) fn replicas_of(&self, group: GroupId) -> Vec<usize> {

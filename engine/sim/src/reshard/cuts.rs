@@ -11,6 +11,7 @@ use engine::{Cut, GroupId, Index, Op, Outcome};
 
 use super::host::Caller;
 use super::{Count, Reshard, ReshardEvent};
+use crate::Nanos;
 use crate::cluster::Cluster;
 
 /// The longest pause between two cuts.
@@ -54,6 +55,10 @@ pub(super) struct CutCheck {
 }
 
 impl CutCheck {
+    pub(super) fn enable(&mut self) {
+        self.enabled = true;
+    }
+
     /// The first replica has applied a command.
     pub(super) fn note(&mut self, group: GroupId, index: Index, is_settled: bool) {
         self.applied += 1;
@@ -68,8 +73,9 @@ impl CutCheck {
         self.plant == Some(CutPlant::UnsettledCutAccepted)
     }
 
-    /// `requested` is the number of commands that were applied when the cut was requested.
-    fn check(&self, cut: &Cut, requested: u64) -> Result<(), String> {
+    /// `requested` is the number of commands that were applied when the cut was requested. Returns
+    /// the length of the prefix.
+    fn check(&self, cut: &Cut, requested: u64) -> Result<u64, String> {
         let (mut last_inside, mut first_outside) = (requested, (u64::MAX, GroupId(0)));
         for at in cut.groups() {
             let log = self.logs.get(&at.group).map_or(&[][..], Vec::as_slice);
@@ -89,7 +95,7 @@ impl CutCheck {
                  command {last_inside}"
             ));
         }
-        Ok(())
+        Ok(last_inside)
     }
 
     /// Applies the planted bug to a request.
@@ -136,7 +142,8 @@ impl Cluster {
         if self.reshard.context(node).is_some() {
             let (address, request) = Cut::request(self.rng.between(0, 2));
             let requested = self.reshard.ownership.borrow().cuts.applied;
-            self.forward_from(node, address, Op::Read(request), Caller::Cut { node, requested });
+            let caller = Caller::Cut { node, requested, started: self.now };
+            self.forward_from(node, address, Op::Read(request), caller);
         }
     }
 
@@ -157,14 +164,22 @@ impl Cluster {
         self.schedule(at, ReshardEvent::SendCutRequest { place, process, ticket, group, request });
     }
 
-    pub(super) fn cut_taken(&mut self, node: usize, requested: u64, outcome: Outcome) {
+    pub(super) fn cut_taken(
+        &mut self,
+        node: usize,
+        requested: u64,
+        started: Nanos,
+        outcome: Outcome,
+    ) {
         let Some((cut, reply)) = outcome.ok().and_then(|r| Some((Cut::parse(&r).ok()?, r))) else {
             return self.reshard.counts.add(Count::FailedCuts);
         };
         self.reshard.counts.add(Count::Cuts);
         let checked = self.reshard.ownership.borrow().cuts.check(&cut, requested);
-        if let Err(what) = checked {
-            return self.fail(what);
+        match checked {
+            Ok(position) if self.has_transactions() => self.keep_cut(&cut, started, position),
+            Ok(_) => {}
+            Err(what) => return self.fail(what),
         }
         if self.reshard.context(node).is_some() {
             let release = encode(&[0, PIN_ALL, words(&reply)[1], 0, 0]);

@@ -66,7 +66,7 @@ pub(super) enum Caller {
     Connection { connection: u64, group: GroupId, ticket: Ticket },
     Mail { place: usize, ticket: u64 },
     Maintenance { node: usize, ticket: u64 },
-    Cut { node: usize, requested: u64 },
+    Cut { node: usize, requested: u64, started: Nanos },
     Operator,
 }
 
@@ -199,7 +199,9 @@ impl Cluster {
                     context.maintenance.outcome(&context.server, ticket, outcome);
                 }
             }
-            Caller::Cut { node, requested } => self.cut_taken(node, requested, outcome),
+            Caller::Cut { node, requested, started } => {
+                self.cut_taken(node, requested, started, outcome)
+            }
             Caller::Operator => {}
         }
     }

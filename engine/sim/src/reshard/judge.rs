@@ -37,12 +37,17 @@ impl Cluster {
         }
         let is_idle = !self.has_traffic()
             && !self.has_pipelines_in_flight()
-            && self.reshard.clients.iter().all(|client| client.is_idle());
+            && self.reshard.clients.iter().all(|client| client.is_idle())
+            && self.reshard.transactions.is_idle();
         let busy = || "Recovery: a client is still waiting".to_owned();
         match self.settled().and_then(|()| is_idle.then_some(()).ok_or_else(busy)) {
             Ok(()) if self.reshard.phase == Phase::Running => {
                 self.reshard.phase = Phase::Verifying;
-                self.read_everything();
+                if self.has_transactions() {
+                    self.read_all_objects();
+                } else {
+                    self.read_everything();
+                }
             }
             Ok(()) => self.quiet = true,
             Err(what) if self.healed.is_some_and(|at| self.now > at + SETTLING_MAX) => {
@@ -68,7 +73,7 @@ impl Cluster {
         self.settled()?;
         self.swept()?;
         self.undecided += self.reshard.history.check()?;
-        Ok(())
+        self.judge_transactions()
     }
 
     /// Searches a snapshot of each replica for the keys of slots that it does not own.
@@ -98,6 +103,7 @@ impl Cluster {
             return Err(format!("Recovery: group {number} was not created"));
         }
         let check = self.reshard.ownership.borrow();
+        check.locks.ended()?;
         let mut unowned = SlotSet::from(SlotRange::ALL);
         for (group, ownership) in check.groups().filter(|(group, _)| self.lives.has(*group)) {
             if !ownership.is_idle() || ownership.retiring {

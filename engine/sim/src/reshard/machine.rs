@@ -128,7 +128,7 @@ impl StateMachine for ObservedKv {
     }
 
     fn restamp(&self, op: Op, unix_ms: u64) -> Op {
-        self.kv.restamp(op, unix_ms)
+        if self.ownership.borrow().locks.keeps_stamps() { op } else { self.kv.restamp(op, unix_ms) }
     }
 
     fn begin_snapshot(&mut self) -> bool {

@@ -127,7 +127,9 @@ impl Cluster {
     /// A slot of an object in use, or its neighbour.
     fn any_boundary(&mut self) -> u16 {
         let history = &self.reshard.history;
-        let slot = history.objects[history.active[self.rng.place(history.active.len())]].slot;
+        let mut slots = self.reshard.transactions.active_slots();
+        slots.extend(history.active.iter().map(|object| history.objects[*object].slot));
+        let slot = slots[self.rng.place(slots.len())];
         (slot + self.rng.below(3) as u16).saturating_sub(1).min(SLOTS - 1)
     }
 

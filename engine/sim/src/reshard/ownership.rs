@@ -11,12 +11,13 @@ use flaredb::kv::{Held, Kv, Write};
 use flaredb::slots::SlotSet;
 
 use super::cuts::CutCheck;
+use super::transactions::LockCheck;
 use super::{Count, ReshardCounts};
 
 /// The deadline and the fields of a key, each with its value and deadline. A string is one field
 /// without a name.
 type Record = (Option<u64>, Vec<(String, String, Option<u64>)>);
-type Contents = BTreeMap<String, Record>;
+pub(super) type Contents = BTreeMap<String, Record>;
 
 /// A protocol step that a group has applied.
 pub(super) struct Transition {
@@ -49,13 +50,14 @@ struct InTransit {
 
 struct Group {
     /// The commands applied so far.
-    log: Vec<LogId>,
+    log: Vec<Entry>,
     ownership: Ownership,
 }
 
 #[derive(Default)]
 pub(super) struct OwnershipCheck {
     pub(super) cuts: CutCheck,
+    pub(super) locks: LockCheck,
     groups: BTreeMap<GroupId, Group>,
     in_transit: Vec<InTransit>,
     releases: u64,
@@ -64,7 +66,7 @@ pub(super) struct OwnershipCheck {
     findings: Findings,
 }
 
-fn contents(kv: &Kv, slots: &SlotSet) -> Contents {
+pub(super) fn contents(kv: &Kv, slots: &SlotSet) -> Contents {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let record = |(key, deadline, held)| {
         let mut fields: Vec<_> = match held {
@@ -110,11 +112,16 @@ impl OwnershipCheck {
         &self.returns
     }
 
+    /// The commands of a group that some replica has applied.
+    pub(super) fn log(&self, group: GroupId) -> &[Entry] {
+        self.groups.get(&group).map_or(&[], |group| &group.log)
+    }
+
     /// The IDs of up to `count` commands from `first` on that some replica has applied.
     pub(super) fn applied_from(&self, group: GroupId, first: LogId, count: usize) -> Vec<LogId> {
-        let log = self.groups.get(&group).map_or(&[][..], |group| &group.log);
-        let start = log.partition_point(|id| id.index < first.index);
-        log[start..].iter().take(count).copied().collect()
+        let log = self.log(group);
+        let start = log.partition_point(|entry| entry.id.index < first.index);
+        log[start..].iter().take(count).map(|entry| entry.id).collect()
     }
 
     /// A node has created an empty state machine.
@@ -130,6 +137,7 @@ impl OwnershipCheck {
     /// A node has restored a snapshot.
     pub(super) fn restored(&mut self, kv: &Kv) {
         self.findings.counts.add_if(!kv.ownership().is_idle(), Count::Restores);
+        self.locks.restored(kv);
     }
 
     fn check_unowned(&mut self, group: GroupId, slots: &SlotSet) {
@@ -145,7 +153,8 @@ impl OwnershipCheck {
     /// The first replica has applied `entry`, which leaves `kv`.
     pub(super) fn applied(&mut self, id: GroupId, entry: &Entry, kv: &Kv) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        group.log.push(entry.id);
+        group.log.push(entry.clone());
+        self.locks.applied(id, entry, kv);
         let new = kv.ownership();
         self.cuts.note(id, entry.id.index, new.outgoing.as_ref().is_none_or(|o| !o.released));
         let old = std::mem::replace(&mut group.ownership, new.clone());
