@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::poll::Sample;
-use crate::server::http::ownership::{HandoffStats, Ranges};
+use crate::server::http::ownership::{HandoffStats, Ranges, TransactionState};
 use crate::server::http::state::{GroupState, NodeState, StageState};
 
 /// Health and per-second activity of a cluster.
@@ -39,6 +39,7 @@ pub(super) struct NodeStats {
     pub(super) keys: u64,
     /// Of all replicas it has.
     pub(super) bytes: u64,
+    pub(super) transactions: TransactionState,
     pub(super) cores: Vec<CoreStats>,
 }
 
@@ -127,6 +128,7 @@ fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeStats {
         version: now.version.clone(),
         client_addr: own.and_then(|node| node.client_addr.clone()),
         uptime_seconds: now.uptime_seconds,
+        transactions: now.transactions.clone(),
         ok: now.ok,
         fsync_micros: now.fsync_micros,
         log_p99_micros: recent("wal"),

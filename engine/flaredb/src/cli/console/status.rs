@@ -49,6 +49,14 @@ pub(super) fn text(overview: &Overview) -> String {
     for running in handoffs {
         let _ = writeln!(text, "  {}", handoff(running));
     }
+    let transacting: Vec<_> =
+        nodes.iter().filter(|n| n.transactions != Default::default()).collect();
+    if !transacting.is_empty() {
+        text += "\ncross-slot transactions:\n";
+    }
+    for node in transacting {
+        let _ = writeln!(text, "  node {}: {}", node.node, node.transactions);
+    }
     for (addr, why) in silent {
         let _ = writeln!(text, "\nno reply from {addr}: {why}");
     }

@@ -282,6 +282,7 @@ mod tests {
             groups_led: 2,
             keys: 1_234_567,
             bytes: 1_000 << 20,
+            transactions: Default::default(),
             cores: vec![core],
         };
         let missing = BTreeMap::from([(2, Some("10.20.30.42:7000".into()))]);

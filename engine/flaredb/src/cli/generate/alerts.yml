@@ -30,6 +30,15 @@ groups:
           description: >-
             Check with `flaredb status` that the target group has a leader, or stop the handoff with
             `flaredb admin slots cancel`.
+      - alert: FlareDBTransactionsBlocked
+        expr: flaredb_transactions_blocked > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} cross-slot transactions are blocked on {{ $labels.instance }}"
+          description: >-
+            Their keys stay locked until the group that they wait for has a quorum again. `flaredb status` names
+            that group. The transactions then finish by themselves.
       - alert: FlareDBDiskFull
         expr: max by (instance) (flaredb_disk_full) == 1
         labels: { severity: critical }

@@ -15,6 +15,7 @@ pub(super) fn dashboard() -> Value {
     let rows = [("Health", health()), ("Clients", clients()), ("Writes", writes())];
     let rows =
         rows.into_iter().chain([("Disk and memory", space()), ("Slot handoffs", handoffs())]);
+    let rows = rows.chain([("Cross-slot transactions", transactions())]);
     let (mut panels, mut top) = (Vec::new(), 0);
     for (title, row) in rows {
         panels.push(heading(title, top));
@@ -106,6 +107,17 @@ fn space() -> Vec<Value> {
         panel("Memory", memory, "bytes", &memories),
         panel("WAL throughput", "WAL bytes written per second.", "Bps", &[("", rate("wal_bytes"))]),
         panel("WAL live size", kept, "bytes", &[("", sum("wal_live_bytes"))]),
+    ]
+}
+
+fn transactions() -> Vec<Value> {
+    let open = "Transactions whose coordinator has a replica on the node.";
+    let blocked = "Transactions that make no progress, usually because a group has no quorum.";
+    let locked = "Keys that transactions have locked or wait for.";
+    vec![
+        panel("Open transactions", open, "short", &[("", sum("transactions_open"))]),
+        panel("Blocked transactions", blocked, "short", &[("", sum("transactions_blocked"))]),
+        panel("Locked keys", locked, "short", &[("", sum("locked_keys"))]),
     ]
 }
 

@@ -1,9 +1,9 @@
-//! Slot ownership and running handoffs, as `/v1/state` and the metrics report them.
+//! Slot ownership, running handoffs and transactions, as `/v1/state` and the metrics report them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use engine::{GroupId, NodeView};
+use engine::{GroupId, NodeView, TransactionStats};
 use serde::{Deserialize, Serialize};
 
 use crate::kv::handoff::Ownership;
@@ -88,6 +88,38 @@ impl HandoffStats {
 
     pub(crate) fn is_led_here(&self, view: &NodeView) -> bool {
         view.leader(GroupId(self.from)) == Some(view.node())
+    }
+}
+
+/// The cross-slot transactions of a node's replicas. Field names are JSON keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct TransactionState {
+    pub(crate) open: u64,
+    pub(crate) blocked: u64,
+    pub(crate) locked_keys: u64,
+    /// The numbers of the groups that the blocked transactions wait for.
+    pub(crate) blocked_by: BTreeSet<u64>,
+}
+
+impl TransactionState {
+    pub(crate) fn of(server: &Server) -> Self {
+        let TransactionStats { open, blocked, locked_keys, .. } = server.transaction_stats();
+        let groups = server.active_handoffs().into_iter().flat_map(|state| state.blocked_by);
+        Self {
+            open,
+            blocked,
+            locked_keys,
+            blocked_by: groups.map(|g| GroupId(g).number()).collect(),
+        }
+    }
+}
+
+impl fmt::Display for TransactionState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { open, blocked, locked_keys, blocked_by } = self;
+        write!(f, "{open} open, {blocked} blocked, {locked_keys} locked keys")?;
+        let groups: Vec<_> = blocked_by.iter().map(|group| format!("group {group}")).collect();
+        if groups.is_empty() { Ok(()) } else { write!(f, "; waiting for {}", groups.join(", ")) }
     }
 }
 

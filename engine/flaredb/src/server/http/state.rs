@@ -8,7 +8,7 @@ use engine::{AdminOp, Durations, GroupId, GroupReport};
 use serde::{Deserialize, Serialize};
 
 use super::Source;
-use super::ownership::{self, HandoffStats, Ranges};
+use super::ownership::{self, HandoffStats, Ranges, TransactionState};
 use crate::slots::SlotRange;
 use crate::state::DoorCounters;
 use crate::state::process::resident_bytes;
@@ -36,6 +36,8 @@ pub(crate) struct NodeState {
     pub(crate) handoffs: Vec<HandoffStats>,
     #[serde(default)]
     pub(crate) slots_in_transit: Ranges,
+    #[serde(default)]
+    pub(crate) transactions: TransactionState,
     /// Counters and gauges by name, for each core.
     pub(crate) cores: Vec<BTreeMap<String, u64>>,
     /// How long requests stay in each stage, all cores together.
@@ -137,6 +139,7 @@ impl NodeState {
             groups: view.groups().iter().map(group).collect(),
             handoffs: ownership::handoffs(server),
             slots_in_transit: ownership::slots_in_transit(server),
+            transactions: TransactionState::of(server),
             cores: view.shards().iter().enumerate().map(core).collect(),
             stages: stages(source),
         }
@@ -201,6 +204,7 @@ pub(super) fn server_metrics(Source { view, server, .. }: &Source) -> String {
     // Only the source's leader reports a handoff, so that a sum over nodes counts it once.
     let mut handoffs = ownership::handoffs(server);
     handoffs.retain(|handoff| handoff.is_led_here(view));
+    let transactions = server.transaction_stats();
     for (name, help, value) in [
         ("slots_served", "Slots whose leader this node can reach.", u64::from(served)),
         (
@@ -219,6 +223,22 @@ pub(super) fn server_metrics(Source { view, server, .. }: &Source) -> String {
             "handoff_copied_bytes",
             "Bytes copied so far by the running slot handoffs from groups led by this node.",
             handoffs.iter().map(|handoff| handoff.copied_bytes).sum(),
+        ),
+        (
+            "transactions_open",
+            "Unfinished cross-slot transactions whose coordinator has a replica on this node.",
+            transactions.open,
+        ),
+        (
+            "transactions_blocked",
+            "Cross-slot transactions without progress for over two election timeouts, for each \
+             replica on this node that takes part.",
+            transactions.blocked,
+        ),
+        (
+            "locked_keys",
+            "Keys of this node's replicas that transactions have locked or wait for.",
+            transactions.locked_keys,
         ),
         (
             "memory_bytes",
