@@ -117,8 +117,8 @@ fn another_leader_is_named_at_once() {
     assert_eq!(client.text(&mut host, "GET foo"), "-MOVED 12182 127.0.0.1:7002");
     assert_eq!(client.text(&mut host, "SET foo x EX nonsense"), "-MOVED 12182 127.0.0.1:7002");
     assert_eq!(client.text(&mut host, "SET bar 1"), "OK");
-    let crossed = "-CROSSSLOT Keys in request don't hash to the same slot";
-    assert_eq!(client.text(&mut host, "MGET foo bar"), crossed);
+    // Keys in several slots are forwarded.
+    assert_eq!(client.text(&mut host, "MGET foo bar"), "[nil '1']");
     assert_eq!(client.text(&mut host, "DBSIZE"), ":1");
 }
 

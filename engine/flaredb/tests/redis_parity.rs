@@ -27,6 +27,11 @@ fn start() -> Option<Redis> {
     Some(redis)
 }
 
+fn start_standalone() -> Option<Redis> {
+    let options = ["--databases", "1", "--proto-max-bulk-len", "1048576"];
+    Redis::start(tempfile::tempdir().unwrap(), &options)
+}
+
 fn unix_ms() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() as u64
 }
@@ -47,7 +52,8 @@ impl Numbers {
     }
 }
 
-const KEYS: [&str; 7] = ["{t}a", "{t}b", "{t}c", "{t}n", "plain", "foo{t}bar", "{}"];
+/// The first five share a slot. Redis Cluster refuses to combine them with the others.
+const KEYS: [&str; 9] = ["{t}a", "{t}b", "{t}c", "{t}n", "foo{t}bar", "plain", "{}", "a", "b"];
 const VALUES: [&str; 10] =
     ["", "v", "hello world", "10", "-5", "007", "9223372036854775807", "1.5", "\0\r\n", "x y"];
 const NUMBERS: [&str; 12] = [
@@ -81,7 +87,7 @@ const COMMANDS: &str = include_str!("parity/commands.txt");
 /// Those that Redis 7 does not have: sent if the one that is installed is newer.
 const NEWER_COMMANDS: &str = include_str!("parity/newer_commands.txt");
 
-fn command(numbers: &mut Numbers, newer: bool) -> Vec<String> {
+fn command(numbers: &mut Numbers, keys: &[&str], newer: bool) -> Vec<String> {
     let also = if newer { NEWER_COMMANDS } else { "" };
     let templates: Vec<&str> = COMMANDS.lines().chain(also.lines()).collect();
     let template = numbers.pick(&templates);
@@ -90,7 +96,7 @@ fn command(numbers: &mut Numbers, newer: bool) -> Vec<String> {
         if template == "FLUSHALL ASYNC" && numbers.below(8) > 0 { "PING" } else { template };
     let words = template.split(' ');
     let fill = |word: &str, numbers: &mut Numbers| match word {
-        "K" => numbers.pick(&KEYS).to_owned(),
+        "K" => numbers.pick(keys).to_owned(),
         "V" => numbers.pick(&VALUES).to_owned(),
         "N" => numbers.pick(&NUMBERS).to_owned(),
         "T" => numbers.pick(&TIMES).to_owned(),
@@ -141,7 +147,7 @@ fn same(name: &str, queued: &[String], ours: &Reply, theirs: &Reply) -> bool {
         // Of several reasons to do nothing any may be told.
         (Reply::Error(_), Reply::Error(_) | Reply::Nil) if name == "EXEC" => {
             [ours, theirs].iter().all(|reply| match reply {
-                Reply::Error(e) => e.starts_with(b"CROSSSLOT") || e.starts_with(b"EXECABORT"),
+                Reply::Error(e) => e.starts_with(b"EXECABORT"),
                 _ => true,
             })
         }
@@ -207,12 +213,13 @@ fn is_told_otherwise(words: &[String]) -> bool {
 }
 
 /// Redis looks the key of GETEX up before it reads the options' numbers; FlareDB refuses first.
-fn compare(resp3: bool, seed: u64, commands: usize) {
-    let Some(mut redis) = start() else {
+fn compare(standalone: bool, resp3: bool, seed: u64, commands: usize) {
+    let Some(mut redis) = (if standalone { start_standalone() } else { start() }) else {
         return;
     };
     let mut host = Host::new(6);
-    let mut client = host.connect();
+    let mut client = if standalone { host.connect_standalone() } else { host.connect() };
+    let keys = if standalone { &KEYS[..] } else { &KEYS[..5] };
     let mut numbers = Numbers(seed);
     if resp3 {
         redis.ask(&[b"HELLO", b"3"]);
@@ -226,15 +233,14 @@ fn compare(resp3: bool, seed: u64, commands: usize) {
     let mut queued: Vec<String> = Vec::new();
     let (mut open, mut watching) = (false, false);
     for _ in 0..commands {
-        let words = command(&mut numbers, redis.is_newer);
+        let words = command(&mut numbers, keys, redis.is_newer);
         // Redis 8 never answers an EXEC when an AUTH in it fails.
         let silent = open && words[0] == "AUTH";
         let passed_over = redis.is_newer && (silent || is_told_otherwise(&words));
-        if passed_over || resp3 && words[0] == "RESET" || open && is_no_step(&words) {
-            continue;
-        }
-        // What is watched has to be of the transaction's slot.
-        if open && watching && words.iter().any(|word| word == "plain" || word == "{}") {
+        // FlareDB accepts the value that a fixed setting already has.
+        let is_unchanged = standalone && words.iter().any(|word| word == "cluster-enabled");
+        if passed_over || is_unchanged || resp3 && words[0] == "RESET" || open && is_no_step(&words)
+        {
             continue;
         }
         // FlareDB compares what is watched with what was there; Redis counts every write, also one
@@ -290,12 +296,18 @@ fn seed(usual: u64) -> u64 {
 
 #[test]
 fn replies_are_those_of_redis_in_resp2() {
-    compare(false, seed(0x9e37_79b9), 10_000);
+    compare(false, false, seed(0x9e37_79b9), 10_000);
 }
 
 #[test]
 fn replies_are_those_of_redis_in_resp3() {
-    compare(true, seed(0x1234_5678_9abc), 10_000);
+    compare(false, true, seed(0x1234_5678_9abc), 10_000);
+}
+
+#[test]
+fn the_standalone_port_replies_as_one_redis_across_slots() {
+    compare(true, false, seed(0x5eed_0001), 10_000);
+    compare(true, true, seed(0x5eed_0002), 10_000);
 }
 
 /// What DUMP gives on one side, RESTORE takes on the other.

@@ -76,12 +76,12 @@ fn info_says_whether_the_log_is_replayed_and_how_far() {
 fn errors_are_counted_by_their_codes_until_they_are_reset() {
     let mut host = Host::new(1);
     let mut client = host.connect();
-    for words in ["SET a 1", "HGET a f", "GET", "NOSUCH", "MGET a b"] {
+    for words in ["SET a 1", "HGET a f", "GET", "NOSUCH", "HELLO 9"] {
         client.text(&mut host, words);
     }
     let shown = client.text(&mut host, "INFO errorstats");
     let counts =
-        "errorstat_ERR:count=2\r\nerrorstat_WRONGTYPE:count=1\r\nerrorstat_CROSSSLOT:count=1";
+        "errorstat_ERR:count=2\r\nerrorstat_WRONGTYPE:count=1\r\nerrorstat_NOPROTO:count=1";
     assert_eq!(shown, format!("'# Errorstats\r\n{counts}\r\n'"));
     assert!(client.text(&mut host, "INFO stats").contains("total_error_replies:4\r\n"));
     client.text(&mut host, "CONFIG RESETSTAT");

@@ -116,6 +116,12 @@ impl ReplyTo {
         Some(Pipeline { source: self.connection()?, id })
     }
 
+    /// Whether the shard itself has sent the request. It has few of these in flight, and they may be
+    /// needed to complete the others, so no budget applies.
+    pub(crate) fn is_mail(&self) -> bool {
+        matches!(self, Self::Shard { caller: Caller::Mail { .. }, .. })
+    }
+
     /// Whether the caller may have writes in flight that its reads must not overtake.
     pub(crate) fn follows_writes(&self) -> bool {
         match self {

@@ -179,6 +179,12 @@ impl Admission {
     pub fn propose(self, command: Bytes) -> Self {
         Self { command: Some(command), ..self }
     }
+
+    /// Returns the command that replaces the request, if any.
+    #[must_use]
+    pub fn command(&self) -> Option<&Bytes> {
+        self.command.as_ref()
+    }
 }
 
 /// The entries of one `apply` call, and the buffer for their replies.
@@ -262,7 +268,7 @@ impl<'a> ApplyBatch<'a> {
     }
 
     /// Defers the reply to an entry of this batch until [`ApplyBatch::complete`]. Without that, the
-    /// caller gets [`Uncertain`](crate::RequestError::Uncertain) after twelve election timeouts.
+    /// caller gets [`Uncertain`](crate::RequestError::Uncertain) after twenty election timeouts.
     ///
     /// # Panics
     /// If entries are not deferred in log order.

@@ -18,7 +18,7 @@ use crate::api::state_machine::Replies;
 /// The period of a state machine's timer, in election timeouts.
 const TIMER_TIMEOUTS: u64 = 2;
 /// A deferred reply becomes `Uncertain` after this many election timeouts.
-pub(super) const DEFERRAL_TIMEOUTS: u64 = 12;
+pub(super) const DEFERRAL_TIMEOUTS: u64 = 20;
 
 /// The requests that a connection has sent to a group after one that may wait.
 #[derive(Debug)]
@@ -143,6 +143,13 @@ impl<S: Storage> Shard<S> {
         for (id, reply) in replies.completed() {
             match (self.deferred.take_caller(group, *id), reply) {
                 (Some(to), Some(reply)) => self.reply(to, Ok(reply.clone()), io),
+                // The refusal is final, and concerns no other request of the origin's round.
+                (Some(to @ ReplyTo::Forwarded(from)), None) => {
+                    if replies.deferred().binary_search(id).is_ok() {
+                        self.announce_deferral(from);
+                    }
+                    self.reply(to, Err(RequestError::NoLeader), io);
+                }
                 (Some(to), None) => self.reject(group, to, RequestError::NoLeader, io),
                 (None, _) => {}
             }

@@ -32,8 +32,8 @@ pub(super) fn packet_bytes_max(entry_bytes_max: usize) -> usize {
 /// A sending and a receiving group.
 type Pair = (GroupId, GroupId);
 
-/// A mailbox packet, a timer command or a request of a cut. Submit it as a forwarded write on the shard of `group`,
-/// and report the outcome with `ticket` to the shard that produced it.
+/// A mailbox packet, a timer command or a request of a cut. Submit it as a forwarded write on the
+/// shard of `group`, and report the outcome with `ticket` to the shard that produced it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct MailPacket {

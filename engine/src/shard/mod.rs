@@ -440,7 +440,9 @@ impl<S: Storage> Shard<S> {
             Op::Admin(_) => usize::MAX,
         };
         // Deferred requests must not keep out the mail that completes them.
-        if self.requests > requests_max.saturating_add(self.deferred.len()) {
+        if self.requests > requests_max
+            && self.requests - requests_max > self.deferred.len() + self.deferred_elsewhere()
+        {
             return self.refuse(request.group, request.reply_to, Duration::from_millis(10), io);
         }
         match request.op {

@@ -37,8 +37,8 @@ impl CommandError {
         NOT_A_LONG = "ERR value is out of range, value must between -9223372036854775807 and \
             9223372036854775807";
         OUT_OF_RANGE = "ERR value is out of range";
-        MANY_KEYS = "ERR a command or transaction across slots may name at most 10000 keys; nothing \
-            was changed";
+        MANY_KEYS = "ERR a command or transaction across slots may name at most 10000 keys; \
+            nothing was changed";
         NO_AUTH = "NOAUTH Authentication required.";
         FULL = "OOM command not allowed when used memory > 'maxmemory'.";
         WRONG_PASS = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -115,7 +115,7 @@ impl CommandError {
         LONG_TRANSACTION = "ERR transaction exceeds the 4 MiB log entry limit; split it into \
             smaller transactions";
         ONCE_ORDER = "ERR FLARE.ONCE sequence number is below the first unacknowledged number";
-        NOT_ONCE = "ERR FLARE.ONCE can only wrap EXEC or a single-slot command outside MULTI";
+        NOT_ONCE = "ERR FLARE.ONCE can only wrap EXEC or a command on keys outside MULTI";
         TIMEOUT = "ERR timeout is negative";
         BAD_TIMEOUT = "ERR timeout is not an integer or out of range";
         BAD_SLOW_GET = "ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG \

@@ -126,13 +126,7 @@ impl Partition {
     }
 
     /// Sets a field of a hash; one that is not to live any more is removed.
-    pub(super) fn set_field(
-        &mut self,
-        head: &mut Head,
-        field: &[u8],
-        value: &[u8],
-        deadline: Option<u64>,
-    ) {
+    fn set_field(&mut self, head: &mut Head, field: &[u8], value: &[u8], deadline: Option<u64>) {
         if deadline.is_some_and(|at| at <= self.clock.now) {
             head.fields -= u64::from(self.remove_field(head.hash, field));
         } else {

@@ -240,6 +240,7 @@ impl Partition {
 
     /// Returns whether a transaction across slots is to be applied. If not, appends its reply.
     pub(super) fn is_new_write(&mut self, once: Numbered, reply: &mut Vec<u8>) -> bool {
+        self.sessions.forget_idle(self.clock.now, self.clock.date_of(self.clock.now));
         let session = self.open_session(once.session, once.write, once.first, reply);
         session.map(|session| self.sessions.put(once.session, session)).is_some()
     }

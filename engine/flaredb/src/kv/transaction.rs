@@ -69,6 +69,10 @@ impl Partition {
     /// answer but take their time, so each counts as a byte of one.
     pub(super) fn fields_scanned(&self, step: &[u8]) -> Option<usize> {
         let Step::Read(query) = Step::decode(step)? else { return None };
+        self.fields_scanned_by(query)
+    }
+
+    pub(super) fn fields_scanned_by(&self, query: &[u8]) -> Option<usize> {
         let (Query::HashAll { key, .. } | Query::HashRandom { key, .. } | Query::Dump(key)) =
             Query::decode(query)?.1
         else {

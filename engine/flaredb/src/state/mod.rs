@@ -183,14 +183,12 @@ impl Server {
     }
 
     /// Returns a node that may not support transactions across slots, and whether its version is
-    /// known. Once a local replica has had one, that has been established for all nodes.
+    /// known. Once a local replica has had one, that has been established for unseen nodes.
     pub(crate) fn node_without_transactions(&self, view: &NodeView) -> Option<(NodeId, bool)> {
-        if self.ownership.transactions().is_used() {
-            return None;
-        }
+        let unseen = self.ownership.transactions().is_used().then_some(TRANSACTION_VERSION);
         let nodes = view.nodes();
         let others = nodes.iter().map(|node| node.id).filter(|node| *node != view.node());
-        let mut versions = others.map(|node| (node, view.command_version(node)));
+        let mut versions = others.map(|node| (node, view.command_version(node).or(unseen)));
         let (node, version) = versions.find(|(_, version)| *version < Some(TRANSACTION_VERSION))?;
         Some((node, version.is_some()))
     }

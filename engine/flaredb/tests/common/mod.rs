@@ -8,7 +8,9 @@
     reason = "shared by tests that use parts of it"
 )]
 
-use std::collections::VecDeque;
+pub mod mail;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +20,7 @@ use engine::{
     ApplyBatch, ConnectionInfo, Door, Entry, GroupId, LogId, NodeId, NodeSpec, NodeView, Op,
     Outcome, Protocol, Replies, RequestError, StateMachine, Ticket,
 };
-use flaredb::kv::Kv;
+use flaredb::kv::{COMMAND_VERSION, Kv};
 use flaredb::resp::reply::{Reply, put_command};
 use flaredb::slots::placement;
 use flaredb::{Connection, Server, Settings};
@@ -34,6 +36,8 @@ pub struct Host {
     pub logs: Vec<Vec<(LogId, Bytes)>>,
     pub unix_ms: u64,
     connections: u64,
+    /// The deferred replies that are complete.
+    completed: BTreeMap<(GroupId, LogId), Option<Bytes>>,
 }
 
 pub fn settings(groups: usize) -> Settings {
@@ -45,7 +49,7 @@ pub fn settings(groups: usize) -> Settings {
         groups,
         replicas: 3,
         shards: 1,
-        tuning: std::collections::BTreeMap::new(),
+        tuning: BTreeMap::new(),
     }
 }
 
@@ -73,6 +77,7 @@ impl Host {
             view.note_leader(group.id, Some(NODE));
         }
         view.note_connected(OTHER, true);
+        view.note_command_version(OTHER, COMMAND_VERSION);
         let server = Server::new(settings);
         let machines = view.groups().iter().map(|g| server.state_machine(g.id, 7)).collect();
         Self {
@@ -82,6 +87,7 @@ impl Host {
             server,
             unix_ms: 1_700_000_000_000,
             connections: 0,
+            completed: BTreeMap::new(),
         }
     }
 
@@ -89,11 +95,23 @@ impl Host {
         self.connect_from("127.0.0.1:5000".parse().unwrap())
     }
 
+    pub fn connect_standalone(&mut self) -> Client {
+        self.open(Connection::standalone, "127.0.0.1:5000".parse().unwrap())
+    }
+
     pub fn connect_from(&mut self, peer: SocketAddr) -> Client {
+        self.open(Connection::new, peer)
+    }
+
+    fn open(
+        &mut self,
+        new: fn(ConnectionInfo, Arc<Server>) -> Connection,
+        peer: SocketAddr,
+    ) -> Client {
         self.connections += 1;
         let info = ConnectionInfo { id: self.connections, peer, shard: 0 };
         Client {
-            protocol: Connection::new(info, Arc::clone(&self.server)),
+            protocol: new(info, Arc::clone(&self.server)),
             input: BytesMut::new(),
             output: Vec::new(),
             requests: VecDeque::new(),
@@ -112,17 +130,52 @@ impl Host {
                 let shared = machine.read_shared(query, &mut reply);
                 Ok(shared.unwrap_or_else(|| reply.into()))
             }
-            Op::Write(entry) => {
-                let index = engine::Index(self.logs[place].len() as u64 + 1);
-                let entries = [Entry::command(LogId::new(engine::Term(1), index), entry.clone())];
-                let mut replies = Replies::default();
-                machine.apply(&mut ApplyBatch::new(&entries, &mut replies));
-                // The reply of the last entry ends when the batch is asked for one more.
-                self.logs[place].extend(entries.map(|entry| (entry.id, entry.data)));
-                Ok(Bytes::copy_from_slice(replies.reply(0)))
-            }
+            Op::Write(entry) => self.apply(group, entry).or_else(|deferred| {
+                while self.deliver_mail() {}
+                self.take_completed(group, deferred).expect("a transaction without conflicts ends")
+            }),
             Op::Admin(step) => Ok(format!("{step:?}").into()),
         }
+    }
+
+    /// Applies an entry as its leader would propose it. Returns its ID if the reply is deferred.
+    pub fn apply(&mut self, group: GroupId, entry: &Bytes) -> Result<Bytes, LogId> {
+        let (machine, log) =
+            (&mut self.groups[group.0 as usize - 1], &mut self.logs[group.0 as usize - 1]);
+        let admission = machine.admit(&Op::Write(entry.clone()), self.unix_ms);
+        let id = LogId::new(engine::Term(1), engine::Index(log.len() as u64 + 1));
+        let entries = [Entry::command(id, admission.command().unwrap_or(entry).clone())];
+        let mut replies = Replies::default();
+        machine.apply(&mut ApplyBatch::new(&entries, &mut replies));
+        log.extend(entries.map(|entry| (entry.id, entry.data)));
+        self.completed.extend(replies.completed().iter().map(|(id, r)| ((group, *id), r.clone())));
+        if replies.deferred().is_empty() {
+            Ok(Bytes::copy_from_slice(replies.reply(0)))
+        } else {
+            Err(id)
+        }
+    }
+
+    pub fn take_completed(&mut self, group: GroupId, entry: LogId) -> Option<Outcome> {
+        self.completed.remove(&(group, entry)).map(|reply| reply.ok_or(RequestError::NoLeader))
+    }
+
+    /// Delivers the mail from one group to another. Returns whether there was any.
+    pub fn deliver(&mut self, from: u64, to: u64) -> bool {
+        let packets = mail::packets(&self.groups[from as usize - 1], from, to, usize::MAX);
+        let Some([data, ack]) = packets else { return false };
+        self.apply(GroupId(to), &data).unwrap();
+        self.apply(GroupId(from), &ack).unwrap();
+        true
+    }
+
+    /// Delivers one round of mail between all groups. Returns whether there was any.
+    pub fn deliver_mail(&mut self) -> bool {
+        let outboxes = self.groups.iter().zip(1..).flat_map(|(kv, from)| {
+            kv.mailbox().unwrap().destinations().map(move |to| (from, to.0))
+        });
+        Vec::from_iter(outboxes).into_iter().filter(|(from, to)| self.deliver(*from, *to)).count()
+            > 0
     }
 }
 

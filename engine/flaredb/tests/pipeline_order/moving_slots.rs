@@ -1,7 +1,6 @@
 //! A connection follows slots that move between groups, and keeps their commands in order.
 
-#[path = "../common/mail.rs"]
-mod mail;
+use crate::common::mail;
 
 use std::collections::BTreeSet;
 

@@ -10,7 +10,7 @@ use raft_core::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::message::{Blob, Body};
-use super::{Caller, Decision, Participant, Transactions};
+use super::{Age, Caller, Decision, Participant, Transactions};
 use crate::plant::Plant;
 
 /// The votes or the results of one transaction that the coordinator keeps, in bytes.
@@ -27,8 +27,7 @@ pub(super) struct Open {
     pub(super) committed: bool,
     /// The size of the votes or results in `branches`.
     pub(super) collected: u64,
-    /// The timer commands since it began.
-    pub(super) age: u8,
+    pub(super) age: Age,
 }
 
 /// The part of a transaction in one group.
@@ -114,6 +113,7 @@ impl Transactions {
             };
             if let Some(step) = step {
                 open.branches[place].step = step;
+                open.age.note_progress();
             }
         }
         self.advance(state, id, open);
@@ -199,13 +199,13 @@ impl Transactions {
         self.completed.extend(open.caller.map(|caller| (caller.into(), reply)));
     }
 
-    /// Aborts the transactions that have not got their locks in time.
+    /// Aborts the transactions that have stopped getting closer to their locks.
     pub(super) fn age_transactions(&mut self, state: &mut impl Participant) {
         for id in Vec::from_iter(self.open.keys().copied()) {
             let Some(mut open) = self.take(id) else { continue };
-            open.age = open.age.saturating_add(1);
+            open.age.tick();
             let is_planted = open.committed && Plant::AbortAfterCommit.is_enabled();
-            if open.age >= Self::TIMEOUT_AGE && !open.committed || is_planted {
+            if open.age.is_timed_out() && !open.committed || is_planted {
                 self.abort(state, id, open, None);
             } else {
                 self.store(id, open);

@@ -37,8 +37,11 @@ pub trait Participant {
     }
 
     /// Runs a command from [`Transactions::enqueue`](crate::Transactions::enqueue), and returns
-    /// its reply.
-    fn run(&mut self, command: &[u8]) -> Bytes;
+    /// its reply. Implement it if you enqueue commands.
+    fn run(&mut self, command: &[u8]) -> Bytes {
+        let _ = command;
+        Bytes::new()
+    }
 
     /// A transaction that was prepared here no longer holds `key`.
     fn unlocked(&mut self, key: &[u8]) {
@@ -119,7 +122,7 @@ pub enum Scope<'a> {
 pub struct TransactionStats {
     /// The unfinished transactions that it coordinates.
     pub open: u64,
-    /// The transactions that have been open, or have held locks here, for a whole timer period.
+    /// The transactions that have made no progress here for a whole timer period.
     pub blocked: u64,
     /// The keys that are locked or waited for.
     pub locked_keys: u64,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::message::Blob;
-use super::{Caller, TransactionId};
+use super::{Age, Caller, TransactionId};
 
 /// What a request waits for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,11 +33,14 @@ pub(super) struct Request {
     /// The input of the transaction's `prepare`, or the command.
     pub(super) payload: Blob,
     pub(super) granted: bool,
-    /// The timer commands since the request arrived.
-    pub(super) age: u8,
+    pub(super) age: Age,
 }
 
 impl Request {
+    pub(super) fn new(owner: Owner, target: Target, payload: Blob) -> Self {
+        Self { owner, target, payload, granted: false, age: Age::default() }
+    }
+
     pub(super) fn keys(&self) -> &[Blob] {
         match &self.target {
             Target::Keys(keys) => keys,
@@ -142,7 +145,9 @@ impl Locks {
         loop {
             let number = self.candidates.pop_first()?;
             if self.is_grantable(number) {
-                self.requests.get_mut(&number)?.granted = true;
+                let request = self.requests.get_mut(&number)?;
+                request.granted = true;
+                request.age.note_progress();
                 return Some(number);
             }
         }
@@ -160,7 +165,29 @@ impl Locks {
         })
     }
 
-    pub(super) fn age(&mut self) {
-        self.requests.values_mut().for_each(|request| request.age = request.age.saturating_add(1));
+    /// Counts a timer command. Returns the owners of the requests whose queues are moving: every
+    /// holder that they wait for was granted its locks since the timer command before.
+    pub(super) fn age(&mut self) -> Vec<Owner> {
+        let (mut moving, mut owners) = (BTreeSet::new(), Vec::new());
+        for (position, (number, request)) in self.requests.iter_mut().enumerate() {
+            let is_moving = match &request.target {
+                _ if request.granted => request.age.stalled == 0,
+                Target::Keys(keys) => {
+                    let heads = keys.iter().map(|key| &self.queues[key][0]);
+                    let mut ahead = heads.chain(self.barriers.first()).filter(|n| *n < number);
+                    ahead.all(|other| moving.contains(other))
+                }
+                Target::Group { .. } => moving.len() == position,
+            };
+            request.age.tick();
+            if is_moving {
+                moving.insert(*number);
+            }
+            if is_moving && !request.granted {
+                request.age.note_progress();
+                owners.push(request.owner);
+            }
+        }
+        owners
     }
 }

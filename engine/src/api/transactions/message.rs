@@ -50,7 +50,7 @@ pub(super) enum Body {
         work: Blob,
         keep: bool,
     },
-    /// The `Lock` waits for other requests. `Locked` or `Refused` follows.
+    /// The `Lock` waits for other requests. Repeated at each timer command while its queue moves.
     Queued {
         attempt: u32,
     },

@@ -61,6 +61,36 @@ impl From<Caller> for LogId {
     }
 }
 
+/// The timer commands that a transaction or lock request has seen.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Age {
+    total: u8,
+    /// Those since its last progress.
+    stalled: u8,
+}
+
+impl Age {
+    /// Two timer commands enclose a whole period.
+    const BLOCKED: u8 = 2;
+    const TIMEOUT: u8 = 3;
+
+    fn tick(&mut self) {
+        (self.total, self.stalled) = (self.total.saturating_add(1), self.stalled.saturating_add(1));
+    }
+
+    fn note_progress(&mut self) {
+        self.stalled = 0;
+    }
+
+    fn is_blocked(self) -> bool {
+        self.stalled >= Self::BLOCKED
+    }
+
+    fn is_timed_out(self) -> bool {
+        self.stalled >= Self::TIMEOUT
+    }
+}
+
 /// The locks of a group and the transactions that it coordinates, as a part of a state machine's
 /// replicated state.
 ///
@@ -100,10 +130,6 @@ pub struct Transactions {
 impl Transactions {
     /// The largest part, vote, work or result, in bytes.
     pub const PAYLOAD_BYTES_MAX: usize = 15 << 20;
-    /// After this many timer commands, an undecided transaction or a queued command is refused.
-    const TIMEOUT_AGE: u8 = 3;
-    /// After this many timer commands, a transaction has lasted for a whole period.
-    const BLOCKED_AGE: u8 = 2;
 
     /// Creates the empty state of `group`. Its messages start with `tag`, which must be the same in
     /// all groups. It may be empty if the mailbox carries no other messages.
@@ -128,7 +154,7 @@ impl Transactions {
     ///
     /// The caller gets [`RequestError::NoLeader`](crate::RequestError::NoLeader), and nothing has
     /// changed, if a group is closed or overloaded, if a part or its work is too large, or if the
-    /// locks are not granted within three timer commands.
+    /// wait for the locks makes no progress during three timer commands.
     ///
     /// # Panics
     /// If there are no parts, or two for one group.
@@ -162,7 +188,8 @@ impl Transactions {
         });
         let (caller, plan, branches) = (Some(caller), Blob(plan), branches.collect());
         self.last_number += 1;
-        let open = Open { caller, plan, branches, committed: false, collected: 0, age: 0 };
+        let open =
+            Open { caller, plan, branches, committed: false, collected: 0, age: Age::default() };
         self.advance(state, self.last_number, open);
         self.settle(state);
     }
@@ -177,7 +204,7 @@ impl Transactions {
     }
 
     /// Passes `command` to [`Participant::run`] once it need not wait, and defers the reply to
-    /// `entry` until then. It is refused like a transaction if it waits too long.
+    /// `entry` until then. It is refused like a transaction if its queue is stuck.
     pub fn enqueue(
         &mut self,
         state: &mut impl Participant,
@@ -192,8 +219,7 @@ impl Transactions {
             }
             Scope::Earlier | Scope::All => Target::Group { blocks: scope == Scope::All },
         };
-        let (owner, payload) = (Owner::Command(caller), Blob(command));
-        self.locks.push(Request { owner, target, payload, granted: false, age: 0 });
+        self.locks.push(Request::new(Owner::Command(caller), target, Blob(command)));
         self.settle(state);
     }
 
@@ -218,6 +244,8 @@ impl Transactions {
     /// Applies the timer command.
     pub fn on_timer(&mut self, state: &mut impl Participant) {
         self.age_transactions(state);
+        // The aborts may let commands run that would time out now.
+        self.settle(state);
         self.age_requests(state);
         self.settle(state);
     }
@@ -225,10 +253,9 @@ impl Transactions {
     /// Returns whether the leader should propose timer commands.
     #[must_use]
     pub fn needs_timer(&self) -> bool {
-        // The newest are the youngest.
-        let request = self.locks.iter().next_back().map(|(_, request)| request.age);
-        let open = self.open.values().next_back().map(|open| open.age);
-        request.into_iter().chain(open).any(|age| age < Self::TIMEOUT_AGE)
+        // Only what can never time out stays past its timeout.
+        let requests = self.locks.iter().rev().map(|(_, request)| request.age);
+        requests.chain(self.open.values().rev().map(|open| open.age)).any(|age| !age.is_timed_out())
     }
 
     /// Stops waiting for a group that was destroyed. Call it after
@@ -315,9 +342,9 @@ impl Transactions {
 
     /// Returns the committed work that other groups have not confirmed.
     ///
-    /// To read a [`Cut`](crate::Cut), apply each item to its group if the transaction is still among
-    /// that group's [holders](Transactions::holders). The cut then shows every transaction either
-    /// whole or not at all.
+    /// To read a [`Cut`](crate::Cut), apply each item to its group if the transaction is still
+    /// among that group's [holders](Transactions::holders). The cut then shows every transaction
+    /// either whole or not at all.
     pub fn unconfirmed(&self) -> impl Iterator<Item = (TransactionId, GroupId, &Bytes)> {
         self.open.iter().flat_map(|(number, open)| {
             let id = TransactionId { coordinator: self.group.0, number: *number };
@@ -339,13 +366,16 @@ impl Transactions {
     }
 
     fn blocked_open(&self) -> impl Iterator<Item = &Open> {
-        self.open.values().take_while(|open| open.age >= Self::BLOCKED_AGE)
+        let old = self.open.values().take_while(|open| open.age.total >= Age::BLOCKED);
+        old.filter(|open| open.age.is_blocked())
     }
 
     /// One item for each blocked transaction of another group that has a lock request here.
     fn blocked_coordinators(&self) -> impl Iterator<Item = GroupId> {
-        let old = self.locks.iter().take_while(|(_, request)| request.age >= Self::BLOCKED_AGE);
-        old.filter_map(|(_, request)| match request.owner {
+        let old = self.locks.iter().take_while(|(_, request)| request.age.total >= Age::BLOCKED);
+        old.filter(|(_, request)| request.age.is_blocked()).filter_map(|(_, request)| match request
+            .owner
+        {
             Owner::Transaction { id, .. } if id.coordinator() != self.group => {
                 Some(id.coordinator())
             }

@@ -15,7 +15,7 @@ impl Transactions {
         input: Blob,
     ) {
         let (owner, target) = (Owner::Transaction { id, attempt }, Target::Keys(keys));
-        if self.locks.push(Request { owner, target, payload: input, granted: false, age: 0 }) {
+        if self.locks.push(Request::new(owner, target, input)) {
             self.respond(state, id, Body::Queued { attempt });
         }
     }
@@ -66,11 +66,15 @@ impl Transactions {
         }
     }
 
-    /// Refuses the commands that have waited too long. A transaction's locks never time out, because
+    /// Refuses the commands whose queues are stuck. A transaction's locks never time out, because
     /// it may have committed.
     pub(super) fn age_requests(&mut self, state: &mut impl Participant) {
-        self.locks.age();
-        let old = self.locks.iter().take_while(|(_, request)| request.age >= Self::TIMEOUT_AGE);
+        for owner in self.locks.age() {
+            if let Owner::Transaction { id, attempt } = owner {
+                self.respond(state, id, Body::Queued { attempt });
+            }
+        }
+        let old = self.locks.iter().filter(|(_, request)| request.age.is_timed_out());
         for (number, owner) in Vec::from_iter(old.map(|(number, request)| (number, request.owner)))
         {
             if let Owner::Command(caller) = owner {
@@ -79,7 +83,7 @@ impl Transactions {
             }
         }
         if Plant::ParticipantTimesOut.is_enabled() {
-            self.release_where(state, |_, request| request.age >= 1);
+            self.release_where(state, |_, request| request.granted);
         }
     }
 

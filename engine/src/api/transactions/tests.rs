@@ -1,1 +1,215 @@
+//! Tests the protocol between groups whose mail is carried by hand.
 
+use super::*;
+use crate::api::mailbox::Mailbox;
+
+/// Appends the plan of each transaction, and each command, to a log.
+struct Journal {
+    mailbox: Mailbox,
+    log: Vec<u8>,
+}
+
+impl Participant for Journal {
+    fn mailbox(&mut self) -> &mut Mailbox {
+        &mut self.mailbox
+    }
+
+    fn prepare(&mut self, keys: &[&[u8]], _: &[u8]) -> Result<Bytes, Bytes> {
+        if keys.contains(&&b"foreign"[..]) { Err("refused".into()) } else { Ok(Bytes::new()) }
+    }
+
+    fn decide(&mut self, plan: &[u8], votes: &[Option<&[u8]>]) -> Decision {
+        Decision::commit(vec![Bytes::copy_from_slice(plan); votes.len()])
+    }
+
+    fn commit(&mut self, work: &[u8]) -> Bytes {
+        self.run(work)
+    }
+
+    fn finish(&mut self, _: &[u8], results: &[Option<&[u8]>]) -> Bytes {
+        results.iter().flat_map(|result| result.unwrap_or(b"?")).copied().collect()
+    }
+
+    fn run(&mut self, command: &[u8]) -> Bytes {
+        self.log.extend(command);
+        Bytes::copy_from_slice(command)
+    }
+}
+
+/// Groups 0 to 3. The entry of each request has its name as the index.
+struct Groups(Vec<(Transactions, Journal)>);
+
+fn entry(name: u8) -> LogId {
+    LogId::new(Term(1), Index(name.into()))
+}
+
+impl Groups {
+    fn new() -> Self {
+        let journal = |group| Journal { mailbox: Mailbox::new(group, b"M"), log: Vec::new() };
+        Self((0..4).map(GroupId).map(|g| (Transactions::new(g, b"T"), journal(g))).collect())
+    }
+
+    fn begin(&mut self, at: usize, name: u8, groups: &[u64], key: &'static str) {
+        let part = |group: &u64| Part::new(GroupId(*group), vec![key.into()], Bytes::new());
+        let (all, state) = &mut self.0[at];
+        all.begin(state, entry(name), vec![name].into(), groups.iter().map(part).collect());
+    }
+
+    fn enqueue(&mut self, at: usize, name: u8, scope: Scope<'_>) {
+        let (all, state) = &mut self.0[at];
+        all.enqueue(state, entry(name), scope, vec![name].into());
+    }
+
+    fn timer(&mut self, at: usize) {
+        let (all, state) = &mut self.0[at];
+        all.on_timer(state);
+    }
+
+    /// Delivers the mail between two groups, after restoring the receiver from its snapshot.
+    fn deliver(&mut self, from: usize, to: usize) -> bool {
+        let (sender, peer) = (&mut self.0[from].1.mailbox, GroupId(to as u64));
+        let unsent = sender.unacknowledged(peer);
+        if unsent.is_empty() {
+            return false;
+        }
+        let packet = sender.data_packet(peer, unsent.start, usize::MAX);
+        drop(sender.receive(&sender.ack_packet(peer, unsent.end), &mut Vec::new()));
+        let (all, state) = &mut self.0[to];
+        let (mut snapshot, completed) = (Vec::new(), std::mem::take(&mut all.completed));
+        all.encode(&mut snapshot);
+        assert_eq!(all.restore(&snapshot), Ok(&[][..]));
+        all.completed = completed;
+        for (from, message) in state.mailbox.receive(&packet, &mut Vec::new()).unwrap() {
+            assert!(all.receive(state, from, &message));
+        }
+        true
+    }
+
+    fn settle(&mut self) {
+        while (0..16).filter(|pair| self.deliver(pair / 4, pair % 4)).count() > 0 {}
+    }
+
+    fn reply(&self, at: usize, name: u8) -> Option<Option<&[u8]>> {
+        let found = self.0[at].0.completed.iter().find(|(id, _)| *id == entry(name));
+        found.map(|(_, reply)| reply.as_deref())
+    }
+
+    fn log(&self, at: usize) -> &str {
+        std::str::from_utf8(&self.0[at].1.log).unwrap()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.0.iter().all(|(all, _)| all.is_idle() && !all.needs_timer())
+    }
+}
+
+#[test]
+fn conflicting_transactions_all_commit_in_one_order_whatever_the_delivery_order() {
+    for seed in 1..200u64 {
+        let (mut groups, mut random) = (Groups::new(), seed);
+        let mut next = |below: u64| {
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            ((random >> 33) % below) as usize
+        };
+        for name in b'a'..=b'l' {
+            groups.begin(next(4), name, &[3, 1, 0, 2], "key");
+            for _ in 0..next(12) {
+                groups.deliver(next(4), next(4));
+            }
+        }
+        groups.settle();
+        assert_eq!(groups.log(0).len(), 12, "seed {seed}");
+        assert!((1..4).all(|group| groups.log(group) == groups.log(0)), "seed {seed}");
+        assert!(groups.is_idle(), "seed {seed}");
+    }
+}
+
+#[test]
+fn commands_wait_for_the_locks_of_their_scope() {
+    let mut groups = Groups::new();
+    groups.begin(0, b'a', &[0, 1], "key");
+    assert!(!groups.0[0].0.must_wait(Scope::Keys(&[b"other"])));
+    groups.enqueue(0, b'b', Scope::Keys(&[b"key"]));
+    groups.enqueue(0, b'c', Scope::Earlier);
+    groups.enqueue(0, b'd', Scope::Keys(&[b"other"]));
+    groups.enqueue(0, b'e', Scope::All);
+    groups.enqueue(0, b'f', Scope::Keys(&[b"other"]));
+    assert_eq!((groups.log(0), groups.reply(0, b'b')), ("d", None));
+    groups.settle();
+    assert_eq!((groups.log(0), groups.reply(0, b'a')), ("dabcef", Some(Some(&b"aa"[..]))));
+    assert!(groups.is_idle());
+}
+
+#[test]
+fn a_refusal_aborts_with_its_reply() {
+    let mut groups = Groups::new();
+    groups.begin(0, b'a', &[1, 2], "foreign");
+    groups.settle();
+    assert_eq!((groups.log(1), groups.reply(0, b'a')), ("", Some(Some(&b"refused"[..]))));
+    assert!(groups.is_idle());
+}
+
+#[test]
+fn timers_refuse_only_undecided_transactions_and_queued_commands() {
+    let mut groups = Groups::new();
+    groups.begin(0, b'a', &[0, 1], "first");
+    assert!(groups.deliver(0, 1) && groups.deliver(1, 0));
+    groups.begin(0, b'b', &[0, 2], "second");
+    groups.enqueue(1, b'c', Scope::Keys(&[b"first"]));
+    groups.enqueue(0, b'd', Scope::Keys(&[b"second"]));
+    while groups.0.iter().any(|(all, _)| all.needs_timer()) {
+        (0..2).for_each(|group| groups.timer(group));
+    }
+    assert_eq!([groups.reply(0, b'b'), groups.reply(1, b'c')], [Some(None); 2]);
+    assert_eq!(groups.0[1].0.stats(), TransactionStats { open: 0, blocked: 1, locked_keys: 1 });
+    assert_eq!(Vec::from_iter(groups.0[1].0.blockers()), [GroupId(0)]);
+    groups.settle();
+    assert_eq!([0, 1, 2].map(|group| groups.log(group)), ["ad", "a", ""]);
+    assert!(groups.is_idle());
+}
+
+#[test]
+fn a_queue_that_moves_never_times_out() {
+    let mut groups = Groups::new();
+    (b'a'..=b'h').for_each(|name| groups.begin(0, name, &[1], "key"));
+    groups.deliver(0, 1);
+    groups.enqueue(1, b'i', Scope::Keys(&[b"key"]));
+    groups.enqueue(1, b'j', Scope::Earlier);
+    while !groups.is_idle() {
+        (0..2).for_each(|group| groups.timer(group));
+        groups.deliver(1, 0);
+        groups.deliver(0, 1);
+    }
+    assert_eq!(groups.log(1), "abcdefghij");
+}
+
+#[test]
+fn nothing_waits_for_a_destroyed_group() {
+    let mut groups = Groups::new();
+    groups.begin(0, b'a', &[0, 1], "committed");
+    assert!(groups.deliver(0, 1) && groups.deliver(1, 0));
+    groups.begin(0, b'b', &[0, 1], "undecided");
+    groups.begin(1, b'c', &[0, 1], "coordinated there");
+    groups.deliver(1, 0);
+    let (all, state) = &mut groups.0[0];
+    state.mailbox.close(GroupId(1));
+    all.forget(state, GroupId(1));
+    assert!(all.is_idle());
+    groups.begin(0, b'd', &[0, 1], "later");
+    let replies = [b'a', b'b', b'd'].map(|name| groups.reply(0, name));
+    assert_eq!(replies, [Some(Some(&b"a?"[..])), Some(None), Some(None)]);
+}
+
+#[test]
+fn a_leader_foresees_the_locks_of_unapplied_entries() {
+    let (mut groups, scope) = (Groups::new(), Scope::Keys(&[b"key"]));
+    groups.0[0].0.claim(entry(1), scope);
+    assert!(groups.0[0].0.may_wait(scope) && groups.0[0].0.may_wait(Scope::Earlier));
+    assert!(!groups.0[0].0.must_wait(scope) && !groups.0[0].0.may_wait(Scope::Keys(&[b"other"])));
+
+    // Group 2 releases its own lock while it waits for group 1, and can take it again at any time.
+    groups.begin(1, b'a', &[1, 3], "key");
+    groups.begin(2, b'b', &[1, 2], "key");
+    assert!(groups.deliver(2, 1) && groups.deliver(1, 2));
+    assert!(!groups.0[2].0.must_wait(scope) && groups.0[2].0.may_wait(scope));
+}

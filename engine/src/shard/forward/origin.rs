@@ -202,7 +202,9 @@ impl<S: Storage> Shard<S> {
         }
         // A group without a quorum can fill the budget. Other groups still get one request each.
         let budgets = if origin.streams.contains_key(&group) { 1 } else { 2 };
-        if origin.bytes > self.limits.parked_bytes_max.saturating_mul(budgets) {
+        if origin.bytes > self.limits.parked_bytes_max.saturating_mul(budgets)
+            && !reply_to.is_mail()
+        {
             return self.refuse(group, reply_to, BUSY_RETRY, io);
         }
         origin.bytes += HEADER_BYTES + op.bytes();
@@ -211,6 +213,11 @@ impl<S: Storage> Shard<S> {
         if waiting.len() == 1 {
             origin.schedule(group, self.now);
         }
+    }
+
+    /// The number of forwarded requests whose reply is deferred.
+    pub(in crate::shard) fn deferred_elsewhere(&self) -> usize {
+        self.forwarding.origin.deferred.len()
     }
 
     /// When `advance_forwarding` has work next.

@@ -191,7 +191,7 @@ impl Connection {
         let (input_before, output_before) = (input.len(), output.len());
         let mut context = ProtocolContext {
             output,
-            room: shared.room(self.outstanding),
+            room: shared.room(self.outstanding, input_before),
             requests: &mut shared.submitted,
             outstanding: self.outstanding,
             outstanding_max: if self.paused { 0 } else { requests_max },

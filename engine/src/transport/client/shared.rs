@@ -15,6 +15,9 @@ use crate::api::request::Op;
 use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::metrics::ShardMetrics;
 
+/// A connection with at most this much input can always have one request in flight.
+const SMALL_INPUT_BYTES: usize = 4 << 10;
+
 /// State shared by all connections. The queues hold connection keys.
 pub(super) struct Shared {
     pub(super) shard: usize,
@@ -75,8 +78,9 @@ impl Shared {
 
     /// Returns the requests and bytes that a connection may submit. It gets no capacity while
     /// others are waiting, except for one request if it has none in flight, so that deep pipelines
-    /// do not delay a client that sends one request at a time.
-    pub(super) fn room(&self, in_flight: usize) -> (usize, usize) {
+    /// do not delay a client that sends one request at a time. A small one gets through even if
+    /// large requests have used up the budget, because those may wait for seconds.
+    pub(super) fn room(&self, in_flight: usize, input_bytes: usize) -> (usize, usize) {
         let limits = &self.limits;
         let behind = !self.serving && !self.waiting.is_empty();
         let (requests, bytes) = if behind {
@@ -85,7 +89,8 @@ impl Shared {
             let requests = limits.door_requests.saturating_sub(self.outstanding);
             (requests, limits.door_bytes.saturating_sub(self.bytes))
         };
-        let least = usize::from(in_flight == 0 && self.bytes < 2 * limits.door_bytes);
+        let fits = input_bytes <= SMALL_INPUT_BYTES || self.bytes < 2 * limits.door_bytes;
+        let least = usize::from(in_flight == 0 && fits);
         (requests.max(least), bytes.max(least))
     }
 

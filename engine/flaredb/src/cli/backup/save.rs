@@ -20,7 +20,7 @@ use crate::cli::admin::remote::Cluster;
 use crate::kv::{CutTransactions, Kv};
 use crate::rdb::Writer;
 use crate::resp::reply::Reply;
-use crate::slots::{SLOTS, SlotMap, SlotRange, SlotSet, SlotTable, slot_of};
+use crate::slots::{SLOTS, SlotMap, SlotRange, SlotSet, SlotTable};
 
 /// Interval between polls for a finished snapshot.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -154,12 +154,13 @@ impl Source {
         let (leader, _) = seen.leader().ok_or("no reachable leader")?;
         let before = Owned::read(&mut self.cluster, leader, group, self.initial)?;
         let slots = before.slots().intersection(wanted);
-        let Some(key) = key_in(&slots) else { return Ok(None) };
-        // Only the leader of the key's owner replies, and only after applying all acknowledged
-        // writes. The second read proves that this group was the owner.
-        self.cluster.command(leader, &[b"EXISTS", &key])?;
+        let Some(slot) = slots.first() else { return Ok(None) };
+        // Only the leader of the slot's owner replies, and only after applying all acknowledged
+        // writes and transactions. The second read proves that this group was the owner.
+        let number = slot.to_string();
+        self.cluster.command(leader, &[b"CLUSTER", b"COUNTKEYSINSLOT", number.as_bytes()])?;
         let after = Owned::read(&mut self.cluster, leader, group, self.initial)?;
-        if !before.kept_until(&after).contains(slot_of(&key)) {
+        if !before.kept_until(&after).contains(slot) {
             return Err("its slots are moving".into());
         }
         let kv = self.download(leader, group, until)?;
@@ -197,14 +198,6 @@ impl Source {
         }
         Ok(kv)
     }
-}
-
-/// Returns a key in one of the slots, or `None` if there are no slots.
-fn key_in(slots: &SlotSet) -> Option<Vec<u8>> {
-    if slots.is_empty() {
-        return None;
-    }
-    (0u64..).map(|n| n.to_string().into_bytes()).find(|key| slots.contains(slot_of(key)))
 }
 
 /// Reads a snapshot file from a node, chunk by chunk.

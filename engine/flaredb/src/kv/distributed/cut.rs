@@ -54,7 +54,7 @@ impl CutTransactions {
                 };
                 let time = partition.pins.time_of(key).unwrap_or(partition.clock.now);
                 locked.date = locked.date.min(partition.clock.date_of(time));
-                let image = partition.image(key, time, usize::MAX).unwrap_or_default();
+                let image = partition.image(key, time, 0, usize::MAX).unwrap_or_default();
                 locked.keys.push((key.to_vec(), image));
             }
         }
@@ -74,15 +74,15 @@ impl CutTransactions {
         for (part, Locked { date, keys }) in self.locked {
             let (mut scratch, mut runner) = (Partition::scratch(0, date), Runner::default());
             for (key, image) in &keys {
-                scratch.store_shifted(key, image, 0);
+                scratch.store_image(key, image, 0);
             }
             let work = self.work.get(&part).and_then(|work| Reader(work).list());
             for item in work.into_iter().flat_map(|list| list.iter()) {
                 runner.work(item, |_| Some(&mut scratch));
             }
             for (key, _) in &keys {
-                let image = scratch.image(key, date, usize::MAX).unwrap_or_default();
-                kv.partitions[0].store_shifted(key, &image, 0);
+                let image = scratch.image(key, date, 0, usize::MAX).unwrap_or_default();
+                kv.partitions[0].store_image(key, &image, 0);
             }
         }
         kv

@@ -1,8 +1,8 @@
 //! Images: the value and deadlines of a key, in a form that another partition can store.
 //!
-//! An absent key has an empty image. Any other starts with the date of its partition's clock and the
-//! key's deadline. A string follows as `0` and the value. A hash follows as `1` and the deadline,
-//! name and value of each field. Deadlines are varints: Unix milliseconds plus one, or 0 for none.
+//! An absent key has an empty image. Any other starts with the key's deadline. A string follows as
+//! `0` and the value. A hash follows as `1` and the deadline, name and value of each field.
+//! Deadlines are varints: Unix milliseconds plus one, or 0 for none.
 
 use std::sync::Arc;
 
@@ -10,11 +10,12 @@ use crate::kv::codec::{Reader, put_bytes, put_varint};
 use crate::kv::fields::field;
 use crate::kv::partition::{Descriptor, Partition};
 use crate::kv::record::Record;
-use crate::kv::time::STEP_MS;
 use crate::slots::{SlotRange, SlotSet};
 
 const STRING: u8 = 0;
 const HASH: u8 = 1;
+/// Later than any deadline that a command can set.
+const PLACEHOLDER_DEADLINE: u64 = u64::MAX - (1 << 60);
 
 impl Partition {
     /// Creates a partition that belongs to no group, with its clock at a date.
@@ -35,17 +36,25 @@ impl Partition {
         record.filter(|record| self.is_live(record, self.clock.now))
     }
 
-    /// Returns the image of a key at a time, or `None` if it exceeds `bytes_max`.
-    pub(super) fn image(&self, key: &[u8], time: u64, bytes_max: usize) -> Option<Vec<u8>> {
+    /// Returns the image of a key at a time, with its deadlines moved by `shift` milliseconds. Returns
+    /// `None` if it exceeds `bytes_max`.
+    pub(super) fn image(
+        &self,
+        key: &[u8],
+        time: u64,
+        shift: i64,
+        bytes_max: usize,
+    ) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         let record = self.table.find(self.table.place(key), key);
         let Some(record) = record.filter(|record| self.is_live(record, time)) else {
             return Some(out);
         };
         let date = |record: &Record| {
-            record.deadline().map_or(0, |at| self.clock.date_of(at).saturating_add(1))
+            record.deadline().map_or(0, |at| {
+                self.clock.date_of(at).saturating_add_signed(shift).saturating_add(1)
+            })
         };
-        put_varint(&mut out, self.clock.date_of(time));
         put_varint(&mut out, date(record));
         let Some(head) = record.head() else {
             out.push(STRING);
@@ -71,22 +80,24 @@ impl Partition {
         Some(out)
     }
 
-    /// Replaces a key with an image. Deadlines keep their dates, unless the two clocks are so far
-    /// apart that one is wrong. They then keep their remaining time.
-    pub(super) fn store_image(&mut self, key: &[u8], image: &[u8]) -> Option<()> {
-        let (source, own) = (Reader(image).varint().unwrap_or(0), self.date_now());
-        let shift = if own.abs_diff(source) > STEP_MS { own as i64 - source as i64 } else { 0 };
-        self.store_shifted(key, image, shift)
+    /// Returns an image that shows only whether the key exists, and that no real value has.
+    pub(super) fn placeholder(&self, key: &[u8]) -> Vec<u8> {
+        let mut out = Vec::new();
+        if self.live_record(key).is_some() {
+            put_varint(&mut out, PLACEHOLDER_DEADLINE);
+            out.push(STRING);
+        }
+        out
     }
 
     /// Replaces a key with an image whose deadlines are moved by `shift` milliseconds.
-    pub(super) fn store_shifted(&mut self, key: &[u8], image: &[u8], shift: i64) -> Option<()> {
+    pub(super) fn store_image(&mut self, key: &[u8], image: &[u8], shift: i64) -> Option<()> {
         let (place, clock) = (self.table.place(key), self.clock);
         self.take(place, key);
         let time =
             |date: u64| Some(clock.time_of(date.checked_sub(1)?.saturating_add_signed(shift)));
         let mut reader = Reader(image);
-        let (_source, deadline) = (reader.varint()?, time(reader.varint()?));
+        let deadline = time(reader.varint()?);
         if reader.u8()? == STRING {
             self.put(place, key, reader.rest(), deadline);
             return Some(());
@@ -95,7 +106,8 @@ impl Partition {
         while !reader.is_empty() {
             let (deadline, name, value) =
                 (time(reader.varint()?), reader.bytes()?, reader.bytes()?);
-            self.set_field(&mut head, name, value, deadline);
+            head.fields += u64::from(self.put_field(head.hash, name, value, deadline));
+            head.has_ttl |= deadline.is_some();
         }
         if head.fields > 0 {
             self.add(place, Record::hash(key, head, deadline));

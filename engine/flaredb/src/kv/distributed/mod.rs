@@ -1,8 +1,8 @@
 //! Distributed transactions: commands and `MULTI` blocks whose keys are in several slots.
 //!
 //! [`engine::Transactions`] runs the protocol. `plan` divides a request among groups, and
-//! `participant` executes the parts. `read` lets most read-only requests do without locks. This file
-//! makes all other requests wait for the locks.
+//! `participant` executes the parts. `read` lets most read-only requests do without locks. This
+//! file makes all other requests wait for the locks.
 //!
 //! | entry | operands |
 //! |---|---|
@@ -12,12 +12,11 @@
 //! | timer | None |
 
 mod cut;
+mod fetch;
 mod image;
 mod participant;
 mod plan;
 mod read;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -171,7 +170,7 @@ impl Kv {
         (transactions.needs_timer() || needs_report).then_some(Bytes::from_static(TIMER))
     }
 
-    /// Applies an entry about transactions, or queues one that must wait. Returns `None` for others.
+    /// Applies an entry about transactions, or queues one that must wait. Otherwise returns `None`.
     pub(super) fn apply_with_locks(
         &mut self,
         id: LogId,
@@ -194,6 +193,7 @@ impl Kv {
             entry::STAMPED_MAIL => {
                 let messages = self.mailbox.receive(operands, reply)?;
                 self.advance_clocks(stamp);
+                self.use_transactions();
                 self.receive_mail(messages);
             }
             entry::TIMER => {
@@ -247,7 +247,10 @@ impl Kv {
 
     /// Returns whether the message was for the transactions.
     pub(super) fn receive_transaction_message(&mut self, from: GroupId, message: &[u8]) -> bool {
-        message.starts_with(TAG) && self.transact(|all, data| all.receive(data, from, message))
+        // A leader of an older version does not stamp it, and its replica drops it.
+        message.starts_with(TAG)
+            && self.has_transacted
+            && self.transact(|all, data| all.receive(data, from, message))
     }
 
     pub(super) fn forget_transactions_with(&mut self, peer: GroupId) {
@@ -256,12 +259,17 @@ impl Kv {
         }
     }
 
-    /// Changes the transaction state, then lets a handoff react to the released locks.
-    fn transact<T>(&mut self, change: impl FnOnce(&mut Transactions, &mut Data<'_>) -> T) -> T {
+    /// Makes the transaction state a part of the replicated state.
+    fn use_transactions(&mut self) {
         self.use_mail();
         self.has_transacted = true;
-        let taken = self.transactions.take();
-        let mut all = taken.unwrap_or_else(|| Box::new(Transactions::new(self.group, TAG)));
+        self.transactions.get_or_insert_with(|| Box::new(Transactions::new(self.group, TAG)));
+    }
+
+    /// Changes the transaction state, then lets a handoff react to the released locks.
+    fn transact<T>(&mut self, change: impl FnOnce(&mut Transactions, &mut Data<'_>) -> T) -> T {
+        self.use_transactions();
+        let mut all = self.transactions.take().unwrap_or_else(|| unreachable!("just created"));
         let result = change(&mut all, &mut Data(self));
         self.transactions = Some(all);
         self.resume_handoff();

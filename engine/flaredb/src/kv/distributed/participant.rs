@@ -1,12 +1,13 @@
 //! Executes a group's part of a distributed transaction, and decides it at the coordinator.
 //!
-//! A vote is one of the bytes below. `READY` is followed by the images of the fetched keys. Work is a
-//! list of items: encoded steps, and the two kinds below.
+//! A vote is one of the bytes below. `READY` is followed by the date and image of each fetched key.
+//! Work is a list of items: encoded steps, and the two kinds below.
 
 use bytes::Bytes;
 use engine::{Decision, GroupId, Mailbox, Participant, Transactions};
 
-use super::plan::{Plan, READ_TOO_LONG, pairs};
+use super::fetch::Fetched;
+use super::plan::{FETCH_PRESENCE, FETCH_VALUE, Plan, READ_TOO_LONG, pairs};
 use crate::kv::answer::{ArrayWriter, REROUTE, error};
 use crate::kv::apply::UNKNOWN_ENTRY;
 use crate::kv::codec::{Reader, header, put_bytes, put_varint, with_stamp};
@@ -101,7 +102,7 @@ impl Runner {
             (&STORE, operands) => {
                 let mut reader = Reader(operands);
                 let key = reader.bytes()?;
-                locate(key)?.store_image(key, reader.rest());
+                locate(key)?.store_image(key, reader.rest(), 0);
                 None
             }
             _ => Some(self.run(locate(Keys::of_step(item).first()?)?, item)),
@@ -123,11 +124,14 @@ impl Data<'_> {
         for (key, version) in pairs(Reader(input).list()?) {
             let partition = self.partition_of(key)?;
             let now = partition.clock.now;
-            if version.is_empty() {
+            if [FETCH_PRESENCE, FETCH_VALUE].contains(&version) {
                 let room = FETCHED_BYTES_MAX.saturating_sub(vote.len());
-                let Some(image) = partition.image(key, now, room) else {
-                    return Some(vec![OVERSIZED]);
+                let image = match version {
+                    FETCH_VALUE => partition.image(key, now, 0, room),
+                    _ => Some(partition.placeholder(key)),
                 };
+                let Some(image) = image else { return Some(vec![OVERSIZED]) };
+                put_varint(&mut vote, partition.date_now());
                 put_bytes(&mut vote, &image);
                 continue;
             }
@@ -152,21 +156,14 @@ impl Data<'_> {
         votes: &[Option<&[u8]>],
     ) -> Option<(Vec<Bytes>, Option<Vec<u8>>)> {
         let mut work = vec![Vec::new(); votes.len()];
-        let mut scratch = None;
-        if !plan.fetched.is_empty() {
-            scratch = Some(self.fetch(plan, votes)?);
-        }
-        let images = |scratch: &Partition| -> Option<Vec<Vec<u8>>> {
-            let image = |key: &&[u8]| scratch.image(key, scratch.clock.now, usize::MAX);
-            plan.fetched.iter().map(image).collect()
-        };
-        let before = scratch.as_ref().and_then(images).unwrap_or_default();
+        let mut fetched =
+            if plan.fetched.is_empty() { None } else { Some(self.fetch(plan, votes)?) };
         let (mut runner, mut known) = (Runner::default(), Some(Vec::new()));
         for step in &plan.steps {
             let out = &mut work[plan.executor(step)];
-            let answer = match scratch.as_mut().filter(|_| plan.fetched.contains(step.key)) {
-                Some(scratch) => {
-                    let answer = runner.run(scratch, &step.encoded);
+            let answer = match fetched.as_mut().filter(|_| plan.fetched.contains_key(step.key)) {
+                Some(fetched) => {
+                    let answer = runner.run(fetched.partition(), &step.encoded);
                     put_bytes(out, &[&[ECHO], answer].concat());
                     Some(answer.to_vec())
                 }
@@ -180,14 +177,11 @@ impl Data<'_> {
                 known
             });
         }
-        let after = scratch.as_ref().and_then(images).unwrap_or_default();
-        for ((key, before), after) in plan.fetched.iter().zip(before).zip(after) {
-            if before != after {
-                let mut item = vec![STORE];
-                put_bytes(&mut item, key);
-                item.extend_from_slice(&after);
-                put_bytes(&mut work[plan.part_of(key)], &item);
-            }
+        for (key, image) in fetched.iter().flat_map(Fetched::changes) {
+            let mut item = vec![STORE];
+            put_bytes(&mut item, key);
+            item.extend_from_slice(&image);
+            put_bytes(&mut work[plan.part_of(key)], &item);
         }
         if work.iter().any(|work| work.len() > Transactions::PAYLOAD_BYTES_MAX) {
             return None;
@@ -196,24 +190,22 @@ impl Data<'_> {
         Some((work.into_iter().map(Bytes::from).collect(), reply))
     }
 
-    /// Returns a scratch partition with the fetched keys, or `None` if they are too large.
-    fn fetch(&mut self, plan: &Plan<'_>, votes: &[Option<&[u8]>]) -> Option<Partition> {
-        let images = votes.iter().map(|vote| (*vote)?.strip_prefix(&[READY]).map(Reader));
-        let mut images: Vec<_> = images.collect::<Option<_>>()?;
-        if images.iter().map(|reader| reader.0.len()).sum::<usize>() > FETCHED_BYTES_MAX {
+    /// Returns `None` if the fetched keys are too large.
+    fn fetch<'p>(&mut self, plan: &Plan<'p>, votes: &[Option<&[u8]>]) -> Option<Fetched<'p>> {
+        let votes = votes.iter().map(|vote| (*vote)?.strip_prefix(&[READY]).map(Reader));
+        let votes: Vec<_> = votes.collect::<Option<_>>()?;
+        if votes.iter().map(|vote| vote.0.len()).sum::<usize>() > FETCHED_BYTES_MAX {
             return None;
         }
-        let own = self.partition_of(plan.first_key()?)?;
-        let mut scratch = Partition::scratch(own.descriptor.seed, own.date_now());
-        for key in &plan.fetched {
-            scratch.store_image(key, images[plan.part_of(key)].bytes()?);
-        }
-        Some(scratch)
+        Fetched::new(plan, votes, self.partition_of(plan.first_key()?)?)
     }
 
     /// The partition that keeps the session of a plan.
     fn session_partition(&mut self, plan: &Plan<'_>) -> Option<&mut Partition> {
-        self.partition_of(plan.first_key()?)
+        let key = plan.first_key()?;
+        let partition = self.partition_of(key)?;
+        partition.track(|tracker| tracker.begin_entry(slot_of(key)));
+        Some(partition)
     }
 
     /// Caches the reply of a `FLARE.ONCE` transaction, and returns it.

@@ -1,10 +1,10 @@
 //! Divides a request into steps for the groups that own its keys, and merges their replies.
 //!
-//! MSET, DEL, MGET and EXISTS become one step per key. Each step runs where its key lives. Only if a
-//! RENAME, COPY or MSETNX spans slots are keys *fetched*: the coordinator then runs all steps on
+//! MSET, DEL, MGET and EXISTS become one step per key. Each step runs where its key lives. Only if
+//! a RENAME, COPY or MSETNX spans slots are keys *fetched*: the coordinator then runs all steps on
 //! those keys, and the owners store the results.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::iter::once;
 
 use bytes::Bytes;
@@ -23,6 +23,10 @@ use crate::slots::slot_of;
 
 /// The most keys that a distributed transaction may name, counting repetitions.
 pub(crate) const KEYS_MAX: usize = 10_000;
+
+/// In the input of a part, these stand in place of a watched key's version.
+pub(super) const FETCH_VALUE: &[u8] = b"v";
+pub(super) const FETCH_PRESENCE: &[u8] = b"p";
 
 // Sessions cache these replies, so the texts are replicated state and must not change.
 pub(super) const READ_TOO_LONG: &str =
@@ -45,7 +49,8 @@ pub(crate) struct Plan<'a> {
     /// How the reply to each command is made of those to its next steps, and their number.
     commands: Vec<(Merge<'a>, usize)>,
     pub(super) steps: Vec<KeyStep<'a>>,
-    pub(super) fetched: BTreeSet<&'a [u8]>,
+    /// Each with what is fetched of it.
+    pub(super) fetched: BTreeMap<&'a [u8], &'static [u8]>,
     /// The owner of each slot, as an index into `groups`.
     routes: BTreeMap<u16, usize>,
     /// In ascending order.
@@ -173,7 +178,13 @@ impl<'a> Plan<'a> {
                 unsplit.push(key);
             });
         }
-        plan.fetched = unsplit.into_iter().filter(|_| spans_slots).collect();
+        if spans_slots {
+            plan.fetched = unsplit.into_iter().map(|key| (key, FETCH_PRESENCE)).collect();
+            // A destination, or a key of MSETNX, is only tested and replaced.
+            for step in plan.steps.iter().filter(|s| !matches!(s.several, Some(Keys::Listed(..)))) {
+                plan.fetched.entry(step.key).and_modify(|wanted| *wanted = FETCH_VALUE);
+            }
+        }
         plan.for_each_key(&mut |key| is_routed &= plan.routes.contains_key(&slot_of(key)));
         (is_routed && plan.first_key().is_some()).then_some(plan)
     }
@@ -308,7 +319,7 @@ impl<'a> Plan<'a> {
     }
 
     /// What to lock in each group. The input lists its watched keys, each with its version, and its
-    /// fetched keys, each with an empty item.
+    /// fetched keys, each with what is wanted of it.
     pub(super) fn parts(&self) -> Vec<Part> {
         let mut parts = vec![(Vec::new(), Vec::new()); self.groups.len()];
         let mut lock = |key: &[u8]| parts[self.part_of(key)].0.push(Bytes::copy_from_slice(key));
@@ -316,7 +327,7 @@ impl<'a> Plan<'a> {
             true => self.steps.iter().for_each(|step| step.keys().for_each(&mut lock)),
             false => self.for_each_key(&mut lock),
         }
-        let fetched = self.fetched.iter().map(|key| (*key, &[][..]));
+        let fetched = self.fetched.iter().map(|(key, wanted)| (*key, *wanted));
         for (key, version) in self.watched.iter().copied().chain(fetched) {
             let input = &mut parts[self.part_of(key)].1;
             put_bytes(input, key);
@@ -328,7 +339,7 @@ impl<'a> Plan<'a> {
 
     /// The index of the group that replies to a step.
     pub(super) fn executor(&self, step: &KeyStep<'_>) -> usize {
-        if self.fetched.contains(step.key) { self.own_part() } else { self.part_of(step.key) }
+        if self.fetched.contains_key(step.key) { self.own_part() } else { self.part_of(step.key) }
     }
 
     /// The reply if a watched key has changed.

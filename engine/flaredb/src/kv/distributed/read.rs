@@ -5,8 +5,8 @@
 //! Equal values would not prove that, because a write can be reverted. So each reply also has a
 //! *version*: a log index that is applied, and after which none of the keys was written.
 //!
-//! The query's operands are a list of queries. The reply is the version (8 bytes, little-endian) and
-//! the list of answers. It is `Changed` if the request must take locks instead.
+//! The query's operands are a list of queries. The reply is the version (8 bytes, little-endian)
+//! and the list of answers. It is `Changed` if the request must take locks instead.
 
 use bytes::Bytes;
 use engine::Index;
@@ -88,6 +88,7 @@ impl Kv {
             answer.clear();
             let mut shared = None;
             if read_bytes <= RESULT_BYTES_MAX {
+                read_bytes += partition.fields_scanned_by(query).unwrap_or(0);
                 shared = partition.answer(&with_stamp(query.to_vec().into(), stamp), &mut answer);
                 read_bytes += shared.as_ref().map_or(answer.len(), Bytes::len);
             }

@@ -22,7 +22,7 @@ const THROTTLE_TIMEOUT_MS: u64 = 250;
 const THROTTLE_DOUBLINGS: u32 = 4;
 /// The job fails if the target is silent for this long.
 const TIMEOUT_MS: u64 = 60_000;
-/// The job fails if it waits this long for locks, because no transaction can use its slots meanwhile.
+/// The job fails if it waits this long for locks. No new transaction can use its slots meanwhile.
 const LOCK_TIMEOUT_MS: u64 = 10_000;
 /// The job fails if the names of changed keys and fields take more than this.
 const BACKLOG_BYTES_MAX: usize = 32 << 20;

@@ -53,6 +53,9 @@ impl Connection {
         let mut here = false;
         if span == Span::Many {
             if let Some((node, is_known)) = self.server.node_without_transactions(view) {
+                if spec.name == "exec" {
+                    self.end_transaction();
+                }
                 return self.reject(&CommandError::cross_slot(node, is_known), context);
             }
         }

@@ -84,7 +84,11 @@ impl Job {
         }
         // Mail is addressed to one generation of a group.
         for run in self.routes.chunk_by_mut(|a, b| a.1 == b.1) {
-            let group = cluster.view.with_group(run[0].1, |spec| spec.id).unwrap_or(run[0].1);
+            // An unknown group is new or merged away, and gossip will tell which.
+            let Some(group) = cluster.view.with_group(run[0].1, |spec| spec.id) else {
+                self.phase = Phase::Pause;
+                return Next::Pause;
+            };
             run.iter_mut().for_each(|route| route.1 = group);
         }
         let plan = self.plan();
