@@ -61,10 +61,11 @@ impl Cluster {
         let c = &mut self.reshard.transactions.clients[client];
         let (started, connection, all) =
             (c.sent_at, c.connection, std::mem::take(&mut c.in_flight));
-        let is_pipelined = all.len() > 1;
+        let (is_pipelined, mut is_fenced) = (all.len() > 1, false);
         for (mut pending, range) in all {
             let received = &replies[range.start.min(replies.len())..range.end.min(replies.len())];
-            let fate = self.request_fate(client, &pending, received, range.len());
+            let fate = self.request_fate(client, &pending, received, range.len(), is_fenced);
+            is_fenced |= matches!(fate, Fate::Refused(_));
             let state = &mut self.reshard.transactions;
             let slot = state.objects.all()[pending.object].slot_of(&pending.request);
             let mut count =
@@ -105,12 +106,14 @@ impl Cluster {
     }
 
     /// The fate of a request with `expected` replies. Within MULTI, the first refusal decides.
+    /// After a redirect, which `is_fenced` reports, the rest of a pipeline may be refused.
     fn request_fate(
         &mut self,
         client: usize,
         pending: &Pending,
         replies: &[(Nanos, Reply)],
         expected: usize,
+        is_fenced: bool,
     ) -> Fate {
         let mut fate = Fate::Unknown;
         for (place, (at, reply)) in replies.iter().enumerate() {
@@ -120,6 +123,7 @@ impl Cluster {
                 _ if is_refused => is_last && !matches!(reply, Reply::Error(_)),
                 Fate::Unexpected => true,
                 Fate::Refused(Some(_)) => is_standalone(client),
+                Fate::Refused(None) if is_fenced => false,
                 Fate::Refused(None) | Fate::Unknown => self.plan.faults.is_empty(),
                 Fate::Done(..) | Fate::Overtaken => false,
             };
