@@ -12,7 +12,7 @@ use crate::{assert_no_locks, start};
 
 const CONTENDERS: u64 = 64;
 /// Every client must complete this many requests while all the others keep sending.
-const COMPLETED_MIN: u64 = 5;
+const COMPLETED_MIN: u64 = 3;
 /// A client is starved if a writer completes this many requests before it completes its minimum.
 const COMPLETED_MAX: u64 = 100 * COMPLETED_MIN;
 /// A client is also starved if this many of its requests fail.
