@@ -11,7 +11,7 @@ use crate::suites::cluster::ClusterArgs;
 use crate::suites::core::{BareArgs, CoreArgs};
 use crate::suites::faults::FaultsArgs;
 use crate::suites::reshard::ReshardArgs;
-use crate::suites::scale::{FailoverArgs, IdleArgs, NodeArgs};
+use crate::suites::scale::{FailoverArgs, IdleArgs, NodeArgs, ScaleArgs};
 use crate::suites::shards::ShardsArgs;
 use crate::suites::txn::TxnArgs;
 use crate::suites::wal::{OpenArgs, WalArgs};
@@ -20,6 +20,7 @@ const EXAMPLES: &str = "Examples:
   bench all --quick --dir /var/lib/flaredb --out report
   bench limits --dir /var/lib/flaredb
   bench cluster --target all --clients 50 --pipeline 1,16
+  bench scale --dir /var/lib/flaredb --svg charts
   bench core --quick
   bench wal --dir /var/lib/flaredb --quick
   bench idle --groups 1000,10000,100000 --dir /var/lib/flaredb
@@ -44,8 +45,10 @@ pub(crate) enum Suite {
     Compare(CompareArgs),
     /// Measure durable disk writes, loopback round trips and checksum speed.
     Limits(LimitsArgs),
-    /// Measure client throughput and latency of FlareDB, ChainFire, Redis and etcd.
+    /// Measure client throughput and latency of FlareDB, ChainFire, Redis, Valkey, NATS and etcd.
     Cluster(ClusterArgs),
+    /// Measure the rate and cost of writes by active groups, data size and value size.
+    Scale(ScaleArgs),
     /// Measure write latency while a restarted node catches up.
     Catchup(CatchupArgs),
     /// Measure write latency while a node is killed or paused.
@@ -64,7 +67,7 @@ pub(crate) enum Suite {
     Idle(IdleArgs),
     /// Measure the time to re-elect leaders after a node is killed.
     Failover(FailoverArgs),
-    /// Run one node (child process of `idle` and `failover`).
+    /// Run one node (child process of `scale`, `idle` and `failover`).
     #[command(hide = true)]
     Node(NodeArgs),
     /// Open one log and print timings as JSON (child process of `wal`).

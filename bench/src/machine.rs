@@ -126,6 +126,13 @@ pub(crate) fn written_bytes(pid: u32) -> u64 {
     written.and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
 }
 
+/// Returns the resident memory of a process in bytes, or 0 if it has exited.
+pub(crate) fn resident_bytes(pid: u32) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let kib = field(&status, "VmRSS").and_then(|value| value.split(' ').next()?.parse().ok());
+    kib.unwrap_or(0_u64) * 1024
+}
+
 /// Waits until the whole machine has been about idle for a second; false if it takes longer.
 pub(crate) fn wait_until_quiet(patience: Duration) -> bool {
     let until = Instant::now() + patience;

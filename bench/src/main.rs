@@ -48,6 +48,12 @@ fn run(cli: Cli) -> Result<bool, BenchError> {
             write_json(json, &found)?;
             found.is_valid()
         }
+        Suite::Scale(args) => {
+            let found = suites::scale::sweep(&args)?;
+            write_json(args.json, &found)?;
+            found.save_charts(args.svg.as_deref())?;
+            found.is_valid()
+        }
         Suite::Catchup(args) => {
             let found = suites::catchup::run(&args)?;
             write_json(args.json, &found)?;

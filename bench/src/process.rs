@@ -47,6 +47,11 @@ impl Server {
         machine::written_bytes(self.child.id())
     }
 
+    /// Returns its resident memory, in bytes.
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        machine::resident_bytes(self.child.id())
+    }
+
     /// Sends it a signal.
     pub(crate) fn signal(&self, signal: i32) -> Result<(), BenchError> {
         // SAFETY: the call touches no memory, and the process is a child that was not waited for.

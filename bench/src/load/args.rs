@@ -16,7 +16,7 @@ const ATTEMPTS_MAX: usize = 8;
 pub(crate) struct LoadArgs {
     /// Value size, in bytes.
     #[arg(long, default_value_t = 128)]
-    bytes: usize,
+    pub(crate) bytes: usize,
     /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,

@@ -28,6 +28,24 @@ impl Resp {
         Self { value: value.to_vec(), get_reply, mget_reply, may_miss, in_flight: VecDeque::new() }
     }
 
+    /// Returns whether every operation has its reply.
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// Decodes the replies to the operations in flight, and leaves any later input.
+    pub(super) fn decode_in_flight(&mut self, input: &[u8]) -> Result<Decoded, BenchError> {
+        let mut decoded = Decoded::default();
+        while let Some(&op) = self.in_flight.front() {
+            let Some((length, error)) = self.check(op, &input[decoded.consumed..])? else { break };
+            self.in_flight.pop_front();
+            decoded.consumed += length;
+            decoded.answers += 1;
+            decoded.errors.extend(error);
+        }
+        Ok(decoded)
+    }
+
     /// Returns the length of the operation's replies, and their description if they are wrong.
     /// Returns `None` if they are incomplete.
     fn check(&self, op: Op, input: &[u8]) -> Result<Option<(usize, Option<String>)>, BenchError> {
@@ -93,15 +111,9 @@ impl Wire for Resp {
     }
 
     fn decode(&mut self, input: &[u8], _: &mut Vec<u8>) -> Result<Decoded, BenchError> {
-        let mut decoded = Decoded::default();
-        while decoded.consumed < input.len() {
-            let unasked = || BenchError::Answer("more replies than requests".to_owned());
-            let op = *self.in_flight.front().ok_or_else(unasked)?;
-            let Some((length, error)) = self.check(op, &input[decoded.consumed..])? else { break };
-            self.in_flight.pop_front();
-            decoded.consumed += length;
-            decoded.answers += 1;
-            decoded.errors.extend(error);
+        let decoded = self.decode_in_flight(input)?;
+        if self.is_idle() && decoded.consumed < input.len() {
+            return Err(BenchError::Answer("more replies than requests".to_owned()));
         }
         Ok(decoded)
     }

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::mem;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
@@ -79,13 +80,14 @@ pub(super) struct Heard {
     pub(super) client_ops_min: u64,
 }
 
-/// Runs every `threads`-th client until the window ends.
+/// Runs every `threads`-th client until the window ends or `stop` is set.
 pub(super) fn drive(
     target: &Target,
     plan: &Plan,
     thread: usize,
     threads: usize,
     window: Window,
+    stop: &AtomicBool,
 ) -> Result<Heard, BenchError> {
     let epoll = epoll::create(CreateFlags::CLOEXEC)
         .map_err(io::Error::from)
@@ -119,7 +121,7 @@ pub(super) fn drive(
     for number in (thread..plan.clients).step_by(threads) {
         driver.connect(number)?;
     }
-    let busy = driver.run()?;
+    let busy = driver.run(stop)?;
     let client_ops_min = driver.clients.iter().map(|client| client.succeeded).min().unwrap_or(0);
     Ok(Heard { latency: driver.latency, busy, errors: driver.errors, client_ops_min })
 }
@@ -152,7 +154,7 @@ impl Driver<'_> {
     }
 
     /// Drives the clients; processor seconds that it took inside the window.
-    fn run(&mut self) -> Result<f64, BenchError> {
+    fn run(&mut self, stop: &AtomicBool) -> Result<f64, BenchError> {
         let (now, clients) = (Instant::now(), self.clients.len());
         for client in 0..clients {
             // With a rate they begin one after the other, not all at once.
@@ -162,7 +164,10 @@ impl Driver<'_> {
         }
         let mut events: Vec<Event> = Vec::with_capacity(self.clients.len() * self.per_client + 1);
         let (mut heard, mut before) = (now, None);
-        while Instant::now() < self.window.until && self.done < clients {
+        while Instant::now() < self.window.until
+            && self.done < clients
+            && !stop.load(Ordering::Relaxed)
+        {
             if before.is_none() && Instant::now() >= self.window.from {
                 before = Some(meter::thread_seconds());
             }
@@ -257,6 +262,7 @@ impl Driver<'_> {
         client.due = due;
         client.waiting = mem::take(&mut connection.chosen);
         connection.output.append(&mut connection.batch);
+        connection.wire.end_batch(&mut connection.output);
         connection.flush(&self.epoll, (client_place * self.per_client + place) as u64)
     }
 

@@ -11,13 +11,16 @@ mod checked;
 mod client;
 mod grpc;
 mod keys;
+mod nats;
 mod resp;
 mod slots;
+mod waitaof;
 mod wire;
 mod workload;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -30,10 +33,11 @@ use crate::machine;
 pub(crate) use args::LoadArgs;
 pub(crate) use bulk::{bulk_slot, bulk_write};
 pub(crate) use keys::{Keys, key};
+pub(crate) use nats::{STREAMS, request as nats_request};
 pub(crate) use resp::{Conversation, Reply, ask};
 pub(crate) use slots::{SLOTS, slot};
 pub(crate) use wire::Dialect;
-pub(crate) use workload::{Access, Shape, Workload};
+pub(crate) use workload::{Access, Shape, Workload, sample_keys};
 
 /// How long nothing may be answered before a run is given up.
 const STALL: Duration = Duration::from_secs(10);
@@ -42,6 +46,8 @@ const CLIENT_BUSY: f64 = 0.9;
 /// How long it may take to write every key once, and how many clients do it.
 const FILL: Duration = Duration::from_secs(120);
 const FILL_CLIENTS: usize = 16;
+/// How often [`run_until`] checks its condition.
+const POLL: Duration = Duration::from_millis(100);
 
 /// Which endpoint gets an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,6 +180,7 @@ pub(crate) fn histogram() -> Result<Histogram<u64>, BenchError> {
 }
 
 /// Puts the load on the target; `server_cpu` says how many processor seconds the servers have used.
+/// It is called twice: at the start and at the end of the measured time.
 ///
 /// # Errors
 /// Any connection that breaks, any error under [`OnError::Stop`], any stall, and a load generator
@@ -191,7 +198,9 @@ pub(crate) fn run(
             let (target, plan) = (target.clone(), plan.clone());
             thread::Builder::new()
                 .name(format!("load-{thread}"))
-                .spawn(move || client::drive(&target, &plan, thread, threads, window))
+                .spawn(move || {
+                    client::drive(&target, &plan, thread, threads, window, &AtomicBool::new(false))
+                })
                 .tried("starting a load thread")
         })
         .collect();
@@ -225,6 +234,32 @@ pub(crate) fn run(
     })
 }
 
+/// Sends the load from one thread, without a warm-up, until `is_done` returns true or
+/// `plan.measured` has passed. Returns the latencies in nanoseconds.
+///
+/// # Errors
+/// As [`run`], and any error of `is_done`.
+pub(crate) fn run_until(
+    target: &Target,
+    plan: &Plan,
+    mut is_done: impl FnMut() -> Result<bool, BenchError>,
+) -> Result<Histogram<u64>, BenchError> {
+    let from = Instant::now();
+    let (window, stop) = (Window { from, until: from + plan.measured }, AtomicBool::new(false));
+    thread::scope(|scope| {
+        let worker = scope.spawn(|| client::drive(target, plan, 0, 1, window, &stop));
+        let mut done = Ok(false);
+        while matches!(done, Ok(false)) && !worker.is_finished() {
+            thread::sleep(POLL);
+            done = is_done();
+        }
+        stop.store(true, Ordering::Relaxed);
+        let heard =
+            worker.join().map_err(|_| BenchError::Usage("a load thread panicked".to_owned()))??;
+        done.map(|_| heard.latency)
+    })
+}
+
 /// Whether the load generator could have sent more.
 fn check_client(cores: f64, threads: usize) -> Result<(), BenchError> {
     if cores > CLIENT_BUSY * threads as f64 {
@@ -244,7 +279,8 @@ pub(crate) fn fill(target: &Target, plan: &Plan) -> Result<(), BenchError> {
     let (clients, depth, rate) = (FILL_CLIENTS, 16, None);
     let plan = Plan { workload, access, clients, depth, rate, ..plan.clone() };
     let keys = plan.keys.count();
-    let written = client::drive(target, &plan, 0, 1, window)?.latency.len();
+    let written =
+        client::drive(target, &plan, 0, 1, window, &AtomicBool::new(false))?.latency.len();
     if written < keys {
         let seconds = FILL.as_secs();
         let what = format!("only {written} of {keys} keys were written within {seconds} s");

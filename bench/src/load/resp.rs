@@ -64,7 +64,7 @@ pub(super) fn header(kind: u8, number: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn line_end(input: &[u8]) -> Option<usize> {
+pub(super) fn line_end(input: &[u8]) -> Option<usize> {
     input.windows(2).position(|pair| pair == b"\r\n")
 }
 
@@ -160,17 +160,19 @@ impl Conversation {
     }
 
     fn answer(&mut self) -> Result<Reply, BenchError> {
-        let mut chunk = [0u8; 16 << 10];
         loop {
             if let Some((reply, used)) = parse(&self.input, 0)? {
                 self.input.drain(..used);
                 return Ok(reply);
             }
-            let read = self.stream.read(&mut chunk).tried("waiting for a reply")?;
+            // An incomplete reply is parsed again after each read, so reads grow with it.
+            let filled = self.input.len();
+            self.input.resize(filled + filled.max(16 << 10), 0);
+            let read = self.stream.read(&mut self.input[filled..]).tried("waiting for a reply")?;
+            self.input.truncate(filled + read);
             if read == 0 {
                 return Err(BenchError::Answer("the connection was closed".to_owned()));
             }
-            self.input.extend_from_slice(&chunk[..read]);
         }
     }
 }

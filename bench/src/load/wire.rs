@@ -4,6 +4,8 @@ use crate::error::BenchError;
 
 use super::checked::Resp;
 use super::grpc::Grpc;
+use super::nats::Publisher;
+use super::waitaof::WaitAof;
 use super::{Plan, Workload};
 
 /// An operation of the load.
@@ -26,8 +28,12 @@ pub(crate) enum Op {
 pub(crate) enum Dialect {
     /// Redis.
     Resp,
+    /// Redis, waiting after each batch of writes until a replica has made it durable.
+    RespWaitAof,
     /// etcd's gRPC, natively.
     Etcd,
+    /// JetStream publishes with acknowledgements. Writes only.
+    Nats,
 }
 
 /// What a look at received bytes gave.
@@ -49,6 +55,9 @@ pub(crate) trait Wire {
     /// Appends an operation on one key, or on the two keys of a pair.
     fn encode(&mut self, op: Op, keys: &[&[u8]], out: &mut Vec<u8>);
 
+    /// Appends what follows the last operation of a batch.
+    fn end_batch(&mut self, _out: &mut Vec<u8>) {}
+
     /// Looks at received bytes; appends to `out` what the protocol itself must answer.
     fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<Decoded, BenchError>;
 }
@@ -56,9 +65,12 @@ pub(crate) trait Wire {
 /// A fresh connection's protocol.
 pub(crate) fn wire(dialect: Dialect, plan: &Plan) -> Box<dyn Wire> {
     let value = vec![b'x'; plan.value_bytes];
+    // YCSB D may read a key before its insert has been applied.
+    let resp = || Resp::new(&value, plan.workload == Workload::YcsbD);
     match dialect {
-        // YCSB D may read a key before its insert has been applied.
-        Dialect::Resp => Box::new(Resp::new(&value, plan.workload == Workload::YcsbD)),
+        Dialect::Resp => Box::new(resp()),
+        Dialect::RespWaitAof => Box::new(WaitAof::new(resp())),
+        Dialect::Nats => Box::new(Publisher::new(value)),
         Dialect::Etcd => Box::new(Grpc::new(value)),
     }
 }

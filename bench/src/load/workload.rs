@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::wire::Op;
 use crate::random::next_random;
@@ -70,7 +70,8 @@ pub(crate) enum Workload {
 }
 
 /// Which keys are popular.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum Access {
     /// All keys are equally likely.
     Uniform,
@@ -119,6 +120,12 @@ impl Workload {
             _ => Access::Uniform,
         }
     }
+}
+
+/// Returns an endless sequence of key numbers below `keys`.
+pub(crate) fn sample_keys(access: Access, keys: u64) -> impl Iterator<Item = u64> {
+    let mut chooser = Chooser::new(Workload::Set, access, keys, (0, 1));
+    std::iter::repeat_with(move || chooser.key())
 }
 
 /// Chooses the operations of all clients of a thread.

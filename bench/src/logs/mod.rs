@@ -99,6 +99,8 @@ pub(crate) fn systems() -> Vec<LogSystem> {
 
 /// The name of ours.
 pub(crate) const OURS: &str = flaredb::SYSTEM.name;
+/// The same log while it grows.
+pub(crate) const OURS_NEW: &str = flaredb::NEW.name;
 /// The name of the disk.
 pub(crate) const DISK: &str = raw::SYSTEM.name;
 /// The peer with groups and an index.

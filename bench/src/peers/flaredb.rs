@@ -1,9 +1,11 @@
 //! FlareDB: three nodes in one process, as `flaredb dev` runs them.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::io::{self, Write};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{FlaredbOptions, Running};
 use crate::error::{BenchError, Tried};
@@ -13,6 +15,8 @@ use crate::process::{Server, answers, local, on_path};
 const NODES: u16 = 3;
 /// Peer ports lie this far above client ports.
 const PEER_PORT_OFFSET: u16 = 10_000;
+/// HTTP ports lie this far above client ports.
+const HTTP_PORT_OFFSET: u16 = 1_000;
 
 pub(super) fn start(folder: &Path, options: &FlaredbOptions) -> Result<Running, BenchError> {
     if let Some(at) = &options.at {
@@ -22,7 +26,13 @@ pub(super) fn start(folder: &Path, options: &FlaredbOptions) -> Result<Running, 
     let port = free_base_port()?;
     let mut command = Command::new(program);
     command
-        .args(["dev", "--nodes", "3", "--port", &port.to_string()])
+        .args([
+            "dev",
+            "--nodes",
+            if options.single { "1" } else { "3" },
+            "--port",
+            &port.to_string(),
+        ])
         .arg("--data")
         .arg(folder.join("flaredb"))
         .args(&options.arguments);
@@ -30,6 +40,19 @@ pub(super) fn start(folder: &Path, options: &FlaredbOptions) -> Result<Running, 
     let first = local(port);
     server.wait_until(|| is_ready(first))?;
     Ok(Running { servers: vec![server], target: target(first)? })
+}
+
+/// Returns the Prometheus metrics of the `flaredb dev` node with this client address.
+pub(crate) fn metrics(client: SocketAddr) -> Result<String, BenchError> {
+    let address = local(client.port() + HTTP_PORT_OFFSET);
+    let fetch = || {
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+        stream
+            .write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+        io::read_to_string(stream)
+    };
+    fetch().tried(format!("reading the metrics at {address}"))
 }
 
 /// A cluster that somebody else has started, and keeps.

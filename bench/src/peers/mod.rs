@@ -3,6 +3,7 @@
 mod chainfire;
 mod etcd;
 mod flaredb;
+mod nats;
 mod redis;
 
 use std::net::SocketAddr;
@@ -16,7 +17,7 @@ use crate::load::Target;
 use crate::process::Server;
 use crate::report::Role;
 
-pub(crate) use flaredb::find as flaredb_program;
+pub(crate) use flaredb::{find as flaredb_program, metrics as flaredb_metrics};
 
 /// How often leaders may move before that is an answer in itself, and how long they get to settle.
 const MOVES_MAX: usize = 5;
@@ -37,6 +38,12 @@ pub(crate) enum Peer {
     RedisEverysec,
     /// Three redis-server that share the slots, not replicated, `appendfsync always`.
     RedisCluster,
+    /// A Redis primary with two replicas, `appendfsync always` and WAITAOF.
+    RedisWaitaof,
+    /// The same with Valkey.
+    ValkeyWaitaof,
+    /// Three NATS servers with JetStream streams of three replicas, `sync_interval: always`.
+    Nats,
     /// Three etcd processes.
     Etcd,
     /// Three ChainFire processes.
@@ -58,20 +65,29 @@ pub(crate) struct FlaredbOptions {
     pub(crate) binary: Option<std::path::PathBuf>,
     /// More arguments of `flaredb dev`.
     pub(crate) arguments: Vec<String>,
+    /// Start one node instead of three.
+    pub(crate) single: bool,
     /// A node of a cluster that runs already, here or elsewhere: then nothing is started.
     pub(crate) at: Option<String>,
 }
 
 impl Peer {
     /// All of them, ours first.
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Flaredb,
         Self::Chainfire,
         Self::Redis,
         Self::RedisEverysec,
         Self::RedisCluster,
+        Self::RedisWaitaof,
+        Self::ValkeyWaitaof,
+        Self::Nats,
         Self::Etcd,
     ];
+
+    /// The other systems that acknowledge a write once it is durable on two of three nodes.
+    pub(crate) const REPLICATED: [Self; 4] =
+        [Self::RedisWaitaof, Self::ValkeyWaitaof, Self::Nats, Self::Etcd];
 
     /// Its name beside a figure.
     pub(crate) fn name(self) -> &'static str {
@@ -81,6 +97,9 @@ impl Peer {
             Self::Redis => "one Redis",
             Self::RedisEverysec => "one Redis, everysec",
             Self::RedisCluster => "three Redis",
+            Self::RedisWaitaof => "Redis, WAITAOF",
+            Self::ValkeyWaitaof => "Valkey, WAITAOF",
+            Self::Nats => "NATS JetStream",
             Self::Etcd => "etcd",
         }
     }
@@ -89,7 +108,7 @@ impl Peer {
     pub(crate) fn role(self) -> Role {
         match self {
             Self::Flaredb | Self::Chainfire => Role::Ours,
-            Self::Redis | Self::RedisEverysec | Self::RedisCluster | Self::Etcd => Role::Peer,
+            _ => Role::Peer,
         }
     }
 
@@ -100,6 +119,9 @@ impl Peer {
             Self::Redis => "redis x1 (not replicated)",
             Self::RedisEverysec => "redis x1 (not durable)",
             Self::RedisCluster => "redis x3 (not replicated)",
+            Self::RedisWaitaof => "redis x3 (WAITAOF)",
+            Self::ValkeyWaitaof => "valkey x3 (WAITAOF)",
+            Self::Nats => "nats x3 (JetStream R3)",
             Self::Etcd => "etcd x3 (native gRPC)",
             Self::Chainfire => "chainfire x3 (etcd's gRPC)",
         }
@@ -116,6 +138,9 @@ impl Peer {
             Self::Redis => redis::start(folder, "always"),
             Self::RedisEverysec => redis::start(folder, "everysec"),
             Self::RedisCluster => redis::start_cluster(folder),
+            Self::RedisWaitaof => redis::start_replicated(redis::REDIS, folder),
+            Self::ValkeyWaitaof => redis::start_replicated(redis::VALKEY, folder),
+            Self::Nats => nats::start(folder),
             Self::Etcd => etcd::start(folder),
             Self::Chainfire => chainfire::start(folder),
         }
@@ -160,17 +185,26 @@ impl Running {
     /// Waits until its processes write nothing any more: who has just started may lay out files for
     /// what is to come, and that would be measured with the first load.
     pub(crate) fn come_to_rest(&self) {
-        let written = || self.servers.iter().map(Server::written_bytes).sum::<u64>();
-        let (until, mut before) = (Instant::now() + REST_MAX, written());
+        let (until, mut before) = (Instant::now() + REST_MAX, self.written_bytes());
         while Instant::now() < until {
             std::thread::sleep(REST);
-            let now = written();
+            let now = self.written_bytes();
             if now == before {
                 return;
             }
             before = now;
         }
         println!("a server is still writing to disk without load; measuring anyway");
+    }
+
+    /// Returns the bytes that its processes have written to disk so far.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.servers.iter().map(Server::written_bytes).sum()
+    }
+
+    /// Returns the resident memory of its processes, in bytes.
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        self.servers.iter().map(Server::resident_bytes).sum()
     }
 
     /// Processor seconds that all its processes have used so far.

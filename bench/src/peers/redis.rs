@@ -1,26 +1,65 @@
-//! Unreplicated redis-server with an append-only file: one server or a three-primary cluster.
+//! Redis or Valkey with an append-only file: one server, a primary with two replicas, or a
+//! three-primary cluster.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use super::{Running, flaredb};
 use crate::error::{BenchError, Tried};
-use crate::load::{Dialect, Reply, Routing, SLOTS, Target, ask};
+use crate::load::{Conversation, Dialect, Reply, Routing, SLOTS, Target, ask};
 use crate::process::{Server, free_ports, local, on_path};
 
 const NODES: usize = 3;
+
+/// The name of a server program, and how to install it.
+pub(super) type Program = (&'static str, &'static str);
+pub(super) const REDIS: Program = ("redis-server", "apt-get install redis-server");
+pub(super) const VALKEY: Program = ("valkey-server", "conda install -c conda-forge valkey-server");
 
 /// One server; `appendfsync` says when it flushes its log.
 pub(super) fn start(folder: &Path, appendfsync: &str) -> Result<Running, BenchError> {
     let port = free_ports(1)?[0];
     Ok(Running {
-        servers: vec![server(folder, port, &["--appendfsync", appendfsync])?],
+        servers: vec![server(REDIS, folder, port, &["--appendfsync", appendfsync])?],
         target: Target {
             endpoints: vec![local(port)],
             routing: Routing::PerClient,
             dialect: Dialect::Resp,
         },
     })
+}
+
+/// A primary with two replicas. All three flush their log before they acknowledge a write.
+pub(super) fn start_replicated(program: Program, folder: &Path) -> Result<Running, BenchError> {
+    let ports = free_ports(NODES)?;
+    let (primary, primary_port) = (local(ports[0]), ports[0].to_string());
+    let mut servers = Vec::new();
+    for (place, &port) in ports.iter().enumerate() {
+        let folder = folder.join(format!("redis-{place}"));
+        std::fs::create_dir(&folder).tried(format!("creating {}", folder.display()))?;
+        let mut more = vec!["--appendfsync", "always", "--repl-diskless-sync-delay", "0"];
+        if place > 0 {
+            more.extend(["--replicaof", "127.0.0.1", &primary_port]);
+        }
+        servers.push(server(program, &folder, port, &more)?);
+    }
+    if let Reply::Error(error) = ask(primary, &[b"WAITAOF", b"0", b"0", b"1"])? {
+        let name = program.0;
+        return Err(BenchError::Usage(format!("{name} must be 7.2 or later for WAITAOF: {error}")));
+    }
+    servers[0].wait_until(|| is_durable_everywhere(primary).unwrap_or(false))?;
+    let (routing, dialect) = (Routing::PerClient, Dialect::RespWaitAof);
+    Ok(Running { servers, target: Target { endpoints: vec![primary], routing, dialect } })
+}
+
+/// Writes a key, and returns whether the primary and both replicas have flushed it.
+fn is_durable_everywhere(primary: SocketAddr) -> Result<bool, BenchError> {
+    let mut connection = Conversation::open(primary, Duration::from_secs(5))?;
+    connection.ask(&[b"SET", b"probe", b"1"])?;
+    let flushed = connection.ask(&[b"WAITAOF", b"1", b"2", b"1500"])?;
+    Ok(flushed == Reply::List(vec![Reply::Integer(1), Reply::Integer(2)]))
 }
 
 /// Three servers with a third of the slots each.
@@ -33,7 +72,7 @@ pub(super) fn start_cluster(folder: &Path) -> Result<Running, BenchError> {
         std::fs::create_dir(&folder).tried(format!("creating {}", folder.display()))?;
         let bus = buses[place].to_string();
         let more = ["--appendfsync", "always", "--cluster-enabled", "yes", "--cluster-port", &bus];
-        servers.push(server(&folder, port, &more)?);
+        servers.push(server(REDIS, &folder, port, &more)?);
         let (first, end) = (place * SLOTS / NODES, (place + 1) * SLOTS / NODES);
         tell(port, &format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1))?;
         for (other, bus) in ports.iter().zip(buses).take(place) {
@@ -46,11 +85,13 @@ pub(super) fn start_cluster(folder: &Path) -> Result<Running, BenchError> {
     Ok(Running { servers, target: flaredb::target(local(ports[0]))? })
 }
 
-fn server(folder: &Path, port: u16, more: &[&str]) -> Result<Server, BenchError> {
-    let program = on_path("redis-server").ok_or(BenchError::Missing {
-        program: "redis-server",
-        install: "apt-get install redis-server",
-    })?;
+fn server(
+    (name, install): Program,
+    folder: &Path,
+    port: u16,
+    more: &[&str],
+) -> Result<Server, BenchError> {
+    let program = on_path(name).ok_or(BenchError::Missing { program: name, install })?;
     let mut command = Command::new(program);
     command
         .args(["--bind", "127.0.0.1", "--appendonly", "yes", "--save", ""])
@@ -61,7 +102,7 @@ fn server(folder: &Path, port: u16, more: &[&str]) -> Result<Server, BenchError>
         .arg(port.to_string())
         .arg("--dir")
         .arg(folder);
-    let mut server = Server::start("redis-server", &mut command, folder.join("redis.log"))?;
+    let mut server = Server::start(name, &mut command, folder.join("redis.log"))?;
     server.wait_until(|| tell(port, "PING").is_ok())?;
     Ok(server)
 }

@@ -1,12 +1,13 @@
-//! Line charts, rendered as inline SVG.
+//! Line charts, rendered as SVG.
 
 use std::ops::Range;
+use std::path::Path;
 
 use plotters::coord::ranged1d::{AsRangedCoord, Ranged, ValueFormatter};
 use plotters::prelude::*;
 
 use super::figures::{Role, shown};
-use crate::error::BenchError;
+use crate::error::{BenchError, Tried};
 
 const SIZE: (u32, u32) = (880, 340);
 const FONT: &str = "system-ui, sans-serif";
@@ -80,7 +81,12 @@ pub(crate) struct Chart {
 /// The colour of somebody, the same wherever he stands; who has none gets that of the nth of those
 /// who stand in the same place.
 pub(super) fn colour(role: Role, who: &str, nth: usize) -> RGBColor {
-    const OURS: [RGBColor; 2] = [RGBColor(232, 89, 12), RGBColor(250, 176, 5)];
+    const OURS: [RGBColor; 4] = [
+        RGBColor(232, 89, 12),
+        RGBColor(250, 176, 5),
+        RGBColor(134, 46, 156),
+        RGBColor(247, 131, 172),
+    ];
     const PEERS: [RGBColor; 4] = [
         RGBColor(76, 110, 245),
         RGBColor(18, 184, 134),
@@ -101,6 +107,20 @@ pub(super) fn colour(role: Role, who: &str, nth: usize) -> RGBColor {
 }
 
 impl Chart {
+    /// Writes the chart as a self-contained SVG file with a white background.
+    ///
+    /// # Errors
+    /// If the chart has no points, or cannot be drawn or written.
+    pub(crate) fn save(&self, path: &Path) -> Result<(), BenchError> {
+        let svg = self.svg()?;
+        let empty = || BenchError::Usage(format!("{} has no points", self.title));
+        let (root, body) = svg.split_once('>').ok_or_else(empty)?;
+        let head =
+            maud::html! { title { (self.title) } rect width="100%" height="100%" fill="white" {} };
+        let text = format!("{root}>\n{}{body}", head.into_string());
+        std::fs::write(path, text).tried(format!("writing {}", path.display()))
+    }
+
     /// Draws it.
     ///
     /// # Errors
@@ -185,15 +205,35 @@ impl Chart {
                 .label(line.name.clone())
                 .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], style));
         }
+        let points = self.lines.iter().flat_map(|line| &line.points);
+        let corner = emptiest_corner(&points.map(|p| chart.backend_coord(p)).collect::<Vec<_>>());
         chart
             .configure_series_labels()
-            .position(SeriesLabelPosition::LowerRight)
+            .position(corner)
             .background_style(WHITE.mix(0.85))
             .border_style(TRANSPARENT)
             .label_font(text(13))
             .draw()?;
         root.present()
     }
+}
+
+/// Returns the corner in which a legend covers the fewest of these pixels.
+fn emptiest_corner(points: &[(i32, i32)]) -> SeriesLabelPosition {
+    use SeriesLabelPosition::{LowerLeft, LowerRight, UpperLeft, UpperRight};
+    let (width, height) = (SIZE.0 as i32, SIZE.1 as i32);
+    let (left, right) = (0..width / 3, width * 2 / 3..width);
+    let (upper, lower) = (0..height / 3, height / 2..height);
+    let corners = [
+        (LowerRight, &right, &lower),
+        (UpperRight, &right, &upper),
+        (UpperLeft, &left, &upper),
+        (LowerLeft, &left, &lower),
+    ];
+    let emptiest = corners.into_iter().min_by_key(|(_, xs, ys)| {
+        points.iter().filter(|(x, y)| xs.contains(x) && ys.contains(y)).count()
+    });
+    emptiest.map_or(LowerRight, |(corner, ..)| corner)
 }
 
 #[cfg(test)]

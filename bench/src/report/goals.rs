@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use crate::logs::OURS_NEW;
 use crate::peers::Peer;
 
 use super::figures::{Better, Figure, Figures, Role, shown};
@@ -94,7 +95,11 @@ fn verdict(figures: &Figures, goal: &Goal) -> Option<Verdict> {
         })
     };
     // Two of ours may be asked the same thing.
-    let whose = if goal.who == Peer::Chainfire.name() { "ChainFire, " } else { "" };
+    let whose = if [Peer::Chainfire.name(), OURS_NEW].contains(&goal.who) {
+        format!("{}, ", goal.who)
+    } else {
+        String::new()
+    };
     Some(Verdict {
         what: format!("{whose}{}", goal.what),
         asked,

@@ -157,6 +157,7 @@ fn measure(line: &str, dir: &Path) -> Result<Found, BenchError> {
             figures(report.figures, report.verdicts)
         }
         Suite::Cluster(args) => suites::cluster::run(&args.plan()?)?.found(),
+        Suite::Scale(args) => suites::scale::sweep(&args)?.found(),
         Suite::Idle(args) => {
             let report = suites::scale::idle(&args)?;
             figures(report.figures, report.verdicts)

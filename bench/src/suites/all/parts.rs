@@ -24,7 +24,7 @@ impl Plan {
     }
 }
 
-pub(super) const PARTS: [Plan; 11] = [
+pub(super) const PARTS: [Plan; 12] = [
     Plan {
         title: "Hardware limits",
         words: "Upper bounds for any system on this machine: durable writes with direct I/O, \
@@ -86,7 +86,7 @@ pub(super) const PARTS: [Plan; 11] = [
             "cluster --target chainfire,etcd --clients 1,64 --pipeline 1 --seconds 2 --rounds 2",
         ],
         thorough: &[
-            "cluster --clients 1,256 --pipeline 1 --seconds 5 --rounds 5",
+            "cluster --clients 1,50,256 --pipeline 1 --seconds 5 --rounds 5",
             "cluster --clients 50 --pipeline 16 --seconds 5 --rounds 5",
             "cluster --op get --clients 50 --pipeline 1,16 --seconds 5 --rounds 5",
             "cluster --target chainfire,etcd --clients 1,64,256 --pipeline 1 --seconds 5 \
@@ -98,6 +98,14 @@ pub(super) const PARTS: [Plan; 11] = [
             "one per loop iteration, for any number of groups",
             "cargo test -p engine",
         )],
+    },
+    Plan {
+        title: "Active groups and data size",
+        words: "Writes to three replicas with 800 in flight, through the server and through the \
+                library API, as the number of groups, the data and the values grow.",
+        quick: &["scale --part groups --groups 6,3000 --access uniform --seconds 1 --rounds 1"],
+        thorough: &["scale --seconds 5 --rounds 3"],
+        proofs: &[],
     },
     Plan {
         title: "Latency at a fixed rate",

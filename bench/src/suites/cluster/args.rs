@@ -15,6 +15,7 @@ const EXAMPLES: &str = "Examples:
   bench cluster --target flaredb,redis --op get --json figures.json
   bench cluster --target all,redis-everysec,redis-cluster --op set,get
   bench cluster --target chainfire,etcd --clients 1,64,256 --pipeline 1
+  bench cluster --target replicated --clients 256 --pipeline 1,16
   bench cluster --op ycsb-a,ycsb-b,ycsb-c --access hot
   bench cluster --clients 256 --pipeline 1 --rate 5000,10000,20000,40000
   bench cluster --at 10.0.0.1:7001 --clients 500 --threads 8
@@ -30,12 +31,20 @@ enum TargetName {
     RedisEverysec,
     /// A Redis Cluster of three primaries with `appendfsync always` and no replicas.
     RedisCluster,
+    /// A Redis primary (7.2 or later) with two replicas, `appendfsync always` and WAITAOF.
+    RedisWaitaof,
+    /// The same with Valkey.
+    ValkeyWaitaof,
+    /// NATS JetStream (2.10 or later) with three replicas and `sync_interval: always`; set only.
+    Nats,
     /// Three etcd processes.
     Etcd,
     /// Three ChainFire processes.
     Chainfire,
     /// Same as `flaredb,redis,etcd`.
     All,
+    /// Same as `flaredb,redis-waitaof,valkey-waitaof,nats,etcd`.
+    Replicated,
 }
 
 /// `bench cluster`
@@ -103,19 +112,26 @@ impl ClusterArgs {
             TargetName::Redis | TargetName::Etcd => self.at.is_none(),
             _ => false,
         } && self.target.contains(&TargetName::All);
-        let wanted = |name| self.target.contains(&name) || all(name);
+        let replicated = |peer| {
+            (peer == Peer::Flaredb || Peer::REPLICATED.contains(&peer))
+                && self.target.contains(&TargetName::Replicated)
+        };
+        let wanted = |name, peer| self.target.contains(&name) || all(name) || replicated(peer);
         let peers = [
             (TargetName::Flaredb, Peer::Flaredb),
             (TargetName::Chainfire, Peer::Chainfire),
             (TargetName::Redis, Peer::Redis),
             (TargetName::RedisEverysec, Peer::RedisEverysec),
             (TargetName::RedisCluster, Peer::RedisCluster),
+            (TargetName::RedisWaitaof, Peer::RedisWaitaof),
+            (TargetName::ValkeyWaitaof, Peer::ValkeyWaitaof),
+            (TargetName::Nats, Peer::Nats),
             (TargetName::Etcd, Peer::Etcd),
         ];
         Ok(ClusterPlan {
             peers: peers
                 .into_iter()
-                .filter(|(name, _)| wanted(*name))
+                .filter(|(name, peer)| wanted(*name, *peer))
                 .map(|(_, peer)| peer)
                 .collect(),
             shapes: self.shapes(),
@@ -123,6 +139,7 @@ impl ClusterArgs {
             flaredb: FlaredbOptions {
                 binary: self.flaredb,
                 arguments: self.flaredb_args,
+                single: false,
                 at: self.at,
             },
             load: self.load,

@@ -53,7 +53,7 @@ fn is_lone_write(shape: Shape) -> bool {
 }
 
 /// What is asked of ours under the loads that were measured.
-pub(super) fn goals(runs: &[Run]) -> Vec<Goal> {
+pub(super) fn goals(runs: &[Run], figures: &Figures) -> Vec<Goal> {
     let (flaredb, chainfire) = (Peer::Flaredb.name(), Peer::Chainfire.name());
     let (redis, etcd) = (Peer::Redis.name(), Peer::Etcd.name());
     let mut goals = Vec::new();
@@ -66,22 +66,57 @@ pub(super) fn goals(runs: &[Run]) -> Vec<Goal> {
             });
         };
         match (shape.workload, shape.clients, shape.depth) {
-            (Workload::Set, 1, 1) => {
-                ask(flaredb, ", p50", 1.0, DURABLE_TRIPS);
-                ask(chainfire, ", p50", 1.0, etcd);
-            }
+            (Workload::Set, 1, 1) => ask(chainfire, ", p50", 1.0, etcd),
+            (Workload::Set, 50, 1) => ask(flaredb, ", p99", 2.0, redis),
             (Workload::Set, 64.., 1) => {
                 ask(flaredb, "", 2.0, etcd);
                 ask(flaredb, ", p99", 0.5, etcd);
                 ask(chainfire, "", 2.0, etcd);
             }
             (Workload::Set, _, 2..) => {
-                ask(flaredb, "", 1.0, redis);
+                ask(flaredb, "", 1.2, redis);
+                ask(flaredb, ", cost", 0.8, redis);
                 ask(flaredb, ", cost", 4.0, etcd);
             }
-            (Workload::Get, _, _) => ask(flaredb, "", 1.0, redis),
+            (Workload::Get, _, 2..) => ask(flaredb, "", 1.0, redis),
             _ => {}
+        }
+        if (shape.workload, shape.clients) == (Workload::Set, 256) {
+            // Without a pipeline, etcd already has this goal.
+            let best =
+                best_replicated(figures, shape).filter(|best| *best != etcd || shape.depth > 1);
+            if let Some(best) = best {
+                ask(flaredb, "", 2.0, best);
+            }
         }
     }
     goals
+}
+
+/// Returns the name of the replicated peer with the highest rate under a load.
+fn best_replicated(figures: &Figures, shape: Shape) -> Option<&'static str> {
+    let rate =
+        |peer: Peer| Some((peer.name(), figures.of(&shape.to_string(), peer.name())?.median()));
+    let rates = Peer::REPLICATED.into_iter().filter_map(rate);
+    rates.max_by(|a, b| a.1.total_cmp(&b.1)).map(|(name, _)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_best_replicated_peer_excludes_unreplicated_ones() {
+        let shape = Shape { workload: Workload::Set, clients: 256, depth: 1, rate: None };
+        let mut figures = Figures::default();
+        for (peer, rate) in [(Peer::Redis, 9.0), (Peer::Nats, 2.0), (Peer::ValkeyWaitaof, 3.0)] {
+            figures.add(
+                shape.to_string(),
+                (Role::Peer, peer.name()),
+                ("", Better::More),
+                vec![rate],
+            );
+        }
+        assert_eq!(best_replicated(&figures, shape), Some(Peer::ValkeyWaitaof.name()));
+    }
 }

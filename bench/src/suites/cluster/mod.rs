@@ -112,7 +112,7 @@ pub(crate) fn run(plan: &ClusterPlan) -> Result<ClusterReport, BenchError> {
         println!("no result: {invalid}");
     }
     let figures = figures::of(&runs, &disk, &loopback);
-    let verdicts = judge(&figures, &figures::goals(&runs));
+    let verdicts = judge(&figures, &figures::goals(&runs, &figures));
     print_goals(&verdicts);
     Ok(ClusterReport { machine, disk, loopback, runs, invalid, figures, verdicts })
 }
@@ -139,6 +139,10 @@ fn measure(
     let mut filled = false;
     for &shape in &plan.shapes {
         let what = format!("{:<26} {shape}", peer.title());
+        if peer == Peer::Nats && shape.workload.reads() {
+            println!("round {round}  {what:<54} skipped: only writes are measured");
+            continue;
+        }
         let there = filled || !shape.workload.reads();
         let run = running.steadily(|running| {
             if !there {

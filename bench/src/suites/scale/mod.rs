@@ -1,12 +1,15 @@
-//! `bench idle` and `bench failover`: many groups on three nodes on loopback.
+//! `bench scale`, `bench idle` and `bench failover`: many groups on three nodes on loopback.
 //!
-//! Each node is a child `bench` process that runs the engine with empty state machines, so the
-//! number of groups is not limited by the number of hash slots.
+//! Each library node is a child `bench` process that runs the engine with its own state machines,
+//! so the number of groups is not limited by the number of hash slots.
 
 mod failover;
 mod idle;
 mod node;
 mod nodes;
+mod store;
+mod sweep;
+mod writer;
 
 use std::path::PathBuf;
 
@@ -15,6 +18,7 @@ use clap::Args;
 pub(crate) use failover::run as failover;
 pub(crate) use idle::run as idle;
 pub(crate) use node::{NodeArgs, run as node};
+pub(crate) use sweep::{ScaleArgs, run as sweep};
 
 /// `bench idle`
 #[derive(Debug, Args)]

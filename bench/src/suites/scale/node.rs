@@ -1,5 +1,5 @@
-//! The node child process. It runs the engine with empty state machines, reads commands from
-//! standard input and replies with lines of JSON.
+//! The node child process. It runs the engine, reads commands from standard input and replies
+//! with lines of JSON.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write};
@@ -12,6 +12,8 @@ use engine::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::store::Store;
+use super::writer::Writer;
 use crate::error::{BenchError, Tried};
 use crate::process::local;
 
@@ -33,6 +35,9 @@ pub(crate) struct NodeArgs {
     /// Data directory.
     #[arg(long)]
     dir: PathBuf,
+    /// Store the written values instead of running empty state machines.
+    #[arg(long)]
+    store: bool,
 }
 
 /// What a node says of itself.
@@ -73,13 +78,15 @@ impl StateMachine for Nothing {
 pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
     let refused = |error| BenchError::Usage(format!("failed to start the node: {error}"));
     let began = Instant::now();
+    let store = args.store;
     let engine = Engine::builder(config(args))
-        .state_machine(|_| Box::new(Nothing))
+        .state_machine(move |_| if store { Box::<Store>::default() } else { Box::new(Nothing) })
         .start()
         .map_err(refused)?;
     let start_millis = began.elapsed().as_millis() as u64;
     let view = engine.view();
     let (stdin, mut stdout) = (std::io::stdin(), std::io::stdout());
+    let mut writer: Option<Writer> = None;
     for line in stdin.lock().lines() {
         let line = line.tried("reading a command from standard input")?;
         let answer = match line.split_once(' ') {
@@ -90,6 +97,14 @@ pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
                 say(&mut stdout, &orphans.len())?;
                 to_json(&watch(&view, dead, orphans))?
             }
+            Some(("write", job)) => {
+                let job = serde_json::from_str(job)
+                    .map_err(|error| BenchError::Usage(error.to_string()))?;
+                writer = Some(Writer::start(&engine, &job)?);
+                to_json(&())?
+            }
+            None if line == "progress" => to_json(&writer.as_ref().map(Writer::take_progress))?,
+            None if line == "stop" => to_json(&writer.take().map(drop))?,
             _ => to_json(&stats(&view, start_millis))?,
         };
         writeln!(stdout, "{answer}").tried("writing a reply")?;

@@ -1,6 +1,6 @@
 //! Starts and queries the three node child processes.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -61,9 +61,11 @@ impl Node {
 
     /// Memory that the process has in use, in bytes.
     pub(super) fn resident_bytes(&self) -> u64 {
-        let statm = fs::read_to_string(format!("/proc/{}/statm", self.child.id()));
-        let pages = statm.unwrap_or_default().split(' ').nth(1).and_then(|n| n.parse().ok());
-        pages.unwrap_or(0_u64) * 4096
+        machine::resident_bytes(self.child.id())
+    }
+
+    pub(super) fn written_bytes(&self) -> u64 {
+        machine::written_bytes(self.child.id())
     }
 }
 
@@ -80,6 +82,7 @@ impl Drop for Node {
 pub(super) struct Nodes {
     pub(super) nodes: Vec<Node>,
     groups: u64,
+    store: bool,
     folder: PathBuf,
     ports: Vec<u16>,
 }
@@ -87,8 +90,17 @@ pub(super) struct Nodes {
 impl Nodes {
     /// Starts three nodes with so many groups, and waits until they run.
     pub(super) fn start(folder: &Path, groups: u64) -> Result<Self, BenchError> {
+        Self::launch(folder, groups, false)
+    }
+
+    /// Like [`Nodes::start`], but the state machines store what is written.
+    pub(super) fn start_with_store(folder: &Path, groups: u64) -> Result<Self, BenchError> {
+        Self::launch(folder, groups, true)
+    }
+
+    fn launch(folder: &Path, groups: u64, store: bool) -> Result<Self, BenchError> {
         let (folder, ports) = (folder.to_owned(), free_ports(NODES)?);
-        let mut cluster = Self { nodes: Vec::new(), groups, folder, ports };
+        let mut cluster = Self { nodes: Vec::new(), groups, store, folder, ports };
         for at in 0..NODES {
             let node = cluster.spawn(at)?;
             cluster.nodes.push(node);
@@ -108,6 +120,7 @@ impl Nodes {
         command.arg("node").arg("--id").arg((at + 1).to_string());
         command.arg("--ports").arg(ports.join(",")).arg("--groups").arg(self.groups.to_string());
         command.arg("--dir").arg(self.folder.join(format!("node{at}")));
+        command.args(self.store.then_some("--store"));
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(file);
         let mut child = pipes.spawn().tried("starting a node")?;
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
@@ -131,6 +144,15 @@ impl Nodes {
 
     pub(super) fn stats(&mut self) -> Result<Vec<Stats>, BenchError> {
         self.nodes.iter_mut().map(Node::stats).collect()
+    }
+
+    /// Sends a command to all nodes at once and returns their replies.
+    pub(super) fn ask_all<T: DeserializeOwned>(
+        &mut self,
+        what: &str,
+    ) -> Result<Vec<T>, BenchError> {
+        self.nodes.iter_mut().try_for_each(|node| node.ask(what))?;
+        self.nodes.iter_mut().map(Node::answer).collect()
     }
 
     /// Waits until all groups are led and no group says anything of its own any more. Returns when

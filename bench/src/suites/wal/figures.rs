@@ -3,7 +3,7 @@
 use super::recovery::{self, Reopened};
 use super::sample::{Cell, Figure, Sample, cells, figures, middle};
 use super::table::shape;
-use crate::logs::{self, DISK, OKAYWAL, OURS, RAFT_ENGINE};
+use crate::logs::{self, DISK, OKAYWAL, OURS, OURS_NEW, RAFT_ENGINE};
 use crate::report::{Asked, Better, Figures, Goal, Role};
 
 /// Batches from this size on are large, in bytes.
@@ -57,7 +57,6 @@ impl Found {
             1 => {
                 self.ask(&rate, Asked::Times(0.9, DISK));
                 self.ask(&rate, Asked::Times(1.2, RAFT_ENGINE));
-                self.ask(&p50, Asked::Figure(100.0));
             }
             16 => {
                 self.ask(&rate, Asked::Times(3.0, RAFT_ENGINE));
@@ -70,8 +69,8 @@ impl Found {
         if shape(cell).bytes >= LARGE_BATCH {
             self.ask(&rate, Asked::Times(0.85, DISK));
         }
-        if (outstanding, payload) == (1024, 4096) {
-            self.ask(&rate, Asked::Figure(2.5e9 / 4096.0));
+        if (outstanding, payload) == (16, 4096) {
+            self.goals.push(Goal { what: rate, who: OURS_NEW, asked: Asked::Times(0.7, OURS) });
         }
     }
 
@@ -103,7 +102,6 @@ impl Found {
                 let who = (role(system.name), system.name);
                 self.figures.add(what, who, ("ms", Better::Less), longest);
             }
-            self.ask(what, Asked::Figure(5.0));
         }
     }
 
@@ -122,41 +120,20 @@ impl Found {
         each(&warm, seconds, false, Reopened::per_gib);
         each(&reads, rate, false, |r| r.look.reads_per_second);
         each(&index, ("B per entry", Better::Less), true, Reopened::index_bytes);
-        let Some(Openings { per_gib, beside, reads_per_second }) = Openings::asked(payload) else {
-            return;
+        let beside_raft_engine = match payload {
+            128 => 0.33,
+            1024 => 0.5,
+            4096 => 1.0,
+            _ => return,
         };
-        self.ask(&cold, Asked::Figure(per_gib));
-        self.ask(&cold, Asked::Times(beside, RAFT_ENGINE));
-        self.ask(&warm, Asked::Figure(1.0));
+        self.ask(&cold, Asked::Times(beside_raft_engine, RAFT_ENGINE));
         if payload >= 1024 {
             self.ask(&cold, Asked::Times(1.25, DISK));
         }
-        self.ask(&reads, Asked::Figure(reads_per_second));
         self.ask(&reads, Asked::Times(4.0, RAFT_ENGINE));
         if payload == 128 {
             self.ask(&index, Asked::Figure(12.0));
         }
-    }
-}
-
-/// What is asked of opening a log of entries of one size.
-struct Openings {
-    /// Seconds for a GiB that is not in memory.
-    per_gib: f64,
-    /// The same beside raft-engine's.
-    beside: f64,
-    reads_per_second: f64,
-}
-
-impl Openings {
-    fn asked(payload: usize) -> Option<Self> {
-        let (per_gib, beside, reads_per_second) = match payload {
-            128 => (1.0, 0.33, 1e6),
-            1024 => (0.55, 0.5, 1e6),
-            4096 => (0.5, 1.0, 5e5),
-            _ => return None,
-        };
-        Some(Self { per_gib, beside, reads_per_second })
     }
 }
 
@@ -197,7 +174,8 @@ mod tests {
     fn the_longest_wait_of_any_round_counts() {
         let cell = Cell { outstanding: 16, payload: 4096 };
         let samples = [example(OURS, cell, 1, 4_000.0), example(OURS, cell, 2, 400.0)];
-        let verdicts = verdicts(&[], &samples);
-        assert_eq!((verdicts[0].ours.as_str(), verdicts[0].reached), ("10.0 ms", Some(false)));
+        let found = Found::new(&[], &samples, &[]);
+        assert_eq!(found.figures.0[0].rounds, [10.0]);
+        assert!(found.goals.is_empty());
     }
 }

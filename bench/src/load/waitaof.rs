@@ -1,0 +1,107 @@
+//! Replicated writes to Redis or Valkey: a batch counts once it is durable on two of three servers.
+
+use std::mem;
+
+use super::checked::Resp;
+use super::resp::{Reply, command, parse};
+use super::wire::{Decoded, Op, Wire};
+use crate::error::BenchError;
+
+/// One connection to a primary, with at most one batch in flight.
+#[derive(Debug)]
+pub(super) struct WaitAof {
+    resp: Resp,
+    /// Whether the batch being encoded contains a write.
+    has_write: bool,
+    /// Whether the batch in flight ends with WAIT and WAITAOF.
+    is_waiting: bool,
+    /// The replies that are withheld until WAITAOF returns.
+    held: Decoded,
+}
+
+impl WaitAof {
+    pub(super) fn new(resp: Resp) -> Self {
+        Self { resp, has_write: false, is_waiting: false, held: Decoded::default() }
+    }
+}
+
+impl Wire for WaitAof {
+    fn greet(&mut self, _: &mut Vec<u8>) {}
+
+    fn encode(&mut self, op: Op, keys: &[&[u8]], out: &mut Vec<u8>) {
+        self.has_write |= !matches!(op, Op::Get | Op::GetPair);
+        self.resp.encode(op, keys, out);
+    }
+
+    fn end_batch(&mut self, out: &mut Vec<u8>) {
+        self.is_waiting = mem::take(&mut self.has_write);
+        if self.is_waiting {
+            // A replica answers the first request for its offsets before it has flushed, and then
+            // reports only once a second. After WAIT, the request of WAITAOF finds the flush done.
+            command(&[b"WAIT", b"1", b"0"], out);
+            command(&[b"WAITAOF", b"1", b"1", b"0"], out);
+        }
+    }
+
+    fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<Decoded, BenchError> {
+        if !self.is_waiting {
+            return self.resp.decode(input, out);
+        }
+        let Decoded { consumed, answers, errors } = self.resp.decode_in_flight(input)?;
+        self.held.answers += answers;
+        self.held.errors.extend(errors);
+        let rest = if self.resp.is_idle() { confirmation(&input[consumed..])? } else { None };
+        let Some(length) = rest else {
+            return Ok(Decoded { consumed, ..Decoded::default() });
+        };
+        self.is_waiting = false;
+        Ok(Decoded { consumed: consumed + length, ..mem::take(&mut self.held) })
+    }
+}
+
+/// Checks the replies to WAIT and WAITAOF and returns their length, or `None` if incomplete.
+fn confirmation(input: &[u8]) -> Result<Option<usize>, BenchError> {
+    let Some((_, first)) = parse(input, 0)? else { return Ok(None) };
+    let Some((flushed, second)) = parse(&input[first..], 0)? else { return Ok(None) };
+    match &flushed {
+        Reply::List(counts) if matches!(counts[..], [Reply::Integer(1), Reply::Integer(1..)]) => {
+            Ok(Some(first + second))
+        }
+        _ => Err(BenchError::Answer(format!("WAITAOF: {flushed:?}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn batch(ops: &[Op]) -> WaitAof {
+        let mut wire = WaitAof::new(Resp::new(b"abc", false));
+        ops.iter().for_each(|op| wire.encode(*op, &[b"k"], &mut Vec::new()));
+        wire.end_batch(&mut Vec::new());
+        wire
+    }
+
+    #[test]
+    fn writes_count_only_after_waitaof() {
+        let input = b"+OK\r\n+OK\r\n:1\r\n*2\r\n:1\r\n:2\r\n";
+        for end in 0..input.len() {
+            let mut wire = batch(&[Op::Set, Op::Set]);
+            let first = wire.decode(&input[..end], &mut Vec::new()).unwrap();
+            let second = wire.decode(&input[first.consumed..], &mut Vec::new()).unwrap();
+            assert_eq!((first.answers, second.answers), (0, 2));
+            assert_eq!(first.consumed + second.consumed, input.len());
+        }
+    }
+
+    #[test]
+    fn a_write_without_a_durable_replica_is_an_error() {
+        let input = b"+OK\r\n:1\r\n*2\r\n:1\r\n:0\r\n";
+        assert!(batch(&[Op::Set]).decode(input, &mut Vec::new()).is_err());
+    }
+
+    #[test]
+    fn reads_do_not_wait() {
+        assert_eq!(batch(&[Op::Get]).decode(b"$3\r\nabc\r\n", &mut Vec::new()).unwrap().answers, 1);
+    }
+}

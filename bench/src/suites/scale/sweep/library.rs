@@ -1,0 +1,105 @@
+//! The sweeps' measurements of the engine as a library.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use hdrhistogram::Histogram;
+
+use super::super::nodes::{NODES, Node, Nodes, sum};
+use super::super::writer::{Job, Progress};
+use super::point::{Counters, Point, Run, System};
+use super::{CLIENTS, PIPELINE, ScaleArgs};
+use crate::error::BenchError;
+use crate::load::{Access, histogram};
+use crate::process::Scratch;
+
+/// A write fails if its leader moves, so a failed job is repeated.
+const ATTEMPTS: usize = 3;
+const FILL_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(50);
+
+/// Starts and fills one cluster, and measures these points on it.
+pub(super) fn measure(args: &ScaleArgs, points: &[Point]) -> Result<Vec<Run>, BenchError> {
+    let scratch = Scratch::new(&args.dir, "scale")?;
+    let mut nodes = Nodes::start_with_store(scratch.path(), points[0].groups)?;
+    at_rest(&mut nodes, |nodes| fill(nodes, points[0]))?;
+    points.iter().map(|&point| at_rest(&mut nodes, |nodes| run(args, nodes, point))).collect()
+}
+
+/// Runs a job once all groups have quiesced, and stops its writes afterwards.
+fn at_rest<T>(
+    nodes: &mut Nodes,
+    job: impl Fn(&mut Nodes) -> Result<T, BenchError>,
+) -> Result<T, BenchError> {
+    let mut attempt = 1;
+    loop {
+        nodes.rest()?;
+        let result = job(nodes);
+        nodes.ask_all::<()>("stop")?;
+        match result {
+            Err(BenchError::Answer(error)) if attempt < ATTEMPTS => {
+                println!("  repeating: {error}")
+            }
+            result => return result,
+        }
+        attempt += 1;
+    }
+}
+
+fn start(nodes: &mut Nodes, point: Point, access: Option<Access>) -> Result<(), BenchError> {
+    let Point { keys, value_bytes, .. } = point;
+    let job = Job { keys, value_bytes, access, in_flight: (CLIENTS * PIPELINE).div_ceil(NODES) };
+    nodes.ask_all::<()>(&format!("write {}", serde_json::json!(job))).map(drop)
+}
+
+/// Returns the latencies since the previous call, and whether all nodes have finished.
+fn progress(nodes: &mut Nodes) -> Result<(Histogram<u64>, bool), BenchError> {
+    let (mut latency, mut all_done) = (histogram()?, true);
+    for Progress { latencies, error, is_done } in nodes.ask_all("progress")? {
+        if let Some(error) = error {
+            return Err(BenchError::Answer(error));
+        }
+        latencies.into_iter().for_each(|(nanos, count)| latency.saturating_record_n(nanos, count));
+        all_done &= is_done;
+    }
+    Ok((latency, all_done))
+}
+
+fn fill(nodes: &mut Nodes, point: Point) -> Result<(), BenchError> {
+    start(nodes, point, None)?;
+    let (started, mut written, mut is_done) = (Instant::now(), 0, false);
+    while !is_done && started.elapsed() < FILL_TIMEOUT {
+        thread::sleep(POLL);
+        let (latency, all_done) = progress(nodes)?;
+        (written, is_done) = (written + latency.len(), all_done);
+    }
+    if written < point.keys {
+        return Err(BenchError::Answer(format!(
+            "only {written} of {} keys were written",
+            point.keys
+        )));
+    }
+    Ok(())
+}
+
+fn run(args: &ScaleArgs, nodes: &mut Nodes, point: Point) -> Result<Run, BenchError> {
+    let plan = args.plan(point);
+    start(nodes, point, Some(point.access))?;
+    thread::sleep(plan.warmup);
+    let (before, started) = (counters(nodes)?, Instant::now());
+    progress(nodes)?;
+    thread::sleep(plan.measured);
+    let (after, seconds) = (counters(nodes)?, started.elapsed().as_secs_f64());
+    let (latency, _) = progress(nodes)?;
+    Run::new((System::Library, point), &latency, seconds, [before, after])
+}
+
+fn counters(nodes: &mut Nodes) -> Result<Counters, BenchError> {
+    let stats = nodes.ask_all("stats")?;
+    Ok(Counters {
+        cpu_seconds: nodes.nodes.iter().map(Node::cpu_seconds).sum(),
+        disk_bytes: nodes.nodes.iter().map(Node::written_bytes).sum(),
+        wire_bytes: sum(&stats, "lane_bytes_sent"),
+        messages: sum(&stats, "messages_sent"),
+    })
+}
