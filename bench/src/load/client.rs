@@ -136,7 +136,7 @@ impl Driver<'_> {
             let id = self.clients.len() * self.per_client + place;
             connections.push(open(
                 address,
-                wire(self.target.dialect, self.plan),
+                wire(self.target.dialect, self.plan, number),
                 &self.epoll,
                 id as u64,
             )?);

@@ -11,17 +11,20 @@ use crate::error::BenchError;
 #[derive(Debug)]
 pub(super) struct WaitAof {
     resp: Resp,
+    /// Whether WAIT precedes WAITAOF. A replica's first report of a write lacks the flushed offset,
+    /// and it reports again only when asked or after a second. WAIT makes the primary ask twice.
+    asks_twice: bool,
     /// Whether the batch being encoded contains a write.
     has_write: bool,
-    /// Whether the batch in flight ends with WAIT and WAITAOF.
+    /// Whether the batch in flight ends with WAITAOF.
     is_waiting: bool,
     /// The replies that are withheld until WAITAOF returns.
     held: Decoded,
 }
 
 impl WaitAof {
-    pub(super) fn new(resp: Resp) -> Self {
-        Self { resp, has_write: false, is_waiting: false, held: Decoded::default() }
+    pub(super) fn new(resp: Resp, asks_twice: bool) -> Self {
+        Self { resp, asks_twice, has_write: false, is_waiting: false, held: Decoded::default() }
     }
 }
 
@@ -36,9 +39,9 @@ impl Wire for WaitAof {
     fn end_batch(&mut self, out: &mut Vec<u8>) {
         self.is_waiting = mem::take(&mut self.has_write);
         if self.is_waiting {
-            // A replica answers the first request for its offsets before it has flushed, and then
-            // reports only once a second. After WAIT, the request of WAITAOF finds the flush done.
-            command(&[b"WAIT", b"1", b"0"], out);
+            if self.asks_twice {
+                command(&[b"WAIT", b"1", b"0"], out);
+            }
             command(&[b"WAITAOF", b"1", b"1", b"0"], out);
         }
     }
@@ -50,7 +53,11 @@ impl Wire for WaitAof {
         let Decoded { consumed, answers, errors } = self.resp.decode_in_flight(input)?;
         self.held.answers += answers;
         self.held.errors.extend(errors);
-        let rest = if self.resp.is_idle() { confirmation(&input[consumed..])? } else { None };
+        let rest = if self.resp.is_idle() {
+            confirmation(&input[consumed..], self.asks_twice)?
+        } else {
+            None
+        };
         let Some(length) = rest else {
             return Ok(Decoded { consumed, ..Decoded::default() });
         };
@@ -59,9 +66,10 @@ impl Wire for WaitAof {
     }
 }
 
-/// Checks the replies to WAIT and WAITAOF and returns their length, or `None` if incomplete.
-fn confirmation(input: &[u8]) -> Result<Option<usize>, BenchError> {
-    let Some((_, first)) = parse(input, 0)? else { return Ok(None) };
+/// Checks the replies after a batch and returns their length, or `None` if they are incomplete.
+fn confirmation(input: &[u8], has_wait: bool) -> Result<Option<usize>, BenchError> {
+    let first = if has_wait { parse(input, 0)?.map(|(_, length)| length) } else { Some(0) };
+    let Some(first) = first else { return Ok(None) };
     let Some((flushed, second)) = parse(&input[first..], 0)? else { return Ok(None) };
     match &flushed {
         Reply::List(counts) if matches!(counts[..], [Reply::Integer(1), Reply::Integer(1..)]) => {
@@ -76,7 +84,7 @@ mod tests {
     use super::*;
 
     fn batch(ops: &[Op]) -> WaitAof {
-        let mut wire = WaitAof::new(Resp::new(b"abc", false));
+        let mut wire = WaitAof::new(Resp::new(b"abc", false), true);
         ops.iter().for_each(|op| wire.encode(*op, &[b"k"], &mut Vec::new()));
         wire.end_batch(&mut Vec::new());
         wire

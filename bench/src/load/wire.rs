@@ -62,14 +62,15 @@ pub(crate) trait Wire {
     fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<Decoded, BenchError>;
 }
 
-/// A fresh connection's protocol.
-pub(crate) fn wire(dialect: Dialect, plan: &Plan) -> Box<dyn Wire> {
+/// Returns the protocol of a new connection of the client with this number.
+pub(crate) fn wire(dialect: Dialect, plan: &Plan, client: usize) -> Box<dyn Wire> {
     let value = vec![b'x'; plan.value_bytes];
     // YCSB D may read a key before its insert has been applied.
     let resp = || Resp::new(&value, plan.workload == Workload::YcsbD);
     match dialect {
         Dialect::Resp => Box::new(resp()),
-        Dialect::RespWaitAof => Box::new(WaitAof::new(resp())),
+        // In a closed loop, the requests of one client keep the offsets current for all.
+        Dialect::RespWaitAof => Box::new(WaitAof::new(resp(), client == 0 || plan.rate.is_some())),
         Dialect::Nats => Box::new(Publisher::new(value)),
         Dialect::Etcd => Box::new(Grpc::new(value)),
     }
