@@ -66,10 +66,8 @@ impl ScaleReport {
     pub(super) fn add_runs(&mut self, what: &str, round: u64, runs: Result<Vec<Run>, BenchError>) {
         for run in self.valid(what, runs).into_iter().flatten() {
             let Run { system, point, per_second, p99_millis, .. } = run;
-            let point = point.to_string();
-            println!(
-                "round {round}  {system:<8} {point:<44} {per_second:>9.0}/s  p99 {p99_millis:>7.2} ms"
-            );
+            let what = format!("round {round}  {system:<8} {point}");
+            println!("{what:<62} {per_second:>9.0}/s  p99 {p99_millis:>7.2} ms");
             self.runs.push(Run { round, ..run });
         }
     }
