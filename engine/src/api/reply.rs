@@ -116,8 +116,8 @@ impl ReplyTo {
         Some(Pipeline { source: self.connection()?, id })
     }
 
-    /// Whether the shard itself has sent the request. It has few of these in flight, and they may be
-    /// needed to complete the others, so no budget applies.
+    /// Whether the shard itself has sent the request. It has few of these in flight, and they may
+    /// be needed to complete the others, so no budget applies.
     pub(crate) fn is_mail(&self) -> bool {
         matches!(self, Self::Shard { caller: Caller::Mail { .. }, .. })
     }

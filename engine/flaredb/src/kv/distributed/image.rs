@@ -36,8 +36,8 @@ impl Partition {
         record.filter(|record| self.is_live(record, self.clock.now))
     }
 
-    /// Returns the image of a key at a time, with its deadlines moved by `shift` milliseconds. Returns
-    /// `None` if it exceeds `bytes_max`.
+    /// Returns the image of a key at a time, with its deadlines moved by `shift` milliseconds.
+    /// Returns `None` if it exceeds `bytes_max`.
     pub(super) fn image(
         &self,
         key: &[u8],
