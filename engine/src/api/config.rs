@@ -51,9 +51,10 @@ pub struct EngineConfig {
     /// Soft limit on the WAL size of a shard, in bytes. Above it, live entries are compacted as
     /// fast as the WAL is written; writes are not rejected. Default: no limit.
     pub log_space_bytes_max: u64,
-    /// Bytes of log that a group applies between snapshots. The log is retained back to the
-    /// previous snapshot, so a busy group uses up to about three times this much WAL. Default: 64
-    /// MiB.
+    /// Bytes of log that a group applies between snapshots, or the size of its last snapshot if
+    /// that is larger. The log is retained back to the previous snapshot, so a busy group uses up
+    /// to about three times as much WAL. The small groups of a shard take snapshots sooner once
+    /// they have 16 times this much log together. Default: 64 MiB.
     pub snapshot_log_bytes: u64,
     /// The maximum rate at which each shard sends snapshots to followers. Default: 256 MiB/s.
     pub snapshot_bytes_per_second: u64,

@@ -214,6 +214,7 @@ impl<S: Storage> Shard<S> {
             applied,
             snapshot: applied.index,
             log_bytes: 0,
+            snapshot_kib: 0,
             writes: Queue::default(),
             reads_open: VecDeque::new(),
             reads_asked: Queue::default(),

@@ -62,6 +62,8 @@ pub(crate) struct Replica {
     pub(super) snapshot: Index,
     /// Bytes of log applied since the last snapshot began.
     pub(super) log_bytes: u64,
+    /// The size of the last snapshot, in KiB.
+    pub(super) snapshot_kib: u32,
     /// Sorted by index, then term: writes from several terms may wait at one index.
     pub(super) writes: Queue<WaitingWrite>,
     /// The reads received in this turn, which share one confirmation.

@@ -42,8 +42,8 @@ pub struct NodeConfig {
     /// Maximum command size, in bytes; at most 4 MiB. A quarter of `segment_bytes` applies instead
     /// if that is smaller. Default: 2 MiB.
     pub command_bytes_max: usize,
-    /// Bytes of commands applied between snapshots. After each snapshot, the log is purged up to
-    /// the previous one. Default: 64 MiB.
+    /// Bytes of commands applied between snapshots, or the size of the last snapshot if that is
+    /// larger. After each snapshot, the log is purged up to the previous one. Default: 64 MiB.
     pub snapshot_log_bytes: u64,
     /// WAL segment size, in bytes. Default: 64 MiB.
     pub segment_bytes: u64,

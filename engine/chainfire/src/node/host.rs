@@ -365,7 +365,7 @@ impl<M: StateMachine> Host<M> {
     fn handle_snapshot_event(&mut self, event: SnapshotEvent<M>) {
         match event {
             SnapshotEvent::Written(taken) => {
-                self.snapshot_job = None;
+                self.snapshot_schedule.ended(self.snapshot_job.take().filter(|_| taken.is_ok()));
                 let file = taken.as_ref().ok().map(|meta| self.io.snapshots.file(meta.last));
                 self.notify_snapshot_waiters(file.as_ref());
                 match taken {

@@ -190,6 +190,8 @@ pub(crate) fn next_chunk(machine: &mut impl StateMachine) -> (Vec<u8>, bool) {
 /// A snapshot in progress, which streams chunks from the state machine to the writer thread.
 pub(crate) struct SnapshotJob {
     chunks: Option<mpsc::Sender<Option<Vec<u8>>>>,
+    /// The size of the chunks so far.
+    bytes: u64,
 }
 
 impl SnapshotJob {
@@ -199,6 +201,7 @@ impl SnapshotJob {
         while let Some(permit) = self.chunks.as_ref().and_then(|chunks| chunks.try_reserve().ok()) {
             let chunk;
             (chunk, more) = next_chunk(machine);
+            self.bytes += chunk.len() as u64;
             permit.send(Some(chunk));
             if !more {
                 break;
@@ -272,7 +275,7 @@ impl<M: StateMachine> Snapshots<M> {
             // The node may have stopped.
             let _ = events.send(SnapshotEvent::Written(taken));
         });
-        SnapshotJob { chunks: Some(chunks) }
+        SnapshotJob { chunks: Some(chunks), bytes: 0 }
     }
 
     /// Starts sending the snapshot named by `message`.
@@ -415,11 +418,19 @@ pub(crate) struct SnapshotSchedule {
     applied_bytes: u64,
     /// Index of the last snapshot. The log is purged up to it once the next one is durable.
     kept: Index,
+    /// Size of the last snapshot. Waiting for as much log bounds the write amplification.
+    state_bytes: u64,
 }
 
 impl SnapshotSchedule {
     pub(crate) const fn is_due(&self, applied_bytes: u64, bytes_between: u64) -> bool {
-        applied_bytes - self.applied_bytes >= bytes_between
+        let log_bytes = applied_bytes - self.applied_bytes;
+        log_bytes >= bytes_between && log_bytes >= self.state_bytes
+    }
+
+    /// Records the size of a snapshot that has ended. A failed one is retried without that wait.
+    pub(crate) fn ended(&mut self, written: Option<SnapshotJob>) {
+        self.state_bytes = written.map_or(0, |job| job.bytes);
     }
 
     pub(crate) const fn begun(&mut self, applied_bytes: u64) {

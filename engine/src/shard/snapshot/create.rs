@@ -1,16 +1,15 @@
-//! Schedules snapshots and reads them from the state machine in chunks.
+//! Reads snapshots from the state machine in chunks.
 
-use raft_core::{GroupId, Index, LogId, PeerState, RaftCore, SnapshotMeta, Storage};
+use raft_core::{GroupId, Index, PeerState, RaftCore, SnapshotMeta, Storage};
 
 use super::jobs::SnapshotJob;
+use super::schedule::UNSUPPORTED;
 use crate::api::state_machine::CHUNK_BYTES;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
 
 /// Maximum chunks in flight to the snapshot worker.
 const CHUNKS_MAX: u32 = 2;
-/// A failed snapshot is retried after the log grows by the threshold divided by this number.
-const RETRY_PART: u64 = 16;
 
 /// A snapshot being taken.
 pub(super) struct Creating {
@@ -19,6 +18,8 @@ pub(super) struct Creating {
     index: Index,
     /// Chunks in flight to the snapshot worker.
     chunks: u32,
+    /// The size of the chunks so far.
+    bytes: u64,
     /// The state machine has produced its last chunk.
     over: bool,
 }
@@ -31,35 +32,6 @@ impl Creating {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Records that `bytes` more bytes of log, up to `last`, are applied.
-    pub(in crate::shard) fn note_applied(&mut self, group: GroupId, last: LogId, bytes: u64) {
-        let (log_bytes_max, is_delayed) = (self.snapshots.log_bytes_max, self.cuts.retains(bytes));
-        if let Some(replica) = self.replica(group) {
-            replica.applied = last;
-            let before = replica.log_bytes;
-            replica.log_bytes = before.saturating_add(bytes);
-            if before < log_bytes_max && replica.log_bytes >= log_bytes_max && !is_delayed {
-                self.snapshots.due.push_back(group);
-            }
-        }
-        self.note_replayed(group, last, bytes);
-    }
-
-    /// Schedules a snapshot of the group, regardless of its log size.
-    pub(crate) fn want_snapshot(&mut self, group: GroupId) {
-        if !self.snapshots.due.contains(&group) {
-            self.snapshots.due.push_back(group);
-        }
-    }
-
-    /// Schedules the snapshots that a cut has delayed.
-    pub(in crate::shard) fn want_overdue_snapshots(&mut self) {
-        // `u64::MAX` marks a state machine without snapshots.
-        let overdue = self.snapshots.log_bytes_max..u64::MAX;
-        let groups = self.replicas().filter(|r| overdue.contains(&r.log_bytes)).map(|r| r.id);
-        Vec::from_iter(groups).into_iter().for_each(|group| self.want_snapshot(group));
-    }
-
     /// Advances the snapshot in progress, or starts the next one. Only one runs at a time, because
     /// a shard has one disk. Returns whether more work is ready.
     pub(in crate::shard) fn take_snapshots(&mut self, io: &mut impl Effects) -> bool {
@@ -83,9 +55,11 @@ impl<S: Storage> Shard<S> {
         };
         let mut piece = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
         let more = replica.machine.snapshot_piece(CHUNK_BYTES, &mut piece);
+        if let Some(creating) = &mut self.snapshots.creating {
+            (creating.bytes, creating.over) = (creating.bytes + piece.len() as u64, !more);
+        }
         io.snapshot(SnapshotJob::Piece(piece));
-        if let Some(creating) = self.snapshots.creating.as_mut().filter(|_| !more) {
-            creating.over = true;
+        if !more {
             io.snapshot(SnapshotJob::End);
         }
         more
@@ -102,7 +76,7 @@ impl<S: Storage> Shard<S> {
         // Bytes applied from here on count toward the next snapshot.
         replica.log_bytes = 0;
         if !replica.machine.begin_snapshot() {
-            replica.log_bytes = u64::MAX;
+            replica.log_bytes = UNSUPPORTED;
             return;
         }
         let core = self.raft.replica(group);
@@ -113,7 +87,7 @@ impl<S: Storage> Shard<S> {
         tracing::debug!(%group, %last, "snapshot started");
         io.snapshot(SnapshotJob::Begin { group, meta: SnapshotMeta { last, conf } });
         self.snapshots.creating =
-            Some(Creating { group, index: last.index, chunks: 0, over: false });
+            Some(Creating { group, index: last.index, chunks: 0, bytes: 0, over: false });
     }
 
     /// Aborts the snapshot in progress if it belongs to `group`.
@@ -123,11 +97,11 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Ends the snapshot in progress if it matches, and returns whether it did. Events of an
+    /// Ends the snapshot in progress if it matches, and returns its size. Events of an
     /// aborted snapshot may arrive after another has started.
-    fn finish_creating(&mut self, group: GroupId, index: Index) -> bool {
+    fn finish_creating(&mut self, group: GroupId, index: Index) -> Option<u64> {
         let ends = |creating: &mut Creating| (creating.group, creating.index) == (group, index);
-        self.snapshots.creating.take_if(ends).is_some()
+        self.snapshots.creating.take_if(ends).map(|creating| creating.bytes)
     }
 
     /// Records that the worker has written a chunk.
@@ -145,9 +119,8 @@ impl<S: Storage> Shard<S> {
         meta: &SnapshotMeta,
         io: &mut impl Effects,
     ) {
-        if !self.finish_creating(group, meta.last.index) {
-            return;
-        }
+        let Some(bytes) = self.finish_creating(group, meta.last.index) else { return };
+        self.schedule_next_snapshot(group, bytes);
         self.metrics.snapshots_taken.add(1);
         self.view.events().publish(Event::SnapshotTaken { group, last: meta.last });
         let Some(replica) = self.replica(group).filter(|r| !r.stopped) else {
@@ -175,15 +148,11 @@ impl<S: Storage> Shard<S> {
         sent.map(|peer| peer.next.prev()).fold(older, Index::min)
     }
 
-    /// Handles a failed snapshot and arranges an early retry: on a full disk, a snapshot may be the
-    /// only way to free space.
+    /// Handles a failed snapshot.
     pub(super) fn snapshot_not_taken(&mut self, group: GroupId, index: Index) {
-        if self.finish_creating(group, index) {
+        if self.finish_creating(group, index).is_some() {
             tracing::warn!(%group, "failed to write a snapshot; the log keeps growing");
-            let most = self.snapshots.log_bytes_max;
-            if let Some(replica) = self.replica(group) {
-                replica.log_bytes = replica.log_bytes.max(most - most / RETRY_PART);
-            }
+            self.schedule_snapshot_retry(group);
         }
     }
 }

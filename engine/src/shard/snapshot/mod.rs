@@ -1,7 +1,7 @@
 //! Snapshots, which allow a group's log to be compacted.
 //!
-//! [`create`] schedules snapshots and reads one chunk per turn from the state machine. [`install`]
-//! restores received snapshots and swaps them in. [`export`] serves snapshot files to operators.
+//! [`schedule`] decides when one is due, and [`create`] reads one chunk per turn from the state
+//! machine. [`install`] restores received snapshots, and [`export`] serves the files to operators.
 //! All file I/O runs as [`jobs`] on a worker thread per shard, so the shard never blocks on it.
 //! `transport::snapshots` sends snapshots to followers.
 
@@ -9,6 +9,7 @@ mod create;
 mod export;
 mod install;
 pub(super) mod jobs;
+mod schedule;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -27,8 +28,10 @@ pub(crate) type LocalFactory = dyn Fn(GroupId) -> Box<dyn StateMachine>;
 
 /// The snapshot state of a shard.
 pub(crate) struct Snapshots {
-    /// Bytes of applied log that trigger a snapshot.
+    /// Bytes of applied log that trigger a snapshot of a small state.
     pub(super) log_bytes_max: u64,
+    /// Bytes of log applied since the shared budget was checked.
+    unchecked_bytes: u64,
     /// Creates state machines. Required to install snapshots.
     pub(super) machines: Option<Rc<LocalFactory>>,
     /// Groups that are due for a snapshot.
@@ -48,6 +51,7 @@ impl Snapshots {
     pub(crate) fn new(log_bytes_max: u64) -> Self {
         Self {
             log_bytes_max,
+            unchecked_bytes: 0,
             machines: None,
             due: VecDeque::new(),
             creating: None,

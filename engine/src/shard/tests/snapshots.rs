@@ -247,3 +247,53 @@ fn operators_who_ask_for_too_many_parts_at_once_are_told_to_wait() {
     cluster.ask(0, 1000, Op::Admin(Box::new(part)));
     assert_eq!(cluster.outcome(0, 1000), None);
 }
+
+const MIB: u64 = 1 << 20;
+
+/// Pretends that `group` has applied a further entry of `bytes`. Returns the snapshots begun.
+fn apply_bytes(member: &mut Member, group: GroupId, bytes: u64) -> Vec<SnapshotMeta> {
+    let Member { shard, world, .. } = member;
+    let applied = shard.replica(group).unwrap().applied;
+    shard.note_applied(group, applied, bytes);
+    world.jobs.clear();
+    shard.take_snapshots(world);
+    let begun = world.jobs.iter().filter_map(|job| match job {
+        SnapshotJob::Begin { meta, .. } => Some(meta.clone()),
+        _ => None,
+    });
+    begun.collect()
+}
+
+#[test]
+fn a_large_state_waits_for_as_much_log_before_its_next_snapshot() {
+    let mut cluster = Cluster::led();
+    (1..=12).for_each(|ticket| cluster.ask(0, ticket, Op::Write(vec![1; 256 << 10].into())));
+    cluster.settle();
+    // The log of these writes has started a snapshot. A second one includes them all.
+    for ticket in 13..15 {
+        let Member { shard, world, .. } = &mut cluster.members[0];
+        let begun = world.jobs.iter().rev().find_map(|job| match job {
+            SnapshotJob::Begin { meta, .. } => Some(meta.clone()),
+            _ => None,
+        });
+        shard.snapshot_news(SnapshotEvent::Taken { group: GROUP, meta: begun.unwrap() }, world);
+        cluster.write(0, ticket);
+        cluster.settle();
+    }
+    assert_eq!(apply_bytes(&mut cluster.members[0], GROUP, 2 * MIB), []);
+    assert_eq!(apply_bytes(&mut cluster.members[0], GROUP, MIB).len(), 1);
+}
+
+#[test]
+fn small_groups_share_a_budget_of_log() {
+    let mut cluster = Cluster::led();
+    let member = &mut cluster.members[0];
+    // Each of these stays below its own threshold. They have no Raft core, and so take no snapshot.
+    let others = (10..42).map(GroupId);
+    for group in others.clone() {
+        member.shard.add(group, false, LogId::default(), Box::new(Journal::default()));
+    }
+    assert_eq!(apply_bytes(member, GROUP, MIB - 1000), []);
+    let begun = others.map(|group| apply_bytes(member, group, MIB / 2).len());
+    assert_eq!(Vec::from_iter(begun).iter().position(|begun| *begun == 1), Some(30));
+}

@@ -1,0 +1,120 @@
+//! Decides which groups are due for a snapshot.
+//!
+//! A snapshot costs as much as the state is large, so a group waits for at least that much log.
+//! This bounds the write amplification. Many small groups share one budget instead of each having
+//! its own, which bounds the WAL and its replay.
+
+use std::cmp::Reverse;
+
+use raft_core::{GroupId, LogId, Storage};
+
+use crate::shard::Shard;
+use crate::shard::replica::Replica;
+
+/// The groups of a shard that have more log than state share this many times `snapshot_log_bytes`.
+const SHARED_FACTOR: u64 = 16;
+/// A failed snapshot is retried after the log grows by the threshold divided by this number.
+const RETRY_PART: u64 = 16;
+/// The `log_bytes` of a state machine without snapshots.
+pub(super) const UNSUPPORTED: u64 = u64::MAX;
+
+impl Replica {
+    /// The size of the newest snapshot that this replica has taken since its start.
+    fn state_bytes(&self) -> u64 {
+        u64::from(self.snapshot_kib) << 10
+    }
+
+    fn set_state_bytes(&mut self, bytes: u64) {
+        self.snapshot_kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX);
+    }
+
+    /// The log that makes it due on its own.
+    fn log_bytes_max(&self, configured: u64) -> u64 {
+        configured.max(self.state_bytes())
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// Records that `bytes` more bytes of log, up to `last`, are applied.
+    pub(in crate::shard) fn note_applied(&mut self, group: GroupId, last: LogId, bytes: u64) {
+        let (configured, is_delayed) = (self.snapshots.log_bytes_max, self.cuts.retains(bytes));
+        if let Some(replica) = self.replica(group) {
+            replica.applied = last;
+            let (before, most) = (replica.log_bytes, replica.log_bytes_max(configured));
+            replica.log_bytes = before.saturating_add(bytes);
+            if before < most && replica.log_bytes >= most && !is_delayed {
+                self.snapshots.due.push_back(group);
+            }
+        }
+        self.snapshots.unchecked_bytes += bytes;
+        if self.snapshots.unchecked_bytes >= configured && !is_delayed {
+            self.check_shared_budget();
+        }
+        self.note_replayed(group, last, bytes);
+    }
+
+    /// Schedules the groups with the most log until the others fit into the shared budget.
+    #[cold]
+    fn check_shared_budget(&mut self) {
+        // The groups that are already due may be enough.
+        if !self.snapshots.due.is_empty() {
+            return;
+        }
+        self.snapshots.unchecked_bytes = 0;
+        let sharing = self.replicas().filter(|replica| {
+            !replica.stopped && (replica.state_bytes()..UNSUPPORTED).contains(&replica.log_bytes)
+        });
+        let mut logs = Vec::from_iter(sharing.map(|replica| (replica.log_bytes, replica.id)));
+        let budget = self.snapshots.log_bytes_max.saturating_mul(SHARED_FACTOR);
+        let mut excess = logs.iter().map(|(bytes, _)| bytes).sum::<u64>().saturating_sub(budget);
+        if excess > 0 {
+            logs.sort_unstable_by_key(|log| Reverse(*log));
+        }
+        for (bytes, group) in logs {
+            if excess == 0 {
+                break;
+            }
+            excess = excess.saturating_sub(bytes);
+            self.snapshots.due.push_back(group);
+        }
+    }
+
+    /// Schedules a snapshot of the group, regardless of its log size.
+    pub(crate) fn want_snapshot(&mut self, group: GroupId) {
+        if !self.snapshots.due.contains(&group) {
+            self.snapshots.due.push_back(group);
+        }
+    }
+
+    /// Schedules the snapshots that a cut has delayed.
+    pub(in crate::shard) fn want_overdue_snapshots(&mut self) {
+        let groups = self.replicas().filter(|replica| self.is_overdue(replica)).map(|r| r.id);
+        Vec::from_iter(groups).into_iter().for_each(|group| self.want_snapshot(group));
+    }
+
+    fn is_overdue(&self, replica: &Replica) -> bool {
+        let most = replica.log_bytes_max(self.snapshots.log_bytes_max);
+        (most..UNSUPPORTED).contains(&replica.log_bytes)
+    }
+
+    /// Records the size of a new snapshot. The log that was applied while it was written counts
+    /// toward the next one.
+    pub(super) fn schedule_next_snapshot(&mut self, group: GroupId, bytes: u64) {
+        let configured = self.snapshots.log_bytes_max;
+        let Some(replica) = self.replica(group) else { return };
+        replica.set_state_bytes(bytes);
+        // If the state has shrunk, no entry will cross the threshold.
+        if replica.log_bytes >= replica.log_bytes_max(configured) && !self.cuts.retains(0) {
+            self.want_snapshot(group);
+        }
+    }
+
+    /// Arranges an early retry: on a full disk, a snapshot may be the only way to free space.
+    pub(super) fn schedule_snapshot_retry(&mut self, group: GroupId) {
+        let configured = self.snapshots.log_bytes_max;
+        if let Some(replica) = self.replica(group) {
+            let most = replica.log_bytes_max(configured);
+            replica.log_bytes = replica.log_bytes.max(most - configured / RETRY_PART);
+        }
+    }
+}
