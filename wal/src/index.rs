@@ -20,6 +20,8 @@ pub(crate) use group::Restored;
 pub use usage::Live;
 use usage::Usage;
 
+/// The indexes of more groups are unlikely to stay in the CPU cache.
+const CACHED_GROUPS: usize = 256;
 /// A data length that does not fit into a place: read it from the record header.
 const LEN_UNKNOWN: u32 = 0xFF_FFFF;
 
@@ -240,6 +242,12 @@ impl LogIndex {
     /// [`Misfit`] when a record does not follow its group's log.
     pub fn apply(&mut self, slot: u16, offset: u64, batch: &[u8]) -> Result<(), Misfit> {
         let seq = BatchHeader::read(batch).map_or(0, |header| header.batch_seq);
+        if self.groups.len() > CACHED_GROUPS {
+            // These loads are independent of each other, so their cache misses overlap.
+            let logs =
+                records(batch).filter_map(|(_, head, _)| self.groups.get(&GroupId(head.group)));
+            std::hint::black_box(logs.fold(0, |all, log| all ^ log.tail_word()));
+        }
         for (at, head, data) in records(batch) {
             let place = Place::new(slot, offset + at as u64, head.data_len);
             self.apply_record(Mark(seq), at, &head, data, place)?;

@@ -16,6 +16,9 @@ use crate::tombstones::Tombstones;
 
 /// Elections that are put off come back at so many per tick.
 const ELECTIONS_SPREAD: u64 = 64;
+/// With more expired timers per tick, so many groups are awake that their commit notices would be
+/// half of all messages.
+const CROWDED_TIMERS: u64 = 16;
 /// The list of groups grows by one part in so many.
 const SLOTS_SPARE: usize = 16;
 
@@ -52,6 +55,8 @@ pub struct MultiRaft<S: Storage> {
     receipts: Receipts,
     /// Elections under way.
     electing: u64,
+    /// Many groups were awake at the last tick.
+    is_crowded: bool,
     /// The settings of the groups, each once: nearly all groups have the same.
     configs: Vec<Arc<Config>>,
     pub(crate) confs: SharedConfs,
@@ -76,6 +81,7 @@ impl<S: Storage> MultiRaft<S> {
             covers: None,
             receipts: Receipts::default(),
             electing: 0,
+            is_crowded: false,
             configs: Vec::new(),
             confs: SharedConfs::default(),
             ready: Ready::default(),
@@ -155,6 +161,7 @@ impl<S: Storage> MultiRaft<S> {
 
     /// Advances the clock to `now`, never backwards, and runs the groups whose timers expired.
     pub fn advance_to(&mut self, now: Tick) {
+        let (ticks, touched) = (now.0.saturating_sub(self.now.0), self.touched);
         self.now = self.now.max(now);
         let most = self.covers.as_ref().map_or(u64::MAX, |c| c.elections(self.electing));
         // Of groups that can elect somebody, as far as connections tell, and of the others: very
@@ -178,6 +185,9 @@ impl<S: Storage> MultiRaft<S> {
                 }
             }
             self.touch_slot(slot, |_| ());
+        }
+        if ticks > 0 {
+            self.is_crowded = (self.touched - touched) / ticks > CROWDED_TIMERS;
         }
         self.advance_covers();
     }
@@ -214,6 +224,7 @@ impl<S: Storage> MultiRaft<S> {
     /// the output that this releases in any group.
     pub fn persisted(&mut self, receipt: Receipt) {
         while let Some(mut batch) = self.receipts.next_durable(&receipt) {
+            self.prefetch_slots(batch.iter().map(|(slot, ..)| *slot));
             for (slot, tenant, receipt) in batch.drain(..) {
                 if self.slots[slot as usize].tenant != tenant {
                     continue;
@@ -221,6 +232,25 @@ impl<S: Storage> MultiRaft<S> {
                 self.touch_slot(slot, |core| core.handle_persisted(receipt));
             }
             self.receipts.recycle(batch);
+        }
+    }
+
+    /// Returns whether so many groups are active that their state is unlikely to be in the CPU
+    /// cache. Their leaders then [save messages](RaftCore::save_messages).
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.is_crowded
+    }
+
+    /// [Prefetches](RaftCore::prefetch) groups that get inputs next, if the shard is crowded.
+    pub fn prefetch(&self, groups: impl Iterator<Item = GroupId>) {
+        self.prefetch_slots(groups.filter_map(|group| self.router.slot(group)));
+    }
+
+    fn prefetch_slots(&self, slots: impl Iterator<Item = u32>) {
+        if self.is_crowded {
+            let cores = slots.filter_map(|slot| self.slots[slot as usize].core.as_ref());
+            cores.for_each(RaftCore::prefetch);
         }
     }
 
@@ -339,6 +369,7 @@ impl<S: Storage> MultiRaft<S> {
             before(self.covers.as_deref(), core, (slot, *cover), self.now, nudge);
         }
         core.handle_time(self.now);
+        core.save_messages(self.is_crowded);
         let result = input(core);
         self.settle(slot);
         Some(result)

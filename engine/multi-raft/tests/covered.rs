@@ -42,6 +42,7 @@ struct Run {
     reads: BTreeMap<(usize, ReadId), usize>,
     reads_ready: u64,
     names: u64,
+    messages: usize,
     /// Whether messages are lost, doubled and overtake each other.
     faulty: bool,
     trace: DefaultHasher,
@@ -66,6 +67,7 @@ impl Run {
             reads: BTreeMap::new(),
             reads_ready: 0,
             names: 0,
+            messages: 0,
             faulty: true,
             trace: DefaultHasher::new(),
         };
@@ -198,6 +200,7 @@ impl Run {
         for batch in node.outbox.drain(..) {
             format!("{} {:?}", node.id, batch).hash(&mut self.trace);
             let PeerBatch { to, messages } = batch;
+            self.messages += messages.len();
             self.network.push((node.id, Parcel::Messages(PeerBatchCopy { to, messages })));
         }
         for (to, message) in node.said.drain(..) {
@@ -413,6 +416,29 @@ fn work_wakes_one_group() {
     run.reads.insert((leader, id), 2);
     run.rest(None);
     assert_eq!(run.reads_ready, 1);
+}
+
+#[test]
+fn a_write_takes_four_messages_while_many_groups_are_active() {
+    for (groups, expected) in [(6, 8..=12), (180, 4..=4)] {
+        let mut run = Run::new(1, 3, groups, false);
+        run.rest(None);
+        let (terms, mut before) = (run.leaders.len(), 0);
+        for round in 0..12 {
+            before = if round == 2 { run.messages } else { before };
+            for group in (1..=groups).map(GroupId) {
+                let leader = run.nodes[0].multi.leader(group).unwrap().0 as usize - 1;
+                run.nodes[leader].multi.propose(group, Bytes::from_static(b"x")).unwrap();
+            }
+            run.calm(2, None, |_| false);
+            run.work(None);
+        }
+        let per_write = (run.messages - before) / (10 * groups as usize);
+        assert!(expected.contains(&per_write), "{per_write} with {groups} groups");
+        // The followers still learn of the last commit, and nobody has lost its leader.
+        run.recover();
+        assert_eq!(run.leaders.len(), terms);
+    }
 }
 
 /// When every group needs an election they do not all begin at once, and all have their turn.

@@ -30,6 +30,8 @@ pub(crate) struct Leadership {
     pub(crate) uncommitted_bytes: usize,
     /// The newest round of heartbeats that an answer confirms.
     pub(crate) round: u64,
+    /// The last index when the heartbeat timer last fired.
+    pub(crate) last_at_heartbeat: Index,
     pub(crate) lease: Lease,
     pub(crate) transfer: Option<Transfer>,
     /// Something may have become sendable since the last poll.
@@ -50,6 +52,7 @@ static NOBODY: Leadership = Leadership {
     start: Index(0),
     uncommitted_bytes: 0,
     round: 0,
+    last_at_heartbeat: Index(0),
     lease: Lease::NONE,
     transfer: None,
     sends_due: false,
@@ -161,7 +164,8 @@ impl<S: Storage> RaftCore<S> {
             self.expire_snapshots();
         }
         if self.timers.fire(Timer::Heartbeat) {
-            self.lead.heartbeat_due = true;
+            self.lead.heartbeat_due |= !self.entries_replace_heartbeat();
+            self.lead.last_at_heartbeat = self.log.last_index();
             self.lead.progress.iter_mut().for_each(|p| p.trusted = true);
             let interval = self.config.heartbeat_interval_ticks;
             self.timers.set(Timer::Heartbeat, self.timers.after(interval));
@@ -170,6 +174,19 @@ impl<S: Storage> RaftCore<S> {
             self.lead.notice_due = true;
             self.lead.sends_due = true;
         }
+    }
+
+    /// Whether every follower has acknowledged new entries since the last heartbeat was due, on a
+    /// host that saves messages. Only heartbeats renew a lease.
+    fn entries_replace_heartbeat(&self) -> bool {
+        let (config, since) = (&*self.config, self.lead.last_at_heartbeat);
+        let has_acknowledged = |(position, progress): (usize, &Progress)| {
+            Some(position) == self.position || progress.matched > since && progress.keeps_up(config)
+        };
+        self.quiet.saves_messages
+            && config.lease_ticks == 0
+            && config.heartbeat_interval_ticks <= config.election_timeout_ticks / 4
+            && self.lead.progress.iter().enumerate().all(has_acknowledged)
     }
 
     /// Whether a quorum has answered within the election timeout. A leader that is cut off must not
@@ -268,7 +285,7 @@ impl<S: Storage> RaftCore<S> {
         if is_first {
             self.events.push(Event::Established { term: self.term });
         }
-        if self.has_peers() {
+        if !self.quiet.saves_messages && self.has_peers() {
             // Entries carry the commit index to the followers; if none leaves, a message of its
             // own does, no earlier than the next tick so that a busy group pays nothing for it.
             self.timers.set_earlier(Timer::CommitNotice, self.timers.after(1));

@@ -39,6 +39,14 @@ impl<S: Storage> RaftCore<S> {
         self.quiet.may_sleep = true;
     }
 
+    /// While `enabled`, a leader sends no message just for the commit index, and skips a heartbeat
+    /// if all followers have acknowledged entries since the last one. With one entry at a time,
+    /// that saves over half of the messages. Followers apply up to two heartbeat intervals later.
+    #[inline]
+    pub fn save_messages(&mut self, enabled: bool) {
+        self.quiet.saves_messages = enabled;
+    }
+
     /// Returns whether this replica is a running follower of `leader` in `term`.
     #[must_use]
     pub fn follows(&self, leader: NodeId, term: Term) -> bool {
@@ -226,4 +234,5 @@ pub(crate) struct Quiet {
     pub(crate) may_sleep: bool,
     pub(crate) sleeps: bool,
     pub(crate) hangs: bool,
+    pub(crate) saves_messages: bool,
 }

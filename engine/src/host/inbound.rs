@@ -17,6 +17,8 @@ use crate::transport::peer::handshake::HandshakeEvent;
 
 /// Maximum new clients per turn.
 const ACCEPTS_PER_TURN: usize = 16;
+/// Messages that are decoded before they are handled, so that their groups are prefetched together.
+const MESSAGES_AT_ONCE: usize = 32;
 
 impl Host {
     pub(super) fn socket_event(&mut self, event: SocketEvent, now: Instant) {
@@ -104,20 +106,30 @@ impl Host {
     }
 
     fn step_messages(&mut self, id: SocketId, from: NodeId) {
-        loop {
+        let end = loop {
             match self.peers.next_message(from) {
-                Ok(Some((group, message))) => self.shard.step(group, from, message),
-                Ok(None) => {
-                    while let Some(message) = self.peers.next_node_message(from) {
-                        self.shard.step_node(from, message);
-                    }
-                    return self.take_bulk(id, from);
-                }
-                Err(error) => {
-                    self.peers.log_refusal(from, &error, self.work.now);
-                    return self.refuse(id);
-                }
+                Ok(Some(message)) => self.work.messages.push(message),
+                end => break end,
             }
+            if self.work.messages.len() == MESSAGES_AT_ONCE {
+                self.step_decoded(from);
+            }
+        };
+        self.step_decoded(from);
+        if let Err(error) = end {
+            self.peers.log_refusal(from, &error, self.work.now);
+            return self.refuse(id);
+        }
+        while let Some(message) = self.peers.next_node_message(from) {
+            self.shard.step_node(from, message);
+        }
+        self.take_bulk(id, from);
+    }
+
+    fn step_decoded(&mut self, from: NodeId) {
+        self.shard.prefetch_groups(self.work.messages.iter().map(|(group, _)| *group));
+        for (group, message) in self.work.messages.drain(..) {
+            self.shard.step(group, from, message);
         }
     }
 

@@ -87,6 +87,7 @@ pub(crate) struct Host {
 struct Work {
     completions: Vec<Completion>,
     events: Vec<SocketEvent>,
+    messages: Vec<(raft_core::GroupId, raft_core::Message)>,
     requests: Vec<Request>,
     outcomes: Vec<(Caller, Outcome)>,
     done: Vec<Done>,
@@ -112,6 +113,7 @@ impl Work {
         Self {
             completions: Vec::new(),
             events: Vec::new(),
+            messages: Vec::new(),
             requests: Vec::new(),
             outcomes: Vec::new(),
             done: Vec::new(),
@@ -305,6 +307,7 @@ impl Host {
     fn turn_shard(&mut self) -> bool {
         let mut requests = std::mem::take(&mut self.work.requests);
         requests.append(&mut self.handle.take_requests());
+        self.shard.prefetch_groups(requests.iter().map(|request| request.group));
         for request in requests.drain(..) {
             self.dispatch(request);
         }

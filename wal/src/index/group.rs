@@ -98,6 +98,12 @@ impl GroupLog {
         GroupState { purged_term: self.purged_term, ..state }
     }
 
+    /// Reads the memory that the next entry changes, for prefetching.
+    pub(super) fn tail_word(&self) -> u64 {
+        let place = self.places.back().and_then(|chunk| chunk.last());
+        place.unwrap_or(&0) ^ self.terms.last().map_or(0, |run| run.1) ^ self.hard.commit.0
+    }
+
     pub(super) fn is_blank(&self) -> bool {
         self.state() == Self::default().state()
     }
