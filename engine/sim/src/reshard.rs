@@ -22,6 +22,7 @@ mod operator;
 mod ownership;
 mod requests;
 mod transactions;
+mod write_order;
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -1,6 +1,8 @@
 //! Smoke and regression seeds, and the determinism check.
 
-use sim::{MessagingCounts, NANOS_PER_MS, Options, Report, Scenario, run, run_elsewhere};
+use sim::{
+    MessagingCounts, NANOS_PER_MS, Options, Report, Scenario, TransactionCounts, run, run_elsewhere,
+};
 
 /// Seeds of the smoke: each draws sizes and faults of its own. These take little time.
 const SEEDS: [u64; 5] = [1, 4, 5, 10, 13];
@@ -123,4 +125,28 @@ fn cuts_are_consistent_while_slots_move() {
     let ran = Scenario::from(short).with_cuts(true).run(1);
     assert_eq!(ran.report.failure, None, "`sim run --reshard --cuts --seed 1` shows the trace");
     assert!(ran.reshard.iter().any(|count| matches!(count, ("cuts", "taken", 1..))));
+}
+
+#[test]
+fn transactions_survive_faults_handoffs_and_cuts() {
+    let mut counts = TransactionCounts::default();
+    for seed in [0, 1, 2] {
+        let ran = Scenario::default().with_transactions(true).run(seed);
+        assert_eq!(
+            ran.report.failure, None,
+            "`sim run --transactions --seed {seed}` shows the trace"
+        );
+        counts.merge(&ran.transactions);
+    }
+    let mut wanted = counts.iter().filter(|(area, ..)| matches!(*area, "cross-slot" | "objects"));
+    assert!(wanted.all(|(.., count)| count > 0), "a path was not taken:\n{counts}");
+}
+
+#[test]
+fn transactions_are_deterministic() {
+    let short = Options { until: 3000 * NANOS_PER_MS, ..Options::default() };
+    let scenario = Scenario::from(short).with_transactions(true);
+    let (one, two) = (scenario.run(1), scenario.run_elsewhere(1));
+    assert!(one.report.answered > 0);
+    assert_eq!((one.report.hash, one.transactions), (two.report.hash, two.transactions));
 }

@@ -11,6 +11,7 @@ use flaredb::resp::reply::{Reply, put_command};
 
 use super::host::{Caller, client_addr};
 use super::transactions::is_standalone;
+use super::write_order::WriteOrder;
 use super::{Count, ReshardEvent};
 use crate::cluster::Cluster;
 use crate::{NANOS_PER_MS, Nanos};
@@ -79,6 +80,7 @@ struct Socket {
     is_resuming: bool,
     /// The calls that have submitted requests since the last output.
     round_trips: u64,
+    order: WriteOrder,
 }
 
 struct Connection {
@@ -129,6 +131,7 @@ impl Cluster {
             wants_input: false,
             is_resuming: false,
             round_trips: 0,
+            order: WriteOrder::default(),
         });
         let connection =
             Connection { peer, node, socket, awaited: None, lag: 0, arrivals: BTreeMap::new() };
@@ -215,7 +218,10 @@ impl Cluster {
 
     pub(super) fn receive_outcome(&mut self, connection: u64, ticket: Ticket, outcome: Outcome) {
         let Some(socket) = self.reshard.connections.socket(connection) else { return };
+        let order = socket.order.answered(ticket, outcome.is_ok());
         socket.outcomes.push((ticket, outcome));
+        self.hold(order);
+        self.follow_reader(self.reshard.connections.0[&connection].peer);
         self.resume_soon(connection);
     }
 
@@ -387,6 +393,9 @@ impl Socket {
         let options = RequestOptions::default().connection(connection, self.protocol.pipeline());
         let with_options = |(index, (group, op, ticket))| {
             self.wrote |= matches!(op, Op::Write(_)) && ticket != Ticket::NOBODY;
+            if matches!(op, Op::Write(_)) && !forwarded.contains(&index) {
+                self.order.submitted(group, ticket);
+            }
             let options = options.forward(forwarded.contains(&index)).follows_writes(self.wrote);
             (group, op, ticket, options.unawaited(ticket == Ticket::NOBODY))
         };

@@ -97,6 +97,11 @@ impl Transactions {
         self.clients.iter().all(Client::is_idle)
     }
 
+    fn is_token_burst(&self, now: Nanos) -> bool {
+        let focus = self.objects.active().nth(self.focus);
+        now < self.burst_until && focus.is_some_and(|object| object.kind() == Kind::Token)
+    }
+
     /// The slots of the keys in use.
     pub(super) fn active_slots(&self) -> Vec<u16> {
         self.objects.active().flat_map(|object| object.slots()).copied().collect()
@@ -131,7 +136,13 @@ impl Cluster {
         if self.has_traffic() {
             let commits = self.rng.between(10, 80);
             self.focus_clients(commits);
-            let at = self.within_ms(BURST_INTERVAL_MS) + commits * self.commit_time();
+            let commit_time = self.commit_time();
+            let state = &mut self.reshard.transactions;
+            // A slow reader needs time.
+            if state.is_token_burst(self.now) {
+                state.burst_until += 200 * commit_time;
+            }
+            let at = state.burst_until - self.now + self.within_ms(BURST_INTERVAL_MS);
             self.schedule(at, ReshardEvent::Burst);
         }
     }

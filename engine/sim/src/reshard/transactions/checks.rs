@@ -27,7 +27,7 @@ pub(super) fn check(object: &Object) -> Result<bool, String> {
         let (invariant, details) = match (check_kind(&object.without_cuts()), object.kind()) {
             (Ok(_), _) => ("Cut Contents", with_cuts),
             (Err(details), Kind::Lists) => ("Strict Serializability", details),
-            (Err(details), Kind::Cells | Kind::Token) => ("Linearizability", details),
+            (Err(details), Kind::Cells | Kind::Race | Kind::Token) => ("Linearizability", details),
             (Err(details), Kind::Bank) => ("Bank Total", details),
             (Err(details), Kind::Expiring) => ("Watched Expiry", details),
             (Err(details), Kind::Markers) => ("Complete Keyspace", details),
@@ -39,7 +39,7 @@ pub(super) fn check(object: &Object) -> Result<bool, String> {
 fn check_kind(object: &Object) -> Result<bool, String> {
     let is_valid = match object.kind() {
         Kind::Lists => return lists::check(object).map(|()| true),
-        Kind::Cells | Kind::Token => return cells::check_history(object),
+        Kind::Cells | Kind::Race | Kind::Token => return cells::check_history(object),
         Kind::Bank => has_zero_total,
         Kind::Expiring => sees_watched_key,
         Kind::Markers => sees_all_markers,

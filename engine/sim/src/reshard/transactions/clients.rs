@@ -9,7 +9,7 @@ use flaredb::resp::reply::Reply;
 use super::ACTIVE_OBJECTS;
 use super::command::Request;
 use super::objects::Kind;
-use super::requests::{Generator, TOKEN_WRITER};
+use super::requests::{Generator, TOKEN_READER, TOKEN_WRITER};
 use crate::cluster::Cluster;
 use crate::node::WALL_START_MS;
 use crate::reshard::ReshardEvent;
@@ -57,6 +57,8 @@ pub(super) struct Client {
     pub(super) connection: u64,
     node: usize,
     last_write: u64,
+    /// When it acts next.
+    wakes_at: Option<Nanos>,
 }
 
 impl Client {
@@ -131,6 +133,10 @@ impl Cluster {
     }
 
     pub(in crate::reshard) fn send_transactions(&mut self, client: usize) {
+        let (wakes_at, now) = (&mut self.reshard.transactions.clients[client].wakes_at, self.now);
+        if wakes_at.take_if(|at| *at == now).is_none() {
+            return;
+        }
         if self.reshard.transactions.clients[client].is_idle() && self.has_traffic() {
             self.generate_requests(client);
         }
@@ -151,8 +157,8 @@ impl Cluster {
         let segments = self.take_pipeline(client);
         // A slow reader lets several transactions commit between its requests.
         let kind = self.reshard.transactions.objects.all()[first.object].kind();
-        let is_slow = kind == Kind::Token && client != TOKEN_WRITER || self.rng.one_in(12);
-        self.set_lag(connection, u64::from(is_slow) * 16 * self.commit_time());
+        let is_slow = kind == Kind::Token && client == TOKEN_READER || self.rng.one_in(12);
+        self.set_lag(connection, u64::from(is_slow) * 24 * self.commit_time());
         self.send_pipeline(connection, &segments);
         if first.once.is_some() && !self.plan.faults.is_empty() && self.rng.one_in(3) {
             // The retry then meets its first attempt in progress.
@@ -196,7 +202,20 @@ impl Cluster {
     /// The client acts again within `pause`.
     pub(super) fn pause_client(&mut self, client: usize, pause: Nanos) {
         let at = self.now + self.rng.below(pause);
-        self.schedule(at, ReshardEvent::Send(Peer::Transactions(client)));
+        let wakes_at = &mut self.reshard.transactions.clients[client].wakes_at;
+        if wakes_at.is_none_or(|planned| at < planned) {
+            *wakes_at = Some(at);
+            self.schedule(at, ReshardEvent::Send(Peer::Transactions(client)));
+        }
+    }
+
+    /// A group has answered a request of `peer`. The token moves after each step of a slow read, so
+    /// that the reader can meet it in both keys, in both of its rounds.
+    pub(in crate::reshard) fn follow_reader(&mut self, peer: Peer) {
+        let is_reader = peer == Peer::Transactions(TOKEN_READER);
+        if is_reader && self.reshard.transactions.is_token_burst(self.now) {
+            self.pause_client(TOKEN_WRITER, 0);
+        }
     }
 
     /// The longest pause before a client's next pipeline.
@@ -204,6 +223,8 @@ impl Cluster {
         let state = &self.reshard.transactions;
         match (state.clients[client].is_idle(), self.now < state.burst_until) {
             (false, _) => self.commit_time(),
+            // Their locks would make the slow reader take locks too.
+            _ if state.is_token_burst(self.now) && client != TOKEN_READER => IDLE_PAUSE,
             (true, true) => 6 * self.commit_time(),
             (true, false) => IDLE_PAUSE,
         }

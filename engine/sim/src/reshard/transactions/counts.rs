@@ -21,6 +21,7 @@ counts! {
         Lists "list",
         Bank "bank",
         Cells "cell",
+        Race "race",
         Token "token",
         Expiring "expiry",
         Markers "keyspace requests",

@@ -3,7 +3,7 @@
 use flaredb::resp::reply::Reply;
 use linearizability::list_append::{self, History, Transaction};
 
-use super::command::{Command, ELEMENT_BYTES};
+use super::command::{Command, ELEMENT_BYTES, Key, Request};
 use super::objects::{Object, Operation, Outcome, values};
 
 /// The elements of a list, or `None` if the reply is not a list.
@@ -16,21 +16,30 @@ fn elements(reply: &Reply) -> Option<Vec<u64>> {
     }
 }
 
-fn transaction(operation: &Operation) -> Result<Transaction, String> {
+fn transaction(object: &Object, operation: &Operation) -> Result<Transaction, String> {
     let (outcome, replies) = match &operation.outcome {
+        Outcome::Done(_, replies) if replies.is_empty() => (list_append::Outcome::Failed, &[][..]),
         Outcome::Done(ended, replies) => (list_append::Outcome::Ok { ended: *ended }, &replies[..]),
         Outcome::Refused => (list_append::Outcome::Failed, &[][..]),
         Outcome::Unknown => (list_append::Outcome::Unknown, &[][..]),
     };
     let mut transaction = Transaction::new(operation.started, outcome);
-    for (place, command) in operation.request.commands.iter().enumerate() {
+    let read = |transaction: Transaction, (key, value): (Key, &Reply)| {
+        let list = elements(value).ok_or_else(|| format!("not a list: {operation}"))?;
+        Ok::<_, String>(transaction.read(key as u64, list))
+    };
+    // A list that was read after its WATCH is unchanged when the transaction commits.
+    let Request { commands, is_multi, watch } = &operation.request;
+    if *is_multi && watch.is_some() {
+        let watched = object.history().iter().filter(|o| o.request.watch == *watch);
+        transaction = watched.flat_map(Operation::values).try_fold(transaction, read)?;
+    }
+    for (place, command) in commands.iter().enumerate() {
         if let Command::Append(key, element) = command {
             transaction = transaction.append(*key as u64, *element);
         }
-        for (key, value) in replies.get(place).into_iter().flat_map(|r| values(command, r)) {
-            let list = elements(value).ok_or_else(|| format!("not a list: {operation}"))?;
-            transaction = transaction.read(key as u64, list);
-        }
+        let mut seen = replies.get(place).into_iter().flat_map(|reply| values(command, reply));
+        transaction = seen.try_fold(transaction, read)?;
     }
     Ok(operation.pipeline.into_iter().fold(transaction, Transaction::on_connection))
 }
@@ -39,7 +48,7 @@ fn transaction(operation: &Operation) -> Result<Transaction, String> {
 pub(super) fn check(object: &Object) -> Result<(), String> {
     let mut history = History::default();
     for operation in object.history() {
-        history.record(transaction(operation)?);
+        history.record(transaction(object, operation)?);
     }
     history.check().map_err(|anomaly| anomaly.to_string())?;
     check_lengths(object)

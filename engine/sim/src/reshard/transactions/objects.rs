@@ -23,7 +23,9 @@ pub(super) enum Kind {
     Bank,
     /// Strings and hashes with few distinct values, which are often absent.
     Cells,
-    /// One client moves a value back and forth between two keys, and the others read slowly.
+    /// New keys that all clients try to create at once.
+    Race,
+    /// One client moves a value back and forth between two keys, while another reads both slowly.
     Token,
     /// Each client watches a key of its own while it expires. All write the last key.
     Expiring,
@@ -31,16 +33,16 @@ pub(super) enum Kind {
     Markers,
 }
 
-pub(super) const KINDS: [Kind; 8] = {
-    use Kind::{Bank, Cells, Expiring, Lists, Markers, Token};
-    [Lists, Lists, Bank, Cells, Cells, Token, Expiring, Markers]
+pub(super) const KINDS: [Kind; 9] = {
+    use Kind::{Bank, Cells, Expiring, Lists, Markers, Race, Token};
+    [Lists, Lists, Bank, Cells, Cells, Race, Token, Expiring, Markers]
 };
 
 impl Kind {
     fn keys(self) -> usize {
         match self {
             Self::Token => 2,
-            Self::Cells | Self::Markers => 3,
+            Self::Cells | Self::Race | Self::Markers => 3,
             Self::Lists | Self::Bank => 4,
             Self::Expiring => CLIENTS + 1,
         }
@@ -50,6 +52,7 @@ impl Kind {
     fn requests_max(self) -> u64 {
         match self {
             Self::Markers => 1,
+            Self::Race => 4,
             Self::Cells => 40,
             Self::Lists | Self::Token => 80,
             Self::Bank | Self::Expiring => 200,
@@ -61,6 +64,7 @@ impl Kind {
             Self::Lists => Count::Lists,
             Self::Bank => Count::Bank,
             Self::Cells => Count::Cells,
+            Self::Race => Count::Race,
             Self::Token => Count::Token,
             Self::Expiring => Count::Expiring,
             Self::Markers => Count::Markers,

@@ -10,6 +10,8 @@ use crate::rng::Rng;
 
 /// The only client that moves tokens.
 pub(super) const TOKEN_WRITER: usize = 1;
+/// The client that reads tokens slowly.
+pub(super) const TOKEN_READER: usize = 3;
 /// The number of distinct values in cells. With so few, a value often changes back.
 const CELL_VALUES: u64 = 2;
 
@@ -28,12 +30,20 @@ impl Generator<'_> {
     /// Returns a pipeline.
     pub(super) fn requests(&mut self) -> Vec<Request> {
         vec![match self.object.kind() {
+            Kind::Lists if self.rng.one_in(4) => Command::Watch(vec![self.key()]).into(),
             Kind::Lists => {
                 let length = if self.rng.one_in(2) { 1 } else { self.rng.between(2, 5) };
                 return (0..length).map(|_| self.list_request()).collect();
             }
             Kind::Bank => self.bank_request(),
             Kind::Cells => self.cell_request(),
+            Kind::Race => {
+                let (count, value) = (self.rng.between(1, 2) as usize, self.unique() as i64);
+                Command::SetManyIfAbsent(
+                    self.keys(count).into_iter().map(|key| (key, value)).collect(),
+                )
+                .into()
+            }
             Kind::Token if self.client == TOKEN_WRITER => self.token_move(),
             Kind::Token if self.rng.one_in(2) => Command::Exists(self.keys(2)).into(),
             Kind::Token => Command::GetMany(self.keys(2)).into(),
@@ -53,10 +63,14 @@ impl Generator<'_> {
         let operation = &self.object.history()[place];
         let Request { commands, is_multi: false, watch } = &operation.request else { return None };
         Some(match (self.object.kind(), &commands[0], *watch) {
-            (Kind::Bank, Command::Watch(keys), _) => {
+            (Kind::Bank | Kind::Lists, Command::Watch(keys), _) => {
                 Request::from(Command::GetMany(keys.clone())).after_watch(place)
             }
             (Kind::Bank, _, Some(watch)) => self.watched_transfer(operation).after_watch(watch),
+            (Kind::Lists, _, Some(watch)) => {
+                Request::multi(vec![Command::Append(self.key(), self.unique())]).after_watch(watch)
+            }
+            (Kind::Token, Command::Delete(keys), _) => Command::Set(1 - keys[0], 1).into(),
             (Kind::Cells, Command::Watch(_), _) => self.cell_multi().after_watch(place),
             (Kind::Expiring, Command::SetFor(key, ..), _) => Command::Watch(vec![*key]).into(),
             (Kind::Expiring, Command::Watch(keys), _) => {
@@ -179,12 +193,14 @@ impl Generator<'_> {
         };
         let from = last.keys().pop().unwrap_or(0);
         let (to, replace) = (1 - from, self.rng.one_in(2));
-        match self.rng.one_in(3) {
-            true => Request::multi(vec![
+        match self.rng.below(8) {
+            0 => Request::multi(vec![
                 Command::Copy { from, to, replace },
                 Command::Delete(vec![from]),
             ]),
-            false => Command::Rename { from, to, replace }.into(),
+            1 => Command::Rename { from, to, replace }.into(),
+            // A SET follows. Neither takes a lock, so readers stay on their unlogged path.
+            _ => Command::Delete(vec![from]).into(),
         }
     }
 
