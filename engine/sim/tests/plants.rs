@@ -2,8 +2,8 @@
 //! plants` checks all of them.
 
 use sim::{
-    CutPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, ReshardPlant, Scenario, run,
-    run_elsewhere,
+    CutPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, ReshardPlant, Scenario,
+    TRANSACTION_PLANT_SEEDS, TransactionPlant, run, run_elsewhere,
 };
 
 /// The seeds that are tried, the quickest first.
@@ -119,4 +119,40 @@ fn cut_bugs_are_found() {
         let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
         assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
     }
+}
+
+#[test]
+fn transaction_bugs_are_found() {
+    // The first seed detects the bug quickly. The others allow for changes to the traces.
+    for (plant, first, invariant) in [
+        (ReshardPlant::ReadIgnoresLock, 1, "Complete Keyspace"),
+        (ReshardPlant::AbsentKeyNotLocked, 4, "Linearizability"),
+        (ReshardPlant::WatchedKeyNotLocked, 2, "Strict Serializability"),
+        (ReshardPlant::ParticipantTimesOut, 1, "Complete Keyspace"),
+        (ReshardPlant::AbortAfterCommit, 12, "Client Errors"),
+        (ReshardPlant::LocksNotRestored, 2, "Equal States"),
+        (ReshardPlant::LockedKeyExpires, 3, "Watched Expiry"),
+        (ReshardPlant::WaitsWithLaterLocks, 0, "Client Errors"),
+        (ReshardPlant::SecondReadSkipped, 1, "Linearizability"),
+        (ReshardPlant::ReadComparesValues, 20, "Linearizability"),
+        (ReshardPlant::ReleaseWithLockHeld, 2, "Once Replays"),
+        (ReshardPlant::OnceRetryBeginsAgain, 16, "Strict Serializability"),
+        (ReshardPlant::WaitingCommandOvertaken, 6, "Pipeline Order"),
+        (ReshardPlant::CutIgnoresCommits, 2, "Cut Contents"),
+    ] {
+        let mut scenario = Scenario::default().with_transactions(true);
+        scenario.reshard_plant = Some(plant);
+        let seeds = [first].into_iter().chain(0..TRANSACTION_PLANT_SEEDS);
+        let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
+        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+    }
+}
+
+#[test]
+fn a_kept_origin_stamp_is_found() {
+    let mut scenario = Scenario::default();
+    scenario.transaction_plant = Some(TransactionPlant::OriginStampKept);
+    let mut failures =
+        (0..TRANSACTION_PLANT_SEEDS).filter_map(|seed| scenario.run(seed).report.failure);
+    assert!(failures.any(|failure| failure.law() == "Leader Stamp"));
 }
