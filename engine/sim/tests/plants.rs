@@ -85,17 +85,17 @@ fn messaging_bugs_are_found() {
 fn handoff_bugs_are_found() {
     // The first seed detects the bug quickly. The others allow for changes to the traces.
     for (plant, first, invariant) in [
-        (ReshardPlant::OwnershipNotChecked, 3, "Linearizability"),
+        (ReshardPlant::OwnershipNotChecked, 1, "Linearizability"),
         (ReshardPlant::ServeBeforeRelease, 3, "One Owner"),
         (ReshardPlant::CancelAfterRelease, 23, "One Owner"),
-        (ReshardPlant::DeletionNotTracked, 4, "Equal Contents"),
-        (ReshardPlant::RenameNotTracked, 2, "Copy Verified"),
+        (ReshardPlant::DeletionNotTracked, 3, "Equal Contents"),
+        (ReshardPlant::RenameNotTracked, 18, "Copy Verified"),
         (ReshardPlant::SessionsDropped, 2, "Once Replays"),
         (ReshardPlant::ClockDropped, 16, "Equal Contents"),
         (ReshardPlant::HiddenPartitionExpires, 17, "Equal Contents"),
         (ReshardPlant::FailedImportAcknowledged, 3, "Equal Contents"),
-        (ReshardPlant::LeftoversRevive, 35, "Equal Contents"),
-        (ReshardPlant::ReroutedWriteOvertaken, 34, "Pipeline Order"),
+        (ReshardPlant::LeftoversRevive, 2, "Equal Contents"),
+        (ReshardPlant::ReroutedWriteOvertaken, 4, "Pipeline Order"),
         (ReshardPlant::NewGroupOwnsAllSlots, 4, "One Owner"),
     ] {
         let mut scenario = Scenario::default();

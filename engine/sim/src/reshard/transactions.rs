@@ -1,9 +1,9 @@
 //! The `--transactions` workload: commands on keys of several slots, during resharding.
 //!
 //! It replaces the clients of `--reshard`. An *object* is a few keys that requests use together.
-//! `requests` generates them, `clients` sends them, and `objects` records them. At the end, `lists`,
-//! `cells` and `checks` judge the history of each object, to which `cuts` has added reads. `locks`
-//! observes the groups and aims faults at open transactions.
+//! `requests` generates them, `clients` sends them, and `objects` records them. At the end,
+//! `lists`, `cells` and `checks` judge each object's history, to which `cuts` has added reads.
+//! `locks` observes the groups and aims faults at open transactions.
 
 mod cells;
 mod checks;

@@ -1,4 +1,4 @@
-//! The sequential specification of cells, races and tokens, and the check of their histories against it.
+//! The sequential specification of cells, races and tokens, and the check of their histories.
 
 use flaredb::resp::reply::Reply;
 use linearizability::{Verdict, check};
