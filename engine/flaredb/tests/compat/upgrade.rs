@@ -1,5 +1,5 @@
-//! A rolling upgrade under load, followed by a split. Without `OLD_BIN_DIR` the upgrade is a
-//! rolling restart of this build.
+//! A rolling upgrade under load, followed by a transaction and a split. Without `OLD_BIN_DIR` the
+//! upgrade is a rolling restart of this build.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -122,6 +122,13 @@ fn assert_split_is_refused(cluster: &Cluster) {
     assert_eq!(groups.text().lines().count(), 3, "the refused split created a group");
 }
 
+fn set_across_slots(cluster: &Cluster) -> String {
+    match ask(cluster.client(1), &["MSET", "foo", "1", "bar", "2"]).unwrap() {
+        Reply::Error(text) => text,
+        reply => reply.text().to_owned(),
+    }
+}
+
 /// Asserts that an old node cannot be added once slots have moved.
 fn assert_old_node_is_refused(cluster: &mut Cluster, old: &Path) {
     cluster.program = old.to_owned();
@@ -174,12 +181,15 @@ fn acknowledged_writes_are_applied_exactly_once() {
                 administer(&cluster, &writers, &old, 3, 3);
                 if old != new {
                     assert_split_is_refused(&cluster);
+                    let refusal = set_across_slots(&cluster);
+                    assert!(refusal.contains("node 3 runs an older version"), "{refusal}");
                 }
             }
             _ => {}
         }
     }
 
+    wait_for("a transaction succeeds", TIMEOUT, || set_across_slots(&cluster) == "OK");
     let split = cluster.admin(1, "group split 1").unwrap();
     print!("{split}");
     assert!(split.ends_with(" moved to group 4\n"));
