@@ -88,14 +88,14 @@ fn handoff_bugs_are_found() {
         (ReshardPlant::OwnershipNotChecked, 1, "Linearizability"),
         (ReshardPlant::ServeBeforeRelease, 3, "One Owner"),
         (ReshardPlant::CancelAfterRelease, 23, "One Owner"),
-        (ReshardPlant::DeletionNotTracked, 3, "Equal Contents"),
+        (ReshardPlant::DeletionNotTracked, 11, "Equal Contents"),
         (ReshardPlant::RenameNotTracked, 18, "Copy Verified"),
         (ReshardPlant::SessionsDropped, 2, "Once Replays"),
         (ReshardPlant::ClockDropped, 16, "Equal Contents"),
-        (ReshardPlant::HiddenPartitionExpires, 17, "Equal Contents"),
+        (ReshardPlant::HiddenPartitionExpires, 0, "Equal Contents"),
         (ReshardPlant::FailedImportAcknowledged, 3, "Equal Contents"),
         (ReshardPlant::LeftoversRevive, 2, "Equal Contents"),
-        (ReshardPlant::ReroutedWriteOvertaken, 4, "Pipeline Order"),
+        (ReshardPlant::ReroutedWriteOvertaken, 27, "Pipeline Order"),
         (ReshardPlant::NewGroupOwnsAllSlots, 4, "One Owner"),
     ] {
         let mut scenario = Scenario::default();
@@ -126,7 +126,7 @@ fn transaction_bugs_are_found() {
     // The first seed detects the bug quickly. The others allow for changes to the traces.
     for (plant, first, invariant) in [
         (ReshardPlant::ReadIgnoresLock, 1, "Complete Keyspace"),
-        (ReshardPlant::AbsentKeyNotLocked, 4, "Linearizability"),
+        (ReshardPlant::AbsentKeyNotLocked, 10, "Linearizability"),
         (ReshardPlant::WatchedKeyNotLocked, 2, "Strict Serializability"),
         (ReshardPlant::ParticipantTimesOut, 1, "Complete Keyspace"),
         (ReshardPlant::AbortAfterCommit, 12, "Client Errors"),
