@@ -154,6 +154,9 @@ impl OwnershipCheck {
     pub(super) fn applied(&mut self, id: GroupId, entry: &Entry, kv: &Kv) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         group.log.push(entry.clone());
+        // A transaction that waits for incoming slots can commit in the entry that installs them.
+        // Their contents at the moment of the handoff are then not observable.
+        let installed = (!self.locks.coordinates(id)).then_some(kv);
         self.locks.applied(id, entry, kv);
         let new = kv.ownership();
         self.cuts.note(id, entry.id.index, new.outgoing.as_ref().is_none_or(|o| !o.released));
@@ -170,7 +173,7 @@ impl OwnershipCheck {
             self.check_unowned(id, &gained);
             let released = SlotSet::from_iter(old.released.iter().map(|earlier| earlier.slots));
             self.returns.push(gained.intersection(&released));
-            self.owned(id, gained, &new, kv);
+            self.owned(id, gained, &new, installed);
         }
         self.note_source_steps(id, &old, &new);
         self.note_target_steps(id, &old, &new, Write::decode(&entry.data).is_none());
@@ -194,7 +197,7 @@ impl OwnershipCheck {
         self.in_transit.push(InTransit { from, to, slots, epoch, contents });
     }
 
-    fn owned(&mut self, to: GroupId, mut slots: SlotSet, ownership: &Ownership, kv: &Kv) {
+    fn owned(&mut self, to: GroupId, mut slots: SlotSet, ownership: &Ownership, kv: Option<&Kv>) {
         let is_owned = |t: &InTransit| {
             let fits = |(slots, epoch): (&SlotSet, u32)| *slots == t.slots && epoch == t.epoch;
             t.to == to && ownership.partitions.iter().any(|p| fits((&p.slots, p.epoch)))
@@ -202,15 +205,8 @@ impl OwnershipCheck {
         while let Some(place) = self.in_transit.iter().position(is_owned) {
             let InTransit { from, slots: owned, contents: sent, .. } =
                 self.in_transit.remove(place);
-            let received = contents(kv, &owned);
-            sent.iter().for_each(|_| self.findings.counts.add(Count::KeysCompared));
-            let mut keys = sent.keys().chain(received.keys());
-            if let Some(key) = keys.find(|key| sent.get(*key) != received.get(*key)) {
-                let (sent, received) = (sent.get(key), received.get(key));
-                self.findings.violations.push(format!(
-                    "Equal Contents: group {from} released {key} as {sent:?}, but group {to} owns \
-                     it as {received:?}"
-                ));
+            if let Some(kv) = kv {
+                self.compare(from, &sent, to, &contents(kv, &owned));
             }
             slots = slots.difference(&owned);
             self.step(to, Count::Owned, Some(from.0), owned, "");
@@ -219,6 +215,18 @@ impl OwnershipCheck {
             let what =
                 format!("One Owner: group {to} took slots {slots} that were not released to it");
             self.findings.violations.push(what);
+        }
+    }
+
+    fn compare(&mut self, from: GroupId, sent: &Contents, to: GroupId, received: &Contents) {
+        sent.iter().for_each(|_| self.findings.counts.add(Count::KeysCompared));
+        let mut keys = sent.keys().chain(received.keys());
+        if let Some(key) = keys.find(|key| sent.get(*key) != received.get(*key)) {
+            let (sent, received) = (sent.get(key), received.get(key));
+            self.findings.violations.push(format!(
+                "Equal Contents: group {from} released {key} as {sent:?}, but group {to} owns it \
+                 as {received:?}"
+            ));
         }
     }
 

@@ -45,6 +45,11 @@ impl LockCheck {
         self.plant == Some(TransactionPlant::OriginStampKept)
     }
 
+    /// Whether the group coordinates a transaction, as of the last entry seen.
+    pub(in crate::reshard) fn coordinates(&self, group: GroupId) -> bool {
+        self.groups.get(&group).is_some_and(|stats| stats.open > 0)
+    }
+
     /// The first replica has applied `entry`, which leaves `kv`.
     pub(in crate::reshard) fn applied(&mut self, group: GroupId, entry: &Entry, kv: &Kv) {
         if !self.enabled {
