@@ -186,8 +186,8 @@ impl<S: Storage> MultiRaft<S> {
             }
             self.touch_slot(slot, |_| ());
         }
-        if ticks > 0 {
-            self.is_crowded = (self.touched - touched) / ticks > CROWDED_TIMERS;
+        if let Some(per_tick) = (self.touched - touched).checked_div(ticks) {
+            self.is_crowded = per_tick > CROWDED_TIMERS;
         }
         self.advance_covers();
     }
