@@ -18,6 +18,7 @@ use engine::{
 use support::{nodes, wait_for};
 
 const PATIENCE: Duration = Duration::from_secs(30);
+const COMMAND_BYTES: usize = 20 << 10;
 
 /// What the state machines of all nodes came to, by node and group.
 type Seen = Arc<Mutex<BTreeMap<(u64, u64), u64>>>;
@@ -103,8 +104,9 @@ fn start(node: u64, nodes: &[NodeSpec], groups: u64, folder: &Path, seen: &Seen)
     let config = EngineConfig {
         groups: (1..=groups).map(group).collect(),
         pin: false,
-        segment_bytes: 256 << 10,
-        snapshot_log_bytes: 128 << 10,
+        segment_bytes: 4 << 20,
+        // Above the size of the state, which would otherwise decide when a snapshot is due.
+        snapshot_log_bytes: 128 * COMMAND_BYTES as u64,
         snapshot_bytes_per_second: 2 << 20,
         ..EngineConfig::new(NodeId(node), nodes.to_vec(), folder.join(format!("node-{node}")))
     };
@@ -115,7 +117,7 @@ fn start(node: u64, nodes: &[NodeSpec], groups: u64, folder: &Path, seen: &Seen)
         .unwrap()
 }
 
-/// Writes commands of a kilobyte to a group, as one client does.
+/// Writes commands to a group, as one client does.
 fn write(clients: &[Client], group: u64, byte: u8, times: usize) {
     let until = Instant::now() + Duration::from_secs(60);
     let mut place = 0;
@@ -123,7 +125,7 @@ fn write(clients: &[Client], group: u64, byte: u8, times: usize) {
     while done < times {
         assert!(Instant::now() < until, "no leader answers");
         let client = &clients[place % clients.len()];
-        match client.write(GroupId(group), vec![byte; 1024]).wait() {
+        match client.write(GroupId(group), vec![byte; COMMAND_BYTES]).wait() {
             Ok(_) => done += 1,
             Err(RequestError::NotLeader { leader }) if leader.0 as usize <= clients.len() => {
                 place = leader.0 as usize - 1;
