@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use engine::{
-    ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, RequestError,
-    RestoreError, StateMachine,
+    AdminOp, ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, Index, NodeId, NodeSpec,
+    RequestError, RestoreError, StateMachine,
 };
 use support::{nodes, wait_for};
 
@@ -119,13 +119,17 @@ fn start(node: u64, nodes: &[NodeSpec], groups: u64, folder: &Path, seen: &Seen)
 
 /// Writes commands to a group, as one client does.
 fn write(clients: &[Client], group: u64, byte: u8, times: usize) {
+    write_command(clients, group, &[byte; COMMAND_BYTES], times);
+}
+
+fn write_command(clients: &[Client], group: u64, command: &[u8], times: usize) {
     let until = Instant::now() + Duration::from_secs(60);
     let mut place = 0;
     let mut done = 0;
     while done < times {
         assert!(Instant::now() < until, "no leader answers");
         let client = &clients[place % clients.len()];
-        match client.write(GroupId(group), vec![byte; COMMAND_BYTES]).wait() {
+        match client.write(GroupId(group), command.to_vec()).wait() {
             Ok(_) => done += 1,
             Err(RequestError::NotLeader { leader }) if leader.0 as usize <= clients.len() => {
                 place = leader.0 as usize - 1;
@@ -255,20 +259,30 @@ fn a_snapshot_that_travels_for_long_is_followed_by_the_log() {
     let engines: Vec<Engine> = (1..=2).map(|n| start(n, &nodes, 1, folder.path(), &seen)).collect();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     let taken = || engines.iter().map(|e| metric(e, "snapshots_taken")).min();
+    // Small commands, so that the throttled catch-up is faster than the writes. They alone would
+    // rarely make a snapshot due.
+    let mut written = 0;
+    let mut write_round = || {
+        write_command(&clients, 1, &[1; 1024], 100);
+        for client in &clients {
+            client.admin(GroupId(1), AdminOp::Snapshot(Index(written))).wait().unwrap();
+        }
+        written += 100;
+    };
     while taken() < Some(2) {
-        write(&clients, 1, 1, 100);
+        write_round();
     }
     // While one is on its way, which takes more than a second, many more are taken.
     let late = start(3, &nodes, 1, folder.path(), &seen);
     let before = taken();
     let mut rounds = 0;
     while metric(&late, "snapshots_installed") == 0 || rounds < 20 {
-        write(&clients, 1, 2, 100);
+        write_round();
         rounds += 1;
         assert!(rounds < 2000, "none is ever installed");
     }
     assert!(taken() > before.map(|n| n + 2), "no other snapshot was taken meanwhile");
-    write(&clients, 1, 3, 500);
+    (0..5).for_each(|_| write_round());
     wait_for("it has caught up", PATIENCE, || {
         let seen = seen.lock().unwrap();
         seen.get(&(3, 1)) == seen.get(&(1, 1))
