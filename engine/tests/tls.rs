@@ -102,7 +102,7 @@ fn write_all(clients: &[Client], times: u64) {
         for _ in 0..times {
             let mut place = 0;
             wait_for("a write", PATIENCE, || {
-                match clients[place].write(GroupId(group), vec![1; 512]).wait() {
+                match clients[place].write(GroupId(group), vec![1; 4096]).wait() {
                     Ok(_) => true,
                     Err(RequestError::NotLeader { leader })
                         if leader.0 as usize <= clients.len() =>
