@@ -274,8 +274,7 @@ impl Partition {
                 return integer(reply, 0);
             }
         }
-        let mut each = pairs.iter();
-        while let (Some(key), Some(value)) = (each.next(), each.next()) {
+        for (key, value) in pairs.pairs() {
             self.put(self.table.place(key), key, value, None);
         }
         if only_if_none {

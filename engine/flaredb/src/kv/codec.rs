@@ -172,4 +172,10 @@ impl<'a> List<'a> {
         let mut reader = Reader(self.bytes);
         std::iter::from_fn(move || reader.bytes())
     }
+
+    /// Iterates over the items, two at a time.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        let mut items = self.iter();
+        std::iter::from_fn(move || Some((items.next()?, items.next()?)))
+    }
 }

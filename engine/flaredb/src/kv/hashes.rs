@@ -87,8 +87,8 @@ impl Partition {
         if how == HashSet::Absent && self.fields.get(head.hash, first).is_some() {
             return integer(reply, 0);
         }
-        let (before, mut each) = (head.fields, pairs.iter());
-        while let (Some(field), Some(value)) = (each.next(), each.next()) {
+        let before = head.fields;
+        for (field, value) in pairs.pairs() {
             head.fields += u64::from(self.put_field(head.hash, field, value, None));
         }
         self.changed(place, key, head);
@@ -116,8 +116,7 @@ impl Partition {
             return integer(reply, 0);
         }
         let mut head = found.unwrap_or_else(|| self.new_hash());
-        let mut each = pairs.iter();
-        while let (Some(field), Some(value)) = (each.next(), each.next()) {
+        for (field, value) in pairs.pairs() {
             let before = self.fields.get(head.hash, field).and_then(Record::deadline);
             self.set_field(&mut head, field, value, self.deadline(life, before));
         }

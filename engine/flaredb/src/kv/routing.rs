@@ -55,7 +55,7 @@ pub(crate) fn overtaken() -> Bytes {
     reply.into()
 }
 
-pub(super) fn put_moved(reply: &mut Vec<u8>, request: &[u8]) {
+fn put_moved(reply: &mut Vec<u8>, request: &[u8]) {
     reply.push(MOVED);
     reply.extend_from_slice(request);
 }

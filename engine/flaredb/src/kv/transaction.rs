@@ -31,8 +31,7 @@ impl Partition {
     /// Takes all steps unless a watched key has changed. Every step has an answer of its own; one
     /// that fails does not undo the others.
     pub(super) fn transaction(&mut self, watched: List<'_>, steps: List<'_>, reply: &mut Vec<u8>) {
-        let mut each = watched.iter();
-        while let (Some(key), Some(version)) = (each.next(), each.next()) {
+        for (key, version) in watched.pairs() {
             let place = self.table.place(key);
             self.live(place, key);
             if version != self.version_of(self.table.find(place, key), self.clock.now) {

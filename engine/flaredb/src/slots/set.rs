@@ -15,7 +15,7 @@ pub struct SlotSet(Vec<SlotRange>);
 impl SlotSet {
     /// The set of all slots.
     pub(crate) fn all() -> Self {
-        SlotRange { first: 0, last: super::SLOTS - 1 }.into()
+        SlotRange::ALL.into()
     }
 
     /// Returns the ranges in ascending order.

@@ -32,6 +32,10 @@ impl Replica {
     fn log_bytes_max(&self, configured: u64) -> u64 {
         configured.max(self.state_bytes())
     }
+
+    fn is_overdue(&self, configured: u64) -> bool {
+        (self.log_bytes_max(configured)..UNSUPPORTED).contains(&self.log_bytes)
+    }
 }
 
 impl<S: Storage> Shard<S> {
@@ -88,13 +92,9 @@ impl<S: Storage> Shard<S> {
 
     /// Schedules the snapshots that a cut has delayed.
     pub(in crate::shard) fn want_overdue_snapshots(&mut self) {
-        let groups = self.replicas().filter(|replica| self.is_overdue(replica)).map(|r| r.id);
+        let configured = self.snapshots.log_bytes_max;
+        let groups = self.replicas().filter(|replica| replica.is_overdue(configured)).map(|r| r.id);
         Vec::from_iter(groups).into_iter().for_each(|group| self.want_snapshot(group));
-    }
-
-    fn is_overdue(&self, replica: &Replica) -> bool {
-        let most = replica.log_bytes_max(self.snapshots.log_bytes_max);
-        (most..UNSUPPORTED).contains(&replica.log_bytes)
     }
 
     /// Records the size of a new snapshot. The log that was applied while it was written counts
@@ -104,7 +104,7 @@ impl<S: Storage> Shard<S> {
         let Some(replica) = self.replica(group) else { return };
         replica.set_state_bytes(bytes);
         // If the state has shrunk, no entry will cross the threshold.
-        if replica.log_bytes >= replica.log_bytes_max(configured) && !self.cuts.retains(0) {
+        if replica.is_overdue(configured) && !self.cuts.retains(0) {
             self.want_snapshot(group);
         }
     }

@@ -32,8 +32,11 @@ impl Partition {
     }
 
     pub(super) fn live_record(&self, key: &[u8]) -> Option<&Record> {
-        let record = self.table.find(self.table.place(key), key);
-        record.filter(|record| self.is_live(record, self.clock.now))
+        self.record_at(key, self.clock.now)
+    }
+
+    fn record_at(&self, key: &[u8], time: u64) -> Option<&Record> {
+        self.table.find(self.table.place(key), key).filter(|record| self.is_live(record, time))
     }
 
     /// Returns the image of a key at a time, with its deadlines moved by `shift` milliseconds.
@@ -46,8 +49,7 @@ impl Partition {
         bytes_max: usize,
     ) -> Option<Vec<u8>> {
         let mut out = Vec::new();
-        let record = self.table.find(self.table.place(key), key);
-        let Some(record) = record.filter(|record| self.is_live(record, time)) else {
+        let Some(record) = self.record_at(key, time) else {
             return Some(out);
         };
         let date = |record: &Record| {

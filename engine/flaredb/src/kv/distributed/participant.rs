@@ -7,7 +7,7 @@ use bytes::Bytes;
 use engine::{Decision, GroupId, Mailbox, Participant, Transactions};
 
 use super::fetch::Fetched;
-use super::plan::{FETCH_PRESENCE, FETCH_VALUE, Plan, READ_TOO_LONG, pairs};
+use super::plan::{FETCH_PRESENCE, FETCH_VALUE, Plan, READ_TOO_LONG};
 use crate::kv::answer::{ArrayWriter, REROUTE, error};
 use crate::kv::apply::UNKNOWN_ENTRY;
 use crate::kv::codec::{Reader, header, put_bytes, put_varint, with_stamp};
@@ -121,7 +121,7 @@ impl Data<'_> {
     /// Checks the watched keys and collects the fetched ones.
     fn vote(&mut self, input: &[u8]) -> Option<Vec<u8>> {
         let mut vote = vec![READY];
-        for (key, version) in pairs(Reader(input).list()?) {
+        for (key, version) in Reader(input).list()?.pairs() {
             let partition = self.partition_of(key)?;
             let now = partition.clock.now;
             if [FETCH_PRESENCE, FETCH_VALUE].contains(&version) {

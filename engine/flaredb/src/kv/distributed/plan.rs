@@ -197,12 +197,12 @@ impl<'a> Plan<'a> {
                 self.add_request(Step::Write(entry))
             }
             Write::Transaction { watched, steps } => {
-                (self.form, self.watched) = (Form::Exec, pairs(watched).collect());
+                (self.form, self.watched) = (Form::Exec, watched.pairs().collect());
                 steps.iter().try_for_each(|step| self.add_command(Step::decode(step)?))
             }
             Write::SetMany { pairs: all, only_if_none: true } => {
                 self.form = Form::SetIfAbsent;
-                self.watched = pairs(all).map(|(key, _)| (key, &ABSENT[..])).collect();
+                self.watched = all.pairs().map(|(key, _)| (key, &ABSENT[..])).collect();
                 self.add_sets(all);
                 Some(())
             }
@@ -268,7 +268,7 @@ impl<'a> Plan<'a> {
 
     fn add_sets(&mut self, all: List<'a>) {
         let (life, presence, answer) = (Life::Forever, Presence::Any, SetAnswer::Status);
-        self.steps.extend(pairs(all).map(|(key, value)| {
+        self.steps.extend(all.pairs().map(|(key, value)| {
             let entry = Write::Set { key, value, life, presence, answer }.encode(0);
             KeyStep { key, several: None, encoded: Step::Write(&entry).encode(), is_blind: true }
         }));
@@ -430,10 +430,4 @@ impl Merge<'_> {
         }
         reply
     }
-}
-
-/// The items of a list, two at a time.
-pub(super) fn pairs(list: List<'_>) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let mut items = list.iter();
-    std::iter::from_fn(move || Some((items.next()?, items.next()?)))
 }
