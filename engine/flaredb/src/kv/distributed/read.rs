@@ -23,6 +23,8 @@ use crate::slots::slot_of;
 
 /// Slots share this many versions. A collision only makes a read take locks.
 const BUCKETS: usize = 1024;
+/// The marker and version before the answers of a reply.
+const HEADER_BYTES: usize = 9;
 /// The index is dropped after this many entries without a read.
 const IDLE_ENTRIES: u64 = 1 << 16;
 
@@ -127,14 +129,14 @@ impl ReadRound {
 
     /// Returns `None` if the request must take locks.
     pub(crate) fn new(replies: Vec<Bytes>) -> Option<Self> {
-        let is_valid = |reply: &Bytes| reply.len() > 9 && reply[0] == VERSIONED;
+        let is_valid = |reply: &Bytes| reply.len() > HEADER_BYTES && reply[0] == VERSIONED;
         replies.iter().all(is_valid).then_some(Self(replies))
     }
 
     /// Whether this round confirms an `earlier` one. An expiry is not a write, but it is logged
     /// before it shows, and changes an answer for good.
     pub(crate) fn confirms(&self, earlier: &Self) -> bool {
-        let skipped = if Plant::ReadComparesValues.is_enabled() { 9 } else { 0 };
+        let skipped = if Plant::ReadComparesValues.is_enabled() { HEADER_BYTES } else { 0 };
         self.0.iter().zip(&earlier.0).all(|(new, old)| new[skipped..] == old[skipped..])
     }
 
@@ -145,6 +147,7 @@ impl ReadRound {
 
     /// The reply to the request.
     pub(crate) fn reply(&self, plan: &Plan<'_>) -> Bytes {
-        plan.merge_results(&Vec::from_iter(self.0.iter().map(|reply| Some(&reply[9..])))).into()
+        plan.merge_results(&Vec::from_iter(self.0.iter().map(|reply| Some(&reply[HEADER_BYTES..]))))
+            .into()
     }
 }

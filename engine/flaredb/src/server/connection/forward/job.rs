@@ -93,7 +93,7 @@ impl Job {
         }
         let plan = self.plan();
         if plan.is_read_only() {
-            self.read(None, cluster)
+            self.read(queries(&plan, cluster), None)
         } else {
             self.begin(plan.coordinator(), cluster)
         }
@@ -156,7 +156,9 @@ impl Job {
         cluster: Cluster<'_>,
     ) -> Next {
         match (ReadRound::new(replies), earlier) {
-            (Some(round), None) if !round.is_atomic() => self.read(Some(round), cluster),
+            (Some(round), None) if !round.is_atomic() => {
+                self.read(queries(&self.plan(), cluster), Some(round))
+            }
             (Some(round), earlier) if earlier.as_ref().is_none_or(|e| round.confirms(e)) => {
                 Next::Finish(Ok(round.reply(&self.plan())))
             }
@@ -169,10 +171,7 @@ impl Job {
         plan.unwrap_or_else(|| unreachable!("every command with keys in several slots has a plan"))
     }
 
-    fn read(&mut self, earlier: Option<ReadRound>, cluster: Cluster<'_>) -> Next {
-        let plan = self.plan();
-        let queries = ReadRound::queries(&plan, cluster.unix_ms).into_iter().map(Op::Read);
-        let requests = plan.groups().iter().copied().zip(queries).collect();
+    fn read(&mut self, requests: Vec<(GroupId, Op)>, earlier: Option<ReadRound>) -> Next {
         self.phase = Phase::Read(earlier);
         Next::Send(requests)
     }
@@ -190,6 +189,12 @@ impl Job {
         self.phase = phase;
         Next::Send(vec![(group, op)])
     }
+}
+
+/// The requests of one round of reads.
+fn queries(plan: &Plan<'_>, cluster: Cluster<'_>) -> Vec<(GroupId, Op)> {
+    let queries = ReadRound::queries(plan, cluster.unix_ms).into_iter().map(Op::Read);
+    plan.groups().iter().copied().zip(queries).collect()
 }
 
 fn advance_clock(cluster: Cluster<'_>) -> Op {
