@@ -46,9 +46,7 @@ impl Node {
             }
             let server = Arc::clone(&server);
             builder = builder.listener(socket, move |info| {
-                let connection = Connection::standalone(info, Arc::clone(&server));
-                server.clients().entry(info.id).and_modify(|entry| entry.standalone = true);
-                Box::new(connection)
+                Box::new(Connection::standalone(info, Arc::clone(&server)))
             });
         }
         let engine = builder.start()?;

@@ -149,6 +149,7 @@ impl Connection {
     pub fn standalone(info: ConnectionInfo, server: Arc<Server>) -> Self {
         let mut connection = Self::new(info, server);
         connection.session.standalone = true;
+        connection.session.note(|entry| entry.standalone = true);
         connection
     }
 
