@@ -225,7 +225,7 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
         -2,
         MULTI,
         ALL,
-        "Makes the next EXEC abort if any of these keys changes. Keys must share a slot.",
+        "Makes the next EXEC abort if any of these keys changes.",
         transactions::watch,
     ),
     spec(
@@ -254,7 +254,7 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
         "Deduplicates a write, given session, sequence number and first unacknowledged number.",
         once::once,
     ),
-    generic("rename", 3, WRITE, (1, 2, 1), "Renames a key within its slot.", keys::rename),
+    generic("rename", 3, WRITE, (1, 2, 1), "Renames a key.", keys::rename),
     generic(
         "renamenx",
         3,
@@ -263,7 +263,7 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
         "Renames a key if the destination does not exist.",
         keys::renamenx,
     ),
-    generic("copy", -3, STORE, (1, 2, 1), "Copies a key within its slot.", keys::copy),
+    generic("copy", -3, STORE, (1, 2, 1), "Copies a key.", keys::copy),
     generic("move", 3, WRITE | FAST, ONE, "Always fails: there is one database.", keys::move_key),
     family(
         Category::Generic,
