@@ -71,7 +71,7 @@ pub use node::offline::{OfflineError, OfflineNode, OfflineReplica, Replayed};
 pub use node::prometheus::Metrics;
 pub use raft_core::{
     ConfChange, ConfChangeError, ConfState, ConfStep, Entry, EntryKind, GroupId, Index, LogId,
-    NodeId, Term, TransferError, Transition,
+    NodeId, Prefetcher, Term, TransferError, Transition,
 };
 pub use shard::bare;
 pub use telemetry::counter::Counter;

@@ -22,6 +22,8 @@ use usage::Usage;
 
 /// The indexes of more groups are unlikely to stay in the CPU cache.
 const CACHED_GROUPS: usize = 256;
+/// The number of groups that are loaded into the CPU cache together.
+const LOADED_AT_ONCE: usize = 32;
 /// A data length that does not fit into a place: read it from the record header.
 const LEN_UNKNOWN: u32 = 0xFF_FFFF;
 
@@ -243,16 +245,28 @@ impl LogIndex {
     pub fn apply(&mut self, slot: u16, offset: u64, batch: &[u8]) -> Result<(), Misfit> {
         let seq = BatchHeader::read(batch).map_or(0, |header| header.batch_seq);
         if self.groups.len() > CACHED_GROUPS {
-            // These loads are independent of each other, so their cache misses overlap.
-            let logs =
-                records(batch).filter_map(|(_, head, _)| self.groups.get(&GroupId(head.group)));
-            std::hint::black_box(logs.fold(0, |all, log| all ^ log.tail_word()));
+            self.load_logs(batch);
         }
         for (at, head, data) in records(batch) {
             let place = Place::new(slot, offset + at as u64, head.data_len);
             self.apply_record(Mark(seq), at, &head, data, place)?;
         }
         Ok(())
+    }
+
+    /// Reads the memory that the records of a batch change. Each pass follows one pointer in many
+    /// groups, so that their cache misses overlap.
+    fn load_logs(&self, batch: &[u8]) {
+        let mut groups = records(batch).map(|(_, head, _)| GroupId(head.group)).peekable();
+        while groups.peek().is_some() {
+            let mut logs = [None; LOADED_AT_ONCE];
+            for (log, group) in logs.iter_mut().zip(groups.by_ref()) {
+                *log = self.group(group);
+            }
+            for word in [GroupLog::own_word, GroupLog::chunk_word, GroupLog::place_word] {
+                std::hint::black_box(logs.iter().flatten().fold(0, |all, log| all ^ word(log)));
+            }
+        }
     }
 
     /// One record of the batch `seq`.

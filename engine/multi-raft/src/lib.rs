@@ -59,6 +59,7 @@
 #![forbid(unsafe_code)]
 
 mod covered;
+mod crowded;
 mod dirty;
 mod error;
 mod inputs;

@@ -3,7 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use raft_core::{Config, GroupId, NodeId, RaftCore, Ready, SharedConfs, Status, Storage, Tick};
+use raft_core::{
+    Config, GroupId, NodeId, Prefetcher, RaftCore, Ready, SharedConfs, Status, Storage, Tick,
+};
 
 use crate::covered::{Cover, Covers, before};
 use crate::dirty::Dirty;
@@ -56,7 +58,8 @@ pub struct MultiRaft<S: Storage> {
     /// Elections under way.
     electing: u64,
     /// Many groups were awake at the last tick.
-    is_crowded: bool,
+    pub(crate) is_crowded: bool,
+    pub(crate) prefetcher: Prefetcher,
     /// The settings of the groups, each once: nearly all groups have the same.
     configs: Vec<Arc<Config>>,
     pub(crate) confs: SharedConfs,
@@ -82,6 +85,7 @@ impl<S: Storage> MultiRaft<S> {
             receipts: Receipts::default(),
             electing: 0,
             is_crowded: false,
+            prefetcher: Prefetcher::NONE,
             configs: Vec::new(),
             confs: SharedConfs::default(),
             ready: Ready::default(),
@@ -168,6 +172,7 @@ impl<S: Storage> MultiRaft<S> {
         // many that cannot keep nobody from it.
         let mut elections = [0, 0];
         while let Some(slot) = self.timers.pop_expired(self.now) {
+            self.prefetch_next_expired();
             let Some(core) = &mut self.slots[slot as usize].core else { continue };
             // Who asks once more is counted among those under way, and takes nobody's turn: groups
             // without a quorum would, for ever.
@@ -232,25 +237,6 @@ impl<S: Storage> MultiRaft<S> {
                 self.touch_slot(slot, |core| core.handle_persisted(receipt));
             }
             self.receipts.recycle(batch);
-        }
-    }
-
-    /// Returns whether so many groups are active that their state is unlikely to be in the CPU
-    /// cache. Their leaders then [save messages](RaftCore::save_messages).
-    #[must_use]
-    pub fn is_crowded(&self) -> bool {
-        self.is_crowded
-    }
-
-    /// [Prefetches](RaftCore::prefetch) groups that get inputs next, if the shard is crowded.
-    pub fn prefetch(&self, groups: impl Iterator<Item = GroupId>) {
-        self.prefetch_slots(groups.filter_map(|group| self.router.slot(group)));
-    }
-
-    fn prefetch_slots(&self, slots: impl Iterator<Item = u32>) {
-        if self.is_crowded {
-            let cores = slots.filter_map(|slot| self.slots[slot as usize].core.as_ref());
-            cores.for_each(RaftCore::prefetch);
         }
     }
 
@@ -369,7 +355,7 @@ impl<S: Storage> MultiRaft<S> {
             before(self.covers.as_deref(), core, (slot, *cover), self.now, nudge);
         }
         core.handle_time(self.now);
-        core.save_messages(self.is_crowded);
+        core.set_crowded(self.is_crowded);
         let result = input(core);
         self.settle(slot);
         Some(result)

@@ -127,6 +127,18 @@ impl<S: Storage> RaftCore<S> {
     #[inline(always)]
     fn evict(&mut self) {
         let leads = self.role == Role::Leader;
+        if leads && self.quiet.is_crowded {
+            self.evict_replicated();
+        }
         self.log.evict(if leads { self.config.log_cache_bytes_max } else { 0 });
+    }
+
+    /// Drops the entries that every follower has, so that the next ones reuse their memory.
+    #[inline(never)]
+    fn evict_replicated(&mut self) {
+        let members = self.lead.progress.iter().enumerate();
+        let followers = members.filter(|(position, _)| Some(*position) != self.position);
+        let matched = followers.map(|(_, progress)| progress.matched).min();
+        self.log.evict_through(matched.unwrap_or(self.log.applied));
     }
 }

@@ -56,21 +56,6 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Loads the state that most inputs need into the CPU cache. Call it for several groups before
-    /// giving them their inputs, so that their cache misses overlap.
-    #[inline]
-    pub fn prefetch(&self) {
-        let log = &self.log;
-        let indexes =
-            log.last_index().0 ^ log.commit.0 ^ log.applied.0 ^ self.conf.newest_index().0;
-        let times = self.leader_heard.0 ^ self.timers.next().map_or(0, |at| at.0);
-        let waiting = self.persist.waiting_since().map_or(0, |since| since.0);
-        let flags = usize::from(self.stopped) ^ usize::from(self.reads.is_empty());
-        let peers = self.lead.progress.iter().fold(0, |all, p| all ^ p.matched.0 ^ p.round);
-        let queues = self.outbox.len() ^ self.events.len() ^ flags;
-        core::hint::black_box(indexes ^ times ^ waiting ^ peers ^ self.term.0 ^ queues as u64);
-    }
-
     /// Alias of [`Self::shrink_to_fit`].
     pub fn relax(&mut self) {
         self.shrink_to_fit();

@@ -177,13 +177,13 @@ impl<S: Storage> RaftCore<S> {
     }
 
     /// Whether every follower has acknowledged new entries since the last heartbeat was due, on a
-    /// host that saves messages. Only heartbeats renew a lease.
+    /// crowded host. Only heartbeats renew a lease.
     fn entries_replace_heartbeat(&self) -> bool {
         let (config, since) = (&*self.config, self.lead.last_at_heartbeat);
         let has_acknowledged = |(position, progress): (usize, &Progress)| {
             Some(position) == self.position || progress.matched > since && progress.keeps_up(config)
         };
-        self.quiet.saves_messages
+        self.quiet.is_crowded
             && config.lease_ticks == 0
             && config.heartbeat_interval_ticks <= config.election_timeout_ticks / 4
             && self.lead.progress.iter().enumerate().all(has_acknowledged)
@@ -285,7 +285,7 @@ impl<S: Storage> RaftCore<S> {
         if is_first {
             self.events.push(Event::Established { term: self.term });
         }
-        if !self.quiet.saves_messages && self.has_peers() {
+        if !self.quiet.is_crowded && self.has_peers() {
             // Entries carry the commit index to the followers; if none leaves, a message of its
             // own does, no earlier than the next tick so that a busy group pays nothing for it.
             self.timers.set_earlier(Timer::CommitNotice, self.timers.after(1));

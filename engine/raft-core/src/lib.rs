@@ -123,6 +123,7 @@ mod message;
 mod persist;
 mod poll;
 mod predecessor;
+mod prefetch;
 mod progress;
 mod propose;
 mod proposed;
@@ -158,6 +159,7 @@ pub use crate::message::{
     AppendEntries, AppendEntriesReply, AppendOutcome, Heartbeat, HeartbeatReply, InstallSnapshot,
     Message, PreVote, PreVoteReply, RequestVote, RequestVoteReply, TimeoutNow,
 };
+pub use crate::prefetch::Prefetcher;
 pub use crate::propose::Proposals;
 pub use crate::quiet::{Reach, Seen};
 pub use crate::raft::RaftCore;

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use crate::ids::{Index, NodeId, Term, Tick};
 use crate::message::Message;
+use crate::prefetch::Prefetcher;
 use crate::ready::PersistSeq;
 use crate::state::HardState;
 
@@ -150,6 +151,17 @@ impl Persist {
     pub(crate) fn is_idle(&self) -> bool {
         let waits = self.gates.is_some() || self.owed != NOTHING;
         self.batches.is_empty() && !waits && !self.is_hard_due()
+    }
+
+    #[inline]
+    pub(crate) fn prefetch(&self, cache: Prefetcher) {
+        cache.load_end(&self.batches);
+    }
+
+    /// The commit index of the last hard state handed out.
+    #[inline]
+    pub(crate) fn stored_commit(&self) -> Index {
+        self.commit
     }
 
     /// Gives memory back that only work needs.

@@ -7,12 +7,15 @@ use bytes::Bytes;
 use crate::conf_change::ConfChange;
 use crate::error::{ConfChangeError, ProposeError, ReadError, StepError, TransferError};
 use crate::event::{Event, Fault};
-use crate::ids::{LogId, NodeId};
+use crate::ids::{Index, LogId, NodeId};
 use crate::message::Message;
 use crate::raft::RaftCore;
 use crate::ready::{Applied, ReadId, Ready, Receipt};
 use crate::state::{HardState, Role};
 use crate::storage::{Storage, StorageError};
+
+/// On a crowded host, the commit index is stored once it has advanced by this many entries.
+const STORED_COMMIT_LAG: u64 = 16;
 
 impl<S: Storage> RaftCore<S> {
     /// Returns whether [`RaftCore::poll_ready`] has work to do.
@@ -129,7 +132,7 @@ impl<S: Storage> RaftCore<S> {
         self.log.take_unpersisted(&mut out.entries_to_persist);
         // Never beyond what is durable already: whatever of this batch survives a crash, the stored
         // commit index lies within the stored log.
-        let commit = self.log.appliable();
+        let commit = self.commit_to_store();
         let hard = HardState { term: self.term, vote: self.vote, commit };
         let (seq, hard_state) = self.persist.hand_out(hard, self.log.handed, self.timers.now());
         if self.is_installing() {
@@ -137,6 +140,17 @@ impl<S: Storage> RaftCore<S> {
         }
         out.hard_state = hard_state;
         out.receipt = Some(Receipt(seq));
+    }
+
+    /// On a crowded host, a hard state with every entry would nearly double the bytes of the log.
+    #[inline(always)]
+    fn commit_to_store(&self) -> Index {
+        let (commit, stored) = (self.log.appliable(), self.persist.stored_commit());
+        let may_lag = self.quiet.is_crowded
+            && (stored.0..stored.0 + STORED_COMMIT_LAG).contains(&commit.0)
+            && stored >= self.conf.newest_index()
+            && !self.is_installing();
+        if may_lag { stored } else { commit }
     }
 
     fn polled(&mut self) -> Ready {

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use crate::event::Event;
 use crate::ids::{Index, LogId, Term};
+use crate::prefetch::Prefetcher;
 
 /// Proposals of one leadership in consecutive places: what the leader itself puts in between is no
 /// proposal.
@@ -38,6 +39,13 @@ impl Proposed {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn prefetch(&self, cache: Prefetcher) {
+        if let Some(run) = self.0.last() {
+            cache.load(run);
+        }
     }
 
     /// Gives memory back that only proposals need.

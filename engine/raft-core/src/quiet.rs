@@ -39,12 +39,17 @@ impl<S: Storage> RaftCore<S> {
         self.quiet.may_sleep = true;
     }
 
-    /// While `enabled`, a leader sends no message just for the commit index, and skips a heartbeat
-    /// if all followers have acknowledged entries since the last one. With one entry at a time,
-    /// that saves over half of the messages. Followers apply up to two heartbeat intervals later.
+    /// Tells the replica whether its host has so many active groups that each handles one entry at
+    /// a time. While it has:
+    ///
+    /// - A leader sends no message just for the commit index, and skips a heartbeat if all
+    ///   followers have acknowledged entries since the last one. Followers apply up to two
+    ///   heartbeat intervals later.
+    /// - A leader caches only the applied entries that a follower lacks.
+    /// - The commit index is stored with fewer batches, so a restart may relearn more of it.
     #[inline]
-    pub fn save_messages(&mut self, enabled: bool) {
-        self.quiet.saves_messages = enabled;
+    pub fn set_crowded(&mut self, is_crowded: bool) {
+        self.quiet.is_crowded = is_crowded;
     }
 
     /// Returns whether this replica is a running follower of `leader` in `term`.
@@ -234,5 +239,5 @@ pub(crate) struct Quiet {
     pub(crate) may_sleep: bool,
     pub(crate) sleeps: bool,
     pub(crate) hangs: bool,
-    pub(crate) saves_messages: bool,
+    pub(crate) is_crowded: bool,
 }

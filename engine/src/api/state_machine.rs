@@ -1,7 +1,7 @@
 //! The state machine interface that embedders implement.
 
 use bytes::Bytes;
-use raft_core::{Entry, GroupId, LogId};
+use raft_core::{Entry, GroupId, LogId, Prefetcher};
 
 use super::error::RestoreError;
 use super::mailbox::Mailbox;
@@ -55,6 +55,17 @@ pub trait StateMachine: 'static {
     /// A prefetch hint: these queries are likely to run next, in this order.
     fn expect(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
         let _ = queries;
+    }
+
+    /// A prefetch hint on a shard with many active groups: `command` is applied next, and this
+    /// value is being loaded into the CPU cache. Returns whether to call it again with the next
+    /// `step`, counted from 0. `command` may be invalid or of a newer version.
+    ///
+    /// The engine runs each step on several groups, so that their cache misses overlap. A step
+    /// should read only what earlier steps have loaded, and pass what that points to to `cache`.
+    fn prefetch_apply(&self, command: &[u8], step: usize, cache: Prefetcher) -> bool {
+        let _ = (command, step, cache);
+        false
     }
 
     /// Returns whether a read reply is valid although entries proposed before the query are still

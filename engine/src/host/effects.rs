@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use raft_core::{
-    Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, SnapshotMeta,
+    Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, Prefetcher, SnapshotMeta,
 };
 use wal::Wal;
 
@@ -91,6 +91,10 @@ impl Effects for HostEffects<'_> {
                 Persisted::Failed
             }
         }
+    }
+
+    fn prefetch_logs(&self, groups: impl Iterator<Item = GroupId>, cache: Prefetcher) {
+        self.wal.prefetch(groups, cache);
     }
 
     fn clock(&mut self) -> Duration {

@@ -7,6 +7,7 @@ use multi_raft::MultiReady;
 use raft_core::{Applied, Entry, EntryKind, GroupId, LogId, Storage};
 
 use super::persist::weight;
+use super::prefetch::APPLY_BATCH;
 use super::replica::Replica;
 use super::{Effects, Shard};
 use crate::api::state_machine::ApplyBatch;
@@ -47,8 +48,13 @@ impl<S: Storage> Shard<S> {
     /// Applies the committed entries of a poll. They come in parts, and a group's parts are
     /// adjacent.
     fn apply(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
-        let mut committed = ready.committed_entries.drain(..).peekable();
-        while let Some((group, part)) = committed.next() {
+        let mut committed = ready.committed_entries.drain(..);
+        for taken in 0.. {
+            if taken % APPLY_BATCH == 0 {
+                let upcoming = committed.as_slice();
+                self.prefetch_apply(&upcoming[..upcoming.len().min(APPLY_BATCH)]);
+            }
+            let Some((group, part)) = committed.next() else { break };
             let (known, unknown) = part.split_at(self.supported_prefix(group, &part));
             let unknown = unknown.first().map(|entry| entry.id);
             if let Some(last) = known.last().map(|entry| entry.id) {
@@ -61,7 +67,8 @@ impl<S: Storage> Shard<S> {
             }
             if let Some(next) = unknown {
                 self.stop_outdated(group, next, io);
-                while committed.next_if(|(g, _)| *g == group).is_some() {}
+                let parts = committed.as_slice().iter().take_while(|(g, _)| *g == group).count();
+                committed.by_ref().take(parts).for_each(drop);
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::{
-    Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, SnapshotMeta,
+    Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, Prefetcher, SnapshotMeta,
 };
 
 use super::membership::control::ControlMessage;
@@ -40,6 +40,9 @@ pub(crate) trait Effects {
         hard_state: Option<HardState>,
         entries: &[Entry],
     ) -> Persisted;
+
+    /// Prefetches the WAL's state of the groups that are persisted next.
+    fn prefetch_logs(&self, _groups: impl Iterator<Item = GroupId>, _cache: Prefetcher) {}
 
     /// Delivers the outcome of a request. Called exactly once per request.
     fn reply(&mut self, to: ReplyTo, outcome: Outcome);

@@ -18,6 +18,7 @@ mod membership;
 mod peers;
 mod persist;
 mod pipeline;
+mod prefetch;
 mod proposals;
 mod queue;
 mod raft_events;
@@ -125,10 +126,12 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn new(index: usize, limits: ShardLimits, view: Arc<NodeView>) -> Self {
         let shards = view.shards().len();
         let metrics = Arc::clone(&view.shards()[index]);
+        let mut raft = MultiRaft::new(view.node());
+        raft.set_prefetcher(prefetch::CACHE);
         Self {
             index,
             node: view.node(),
-            raft: MultiRaft::new(view.node()),
+            raft,
             ready: MultiReady::default(),
             replicas: Vec::new(),
             shards: shards as u64,

@@ -5,15 +5,6 @@ use raft_core::{GroupId, Message, NodeId, NodeMessage, SnapshotStatus, Storage, 
 use super::Shard;
 
 impl<S: Storage> Shard<S> {
-    /// Loads the state of groups that get inputs next into the CPU cache.
-    pub(crate) fn prefetch_groups(&self, groups: impl Iterator<Item = GroupId> + Clone) {
-        if self.raft.is_crowded() {
-            let replicas = groups.clone().filter_map(|group| self.replica_of_number(group));
-            std::hint::black_box(replicas.fold(0, |all, r| all ^ r.applied.index.0 ^ r.log_bytes));
-            self.raft.prefetch(groups);
-        }
-    }
-
     /// Processes a Raft message from a peer.
     pub(crate) fn step(&mut self, group: GroupId, from: NodeId, message: Message) {
         self.metrics.messages_received.add(1);

@@ -13,6 +13,7 @@ use raft_core::{Entry, GroupId, HardState, LogId, Storage, Tick};
 use super::effects::Persisted;
 use super::membership::Ack;
 use super::membership::catalogue::CATALOGUE;
+use super::prefetch::CACHE;
 use super::{Effects, Shard};
 use crate::telemetry::events::Event;
 
@@ -262,6 +263,9 @@ impl<S: Storage> Shard<S> {
     /// failed.
     pub(super) fn persist(&mut self, ready: &mut MultiReady, io: &mut impl Effects) -> bool {
         let Some(receipt) = ready.receipt.take() else { return true };
+        if self.raft.is_crowded() {
+            io.prefetch_logs(ready.entries_to_persist.iter().map(|(group, _)| *group), CACHE);
+        }
         let unit_bytes_max = self.limits.unit_bytes_max;
         let log = &mut self.persistence;
         // A batch that appends nothing is durable with the previous batch.

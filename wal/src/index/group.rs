@@ -98,10 +98,19 @@ impl GroupLog {
         GroupState { purged_term: self.purged_term, ..state }
     }
 
-    /// Reads the memory that the next entry changes, for prefetching.
-    pub(super) fn tail_word(&self) -> u64 {
-        let place = self.places.back().and_then(|chunk| chunk.last());
-        place.unwrap_or(&0) ^ self.terms.last().map_or(0, |run| run.1) ^ self.hard.commit.0
+    /// Reads this value, for prefetching.
+    pub(super) fn own_word(&self) -> u64 {
+        self.hard.commit.0 ^ self.appended.next.0 ^ (self.places.len() ^ self.terms.len()) as u64
+    }
+
+    /// Reads the lists that this value points to, for prefetching.
+    pub(super) fn chunk_word(&self) -> u64 {
+        self.places.back().map_or(0, Vec::len) as u64 ^ self.terms.last().map_or(0, |run| run.1)
+    }
+
+    /// Reads the place of the last entry, for prefetching.
+    pub(super) fn place_word(&self) -> u64 {
+        self.places.back().and_then(|chunk| chunk.last()).copied().unwrap_or(0)
     }
 
     pub(super) fn is_blank(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Instant;
 
-use raft_core::GroupId;
+use raft_core::{GroupId, Prefetcher};
 
 use super::{SPARE_POLL, Wal};
 use crate::error::WalError;
@@ -12,6 +12,12 @@ use crate::op::SyncMethod;
 use crate::reader::LogReader;
 
 impl Wal {
+    /// Starts loading the in-memory state of groups that are appended to next into the CPU cache.
+    pub fn prefetch(&self, groups: impl Iterator<Item = GroupId>, cache: Prefetcher) {
+        let log = self.shared.log.borrow();
+        groups.filter_map(|group| log.index().group(group)).for_each(|log| cache.load(log));
+    }
+
     /// Returns when to call [`Wal::submit`] again if nothing else happens: to write a BEACON, check
     /// for a spare segment or remove unused spare files. `None` if nothing is scheduled.
     #[must_use]

@@ -1,5 +1,7 @@
 //! Applies writes to the state machine.
 
+use engine::Prefetcher;
+
 use super::answer::{bulk_or_nil, error, integer, nil, status};
 use super::entry::{ExpireIf, Life, Presence, SetAnswer, Write};
 use super::handoff::Tracker;
@@ -31,7 +33,33 @@ pub(super) fn is_hash(found: Option<Found>) -> bool {
     found.is_some_and(|found| found.is_hash)
 }
 
+/// The key of the most common writes.
+pub(super) fn key_to_prefetch(command: &[u8]) -> Option<&[u8]> {
+    match Write::decode(command) {
+        Some((_, Write::Set { key, .. } | Write::Add { key, .. })) => Some(key),
+        _ => None,
+    }
+}
+
 impl Partition {
+    /// Runs one step of [`engine::StateMachine::prefetch_apply`]. This value is already loaded.
+    pub(super) fn prefetch_apply(&self, command: &[u8], step: usize, cache: Prefetcher) -> bool {
+        if step == 0 {
+            cache.load(self.descriptor.slots.ranges());
+            self.table.prefetch_directory(cache);
+            return true;
+        }
+        let Some(place) = key_to_prefetch(command).map(|key| self.table.place(key)) else {
+            return false;
+        };
+        if step == 1 {
+            self.table.prefetch_slot(place, cache);
+        } else if let Some(record) = self.table.at(place).next() {
+            record.prefetch(cache);
+        }
+        step == 1
+    }
+
     /// Has the processor fetch the records of the first of these keys. A record is nearly always in
     /// memory alone, and three fetches follow from one another until its value is there; those of
     /// different keys can be under way at the same time.

@@ -60,8 +60,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{
-    Admission, ApplyBatch, Counter, GroupId, Index, LogId, Mailbox, Op, RestoreError, StateMachine,
-    TransactionStats, Transactions,
+    Admission, ApplyBatch, Counter, GroupId, Index, LogId, Mailbox, Op, Prefetcher, RestoreError,
+    StateMachine, TransactionStats, Transactions,
 };
 
 pub(crate) use answer::names_of;
@@ -83,7 +83,7 @@ pub(crate) use versions::{HANDOFF_VERSION, TRANSACTION_VERSION};
 
 use crate::plant::Plant;
 use crate::slots::{SlotMap, SlotRange, SlotSet};
-use apply::LOOK_AHEAD;
+use apply::{LOOK_AHEAD, key_to_prefetch};
 use distributed::WriteIndex;
 use handoff::{GroupSnapshot, Handoffs, NodeOwnership, Ownership};
 use partition::{Descriptor, Partition};
@@ -273,12 +273,8 @@ impl StateMachine for Kv {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         for nth in 0.. {
             if nth % LOOK_AHEAD == 0 {
-                self.prefetch(batch.upcoming().take(LOOK_AHEAD).filter_map(|data| {
-                    match Write::decode(data) {
-                        Some((_, Write::Set { key, .. } | Write::Add { key, .. })) => Some(key),
-                        _ => None,
-                    }
-                }));
+                let upcoming = batch.upcoming().take(LOOK_AHEAD);
+                self.prefetch(upcoming.filter_map(|command| key_to_prefetch(command)));
             }
             // It ends before the entries do when their replies are long.
             let Some((id, data, reply)) = batch.next_entry() else {
@@ -317,6 +313,16 @@ impl StateMachine for Kv {
             Some((_, Query::Get(key))) => Some(key),
             _ => None,
         }));
+    }
+
+    fn prefetch_apply(&self, command: &[u8], step: usize, cache: Prefetcher) -> bool {
+        let [partition] = &self.partitions[..] else { return false };
+        if step == 0 {
+            cache.load(partition);
+            cache.load(&*self.gauges);
+            return true;
+        }
+        partition.prefetch_apply(command, step - 1, cache)
     }
 
     fn is_final(&self, answer: &[u8]) -> bool {

@@ -7,6 +7,7 @@
 //! Large records are shared with replies without copying. Later writes do not affect those replies.
 
 use bytes::Bytes;
+use engine::Prefetcher;
 
 const LONG_KEY: usize = 127;
 const HASH: u32 = 1 << 31;
@@ -169,6 +170,12 @@ impl Record {
         let lines = self.packed().iter().step_by(LINE_BYTES).take(TOUCHED_LINES_MAX);
         // It begins anywhere in a line, so its end may lie in one more.
         lines.chain(self.packed().last()).fold(0, |sum, byte| sum ^ byte)
+    }
+
+    /// Starts loading the lines that [`Record::touch`] reads.
+    pub(crate) fn prefetch(&self, cache: Prefetcher) {
+        let packed = self.packed();
+        cache.load(&packed[..packed.len().min(TOUCHED_LINES_MAX * LINE_BYTES)]);
     }
 
     /// The key.

@@ -1,5 +1,7 @@
 //! A segment of the key table: a small open-addressed hash table with linear probing.
 
+use engine::Prefetcher;
+
 use super::hash::PLACE_BITS;
 use super::record::Record;
 
@@ -62,6 +64,12 @@ impl Segment {
     pub(crate) fn touch(&self, place: u64) -> u64 {
         let word = |step: usize| self.slots[(place as usize + step) & (self.slots.len() - 1)].word;
         word(0) ^ word(2)
+    }
+
+    /// Starts loading the slots that [`Segment::touch`] reads.
+    pub(crate) fn prefetch(&self, place: u64, cache: Prefetcher) {
+        let home = place as usize & (self.slots.len() - 1);
+        cache.load(&self.slots[home..self.slots.len().min(home + 3)]);
     }
 
     /// The record in this slot, to be changed without changing its key.

@@ -6,6 +6,8 @@
 
 use std::ops::ControlFlow;
 
+use engine::Prefetcher;
+
 use super::apply::LOOK_AHEAD;
 use super::cursor::Cursor;
 use super::hash::{PLACE_BITS, SCAN_BUCKET_BITS, place};
@@ -66,6 +68,18 @@ impl Table {
             *record = self.at(*place).next();
         }
         std::hint::black_box(records.into_iter().flatten().fold(0, |sum, r| sum ^ r.touch()));
+    }
+
+    /// Starts loading the directory and the first segment's header. A large table has more, but
+    /// then there are fewer tables.
+    pub(crate) fn prefetch_directory(&self, cache: Prefetcher) {
+        cache.load(&self.directory[0]);
+        cache.load(&self.segments[0]);
+    }
+
+    /// Starts loading the slot in which the search for `place` begins.
+    pub(crate) fn prefetch_slot(&self, place: u64, cache: Prefetcher) {
+        self.segments[self.segment_of(place)].prefetch(place, cache);
     }
 
     /// The record of this key, to be changed without changing its key.

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use crate::entry::Entry;
 use crate::error::BootError;
 use crate::ids::{Index, LogId, Term};
+use crate::prefetch::Prefetcher;
 use crate::storage::{Storage, StorageError};
 use chunk::{Chunk, Shared};
 pub use entries::{Entries, EntryParts};
@@ -173,6 +174,21 @@ impl Log {
     #[inline(always)]
     pub(crate) fn evict(&mut self, kept: usize) {
         self.tail.evict(self.applied, kept);
+    }
+
+    /// Drops the applied entries up to `until` from memory.
+    pub(crate) fn evict_through(&mut self, until: Index) {
+        self.tail.evict(self.applied.min(until), 0);
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_chunks(&self, cache: Prefetcher) {
+        self.tail.prefetch_chunks(cache);
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_entries(&self, cache: Prefetcher) {
+        self.tail.prefetch_entries(cache);
     }
 
     /// Keeps no entry in memory that is durable and applied, and no memory for the next ones.

@@ -6,6 +6,7 @@ use super::chunk::{Chunk, OVERHEAD, Shared, payload};
 use super::entries::{Entries, EntryParts};
 use crate::entry::Entry;
 use crate::ids::Index;
+use crate::prefetch::Prefetcher;
 
 /// How many entries of memory are kept for the next chunk, in a log that needs none now.
 const SPARE_ENTRIES_MAX: usize = 256;
@@ -142,6 +143,19 @@ impl Tail {
                 self.open = Some(chunk);
             }
         }
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_chunks(&self, cache: Prefetcher) {
+        self.newest.iter().chain(&self.open).for_each(|chunk| cache.load(&**chunk));
+        if self.older.capacity() > 0 {
+            cache.load_end(self.older.as_slices().0);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_entries(&self, cache: Prefetcher) {
+        self.newest.iter().chain(&self.open).for_each(|chunk| cache.load_end(&chunk.entries));
     }
 
     /// Gives memory back that only the next entries need.

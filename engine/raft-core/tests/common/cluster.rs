@@ -206,11 +206,11 @@ impl Cluster {
     pub(super) fn input(&mut self, n: usize, act: impl FnOnce(&mut RaftCore<Disk>)) {
         let now = self.common_clock;
         // In a third of the seeds, the hosts save messages for most of the time.
-        let saves_messages = self.nodes[n].config.seed % 3 == 0 && self.inputs % 400 < 300;
+        let is_crowded = self.nodes[n].config.seed % 3 == 0 && self.inputs % 400 < 300;
         if let Some(core) = &mut self.nodes[n].core {
             // Where leases are on a host sets the clock before anything else.
             now.into_iter().for_each(|now| core.handle_time(Tick(now)));
-            core.save_messages(saves_messages);
+            core.set_crowded(is_crowded);
             act(core);
             self.inputs += 1;
         }
