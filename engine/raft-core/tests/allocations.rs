@@ -83,6 +83,7 @@ struct Leader {
     ready: Ready,
     answers: Vec<(NodeId, Message)>,
     committed: u64,
+    hard_states: u64,
 }
 
 impl Leader {
@@ -90,7 +91,7 @@ impl Leader {
         let config = Config { pre_vote: false, ..Config::new(NodeId(1)) };
         let core = RaftCore::new(config, Nothing).unwrap();
         let (ready, answers) = (Ready::default(), Vec::new());
-        let mut leader = Self { core, ready, answers, committed: 0 };
+        let mut leader = Self { core, ready, answers, committed: 0, hard_states: 0 };
         leader.core.handle_campaign();
         leader.turn();
         let vote = RequestVoteReply { term: Term(1), granted: true };
@@ -111,6 +112,7 @@ impl Leader {
                     self.answers.push((to, Message::AppendEntriesReply(reply)));
                 }
             }
+            self.hard_states += u64::from(self.ready.hard_state.is_some());
             if let Some(receipt) = self.ready.receipt.take() {
                 self.core.handle_persisted(receipt);
             }
@@ -147,4 +149,22 @@ fn a_leader_allocates_nothing_per_entry() {
         assert_eq!(leader.committed - committed, 8_192, "they are committed");
         assert_eq!(allocations, 0, "with {batch} commands at a time");
     }
+}
+
+/// Thousands of groups cannot each fill a cache first, nor write a hard state with every entry.
+#[test]
+fn a_crowded_leader_reuses_memory_at_once_and_stores_few_hard_states() {
+    let command = Bytes::from_static(&[7; 128]);
+    let mut leader = Leader::elected();
+    leader.core.set_crowded(true);
+    let mut write = |count| {
+        let before = (ALLOCATIONS.with(Cell::get), leader.hard_states);
+        for _ in 0..count {
+            leader.propose(1, &command);
+            leader.turn();
+        }
+        (ALLOCATIONS.with(Cell::get) - before.0, leader.hard_states - before.1)
+    };
+    write(8);
+    assert_eq!(write(160), (0, 10));
 }

@@ -205,7 +205,7 @@ impl Cluster {
 
     pub(super) fn input(&mut self, n: usize, act: impl FnOnce(&mut RaftCore<Disk>)) {
         let now = self.common_clock;
-        // In a third of the seeds, the hosts save messages for most of the time.
+        // In a third of the seeds, the hosts are crowded for most of the time.
         let is_crowded = self.nodes[n].config.seed % 3 == 0 && self.inputs % 400 < 300;
         if let Some(core) = &mut self.nodes[n].core {
             // Where leases are on a host sets the clock before anything else.

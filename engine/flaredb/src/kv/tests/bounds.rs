@@ -223,3 +223,20 @@ fn values_are_given_up_only_if_they_fit_in_an_answer() {
     assert!(matches!(Answer::decode(&one(&mut kv, take(2))), Some(Answer::Array(_))));
     assert_eq!(kv.partitions[0].table.len(), 0);
 }
+
+#[test]
+fn prefetching_reaches_the_record_and_ends_for_any_command() {
+    thread_local!(static LAST: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
+    let cache = Prefetcher::new(|address, _| LAST.set(address.addr()));
+    let mut kv = kv();
+    let command = |i: u32| set(format!("k{i}").as_bytes(), b"v", Life::Forever, 1);
+    (0..3_000).for_each(|i| drop(one(&mut kv, command(i))));
+    let steps = |command: &[u8]| (0..8).position(|step| !kv.prefetch_apply(command, step, cache));
+    for other in [&[][..], &[0xFF; 40], &command(7)[..5], &command(3_000)] {
+        assert!(steps(other).is_some());
+    }
+    assert!(steps(&command(7)).is_some());
+    let table = &kv.partitions[0].table;
+    let record = table.find(table.place(b"k7"), b"k7").unwrap();
+    assert_eq!(LAST.get(), record.packed().as_ptr().addr());
+}
