@@ -42,6 +42,7 @@ mod telemetry;
 mod transport;
 
 pub use api::admin::{AdminError, AdminOp, DRAINING, SNAPSHOT_PART_BYTES};
+pub use api::admin_step::{AdminStep, AdminStepError};
 pub use api::config::EngineConfig;
 pub use api::cut::{Cut, CutError, CutGroup};
 pub use api::error::RestoreError;
@@ -53,7 +54,7 @@ pub use api::nodes::NodeRecord;
 pub use api::protocol::{
     ConnectionInfo, PipelineId, Protocol, ProtocolContext, ProtocolFactory, Ticket,
 };
-pub use api::report::{GroupReport, PeerReport};
+pub use api::report::{GroupReport, PeerReport, ShardReport};
 pub use api::request::{Op, Outcome, RequestError};
 pub use api::state_machine::{Admission, ApplyBatch, Replies, StateMachine};
 pub use api::transactions::{
@@ -63,6 +64,7 @@ pub use api::view::{GROUP_NUMBER_MAX, GroupSpec, NodeSpec, NodeView, shard_of};
 pub use host::handle::ShardHandle;
 pub use io::identity::{key_groups_of, shards_of};
 pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
+pub use node::admin::PendingAdmin;
 pub use node::client::{Client, Pending};
 pub use node::cut::{CutReader, CutTransport};
 pub use node::engine::{Engine, EngineBuilder};

@@ -9,9 +9,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use engine::{
-    AdminOp, AdminRefusal, ApplyBatch, Client, ConfChange, ConfStep, Engine, EngineConfig, Event,
-    GroupId, GroupReport, GroupSpec, NodeId, NodeRecord, NodeSpec, Outcome, RequestError,
-    StateMachine,
+    AdminOp, AdminRefusal, AdminStep, AdminStepError, ApplyBatch, Client, ConfChange, ConfStep,
+    Engine, EngineConfig, Event, GroupId, GroupReport, GroupSpec, Index, NodeId, NodeRecord,
+    NodeSpec, Outcome, RequestError, StateMachine, Term,
 };
 use support::addresses;
 
@@ -59,13 +59,15 @@ fn start(node: u64, nodes: &[NodeSpec], folder: &Path, join: bool) -> Engine {
     Engine::builder(config).state_machine(|_| Box::<Journal>::default()).start().unwrap()
 }
 
-fn step(client: &Client, group: GroupId, op: AdminOp) -> Result<String, RequestError> {
-    let bytes = client.admin(group, op).wait()?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+fn step<T>(client: &Client, group: GroupId, step: AdminStep<T>) -> Result<T, RequestError> {
+    client.admin_step(group, step).wait().map_err(|error| match error {
+        AdminStepError::Request(error) => error,
+        other => panic!("{other}"),
+    })
 }
 
 fn report(client: &Client, group: GroupId) -> Option<GroupReport> {
-    GroupReport::parse(&step(client, group, AdminOp::Status).ok()?)
+    step(client, group, AdminStep::status()).ok()
 }
 
 fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
@@ -99,9 +101,9 @@ fn ask(clients: &[Client], request: impl Fn(&Client) -> Outcome) -> Vec<u8> {
 fn create(clients: &[Client], group: GroupId) {
     let voters: Vec<NodeId> = [1, 2, 3].map(NodeId).to_vec();
     for client in &clients[..3] {
-        assert_eq!(step(client, group, AdminOp::Create(voters.clone())), Ok("ok".into()));
+        assert_eq!(step(client, group, AdminStep::create(voters.clone())), Ok(()));
     }
-    step(&clients[0], group, AdminOp::Campaign).unwrap();
+    step(&clients[0], group, AdminStep::campaign()).unwrap();
 }
 
 #[test]
@@ -111,40 +113,39 @@ fn a_group_lives_and_dies_and_lives_again() {
     let run = || (1..=3).map(|n| start(n, &nodes, folder.path(), false)).collect::<Vec<_>>();
     let engines = run();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
-    let life = |group: GroupId| step(&clients[1], group, AdminOp::Life).unwrap();
-    assert_eq!(life(G), "2");
+    let life = |group: GroupId| step(&clients[1], group, AdminStep::generation()).unwrap();
+    assert_eq!(life(G), G);
     create(&clients, G);
     create(&clients, G);
     assert_eq!(ask(&clients, |c| c.write(G, &b"a"[..]).wait()), [1]);
-    let other = step(&clients[0], G, AdminOp::Create(vec![NodeId(1)]));
+    let other = step(&clients[0], G, AdminStep::create(vec![NodeId(1)]));
     assert_eq!(other, Err(RequestError::Refused(AdminRefusal::Exists)));
     for client in &clients {
-        let drop = AdminOp::Drop { epoch: engine::Index(0), gone: true };
-        assert_eq!(step(client, G, drop), Ok("ok".into()));
+        assert_eq!(step(client, G, AdminStep::destroy_group()), Ok(()));
         assert!(client.view().with_group(G, |_| ()).is_none());
     }
     let gone = clients[0].write(G, &b"b"[..]).wait();
     assert_eq!(gone, Err(RequestError::UnknownGroup(G)));
     let voters = [1, 2, 3].map(NodeId).to_vec();
-    let dead = step(&clients[0], G, AdminOp::Create(voters));
+    let dead = step(&clients[0], G, AdminStep::create(voters));
     assert_eq!(dead, Err(RequestError::Refused(AdminRefusal::Destroyed)));
-    let next = GroupId(life(G).parse().unwrap());
+    let next = life(G);
     assert_eq!(next, G.reborn().unwrap());
     create(&clients, next);
     // By its number, and empty.
     assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait()), b"");
     assert_eq!(ask(&clients, |c| c.write(G, &b"c"[..]).wait()), [1]);
     assert_eq!(report(&clients[0], G).unwrap().group, next);
-    let bad = step(&clients[0], GroupId(0), AdminOp::Create(vec![NodeId(1)]));
+    let bad = step(&clients[0], GroupId(0), AdminStep::create(vec![NodeId(1)]));
     assert_eq!(bad, Err(RequestError::Refused(AdminRefusal::Number)));
-    let strange = step(&clients[0], GroupId(9), AdminOp::Create([1, 7].map(NodeId).to_vec()));
+    let strange = step(&clients[0], GroupId(9), AdminStep::create([1, 7].map(NodeId).to_vec()));
     assert_eq!(strange, Err(RequestError::Refused(AdminRefusal::Voters)));
     engines.into_iter().for_each(Engine::shutdown);
     let engines = run();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait()), b"c");
     assert_eq!(ask(&clients, |c| c.write(next, &b"d"[..]).wait()), [2]);
-    let old = clients[0].admin(G, AdminOp::Drop { epoch: engine::Index(0), gone: true });
+    let old = clients[0].admin(G, AdminOp::Drop { epoch: Index(0), gone: true });
     assert_eq!(old.wait().unwrap().to_vec(), b"ok", "the old life is gone already");
     assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait()), b"cd");
 }
@@ -160,9 +161,12 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
     let group = GroupId(1);
     assert_eq!(ask(&clients, |c| c.write(group, &b"a"[..]).wait()), [1]);
     let record = |version| NodeRecord { spec: all[3].clone(), version, removed: false };
-    step(&clients[0], GroupId(0), AdminOp::Node(record(1))).unwrap();
-    let old =
-        step(&clients[0], GroupId(0), AdminOp::Node(NodeRecord { removed: true, ..record(1) }));
+    step(&clients[0], GroupId(0), AdminStep::set_node(record(1))).unwrap();
+    let old = step(
+        &clients[0],
+        GroupId(0),
+        AdminStep::set_node(NodeRecord { removed: true, ..record(1) }),
+    );
     assert_eq!(old, Err(RequestError::Refused(AdminRefusal::OldNews)));
     // The others hear of it from the first, without being told.
     for client in &clients {
@@ -170,20 +174,19 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
             (1..=4).all(|id| client.view().is_connected(NodeId(id))).then_some(())
         });
     }
-    assert_eq!(step(&clients[3], group, AdminOp::Join), Ok("0".into()));
+    assert_eq!(step(&clients[3], group, AdminStep::join()), Ok(Term(0)));
     let place = leader(&clients, group);
-    let add =
-        AdminOp::Change { change: ConfChange::new([ConfStep::AddLearner(NodeId(4))]), epoch: None };
+    let add = AdminStep::change(ConfChange::new([ConfStep::AddLearner(NodeId(4))]), None);
     step(&clients[place], group, add).unwrap();
     eventually("the learner has it all", || {
         let report = report(&clients[3], group)?;
         (report.applied >= report.epoch && report.conf.learners == [NodeId(4)]).then_some(())
     });
     let me = NodeId(place as u64 + 1);
-    let change = AdminOp::Change {
-        change: ConfChange::new([ConfStep::AddVoter(NodeId(4)), ConfStep::Remove(me)]),
-        epoch: None,
-    };
+    let change = AdminStep::change(
+        ConfChange::new([ConfStep::AddVoter(NodeId(4)), ConfStep::Remove(me)]),
+        None,
+    );
     step(&clients[place], group, change).unwrap();
     let others: Vec<Client> =
         (0..4).filter(|other| *other != place).map(|other| clients[other].clone()).collect();
@@ -193,8 +196,8 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
     eventually("it has heard that it is no member", || {
         report(&clients[place], group).is_none().then_some(())
     });
-    let drop = AdminOp::Drop { epoch, gone: false };
-    assert_eq!(step(&clients[place], group, drop), Ok("ok".into()));
+    let drop = AdminStep::drop_replica(epoch);
+    assert_eq!(step(&clients[place], group, drop), Ok(()));
     let unknown = clients[place].read(group, &b""[..]).wait();
     assert_eq!(unknown, Err(RequestError::UnknownGroup(group)));
     eventually("it knows who leads", || clients[place].view().leader(group).filter(|l| *l != me));
@@ -205,13 +208,12 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
     let client = again.client();
     assert!(report(&client, group).is_none());
     // Back again, in a term after the one it left in.
-    let began: u64 = step(&client, group, AdminOp::Join).unwrap().parse().unwrap();
-    assert!(began > 0);
+    let began = step(&client, group, AdminStep::join()).unwrap();
+    assert!(began > Term(0));
     assert_eq!(ask(&others, |c| c.read(group, &b""[..]).wait()), b"ab");
     let there = eventually("a leader that speaks to it", || {
         let there = leader(&others, group);
-        let add =
-            AdminOp::Change { change: ConfChange::new([ConfStep::AddLearner(me)]), epoch: None };
+        let add = AdminStep::change(ConfChange::new([ConfStep::AddLearner(me)]), None);
         let added = step(&others[there], group, add);
         let unchanged = AdminRefusal::Change(engine::ConfChangeError::Unchanged);
         (added.is_ok() || added == Err(RequestError::Refused(unchanged))).then_some(there)
@@ -223,12 +225,12 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
     assert!(there < 3);
     // Removed while it is away it holds nothing as soon as it is back.
     again.shutdown();
-    let remove = AdminOp::Change { change: ConfChange::new([ConfStep::Remove(me)]), epoch: None };
+    let remove = AdminStep::change(ConfChange::new([ConfStep::Remove(me)]), None);
     step(&others[leader(&others, group)], group, remove).unwrap();
     let again = start(me.0, known, folder.path(), place == 3);
     let client = again.client();
     eventually("it holds nothing", || {
-        let status = step(&client, group, AdminOp::Status);
+        let status = step(&client, group, AdminStep::status());
         (status == Err(RequestError::UnknownGroup(group))).then_some(())
     });
 }
@@ -246,8 +248,49 @@ fn a_node_that_moves_is_away_until_it_is_reached_again() {
     let events = engines[0].events();
     let moved = NodeSpec { peer_addr: all[3].peer_addr, ..all[2].clone() };
     let record = NodeRecord { spec: moved, version: 1, removed: false };
-    step(&client, GroupId(0), AdminOp::Node(record)).unwrap();
+    step(&client, GroupId(0), AdminStep::set_node(record)).unwrap();
     let gone = Event::PeerDown { node: NodeId(3) };
     eventually("node 3 is away", || events.take().filter(|event| *event == gone));
     assert!(!client.view().is_connected(NodeId(3)));
+}
+
+#[test]
+fn typed_steps_agree_with_the_state_of_the_cluster() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = specs(&addresses(3));
+    let engines: Vec<Engine> = (1..=3).map(|n| start(n, &nodes, folder.path(), false)).collect();
+    let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
+    let group = GroupId(1);
+
+    let table = clients[0].admin_step(group, AdminStep::nodes()).wait_timeout(PATIENCE);
+    let configured =
+        |spec: &NodeSpec| NodeRecord { spec: spec.clone(), version: 0, removed: false };
+    assert_eq!(table, Some(Ok(nodes.iter().map(configured).collect())));
+
+    for draining in [true, false] {
+        step(&clients[0], group, AdminStep::drain(draining)).unwrap();
+        let shard = step(&clients[0], group, AdminStep::groups()).unwrap();
+        let groups: Vec<_> = shard.groups.iter().map(|report| report.group).collect();
+        assert_eq!((groups, shard.draining), (vec![group], draining));
+    }
+    let empty = step(&clients[0], GroupId(2), AdminStep::groups()).unwrap();
+    assert_eq!(empty.groups, [], "the other shard has no replica");
+
+    eventually("a transfer to another node", || {
+        let from = leader(&clients, group);
+        let to = (from + 1) % 3;
+        step(&clients[from], group, AdminStep::transfer(nodes[to].id)).ok()?;
+        (leader(&clients, group) == to).then_some(())
+    });
+
+    let on_leader = |epoch| {
+        let change = ConfChange::new([ConfStep::AddLearner(NodeId(4))]);
+        step(&clients[leader(&clients, group)], group, AdminStep::change(change, Some(epoch)))
+    };
+    let epoch = || report(&clients[leader(&clients, group)], group).unwrap().epoch;
+    let before = epoch();
+    let added = eventually("the change", || on_leader(before).ok());
+    assert_eq!((added > before, epoch()), (true, added));
+    let changed = RequestError::Refused(AdminRefusal::Changed);
+    eventually("a stale epoch is refused", || on_leader(before).err().filter(|e| *e == changed));
 }

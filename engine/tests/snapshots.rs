@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use engine::{
-    AdminOp, ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, Index, NodeId, NodeSpec,
-    RequestError, RestoreError, StateMachine,
+    AdminStep, ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, Index, NodeId,
+    NodeSpec, RequestError, RestoreError, StateMachine,
 };
 use support::{nodes, wait_for};
 
@@ -265,7 +265,7 @@ fn a_snapshot_that_travels_for_long_is_followed_by_the_log() {
     let mut write_round = || {
         write_command(&clients, 1, &[1; 1024], 100);
         for client in &clients {
-            client.admin(GroupId(1), AdminOp::Snapshot(Index(written))).wait().unwrap();
+            client.admin_step(GroupId(1), AdminStep::snapshot(Index(written))).wait().unwrap();
         }
         written += 100;
     };

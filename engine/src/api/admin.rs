@@ -14,7 +14,7 @@ pub const DRAINING: &str = "draining";
 pub const SNAPSHOT_PART_BYTES: usize = CHUNK_BYTES;
 
 /// An administrative operation, run by the shard that owns the addressed group. The reply is text,
-/// except for [`AdminOp::SnapshotPart`].
+/// except for [`AdminOp::SnapshotPart`]. [`AdminStep`](crate::AdminStep) gives typed results.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminOp {
     /// Returns the [`crate::GroupReport`] of the local replica.
@@ -54,9 +54,10 @@ pub enum AdminOp {
     },
     /// Starts an election on the local replica.
     Campaign,
-    /// Stores a node record. Replies once it is durable.
+    /// Stores a node record. Replies once it is durable. Address it to group 0, whose shard keeps
+    /// the node table.
     Node(NodeRecord),
-    /// Returns one line per known node.
+    /// Returns one line per known node. Address it to group 0.
     Nodes,
     /// With `true`, the shard transfers away every group that it leads; with `false`, it may lead
     /// again. The setting lasts until the node stops.

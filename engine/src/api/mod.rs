@@ -1,6 +1,7 @@
 //! Types shared by every layer and by embedders: settings, requests, errors and traits. No I/O.
 
 pub(crate) mod admin;
+pub(crate) mod admin_step;
 pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod cut;

@@ -38,6 +38,25 @@ impl NodeRecord {
         (id != NodeId(0)).then_some(Self { spec, version, removed })
     }
 
+    /// Parses the reply to `AdminOp::Nodes`, which lists at least the replying node. Skips the
+    /// kinds of lines that later versions add.
+    pub(crate) fn parse_table(text: &str) -> Option<Vec<Self>> {
+        let lines = text.lines().filter(|line| line.starts_with("node="));
+        lines.map(Self::parse).collect::<Option<Vec<_>>>().filter(|table| !table.is_empty())
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let value = |name| line.split(' ').find_map(|word| word.strip_prefix(name));
+        let client = Some(value("client=")?).filter(|addr| !addr.is_empty());
+        let spec = NodeSpec {
+            id: NodeId(value("node=")?.parse().ok()?),
+            peer_addr: value("peer=")?.parse().ok()?,
+            client_addr: client.map(str::parse).transpose().ok()?,
+        };
+        let version = value("version=")?.parse().ok()?;
+        Some(Self { spec, version, removed: value("removed=")? == "1" })
+    }
+
     /// The sort key that resolves conflicts between records of one node.
     fn rank(&self) -> (u64, bool, String) {
         (self.version, self.removed, format!("{:?}", self.spec))

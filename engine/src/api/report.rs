@@ -1,9 +1,11 @@
-//! Replica status, and its text form: one line of `key=value` pairs.
+//! Replica and shard status, and their text form: one line of `key=value` pairs per replica.
 
 use std::fmt;
 
 use multi_raft::MultiRaft;
 use raft_core::{ConfState, GroupId, Index, NodeId, PeerState, Role, Storage, Term};
+
+use super::admin::DRAINING;
 
 /// The status of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +47,25 @@ pub struct PeerReport {
     pub active: bool,
     /// Whether entries are streamed to it, as opposed to probing or sending a snapshot.
     pub replicates: bool,
+}
+
+/// The status of a shard and its replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShardReport {
+    /// One report per local replica.
+    pub groups: Vec<GroupReport>,
+    /// Whether the shard gives up leadership, because it is draining or its disk is full.
+    pub draining: bool,
+}
+
+impl ShardReport {
+    /// Parses the reply to `AdminOp::Groups`. Skips the kinds of lines that later versions add.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let reports = text.lines().filter(|line| line.starts_with("group="));
+        let groups = reports.map(GroupReport::parse).collect::<Option<_>>()?;
+        Some(Self { groups, draining: text.lines().any(|line| line == DRAINING) })
+    }
 }
 
 impl GroupReport {

@@ -1,5 +1,6 @@
 //! A whole node as embedders see it: startup, clients, metrics and offline access. The top layer.
 
+pub(crate) mod admin;
 pub(crate) mod client;
 pub(crate) mod cut;
 pub(crate) mod engine;

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::{AdminOp, GroupId, Index, NodeId, NodeView, Op, Outcome};
+use engine::{AdminOp, AdminStep, GroupId, Index, NodeId, NodeView, Op, Outcome};
 
 use crate::kv::handoff::{Control, Inspect, Ownership};
 use crate::state::Server;
@@ -115,9 +115,8 @@ impl Maintenance {
                 Inspect::merge_reply(&reply, server.slot_table());
                 self.has_gossiped = true;
             }
-            (Some(Purpose::CheckPeer { group, peer }), Ok(reply)) => {
-                let current = std::str::from_utf8(&reply).ok().and_then(|id| id.parse().ok());
-                if current.is_some_and(|current| GroupId(current) > peer) {
+            (Some(Purpose::CheckPeer { group, peer }), outcome) => {
+                if AdminStep::generation().decode(outcome).is_ok_and(|current| current > peer) {
                     self.destroyed.insert((group, peer));
                 }
             }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use engine::{GroupId, NodeId, NodeRecord, NodeSpec};
+use engine::{AdminStep, GroupId, NodeId, NodeRecord, NodeSpec};
 
 use super::error::AdminError;
 use super::goals::{GoalError, Goals, changed, chosen, drained};
 use super::plan::Seen;
-use super::remote::{AskError, Cluster, Me};
+use super::remote::{AskError, Cluster, Me, decode};
 use super::reshard::{ReshardError, Resharder};
 use super::run::reach;
 use super::status::{self, name};
@@ -217,7 +217,7 @@ impl AdminSession {
         let mut group = number;
         for node in self.cluster.nodes() {
             let life = match self.cluster.ask(node, &["LIFE", &number.to_string()]) {
-                Ok(text) => text.trim().parse().map(GroupId).unwrap_or(number),
+                Ok(text) => decode(&AdminStep::generation(), text)?,
                 Err(AskError::Unreachable { .. }) => return Err(AdminError::Silent(node)),
                 Err(error) => return Err(error.into()),
             };

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use engine::{DRAINING, GroupId, GroupReport, NodeId, NodeRecord, NodeSpec};
+use engine::{AdminStep, GroupId, NodeId, NodeRecord};
 
 use super::plan::Seen;
 use crate::cli::dial::{DialError, Dialed, Dialer};
@@ -97,6 +97,15 @@ impl Remote {
     }
 }
 
+/// Converts the reply to a `FLARE.ADMIN` subcommand to the result of the step that it runs.
+pub(crate) fn decode<T>(step: &AdminStep<T>, reply: String) -> Result<T, AskError> {
+    step.decode(Ok(reply.into())).map_err(|error| AskError::Refused(error.to_string()))
+}
+
+fn not_flaredb(at: SocketAddr) -> AskError {
+    AskError::Refused(format!("{at} is not a FlareDB node"))
+}
+
 fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -132,7 +141,8 @@ impl Cluster {
     pub fn find(at: SocketAddr, dialer: Dialer) -> Result<Self, AskError> {
         let mut first = Remote::new(at, dialer.clone());
         let mut cluster = Self { remotes: BTreeMap::new(), records: BTreeMap::new(), dialer };
-        for record in first.ask(&["NODES"])?.lines().filter_map(parse_node) {
+        let records = decode(&AdminStep::nodes(), first.ask(&["NODES"])?);
+        for record in records.map_err(|_| not_flaredb(at))? {
             cluster.merge_record(record);
         }
         // Others may know of more.
@@ -143,12 +153,11 @@ impl Cluster {
     /// Merges the node records of all known nodes. Failures are printed to standard error.
     pub fn refresh(&mut self) {
         for node in self.remotes.keys().copied().collect::<Vec<_>>() {
-            let text = self.ask(node, &["NODES"]).unwrap_or_else(|error| {
-                // What follows does without it, and says no more than that it is silent.
-                eprintln!("flaredb: {error}");
-                String::new()
-            });
-            text.lines().filter_map(parse_node).for_each(|record| self.merge_record(record));
+            match self.ask(node, &["NODES"]).and_then(|text| decode(&AdminStep::nodes(), text)) {
+                Ok(records) => records.into_iter().for_each(|record| self.merge_record(record)),
+                // Later output says only that the node is unreachable.
+                Err(error) => eprintln!("flaredb: {error}"),
+            }
         }
     }
 
@@ -207,8 +216,7 @@ impl Cluster {
     /// Fails if the request fails or the server is not a FlareDB node.
     pub fn who(&self, at: SocketAddr) -> Result<Me, AskError> {
         let text = Remote::new(at, self.dialer.clone()).ask(&["ME"])?;
-        let bad = || AskError::Refused(format!("{at} is not a FlareDB node"));
-        parse_me(&text).ok_or_else(bad)
+        parse_me(&text).ok_or_else(|| not_flaredb(at))
     }
 
     /// Returns the command version of the node at a client address; zero if it reports none.
@@ -247,17 +255,18 @@ impl Cluster {
     pub fn look(&mut self) -> BTreeMap<GroupId, Seen> {
         let mut answers = Vec::new();
         for node in self.nodes() {
-            if let Ok(text) = self.ask(node, &["GROUPS"]) {
-                answers.push((node, text));
+            // The reply joins those of all shards, so it decodes as the report of one.
+            let reply = self.ask(node, &["GROUPS"]);
+            if let Ok(shards) = reply.and_then(|text| decode(&AdminStep::groups(), text)) {
+                answers.push((node, shards));
             }
         }
         let reachable = answers.iter().map(|(node, _)| *node).collect();
-        let drains = |(_, text): &&(NodeId, String)| text.lines().any(|line| line == DRAINING);
-        let draining = answers.iter().filter(drains).map(|(node, _)| *node).collect();
+        let draining = answers.iter().filter(|(_, s)| s.draining).map(|(node, _)| *node).collect();
         let blank = Seen { reachable, draining, ..Seen::default() };
         let mut all: BTreeMap<GroupId, Seen> = BTreeMap::new();
-        for (node, text) in answers {
-            for report in text.lines().filter_map(GroupReport::parse) {
+        for (node, shards) in answers {
+            for report in shards.groups {
                 let seen = all.entry(report.group).or_insert_with(|| blank.clone());
                 seen.reports.insert(node, report);
             }
@@ -282,33 +291,12 @@ fn parse_me(text: &str) -> Option<Me> {
     })
 }
 
-fn parse_node(line: &str) -> Option<NodeRecord> {
-    let words = words(line);
-    let spec = NodeSpec {
-        id: NodeId(words.get("node")?.parse().ok()?),
-        peer_addr: words.get("peer")?.parse().ok()?,
-        client_addr: words.get("client").and_then(|addr| addr.parse().ok()),
-    };
-    let version = words.get("version")?.parse().ok()?;
-    Some(NodeRecord { spec, version, removed: *words.get("removed")? == "1" })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_nodes_are_read() {
-        let line = "node=4 peer=127.0.0.1:7 client=[::1]:8 version=3 removed=1";
-        let spec = NodeSpec {
-            id: NodeId(4),
-            peer_addr: "127.0.0.1:7".parse().unwrap(),
-            client_addr: "[::1]:8".parse().ok(),
-        };
-        assert_eq!(parse_node(line), Some(NodeRecord { spec, version: 3, removed: true }));
-        let none = parse_node("node=4 peer=127.0.0.1:7 client= version=0 removed=0").unwrap();
-        assert_eq!((none.spec.client_addr, none.removed), (None, false));
-        assert_eq!(parse_node("node=4 peer=nowhere client= version=0 removed=0"), None);
+    fn a_node_identity_is_parsed() {
         let me = parse_me("node=2 cluster=0a cores=4 groups=6 peer=[::1]:8\n").unwrap();
         let (cluster, peer) = ("0a".into(), "[::1]:8".parse().ok());
         assert_eq!(me, Me { node: NodeId(2), cluster, cores: 4, groups: 6, peer });

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use engine::{ConfStep, GroupId, NodeId, Term};
+use engine::{AdminStep, ConfStep, GroupId, NodeId};
 
 use super::conductor::{Conductor, Round};
 use super::goals::Goals;
 use super::plan::{Seen, Step};
-use super::remote::{AskError, Cluster};
+use super::remote::{AskError, Cluster, decode};
 
 /// Interval between polls of the groups' state.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -69,8 +69,9 @@ pub fn reach(cluster: &mut Cluster, goals: Goals, timeout: Duration) -> Result<u
                     // A leader that changes is no progress: it may change for ever.
                     moves |= !matches!(step, Step::Transfer(..));
                     println!("group {group}: {}", describe(step));
-                    if let (Step::Join(node), Ok(began)) = (step, reply.parse()) {
-                        conductor.note_joined(*group, *node, Term(began));
+                    if let (Step::Join(node), Ok(term)) = (step, decode(&AdminStep::join(), reply))
+                    {
+                        conductor.note_joined(*group, *node, term);
                     }
                 }
                 // Nothing depends on it: the next look shows what it came to.

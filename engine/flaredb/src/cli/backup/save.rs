@@ -10,13 +10,13 @@ use std::io::{self, Cursor, Read, Write};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use engine::{GroupId, GroupReport, NodeId, SNAPSHOT_PART_BYTES, StateMachine};
+use engine::{AdminStep, GroupId, Index, NodeId, SNAPSHOT_PART_BYTES, StateMachine};
 use wal::snapshot::FileReader;
 
 use super::owners::{self, Owned};
 use super::{BackupError, Progress};
 use crate::cli::admin::plan::Seen;
-use crate::cli::admin::remote::Cluster;
+use crate::cli::admin::remote::{Cluster, decode};
 use crate::kv::{CutTransactions, Kv};
 use crate::rdb::Writer;
 use crate::resp::reply::Reply;
@@ -176,11 +176,11 @@ impl Source {
         until: Instant,
     ) -> Result<Kv, Box<dyn Error>> {
         let (cluster, id) = (&mut self.cluster, group.0.to_string());
-        let report = cluster.ask(leader, &["STATUS", &id])?;
-        let report = GroupReport::parse(report.trim_end()).ok_or("malformed group report")?;
+        let report = decode(&AdminStep::status(), cluster.ask(leader, &["STATUS", &id])?)?;
         let index = loop {
             let newest = cluster.ask(leader, &["SNAPSHOT", &id, &report.applied.to_string()])?;
-            if newest.parse::<u64>()? >= report.applied.0 {
+            let newest = decode(&AdminStep::snapshot(report.applied), newest)?;
+            if newest >= report.applied {
                 break newest;
             }
             if Instant::now() > until {
@@ -205,7 +205,7 @@ struct SnapshotReader<'c> {
     cluster: &'c mut Cluster,
     leader: NodeId,
     id: String,
-    index: String,
+    index: Index,
     offset: usize,
     part: Cursor<Vec<u8>>,
     over: bool,
@@ -214,8 +214,8 @@ struct SnapshotReader<'c> {
 impl Read for SnapshotReader<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if self.part.position() == self.part.get_ref().len() as u64 && !self.over {
-            let offset = self.offset.to_string();
-            let words = ["FLARE.ADMIN", "PART", &self.id, &self.index, &offset];
+            let (index, offset) = (self.index.to_string(), self.offset.to_string());
+            let words = ["FLARE.ADMIN", "PART", &self.id, &index, &offset];
             let reply = self.cluster.command(self.leader, &words.map(str::as_bytes));
             let Reply::Bulk(part) = reply.map_err(io::Error::other)? else {
                 return Err(io::ErrorKind::InvalidData.into());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use engine::{AdminOp, Durations, GroupId, GroupReport};
+use engine::{AdminStep, Durations, GroupId, GroupReport};
 use serde::{Deserialize, Serialize};
 
 use super::Source;
@@ -151,11 +151,9 @@ async fn reports(source: &Source) -> BTreeMap<u64, GroupReport> {
     let mut reports = BTreeMap::new();
     // Group `n` is on core `n` modulo the number of cores: these ask each core once.
     for core in 1..=source.view.shards().len() as u64 {
-        let Ok(text) = source.client.admin(GroupId(core), AdminOp::Groups).await else {
-            continue;
-        };
-        let text = String::from_utf8_lossy(&text);
-        reports.extend(text.lines().filter_map(GroupReport::parse).map(|r| (r.group.number(), r)));
+        if let Ok(shard) = source.client.admin_step(GroupId(core), AdminStep::groups()).await {
+            reports.extend(shard.groups.into_iter().map(|report| (report.group.number(), report)));
+        }
     }
     reports
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use engine::{GroupId, NodeId};
+use engine::{AdminStep, GroupId, NodeId};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -11,7 +11,7 @@ use super::error::ReshardError;
 use super::plan::{Memory, SlotBytes};
 use crate::cli::admin::goals::{GoalError, chosen};
 use crate::cli::admin::plan::Seen;
-use crate::cli::admin::remote::{AskError, Cluster};
+use crate::cli::admin::remote::{AskError, Cluster, decode};
 use crate::kv::handoff::Ownership;
 use crate::slots::{Assignment, SlotMap, SlotTable};
 
@@ -209,9 +209,10 @@ impl<'a> Client<'a> {
     /// Returns the ID of the group with this number: the existing one, or else the next generation.
     pub(super) fn next_id(&mut self, number: u64) -> GroupId {
         let ids = self.reachable().into_iter().filter_map(|node| {
-            self.ask_node(node, &["LIFE", &number.to_string()]).ok()?.trim().parse().ok()
+            let reply = self.ask_node(node, &["LIFE", &number.to_string()]).ok()?;
+            decode(&AdminStep::generation(), reply).ok()
         });
-        GroupId(ids.max().unwrap_or(number))
+        ids.max().unwrap_or(GroupId(number))
     }
 
     /// Merges the slot tables of all reachable nodes. Older versions have none, and no slot can
