@@ -45,6 +45,7 @@ pub use api::admin::{AdminError, AdminOp, DRAINING, SNAPSHOT_PART_BYTES};
 pub use api::admin_step::{AdminStep, AdminStepError};
 pub use api::config::EngineConfig;
 pub use api::cut::{Cut, CutError, CutGroup};
+pub use api::error::ForeignDirectory;
 pub use api::error::RestoreError;
 pub use api::error::StartError;
 pub use api::limits::Limits;
@@ -62,7 +63,7 @@ pub use api::transactions::{
 };
 pub use api::view::{GROUP_NUMBER_MAX, GroupSpec, NodeSpec, NodeView, shard_of};
 pub use host::handle::ShardHandle;
-pub use io::identity::{key_groups_of, shards_of};
+pub use io::identity::{check_data_directory, key_groups_of, shards_of};
 pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
 pub use node::admin::PendingAdmin;
 pub use node::client::{Client, Pending};

@@ -2,6 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+#[path = "../../tests/support/listing.rs"]
+mod listing;
+#[path = "../../tests/support/ports.rs"]
+#[expect(dead_code, reason = "shared with other tests")]
+mod ports;
+
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -204,4 +210,48 @@ fn patience_is_an_alias_of_timeout() {
             assert!(error.contains("invalid value 'soon' for '--timeout"), "{error}");
         }
     }
+}
+
+#[test]
+fn a_chainfire_directory_is_named_and_left_unchanged() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let root = dir.path().join("chainfire");
+    std::fs::create_dir(&root).unwrap();
+    let archive =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../chainfire/tests/compat/3f9d942/data.tar.gz");
+    let mut unpack = Command::new("tar");
+    unpack.args(["--occurrence", "-xzf", archive, "node-1"]).current_dir(&root);
+    assert!(unpack.status().unwrap().success());
+    let node = |id| {
+        format!("{{ id = {id}, peer = '{}', client = '{}' }}", ports::address(), ports::address())
+    };
+    let (nodes, port) = ([1, 2].map(node).join(", "), ports::dev_port());
+    let config =
+        format!("node = 1\ncluster = 'test'\ndata = 'chainfire/node-1'\nnodes = [{nodes}]\n");
+    std::fs::write(dir.path().join("node.toml"), config).unwrap();
+    let before = listing::Listing::of(&root);
+    let run = |line: &str| {
+        let output = command(&Vec::from_iter(line.split(' '))).current_dir(&dir).output().unwrap();
+        assert!(listing::Listing::of(&root) == before, "`{line}` modified the directory");
+        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    for (line, code) in [
+        ("start --config node.toml", 1),
+        ("start --config node.toml --groups 2", 1),
+        ("start --config node.toml --join", 1),
+        ("start --config node.toml --check", 2),
+        ("check-config node.toml", 2),
+        (&format!("dev --port {port} --load 1ms --data chainfire"), 1),
+        (&format!("dev --port {port} --load 1ms --data chainfire/node-1"), 1),
+        ("salvage salvaged.rdb chainfire/node-1", 1),
+        ("inspect wal verify chainfire/node-1", 2),
+        ("inspect wal dump chainfire/node-1", 2),
+        ("inspect wal quarantine chainfire/node-1/wal --yes", 2),
+    ] {
+        let (status, message) = run(line);
+        let owner = "belongs to ChainFire or another RaftNode program (node 1 of cluster ";
+        assert!(message.contains(owner) && status == Some(code), "{line}: {status:?}: {message}");
+    }
+    // The WAL format is shared, and ChainFire's errors recommend this command.
+    assert_eq!(run("inspect wal verify chainfire/node-1/wal"), (Some(0), String::new()));
 }

@@ -1,7 +1,7 @@
-//! Startup errors.
+//! Errors of startup, data directories and snapshot restores.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The reason a node failed to start. No request was served, and durable data is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +20,7 @@ pub enum StartError {
         /// The I/O error.
         error: io::Error,
     },
-    /// The data directory belongs to another node, cluster or layout.
+    /// The data directory belongs to another node or cluster, or to ChainFire.
     #[error(
         "data directory {path} belongs to {found}, but this is {expected}; use this node's \
          directory or an empty one"
@@ -136,6 +136,34 @@ pub enum StartError {
         /// The cause.
         error: raft_core::BootError,
     },
+}
+
+/// A data directory belongs to ChainFire or another program built on `chainfire::RaftNode`. It was
+/// not modified. Returned by [`check_data_directory`](crate::check_data_directory).
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "data directory {path} belongs to {owner}, not to {ENGINE}; use `chainfire` for it, or choose \
+     another directory"
+)]
+pub struct ForeignDirectory {
+    path: PathBuf,
+    owner: String,
+}
+
+const ENGINE: &str = "FlareDB or the Multi-Raft engine";
+
+impl ForeignDirectory {
+    /// `node` describes the node and cluster that the directory records.
+    pub(crate) fn of_raft_node(path: &Path, node: &str) -> Self {
+        let owner = format!("ChainFire or another RaftNode program ({node})");
+        Self { path: path.to_owned(), owner }
+    }
+}
+
+impl From<ForeignDirectory> for StartError {
+    fn from(ForeignDirectory { path, owner }: ForeignDirectory) -> Self {
+        Self::Foreign { path, found: owner, expected: ENGINE.to_owned() }
+    }
 }
 
 /// The reason a snapshot could not be restored. The new state machine is discarded, and the

@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::api::config::EngineConfig;
-use crate::api::error::StartError;
+use crate::api::error::{ForeignDirectory, StartError};
 
 const FILE: &str = "NODE";
 /// The file that stores the number of key groups.
@@ -70,6 +70,31 @@ impl Record {
     }
 }
 
+/// Checks that a directory is not the data directory of ChainFire or `chainfire::RaftNode`, which
+/// has another layout. Any other path passes, even if it does not exist. Only reads.
+///
+/// # Errors
+/// [`ForeignDirectory`], which names the owner.
+pub fn check_data_directory(data: &Path) -> Result<(), ForeignDirectory> {
+    // With a shard's directory, it is the engine's, and its identity may have lost a line.
+    let text = fs::read_to_string(data.join(FILE)).ok().filter(|_| !data.join("core-000").exists());
+    match text.as_deref().and_then(raft_node_owner) {
+        Some(owner) => Err(ForeignDirectory::of_raft_node(data, &owner)),
+        None => Ok(()),
+    }
+}
+
+/// Describes the node in an identity file of `RaftNode`, which has no shard count.
+fn raft_node_owner(text: &str) -> Option<String> {
+    let lines: Vec<_> = text.lines().map(|line| line.split_once(' ')).collect::<Option<_>>()?;
+    match lines[..] {
+        [("cluster", cluster), ("node", node), ("store", _), ("incarnation", _), ..] => {
+            Some(format!("node {node} of cluster {cluster}"))
+        }
+        _ => None,
+    }
+}
+
 /// Returns the shard count that a data directory was created with, or `None` if it has no valid
 /// identity. The count cannot change, because each shard has its own WAL.
 #[must_use]
@@ -83,12 +108,12 @@ pub(crate) fn of(data: &Path) -> Option<Record> {
 }
 
 /// Returns the [`EngineConfig::key_groups`] stored in a data directory: 0 if it stores none, and
-/// `None` if the directory is not initialized.
+/// `None` if the engine has not initialized the directory.
 #[must_use]
 pub fn key_groups_of(data: &Path) -> Option<u32> {
     match fs::read_to_string(data.join(KEY_GROUPS)) {
         Ok(text) => Some(text.trim().parse().unwrap_or(0)),
-        Err(_) => data.join(FILE).exists().then_some(0),
+        Err(_) => (data.join(FILE).exists() && check_data_directory(data).is_ok()).then_some(0),
     }
 }
 
@@ -111,6 +136,7 @@ fn keep_key_groups(config: &EngineConfig) -> Result<(), StartError> {
 
 /// Creates or validates the data directory, and records a new incarnation.
 pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
+    check_data_directory(&config.data)?;
     let failed = |error| StartError::Folder { path: config.data.clone(), error };
     fs::create_dir_all(&config.data).map_err(failed)?;
     let path = config.data.join(FILE);
@@ -209,6 +235,16 @@ mod tests {
             let error = open(&spread(other)).unwrap_err().to_string();
             assert!(error.contains("set it to 6"), "{error}");
         }
+    }
+
+    #[test]
+    fn an_identity_without_its_shard_count_is_corrupt() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(FILE), "cluster 7\nnode 3\nstore 1\nincarnation 9\n").unwrap();
+        let error = || open(&EngineConfig::single(dir.path(), 1)).unwrap_err().to_string();
+        assert!(error().contains("RaftNode program (node 3 of cluster 7)"), "{}", error());
+        fs::create_dir(dir.path().join("core-000")).unwrap();
+        assert!(error().contains("corrupt"), "{}", error());
     }
 
     #[test]

@@ -62,11 +62,8 @@ pub struct Replayed<M> {
 /// The reason data could not be recovered from a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
-    /// The path is not a data directory.
-    #[error(
-        "{0} is not a data directory: it has no valid NODE file; pass the path from the node's \
-         `data` setting"
-    )]
+    /// The path is not a data directory of the engine. The message says if it is ChainFire's.
+    #[error("{}", describe_no_node(.0))]
     NoNode(PathBuf),
     /// A WAL cannot be read.
     #[error("{path}: {error}")]
@@ -106,6 +103,18 @@ pub enum OfflineError {
         /// The first such entry.
         entry: LogId,
     },
+}
+
+/// Looks at the directory again, because the released variant has room only for the path.
+fn describe_no_node(path: &Path) -> String {
+    match identity::check_data_directory(path) {
+        Err(foreign) => foreign.to_string(),
+        Ok(()) => format!(
+            "{} is not a data directory: it has no valid NODE file; pass the path from the node's \
+             `data` setting",
+            path.display()
+        ),
+    }
 }
 
 impl OfflineError {

@@ -139,10 +139,11 @@ pub enum StartError {
         /// The underlying error.
         error: io::Error,
     },
-    /// The data directory belongs to another node or cluster, or its identity file is corrupt.
+    /// The data directory belongs to another node or cluster or to the Multi-Raft engine, or its
+    /// identity file is corrupt.
     #[error(
-        "data directory {path} belongs to {found}, but this is {expected}; check the node ID and \
-         cluster name, or use an empty directory"
+        "data directory {path} belongs to {found}, but this is {expected}; check the path, node ID \
+         and cluster name, or use an empty directory"
     )]
     Foreign {
         /// The data directory.

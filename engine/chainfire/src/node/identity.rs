@@ -54,6 +54,23 @@ impl Identity {
     }
 }
 
+/// Fails if `data` is a data directory of the Multi-Raft engine, whose identity file has a shard
+/// count. Any other path passes, even if it does not exist.
+pub(crate) fn check_data_directory(data: &Path) -> Result<(), StartError> {
+    let text = fs::read_to_string(data.join(FILE)).unwrap_or_default();
+    let lines: Vec<_> = text.lines().map_while(|line| line.split_once(' ')).collect();
+    let [("cluster", cluster), ("node", node), ("shards", _), ..] = lines[..] else {
+        return Ok(());
+    };
+    Err(StartError::Foreign {
+        path: data.to_owned(),
+        found: format!(
+            "FlareDB or another Multi-Raft engine program (node {node} of cluster {cluster})"
+        ),
+        expected: "ChainFire or another RaftNode program".to_owned(),
+    })
+}
+
 /// Reads a directory's identity. Returns `None` if the file is corrupt.
 pub(crate) fn read(data: &Path) -> io::Result<Option<Identity>> {
     Ok(Identity::parse(&fs::read_to_string(data.join(FILE))?))
@@ -61,6 +78,7 @@ pub(crate) fn read(data: &Path) -> io::Result<Option<Identity>> {
 
 /// Creates or verifies the data directory and records a new incarnation.
 pub(crate) fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity, StartError> {
+    check_data_directory(data)?;
     let failed = |error| StartError::Folder { path: data.to_owned(), error };
     fs::create_dir_all(data).map_err(failed)?;
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;

@@ -29,7 +29,8 @@ pub enum SalvageError {
     /// the entries purged from its log.
     #[error("no recoverable state in {0}: empty log, missing snapshot or corrupt NODE file")]
     Nothing(PathBuf),
-    /// Reading a data directory or writing the snapshot failed.
+    /// Reading a data directory or writing the snapshot failed. The kind is `InvalidInput` for a
+    /// data directory of the Multi-Raft engine.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -61,6 +62,8 @@ pub fn salvage<M: StateMachine>(
 ) -> Result<Salvaged, SalvageError> {
     let mut members = Vec::new();
     for path in dirs {
+        identity::check_data_directory(path)
+            .map_err(|foreign| io::Error::new(io::ErrorKind::InvalidInput, foreign))?;
         let nothing = || SalvageError::Nothing(path.clone());
         let identity = identity::read(path)?.ok_or_else(nothing)?;
         let failed = |error| SalvageError::Log { path: path.clone(), error };

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use engine::{ForeignDirectory, check_data_directory};
 
 use crate::cli::load::{self, LoadError};
 use crate::config::{Config, ConfigError, NodeEntry, NumberOrWord, Partial};
@@ -144,6 +145,15 @@ pub fn run(options: &DevOptions, stop: &AtomicBool) -> Result<(), DevError> {
     let dir = DataDir::open(options.data.as_deref())?;
     let ids = 1..=u64::from(options.nodes);
     let configs = ids.map(|id| config(options, id, &dir.path)).collect::<Result<Vec<_>, _>>()?;
+    for config in &configs {
+        // Before any node starts and creates its directory.
+        let refused =
+            |error: ForeignDirectory| DevError::Start { node: config.node, error: error.into() };
+        [&dir.path, &config.data]
+            .into_iter()
+            .try_for_each(|path| check_data_directory(path))
+            .map_err(refused)?;
+    }
     let nodes = start(&configs)?;
     wait_until_ready(&nodes, stop)?;
     if !stop.load(Ordering::Relaxed) {

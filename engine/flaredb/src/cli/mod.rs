@@ -182,10 +182,7 @@ pub fn run() -> ExitCode {
             }
         }
         Command::Start(options) => match options.config() {
-            Ok(config) if options.check => {
-                print!("{}", config.describe());
-                ExitCode::SUCCESS
-            }
+            Ok(config) if options.check => report_valid(&config, &config.describe()),
             Ok(config) => start(config),
             Err(error) => fail(2, &error),
         },
@@ -194,10 +191,10 @@ pub fn run() -> ExitCode {
             let checked = Source::from_file(&config)
                 .and_then(|file| Config::merge_for_start(&file, &none, &none));
             match checked {
-                Ok(_) => {
-                    println!("{} is a valid configuration", config.display());
-                    ExitCode::SUCCESS
-                }
+                Ok(valid) => report_valid(
+                    &valid,
+                    &format!("{} is a valid configuration\n", config.display()),
+                ),
                 Err(error) => fail(2, &error),
             }
         }
@@ -226,6 +223,15 @@ pub(crate) fn print_stdout(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
+/// Prints `report`, unless the data directory belongs to ChainFire.
+fn report_valid(config: &Config, report: &str) -> ExitCode {
+    if let Err(error) = engine::check_data_directory(&config.data) {
+        return fail(2, &error);
+    }
+    print!("{report}");
+    ExitCode::SUCCESS
+}
+
 fn exit_code<E: std::error::Error>(result: Result<(), E>) -> ExitCode {
     result.map_or_else(|error| fail(1, &error), |()| ExitCode::SUCCESS)
 }
@@ -252,6 +258,10 @@ fn learn_groups(config: &mut Config) -> std::io::Result<()> {
 
 fn start(mut config: Config) -> ExitCode {
     log_to_stderr(&config.log, config.log_json);
+    // Before a joining node waits for its cluster.
+    if let Err(error) = engine::check_data_directory(&config.data) {
+        return fail(1, &error);
+    }
     if config.lacks_groups() {
         if let Err(error) = learn_groups(&mut config) {
             return fail(1, &error);

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use engine::GroupId;
+use engine::{ForeignDirectory, GroupId, check_data_directory};
 use wal::inspect::{Files, Follow, InspectError, TailBatch, stat, tail, verify};
 
 mod export;
@@ -183,6 +183,8 @@ struct QuarantineOptions {
 pub(crate) enum Failure {
     #[error(transparent)]
     Inspect(#[from] InspectError),
+    #[error(transparent)]
+    Foreign(#[from] ForeignDirectory),
     #[error("cannot write to standard output: {0}")]
     Output(#[from] io::Error),
 }
@@ -192,6 +194,7 @@ type Output = BufWriter<StdoutLock<'static>>;
 /// Runs an inspection and returns the exit code.
 pub(crate) fn run(options: &InspectOptions) -> Result<ExitCode, Failure> {
     let Target::Wal(options) = &options.target;
+    check_owner(&options.command)?;
     let mut out = BufWriter::new(io::stdout().lock());
     let result = execute(&options.command, &mut out).and_then(|code| {
         out.flush()?;
@@ -203,6 +206,24 @@ pub(crate) fn run(options: &InspectOptions) -> Result<ExitCode, Failure> {
             Ok(ExitCode::SUCCESS)
         }
         other => other,
+    }
+}
+
+/// Refuses a data directory of ChainFire. The WAL inside it has the same format and may be read,
+/// but not quarantined.
+fn check_owner(command: &WalCommand) -> Result<(), ForeignDirectory> {
+    let dir = match command {
+        WalCommand::Dump(DumpOptions { source, .. })
+        | WalCommand::Stat(StatOptions { source, .. })
+        | WalCommand::Tail(TailOptions { source, .. }) => &source.dir,
+        WalCommand::Verify(VerifyOptions { dir, .. })
+        | WalCommand::Export(ExportOptions { dir, .. })
+        | WalCommand::Quarantine(QuarantineOptions { dir, .. }) => dir,
+    };
+    check_data_directory(dir)?;
+    match (command, dir.canonicalize()) {
+        (WalCommand::Quarantine(_), Ok(wal)) => wal.parent().map_or(Ok(()), check_data_directory),
+        _ => Ok(()),
     }
 }
 
