@@ -16,7 +16,7 @@ use tracing_subscriber::EnvFilter;
 use crate::backup;
 use crate::config::{Config, NodeEntry};
 use crate::machine::Machine;
-use crate::node::Salvaged;
+use crate::node::{Salvaged, check_data_directory};
 use crate::server::Server;
 use crate::store::forget_members;
 
@@ -215,10 +215,13 @@ async fn dev(options: &DevOptions) -> Result<(), Failure> {
         NodeEntry { id: u64::from(place) + 1, peer, client }
     };
     let nodes: Vec<_> = (0..options.nodes).map(entry).collect();
+    let data = |id| dir.path.join(format!("node-{id}"));
+    // Before any node starts and creates its directory.
+    check_data_directory(&dir.path)?;
+    nodes.iter().try_for_each(|node| check_data_directory(&data(node.id)))?;
     let mut servers = Vec::new();
     for id in nodes.iter().map(|node| node.id) {
-        let data = dir.path.join(format!("node-{id}"));
-        servers.push(Server::start(&Config::new(id, "dev", data, nodes.clone())).await?);
+        servers.push(Server::start(&Config::new(id, "dev", data(id), nodes.clone())).await?);
     }
     println!("{} nodes are up:", servers.len());
     for server in &servers {

@@ -1,5 +1,5 @@
 //! A single Raft group with an async API ([`RaftNode`]), and an etcd-compatible metadata store
-//! built on it ([`Server`]).
+//! built on it (`Server`).
 //!
 //! It uses the same Raft core as the `engine` crate, but each node has its own thread, WAL and peer
 //! connections. Use `engine` to run many groups.
@@ -22,7 +22,7 @@
 //!     }
 //! }
 //!
-//! # #[tokio::main]
+//! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let dir = tempfile::tempdir()?;
 //! let members = [(NodeId(1), "127.0.0.1:0".parse()?)].into();
@@ -36,24 +36,50 @@
 //! # }
 //! ```
 //!
+//! # Features
+//! | Feature | Default | Adds |
+//! |---|---|---|
+//! | `server` | on | `Server`, `Config`, the modules `api`, `store` and `cli`, and the binary |
+//! | `engine` | off | `EngineAdapter`, which runs a [`StateMachine`] on the Multi-Raft engine |
+//!
+//! [`RaftNode`] needs neither: set `default-features = false` to build it without gRPC, HTTP and
+//! the command line.
+//!
 //! # Source layout
 //! `node/replica.rs` has the replica logic and `node/host.rs` its event loop. `store/` is the
 //! metadata store, and `grpc/` implements etcd's services.
 
+#[cfg(feature = "engine")]
+mod adapter;
+#[cfg(feature = "server")]
 pub mod api;
+#[cfg(feature = "server")]
 mod authority;
+#[cfg(feature = "server")]
 mod backup;
+#[cfg(feature = "server")]
 pub mod cli;
+#[cfg(feature = "server")]
 mod config;
+#[cfg(feature = "server")]
 mod connections;
+#[cfg(feature = "server")]
 mod grpc;
+#[cfg(feature = "server")]
 mod lease_timers;
+#[cfg(feature = "server")]
 mod machine;
 mod node;
+#[cfg(feature = "server")]
 mod server;
+#[cfg(feature = "server")]
 pub mod store;
+#[cfg(feature = "server")]
 mod watches;
 
+#[cfg(feature = "engine")]
+pub use adapter::{EngineAdapter, EngineMachine};
+#[cfg(feature = "server")]
 pub use config::{ClientTlsEntry, Config, ConfigError, NodeEntry, TlsEntry};
 pub use net::{Tls, TlsError};
 pub use node::{
@@ -62,4 +88,5 @@ pub use node::{
     StartError, StateMachine, TransferError, WriteError, bootstrap_from_snapshot, found, salvage,
 };
 pub use raft_core::{Bytes, ConfState, GroupId, Index, LogId, NodeId, Role, Term};
+#[cfg(feature = "server")]
 pub use server::Server;

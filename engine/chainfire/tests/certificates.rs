@@ -1,5 +1,6 @@
 //! Certificate rotation on running nodes.
 
+#![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod support;

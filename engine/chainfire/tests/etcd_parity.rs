@@ -1,5 +1,6 @@
 //! Differential test: etcd and ChainFire must reply identically to the same requests.
 
+#![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod support;

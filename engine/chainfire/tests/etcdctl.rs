@@ -1,5 +1,6 @@
 //! Runs Debian's `etcdctl` against a three-node cluster.
 
+#![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod support;

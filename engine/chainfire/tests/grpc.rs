@@ -1,5 +1,6 @@
 //! Edge cases of the gRPC, JSON and HTTP endpoints.
 
+#![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod support;

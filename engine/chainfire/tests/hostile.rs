@@ -1,5 +1,6 @@
 //! Slow, idle and resource-hungry clients must not disrupt other clients.
 
+#![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod support;

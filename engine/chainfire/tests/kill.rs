@@ -1,6 +1,7 @@
 //! Kills leader processes under load. No acknowledged write may be lost, the history must be
 //! linearizable, and a watch must resume from its revision.
 
+#![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod support;

@@ -1,5 +1,6 @@
 //! Adds, removes and readdresses members through the etcd API.
 
+#![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod support;

@@ -1,5 +1,6 @@
 //! Watch-based caches and lease holders, under member crashes, pauses and aggressive compaction.
 
+#![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod support;

@@ -1,5 +1,6 @@
 //! Salvages surviving data directories and restores a new cluster from them.
 
+#![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod support;

@@ -1,8 +1,10 @@
 //! Given the same commands, `RaftNode` and the Multi-Raft engine must produce the same log, in
-//! memory and on disk.
+//! memory and on disk. The modules hold the other tests that need both.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 
+mod adapter;
+mod directories;
 mod support;
 
 use std::path::Path;

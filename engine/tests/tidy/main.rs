@@ -23,8 +23,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // The checker judges what flaredb's tests and the simulator saw.
     ("linearizability", &[]),
     ("flaredb", &["engine", "wal", "linearizability"]),
-    // The engine only for the test that holds the two logs against each other.
-    ("chainfire", &["raft-core", "wal", "net", "engine", "linearizability"]),
+    // The engine only for the optional adapter; itself to enable that feature in its tests.
+    ("chainfire", &["raft-core", "wal", "net", "engine", "linearizability", "chainfire"]),
     ("sim", &["raft-core", "multi-raft", "wal", "net", "engine", "flaredb", "linearizability"]),
     ("bench", &["raft-core", "multi-raft", "wal", "net", "engine", "flaredb"]),
 ];
@@ -207,6 +207,17 @@ fn crates_import_only_whom_they_may() {
     }
     assert!(packages.len() >= 7, "cargo knows only {} crates", packages.len());
     assert_none(&violations);
+}
+
+#[test]
+fn raft_node_alone_has_few_dependencies() {
+    let chainfire = packages().into_iter().find(|package| package.name == "chainfire").unwrap();
+    let required = chainfire.dependencies.iter();
+    let required =
+        required.filter(|import| import.kind == DependencyKind::Normal && !import.optional);
+    let names: Vec<_> = required.map(|import| import.name.as_str()).collect();
+    let allowed = ["bytes", "net", "raft-core", "socket2", "thiserror", "tokio", "tracing", "wal"];
+    assert_eq!(names, allowed, "put other dependencies behind the feature that needs them");
 }
 
 #[test]

@@ -37,6 +37,8 @@ pub use bootstrap::{BootstrapError, bootstrap_from_snapshot, found};
 pub use config::NodeConfig;
 pub use error::{ChangeError, ChangeRefusal, ReadError, StartError, TransferError, WriteError};
 use host::{Host, Request};
+#[cfg(feature = "server")]
+pub(crate) use identity::check_data_directory;
 use pending_proposals::Responder;
 use rpc::Proposal;
 pub use salvage::{SalvageError, Salvaged, salvage};

@@ -1,5 +1,6 @@
 //! Compatibility with the pinned release. See `engine/docs/COMPATIBILITY.md`.
 
+#![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod data;

@@ -4,9 +4,11 @@
 
 #[path = "../../../../net/tests/support/authority.rs"]
 pub(crate) mod authority;
+#[cfg(feature = "server")]
 pub(crate) mod client;
 #[path = "../../../tests/support/ports.rs"]
 pub(crate) mod ports;
+#[cfg(feature = "server")]
 pub(crate) mod process;
 
 use std::collections::BTreeMap;
@@ -41,6 +43,8 @@ pub(crate) struct List {
     pub(crate) items: Vec<Bytes>,
     /// How many there were when others were last to be told of them.
     pub(crate) told: usize,
+    /// How many of them this instance applied, as opposed to restored.
+    pub(crate) applied: usize,
     /// How many of them the snapshot that is being drawn holds, and how many were drawn.
     drawn: (usize, usize),
 }
@@ -50,6 +54,7 @@ impl StateMachine for List {
 
     fn apply(&mut self, _: LogId, command: &Bytes) -> usize {
         self.items.push(command.clone());
+        self.applied += 1;
         self.items.len()
     }
 
