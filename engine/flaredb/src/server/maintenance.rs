@@ -116,7 +116,8 @@ impl Maintenance {
                 self.has_gossiped = true;
             }
             (Some(Purpose::CheckPeer { group, peer }), outcome) => {
-                if AdminStep::generation().decode(outcome).is_ok_and(|current| current > peer) {
+                let current = AdminStep::generation().decode(outcome);
+                if current.is_ok_and(|current| current > peer) {
                     self.destroyed.insert((group, peer));
                 }
             }
