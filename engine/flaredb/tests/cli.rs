@@ -246,7 +246,7 @@ fn a_chainfire_directory_is_named_and_left_unchanged() {
         ("salvage salvaged.rdb chainfire/node-1", 1),
         ("inspect wal verify chainfire/node-1", 2),
         ("inspect wal dump chainfire/node-1", 2),
-        ("inspect wal quarantine chainfire/node-1/wal --yes", 2),
+        ("inspect wal quarantine chainfire/node-1 --yes", 2),
     ] {
         let (status, message) = run(line);
         let owner = "belongs to ChainFire or another RaftNode program (node 1 of cluster ";

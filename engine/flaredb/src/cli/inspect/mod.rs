@@ -209,8 +209,7 @@ pub(crate) fn run(options: &InspectOptions) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Refuses a data directory of ChainFire. The WAL inside it has the same format and may be read,
-/// but not quarantined.
+/// Refuses a data directory of ChainFire. The WAL inside it has the same format and is accepted.
 fn check_owner(command: &WalCommand) -> Result<(), ForeignDirectory> {
     let dir = match command {
         WalCommand::Dump(DumpOptions { source, .. })
@@ -220,11 +219,7 @@ fn check_owner(command: &WalCommand) -> Result<(), ForeignDirectory> {
         | WalCommand::Export(ExportOptions { dir, .. })
         | WalCommand::Quarantine(QuarantineOptions { dir, .. }) => dir,
     };
-    check_data_directory(dir)?;
-    match (command, dir.canonicalize()) {
-        (WalCommand::Quarantine(_), Ok(wal)) => wal.parent().map_or(Ok(()), check_data_directory),
-        _ => Ok(()),
-    }
+    check_data_directory(dir)
 }
 
 fn execute(command: &WalCommand, out: &mut Output) -> Result<ExitCode, Failure> {
