@@ -12,6 +12,12 @@
 #![doc = include_str!("../examples/counter.rs")]
 //! ```
 //!
+//! # Async tasks
+//!
+//! [`Engine::spawn_on`] and [`Engine::spawn_on_each`] run futures on the shards. A task awaits
+//! requests without leaving its core, and uses the timers, sockets and files of [`glommio`]. See
+//! `examples/sharded_service.rs` for a listener per core on three nodes, and `docs/TASKS.md`.
+//!
 //! # Source layout
 //!
 //! Each layer imports only the layers below it.
@@ -19,9 +25,9 @@
 //! | Layer | Responsibility |
 //! |---|---|
 //! | `node` | Startup, [`Client`], Prometheus output, offline recovery |
-//! | `host` | The event loop of a shard, queues between shards, shutdown |
+//! | `host` | The event loop of a shard, async tasks, queues between shards, shutdown |
 //! | `transport` | Peer connections, client connections, snapshot transfers |
-//! | `io` | io_uring, the WAL, snapshot files, threads |
+//! | `io` | io_uring, the WAL, snapshot files, threads and their glommio executors |
 //! | `shard` | Proposals, reads, apply, snapshots and membership, without I/O |
 //! | `api` | Configuration, requests, errors and traits |
 //! | `telemetry` | Metrics and events |
@@ -60,7 +66,10 @@ pub use api::transactions::{
     Decision, Part, Participant, Scope, TransactionId, TransactionStats, Transactions,
 };
 pub use api::view::{GROUP_NUMBER_MAX, GroupSpec, NodeSpec, NodeView, shard_of};
-pub use host::handle::ShardHandle;
+/// The version of glommio that runs on the shards. Tasks use its timers, sockets and files.
+pub use glommio;
+pub use host::handle::{LocalPending, ShardHandle};
+pub use host::tasks::{TaskError, TaskHandle};
 pub use io::identity::{key_groups_of, shards_of};
 pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
 pub use node::client::{Client, Pending};

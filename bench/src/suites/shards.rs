@@ -1,5 +1,5 @@
 //! `bench shards`: durable writes and linearizable reads on one node, by shard count. Requests are
-//! submitted through the library API on the shards' own threads.
+//! submitted through the library API on the shards' own threads, with callbacks or from tasks.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use engine::{ApplyBatch, Engine, EngineConfig, GroupId, ShardHandle, StateMachine};
 use serde::Serialize;
 
@@ -19,10 +19,13 @@ use crate::report::{Asked, Better, Figures, Goal, Role, Verdict, judge, median, 
 
 const EXAMPLES: &str = "Examples:
   bench shards --dir /var/lib/flaredb
-  bench shards --shards 1,2,4,8 --seconds 5 --rounds 5";
+  bench shards --shards 1,2,4,8 --seconds 5 --rounds 5
+  bench shards --work write,awaited-write --outstanding 64";
 
 /// Durable writes per second that two shards are to reach.
 const WRITES_OF_TWO: f64 = 1.5e6;
+/// The rate of awaited writes that is to be reached, relative to writes with callbacks.
+const AWAITED_RATIO: f64 = 0.9;
 /// Groups of each shard.
 const GROUPS: usize = 4;
 const WARMUP: Duration = Duration::from_millis(500);
@@ -34,6 +37,9 @@ pub(crate) struct ShardsArgs {
     /// Shard counts, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "1,2")]
     shards: Vec<usize>,
+    /// Workloads, comma-separated.
+    #[arg(long, value_delimiter = ',', default_value = "write,awaited-write,read")]
+    work: Vec<Work>,
     /// Requests in flight per shard.
     #[arg(long, default_value_t = 1024)]
     outstanding: usize,
@@ -55,10 +61,14 @@ pub(crate) struct ShardsArgs {
 }
 
 /// What is asked of the node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
 enum Work {
+    /// Durable writes with callbacks.
     Write,
+    /// Durable writes, awaited by one task per request in flight.
+    AwaitedWrite,
+    /// Linearizable reads with callbacks.
     Read,
 }
 
@@ -66,6 +76,7 @@ impl Work {
     fn title(self) -> &'static str {
         match self {
             Self::Write => "durable writes",
+            Self::AwaitedWrite => "awaited durable writes",
             Self::Read => "linearizable reads",
         }
     }
@@ -128,18 +139,20 @@ pub(crate) fn run(args: &ShardsArgs) -> Result<ShardsReport, BenchError> {
     println!();
     for round in 1..=args.rounds {
         for &shards in &args.shards {
-            for work in [Work::Write, Work::Read] {
+            for &work in &args.work {
                 let run = measure(args, shards, work, round)?;
                 println!(
-                    "round {round}  {shards} shard(s)  {work:?}  {:>10.0}/s  {:.2} cores",
-                    run.per_second, run.usage.own_cores
+                    "round {round}  {shards} shard(s)  {:<12}  {:>10.0}/s  {:.2} cores",
+                    format!("{work:?}"),
+                    run.per_second,
+                    run.usage.own_cores
                 );
                 report.runs.push(run);
             }
         }
     }
-    report.print(&args.shards);
-    report.judge(&args.shards);
+    report.print(args);
+    report.judge(args);
     Ok(report)
 }
 
@@ -215,7 +228,19 @@ fn keep_asking(handle: &ShardHandle, asked: &Arc<Load>, outstanding: usize) {
     let mut places = here.iter().cycle();
     for _ in 0..outstanding {
         if let Some(group) = places.next() {
-            ask(handle.clone(), *group, Arc::clone(asked));
+            let (own, asked) = (handle.clone(), Arc::clone(asked));
+            match asked.work {
+                Work::AwaitedWrite => drop(handle.spawn(keep_writing(own, *group, asked))),
+                Work::Write | Work::Read => ask(own, *group, asked),
+            }
+        }
+    }
+}
+
+async fn keep_writing(handle: ShardHandle, group: GroupId, asked: Arc<Load>) {
+    while !asked.stop.load(Ordering::Relaxed) {
+        if handle.write_async(group, asked.command.clone()).await.is_ok() {
+            asked.done[handle.shard()].0.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -232,21 +257,39 @@ fn ask(handle: ShardHandle, group: GroupId, asked: Arc<Load>) {
         }
     };
     match work {
-        Work::Write => handle.write(group, command, then),
+        Work::Write | Work::AwaitedWrite => handle.write(group, command, then),
         Work::Read => handle.read(group, command, then),
     }
 }
 
 impl ShardsReport {
-    fn judge(&mut self, shards: &[usize]) {
+    /// Returns the rate of each round.
+    fn rates(&self, shards: usize, work: Work) -> Vec<f64> {
+        let same = self.runs.iter().filter(|run| run.shards == shards && run.work == work);
+        same.map(|run| run.per_second).collect()
+    }
+
+    /// Returns the rate of awaited writes relative to callbacks, for each round that has both.
+    fn awaited_ratios(&self, shards: usize) -> Vec<f64> {
+        let awaited = self.rates(shards, Work::AwaitedWrite).into_iter();
+        let rounds = awaited.zip(self.rates(shards, Work::Write));
+        rounds.map(|(awaited, callbacks)| awaited / callbacks.max(1.0)).collect()
+    }
+
+    fn judge(&mut self, ShardsArgs { shards, work: works, .. }: &ShardsArgs) {
         let mut goals = Vec::new();
-        for work in [Work::Write, Work::Read] {
+        for &work in works {
             for &number in shards {
                 let s = if number == 1 { "" } else { "s" };
                 let what = format!("in the process, {number} shard{s}, {}", work.title());
-                let same = self.runs.iter().filter(|r| r.shards == number && r.work == work);
-                let rounds = same.map(|run| run.per_second).collect();
+                let rounds = self.rates(number, work);
                 self.figures.add(&what, (Role::Ours, "FlareDB"), ("/s", Better::More), rounds);
+                if work == Work::AwaitedWrite && works.contains(&Work::Write) {
+                    let what = format!("{what}, relative to callbacks");
+                    let ratios = self.awaited_ratios(number);
+                    self.figures.add(&what, (Role::Ours, "FlareDB"), ("x", Better::More), ratios);
+                    goals.push(Goal { what, who: "FlareDB", asked: Asked::Figure(AWAITED_RATIO) });
+                }
                 if (number, work) == (2, Work::Write) {
                     let asked = Asked::Figure(WRITES_OF_TWO);
                     goals.push(Goal { what, who: "FlareDB", asked });
@@ -257,13 +300,13 @@ impl ShardsReport {
         print_goals(&self.verdicts);
     }
 
-    fn print(&self, shards: &[usize]) {
+    fn print(&self, ShardsArgs { shards, work: works, .. }: &ShardsArgs) {
         println!();
         println!(
-            "{:>6} {:>6} {:>12} {:>12} {:>6} {:>8}",
+            "{:>12} {:>6} {:>12} {:>12} {:>6} {:>8}",
             "op", "shards", "ops/s", "WAL writes/s", "cores", "speedup"
         );
-        for work in [Work::Write, Work::Read] {
+        for &work in works {
             let of = |shards: usize, figure: fn(&Run) -> f64| {
                 let same = self.runs.iter().filter(|r| r.shards == shards && r.work == work);
                 median(same.map(figure))
@@ -271,7 +314,7 @@ impl ShardsReport {
             for &number in shards {
                 let rate = of(number, |run| run.per_second);
                 println!(
-                    "{:>6} {number:>6} {rate:>12.0} {:>12.0} {:>6.2} {:>8.2}",
+                    "{:>12} {number:>6} {rate:>12.0} {:>12.0} {:>6.2} {:>8.2}",
                     format!("{work:?}"),
                     of(number, |run| run.log_writes_per_second),
                     of(number, |run| run.usage.own_cores),
@@ -280,6 +323,13 @@ impl ShardsReport {
             }
         }
         println!();
+        for &number in shards {
+            let ratios = self.awaited_ratios(number);
+            if !ratios.is_empty() {
+                let ratio = median(ratios.into_iter());
+                println!("awaited / callback writes, {number} shard(s): {ratio:.2}");
+            }
+        }
         println!("Values are medians of the rounds. Writes are durable, reads linearizable.");
         println!("cores: CPU use of the node, including the client, which runs on the shards");
         println!("speedup: ops/s relative to the first shard count");

@@ -1,17 +1,26 @@
-//! Requests from code that runs on a shard, without a thread hop, lock or atomic operation.
+//! Requests from code that runs on a shard, without a thread hop or a lock.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use raft_core::GroupId;
 
+use super::awaited::Awaited;
+use super::tasks::{Scheduler, TaskHandle};
 use crate::api::admin::AdminOp;
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
 use crate::api::view::NodeView;
+use crate::io::runtime;
+
+/// Marks the key of an awaited request. The other bits are its slot.
+const AWAITED: u64 = 1 << 63;
 
 /// Receives an outcome on the shard that submitted the request.
 type Callback = Box<dyn FnOnce(Outcome)>;
@@ -19,10 +28,11 @@ type Callback = Box<dyn FnOnce(Outcome)>;
 /// A closure to run on a shard.
 pub(crate) struct ShardTask(pub(crate) Box<dyn FnOnce(&ShardHandle) + Send>);
 
-/// Submits requests from a shard's own thread; see [`Engine::run_on`](crate::Engine::run_on).
+/// Submits requests and spawns tasks on a shard's own thread; see
+/// [`Engine::spawn_on`](crate::Engine::spawn_on) and [`Engine::run_on`](crate::Engine::run_on).
 ///
 /// Requests to the shard's own groups stay on its core, and others are forwarded. Cloning is cheap:
-/// move a clone into a callback to submit further requests.
+/// move a clone into a task or a callback to submit further requests.
 #[derive(Clone)]
 pub struct ShardHandle {
     inner: Rc<Inner>,
@@ -35,6 +45,7 @@ struct Inner {
     shard: usize,
     view: Arc<NodeView>,
     queue: RefCell<Queue>,
+    tasks: Scheduler,
 }
 
 #[derive(Default)]
@@ -42,13 +53,26 @@ struct Queue {
     next: u64,
     requests: Vec<Request>,
     callbacks: BTreeMap<u64, Callback>,
+    awaited: Awaited,
     /// A write was submitted since the handle last had no request in flight.
     wrote: bool,
 }
 
+impl Queue {
+    fn outstanding(&self) -> usize {
+        self.callbacks.len() + self.awaited.in_flight()
+    }
+
+    /// Records an operation that is about to be submitted.
+    fn note(&mut self, op: &Op) {
+        self.wrote = matches!(op, Op::Write(_)) || self.wrote && self.outstanding() > 0;
+    }
+}
+
 impl ShardHandle {
-    pub(crate) fn new(shard: usize, view: Arc<NodeView>) -> Self {
-        Self { inner: Rc::new(Inner { shard, view, queue: RefCell::default() }), forward: false }
+    pub(super) fn new(shard: usize, view: Arc<NodeView>, tasks: Scheduler) -> Self {
+        let inner = Inner { shard, view, queue: RefCell::default(), tasks };
+        Self { inner: Rc::new(inner), forward: false }
     }
 
     /// Returns the index of this shard, starting at 0.
@@ -96,20 +120,62 @@ impl ShardHandle {
         self.submit(group, Op::Admin(Box::new(step)), Box::new(then));
     }
 
+    /// Replicates a command. Completes with the state machine's reply.
+    pub fn write_async(&self, group: GroupId, command: impl Into<Bytes>) -> LocalPending {
+        self.submit_async(group, Op::Write(command.into()))
+    }
+
+    /// Runs a linearizable query. Completes with the state machine's reply.
+    pub fn read_async(&self, group: GroupId, query: impl Into<Bytes>) -> LocalPending {
+        self.submit_async(group, Op::Read(query.into()))
+    }
+
+    /// Runs an administrative operation like [`crate::Client::admin`].
+    pub fn admin_async(&self, group: GroupId, step: AdminOp) -> LocalPending {
+        self.submit_async(group, Op::Admin(Box::new(step)))
+    }
+
+    /// Starts a task on this shard, like [`Engine::spawn_on`](crate::Engine::spawn_on). Neither the
+    /// future nor its output has to be `Send`.
+    pub fn spawn<T: 'static>(&self, future: impl Future<Output = T> + 'static) -> TaskHandle<T> {
+        self.inner.tasks.spawn(future)
+    }
+
     fn submit(&self, group: GroupId, op: Op, then: Callback) {
         let mut queue = self.inner.queue.borrow_mut();
         let key = queue.next;
         queue.next += 1;
-        queue.wrote = matches!(op, Op::Write(_)) || queue.wrote && !queue.callbacks.is_empty();
+        queue.note(&op);
         queue.callbacks.insert(key, then);
+        self.push(&mut queue, key, group, op);
+    }
+
+    fn submit_async(&self, group: GroupId, op: Op) -> LocalPending {
+        let mut queue = self.inner.queue.borrow_mut();
+        queue.note(&op);
+        let slot = queue.awaited.insert();
+        self.push(&mut queue, AWAITED | slot as u64, group, op);
+        LocalPending { inner: Rc::clone(&self.inner), slot: Some(slot) }
+    }
+
+    #[inline]
+    fn push(&self, queue: &mut Queue, key: u64, group: GroupId, op: Op) {
+        if queue.requests.is_empty() {
+            // A task of glommio's own runs while the loop is paused.
+            runtime::resume_loop();
+        }
         let caller = Caller::Handle { key, follows: queue.wrote };
         let reply_to = ReplyTo::Shard { shard: self.inner.shard, caller };
         queue.requests.push(Request { group, op, reply_to, forward: self.forward });
     }
 
+    pub(super) fn tasks(&self) -> &Scheduler {
+        &self.inner.tasks
+    }
+
     /// Returns the number of requests in flight.
     pub(super) fn outstanding(&self) -> usize {
-        self.inner.queue.borrow().callbacks.len()
+        self.inner.queue.borrow().outstanding()
     }
 
     /// Whether requests are waiting to be taken.
@@ -117,13 +183,18 @@ impl ShardHandle {
         !self.inner.queue.borrow().requests.is_empty()
     }
 
-    /// Takes the requests submitted since the last call.
-    pub(super) fn take_requests(&self) -> Vec<Request> {
-        std::mem::take(&mut self.inner.queue.borrow_mut().requests)
+    /// Appends the requests submitted since the last call to `out`.
+    pub(super) fn take_requests(&self, out: &mut Vec<Request>) {
+        out.append(&mut self.inner.queue.borrow_mut().requests);
     }
 
-    /// Runs the callback of a request, which may submit new requests.
+    /// Wakes the task that awaits a request, or runs its callback, which may submit new requests.
     pub(super) fn complete(&self, key: u64, outcome: Outcome) {
+        if key & AWAITED != 0 {
+            let slot = (key & !AWAITED) as usize;
+            let waker = self.inner.queue.borrow_mut().awaited.complete(slot, outcome);
+            return waker.into_iter().for_each(std::task::Waker::wake);
+        }
         let then = self.inner.queue.borrow_mut().callbacks.remove(&key);
         if let Some(then) = then {
             then(outcome);
@@ -134,5 +205,43 @@ impl ShardHandle {
 impl std::fmt::Debug for ShardHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ShardHandle").field("shard", &self.inner.shard).finish_non_exhaustive()
+    }
+}
+
+/// A request in flight from a [`ShardHandle`], to be awaited on the same shard.
+///
+/// The request is submitted when this is created, not when it is first polled, so requests keep the
+/// order of their calls. Dropping it does not cancel the request.
+#[must_use = "the outcome says whether the request had an effect"]
+pub struct LocalPending {
+    inner: Rc<Inner>,
+    /// `None` once the outcome was returned.
+    slot: Option<usize>,
+}
+
+impl Future for LocalPending {
+    type Output = Outcome;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
+        let Some(slot) = self.slot else { panic!("`LocalPending` polled after completion") };
+        let outcome = self.inner.queue.borrow_mut().awaited.poll(slot, context.waker());
+        if outcome.is_ready() {
+            self.slot = None;
+        }
+        outcome
+    }
+}
+
+impl Drop for LocalPending {
+    fn drop(&mut self) {
+        if let Some(slot) = self.slot {
+            self.inner.queue.borrow_mut().awaited.abandon(slot);
+        }
+    }
+}
+
+impl std::fmt::Debug for LocalPending {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LocalPending").field("shard", &self.inner.shard).finish_non_exhaustive()
     }
 }

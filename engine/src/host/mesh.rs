@@ -3,6 +3,9 @@
 //! Each shard has one bounded queue, and one eventfd that is written only while it sleeps. A sender
 //! pushes, fences, then reads the `sleeping` flag. The shard sets the flag, fences, then checks its
 //! queue again. At least one of them sees the other's write, so no wakeup is lost.
+//!
+//! Wake-ups of async tasks use the same protocol with a second queue, because they must not be
+//! refused. A task is in it at most once.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -12,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::time::Instant;
 
 use bytes::BytesMut;
-use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
+use crossbeam_channel::{Receiver, Sender, TrySendError, bounded, unbounded};
 use net::{Hello, Secure};
 
 use super::handle::ShardTask;
@@ -96,14 +99,17 @@ struct QueuedBytes {
 /// The receiving end of one shard.
 pub(crate) struct MeshReceiver {
     queue: Receiver<ShardMessage>,
+    woken_tasks: Receiver<usize>,
     waker: Arc<Waker>,
     queued: Arc<QueuedBytes>,
 }
 
 /// Wakes one shard.
-struct Waker {
+pub(crate) struct Waker {
     sleeping: AtomicBool,
+    has_ended: AtomicBool,
     eventfd: File,
+    woken_tasks: Sender<usize>,
 }
 
 impl Mesh {
@@ -113,13 +119,14 @@ impl Mesh {
         let mut receivers = Vec::with_capacity(shards);
         for _ in 0..shards {
             let (sender, receiver) = bounded(limits.mesh_parcels);
-            let waker = Arc::new(Waker::new()?);
+            let (wake_task, woken_tasks) = unbounded();
+            let waker = Arc::new(Waker::new(wake_task)?);
             let bytes_max = limits.mesh_bytes;
             let queued = Arc::new(QueuedBytes { bytes: AtomicUsize::new(0), bytes_max });
             let endpoint =
                 Endpoint { queue: sender, waker: Arc::clone(&waker), queued: queued.clone() };
             endpoints.push(endpoint);
-            receivers.push(MeshReceiver { queue: receiver, waker, queued });
+            receivers.push(MeshReceiver { queue: receiver, woken_tasks, waker, queued });
         }
         Ok((
             Self {
@@ -154,6 +161,11 @@ impl Mesh {
         fence(Ordering::SeqCst);
         endpoint.waker.wake();
         Ok(())
+    }
+
+    /// Returns the waker of a shard, if the shard exists.
+    pub(crate) fn waker(&self, shard: usize) -> Option<&Arc<Waker>> {
+        self.endpoints.get(shard).map(|endpoint| &endpoint.waker)
     }
 
     /// Records that a shard has drained. It keeps running until all shards have.
@@ -195,12 +207,21 @@ impl MeshReceiver {
         Some(message)
     }
 
-    /// Sets the `sleeping` flag. Returns false if a message is queued; the shard must then not
+    /// Takes the slots of the tasks that other threads have woken.
+    pub(super) fn take_woken_tasks(&self) -> impl Iterator<Item = usize> {
+        self.woken_tasks.try_iter()
+    }
+
+    pub(super) fn waker(&self) -> &Arc<Waker> {
+        &self.waker
+    }
+
+    /// Sets the `sleeping` flag. Returns false if anything is queued; the shard must then not
     /// sleep.
     pub(super) fn prepare_sleep(&self) -> bool {
         self.waker.sleeping.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
-        if self.queue.is_empty() {
+        if self.queue.is_empty() && self.woken_tasks.is_empty() {
             return true;
         }
         self.woke();
@@ -213,6 +234,16 @@ impl MeshReceiver {
     }
 }
 
+impl Drop for MeshReceiver {
+    /// Drops the queued messages, which tells their senders. The queue itself would keep them for
+    /// as long as any sender exists.
+    fn drop(&mut self) {
+        self.waker.has_ended.store(true, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+        while self.take().is_some() {}
+    }
+}
+
 impl AsRawFd for MeshReceiver {
     fn as_raw_fd(&self) -> RawFd {
         self.waker.eventfd.as_raw_fd()
@@ -220,7 +251,7 @@ impl AsRawFd for MeshReceiver {
 }
 
 impl Waker {
-    fn new() -> io::Result<Self> {
+    fn new(woken_tasks: Sender<usize>) -> io::Result<Self> {
         // SAFETY: plain system call without pointers.
         let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
         if fd < 0 {
@@ -228,7 +259,21 @@ impl Waker {
         }
         // SAFETY: the descriptor was just created and has no other owner.
         let eventfd = unsafe { File::from_raw_fd(fd) };
-        Ok(Self { sleeping: AtomicBool::new(false), eventfd })
+        Ok(Self { sleeping: false.into(), has_ended: false.into(), eventfd, woken_tasks })
+    }
+
+    /// Whether the shard has stopped. If this is false after [`Mesh::send`], the shard handles or
+    /// drops that message.
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+
+    /// Queues the task in `slot` for a poll, and wakes the shard.
+    pub(super) fn wake_task(&self, slot: usize) {
+        // Fails only if the shard has stopped.
+        let _ = self.woken_tasks.send(slot);
+        fence(Ordering::SeqCst);
+        self.wake();
     }
 
     fn wake(&self) {

@@ -2,8 +2,9 @@
 //!
 //! One iteration, or *turn*, reaps completions, reports durable writes, receives frames, clients
 //! and mesh messages, advances time, and runs the shard. It then queues WAL writes ahead of sends
-//! and enters the kernel once.
+//! and enters the kernel once. An embedder's tasks run after the input and after each delivery.
 
+mod awaited;
 mod effects;
 pub(crate) mod handle;
 mod inbound;
@@ -13,7 +14,9 @@ pub(crate) mod mesh;
 pub(crate) mod open;
 mod recovery;
 mod shutdown;
+mod sleep;
 mod snapshots;
+pub(crate) mod tasks;
 mod time;
 mod yielding;
 
@@ -29,7 +32,8 @@ use self::effects::{HostEffects, Outgoing};
 use self::handle::ShardHandle;
 use self::listener::{AcceptedClient, ClientListener, Service};
 use self::mesh::{Mesh, MeshReceiver, ShardMessage};
-use self::shutdown::Shutdown;
+use self::shutdown::{EndGuard, Shutdown};
+use self::sleep::Pacing;
 use self::yielding::YieldPolicy;
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
@@ -37,6 +41,7 @@ use crate::api::view::NodeView;
 use crate::io::catchup::{CatchUp, FetchRange};
 use crate::io::log::ShardLog;
 use crate::io::ring::{Completion, Ring, TAG_NET, TAG_WAL};
+use crate::io::runtime::{EventLoop, Pause};
 use crate::io::snapshot::worker::Worker;
 use crate::io::storage::{GroupLog, SnapshotTable};
 use crate::shard::{Effects, Shard};
@@ -51,6 +56,8 @@ use crate::transport::snapshots::Transfers;
 const MESSAGES_PER_TURN: usize = 1024;
 /// Maximum rounds per turn of delivering outcomes and running the requests that they trigger.
 const ROUNDS_PER_TURN: usize = 4;
+/// The time per turn after which no further task is polled.
+const TASK_BUDGET: Duration = Duration::from_micros(500);
 
 /// Everything a shard's thread owns.
 pub(crate) struct Host {
@@ -79,8 +86,11 @@ pub(crate) struct Host {
     max_clients_reply: &'static [u8],
     /// None if the shard is pinned.
     yielding: Option<YieldPolicy>,
+    pacing: Pacing,
     shutdown: Shutdown,
     work: Work,
+    /// Last, so that it is dropped after everything else.
+    end: EndGuard,
 }
 
 /// The buffers and clocks of the event loop, reused across turns.
@@ -132,6 +142,28 @@ impl Work {
     }
 }
 
+impl EventLoop for Host {
+    fn run(&mut self, tasks_ran: bool) -> Pause {
+        let pause = self.run_turns(tasks_ran).unwrap_or_else(|error| {
+            tracing::error!(%error, "io_uring failed; stopping the shard");
+            Pause::Stop
+        });
+        if pause == Pause::Stop {
+            self.close();
+        }
+        pause
+    }
+
+    fn task_panicked(&mut self, panic: &str) {
+        self.metrics.tasks().task_panics.add(1);
+        tracing::error!(
+            panic,
+            "a task spawned directly on glommio panicked; the shard continues, but its other such \
+             tasks never resume. Use ShardHandle::spawn to isolate panics"
+        );
+    }
+}
+
 impl Host {
     /// Creates the socket set of a shard.
     fn sockets(ring: &Ring) -> io::Result<Sockets> {
@@ -147,29 +179,36 @@ impl Host {
         }
     }
 
-    /// Runs the event loop until shutdown or failure.
-    pub(crate) fn run(&mut self) {
+    /// Starts Raft time and the first elections.
+    fn start(&mut self) {
         self.work.ticked = Instant::now();
         self.shard.campaign_where_preferred(|node| node == self.view.node());
+    }
+
+    /// Runs turns until glommio needs the thread, or until shutdown or failure.
+    fn run_turns(&mut self, tasks_ran: bool) -> io::Result<Pause> {
+        self.resume(tasks_ran)?;
         loop {
             let now = Instant::now();
             let busy = self.turn(now);
             if self.advance_shutdown(now) {
-                break;
+                return Ok(Pause::Stop);
             }
             self.yield_cpu(now);
             let wait = if busy { Some(Duration::ZERO) } else { self.time_to_sleep(now) };
-            let asleep = wait != Some(Duration::ZERO) && self.receiver.prepare_sleep();
-            let wait = if asleep { wait } else { Some(Duration::ZERO) };
-            if let Err(error) = self.ring.enter(wait) {
-                tracing::error!(%error, "io_uring failed; stopping the shard");
-                break;
-            }
-            if asleep {
-                self.receiver.woke();
+            if let Some(pause) = self.sleep(wait)? {
+                self.metrics.tasks().task_pauses.add(1);
+                return Ok(pause);
             }
         }
-        self.close();
+    }
+
+    /// Polls woken tasks within `budget`. Returns whether any was polled.
+    fn run_tasks(&mut self, budget: &mut Duration) -> bool {
+        self.pacing.is_enabled() && {
+            self.handle.tasks().queue(self.receiver.take_woken_tasks());
+            self.handle.tasks().run(budget)
+        }
     }
 
     /// Runs one turn. Returns whether more work is ready.
@@ -179,6 +218,8 @@ impl Host {
         self.work.now = now;
         self.reap(now);
         let mut busy = self.adopt_accepted() | self.receive_messages(now);
+        let mut task_budget = TASK_BUDGET;
+        self.run_tasks(&mut task_budget);
         // Read the clock after the input, so that a lease never serves a read that arrived after it
         // expired.
         self.move_time(Instant::now());
@@ -190,6 +231,11 @@ impl Host {
                 break;
             }
             self.deliver();
+            // Tasks read their own sockets, so their requests are new input as well.
+            if self.run_tasks(&mut task_budget) && self.lease_ticks > 0 {
+                self.move_time(Instant::now());
+                more = true;
+            }
         }
         busy |= more || !self.work.outcomes.is_empty() || !self.work.requests.is_empty();
         busy |= self.connections.has_resumable() || self.handle.has_requests();
@@ -306,7 +352,7 @@ impl Host {
 
     fn turn_shard(&mut self) -> bool {
         let mut requests = std::mem::take(&mut self.work.requests);
-        requests.append(&mut self.handle.take_requests());
+        self.handle.take_requests(&mut requests);
         self.shard.prefetch_groups(requests.iter().map(|request| request.group));
         for request in requests.drain(..) {
             self.dispatch(request);
@@ -397,7 +443,10 @@ impl Host {
                 }
                 ShardMessage::Snapshot(event) => self.snapshot_news(*event),
                 ShardMessage::Nodes(nodes) => self.take_nodes(&nodes),
-                ShardMessage::Task(task) => (task.0)(&self.handle),
+                ShardMessage::Task(task) => {
+                    self.pacing.note_closure();
+                    (task.0)(&self.handle);
+                }
                 ShardMessage::Shutdown => self.begin_shutdown(now),
             }
         }

@@ -1,6 +1,7 @@
 //! Shard startup: recovers the WAL and the replicas, and assembles the [`Host`].
 
 use std::net::TcpListener;
+use std::os::fd::RawFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,7 +14,9 @@ use super::handle::ShardHandle;
 use super::listener::ClientListener;
 use super::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
 use super::recovery::{delete_destroyed, load_catalogue, replica_factory};
-use super::shutdown::Shutdown;
+use super::shutdown::{EndGuard, Shutdown};
+use super::sleep::Pacing;
+use super::tasks::Scheduler;
 use super::yielding::YieldPolicy;
 use super::{Host, Work};
 use crate::api::config::EngineConfig;
@@ -53,8 +56,9 @@ pub(crate) struct ShardInit {
     pub(crate) client_tls: Option<ClientTls>,
 }
 
-/// Recovers the WAL and replicas of a shard, and builds its host.
-pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
+/// Recovers the WAL and replicas of a shard, and builds its host. `doorbell` is the eventfd that
+/// wakes the thread while it sleeps in glommio.
+pub(crate) fn open_shard(seed: ShardInit, doorbell: RawFd) -> Result<Host, StartError> {
     let ShardInit {
         index,
         config,
@@ -67,6 +71,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         tls,
         client_tls,
     } = seed;
+    let end = EndGuard::new(Arc::clone(&view.shards()[index]));
     let now = Instant::now();
     let ring = Ring::new(&receiver).map_err(StartError::Uring)?;
     let sockets = Host::sockets(&ring).map_err(StartError::Uring)?;
@@ -163,6 +168,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         &view.shards()[index],
         now,
     );
+    let tasks = Scheduler::new(Arc::clone(receiver.waker()), Arc::clone(&view.shards()[index]));
     let mut host = Host {
         index,
         shard,
@@ -181,7 +187,9 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
             Arc::clone(&view.shards()[index]),
             client_tls,
         ),
-        handle: ShardHandle::new(index, Arc::clone(&view)),
+        handle: ShardHandle::new(index, Arc::clone(&view), tasks),
+        pacing: Pacing::new(doorbell),
+        end,
         shutdown: Shutdown::Running,
         work: Work::new(mesh.shards()),
         mesh,
@@ -195,6 +203,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         yielding: (!config.pin).then(|| YieldPolicy::new(Instant::now())),
     };
     host.listen(listeners.0, listeners.1);
+    host.start();
     Ok(host)
 }
 

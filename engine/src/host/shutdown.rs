@@ -1,9 +1,11 @@
 //! Graceful shutdown: transfer leadership, redirect clients, drain requests, close.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Host;
 use super::effects::Outgoing;
+use crate::telemetry::metrics::ShardMetrics;
 
 /// Time allowed for leadership transfers.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -36,6 +38,31 @@ impl Shutdown {
     }
 }
 
+/// Sets the `failed` metric when a shard stops without a shutdown request, including by a panic.
+pub(super) struct EndGuard {
+    metrics: Arc<ShardMetrics>,
+    as_asked: bool,
+}
+
+impl EndGuard {
+    pub(super) fn new(metrics: Arc<ShardMetrics>) -> Self {
+        Self { metrics, as_asked: false }
+    }
+}
+
+impl Drop for EndGuard {
+    fn drop(&mut self) {
+        self.metrics.failed.set(u64::from(!self.as_asked));
+    }
+}
+
+impl Drop for Host {
+    /// Cancels the tasks after a panic too. They hold the handle that holds them.
+    fn drop(&mut self) {
+        self.handle.tasks().close();
+    }
+}
+
 impl Host {
     /// Starts the shutdown. Requests are served until every shard has transferred its leaders.
     pub(super) fn begin_shutdown(&mut self, now: Instant) {
@@ -43,11 +70,6 @@ impl Host {
         let redirect =
             if self.shard.can_transfer_leaders() { REDIRECT_PERIOD } else { Duration::ZERO };
         self.shutdown = Shutdown::Transferring { deadline: now + TRANSFER_TIMEOUT, redirect };
-    }
-
-    /// Whether the loop ended on request rather than by a failure.
-    pub(crate) fn was_shut_down(&self) -> bool {
-        self.shutdown.refuses_requests()
     }
 
     /// Passes through every phase that is complete. Returns true when the loop must exit: the
@@ -106,15 +128,20 @@ impl Host {
         done && !self.connections.is_sending_replies(self.work.now)
     }
 
-    /// Fails pending requests, closes the WAL and all sockets, and waits for their I/O to complete.
+    /// Fails pending requests, cancels the tasks, closes the WAL and all sockets, and waits for
+    /// their I/O to complete.
     pub(super) fn close(&mut self) {
         self.with_shard(|shard, io| shard.end(io));
         self.deliver();
+        // Lets every task see the outcome that it was waiting for.
+        self.run_tasks(&mut { DRAIN_TIMEOUT });
+        self.handle.tasks().close();
         self.flush_mesh();
         self.flush_peers(self.work.now);
         self.close_sockets(true);
         self.wal.close();
         self.finish();
+        self.end.as_asked = self.shutdown.refuses_requests();
     }
 
     fn close_sockets(&mut self, flush: bool) {

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
+use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
 use io_uring::types::{Fd, SubmitArgs, Timespec};
@@ -41,6 +42,8 @@ pub(crate) struct Ring {
     /// operations asynchronously after the ring is closed.
     wake_count: *mut u64,
     wake_armed: bool,
+    /// An eventfd is registered for [`Ring::watch`].
+    has_doorbell: bool,
 }
 
 impl Ring {
@@ -57,6 +60,7 @@ impl Ring {
             wake: wake.as_raw_fd(),
             wake_count: Box::leak(Box::new(0)),
             wake_armed: false,
+            has_doorbell: false,
         })
     }
 
@@ -116,6 +120,39 @@ impl Ring {
                 _ => Err(e),
             },
         }
+    }
+
+    /// Submits, and prepares for a sleep elsewhere. If it returns true, the ring is idle and its
+    /// next completion signals the eventfd `doorbell`, until [`Ring::unwatch`].
+    pub(crate) fn watch(&mut self, doorbell: RawFd) -> io::Result<bool> {
+        // Operations that complete on submission should not leave a signal behind.
+        if !self.uring.submission().is_empty() && !self.poll_idle()? {
+            return Ok(false);
+        }
+        if !self.has_doorbell {
+            self.uring.submitter().register_eventfd(doorbell)?;
+            self.has_doorbell = true;
+        }
+        self.uring.completion().enable_eventfd();
+        fence(Ordering::SeqCst);
+        // The kernel signals only when deferred work is added to an empty list, so empty it now.
+        let is_idle = self.poll_idle()?;
+        if !is_idle {
+            self.unwatch();
+        }
+        Ok(is_idle)
+    }
+
+    /// Stops signalling the doorbell.
+    pub(crate) fn unwatch(&mut self) {
+        self.uring.completion().disable_eventfd();
+    }
+
+    /// Enters without waiting. Returns whether there is nothing to submit or to reap.
+    fn poll_idle(&mut self) -> io::Result<bool> {
+        self.enter(Some(Duration::ZERO))?;
+        let is_submitted = self.wake_armed && self.uring.submission().is_empty();
+        Ok(is_submitted && self.uring.completion().is_empty())
     }
 
     fn arm_wake(&mut self) {

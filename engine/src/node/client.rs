@@ -14,6 +14,7 @@ use crate::api::reply::{ClientReply, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::NodeView;
 use crate::host::mesh::{Mesh, SendError, ShardMessage};
+use crate::telemetry::blocking;
 use crate::transport::client::split_connection_id;
 
 /// Sends requests to the groups of a node from any thread, sync or async. Cheap to clone.
@@ -44,19 +45,32 @@ impl Pending {
     /// # Errors
     /// A [`RequestError`], which tells whether a write may have been applied. If the node stops
     /// without replying, the error is `Uncertain` with entry `0/0`.
+    ///
+    /// A shard's thread must not block. There, unless the outcome has already arrived, this logs an
+    /// error and fails at once in the same way; the request stays in flight. Use `.await` instead.
     pub fn wait(self) -> Outcome {
+        if self.must_not_wait("Pending::wait") {
+            return Err(RequestError::LOST);
+        }
         self.0.recv().unwrap_or(Err(RequestError::LOST))
     }
 
     /// Like [`Pending::wait`], but returns `None` after `timeout`. The request then stays in flight
-    /// and may still be applied.
+    /// and may still be applied. A zero timeout never blocks, so it also works on a shard's thread.
     #[must_use]
     pub fn wait_timeout(&self, timeout: Duration) -> Option<Outcome> {
+        if !timeout.is_zero() && self.must_not_wait("Pending::wait_timeout") {
+            return Some(Err(RequestError::LOST));
+        }
         match self.0.recv_timeout(timeout) {
             Ok(outcome) => Some(outcome),
             Err(oneshot::RecvTimeoutError::Timeout) => None,
             Err(oneshot::RecvTimeoutError::Disconnected) => Some(Err(RequestError::LOST)),
         }
+    }
+
+    fn must_not_wait(&self, call: &str) -> bool {
+        !self.0.has_message() && blocking::refuse(call)
     }
 }
 

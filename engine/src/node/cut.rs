@@ -15,6 +15,7 @@ use crate::api::admin::SNAPSHOT_PART_BYTES;
 use crate::api::cut::{Cut, CutError, CutGroup, CutRequest, TakeOptions, take_words};
 use crate::api::request::{Outcome, RequestError};
 use crate::api::state_machine::StateMachine;
+use crate::telemetry::blocking;
 
 /// The pause between attempts grows by this much, up to [`BACKOFF_MAX`].
 const BACKOFF: Duration = Duration::from_millis(20);
@@ -56,7 +57,7 @@ impl Cut {
     /// after 60 election timeouts without a read.
     ///
     /// # Errors
-    /// The error of the last attempt.
+    /// The error of the last attempt. On a shard's thread, [`CutError::Request`] at once.
     pub fn take(transport: &mut impl CutTransport, timeout: Duration) -> Result<Self, CutError> {
         Self::retry(transport, timeout, false)
     }
@@ -64,7 +65,7 @@ impl Cut {
     /// Like [`Cut::take`], but leaves out the groups that have no leader with a quorum.
     ///
     /// # Errors
-    /// The error of the last attempt.
+    /// The error of the last attempt. On a shard's thread, [`CutError::Request`] at once.
     pub fn take_available(
         transport: &mut impl CutTransport,
         timeout: Duration,
@@ -77,6 +78,7 @@ impl Cut {
         timeout: Duration,
         partial: bool,
     ) -> Result<Self, CutError> {
+        check_thread("Cut::take")?;
         let (started, mut failures, mut stalls) = (Instant::now(), 0, 0);
         loop {
             let (address, request) = TakeOptions { attempt: stalls.into(), partial }.request();
@@ -120,12 +122,14 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
     ///
     /// # Errors
     /// [`CutError::Unavailable`] if no replica can serve it: they are down, the group has been
-    /// destroyed, or it has written so much since the cut that its log had to be compacted.
+    /// destroyed, or it has written so much since the cut that its log had to be compacted. On a
+    /// shard's thread, [`CutError::Request`] at once.
     pub fn read<M: StateMachine>(
         &mut self,
         group: &CutGroup,
         machine: impl Fn() -> M,
     ) -> Result<M, CutError> {
+        check_thread("CutReader::read")?;
         // The second pass covers a replica that replaced its snapshot during the first.
         for node in group.replicas.iter().chain(&group.replicas) {
             match self.read_from(*node, group, machine()) {
@@ -215,6 +219,14 @@ impl<T: CutTransport> Drop for CutReader<'_, T> {
     fn drop(&mut self) {
         self.pin(false);
     }
+}
+
+fn check_thread(call: &str) -> Result<(), CutError> {
+    if blocking::refuse(call) {
+        let cause = format!("{call} would block a shard's thread; call it from another thread");
+        return Err(CutError::Request(cause));
+    }
+    Ok(())
 }
 
 /// Reads a snapshot file part by part. `fetch` returns the part at an offset.

@@ -1,6 +1,8 @@
 //! Node startup and shutdown.
 
+use std::future::Future;
 use std::net::TcpListener;
+use std::os::fd::RawFd;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -19,11 +21,12 @@ use crate::host::handle::{ShardHandle, ShardTask};
 use crate::host::listener::{ClientListener, Service};
 use crate::host::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
 use crate::host::open::{ShardInit, open_shard};
+use crate::host::tasks::{self, TaskError, TaskHandle};
 use crate::io::identity::Identity;
-use crate::io::runtime::ShardThread;
+use crate::io::runtime::{EventLoop, ShardThread};
 use crate::io::{identity, log, ring, runtime};
+use crate::telemetry::blocking;
 use crate::telemetry::events::Events;
-use crate::telemetry::metrics::ShardMetrics;
 
 /// A running node. Dropping it shuts it down.
 pub struct Engine {
@@ -151,14 +154,71 @@ impl Engine {
         Client::new(self.mesh.clone(), Arc::clone(&self.view))
     }
 
-    /// Queues `task` to run on a shard's thread. The task must not block. Returns `false` if the
-    /// shard is unknown, stopped or has a full queue.
+    /// Queues `task` to run on a shard's thread. Returns `false` if the shard is unknown, stopped
+    /// or has a full queue.
+    ///
+    /// The closure and its callbacks must not block, and a panic in them stops the shard. They may
+    /// start async tasks, preferably with [`ShardHandle::spawn`].
     pub fn run_on(&self, shard: usize, task: impl FnOnce(&ShardHandle) + Send + 'static) -> bool {
         self.mesh.send(shard, ShardMessage::Task(ShardTask(Box::new(task)))).is_ok()
     }
 
+    /// Starts an async task on a shard's thread. `make` runs there and returns the task's future,
+    /// which need not be `Send`.
+    ///
+    /// The task may await requests of its [`ShardHandle`], the timers, sockets and files of
+    /// [`glommio`], and any future that another thread wakes. It shares the thread with Raft, so
+    /// each poll must be short. A panic ends only the task. Shutdown cancels it.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use engine::{Engine, GroupId, Outcome, TaskError, glommio};
+    ///
+    /// fn write_later(engine: &Engine, group: GroupId) -> Result<Outcome, TaskError> {
+    ///     let task = engine.spawn_on(engine.view().shard_of(group), move |shard| async move {
+    ///         glommio::timer::sleep(Duration::from_millis(10)).await;
+    ///         shard.write_async(group, "command").await
+    ///     })?;
+    ///     task.wait()
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// [`TaskError::UnknownShard`], [`TaskError::Busy`], or [`TaskError::Cancelled`] if the shard
+    /// has stopped.
+    pub fn spawn_on<F>(
+        &self,
+        shard: usize,
+        make: impl FnOnce(ShardHandle) -> F + Send + 'static,
+    ) -> Result<TaskHandle<F::Output>, TaskError>
+    where
+        F: Future<Output: Send> + 'static,
+    {
+        tasks::spawn_on(&self.mesh, shard, make)
+    }
+
+    /// Calls [`Engine::spawn_on`] for every shard with a clone of `make`. Returns the handles in
+    /// shard order.
+    ///
+    /// # Errors
+    /// The first error. The tasks that were already started are cancelled.
+    pub fn spawn_on_each<F>(
+        &self,
+        make: impl FnOnce(ShardHandle) -> F + Clone + Send + 'static,
+    ) -> Result<Vec<TaskHandle<F::Output>>, TaskError>
+    where
+        F: Future<Output: Send> + 'static,
+    {
+        let mut started = Vec::new();
+        for shard in 0..self.mesh.shards() {
+            let task = self.spawn_on(shard, make.clone());
+            started.push(task.inspect_err(|_| started.iter().for_each(TaskHandle::cancel))?);
+        }
+        Ok(started)
+    }
+
     /// Blocks until every group in which this node votes has a known leader. Returns `false` on
-    /// timeout.
+    /// timeout, or at once on a shard's thread.
     #[must_use]
     pub fn wait_for_leaders(&self, timeout: Duration) -> bool {
         let until = Instant::now() + timeout;
@@ -168,7 +228,7 @@ impl Engine {
             if self.view.groups().iter().filter(here).all(|g| self.view.leader(g.id).is_some()) {
                 return true;
             }
-            if Instant::now() >= until {
+            if Instant::now() >= until || blocking::refuse("Engine::wait_for_leaders") {
                 return false;
             }
             std::thread::sleep(Duration::from_millis(5));
@@ -182,22 +242,20 @@ impl Engine {
         !self.view.shards().iter().any(|s| s.failed.read() != 0)
     }
 
-    /// Shuts down gracefully: transfers leadership, completes or fails the requests in flight, and
-    /// closes the WALs. Blocks until all shards have stopped.
+    /// Shuts down gracefully: transfers leadership, completes or fails the requests in flight,
+    /// cancels the tasks and closes the WALs. Blocks until all shards have stopped, except on a
+    /// shard's thread, where it only starts the shutdown.
     pub fn shutdown(mut self) {
         self.end();
     }
 
     fn end(&mut self) {
-        for shard in 0..self.threads.len() {
-            while let Err(SendError::Full(_)) = self.mesh.send(shard, ShardMessage::Shutdown) {
-                std::thread::sleep(Duration::from_millis(1));
-            }
+        let (mesh, threads) = (self.mesh.clone(), std::mem::take(&mut self.threads));
+        if threads.is_empty() || !blocking::is_forbidden() {
+            return stop_shards(&mesh, threads);
         }
-        for thread in self.threads.drain(..) {
-            if let Err(error) = thread.join() {
-                tracing::error!(%error, "shard thread exited abnormally");
-            }
+        if let Err(error) = std::thread::Builder::new().spawn(move || stop_shards(&mesh, threads)) {
+            tracing::error!(%error, "failed to start the shutdown thread; the node keeps running");
         }
     }
 
@@ -230,7 +288,8 @@ impl Engine {
             let report = started.clone();
             let name = format!("n{}-shard-{index}", config.node);
             let processor = processors.get(index % processors.len().max(1)).copied();
-            let thread = runtime::spawn(&name, processor, move || run_shard(seed, report))?;
+            let open = move |doorbell| start_shard(seed, doorbell, &report);
+            let thread = runtime::spawn(name, processor, open)?;
             self.threads.push(thread);
         }
         drop(started);
@@ -259,33 +318,33 @@ impl std::fmt::Debug for EngineBuilder {
     }
 }
 
-/// Sets the `failed` metric when a shard stops without a shutdown request, including by a panic.
-struct EndGuard {
-    metrics: Arc<ShardMetrics>,
-    as_asked: bool,
-}
-
-impl Drop for EndGuard {
-    fn drop(&mut self) {
-        self.metrics.failed.set(u64::from(!self.as_asked));
-    }
-}
-
-/// The main function of a shard's thread.
-fn run_shard(seed: ShardInit, report: mpsc::Sender<Result<(), StartError>>) {
-    let metrics = Arc::clone(&seed.view.shards()[seed.index]);
-    let mut guard = EndGuard { metrics, as_asked: false };
-    let opened = open_shard(seed);
-    let (result, host) = match opened {
-        Ok(host) => (Ok(()), Some(host)),
+/// Opens a shard on its own thread, and reports the result.
+fn start_shard(
+    seed: ShardInit,
+    doorbell: RawFd,
+    report: &mpsc::Sender<Result<(), StartError>>,
+) -> Option<Box<dyn EventLoop>> {
+    blocking::forbid();
+    let (result, host) = match open_shard(seed, doorbell) {
+        Ok(host) => (Ok(()), Some(Box::new(host) as _)),
         Err(error) => (Err(error), None),
     };
     // Fails only if startup was abandoned, in which case a shutdown message follows.
     let _ = report.send(result);
-    drop(report);
-    if let Some(mut host) = host {
-        host.run();
-        guard.as_asked = host.was_shut_down();
+    host
+}
+
+/// Shuts the shards down, and waits for their threads.
+fn stop_shards(mesh: &Mesh, threads: Vec<ShardThread>) {
+    for shard in 0..threads.len() {
+        while let Err(SendError::Full(_)) = mesh.send(shard, ShardMessage::Shutdown) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+    for thread in threads {
+        if let Err(error) = thread.join() {
+            tracing::error!(%error, "shard thread exited abnormally");
+        }
     }
 }
 

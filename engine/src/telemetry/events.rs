@@ -10,6 +10,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use raft_core::{GroupId, Index, LogId, NodeId, Term};
 
+use super::blocking;
+
 /// The queue capacity per subscriber.
 const QUEUE_EVENTS: usize = 4096;
 
@@ -124,9 +126,13 @@ impl Events {
         self.queue.try_recv().ok()
     }
 
-    /// Blocks until the next event. Returns `None` on timeout.
+    /// Blocks until the next event. Returns `None` on timeout. On a shard's thread it does not
+    /// block, like [`Events::take`].
     #[must_use]
     pub fn wait(&self, timeout: Duration) -> Option<Event> {
+        if !timeout.is_zero() && blocking::refuse("Events::wait") {
+            return self.take();
+        }
         self.queue.recv_timeout(timeout).ok()
     }
 

@@ -26,7 +26,8 @@ impl MetricInfo {
 }
 
 fn declared() -> impl Iterator<Item = &'static (&'static str, Kind)> {
-    [ShardMetrics::KINDS, MessagingMetrics::KINDS, PeerMetrics::KINDS].into_iter().flatten()
+    let kinds = [ShardMetrics::KINDS, MessagingMetrics::KINDS, TaskMetrics::KINDS];
+    kinds.into_iter().flatten().chain(PeerMetrics::KINDS)
 }
 
 /// The Prometheus type of a metric. The exported name of a counter ends in `_total`.
@@ -201,6 +202,10 @@ impl ShardMetrics {
     pub(crate) fn messaging(&self) -> &MessagingMetrics {
         &self.lanes.messaging
     }
+
+    pub(crate) fn tasks(&self) -> &TaskMetrics {
+        self.messaging().tasks()
+    }
 }
 
 metrics! {
@@ -218,6 +223,26 @@ metrics! {
         mail_bytes_sent: Counter,
         /// Inter-group message packets that were not accepted. They are sent again.
         mail_failures: Counter,
+    } and {
+        tasks: TaskMetrics,
+    } then tasks() -> TaskMetrics
+}
+
+impl MessagingMetrics {
+    fn tasks(&self) -> &TaskMetrics {
+        &self.tasks
+    }
+}
+
+metrics! {
+    /// The metrics of an embedder's async tasks.
+    pub(crate) TaskMetrics {
+        /// Async tasks of the embedding program that have started and not ended.
+        tasks_active: Gauge,
+        /// Async tasks of the embedding program that panicked.
+        task_panics: Counter,
+        /// Times the event loop paused so that the runtime could serve async tasks.
+        task_pauses: Counter,
     } and {}
 }
 

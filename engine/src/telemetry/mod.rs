@@ -1,5 +1,6 @@
 //! Metrics, events and log rate limiting. The bottom layer.
 
+pub(crate) mod blocking;
 pub(crate) mod counter;
 pub(crate) mod events;
 pub(crate) mod histogram;

@@ -135,7 +135,9 @@ fn named_in_code(text: &str, word: &str) -> bool {
 }
 
 fn may_name_glommio(path: &str) -> bool {
-    path == "engine/src/io/runtime.rs"
+    // Examples and tests use the re-export, as embedders do.
+    let allowed = ["engine/src/io/runtime/", "engine/examples/", "engine/tests/"];
+    allowed.iter().any(|directory| path.starts_with(directory))
 }
 
 fn may_name_io_uring(path: &str) -> bool {

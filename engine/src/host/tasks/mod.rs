@@ -1,0 +1,172 @@
+//! An embedder's async tasks, which the event loop polls within a time budget.
+//!
+//! glommio supplies their timers, sockets and files, but does not schedule them.
+
+mod join;
+mod signal;
+
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use slab::Slab;
+
+use self::join::Control;
+pub use self::join::{TaskError, TaskHandle};
+use self::signal::with_ready;
+use super::handle::{ShardHandle, ShardTask};
+use super::mesh::{self, Mesh, SendError, ShardMessage};
+use crate::io::runtime::panic_message;
+use crate::telemetry::metrics::ShardMetrics;
+
+/// Starts a task on `shard` from any thread. `make` runs there, as part of the task.
+pub(crate) fn spawn_on<F>(
+    mesh: &Mesh,
+    shard: usize,
+    make: impl FnOnce(ShardHandle) -> F + Send + 'static,
+) -> Result<TaskHandle<F::Output>, TaskError>
+where
+    F: Future<Output: Send> + 'static,
+{
+    let waker = mesh.waker(shard).ok_or(TaskError::UnknownShard(shard))?;
+    let (task, output, control) = TaskHandle::new(waker);
+    let start = move |handle: &ShardHandle| {
+        let own = handle.clone();
+        handle.tasks().start(async move { make(own).await }, output, control);
+    };
+    match mesh.send(shard, ShardMessage::Task(ShardTask(Box::new(start)))) {
+        Ok(()) if !waker.has_ended() => Ok(task),
+        Err(SendError::Full(_)) => Err(TaskError::Busy(shard)),
+        Ok(()) | Err(SendError::Ended(_)) => Err(TaskError::Cancelled),
+    }
+}
+
+struct Task {
+    future: Pin<Box<dyn Future<Output = ()>>>,
+    waker: Waker,
+    control: Control,
+}
+
+/// The tasks of one shard, created and used on its thread.
+pub(super) struct Scheduler {
+    /// A slot is empty while its task is being polled, which may spawn others.
+    tasks: RefCell<Slab<Option<Task>>>,
+    is_closed: Cell<bool>,
+    shard: Arc<mesh::Waker>,
+    metrics: Arc<ShardMetrics>,
+}
+
+impl Scheduler {
+    pub(super) fn new(shard: Arc<mesh::Waker>, metrics: Arc<ShardMetrics>) -> Self {
+        signal::set_shard(Some(&shard));
+        Self { tasks: RefCell::default(), is_closed: Cell::new(false), shard, metrics }
+    }
+
+    pub(super) fn spawn<T: 'static>(
+        &self,
+        future: impl Future<Output = T> + 'static,
+    ) -> TaskHandle<T> {
+        let (task, output, control) = TaskHandle::new(&self.shard);
+        self.start(future, output, control);
+        task
+    }
+
+    fn start<T: 'static>(
+        &self,
+        future: impl Future<Output = T> + 'static,
+        output: oneshot::Sender<T>,
+        control: Control,
+    ) {
+        if self.is_closed.get() {
+            return;
+        }
+        // Sending fails only if the handle was dropped.
+        let future = Box::pin(async move { drop(output.send(future.await)) });
+        let mut tasks = self.tasks.borrow_mut();
+        control.signal.start(tasks.vacant_key());
+        let waker = Waker::from(Arc::clone(&control.signal));
+        tasks.insert(Some(Task { future, waker, control }));
+        self.metrics.tasks().tasks_active.set(tasks.len() as u64);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.tasks.borrow().is_empty()
+    }
+
+    /// Whether a task waits for a poll.
+    pub(super) fn has_ready(&self) -> bool {
+        with_ready(|ready| !ready.is_empty())
+    }
+
+    /// Queues tasks that other threads have woken.
+    pub(super) fn queue(&self, slots: impl Iterator<Item = usize>) {
+        with_ready(|ready| ready.extend(slots));
+    }
+
+    /// Polls each woken task once, oldest first, until `budget` is used up. Returns whether any was
+    /// polled.
+    pub(super) fn run(&self, budget: &mut Duration) -> bool {
+        let woken = with_ready(|ready| ready.len());
+        if woken == 0 || budget.is_zero() {
+            return false;
+        }
+        let until = Instant::now() + *budget;
+        for slot in std::iter::from_fn(|| with_ready(|ready| ready.pop_front())).take(woken) {
+            self.poll(slot);
+            if Instant::now() >= until {
+                break;
+            }
+        }
+        *budget = until.saturating_duration_since(Instant::now());
+        true
+    }
+
+    fn poll(&self, slot: usize) {
+        let is_woken = |task: &mut Task| task.control.signal.take_wakeup();
+        let task = self.tasks.borrow_mut().get_mut(slot).and_then(|task| task.take_if(is_woken));
+        let Some(mut task) = task else { return };
+        if task.control.signal.is_cancelled() {
+            return self.end(slot, task, Err(TaskError::Cancelled));
+        }
+        let mut context = Context::from_waker(&task.waker);
+        match self.catch(|| task.future.as_mut().poll(&mut context)) {
+            Ok(Poll::Pending) => self.tasks.borrow_mut()[slot] = Some(task),
+            ended => self.end(slot, task, ended.map(drop)),
+        }
+    }
+
+    /// Drops a task, and then tells its handle.
+    fn end(&self, slot: usize, task: Task, result: Result<(), TaskError>) {
+        let Task { future, control, .. } = task;
+        let dropped = self.catch(|| drop(future));
+        self.tasks.borrow_mut().remove(slot);
+        self.metrics.tasks().tasks_active.set(self.tasks.borrow().len() as u64);
+        // Fails only if the handle was dropped.
+        let _ = control.ended.send(dropped.and(result));
+    }
+
+    /// Runs code of a task, and reports its panic.
+    fn catch<R>(&self, code: impl FnOnce() -> R) -> Result<R, TaskError> {
+        catch_unwind(AssertUnwindSafe(code)).map_err(|panic| {
+            let panic = panic_message(&*panic);
+            self.metrics.tasks().task_panics.add(1);
+            tracing::error!(panic, "task panicked; the shard continues");
+            TaskError::Panicked(panic.to_owned())
+        })
+    }
+
+    /// Cancels all tasks, and any that are spawned later.
+    pub(super) fn close(&self) {
+        self.is_closed.set(true);
+        signal::set_shard(None);
+        let take = |(slot, task): (usize, &mut Option<Task>)| Some((slot, task.take()?));
+        let tasks: Vec<_> = self.tasks.borrow_mut().iter_mut().filter_map(take).collect();
+        for (slot, task) in tasks {
+            self.end(slot, task, Err(TaskError::Cancelled));
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! CPU topology, and shard threads with their glommio executors. Only this module uses glommio.
+//!
+//! An [`EventLoop`] runs inside one glommio task, and normally sleeps in its own ring. It returns a
+//! [`Pause`] only when glommio may have work for an embedder's tasks. See decision 0096.
+
+mod alarm;
+mod doorbell;
+
+use std::any::Any;
+use std::cell::{Cell, OnceCell};
+use std::os::fd::{AsRawFd, RawFd};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::rc::Rc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use glommio::{CpuSet, Latency, LocalExecutorBuilder, Placement, Shares};
+
+use self::alarm::Alarm;
+pub(crate) use self::alarm::resume_loop;
+use self::doorbell::Doorbell;
+use crate::api::error::StartError;
+
+/// The locked memory that glommio needs to start an executor, in KiB.
+pub(crate) const MEMLOCK_KIB: u64 = 512;
+/// How long after a reactor poll `yield_if_needed` starts to yield. It is set on the loop's task
+/// queue, not on the executor, whose first poll the alarm cannot guard.
+const PREEMPT_AFTER: Duration = Duration::from_millis(1);
+
+/// The work of a shard's thread.
+pub(crate) trait EventLoop {
+    /// Runs until the loop has ended or glommio needs the thread. `tasks_ran` tells whether glommio
+    /// ran tasks of its own during the last pause.
+    fn run(&mut self, tasks_ran: bool) -> Pause;
+
+    /// Reports the panic of a task that was spawned directly on glommio.
+    fn task_panicked(&mut self, message: &str);
+}
+
+/// Why an [`EventLoop`] has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pause {
+    /// Poll glommio's reactor and run its tasks, without sleeping.
+    Poll,
+    /// Sleep in glommio for at most this long, until the doorbell or [`resume_loop`].
+    Park(Duration),
+    /// The loop has ended.
+    Stop,
+}
+
+/// A running shard thread.
+pub(crate) struct ShardThread(JoinHandle<Result<(), StartError>>);
+
+impl ShardThread {
+    /// Waits for the thread to exit.
+    pub(crate) fn join(self) -> Result<(), StartError> {
+        self.0.join().map_err(|panic| thread_error(panic_message(&*panic)))?
+    }
+}
+
+/// Returns the usable CPUs: one per physical core first, then their SMT siblings.
+pub(crate) fn processors() -> Vec<usize> {
+    let Ok(online) = CpuSet::online() else {
+        return Vec::new();
+    };
+    let mut all: Vec<_> = online.iter().map(|l| (l.cpu, l.core, l.numa_node)).collect();
+    all.sort_unstable();
+    let mut cores = std::collections::BTreeSet::new();
+    let (mut first, mut siblings) = (Vec::new(), Vec::new());
+    for (cpu, core, node) in all {
+        if cores.insert((node, core)) { first.push(cpu) } else { siblings.push(cpu) }
+    }
+    first.append(&mut siblings);
+    first
+}
+
+/// Runs an event loop on a thread of its own, pinned to a processor if one is given.
+///
+/// `open` creates the loop on that thread. It receives the *doorbell*: an eventfd that ends a
+/// [`Pause::Park`], and stays open as long as the loop exists.
+pub(crate) fn spawn(
+    name: String,
+    processor: Option<usize>,
+    open: impl FnOnce(RawFd) -> Option<Box<dyn EventLoop>> + Send + 'static,
+) -> Result<ShardThread, StartError> {
+    let placement = processor.map_or(Placement::Unbound, Placement::Fixed);
+    let thread = thread::Builder::new().name(name).spawn(move || run_thread(placement, open));
+    thread.map(ShardThread).map_err(thread_error)
+}
+
+/// Returns the text of a panic.
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let owned = || panic.downcast_ref::<String>().map(String::as_str);
+    panic.downcast_ref::<&str>().copied().or_else(owned).unwrap_or("no message")
+}
+
+fn thread_error(error: impl ToString) -> StartError {
+    StartError::Thread(error.to_string())
+}
+
+type Open = Box<dyn FnOnce(RawFd) -> Option<Box<dyn EventLoop>>>;
+
+/// The state of a thread. It is kept outside the executor, which a panicking task unwinds.
+#[derive(Default)]
+struct Driver {
+    alarm: OnceCell<Rc<Alarm>>,
+    open: Cell<Option<Open>>,
+    /// Empty while the loop runs, so that a panic of its own drops it.
+    paused: Cell<Option<(Box<dyn EventLoop>, Doorbell)>>,
+}
+
+fn run_thread(
+    placement: Placement,
+    open: impl FnOnce(RawFd) -> Option<Box<dyn EventLoop>> + 'static,
+) -> Result<(), StartError> {
+    let builder = LocalExecutorBuilder::new(placement).io_memory(64 << 10).ring_depth(64);
+    let executor = builder.make().map_err(thread_error)?;
+    let driver = Rc::new(Driver { open: Cell::new(Some(Box::new(open))), ..Driver::default() });
+    loop {
+        let panic = match catch_unwind(AssertUnwindSafe(|| executor.run(driver.start()))) {
+            Ok(result) => return result,
+            Err(panic) => panic,
+        };
+        let Some((mut event_loop, doorbell)) = driver.paused.take() else { resume_unwind(panic) };
+        event_loop.task_panicked(panic_message(&*panic));
+        driver.paused.set(Some((event_loop, doorbell)));
+        resume_loop();
+    }
+}
+
+impl Driver {
+    /// Runs the loop in a new task queue, which the tasks that it spawns inherit. glommio never
+    /// schedules a queue again once one of its tasks has panicked.
+    async fn start(self: &Rc<Self>) -> Result<(), StartError> {
+        let alarm = match self.alarm.get() {
+            Some(alarm) => Rc::clone(alarm),
+            None => Alarm::install().await,
+        };
+        self.alarm.get_or_init(|| Rc::clone(&alarm));
+        let latency = Latency::Matters(PREEMPT_AFTER);
+        let queue = glommio::executor().create_task_queue(Shares::default(), latency, "shard");
+        let driver = Rc::clone(self);
+        let task = async move {
+            // Arms the preemption timer of this queue.
+            alarm.wait(Duration::ZERO).await;
+            let result = driver.drive(&alarm).await;
+            // Lets glommio drop cancelled tasks, and then cancel their I/O and close their files.
+            alarm.wait(Duration::ZERO).await;
+            alarm.wait(Duration::ZERO).await;
+            // Keeps glommio awake until the executor has returned.
+            alarm.ring_again();
+            result
+        };
+        glommio::spawn_local_into(task, queue).map_err(thread_error)?.await
+    }
+
+    async fn drive(&self, alarm: &Alarm) -> Result<(), StartError> {
+        if let Some(open) = self.open.take() {
+            let doorbell = Doorbell::new().map_err(thread_error)?;
+            self.paused.set(open(doorbell.as_raw_fd()).map(|event_loop| (event_loop, doorbell)));
+        }
+        glommio::executor().executor_stats();
+        let mut tasks_ran = false;
+        while let Some((mut event_loop, doorbell)) = self.paused.take() {
+            let timeout = match event_loop.run(tasks_ran) {
+                Pause::Poll => Duration::ZERO,
+                Pause::Park(timeout) => {
+                    doorbell.listen();
+                    timeout
+                }
+                Pause::Stop => break,
+            };
+            self.paused.set(Some((event_loop, doorbell)));
+            alarm.wait(timeout).await;
+            // Reading the count resets it. It includes the previous poll of this task.
+            tasks_ran = glommio::executor().executor_stats().tasks_executed() > 1;
+        }
+        Ok(())
+    }
+}

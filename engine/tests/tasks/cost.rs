@@ -1,0 +1,162 @@
+//! What tasks cost a shard: iterations, allocations and time for Raft.
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use engine::glommio::timer::sleep;
+use engine::{EngineConfig, GroupSpec, NodeId, ShardHandle, glommio};
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::{FOREVER, GROUPS, TIMEOUT, count, data_dir, metric, quiet_node, run, start};
+
+thread_local! {
+    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Counts the allocations of each thread.
+struct PerThread;
+
+// SAFETY: every call is passed on to the system allocator.
+unsafe impl GlobalAlloc for PerThread {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        // SAFETY: the caller upholds the same contract.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
+        // SAFETY: the caller upholds the same contract.
+        unsafe { System.dealloc(memory, layout) }
+    }
+}
+
+#[global_allocator]
+static ALLOCATOR: PerThread = PerThread;
+
+fn burn(time: Duration) {
+    let until = Instant::now() + time;
+    while Instant::now() < until {}
+}
+
+/// Computes for ever. Yields after every step, or only when glommio asks for it.
+pub(crate) async fn spin(always_yields: bool) {
+    loop {
+        burn(Duration::from_micros(100));
+        if always_yields {
+            futures_lite::future::yield_now().await;
+        } else {
+            glommio::yield_if_needed().await;
+        }
+    }
+}
+
+#[test]
+fn a_shard_without_tasks_never_leaves_its_loop() {
+    let (_dir, engine) = quiet_node();
+    for written in 1..=20 {
+        assert_eq!(count(engine.client().write(GROUPS[0], "a").wait()), written);
+        thread::sleep(Duration::from_millis(2));
+    }
+    assert_eq!(metric(&engine, "task_pauses"), 0);
+}
+
+#[test]
+fn an_idle_shard_with_sleeping_tasks_does_not_poll() {
+    const IDLE: Duration = Duration::from_secs(2);
+    let dir = data_dir();
+    let engine = start(EngineConfig::single(dir.path(), 2));
+    assert!(engine.wait_for_leaders(TIMEOUT));
+    let (iterations, cpu, elapsed) = run(&engine, |shard| async move {
+        glommio::spawn_local(sleep(FOREVER)).detach();
+        let cpu = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
+        // glommio counts the iterations of its own loop.
+        let turns = || shard.view().shards()[0].turns.read();
+        let runs = || glommio::executor().executor_stats().scheduler_runs();
+        let (before, _) = ((turns(), cpu(), Instant::now()), runs());
+        sleep(IDLE).await;
+        (turns() - before.0 + runs(), cpu() - before.1, before.2.elapsed())
+    });
+    println!("idle for {elapsed:?}: {iterations} iterations, {cpu:?} of CPU time");
+    assert!(iterations <= 20 * elapsed.as_secs(), "{iterations} iterations in {elapsed:?}");
+}
+
+#[test]
+fn an_awaited_write_allocates_nothing() {
+    const TASKS: u64 = 500;
+    const WRITES: u64 = 40;
+    async fn load(shard: &ShardHandle) -> u64 {
+        let write = |shard: ShardHandle| async move {
+            for _ in 0..WRITES {
+                // A reply that is not empty has an allocation of its own.
+                shard.write_async(GROUPS[0], "").await.unwrap();
+            }
+        };
+        let tasks = Vec::from_iter((0..TASKS).map(|_| shard.spawn(write(shard.clone()))));
+        let before = ALLOCATIONS.get();
+        for task in tasks {
+            task.await.unwrap();
+        }
+        ALLOCATIONS.get() - before
+    }
+    let (_dir, engine) = quiet_node();
+    let (allocations, turns) = run(&engine, |shard| async move {
+        load(&shard).await;
+        let turns = || shard.view().shards()[0].turns.read();
+        let before = turns();
+        (load(&shard).await, turns() - before)
+    });
+    println!("{allocations} allocations for {} writes in {turns} turns", TASKS * WRITES);
+    // A turn allocates for its batch, and glommio for each pause.
+    assert!(allocations < TASKS * WRITES / 10 + 20 * turns, "{allocations} in {turns} turns");
+}
+
+#[test]
+fn a_turn_polls_only_some_of_many_busy_tasks() {
+    let (_dir, engine) = quiet_node();
+    let turns = run(&engine, |shard| async move {
+        let turns = Rc::new(std::cell::RefCell::new(Vec::new()));
+        let step = |_| {
+            let (own, turns) = (shard.clone(), Rc::clone(&turns));
+            shard.spawn(async move {
+                burn(Duration::from_micros(100));
+                turns.borrow_mut().push(own.view().shards()[0].turns.read());
+            })
+        };
+        for task in Vec::from_iter((0..200).map(step)) {
+            task.await.unwrap();
+        }
+        turns.take()
+    });
+    let most = turns.chunk_by(|a, b| a == b).map(<[u64]>::len).max();
+    assert!(turns.len() == 200 && most <= Some(10), "{most:?} polls in one turn");
+}
+
+#[test]
+fn busy_tasks_do_not_starve_raft() {
+    let (dir, nodes) = (data_dir(), crate::support::nodes(3));
+    let ids = [1, 2, 3].map(NodeId);
+    let engines = ids.map(|id| {
+        let engine = start(EngineConfig {
+            groups: vec![GroupSpec { id: GROUPS[1], replicas: ids.to_vec() }],
+            election_timeout_ticks: 500,
+            ..EngineConfig::new(id, nodes.clone(), dir.path().join(id.to_string()))
+        });
+        let started = engine.spawn_on(1, |shard| async move {
+            for always_yields in [false, true] {
+                shard.spawn(spin(always_yields));
+                glommio::spawn_local(spin(always_yields)).detach();
+            }
+        });
+        crate::join(started.unwrap()).unwrap();
+        engine
+    });
+    let client = engines[2].client().forwarding();
+    for written in 1..=20 {
+        assert_eq!(count(client.write(GROUPS[1], "a").wait_timeout(TIMEOUT).unwrap()), written);
+    }
+    assert!(engines.iter().all(|engine| metric(engine, "tasks_active") == 2));
+    thread::scope(|scope| engines.map(|engine| drop(scope.spawn(|| engine.shutdown()))));
+}

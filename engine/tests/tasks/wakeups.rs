@@ -1,0 +1,148 @@
+//! No wake-up is lost. The node has no timers of its own, so a loss is a hang.
+//!
+//! A *lane* is a task that waits for each source in turn. With one lane, every wake-up finds both
+//! shards asleep or falling asleep. `FLAREDB_WAKEUP_LANES=1` runs the whole million that way.
+
+use std::future::{Future, poll_fn};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use engine::glommio::net::{TcpListener, TcpStream};
+use engine::glommio::timer::sleep;
+use engine::{Engine, ShardHandle, glommio};
+use futures_lite::{AsyncReadExt, AsyncWriteExt};
+
+use crate::{GROUPS, TIMEOUT, count, join, quiet_node};
+
+const TIMER: usize = 0;
+const SOCKET: usize = 1;
+const SHARD: usize = 2;
+const THREAD: usize = 3;
+
+/// The wake-ups so far, by source.
+#[derive(Debug, Default)]
+struct Wakeups([AtomicU64; 4]);
+
+impl Wakeups {
+    /// Awaits `future`, and counts a wake-up if it was not ready at once.
+    async fn of<T>(&self, source: usize, future: impl Future<Output = T>) -> T {
+        let (mut future, mut polls) = (pin!(future), 0);
+        let output = poll_fn(|context| {
+            polls += 1;
+            future.as_mut().poll(context)
+        })
+        .await;
+        self.0[source].fetch_add(u64::from(polls > 1), Ordering::Relaxed);
+        output
+    }
+
+    fn total(&self) -> u64 {
+        self.0.iter().map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+}
+
+#[derive(Clone)]
+struct Sources {
+    wakeups: Arc<Wakeups>,
+    /// The echo server of each shard.
+    servers: Vec<SocketAddr>,
+    /// A thread that fires each sender it receives.
+    thread: mpsc::Sender<oneshot::Sender<()>>,
+}
+
+impl Sources {
+    fn start(engine: &Engine) -> Self {
+        let wakeups = Arc::<Wakeups>::default();
+        let counts = Arc::clone(&wakeups);
+        let servers = engine.spawn_on_each(move |shard| async move {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+            let address = listener.local_addr().unwrap();
+            shard.clone().spawn(async move {
+                while let Ok(stream) = listener.accept().await {
+                    shard.spawn(echo(stream, Arc::clone(&counts)));
+                }
+            });
+            address
+        });
+        let servers = servers.unwrap().into_iter().map(|task| join(task).unwrap()).collect();
+        let (thread, senders) = mpsc::channel::<oneshot::Sender<()>>();
+        thread::spawn(move || senders.iter().for_each(|sender| drop(sender.send(()))));
+        Self { wakeups, servers, thread }
+    }
+
+    async fn lane(self, shard: ShardHandle, until: u64) {
+        let (wakeups, other) = (&self.wakeups, 1 - shard.shard());
+        let mut stream = TcpStream::connect(self.servers[other]).await.unwrap();
+        for round in (0..=u8::MAX).cycle().take_while(|_| wakeups.total() < until) {
+            wakeups.of(TIMER, sleep(Duration::from_micros(5 + u64::from(round % 64)))).await;
+            let mut byte = [round];
+            stream.write_all(&byte).await.unwrap();
+            wakeups.of(SOCKET, stream.read_exact(&mut byte)).await.unwrap();
+            assert_eq!(byte, [round]);
+            for _ in 0..3 {
+                assert_eq!(count(wakeups.of(SHARD, shard.read_async(GROUPS[other], "")).await), 0);
+                let (sender, fired) = oneshot::channel();
+                self.thread.send(sender).unwrap();
+                wakeups.of(THREAD, fired).await.unwrap();
+            }
+        }
+    }
+
+    /// Runs lanes on alternating shards until `until` wake-ups are counted and all have ended.
+    fn run(&self, engine: &Engine, lanes: usize, on_glommio: bool, until: u64) {
+        let (done, ended) = mpsc::channel();
+        for lane in 0..lanes {
+            let (sources, done) = (self.clone(), done.clone());
+            assert!(engine.run_on(lane % 2, move |shard| {
+                let lane = sources.lane(shard.clone(), until);
+                let task = async move {
+                    lane.await;
+                    done.send(()).unwrap();
+                };
+                if on_glommio {
+                    glommio::spawn_local(task).detach();
+                } else {
+                    shard.spawn(task);
+                }
+            }));
+        }
+        for _ in 0..lanes {
+            let mut seen = self.wakeups.total();
+            while ended.recv_timeout(TIMEOUT).is_err() {
+                let before = std::mem::replace(&mut seen, self.wakeups.total());
+                assert!(seen > before, "a wake-up was lost after {:?}", self.wakeups);
+            }
+        }
+    }
+}
+
+async fn echo(mut stream: TcpStream, wakeups: Arc<Wakeups>) {
+    let mut byte = [0];
+    while wakeups.of(SOCKET, stream.read_exact(&mut byte)).await.is_ok() {
+        stream.write_all(&byte).await.unwrap();
+    }
+}
+
+#[test]
+fn a_million_mixed_wakeups_arrive() {
+    let lanes = std::env::var("FLAREDB_WAKEUP_LANES").map_or(200, |lanes| lanes.parse().unwrap());
+    let (_dir, engine) = quiet_node();
+    let sources = Sources::start(&engine);
+    sources.run(&engine, 1, false, 5_000);
+    sources.run(&engine, lanes, false, 1_000_000);
+    println!("timers, sockets, shards, threads: {:?}", sources.wakeups);
+    assert!(sources.wakeups.0.iter().all(|count| count.load(Ordering::Relaxed) > 10_000));
+}
+
+#[test]
+fn wakeups_of_glommio_tasks_arrive() {
+    let (_dir, engine) = quiet_node();
+    let sources = Sources::start(&engine);
+    sources.run(&engine, 1, true, 2_000);
+    sources.run(&engine, 200, true, 30_000);
+    assert!(sources.wakeups.0.iter().all(|count| count.load(Ordering::Relaxed) > 300));
+}
