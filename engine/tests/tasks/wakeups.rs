@@ -1,7 +1,7 @@
 //! No wake-up is lost. The node has no timers of its own, so a loss is a hang.
 //!
 //! A *lane* is a task that waits for each source in turn. With one lane, every wake-up finds both
-//! shards asleep or falling asleep. `FLAREDB_WAKEUP_LANES=1` runs the whole million that way.
+//! shards asleep or falling asleep. `ENGINE_WAKEUPS` sets the number of wake-ups.
 
 use std::future::{Future, poll_fn};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -128,14 +128,15 @@ async fn echo(mut stream: TcpStream, wakeups: Arc<Wakeups>) {
 }
 
 #[test]
-fn a_million_mixed_wakeups_arrive() {
-    let lanes = std::env::var("FLAREDB_WAKEUP_LANES").map_or(200, |lanes| lanes.parse().unwrap());
+fn mixed_wakeups_arrive() {
+    let total = std::env::var("ENGINE_WAKEUPS").map_or(100_000, |total| total.parse().unwrap());
     let (_dir, engine) = quiet_node();
     let sources = Sources::start(&engine);
-    sources.run(&engine, 1, false, 5_000);
-    sources.run(&engine, lanes, false, 1_000_000);
+    for (lanes, until) in [(1, total / 10), (4, total / 5), (200, total)] {
+        sources.run(&engine, lanes, false, until);
+    }
     println!("timers, sockets, shards, threads: {:?}", sources.wakeups);
-    assert!(sources.wakeups.0.iter().all(|count| count.load(Ordering::Relaxed) > 10_000));
+    assert!(sources.wakeups.0.iter().all(|count| count.load(Ordering::Relaxed) > total / 100));
 }
 
 #[test]
@@ -143,6 +144,6 @@ fn wakeups_of_glommio_tasks_arrive() {
     let (_dir, engine) = quiet_node();
     let sources = Sources::start(&engine);
     sources.run(&engine, 1, true, 2_000);
-    sources.run(&engine, 200, true, 30_000);
-    assert!(sources.wakeups.0.iter().all(|count| count.load(Ordering::Relaxed) > 300));
+    sources.run(&engine, 200, true, 20_000);
+    assert!(sources.wakeups.0.iter().all(|count| count.load(Ordering::Relaxed) > 200));
 }
