@@ -11,8 +11,7 @@ use engine::{
     ApplyBatch, EngineConfig, GroupId, LogId, NodeId, NodeView, Op, Outcome, StateMachine,
 };
 use raft_core::{
-    Bytes, ConfState, Entry, EntryKind, HardState, Index, InitialState, Message, NodeMessage,
-    SnapshotMeta, Storage, StorageError, Term,
+    Bytes, Entry, HardState, Index, MemStorage, Message, NodeMessage, SnapshotMeta, Term,
 };
 
 const HOT: GroupId = GroupId(1);
@@ -20,61 +19,17 @@ const COLD: GroupId = GroupId(2);
 const ENTRY_BYTES: usize = 10_000;
 const BACKLOG: u64 = 4_000;
 
-/// A log in memory whose only voter is this node.
-#[derive(Clone, Default)]
-struct MemLog(Rc<RefCell<(HardState, Vec<Entry>)>>);
+type MemLog = Rc<RefCell<MemStorage>>;
 
-impl MemLog {
-    /// Everything in it is committed, and nothing was applied.
-    fn with_backlog() -> Self {
-        let data = Bytes::from(vec![7; ENTRY_BYTES]);
-        let entry = |index| Entry {
-            id: LogId::new(Term(1), Index(index)),
-            kind: EntryKind::Normal,
-            data: data.clone(),
-        };
-        let hard = HardState { term: Term(1), vote: None, commit: Index(BACKLOG) };
-        Self(Rc::new(RefCell::new((hard, (1..=BACKLOG).map(entry).collect()))))
-    }
-}
-
-impl Storage for MemLog {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
-        let conf = ConfState::of_voters([NodeId(1)]);
-        Ok(InitialState { hard: self.0.borrow().0, conf })
-    }
-    fn entries(
-        &self,
-        from: Index,
-        to: Index,
-        bytes_max: usize,
-        out: &mut Vec<Entry>,
-    ) -> Result<(), StorageError> {
-        let log = &self.0.borrow().1;
-        let mut room = bytes_max;
-        for entry in &log[from.0 as usize - 1..to.0 as usize - 1] {
-            if !out.is_empty() && entry.data.len() > room {
-                break;
-            }
-            room = room.saturating_sub(entry.data.len());
-            out.push(entry.clone());
-        }
-        Ok(())
-    }
-    fn term_at(&self, index: Index) -> Result<Term, StorageError> {
-        let Some(place) = index.0.checked_sub(1) else { return Ok(Term(0)) };
-        let log = &self.0.borrow().1;
-        log.get(place as usize).map(|e| e.id.term).ok_or(StorageError::Unavailable)
-    }
-    fn first_index(&self) -> Index {
-        Index(1)
-    }
-    fn last_index(&self) -> Index {
-        Index(self.0.borrow().1.len() as u64)
-    }
-    fn snapshot_meta(&self) -> SnapshotMeta {
-        SnapshotMeta::default()
-    }
+/// Returns the log of a sole voter, with `backlog` entries that are committed but not applied.
+fn log_with(backlog: u64) -> MemLog {
+    let data = Bytes::from(vec![7; ENTRY_BYTES]);
+    let entry = |index| Entry::command(LogId::new(Term(1), Index(index)), data.clone());
+    let entries: Vec<_> = (1..=backlog).map(entry).collect();
+    let hard = HardState { term: Term(1), vote: None, commit: Index(backlog) };
+    let mut log = MemStorage::new([NodeId(1)]);
+    assert_eq!(log.write(None, Some(hard), &entries), Ok(()));
+    Rc::new(RefCell::new(log))
 }
 
 /// Counts the bytes it was given.
@@ -118,9 +73,7 @@ impl Surroundings for World {
         hard_state: Option<HardState>,
         entries: &[Entry],
     ) -> Persisted {
-        let mut log = self.logs[&group].0.borrow_mut();
-        log.0 = hard_state.unwrap_or(log.0);
-        log.1.extend_from_slice(entries);
+        assert_eq!(self.logs[&group].borrow_mut().write(None, hard_state, entries), Ok(()));
         self.mark += 1;
         Persisted::At(self.mark)
     }
@@ -141,7 +94,7 @@ fn a_hot_group_does_not_hold_up_another() {
     let (mut world, hot_bytes) = (World::default(), Rc::new(Cell::new(0)));
     for group in &config.groups {
         let hot = group.id == HOT;
-        let log = if hot { MemLog::with_backlog() } else { MemLog::default() };
+        let log = log_with(if hot { BACKLOG } else { 0 });
         world.logs.insert(group.id, log.clone());
         let bytes = if hot { Rc::clone(&hot_bytes) } else { Rc::default() };
         shard.create(group, &config, log, Box::new(Scale(bytes))).unwrap();

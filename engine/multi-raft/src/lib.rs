@@ -6,41 +6,46 @@
 //!
 //! # Example
 //!
-//! A hundred groups start elections, and their messages leave in one batch per peer. `EmptyLog` is
-//! the [`raft_core::Storage`] of a new group with voters 1, 2 and 3.
+//! A hundred single-voter groups elect themselves and commit a command each. [`SyncMultiRaft`]
+//! drives them, and [`raft_core::MemStorage`] stands in for the disk.
 //!
 //! ```
-//! use multi_raft::{MultiRaft, MultiReady};
-//! use raft_core::{Config, GroupId, NodeId};
-//! # use raft_core::*;
-//! # struct EmptyLog;
-//! # impl Storage for EmptyLog {
-//! #     fn initial_state(&self) -> Result<InitialState, StorageError> {
-//! #         let conf = ConfState::of_voters([1, 2, 3].map(NodeId));
-//! #         Ok(InitialState { hard: HardState::default(), conf })
-//! #     }
-//! #     fn entries(&self, _: Index, _: Index, _: usize, _: &mut Vec<Entry>)
-//! #         -> Result<(), StorageError> { Err(StorageError::Unavailable) }
-//! #     fn term_at(&self, _: Index) -> Result<Term, StorageError> { Ok(Term(0)) }
-//! #     fn first_index(&self) -> Index { Index(1) }
-//! #     fn last_index(&self) -> Index { Index(0) }
-//! #     fn snapshot_meta(&self) -> SnapshotMeta { SnapshotMeta::default() }
-//! # }
+//! use multi_raft::{MultiRaft, SyncMultiRaft};
+//! use raft_core::{Applied, Config, EntryKind, GroupId, MemStorage, NodeId};
 //!
-//! let mut shard = MultiRaft::new(NodeId(1));
-//! for group in (1..=100).map(GroupId) {
-//!     shard.create(group, Config::new(NodeId(1)), EmptyLog)?;
-//!     shard.campaign(group)?;
+//! let node = NodeId(1);
+//! let mut shard = SyncMultiRaft::new(MultiRaft::new(node));
+//! let mut waiting: Vec<_> = (1..=100).map(GroupId).collect();
+//! for &group in &waiting {
+//!     shard.multi_mut().create(group, Config::new(node), MemStorage::new([node]))?;
 //! }
 //!
-//! let mut ready = MultiReady::default();
-//! assert!(shard.poll_ready(&mut ready));
-//! let batches: Vec<_> = ready.messages.iter().map(|b| (b.to, b.messages.len())).collect();
-//! assert_eq!(batches, [(NodeId(2), 100), (NodeId(3), 100)]);
+//! let mut commands = 0;
+//! for _ in 0..1000 {
+//!     // Propose or tick. With more nodes, also step their messages and send `ready.messages`.
+//!     let ready = match waiting.iter().position(|&g| shard.multi().leader(g) == Some(node)) {
+//!         Some(at) => shard.propose(waiting.swap_remove(at), "set x 1".into())?.1,
+//!         None => shard.tick(),
+//!     };
+//!     for write in ready.writes() {
+//!         let storage = shard.storage_mut(write.group).ok_or("unknown group")?;
+//!         storage.write(write.snapshot, write.hard_state, write.entries.iter())?;
+//!     }
+//!     let mut applied = Vec::new();
+//!     for (group, entries) in &ready.committed_entries {
+//!         commands += entries.iter().filter(|entry| entry.kind == EntryKind::Normal).count();
+//!         applied.extend(entries.last().map(|entry| (*group, Applied(entry.id.index))));
+//!     }
+//!     shard.advance(applied);
+//! }
+//! assert_eq!(commands, 100);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
 //! # The event loop
+//!
+//! A host that writes asynchronously, or batches its inputs without allocating, uses [`MultiRaft`]
+//! directly:
 //!
 //! 1. Pass in inputs with [`MultiRaft::advance_to`], [`MultiRaft::step`], [`MultiRaft::propose`],
 //!    [`MultiRaft::read_index`] and related methods.
@@ -69,8 +74,10 @@ mod outbox;
 mod ready;
 mod receipts;
 mod router;
+mod sync;
 mod timers;
 mod tombstones;
+mod writes;
 
 pub use covered::BeatConfig;
 pub use error::{
@@ -80,4 +87,6 @@ pub use multi::MultiRaft;
 pub use ready::{MultiReady, PeerBatch};
 pub use receipts::Receipt;
 pub use router::Router;
+pub use sync::SyncMultiRaft;
 pub use tombstones::Tombstone;
+pub use writes::GroupWrite;

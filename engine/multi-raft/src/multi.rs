@@ -298,6 +298,14 @@ impl<S: Storage> MultiRaft<S> {
         self.router.slot(group).and_then(|slot| self.slots[slot as usize].core.as_ref())
     }
 
+    /// Returns the storage of `group` for writing, or `None` if it has no local replica; see
+    /// [`RaftCore::storage_mut`].
+    #[must_use]
+    pub fn storage_mut(&mut self, group: GroupId) -> Option<&mut S> {
+        let slot = self.router.slot(group)?;
+        self.slots[slot as usize].core.as_mut().map(RaftCore::storage_mut)
+    }
+
     /// Returns the IDs of the local groups in ascending order.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = GroupId> + '_ {
         self.router.groups()

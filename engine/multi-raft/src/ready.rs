@@ -16,6 +16,7 @@ use crate::receipts::Receipt;
 /// consecutive in both entry lists, and its first entry to persist replaces any stored entries at
 /// or after that index.
 #[derive(Debug, Default)]
+#[must_use = "the output is handed out once: persist, send and apply it"]
 pub struct MultiReady {
     /// Messages that can be sent immediately: one batch per node, sorted by node.
     pub messages: Vec<PeerBatch>,

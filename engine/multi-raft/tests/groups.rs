@@ -1,6 +1,8 @@
 //! Many groups behind one clock, one outbox and one receipt.
 
 mod common;
+#[path = "groups/sync.rs"]
+mod sync;
 
 use common::{Node, Store, config};
 use multi_raft::{

@@ -7,74 +7,55 @@
 //!
 //! # Example
 //!
-//! A single-node group commits a command, with an in-memory log in place of a disk.
+//! Three nodes elect a leader and replicate a command. [`SyncRaft`] drives each replica,
+//! [`MemStorage`] stands in for its disk, and queues for the network.
 //!
 //! ```
-//! use std::cell::RefCell;
-//! use raft_core::*;
+//! use std::collections::VecDeque;
+//! use raft_core::{Applied, Config, EntryKind, Index, MemStorage, NodeId, Role, SyncRaft};
 //!
-//! #[derive(Default)]
-//! struct Memory {
-//!     hard: RefCell<HardState>,
-//!     log: RefCell<Vec<Entry>>,
+//! let ids = [1, 2, 3].map(NodeId);
+//! let mut nodes = Vec::new();
+//! for id in ids {
+//!     nodes.push(SyncRaft::new(Config::new(id), MemStorage::new(ids))?);
 //! }
+//! let mut inboxes = vec![VecDeque::new(); 3];
+//! let mut commands = [vec![], vec![], vec![]];
+//! let mut applied = [Index(0); 3];
+//! let mut proposal = Some("set x 1");
 //!
-//! impl Storage for Memory {
-//!     fn initial_state(&self) -> Result<InitialState, StorageError> {
-//!         Ok(InitialState { hard: *self.hard.borrow(), conf: ConfState::of_voters([NodeId(1)]) })
-//!     }
-//!     fn entries(
-//!         &self, from: Index, to: Index, bytes_max: usize, out: &mut Vec<Entry>,
-//!     ) -> Result<(), StorageError> {
-//!         let (log, mut bytes) = (self.log.borrow(), 0);
-//!         let range = from.prev().0 as usize..to.prev().0 as usize;
-//!         for entry in log.get(range).ok_or(StorageError::Unavailable)? {
-//!             bytes += entry.data.len();
-//!             if bytes > bytes_max && entry.id.index > from {
-//!                 break;
+//! for _ in 0..1000 {
+//!     for (i, node) in nodes.iter_mut().enumerate() {
+//!         // Step, propose or tick.
+//!         let ready = if let Some((from, message)) = inboxes[i].pop_front() {
+//!             node.step(from, message)?
+//!         } else if let Some(command) = proposal.take_if(|_| node.core().role() == Role::Leader) {
+//!             node.propose(command.into())?.1
+//!         } else {
+//!             node.tick()
+//!         };
+//!         // Persist, send, apply and advance.
+//!         node.storage_mut().persist(&ready)?;
+//!         for (to, message) in ready.messages {
+//!             inboxes[to.0 as usize - 1].push_back((ids[i], message));
+//!         }
+//!         for entry in &ready.committed_entries {
+//!             if entry.kind == EntryKind::Normal {
+//!                 commands[i].push(entry.data.clone());
 //!             }
-//!             out.push(entry.clone());
+//!             applied[i] = entry.id.index;
 //!         }
-//!         Ok(())
+//!         node.advance(Applied(applied[i]));
 //!     }
-//!     fn term_at(&self, index: Index) -> Result<Term, StorageError> {
-//!         let Some(at) = (index.0 as usize).checked_sub(1) else { return Ok(Term(0)) };
-//!         self.log.borrow().get(at).map(|entry| entry.id.term).ok_or(StorageError::Unavailable)
-//!     }
-//!     fn first_index(&self) -> Index { Index(1) }
-//!     fn last_index(&self) -> Index { Index(self.log.borrow().len() as u64) }
-//!     fn snapshot_meta(&self) -> SnapshotMeta { SnapshotMeta::default() }
 //! }
-//!
-//! // Handles all pending output and returns the committed entries. With more than one node,
-//! // it would also send `ready.messages` and install `ready.snapshot`.
-//! fn drive(core: &mut RaftCore<Memory>) -> Vec<Entry> {
-//!     let (mut ready, mut committed) = (Ready::default(), Vec::new());
-//!     while core.handle_done(&mut ready) {
-//!         if let Some(hard) = ready.hard_state {
-//!             core.storage().hard.replace(hard);
-//!         }
-//!         let mut log = core.storage().log.borrow_mut();
-//!         for entry in &ready.entries_to_persist {
-//!             log.truncate(entry.id.index.prev().0 as usize);
-//!             log.push(entry.clone());
-//!         }
-//!         committed.extend(ready.committed_entries.to_vec());
-//!     }
-//!     committed
-//! }
-//!
-//! let mut core = RaftCore::new(Config::new(NodeId(1)), Memory::default())?;
-//! core.handle_campaign();
-//! drive(&mut core);
-//! assert_eq!(core.role(), Role::Leader);
-//!
-//! let id = core.handle_proposal("set x 1".into())?;
-//! assert_eq!(drive(&mut core), [Entry::command(id, "set x 1".into())]);
+//! assert_eq!(commands, [["set x 1"]; 3]);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
 //! # The event loop
+//!
+//! A host that writes asynchronously, or must not allocate for each input, uses [`RaftCore`]
+//! directly:
 //!
 //! 1. Pass in time ([`RaftCore::handle_time`]), messages ([`RaftCore::handle_message`]), proposals
 //!    and reads.
@@ -86,7 +67,7 @@
 //!    synchronous host can call [`RaftCore::handle_done`], which does both and polls again.
 //!
 //! [`RaftCore::tick`], [`RaftCore::step`] and [`RaftCore::propose`] combine one input with one
-//! poll, which is convenient for a single group and for tests.
+//! poll. Their receipts must be returned too, or no vote is sent and nobody is elected.
 //!
 //! # Persist before send
 //!
@@ -119,6 +100,7 @@ mod invariants;
 mod leader;
 mod lease;
 mod log;
+mod mem_storage;
 mod message;
 mod persist;
 mod poll;
@@ -139,6 +121,7 @@ mod state;
 mod status;
 mod step;
 mod storage;
+mod sync;
 mod timer;
 mod transfer;
 
@@ -155,6 +138,7 @@ pub use crate::event::{Event, Fault};
 pub use crate::idle::SharedConfs;
 pub use crate::ids::{GroupId, Index, LogId, NodeId, Term, Tick};
 pub use crate::log::{Entries, EntryParts};
+pub use crate::mem_storage::MemStorage;
 pub use crate::message::{
     AppendEntries, AppendEntriesReply, AppendOutcome, Heartbeat, HeartbeatReply, InstallSnapshot,
     Message, PreVote, PreVoteReply, RequestVote, RequestVoteReply, TimeoutNow,
@@ -167,6 +151,7 @@ pub use crate::ready::{Applied, PersistSeq, ReadId, ReadOutcome, Ready, Receipt}
 pub use crate::snapshot::SnapshotStatus;
 pub use crate::state::{HardState, PeerState, PeerStatus, Role, SoftState, Status};
 pub use crate::storage::{InitialState, SnapshotMeta, Storage, StorageError};
+pub use crate::sync::SyncRaft;
 
 /// Compile-time check of the `send` feature.
 #[cfg(feature = "send")]

@@ -153,14 +153,13 @@ impl<S: Storage> RaftCore<S> {
         if may_lag { stored } else { commit }
     }
 
-    fn polled(&mut self) -> Ready {
+    pub(crate) fn polled(&mut self) -> Ready {
         let mut ready = Ready::default();
         self.poll_ready(&mut ready);
         ready
     }
 
     /// Advances the clock by one tick and returns the resulting output.
-    #[must_use]
     pub fn tick(&mut self) -> Ready {
         self.handle_time(self.timers.after(1));
         self.polled()
@@ -215,14 +214,12 @@ impl<S: Storage> RaftCore<S> {
     }
 
     /// Calls [`RaftCore::handle_campaign`] and returns the resulting output.
-    #[must_use]
     pub fn campaign(&mut self) -> Ready {
         self.handle_campaign();
         self.polled()
     }
 
     /// Reports a durable batch ([`RaftCore::handle_persisted`]) and returns the resulting output.
-    #[must_use]
     pub fn persisted(&mut self, receipt: Receipt) -> Ready {
         self.handle_persisted(receipt);
         self.polled()
@@ -230,7 +227,9 @@ impl<S: Storage> RaftCore<S> {
 
     /// Reports the applied index ([`RaftCore::handle_applied`]) and returns the resulting output.
     /// Call it after applying [`Ready::committed_entries`].
-    #[must_use]
+    ///
+    /// It does not report that anything is durable: also call [`RaftCore::persisted`], or use
+    /// [`crate::SyncRaft`], whose `advance` does both.
     pub fn advance(&mut self, applied: Applied) -> Ready {
         self.handle_applied(applied);
         self.polled()

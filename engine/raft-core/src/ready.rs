@@ -16,6 +16,7 @@ use crate::storage::SnapshotMeta;
 ///
 /// Reuse one value across polls: each poll clears it and keeps its allocations.
 #[derive(Debug, Default)]
+#[must_use = "the output is handed out once: persist, send and apply it"]
 pub struct Ready {
     /// Messages and their recipients. They can be sent before this batch is persisted.
     pub messages: Vec<(NodeId, Message)>,

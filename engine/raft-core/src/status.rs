@@ -69,6 +69,13 @@ impl<S: Storage> RaftCore<S> {
         &self.storage
     }
 
+    /// Returns the storage for writing. Write only the contents of a [`crate::Ready`], snapshots of
+    /// applied entries, and compactions reported with [`RaftCore::handle_compacted`].
+    #[must_use]
+    pub fn storage_mut(&mut self) -> &mut S {
+        &mut self.storage
+    }
+
     /// Returns the latest time passed in by the host.
     #[must_use]
     pub fn now(&self) -> Tick {

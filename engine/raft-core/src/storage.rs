@@ -1,6 +1,8 @@
 //! Read access to durable state. The host does all writing, as directed by [`crate::Ready`].
 
+use alloc::rc::Rc;
 use alloc::vec::Vec;
+use core::cell::RefCell;
 use core::fmt;
 
 use crate::conf_change::ConfState;
@@ -11,7 +13,8 @@ use crate::state::HardState;
 /// A read-only view of one group's durable log and state, implemented by the host.
 ///
 /// The host writes the data in each [`crate::Ready`], and must make it visible here before
-/// returning the receipt. The [crate docs](crate) show an in-memory implementation.
+/// returning the receipt. [`crate::MemStorage`] is an in-memory implementation, and the `wal` crate
+/// has a durable one.
 pub trait Storage {
     /// Returns the durable hard state and initial membership. The core calls it once, at startup.
     ///
@@ -72,6 +75,43 @@ pub trait Storage {
     /// Returns the metadata of the latest snapshot, with index zero if there is none. The log must
     /// overlap the snapshot or start right after it.
     fn snapshot_meta(&self) -> SnapshotMeta;
+}
+
+/// A storage that the host shares with the replica, for example to keep it across a restart.
+impl<S: Storage> Storage for Rc<RefCell<S>> {
+    fn initial_state(&self) -> Result<InitialState, StorageError> {
+        self.borrow().initial_state()
+    }
+
+    fn entries(
+        &self,
+        from: Index,
+        to: Index,
+        bytes_max: usize,
+        out: &mut Vec<Entry>,
+    ) -> Result<(), StorageError> {
+        self.borrow().entries(from, to, bytes_max, out)
+    }
+
+    fn conf_entries(&self, from: Index, out: &mut Vec<Entry>) -> Result<(), StorageError> {
+        self.borrow().conf_entries(from, out)
+    }
+
+    fn term_at(&self, index: Index) -> Result<Term, StorageError> {
+        self.borrow().term_at(index)
+    }
+
+    fn first_index(&self) -> Index {
+        self.borrow().first_index()
+    }
+
+    fn last_index(&self) -> Index {
+        self.borrow().last_index()
+    }
+
+    fn snapshot_meta(&self) -> SnapshotMeta {
+        self.borrow().snapshot_meta()
+    }
 }
 
 /// The durable state that a replica starts from.

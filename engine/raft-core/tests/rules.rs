@@ -15,6 +15,8 @@ mod flow;
 mod handover;
 #[path = "rules/hostile.rs"]
 mod hostile;
+#[path = "rules/mem_storage.rs"]
+mod mem_storage;
 #[path = "rules/pending.rs"]
 mod pending;
 #[path = "../fuzz/play/mod.rs"]
@@ -25,3 +27,5 @@ mod quiet;
 mod silence;
 #[path = "rules/storage.rs"]
 mod storage;
+#[path = "rules/sync.rs"]
+mod sync;

@@ -10,10 +10,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use linearizability::Operation;
-use raft_core::{
-    ConfState, Config, Entry, HardState, Index, InitialState, LogId, Message, NodeId, RaftCore,
-    Receipt, SnapshotMeta, Storage, StorageError, Term, Tick,
-};
+use raft_core::{Config, Index, LogId, MemStorage, Message, NodeId, RaftCore, Receipt, Tick};
 use tokio::sync::oneshot;
 
 use super::error::{ReadError, WriteError};
@@ -54,58 +51,7 @@ impl StateMachine for Register {
 }
 
 /// A node's durable state.
-#[derive(Default)]
-struct Disk {
-    hard: HardState,
-    entries: Vec<Entry>,
-}
-
-#[derive(Clone)]
-struct SimStorage(Rc<RefCell<Disk>>);
-
-impl Storage for SimStorage {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
-        let conf = ConfState::of_voters((1..=NODES).map(NodeId));
-        Ok(InitialState { hard: self.0.borrow().hard, conf })
-    }
-
-    fn entries(
-        &self,
-        from: Index,
-        to: Index,
-        _: usize,
-        out: &mut Vec<Entry>,
-    ) -> Result<(), StorageError> {
-        let disk = self.0.borrow();
-        let end = disk.entries.len().min(to.0 as usize - 1);
-        out.extend_from_slice(&disk.entries[from.0 as usize - 1..end]);
-        Ok(())
-    }
-
-    fn term_at(&self, index: Index) -> Result<Term, StorageError> {
-        let disk = self.0.borrow();
-        match index.0 {
-            0 => Ok(Term(0)),
-            at => disk
-                .entries
-                .get(at as usize - 1)
-                .map(|e| e.id.term)
-                .ok_or(StorageError::Unavailable),
-        }
-    }
-
-    fn first_index(&self) -> Index {
-        Index(1)
-    }
-
-    fn last_index(&self) -> Index {
-        Index(self.0.borrow().entries.len() as u64)
-    }
-
-    fn snapshot_meta(&self) -> SnapshotMeta {
-        SnapshotMeta::default()
-    }
-}
+type Disk = Rc<RefCell<MemStorage>>;
 
 enum Packet {
     Message(Message),
@@ -138,8 +84,8 @@ impl ReplicaIo for SimIo {
 }
 
 struct Node {
-    disk: Rc<RefCell<Disk>>,
-    replica: Option<Replica<SimStorage, Register>>,
+    disk: Disk,
+    replica: Option<Replica<Disk, Register>>,
     /// Writes in flight, with the tick at which each becomes durable.
     writing: VecDeque<(u64, Batch)>,
 }
@@ -197,7 +143,8 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let node = |_| Node { disk: Rc::default(), replica: None, writing: VecDeque::new() };
+        let disk = || Rc::new(RefCell::new(MemStorage::new((1..=NODES).map(NodeId))));
+        let node = |_| Node { disk: disk(), replica: None, writing: VecDeque::new() };
         let mut world = Self {
             rng: Rng(seed),
             now: 0,
@@ -221,7 +168,7 @@ impl World {
             seed: self.rng.below(u64::MAX),
             ..Config::new(id)
         };
-        let view = SimStorage(Rc::clone(&self.nodes[index].disk));
+        let view = Rc::clone(&self.nodes[index].disk);
         let core = RaftCore::new_at(config, view, Tick(self.now)).unwrap();
         self.nodes[index].replica = Some(Replica::new(core, Register::default()));
     }
@@ -254,11 +201,7 @@ impl World {
 
     fn store(&mut self, index: usize, batch: Batch) -> Receipt {
         let mut disk = self.nodes[index].disk.borrow_mut();
-        if let Some(first) = batch.entries.first() {
-            disk.entries.truncate(first.id.index.0 as usize - 1);
-            disk.entries.extend(batch.entries);
-        }
-        disk.hard = batch.hard_state.unwrap_or(disk.hard);
+        disk.write(None, batch.hard_state, &batch.entries).unwrap();
         batch.receipt
     }
 

@@ -3,135 +3,92 @@
 #![allow(dead_code, reason = "each test program uses its own part")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use multi_raft::{BeatConfig, MultiRaft, MultiReady, PeerBatch, Receipt};
 use raft_core::{
-    Applied, Bytes, ConfState, Config, Entries, Entry, EntryKind, Event, GroupId, HardState, Index,
-    InitialState, LogId, NodeId, NodeMessage, RaftCore, ReadId, ReadOutcome, SnapshotMeta, Storage,
+    Applied, Bytes, Config, Entries, Entry, Event, GroupId, HardState, Index, InitialState, LogId,
+    MemStorage, NodeId, NodeMessage, RaftCore, ReadId, ReadOutcome, SnapshotMeta, Storage,
     StorageError, Term,
 };
 
-#[derive(Debug, Default)]
-struct Platter {
-    hard: HardState,
-    /// From the one after the snapshot on.
-    entries: Vec<Entry>,
-    voters: Vec<NodeId>,
-    snapshot: SnapshotMeta,
-    /// Reading entries takes a moment.
-    is_cold: bool,
-}
-
-impl Platter {
-    fn place(&self, index: Index) -> Result<usize, StorageError> {
-        let first = self.snapshot.last.index.0 + 1;
-        index.0.checked_sub(first).map(|i| i as usize).ok_or(StorageError::Compacted)
-    }
-}
-
 /// One group's durable side; clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Store(Rc<RefCell<Platter>>);
+pub(crate) struct Store {
+    log: Rc<RefCell<MemStorage>>,
+    /// Reading entries takes a moment.
+    is_cold: Rc<Cell<bool>>,
+}
 
 impl Store {
     pub(crate) fn new(voters: &[u64]) -> Self {
-        let store = Self::default();
-        store.0.borrow_mut().voters = voters.iter().copied().map(NodeId).collect();
-        store
+        let log = MemStorage::new(voters.iter().copied().map(NodeId));
+        Self { log: Rc::new(RefCell::new(log)), is_cold: Rc::default() }
     }
 
     /// An empty log of a replica that was in this term before.
     pub(crate) fn in_term(voters: &[u64], term: u64) -> Self {
         let store = Self::new(voters);
-        store.0.borrow_mut().hard.term = Term(term);
+        store.write(None, Some(HardState { term: Term(term), ..HardState::default() }), &[]);
         store
     }
 
     pub(crate) fn log(&self) -> Vec<LogId> {
-        self.0.borrow().entries.iter().map(|e| e.id).collect()
+        self.log.borrow().log().iter().map(|e| e.id).collect()
     }
 
-    fn write(&self, entry: Entry) {
-        let mut platter = self.0.borrow_mut();
-        let place = platter.place(entry.id.index).unwrap();
-        platter.entries.truncate(place);
-        platter.entries.push(entry);
-    }
-
-    /// The log gives way to a snapshot.
-    fn install(&self, snapshot: SnapshotMeta) {
-        let mut platter = self.0.borrow_mut();
-        platter.entries.clear();
-        platter.snapshot = snapshot;
+    fn write(&self, snapshot: Option<&SnapshotMeta>, hard: Option<HardState>, entries: &[Entry]) {
+        self.log.borrow_mut().write(snapshot, hard, entries).unwrap();
     }
 
     /// The entries up to here go into a snapshot.
     pub(crate) fn compact(&self, snapshot: SnapshotMeta) {
-        let mut platter = self.0.borrow_mut();
-        let gone = platter.place(snapshot.last.index.next()).unwrap();
-        platter.entries.drain(..gone);
-        platter.snapshot = snapshot;
+        self.log.borrow_mut().compact(snapshot).unwrap();
     }
 
     pub(crate) fn set_cold(&self, is_cold: bool) {
-        self.0.borrow_mut().is_cold = is_cold;
+        self.is_cold.set(is_cold);
     }
 }
 
 impl Storage for Store {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
-        let platter = self.0.borrow();
-        let conf = ConfState::of_voters(platter.voters.clone());
-        Ok(InitialState { hard: platter.hard, conf })
+        self.log.initial_state()
     }
 
     fn entries(
         &self,
         from: Index,
         to: Index,
-        _bytes_max: usize,
+        bytes_max: usize,
         out: &mut Vec<Entry>,
     ) -> Result<(), StorageError> {
-        let platter = self.0.borrow();
-        if platter.is_cold {
+        if self.is_cold.get() {
             return Err(StorageError::Pending);
         }
-        let range = platter.place(from)?..platter.place(to)?;
-        let entries = platter.entries.get(range).ok_or(StorageError::Unavailable)?;
-        out.extend_from_slice(entries);
-        Ok(())
+        self.log.entries(from, to, bytes_max, out)
     }
 
     fn conf_entries(&self, from: Index, out: &mut Vec<Entry>) -> Result<(), StorageError> {
-        let platter = self.0.borrow();
-        let changes = platter.entries[platter.place(from)?..].iter();
-        out.extend(changes.filter(|e| e.kind == EntryKind::ConfChange).cloned());
-        Ok(())
+        self.log.conf_entries(from, out)
     }
 
     fn term_at(&self, index: Index) -> Result<Term, StorageError> {
-        let platter = self.0.borrow();
-        if index == platter.snapshot.last.index {
-            return Ok(platter.snapshot.last.term);
-        }
-        let entry = platter.entries.get(platter.place(index)?);
-        entry.map(|e| e.id.term).ok_or(StorageError::Unavailable)
+        self.log.term_at(index)
     }
 
     fn first_index(&self) -> Index {
-        self.0.borrow().snapshot.last.index.next()
+        self.log.first_index()
     }
 
     fn last_index(&self) -> Index {
-        let platter = self.0.borrow();
-        Index(platter.snapshot.last.index.0 + platter.entries.len() as u64)
+        self.log.last_index()
     }
 
     fn snapshot_meta(&self) -> SnapshotMeta {
-        self.0.borrow().snapshot.clone()
+        self.log.snapshot_meta()
     }
 }
 
@@ -260,17 +217,17 @@ impl Node {
             for (group, hard) in write.hard_states {
                 // What was destroyed meanwhile has no disk any more.
                 let Some(store) = self.stores.get(&group) else { continue };
-                store.0.borrow_mut().hard = hard;
+                store.write(None, Some(hard), &[]);
             }
             for (group, snapshot) in write.snapshots {
                 // The content of a snapshot is made up: nobody looks at what it covers.
                 let applied = vec![LogId::default(); snapshot.last.index.0 as usize];
                 self.machines.insert(group, applied);
-                self.stores[&group].install(snapshot);
+                self.stores[&group].write(Some(&snapshot), None, &[]);
             }
             for (group, entry) in write.entries {
                 let Some(store) = self.stores.get(&group) else { continue };
-                store.write(entry);
+                store.write(None, None, &[entry]);
             }
             newest = Some(write.receipt);
         }
