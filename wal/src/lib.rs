@@ -23,6 +23,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
+//! [`WalStorage`] presents one group of the WAL to `raft-core` as its [`raft_core::Storage`].
+//!
 //! # Structure
 //!
 //! `FORMAT.md` specifies the files. The I/O-free modules batch appends into writes ([`writer`],
@@ -89,6 +91,7 @@ mod salvage;
 pub mod segment;
 pub mod snapshot;
 mod spare;
+mod storage;
 pub mod table;
 pub mod uring;
 pub mod writer;
@@ -103,4 +106,5 @@ pub use op::{Mark, SegmentId, SyncMethod};
 pub use probe::{SyncChoice, SyncSpeed, choose_sync, probe_fsync};
 pub use reader::LogReader;
 pub use recover::TornTail;
+pub use storage::{SnapshotTable, WalStorage};
 pub use uring::Wal;

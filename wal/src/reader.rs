@@ -6,7 +6,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use raft_core::{Entry, GroupId, Index, LogId, StorageError, Term};
+use raft_core::{Entry, GroupId, HardState, Index, LogId, StorageError, Term};
 
 use crate::disk::Segments;
 use crate::fetch::Fetched;
@@ -154,6 +154,11 @@ impl LogReader {
         }
         check(entries, index)?;
         entries.term(index).ok_or(StorageError::Corrupt)
+    }
+
+    /// Returns the group's durable hard state; all zero if none was written.
+    pub(crate) fn hard_state(&self, group: GroupId) -> HardState {
+        self.shared.log.borrow().index().group(group).map(GroupLog::hard_state).unwrap_or_default()
     }
 
     /// Returns the first index, or `last_index + 1` if the group's log is empty.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use raft_core::{
     Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, Prefetcher, SnapshotMeta,
 };
-use wal::Wal;
+use wal::{SnapshotTable, Wal};
 
 use super::Host;
 use super::mesh::{SendError, ShardMessage};
@@ -13,7 +13,6 @@ use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Outcome, RequestError};
 use crate::io::catchup::{CatchUp, FetchRange};
 use crate::io::snapshot::worker::Worker;
-use crate::io::storage::SnapshotTable;
 use crate::shard::{ControlMessage, Effects, Persisted, SnapshotJob};
 use crate::telemetry::metrics::ShardMetrics;
 use crate::transport::peer::PeerConnections;
@@ -108,7 +107,7 @@ impl Effects for HostEffects<'_> {
     }
 
     fn keep_snapshot(&mut self, group: GroupId, meta: &SnapshotMeta) {
-        self.snapshots.borrow_mut().insert(group, meta.clone());
+        self.snapshots.insert(group, meta.clone());
         self.transfers.renew(group, meta);
     }
 
@@ -140,7 +139,7 @@ impl Effects for HostEffects<'_> {
     }
 
     fn drop_snapshot(&mut self, group: GroupId) {
-        self.snapshots.borrow_mut().remove(&group);
+        self.snapshots.remove(group);
     }
 
     fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool {

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use net::{SocketEvent, SocketId, SocketLimits, Sockets};
+use wal::{SnapshotTable, WalStorage};
 
 use self::effects::{HostEffects, Outgoing};
 use self::handle::ShardHandle;
@@ -38,7 +39,6 @@ use crate::io::catchup::{CatchUp, FetchRange};
 use crate::io::log::ShardLog;
 use crate::io::ring::{Completion, Ring, TAG_NET, TAG_WAL};
 use crate::io::snapshot::worker::Worker;
-use crate::io::storage::{GroupLog, SnapshotTable};
 use crate::shard::{Effects, Shard};
 use crate::telemetry::metrics::ShardMetrics;
 use crate::telemetry::timings::Timings;
@@ -55,7 +55,7 @@ const ROUNDS_PER_TURN: usize = 4;
 /// Everything a shard's thread owns.
 pub(crate) struct Host {
     index: usize,
-    shard: Shard<GroupLog>,
+    shard: Shard<WalStorage>,
     ring: Ring,
     wal: ShardLog,
     sockets: Sockets,
@@ -267,7 +267,7 @@ impl Host {
     /// Calls `act` with the shard and this host's effects.
     fn with_shard<R>(
         &mut self,
-        act: impl FnOnce(&mut Shard<GroupLog>, &mut HostEffects<'_>) -> R,
+        act: impl FnOnce(&mut Shard<WalStorage>, &mut HostEffects<'_>) -> R,
     ) -> R {
         let mut io = HostEffects {
             index: self.index,

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use net::{ClientTls, Hello, Tls};
 use raft_core::{BootError, ConfState, Index};
-use wal::WalConfig;
+use wal::{SnapshotTable, WalConfig, WalStorage};
 
 use super::handle::ShardHandle;
 use super::listener::ClientListener;
@@ -28,7 +28,6 @@ use crate::io::ring::{Ring, TAG_WAL};
 use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::snapshot::restore::restore;
 use crate::io::snapshot::worker::Worker;
-use crate::io::storage::{GroupLog, SnapshotTable};
 use crate::shard::{InactiveReplica, Origin, Shard, core_config, limits};
 use crate::transport::client::Connections;
 use crate::transport::peer::PeerConnections;
@@ -102,8 +101,11 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         let hard = origin.hard_state(found_in_log);
         let Origin { group, conf, .. } = origin;
         let conf = shared(&mut confs, conf);
-        let storage =
-            || GroupLog::new(wal.reader(), group, hard, Rc::clone(&conf), Rc::clone(&snapshots));
+        let storage = || {
+            WalStorage::new(wal.reader(), group, Rc::clone(&conf), &snapshots)
+                .with_hard_state(hard)
+                .nonblocking()
+        };
         let inactive = |corrupt| {
             InactiveReplica::new(config.node, (hard, ConfState::clone(&conf)), &storage(), corrupt)
         };
@@ -118,7 +120,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         let known = found.get(&group).filter(|_| begun).map(Vec::as_slice).unwrap_or_default();
         let machine = match restore(&dir, group, known, &*machines) {
             Some((machine, meta)) => {
-                snapshots.borrow_mut().insert(group, meta);
+                snapshots.insert(group, meta);
                 machine
             }
             None => machines(group),

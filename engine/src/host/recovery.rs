@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use raft_core::{Config, GroupId, Index};
-use wal::{Recovered, Wal};
+use wal::{Recovered, SnapshotTable, Wal, WalStorage};
 
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::nodes::NodeTable;
 use crate::api::view::shard_of;
 use crate::io::snapshot::dir::SnapshotDir;
-use crate::io::storage::{GroupLog, SnapshotTable};
 use crate::shard::{CATALOGUE, Catalogue, ReplicaFactory, core_config};
 
 /// Reads the catalogue from the WAL. Only the first start imports the configured groups.
@@ -77,14 +76,14 @@ pub(crate) fn replica_factory(
     config: &EngineConfig,
     wal: &Wal,
     snapshots: &SnapshotTable,
-) -> Rc<ReplicaFactory<GroupLog>> {
+) -> Rc<ReplicaFactory<WalStorage>> {
     // Avoid capturing the whole `EngineConfig`, which lists every initial group.
     let core = core_config(config, GroupId(0));
     let reader = wal.reader();
     let snapshots = SnapshotTable::clone(snapshots);
     Rc::new(move |group, hard, conf| {
-        let snapshots = SnapshotTable::clone(&snapshots);
-        let log = GroupLog::new(reader.clone(), group, hard, Rc::new(conf), snapshots);
+        let log = WalStorage::new(reader.clone(), group, conf, &snapshots);
+        let log = log.with_hard_state(hard).nonblocking();
         (Config { seed: group.0, ..core.clone() }, log)
     })
 }

@@ -6,4 +6,3 @@ pub(crate) mod log;
 pub(crate) mod ring;
 pub(crate) mod runtime;
 pub(crate) mod snapshot;
-pub(crate) mod storage;

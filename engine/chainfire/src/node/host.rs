@@ -19,8 +19,8 @@ use raft_core::{
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep_until;
-use wal::WalConfig;
 use wal::uring::DriverError;
+use wal::{SnapshotTable, WalConfig, WalStorage};
 
 use super::config::NodeConfig;
 use super::error::{StartError, TransferError};
@@ -37,7 +37,6 @@ use super::snapshots::{
 };
 use super::state_machine::StateMachine;
 use super::status::{NodeStatus, StatusPublisher};
-use super::storage::{GroupLog, NewestSnapshot};
 use super::transport::{Inbound, Transport};
 
 /// Maximum inputs taken from each channel per iteration.
@@ -90,9 +89,9 @@ impl<M: StateMachine> ReplicaIo for HostIo<M> {
 pub(crate) struct Host<M: StateMachine> {
     config: NodeConfig,
     identity: Identity,
-    replica: Replica<GroupLog, M>,
+    replica: Replica<WalStorage, M>,
     io: HostIo<M>,
-    newest: NewestSnapshot,
+    newest: SnapshotTable,
     requests: mpsc::Receiver<Request<M>>,
     inbound: mpsc::Receiver<Inbound>,
     snapshot_events: mpsc::UnboundedReceiver<SnapshotEvent<M>>,
@@ -136,22 +135,17 @@ impl<M: StateMachine> Host<M> {
             segment_bytes: config.segment_bytes,
             ..WalConfig::new(config.data.join("wal"))
         };
-        let (mut log, recovered) = Log::open(wal, config.group)?;
+        let (mut log, _) = Log::open(wal, config.group)?;
         let dir = SnapshotDir::open(config.data.join("snapshots"), config.group).map_err(failed)?;
         let found = dir.newest(&*make).map_err(failed)?;
         let (meta, machine) = found.unwrap_or_else(|| (SnapshotMeta::default(), make()));
-        let newest = NewestSnapshot::default();
-        newest.replace(meta.clone());
-        let hard = recovered.groups.get(&config.group).map(|group| group.hard_state);
+        let newest = SnapshotTable::default();
+        newest.insert(config.group, meta.clone());
         let members =
             if config.join { Vec::new() } else { config.members.keys().copied().collect() };
-        let storage = GroupLog {
-            reader: log.wal().reader(),
-            group: config.group,
-            hard: hard.unwrap_or_default(),
-            conf: ConfState::of_voters(members),
-            snapshot: NewestSnapshot::clone(&newest),
-        };
+        let conf = ConfState::of_voters(members);
+        let storage =
+            WalStorage::new(log.wal().reader(), config.group, conf, &newest).nonblocking();
         let core = RaftCore::new(Config { seed: identity.incarnation, ..core_config }, storage);
         let core = core.map_err(|error| match error {
             BootError::SnapshotGap { first, .. } => {
@@ -393,9 +387,9 @@ impl<M: StateMachine> Host<M> {
             }
             SnapshotEvent::Received { from, message, machine } => {
                 let meta = SnapshotMeta::clone(&message.snapshot);
-                if meta.last.index > self.newest.borrow().last.index {
+                if meta.last.index > self.newest.get(self.config.group).last.index {
                     self.snapshot_schedule.taken(meta.last.index);
-                    self.newest.replace(meta);
+                    self.newest.insert(self.config.group, meta);
                 }
                 // The state machine being snapshotted may be replaced.
                 if let Some(snapshot_job) = &mut self.snapshot_job {

@@ -18,7 +18,6 @@ mod simulation;
 mod snapshots;
 mod state_machine;
 mod status;
-mod storage;
 mod stream;
 mod transport;
 

@@ -36,11 +36,11 @@ impl<M: StateMachine> Host<M> {
 
     /// Records a durable snapshot and purges the log up to the previous one.
     pub(super) fn compact(&mut self, meta: SnapshotMeta) {
-        if meta.last.index <= self.newest.borrow().last.index {
+        if meta.last.index <= self.newest.get(self.config.group).last.index {
             return;
         }
         let through = self.snapshot_schedule.taken(meta.last.index);
-        self.newest.replace(meta);
+        self.newest.insert(self.config.group, meta);
         if through > Index(0) {
             self.io.log.purge(through);
             self.replica.compacted(through);
