@@ -83,6 +83,11 @@ pub use telemetry::histogram::{Durations, Histogram};
 pub use telemetry::metrics::{MetricInfo, PeerMetrics, PeerMetricsTable, ShardMetrics, Stages};
 pub use wal::OnDamage;
 
+/// Runs the examples of the guide as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/GUIDE.md")]
+struct Guide;
+
 // Names of earlier releases.
 #[doc(no_inline)]
 pub use self::{
