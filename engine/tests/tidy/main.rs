@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod layers;
+mod packaging;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
