@@ -100,7 +100,7 @@ impl<S: Storage> SyncRaft<S> {
     }
 
     /// Returns the replica, for its `handle_*` inputs: reads, membership changes, compaction or
-    /// several messages at once. Collect their output with [`SyncRaft::poll`], not from the replica.
+    /// a batch of messages. Collect their output with [`SyncRaft::poll`], not from the replica.
     #[must_use]
     pub fn core_mut(&mut self) -> &mut RaftCore<S> {
         &mut self.core
