@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use net::{SocketEvent, SocketId, SocketLimits, Sockets};
+use wal::{SnapshotTable, WalStorage};
 
 use self::effects::{HostEffects, Outgoing};
 use self::handle::ShardHandle;
@@ -43,7 +44,6 @@ use crate::io::log::ShardLog;
 use crate::io::ring::{Completion, Ring, TAG_NET, TAG_WAL};
 use crate::io::runtime::{EventLoop, Pause};
 use crate::io::snapshot::worker::Worker;
-use crate::io::storage::{GroupLog, SnapshotTable};
 use crate::shard::{Effects, Shard};
 use crate::telemetry::metrics::ShardMetrics;
 use crate::telemetry::timings::Timings;
@@ -62,7 +62,7 @@ const TASK_BUDGET: Duration = Duration::from_micros(500);
 /// Everything a shard's thread owns.
 pub(crate) struct Host {
     index: usize,
-    shard: Shard<GroupLog>,
+    shard: Shard<WalStorage>,
     ring: Ring,
     wal: ShardLog,
     sockets: Sockets,
@@ -313,7 +313,7 @@ impl Host {
     /// Calls `act` with the shard and this host's effects.
     fn with_shard<R>(
         &mut self,
-        act: impl FnOnce(&mut Shard<GroupLog>, &mut HostEffects<'_>) -> R,
+        act: impl FnOnce(&mut Shard<WalStorage>, &mut HostEffects<'_>) -> R,
     ) -> R {
         let mut io = HostEffects {
             index: self.index,
