@@ -14,6 +14,7 @@ use raft_core::GroupId;
 use super::awaited::Awaited;
 use super::tasks::{Scheduler, TaskHandle};
 use crate::api::admin::AdminOp;
+use crate::api::admin_step::{AdminStep, AdminStepError};
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
 use crate::api::view::NodeView;
@@ -133,6 +134,16 @@ impl ShardHandle {
     /// Runs an administrative operation like [`crate::Client::admin`].
     pub fn admin_async(&self, group: GroupId, step: AdminOp) -> LocalPending {
         self.submit_async(group, Op::Admin(Box::new(step)))
+    }
+
+    /// Like [`ShardHandle::admin_async`], but completes with a typed result instead of text.
+    pub fn admin_step<T>(
+        &self,
+        group: GroupId,
+        step: AdminStep<T>,
+    ) -> impl Future<Output = Result<T, AdminStepError>> + use<T> {
+        let pending = self.admin_async(step.target(group), step.op().clone());
+        async move { step.decode(pending.await) }
     }
 
     /// Starts a task on this shard, like [`Engine::spawn_on`](crate::Engine::spawn_on). Neither the
