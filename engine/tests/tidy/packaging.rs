@@ -1,6 +1,6 @@
 //! No workspace crate may resolve to an unrelated crate of the same name, even when packaged.
 
-use cargo_metadata::{Dependency, Package};
+use cargo_metadata::{Dependency, DependencyKind, Package};
 
 use super::{IMPORTS, assert_none, listed, packages};
 
@@ -8,11 +8,13 @@ use super::{IMPORTS, assert_none, listed, packages};
 const INDEX: &str = "file:///dev/null/flaredb";
 
 /// Returns whether `import` is a foreign crate, or ours with a path, a version and [`INDEX`].
+/// A dev-dependency may have only a path, because packaging then drops it.
 fn is_confined(importer: &Package, import: &Dependency) -> bool {
-    listed(IMPORTS, &import.name).is_none()
-        || import.path.is_some()
-            && import.req.to_string() == format!("={}", importer.version)
-            && import.registry.as_deref() == Some(INDEX)
+    let version = import.req.to_string();
+    let pinned =
+        version == format!("={}", importer.version) && import.registry.as_deref() == Some(INDEX);
+    let dropped = version == "*" && import.kind == DependencyKind::Development;
+    listed(IMPORTS, &import.name).is_none() || import.path.is_some() && (pinned || dropped)
 }
 
 fn violations(package: &Package) -> Vec<String> {
