@@ -37,7 +37,7 @@ impl Prefetcher {
 impl<S: Storage> RaftCore<S> {
     /// Starts loading the memory that this value points to and that most inputs need.
     ///
-    /// To overlap the cache misses of several replicas, load the replicas themselves, then call this
+    /// To overlap the cache misses of several replicas, load the replicas first, then call this
     /// method on each, and then [`RaftCore::prefetch_indirect`] on each.
     #[inline]
     pub fn prefetch_direct(&self, cache: Prefetcher) {

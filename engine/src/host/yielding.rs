@@ -44,8 +44,8 @@ impl SchedAttr {
     }
 }
 
-/// Asks for a short time slice for this thread, because a yield can forfeit a whole slice. Its share
-/// of the CPU is unchanged. Has no effect before Linux 6.12, or under another scheduling policy.
+/// Asks for a short time slice for this thread, because a yield can forfeit a whole slice. Its
+/// share of the CPU is unchanged. Has no effect before Linux 6.12 or under a special policy.
 fn shorten_slice() {
     let attr = SchedAttr::of_this_thread().filter(|attr| attr.policy == libc::SCHED_OTHER as u32);
     if let Some(attr) = attr {
