@@ -1,22 +1,24 @@
 //! The mesh: the queues through which other shards and threads reach a shard.
 //!
-//! Each shard has one bounded queue, and one eventfd that is written only while it sleeps. A sender
-//! pushes, fences, then reads the `sleeping` flag. The shard sets the flag, fences, then checks its
-//! queue again. At least one of them sees the other's write, so no wakeup is lost.
+//! Each shard has one bounded queue, and an eventfd for each [`Sleep`] that is written only while it
+//! sleeps there. A sender pushes, fences, then reads the `sleeping` flag. The shard sets the flag,
+//! fences, then checks its queue again. At least one of them sees the other's write, so no wakeup
+//! is lost.
 //!
 //! Wake-ups of async tasks use the same protocol with a second queue, because they must not be
 //! refused. A task is in it at most once.
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering, fence};
 use std::time::Instant;
 
 use bytes::BytesMut;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded, unbounded};
 use net::{Hello, Secure};
+use rustix::event::{EventfdFlags, eventfd};
 
 use super::handle::ShardTask;
 use super::listener::AcceptedClient;
@@ -104,11 +106,24 @@ pub(crate) struct MeshReceiver {
     queued: Arc<QueuedBytes>,
 }
 
+/// Where a shard sleeps.
+#[derive(Clone, Copy)]
+pub(super) enum Sleep {
+    InRing = 1,
+    InGlommio = 2,
+}
+
+const AWAKE: u8 = 0;
+
 /// Wakes one shard.
 pub(crate) struct Waker {
-    sleeping: AtomicBool,
+    /// [`AWAKE`] or a [`Sleep`].
+    sleeping: AtomicU8,
     has_ended: AtomicBool,
+    /// Read by the shard's ring.
     eventfd: File,
+    /// Read by glommio.
+    doorbell: File,
     woken_tasks: Sender<usize>,
 }
 
@@ -212,14 +227,19 @@ impl MeshReceiver {
         self.woken_tasks.try_iter()
     }
 
+    /// Returns the eventfd that wakes the shard while it sleeps in glommio.
+    pub(crate) fn doorbell(&self) -> BorrowedFd<'_> {
+        self.waker.doorbell.as_fd()
+    }
+
     pub(super) fn waker(&self) -> &Arc<Waker> {
         &self.waker
     }
 
     /// Sets the `sleeping` flag. Returns false if anything is queued; the shard must then not
     /// sleep.
-    pub(super) fn prepare_sleep(&self) -> bool {
-        self.waker.sleeping.store(true, Ordering::Relaxed);
+    pub(super) fn prepare_sleep(&self, place: Sleep) -> bool {
+        self.waker.sleeping.store(place as u8, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if self.queue.is_empty() && self.woken_tasks.is_empty() {
             return true;
@@ -230,7 +250,7 @@ impl MeshReceiver {
 
     /// Clears the `sleeping` flag.
     pub(super) fn woke(&self) {
-        self.waker.sleeping.store(false, Ordering::Relaxed);
+        self.waker.sleeping.store(AWAKE, Ordering::Relaxed);
     }
 }
 
@@ -252,14 +272,9 @@ impl AsRawFd for MeshReceiver {
 
 impl Waker {
     fn new(woken_tasks: Sender<usize>) -> io::Result<Self> {
-        // SAFETY: plain system call without pointers.
-        let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: the descriptor was just created and has no other owner.
-        let eventfd = unsafe { File::from_raw_fd(fd) };
-        Ok(Self { sleeping: false.into(), has_ended: false.into(), eventfd, woken_tasks })
+        let create = || eventfd(0, EventfdFlags::CLOEXEC).map(File::from);
+        let (eventfd, doorbell) = (create()?, create()?);
+        Ok(Self { sleeping: AWAKE.into(), has_ended: false.into(), eventfd, doorbell, woken_tasks })
     }
 
     /// Whether the shard has stopped. If this is false after [`Mesh::send`], the shard handles or
@@ -277,10 +292,45 @@ impl Waker {
     }
 
     fn wake(&self) {
-        if self.sleeping.load(Ordering::Relaxed) && self.sleeping.swap(false, Ordering::Relaxed) {
-            // This never blocks: the counter is read long before it could overflow. After an error,
-            // the shard still wakes at its next deadline.
-            let _ = (&self.eventfd).write(&1u64.to_ne_bytes());
+        if self.sleeping.load(Ordering::Relaxed) == AWAKE {
+            return;
+        }
+        let mut eventfd = match self.sleeping.swap(AWAKE, Ordering::Relaxed) {
+            AWAKE => return,
+            // The ring could relay it, but the kernel defers a signal from one eventfd to another
+            // by an RCU grace period, which takes milliseconds.
+            place if place == Sleep::InGlommio as u8 => &self.doorbell,
+            _ => &self.eventfd,
+        };
+        // This never blocks: the counter is read long before it could overflow. After an error, the
+        // shard still wakes at its next deadline.
+        let _ = eventfd.write(&1u64.to_ne_bytes());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use super::*;
+
+    #[test]
+    fn a_sleeping_shard_is_signalled_once_where_it_sleeps() {
+        let (mesh, receivers) = Mesh::new(1, &Limits::default()).unwrap();
+        let (receiver, waker) = (&receivers[0], mesh.waker(0).unwrap());
+        // Adds one first, so that the read does not block.
+        let signals = |mut eventfd: &File| {
+            let mut count = 1u64.to_ne_bytes();
+            eventfd.write_all(&count).and_then(|()| eventfd.read_exact(&mut count)).unwrap();
+            u64::from_ne_bytes(count) - 1
+        };
+        for (place, expected) in [(Sleep::InRing, [1, 0]), (Sleep::InGlommio, [0, 1])] {
+            assert!(receiver.prepare_sleep(place));
+            waker.wake_task(7);
+            waker.wake_task(8);
+            assert_eq!([&waker.eventfd, &waker.doorbell].map(signals), expected);
+            assert!(!receiver.prepare_sleep(place));
+            assert_eq!(Vec::from_iter(receiver.take_woken_tasks()), [7, 8]);
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Shard startup: recovers the WAL and the replicas, and assembles the [`Host`].
 
 use std::net::TcpListener;
-use std::os::fd::RawFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -56,9 +55,8 @@ pub(crate) struct ShardInit {
     pub(crate) client_tls: Option<ClientTls>,
 }
 
-/// Recovers the WAL and replicas of a shard, and builds its host. `doorbell` is the eventfd that
-/// wakes the thread while it sleeps in glommio.
-pub(crate) fn open_shard(seed: ShardInit, doorbell: RawFd) -> Result<Host, StartError> {
+/// Recovers the WAL and replicas of a shard, and builds its host.
+pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
     let ShardInit {
         index,
         config,
@@ -188,7 +186,7 @@ pub(crate) fn open_shard(seed: ShardInit, doorbell: RawFd) -> Result<Host, Start
             client_tls,
         ),
         handle: ShardHandle::new(index, Arc::clone(&view), tasks),
-        pacing: Pacing::new(doorbell),
+        pacing: Pacing::default(),
         end,
         shutdown: Shutdown::Running,
         work: Work::new(mesh.shards()),

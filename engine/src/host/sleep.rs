@@ -1,13 +1,13 @@
 //! Where a shard waits between turns: in its own ring, or in glommio.
 //!
 //! Only glommio knows the timers and sockets of an embedder's tasks, so a shard that may have tasks
-//! has to sleep there. Its ring then wakes it through the doorbell. See decision 0096.
+//! has to sleep there. Its ring and the mesh then wake it through the doorbell. See decision 0096.
 
 use std::io;
-use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
 
 use super::Host;
+use super::mesh::Sleep;
 use crate::io::runtime::Pause;
 
 /// How often a busy shard with tasks polls glommio's reactor.
@@ -20,9 +20,8 @@ const RECENT: Duration = Duration::from_secs(1);
 const PARK_TICKS_MAX: u32 = 100;
 
 /// Decides when glommio gets the thread.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Pacing {
-    doorbell: RawFd,
     /// An embedder's closure has run on this shard. Until then glommio has nothing to do.
     is_enabled: bool,
     /// When the last pause ended. `None` if the next one is due at once.
@@ -33,10 +32,6 @@ pub(super) struct Pacing {
 }
 
 impl Pacing {
-    pub(super) fn new(doorbell: RawFd) -> Self {
-        Self { doorbell, is_enabled: false, resumed: None, glommio_ran: None, is_parked: false }
-    }
-
     pub(super) fn is_enabled(&self) -> bool {
         self.is_enabled
     }
@@ -82,9 +77,9 @@ impl Host {
             let wait = if sleeps { wait.unwrap_or(left).min(left) } else { Duration::ZERO };
             return self.sleep_in_ring(Some(wait)).map(|()| None);
         }
-        if !sleeps || !self.receiver.prepare_sleep() {
+        if !sleeps || !self.receiver.prepare_sleep(Sleep::InGlommio) {
             self.ring.enter(Some(Duration::ZERO))?;
-        } else if self.ring.watch(self.pacing.doorbell)? {
+        } else if self.ring.watch(self.receiver.doorbell())? {
             self.pacing.is_parked = true;
             return Ok(Some(Pause::Park(self.pacing.park_timeout(wait, self.tick, now))));
         } else {
@@ -96,7 +91,7 @@ impl Host {
     }
 
     fn sleep_in_ring(&mut self, wait: Option<Duration>) -> io::Result<()> {
-        let asleep = wait != Some(Duration::ZERO) && self.receiver.prepare_sleep();
+        let asleep = wait != Some(Duration::ZERO) && self.receiver.prepare_sleep(Sleep::InRing);
         self.ring.enter(if asleep { wait } else { Some(Duration::ZERO) })?;
         if asleep {
             self.receiver.woke();

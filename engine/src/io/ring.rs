@@ -4,7 +4,7 @@
 //! its owner.
 
 use std::io;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
@@ -124,13 +124,13 @@ impl Ring {
 
     /// Submits, and prepares for a sleep elsewhere. If it returns true, the ring is idle and its
     /// next completion signals the eventfd `doorbell`, until [`Ring::unwatch`].
-    pub(crate) fn watch(&mut self, doorbell: RawFd) -> io::Result<bool> {
+    pub(crate) fn watch(&mut self, doorbell: BorrowedFd<'_>) -> io::Result<bool> {
         // Operations that complete on submission should not leave a signal behind.
         if !self.uring.submission().is_empty() && !self.poll_idle()? {
             return Ok(false);
         }
         if !self.has_doorbell {
-            self.uring.submitter().register_eventfd(doorbell)?;
+            self.uring.submitter().register_eventfd(doorbell.as_raw_fd())?;
             self.has_doorbell = true;
         }
         self.uring.completion().enable_eventfd();
@@ -151,7 +151,7 @@ impl Ring {
     /// Enters without waiting. Returns whether there is nothing to submit or to reap.
     fn poll_idle(&mut self) -> io::Result<bool> {
         self.enter(Some(Duration::ZERO))?;
-        let is_submitted = self.wake_armed && self.uring.submission().is_empty();
+        let is_submitted = self.uring.submission().is_empty();
         Ok(is_submitted && self.uring.completion().is_empty())
     }
 

@@ -2,7 +2,6 @@
 
 use std::future::Future;
 use std::net::TcpListener;
-use std::os::fd::RawFd;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -273,6 +272,7 @@ impl Engine {
         let processors = if config.pin { runtime::processors() } else { Vec::new() };
         let (started, reports) = mpsc::channel();
         for (index, receiver) in receivers.into_iter().enumerate() {
+            let doorbell = receiver.doorbell().try_clone_to_owned().map_err(StartError::Uring)?;
             let seed = ShardInit {
                 index,
                 config: Arc::clone(&config),
@@ -288,8 +288,8 @@ impl Engine {
             let report = started.clone();
             let name = format!("n{}-shard-{index}", config.node);
             let processor = processors.get(index % processors.len().max(1)).copied();
-            let open = move |doorbell| start_shard(seed, doorbell, &report);
-            let thread = runtime::spawn(name, processor, open)?;
+            let open = move || start_shard(seed, &report);
+            let thread = runtime::spawn(name, processor, doorbell, open)?;
             self.threads.push(thread);
         }
         drop(started);
@@ -321,11 +321,10 @@ impl std::fmt::Debug for EngineBuilder {
 /// Opens a shard on its own thread, and reports the result.
 fn start_shard(
     seed: ShardInit,
-    doorbell: RawFd,
     report: &mpsc::Sender<Result<(), StartError>>,
 ) -> Option<Box<dyn EventLoop>> {
     blocking::forbid();
-    let (result, host) = match open_shard(seed, doorbell) {
+    let (result, host) = match open_shard(seed) {
         Ok(host) => (Ok(()), Some(Box::new(host) as _)),
         Err(error) => (Err(error), None),
     };

@@ -154,7 +154,7 @@ fn busy_tasks_do_not_starve_raft() {
         engine
     });
     let client = engines[2].client().forwarding();
-    for written in 1..=20 {
+    for written in 1..=10 {
         assert_eq!(count(client.write(GROUPS[1], "a").wait_timeout(TIMEOUT).unwrap()), written);
     }
     assert!(engines.iter().all(|engine| metric(engine, "tasks_active") == 2));

@@ -119,19 +119,20 @@ fn shutdown_cancels_tasks_and_closes_their_sockets() {
         glommio::spawn_local(crate::cost::spin(true)).detach();
         crate::cost::spin(false).await;
     });
-    let writing = engine.spawn_on(1, |shard| async move {
-        loop {
-            if let Err(error) = shard.write_async(GROUPS[0], "a").await {
-                return error;
-            }
-        }
+    let (submitted, submission) = mpsc::channel();
+    let writing = engine.spawn_on(1, move |shard| async move {
+        let pending = shard.write_async(GROUPS[0], "a");
+        submitted.send(()).unwrap();
+        pending.await
     });
+    submission.recv_timeout(TIMEOUT).unwrap();
     let (thread, port) = start.recv_timeout(TIMEOUT).unwrap();
     engine.shutdown();
     assert_eq!(Vec::from_iter(drops.try_iter()), [thread; 2]);
     assert_eq!(join(listening.unwrap()), Err(TaskError::Cancelled));
     assert_eq!(join(spinning.unwrap()), Err(TaskError::Cancelled));
-    assert_eq!(join(writing.unwrap()), Ok(RequestError::Stopped));
+    // A request that was in flight gets its outcome first.
+    assert!(matches!(join(writing.unwrap()), Ok(Ok(_) | Err(RequestError::Stopped))));
     assert!(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err());
 }
 

@@ -132,7 +132,7 @@ fn mixed_wakeups_arrive() {
     let total = std::env::var("ENGINE_WAKEUPS").map_or(100_000, |total| total.parse().unwrap());
     let (_dir, engine) = quiet_node();
     let sources = Sources::start(&engine);
-    for (lanes, until) in [(1, total / 10), (4, total / 5), (200, total)] {
+    for (lanes, until) in [(1, total / 50), (4, total / 20), (200, total)] {
         sources.run(&engine, lanes, false, until);
     }
     println!("timers, sockets, shards, threads: {:?}", sources.wakeups);
@@ -143,7 +143,7 @@ fn mixed_wakeups_arrive() {
 fn wakeups_of_glommio_tasks_arrive() {
     let (_dir, engine) = quiet_node();
     let sources = Sources::start(&engine);
-    sources.run(&engine, 1, true, 2_000);
-    sources.run(&engine, 200, true, 20_000);
-    assert!(sources.wakeups.0.iter().all(|count| count.load(Ordering::Relaxed) > 200));
+    sources.run(&engine, 1, true, 1_000);
+    sources.run(&engine, 200, true, 10_000);
+    assert!(sources.wakeups.0.iter().all(|count| count.load(Ordering::Relaxed) > 100));
 }

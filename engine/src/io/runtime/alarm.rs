@@ -152,33 +152,53 @@ pub(super) fn is_ready(future: Pin<&mut (impl Future + ?Sized)>, waker: &Waker) 
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::thread::JoinHandleExt;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::mpsc;
+    use std::thread;
+
     use glommio::{Latency, LocalExecutor, Shares};
 
     use super::*;
 
-    /// A preemption timer this short often expires before the first task runs.
+    const PREEMPT_AFTER: Duration = Duration::from_millis(1);
+
+    extern "C" fn stall(_signal: libc::c_int) {
+        thread::sleep(2 * PREEMPT_AFTER);
+    }
+
+    /// Some of the stalls fall between glommio's reactor poll and its first task.
     #[test]
     fn the_loop_resumes_although_glommio_parks_with_runnable_tasks() {
-        let (done, finished) = std::sync::mpsc::channel();
-        std::thread::spawn(move || {
-            LocalExecutor::default().run(async {
-                let alarm = Alarm::install().await;
-                for micros in 1..=20 {
-                    let latency = Latency::Matters(Duration::from_micros(micros));
-                    let queue =
-                        glommio::executor().create_task_queue(Shares::default(), latency, "");
-                    let alarm = Rc::clone(&alarm);
-                    let waits = async move {
-                        for wait in 0..20 {
-                            alarm.wait(Duration::from_micros(wait % 2 * 50)).await;
-                        }
-                        alarm.ring_again();
-                    };
-                    glommio::spawn_local_into(waits, queue).unwrap().await;
+        static STOP: AtomicBool = AtomicBool::new(false);
+        let (resumed, resumptions) = mpsc::sync_channel(1);
+        let waits = || async move {
+            let alarm = Alarm::install().await;
+            let latency = Latency::Matters(PREEMPT_AFTER);
+            let queue = glommio::executor().create_task_queue(Shares::default(), latency, "test");
+            let own = Rc::clone(&alarm);
+            let waits = async move {
+                while !STOP.load(Ordering::Relaxed) {
+                    own.wait(Duration::ZERO).await;
+                    let _ = resumed.try_send(());
                 }
-            });
-            done.send(()).unwrap();
-        });
-        finished.recv_timeout(Duration::from_secs(90)).unwrap();
+                own.ring_again();
+            };
+            glommio::spawn_local_into(waits, queue).unwrap().await;
+        };
+        let sleeper = thread::spawn(|| LocalExecutor::default().run(waits()));
+        // SAFETY: the handler only sleeps, which is async-signal-safe.
+        unsafe { libc::signal(libc::SIGUSR2, stall as *const () as libc::sighandler_t) };
+        for _ in 0..100 {
+            // A signal would end a park, so see the loop run after the previous one.
+            for _ in 0..3 {
+                resumptions.recv_timeout(Duration::from_secs(90)).unwrap();
+            }
+            thread::sleep(Duration::from_micros(100));
+            // SAFETY: the thread has not been joined.
+            unsafe { libc::pthread_kill(sleeper.as_pthread_t(), libc::SIGUSR2) };
+        }
+        STOP.store(true, Ordering::Relaxed);
+        sleeper.join().unwrap();
     }
 }

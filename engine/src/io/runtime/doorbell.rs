@@ -1,9 +1,8 @@
-//! The eventfd through which the shard's ring wakes glommio's reactor.
+//! The eventfd through which the shard's ring and other threads wake glommio's reactor.
 
 use std::cell::RefCell;
 use std::future::Future;
-use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, RawFd};
+use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Wake, Waker};
 
 use glommio::io::BufferedFile;
-use rustix::event::{EventfdFlags, eventfd};
 
 use super::alarm::{is_ready, resume_loop};
 
@@ -32,12 +30,11 @@ impl Wake for Reading {
 }
 
 impl Doorbell {
-    pub(super) fn new() -> io::Result<Self> {
-        let fd = eventfd(0, EventfdFlags::CLOEXEC)?.into_raw_fd();
-        // SAFETY: the descriptor was just created and has no other owner.
-        let eventfd = Rc::new(unsafe { BufferedFile::from_raw_fd(fd) });
+    pub(super) fn new(eventfd: OwnedFd) -> Self {
+        // SAFETY: the descriptor is open, and its ownership passes to the file.
+        let eventfd = Rc::new(unsafe { BufferedFile::from_raw_fd(eventfd.into_raw_fd()) });
         let is_reading = Arc::new(Reading(AtomicBool::new(false)));
-        Ok(Self { eventfd, read: RefCell::new(None), is_reading })
+        Self { eventfd, read: RefCell::new(None), is_reading }
     }
 
     /// Makes the next signal resume the loop. An eventfd counts, so an earlier signal does too.
@@ -51,11 +48,5 @@ impl Doorbell {
         let has_ended = is_ready(read.as_mut(), &Waker::from(Arc::clone(&self.is_reading)));
         debug_assert!(!has_ended, "glommio submits a read after the first poll");
         self.read.replace(Some(read));
-    }
-}
-
-impl AsRawFd for Doorbell {
-    fn as_raw_fd(&self) -> RawFd {
-        self.eventfd.as_raw_fd()
     }
 }

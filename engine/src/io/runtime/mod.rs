@@ -8,7 +8,7 @@ mod doorbell;
 
 use std::any::Any;
 use std::cell::{Cell, OnceCell};
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
 use std::thread::{self, JoinHandle};
@@ -76,15 +76,18 @@ pub(crate) fn processors() -> Vec<usize> {
 
 /// Runs an event loop on a thread of its own, pinned to a processor if one is given.
 ///
-/// `open` creates the loop on that thread. It receives the *doorbell*: an eventfd that ends a
-/// [`Pause::Park`], and stays open as long as the loop exists.
+/// `open` creates the loop on that thread. A signal on the eventfd `doorbell` ends a
+/// [`Pause::Park`].
 pub(crate) fn spawn(
     name: String,
     processor: Option<usize>,
-    open: impl FnOnce(RawFd) -> Option<Box<dyn EventLoop>> + Send + 'static,
+    doorbell: OwnedFd,
+    open: impl FnOnce() -> Option<Box<dyn EventLoop>> + Send + 'static,
 ) -> Result<ShardThread, StartError> {
     let placement = processor.map_or(Placement::Unbound, Placement::Fixed);
-    let thread = thread::Builder::new().name(name).spawn(move || run_thread(placement, open));
+    let open = move || Some((open()?, Doorbell::new(doorbell)));
+    let run = move || run_thread(placement, Box::new(open));
+    let thread = thread::Builder::new().name(name).spawn(run);
     thread.map(ShardThread).map_err(thread_error)
 }
 
@@ -98,7 +101,8 @@ fn thread_error(error: impl ToString) -> StartError {
     StartError::Thread(error.to_string())
 }
 
-type Open = Box<dyn FnOnce(RawFd) -> Option<Box<dyn EventLoop>>>;
+type Paused = (Box<dyn EventLoop>, Doorbell);
+type Open = Box<dyn FnOnce() -> Option<Paused>>;
 
 /// The state of a thread. It is kept outside the executor, which a panicking task unwinds.
 #[derive(Default)]
@@ -106,16 +110,13 @@ struct Driver {
     alarm: OnceCell<Rc<Alarm>>,
     open: Cell<Option<Open>>,
     /// Empty while the loop runs, so that a panic of its own drops it.
-    paused: Cell<Option<(Box<dyn EventLoop>, Doorbell)>>,
+    paused: Cell<Option<Paused>>,
 }
 
-fn run_thread(
-    placement: Placement,
-    open: impl FnOnce(RawFd) -> Option<Box<dyn EventLoop>> + 'static,
-) -> Result<(), StartError> {
+fn run_thread(placement: Placement, open: Open) -> Result<(), StartError> {
     let builder = LocalExecutorBuilder::new(placement).io_memory(64 << 10).ring_depth(64);
     let executor = builder.make().map_err(thread_error)?;
-    let driver = Rc::new(Driver { open: Cell::new(Some(Box::new(open))), ..Driver::default() });
+    let driver = Rc::new(Driver { open: Cell::new(Some(open)), ..Driver::default() });
     loop {
         let panic = match catch_unwind(AssertUnwindSafe(|| executor.run(driver.start()))) {
             Ok(result) => return result,
@@ -143,21 +144,20 @@ impl Driver {
         let task = async move {
             // Arms the preemption timer of this queue.
             alarm.wait(Duration::ZERO).await;
-            let result = driver.drive(&alarm).await;
+            driver.drive(&alarm).await;
             // Lets glommio drop cancelled tasks, and then cancel their I/O and close their files.
             alarm.wait(Duration::ZERO).await;
             alarm.wait(Duration::ZERO).await;
             // Keeps glommio awake until the executor has returned.
             alarm.ring_again();
-            result
         };
-        glommio::spawn_local_into(task, queue).map_err(thread_error)?.await
+        glommio::spawn_local_into(task, queue).map_err(thread_error)?.await;
+        Ok(())
     }
 
-    async fn drive(&self, alarm: &Alarm) -> Result<(), StartError> {
+    async fn drive(&self, alarm: &Alarm) {
         if let Some(open) = self.open.take() {
-            let doorbell = Doorbell::new().map_err(thread_error)?;
-            self.paused.set(open(doorbell.as_raw_fd()).map(|event_loop| (event_loop, doorbell)));
+            self.paused.set(open());
         }
         glommio::executor().executor_stats();
         let mut tasks_ran = false;
@@ -175,6 +175,5 @@ impl Driver {
             // Reading the count resets it. It includes the previous poll of this task.
             tasks_ran = glommio::executor().executor_stats().tasks_executed() > 1;
         }
-        Ok(())
     }
 }
