@@ -183,9 +183,12 @@ impl ShardHandle {
         !self.inner.queue.borrow().requests.is_empty()
     }
 
-    /// Appends the requests submitted since the last call to `out`.
+    /// Appends the requests submitted since the last call to `out`, unless the tasks are in the
+    /// middle of a sweep.
     pub(super) fn take_requests(&self, out: &mut Vec<Request>) {
-        out.append(&mut self.inner.queue.borrow_mut().requests);
+        if self.inner.tasks.release_requests() {
+            out.append(&mut self.inner.queue.borrow_mut().requests);
+        }
     }
 
     /// Wakes the task that awaits a request, or runs its callback, which may submit new requests.

@@ -133,8 +133,11 @@ impl Host {
     pub(super) fn close(&mut self) {
         self.with_shard(|shard, io| shard.end(io));
         self.deliver();
-        // Lets every task see the outcome that it was waiting for.
-        self.run_tasks(&mut { DRAIN_TIMEOUT });
+        // Lets every task see the outcome that it was waiting for: the current sweep, and one more.
+        let mut budget = DRAIN_TIMEOUT;
+        for _ in 0..2 {
+            self.run_tasks(&mut budget);
+        }
         self.handle.tasks().close();
         self.flush_mesh();
         self.flush_peers(self.work.now);

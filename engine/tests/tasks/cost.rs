@@ -2,7 +2,6 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
-use std::rc::Rc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -114,24 +113,26 @@ fn an_awaited_write_allocates_nothing() {
 }
 
 #[test]
-fn a_turn_polls_only_some_of_many_busy_tasks() {
+fn busy_tasks_are_polled_over_many_turns_and_write_in_one_batch() {
     let (_dir, engine) = quiet_node();
-    let turns = run(&engine, |shard| async move {
-        let turns = Rc::new(std::cell::RefCell::new(Vec::new()));
-        let step = |_| {
-            let (own, turns) = (shard.clone(), Rc::clone(&turns));
-            shard.spawn(async move {
-                burn(Duration::from_micros(100));
-                turns.borrow_mut().push(own.view().shards()[0].turns.read());
-            })
+    let polls = run(&engine, |shard| async move {
+        let step = |shard: ShardHandle| async move {
+            burn(Duration::from_micros(100));
+            let metrics = &shard.view().shards()[0];
+            let (turn, requests) = (metrics.turns.read(), metrics.requests.read());
+            shard.write_async(GROUPS[0], "a").await.unwrap();
+            (turn, requests)
         };
-        for task in Vec::from_iter((0..200).map(step)) {
-            task.await.unwrap();
+        let mut polls = Vec::new();
+        for task in Vec::from_iter((0..200).map(|_| shard.spawn(step(shard.clone())))) {
+            polls.push(task.await.unwrap());
         }
-        turns.take()
+        polls
     });
-    let most = turns.chunk_by(|a, b| a == b).map(<[u64]>::len).max();
-    assert!(turns.len() == 200 && most <= Some(10), "{most:?} polls in one turn");
+    let most = polls.chunk_by(|a, b| a.0 == b.0).map(<[_]>::len).max();
+    assert!(most <= Some(10), "{most:?} polls in one turn");
+    assert!(polls.iter().all(|(_, requests)| *requests == 0), "{polls:?}");
+    assert_eq!(metric(&engine, "requests"), 200);
 }
 
 #[test]

@@ -55,6 +55,10 @@ struct Task {
 pub(super) struct Scheduler {
     /// A slot is empty while its task is being polled, which may spawn others.
     tasks: RefCell<Slab<Option<Task>>>,
+    /// The polls that remain of the current sweep.
+    sweep_left: Cell<usize>,
+    /// A sweep has ended since requests were last released.
+    has_swept: Cell<bool>,
     is_closed: Cell<bool>,
     shard: Arc<mesh::Waker>,
     metrics: Arc<ShardMetrics>,
@@ -63,7 +67,14 @@ pub(super) struct Scheduler {
 impl Scheduler {
     pub(super) fn new(shard: Arc<mesh::Waker>, metrics: Arc<ShardMetrics>) -> Self {
         signal::set_shard(Some(&shard));
-        Self { tasks: RefCell::default(), is_closed: Cell::new(false), shard, metrics }
+        Self {
+            tasks: RefCell::default(),
+            sweep_left: Cell::new(0),
+            has_swept: Cell::new(false),
+            is_closed: Cell::new(false),
+            shard,
+            metrics,
+        }
     }
 
     pub(super) fn spawn<T: 'static>(
@@ -107,22 +118,31 @@ impl Scheduler {
         with_ready(|ready| ready.extend(slots));
     }
 
-    /// Polls each woken task once, oldest first, until `budget` is used up. Returns whether any was
-    /// polled.
+    /// Starts or continues a *sweep*, which polls once each task that was woken before it began,
+    /// oldest first. Stops when `budget` is used up. Returns whether any task was polled.
     pub(super) fn run(&self, budget: &mut Duration) -> bool {
-        let woken = with_ready(|ready| ready.len());
-        if woken == 0 || budget.is_zero() {
+        if !self.has_ready() || budget.is_zero() {
             return false;
         }
+        let mut left = match self.sweep_left.get() {
+            0 => with_ready(|ready| ready.len()),
+            left => left,
+        };
         let until = Instant::now() + *budget;
-        for slot in std::iter::from_fn(|| with_ready(|ready| ready.pop_front())).take(woken) {
-            self.poll(slot);
-            if Instant::now() >= until {
-                break;
-            }
+        while left > 0 && !budget.is_zero() {
+            with_ready(|ready| ready.pop_front()).into_iter().for_each(|slot| self.poll(slot));
+            left -= 1;
+            *budget = until.saturating_duration_since(Instant::now());
         }
-        *budget = until.saturating_duration_since(Instant::now());
+        self.sweep_left.set(left);
+        self.has_swept.set(self.has_swept.get() || left == 0);
         true
+    }
+
+    /// Whether the requests of the tasks may be taken now, which is once per sweep. A batch that
+    /// the budget has split would stay split, because its parts complete at different times.
+    pub(super) fn release_requests(&self) -> bool {
+        self.has_swept.take() || self.sweep_left.get() == 0
     }
 
     fn poll(&self, slot: usize) {
