@@ -326,7 +326,7 @@ impl ShardsReport {
         for &number in shards {
             let ratios = self.awaited_ratios(number);
             if !ratios.is_empty() {
-                let ratio = median(ratios.into_iter());
+                let ratio = median(ratios);
                 println!("awaited / callback writes, {number} shard(s): {ratio:.2}");
             }
         }
