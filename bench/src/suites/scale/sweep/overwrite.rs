@@ -14,6 +14,8 @@ use crate::process::Scratch;
 
 const CLIENTS: usize = 8;
 const VALUE_BYTES: usize = 1024;
+/// Log entries besides those of the fill, such as the one of the election.
+const OTHER_ENTRIES_MAX: u64 = 100;
 /// How long to wait for a snapshot after the minimum duration.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -36,10 +38,9 @@ pub(super) fn measure(args: &ScaleArgs, keys: u64) -> Result<Overwrite, BenchErr
     let running = Peer::Flaredb.start(scratch.path(), &options)?;
     let pipelined = args.plan(Point { keys, value_bytes: VALUE_BYTES, ..args.base() });
     load::fill(&running.target, &pipelined)?;
-    // The pipelined load reaches the start of a cycle sooner.
-    write_until_snapshot(&running, &pipelined, Duration::ZERO)?;
-
     let plan = Plan { clients: CLIENTS, depth: 1, ..pipelined };
+    begin_cycle(&running, &plan, keys)?;
+
     let (before, disk_before, started) =
         (snapshots(&running)?, running.written_bytes(), Instant::now());
     let minimum = Duration::from_secs(args.overwrite_seconds);
@@ -58,19 +59,45 @@ pub(super) fn measure(args: &ScaleArgs, keys: u64) -> Result<Overwrite, BenchErr
     })
 }
 
+/// Writes until a snapshot that began after the fill is complete. Log that the faster fill wrote
+/// during an earlier snapshot would shorten the first measured cycle.
+fn begin_cycle(running: &Running, plan: &Plan, keys: u64) -> Result<(), BenchError> {
+    let through = keys + OTHER_ENTRIES_MAX;
+    let index = through.to_string();
+    let request: [&[u8]; 4] = [b"FLARE.ADMIN", b"SNAPSHOT", b"1", index.as_bytes()];
+    let is_covered = || {
+        let reply = load::ask(running.target.endpoints[0], &request)?;
+        let newest = reply.text().and_then(|text| text.trim().parse::<u64>().ok());
+        let unexpected = || BenchError::Answer(format!("unexpected snapshot index: {reply:?}"));
+        Ok(newest.ok_or_else(unexpected)? >= through)
+    };
+    write_until(running, plan, Duration::ZERO, is_covered).map(drop)
+}
+
 /// Writes until the first snapshot that completes after `minimum`, and returns the latencies.
 fn write_until_snapshot(
     running: &Running,
     plan: &Plan,
     minimum: Duration,
 ) -> Result<Histogram<u64>, BenchError> {
+    let mut before = None;
+    write_until(running, plan, minimum, || {
+        let now = snapshots(running)?;
+        Ok(now > *before.get_or_insert(now))
+    })
+}
+
+/// Writes for `minimum`, and then until `has_snapshot` returns true.
+fn write_until(
+    running: &Running,
+    plan: &Plan,
+    minimum: Duration,
+    mut has_snapshot: impl FnMut() -> Result<bool, BenchError>,
+) -> Result<Histogram<u64>, BenchError> {
     let plan = Plan { measured: minimum + SNAPSHOT_TIMEOUT, ..plan.clone() };
-    let (started, mut before, mut is_done) = (Instant::now(), None, false);
+    let (started, mut is_done) = (Instant::now(), false);
     let latency = load::run_until(&running.target, &plan, || {
-        if started.elapsed() >= minimum {
-            let now = snapshots(running)?;
-            is_done = now > *before.get_or_insert(now);
-        }
+        is_done = started.elapsed() >= minimum && has_snapshot()?;
         Ok(is_done)
     })?;
     let timeout = || format!("no snapshot completed within {} s", SNAPSHOT_TIMEOUT.as_secs());
