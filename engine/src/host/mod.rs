@@ -247,7 +247,7 @@ impl Host {
         busy |= self.submit(now);
         while let Some(group) = self.wal.take_should_compact() {
             self.metrics.wal_compactions.add(1);
-            self.shard.want_snapshot(group);
+            self.shard.suggest_snapshot(group);
             busy = true;
         }
         self.count();

@@ -32,6 +32,8 @@ pub(crate) struct ShardLimits {
     pub(super) packet_bytes_max: usize,
     /// Bytes of applied log that trigger a snapshot.
     pub(super) snapshot_log_bytes: u64,
+    /// The operator has limited the size of the WAL.
+    pub(super) has_log_budget: bool,
     /// The highest supported command version.
     pub(super) command_version: u8,
 }
@@ -47,6 +49,7 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         answer_bytes_max: config.limits.answer_bytes,
         unit_bytes_max: super::persist::unit_bytes_max(config.segment_bytes),
         snapshot_log_bytes: config.snapshot_log_bytes,
+        has_log_budget: config.log_space_bytes_max != u64::MAX,
         command_version: config.command_version,
         packet_bytes_max: packet_bytes_max(core_config(config, GroupId(0)).entry_bytes_max),
     }

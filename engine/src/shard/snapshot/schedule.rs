@@ -15,6 +15,8 @@ use crate::shard::replica::Replica;
 const SHARED_FACTOR: u64 = 16;
 /// A failed snapshot is retried after the log grows by the threshold divided by this number.
 const RETRY_PART: u64 = 16;
+/// The WAL's request for a snapshot is met once the log is the state divided by this number.
+const SUGGESTED_PART: u64 = 2;
 /// The `log_bytes` of a state machine without snapshots.
 pub(super) const UNSUPPORTED: u64 = u64::MAX;
 
@@ -84,9 +86,19 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Schedules a snapshot of the group, regardless of its log size.
-    pub(crate) fn want_snapshot(&mut self, group: GroupId) {
+    pub(in crate::shard) fn want_snapshot(&mut self, group: GroupId) {
         if !self.snapshots.due.contains(&group) {
             self.snapshots.due.push_back(group);
+        }
+    }
+
+    /// Handles the WAL's request for a snapshot of a group whose entries keep old segments in use.
+    /// Without a snapshot the WAL copies these entries, which is cheaper for a large state.
+    pub(crate) fn suggest_snapshot(&mut self, group: GroupId) {
+        let needs_space = self.limits.has_log_budget || self.persistence.is_stuck();
+        let is_cheap = |r: &mut Replica| r.log_bytes >= r.state_bytes() / SUGGESTED_PART;
+        if needs_space || self.replica(group).is_some_and(is_cheap) {
+            self.want_snapshot(group);
         }
     }
 

@@ -280,6 +280,8 @@ fn a_large_state_waits_for_as_much_log_before_its_next_snapshot() {
         cluster.write(0, ticket);
         cluster.settle();
     }
+    // Nor does a partly live WAL segment justify one.
+    cluster.members[0].shard.suggest_snapshot(GROUP);
     assert_eq!(apply_bytes(&mut cluster.members[0], GROUP, 2 * MIB), []);
     assert_eq!(apply_bytes(&mut cluster.members[0], GROUP, MIB).len(), 1);
 }
@@ -296,4 +298,11 @@ fn small_groups_share_a_budget_of_log() {
     assert_eq!(apply_bytes(member, GROUP, MIB - 1000), []);
     let begun = others.map(|group| apply_bytes(member, group, MIB / 2).len());
     assert_eq!(Vec::from_iter(begun).iter().position(|begun| *begun == 1), Some(30));
+}
+
+#[test]
+fn the_wal_gets_the_snapshot_of_a_small_state_that_it_asks_for() {
+    let mut cluster = Cluster::led();
+    cluster.members[0].shard.suggest_snapshot(GROUP);
+    assert_eq!(apply_bytes(&mut cluster.members[0], GROUP, 1).len(), 1);
 }
