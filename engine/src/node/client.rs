@@ -52,11 +52,14 @@ impl Pending {
         if self.must_not_wait("Pending::wait") {
             return Err(RequestError::LOST);
         }
-        self.0.recv().unwrap_or(Err(RequestError::LOST))
+        futures_lite::future::block_on(self)
     }
 
     /// Like [`Pending::wait`], but returns `None` after `timeout`. The request then stays in flight
     /// and may still be applied. A zero timeout never blocks, so it also works on a shard's thread.
+    ///
+    /// # Panics
+    /// If this value has been polled as a future and has no outcome yet.
     #[must_use]
     pub fn wait_timeout(&self, timeout: Duration) -> Option<Outcome> {
         if !timeout.is_zero() && self.must_not_wait("Pending::wait_timeout") {

@@ -2,7 +2,9 @@
 
 use std::future::pending;
 use std::net::{Ipv4Addr, TcpStream};
+use std::pin::Pin;
 use std::sync::{Arc, mpsc};
+use std::task::{Context, Waker};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
@@ -82,6 +84,49 @@ fn a_panic_in_a_glommio_task_does_not_stop_the_shard() {
         assert_eq!((written, metric(&engine, "task_panics")), (round, round));
     }
     assert!(engine.is_running());
+}
+
+#[test]
+fn the_shard_serves_and_stops_after_a_panic_in_another_task_queue() {
+    for is_default in [true, false] {
+        let (_dir, engine) = quiet_node();
+        let written = run(&engine, move |shard| async move {
+            let latency = glommio::Latency::Matters(Duration::from_millis(1));
+            let own = || glommio::executor().create_task_queue(Default::default(), latency, "");
+            let queue = if is_default { glommio::TaskQueueHandle::default() } else { own() };
+            let (alive, unwound) = oneshot::channel::<()>();
+            let doomed = async move {
+                let _alive = alive;
+                sleep(Duration::from_millis(5)).await;
+                panic!("on glommio");
+            };
+            glommio::spawn_local_into(doomed, queue).unwrap().detach();
+            unwound.await.unwrap_err();
+            sleep(Duration::from_millis(5)).await;
+            count(shard.write_async(GROUPS[0], "a").await)
+        });
+        assert_eq!((written, metric(&engine, "task_panics")), (1, 1));
+        let (done, stopped) = mpsc::channel();
+        thread::spawn(move || {
+            engine.shutdown();
+            done.send(()).unwrap();
+        });
+        stopped.recv_timeout(TIMEOUT).unwrap();
+    }
+}
+
+#[test]
+fn a_handle_can_be_waited_for_after_a_poll() {
+    let (_dir, engine) = quiet_node();
+    let (start, started) = oneshot::channel();
+    let mut task = engine.spawn_on(0, |_| async { started.await.unwrap() }).unwrap();
+    let context = &mut Context::from_waker(Waker::noop());
+    assert!(Pin::new(&mut task).poll(context).is_pending());
+    thread::spawn(move || {
+        thread::sleep(Duration::from_millis(50));
+        start.send(7).unwrap();
+    });
+    assert_eq!(task.wait(), Ok(7));
 }
 
 #[test]

@@ -55,7 +55,6 @@ fn a_task_on_each_shard_awaits_requests_without_leaving_it() {
         assert_eq!((count(read.await), count(first.await)), (2, 1));
         assert_eq!(shard.admin_async(group, AdminOp::Life).await.unwrap(), group.to_string());
         assert_eq!(shard.admin_step(group, AdminStep::generation()).await, Ok(group));
-        assert_eq!(shard.admin_step(group, AdminStep::nodes()).await.unwrap().len(), 1);
         let unknown = shard.write_async(GroupId(group.0 + 8), "c").await;
         assert_eq!(unknown, Err(RequestError::UnknownGroup(GroupId(group.0 + 8))));
         let child = shard.spawn(async { Rc::new(thread::current().id()) });

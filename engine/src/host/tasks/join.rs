@@ -64,7 +64,8 @@ impl<T> TaskHandle<T> {
         if !has_ended && blocking::refuse("TaskHandle::wait") {
             return Err(TaskError::WouldBlock);
         }
-        result(self.ended.recv().ok(), &self.output)
+        // The receiver's own blocking call panics if the handle has been polled before.
+        futures_lite::future::block_on(self)
     }
 
     /// Makes the shard drop the task instead of polling it again. Requests that the task has

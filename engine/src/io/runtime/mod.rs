@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use glommio::{CpuSet, Latency, LocalExecutorBuilder, Placement, Shares};
+use glommio::{CpuSet, Latency, LocalExecutorBuilder, Placement, PoolPlacement, Shares};
 
 use self::alarm::Alarm;
 pub(crate) use self::alarm::resume_loop;
@@ -111,17 +111,32 @@ struct Driver {
     open: Cell<Option<Open>>,
     /// Empty while the loop runs, so that a panic of its own drops it.
     paused: Cell<Option<Paused>>,
+    /// Counts the tasks started for the loop. An older one survives a panic in another task queue.
+    generation: Cell<u64>,
+    /// A panic has ended [`Driver::start`], and it has not run again. After a panic in the default
+    /// task queue it never does, and the previous task keeps running the loop.
+    is_restarting: Cell<bool>,
 }
+
+/// Unwinds the executor when the loop has ended but [`Driver::start`] cannot return.
+struct Stopped;
 
 fn run_thread(placement: Placement, open: Open) -> Result<(), StartError> {
     let builder = LocalExecutorBuilder::new(placement).io_memory(64 << 10).ring_depth(64);
+    // By default, blocking work would run on the shard's own CPU.
+    let builder = builder.blocking_thread_pool_placement(PoolPlacement::Unbound(1));
     let executor = builder.make().map_err(thread_error)?;
     let driver = Rc::new(Driver { open: Cell::new(Some(open)), ..Driver::default() });
     loop {
         let panic = match catch_unwind(AssertUnwindSafe(|| executor.run(driver.start()))) {
             Ok(result) => return result,
+            Err(panic) if panic.is::<Stopped>() => return Ok(()),
             Err(panic) => panic,
         };
+        if driver.is_restarting.replace(true) {
+            // The loop's task may be gone now, and no other can be started.
+            resume_unwind(panic);
+        }
         let Some((mut event_loop, doorbell)) = driver.paused.take() else { resume_unwind(panic) };
         event_loop.task_panicked(panic_message(&*panic));
         driver.paused.set(Some((event_loop, doorbell)));
@@ -133,6 +148,9 @@ impl Driver {
     /// Runs the loop in a new task queue, which the tasks that it spawns inherit. glommio never
     /// schedules a queue again once one of its tasks has panicked.
     async fn start(self: &Rc<Self>) -> Result<(), StartError> {
+        self.is_restarting.set(false);
+        let generation = self.generation.get() + 1;
+        self.generation.set(generation);
         let alarm = match self.alarm.get() {
             Some(alarm) => Rc::clone(alarm),
             None => Alarm::install().await,
@@ -143,11 +161,14 @@ impl Driver {
         let driver = Rc::clone(self);
         let task = async move {
             // Arms the preemption timer of this queue.
-            alarm.wait(Duration::ZERO).await;
-            driver.drive(&alarm).await;
+            driver.wait(&alarm, generation, Duration::ZERO).await;
+            driver.drive(&alarm, generation).await;
             // Lets glommio drop cancelled tasks, and then cancel their I/O and close their files.
             alarm.wait(Duration::ZERO).await;
             alarm.wait(Duration::ZERO).await;
+            if driver.is_restarting.get() {
+                resume_unwind(Box::new(Stopped));
+            }
             // Keeps glommio awake until the executor has returned.
             alarm.ring_again();
         };
@@ -155,7 +176,16 @@ impl Driver {
         Ok(())
     }
 
-    async fn drive(&self, alarm: &Alarm) {
+    /// Waits for the alarm. Never returns if a newer task has taken over the loop meanwhile.
+    async fn wait(&self, alarm: &Alarm, generation: u64, timeout: Duration) {
+        alarm.wait(timeout).await;
+        if self.generation.get() != generation {
+            alarm.ring_again();
+            std::future::pending().await
+        }
+    }
+
+    async fn drive(&self, alarm: &Alarm, generation: u64) {
         if let Some(open) = self.open.take() {
             self.paused.set(open());
         }
@@ -171,7 +201,7 @@ impl Driver {
                 Pause::Stop => break,
             };
             self.paused.set(Some((event_loop, doorbell)));
-            alarm.wait(timeout).await;
+            self.wait(alarm, generation, timeout).await;
             // Reading the count resets it. It includes the previous poll of this task.
             tasks_ran = glommio::executor().executor_stats().tasks_executed() > 1;
         }
