@@ -285,7 +285,7 @@ impl ShardsReport {
                 let rounds = self.rates(number, work);
                 self.figures.add(&what, (Role::Ours, "FlareDB"), ("/s", Better::More), rounds);
                 if work == Work::AwaitedWrite && works.contains(&Work::Write) {
-                    let what = format!("{what}, relative to callbacks");
+                    let what = format!("awaited / callback writes, {number} shard{s}");
                     let ratios = self.awaited_ratios(number);
                     self.figures.add(&what, (Role::Ours, "FlareDB"), ("x", Better::More), ratios);
                     goals.push(Goal { what, who: "FlareDB", asked: Asked::Figure(AWAITED_RATIO) });
