@@ -1,9 +1,9 @@
 //! The mesh: the queues through which other shards and threads reach a shard.
 //!
-//! Each shard has one bounded queue, and an eventfd for each [`Sleep`] that is written only while it
-//! sleeps there. A sender pushes, fences, then reads the `sleeping` flag. The shard sets the flag,
-//! fences, then checks its queue again. At least one of them sees the other's write, so no wakeup
-//! is lost.
+//! Each shard has one bounded queue, and an eventfd for each place where it sleeps, which is
+//! written only while it sleeps there. A sender pushes, fences, then reads the `sleeping` flag. The
+//! shard sets the flag, fences, then checks its queue again. At least one of them sees the other's
+//! write, so no wakeup is lost.
 //!
 //! Wake-ups of async tasks use the same protocol with a second queue, because they must not be
 //! refused. A task is in it at most once.
