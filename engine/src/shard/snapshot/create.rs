@@ -25,6 +25,10 @@ pub(super) struct Creating {
 }
 
 impl Creating {
+    pub(super) fn is_of(&self, group: GroupId) -> bool {
+        self.group == group
+    }
+
     /// Whether this is a snapshot of `group` that includes index `through`.
     pub(super) fn covers(&self, group: GroupId, through: Index) -> bool {
         self.group == group && self.index >= through

@@ -48,8 +48,9 @@ impl<S: Storage> Shard<S> {
             replica.applied = last;
             let (before, most) = (replica.log_bytes, replica.log_bytes_max(configured));
             replica.log_bytes = before.saturating_add(bytes);
-            if before < most && replica.log_bytes >= most && !is_delayed {
-                self.snapshots.due.push_back(group);
+            let has_crossed = before < most && replica.log_bytes >= most;
+            if has_crossed && !is_delayed && !self.is_being_snapshotted(group) {
+                self.want_snapshot(group);
             }
         }
         self.snapshots.unchecked_bytes += bytes;
@@ -57,6 +58,12 @@ impl<S: Storage> Shard<S> {
             self.check_shared_budget();
         }
         self.note_replayed(group, last, bytes);
+    }
+
+    /// While a snapshot of the group is written, its size and so its threshold are unknown. The
+    /// threshold is checked when the snapshot ends.
+    fn is_being_snapshotted(&self, group: GroupId) -> bool {
+        self.snapshots.creating.as_ref().is_some_and(|creating| creating.is_of(group))
     }
 
     /// Schedules the groups with the most log until the others fit into the shared budget.
@@ -70,6 +77,7 @@ impl<S: Storage> Shard<S> {
         let sharing = self.replicas().filter(|replica| {
             !replica.stopped && (replica.state_bytes()..UNSUPPORTED).contains(&replica.log_bytes)
         });
+        let sharing = sharing.filter(|replica| !self.is_being_snapshotted(replica.id));
         let mut logs = Vec::from_iter(sharing.map(|replica| (replica.log_bytes, replica.id)));
         let budget = self.snapshots.log_bytes_max.saturating_mul(SHARED_FACTOR);
         let mut excess = logs.iter().map(|(bytes, _)| bytes).sum::<u64>().saturating_sub(budget);
@@ -115,7 +123,7 @@ impl<S: Storage> Shard<S> {
         let configured = self.snapshots.log_bytes_max;
         let Some(replica) = self.replica(group) else { return };
         replica.set_state_bytes(bytes);
-        // If the state has shrunk, no entry will cross the threshold.
+        // If the log is past the threshold already, no entry will cross it.
         if replica.is_overdue(configured) && !self.cuts.retains(0) {
             self.want_snapshot(group);
         }
@@ -127,6 +135,9 @@ impl<S: Storage> Shard<S> {
         if let Some(replica) = self.replica(group) {
             let most = replica.log_bytes_max(configured);
             replica.log_bytes = replica.log_bytes.max(most - configured / RETRY_PART);
+            if replica.is_overdue(configured) {
+                self.want_snapshot(group);
+            }
         }
     }
 }

@@ -264,26 +264,52 @@ fn apply_bytes(member: &mut Member, group: GroupId, bytes: u64) -> Vec<SnapshotM
     begun.collect()
 }
 
-#[test]
-fn a_large_state_waits_for_as_much_log_before_its_next_snapshot() {
+/// Returns the event that ends the first member's snapshot in progress.
+fn snapshot_end(cluster: &Cluster) -> SnapshotEvent {
+    let begun = cluster.members[0].world.jobs.iter().rev().find_map(|job| match job {
+        SnapshotJob::Begin { meta, .. } => Some(meta.clone()),
+        _ => None,
+    });
+    SnapshotEvent::Taken { group: GROUP, meta: begun.unwrap() }
+}
+
+/// Returns a cluster whose leader is writing a snapshot of 3 MiB, and the event that ends it.
+fn snapshotting_large_state() -> (Cluster, SnapshotEvent) {
     let mut cluster = Cluster::led();
     (1..=12).for_each(|ticket| cluster.ask(0, ticket, Op::Write(vec![1; 256 << 10].into())));
     cluster.settle();
     // The log of these writes has started a snapshot. A second one includes them all.
+    let first = snapshot_end(&cluster);
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    shard.snapshot_news(first, world);
     for ticket in 13..15 {
-        let Member { shard, world, .. } = &mut cluster.members[0];
-        let begun = world.jobs.iter().rev().find_map(|job| match job {
-            SnapshotJob::Begin { meta, .. } => Some(meta.clone()),
-            _ => None,
-        });
-        shard.snapshot_news(SnapshotEvent::Taken { group: GROUP, meta: begun.unwrap() }, world);
         cluster.write(0, ticket);
         cluster.settle();
     }
+    let second = snapshot_end(&cluster);
+    (cluster, second)
+}
+
+#[test]
+fn a_large_state_waits_for_as_much_log_before_its_next_snapshot() {
+    let (mut cluster, end) = snapshotting_large_state();
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    shard.snapshot_news(end, world);
     // Nor does a partly live WAL segment justify one.
     cluster.members[0].shard.suggest_snapshot(GROUP);
     assert_eq!(apply_bytes(&mut cluster.members[0], GROUP, 2 * MIB), []);
     assert_eq!(apply_bytes(&mut cluster.members[0], GROUP, MIB).len(), 1);
+}
+
+#[test]
+fn log_applied_during_a_snapshot_is_compared_with_that_snapshot() {
+    for (log_bytes, snapshots) in [(2 * MIB, 0), (4 * MIB, 1)] {
+        let (mut cluster, end) = snapshotting_large_state();
+        let member = &mut cluster.members[0];
+        assert_eq!(apply_bytes(member, GROUP, log_bytes), []);
+        member.shard.snapshot_news(end, &mut member.world);
+        assert_eq!(apply_bytes(member, GROUP, 1).len(), snapshots);
+    }
 }
 
 #[test]
