@@ -208,6 +208,13 @@ mod tests {
     }
 
     #[test]
+    fn a_node_may_have_no_client_address() {
+        let line = "node=4 peer=127.0.0.1:7 client= version=0 removed=0";
+        let node = decode(AdminStep::nodes(), line).unwrap().remove(0);
+        assert_eq!((node.spec.client_addr, node.removed), (None, false));
+    }
+
+    #[test]
     fn lists_skip_the_additions_of_later_versions() {
         let table = "node=4 peer=127.0.0.1:7 client=[::1]:8 version=3 removed=1 zone=a\nlater\n";
         let spec = NodeSpec {
