@@ -25,10 +25,6 @@ pub(super) struct Creating {
 }
 
 impl Creating {
-    pub(super) fn is_of(&self, group: GroupId) -> bool {
-        self.group == group
-    }
-
     /// Whether this is a snapshot of `group` that includes index `through`.
     pub(super) fn covers(&self, group: GroupId, through: Index) -> bool {
         self.group == group && self.index >= through
@@ -94,9 +90,15 @@ impl<S: Storage> Shard<S> {
             Some(Creating { group, index: last.index, chunks: 0, bytes: 0, over: false });
     }
 
+    /// Whether a snapshot of `group` is being written.
+    pub(super) fn is_being_snapshotted(&self, group: GroupId) -> bool {
+        self.snapshots.creating.as_ref().is_some_and(|creating| creating.group == group)
+    }
+
     /// Aborts the snapshot in progress if it belongs to `group`.
     pub(in crate::shard) fn abort_snapshot(&mut self, group: GroupId, io: &mut impl Effects) {
-        if self.snapshots.creating.take_if(|creating| creating.group == group).is_some() {
+        if self.is_being_snapshotted(group) {
+            self.snapshots.creating = None;
             io.snapshot(SnapshotJob::Abort);
         }
     }

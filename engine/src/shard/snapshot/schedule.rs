@@ -15,7 +15,7 @@ use crate::shard::replica::Replica;
 const SHARED_FACTOR: u64 = 16;
 /// A failed snapshot is retried after the log grows by the threshold divided by this number.
 const RETRY_PART: u64 = 16;
-/// The WAL's request for a snapshot is met once the log is the state divided by this number.
+/// The WAL's request for a snapshot is granted once log size x this number reaches the state size.
 const SUGGESTED_PART: u64 = 2;
 /// The `log_bytes` of a state machine without snapshots.
 pub(super) const UNSUPPORTED: u64 = u64::MAX;
@@ -49,6 +49,7 @@ impl<S: Storage> Shard<S> {
             let (before, most) = (replica.log_bytes, replica.log_bytes_max(configured));
             replica.log_bytes = before.saturating_add(bytes);
             let has_crossed = before < most && replica.log_bytes >= most;
+            // A snapshot in progress changes the threshold, which is checked again at its end.
             if has_crossed && !is_delayed && !self.is_being_snapshotted(group) {
                 self.want_snapshot(group);
             }
@@ -58,12 +59,6 @@ impl<S: Storage> Shard<S> {
             self.check_shared_budget();
         }
         self.note_replayed(group, last, bytes);
-    }
-
-    /// While a snapshot of the group is written, its size and so its threshold are unknown. The
-    /// threshold is checked when the snapshot ends.
-    fn is_being_snapshotted(&self, group: GroupId) -> bool {
-        self.snapshots.creating.as_ref().is_some_and(|creating| creating.is_of(group))
     }
 
     /// Schedules the groups with the most log until the others fit into the shared budget.
