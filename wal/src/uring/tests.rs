@@ -34,9 +34,19 @@ fn submit(wal: &mut Wal, ring: &mut IoUring) -> usize {
 
 /// Waits for one completion and hands it over as `change` makes it.
 fn reap(wal: &mut Wal, ring: &mut IoUring, change: impl FnOnce(i32) -> i32) {
+    assert!(wal.in_flight() > 0, "no completion would end the wait");
     ring.submit_and_wait(1).unwrap();
     let done = ring.completion().next().unwrap();
     wal.complete(done.user_data(), change(done.result()));
+}
+
+/// Submits, then waits for one completion. Nothing is in flight while a batch waits for a segment.
+fn turn(wal: &mut Wal, ring: &mut IoUring) {
+    submit(wal, ring);
+    match wal.in_flight() {
+        0 => std::thread::sleep(Duration::from_millis(1)),
+        _ => reap(wal, ring, |result| result),
+    }
 }
 
 /// A log with two batches in flight behind a durable one.
@@ -245,11 +255,7 @@ fn a_full_disk_refuses_after_a_while_and_resumes() {
         assert!(wal.poisoned().is_none() && wal.pending_bytes() < STARVED_BYTES_MAX);
         error.store(0, Ordering::Relaxed);
         while wal.durable() < last {
-            submit(&mut wal, &mut ring);
-            match wal.in_flight() {
-                0 => std::thread::sleep(Duration::from_millis(1)),
-                _ => reap(&mut wal, &mut ring, |result| result),
-            }
+            turn(&mut wal, &mut ring);
         }
         while wal.no_spare.is_some() {
             submit(&mut wal, &mut ring);
@@ -288,11 +294,7 @@ fn memory_is_bounded_while_a_segment_takes_its_time() {
     assert!(wal.pending_bytes() < STARVED_BYTES_MAX + (1 << 20));
     go.store(1, Ordering::Relaxed);
     while wal.durable() < last {
-        submit(&mut wal, &mut ring);
-        match wal.in_flight() {
-            0 => std::thread::sleep(Duration::from_millis(1)),
-            _ => reap(&mut wal, &mut ring, |result| result),
-        }
+        turn(&mut wal, &mut ring);
     }
 }
 
@@ -316,8 +318,7 @@ fn segments_are_made_in_haste_only_when_they_are_wanted_soon() {
     for (index, len) in [(1, 100), (2, 40_000)] {
         let mark = append(&mut wal, index, len);
         while wal.durable() < mark {
-            submit(&mut wal, &mut ring);
-            reap(&mut wal, &mut ring, |result| result);
+            turn(&mut wal, &mut ring);
         }
         assert_eq!(wal.stats().spares, 0, "{index}");
         submit(&mut wal, &mut ring);
@@ -371,11 +372,7 @@ fn churn(wal: &mut Wal, ring: &mut IoUring, from: u64) -> u64 {
         let mark = wal.purge(GroupId(1), Index(index - 1)).unwrap();
         index += 1;
         while wal.durable() < mark || wal.shared.log.borrow().is_checkpointing() {
-            submit(wal, ring);
-            match wal.in_flight() {
-                0 => std::thread::sleep(Duration::from_millis(1)),
-                _ => reap(wal, ring, |result| result),
-            }
+            turn(wal, ring);
         }
     }
     index
@@ -431,11 +428,7 @@ fn half_of_a_segment_that_was_freed_does_no_harm() {
     append(&mut wal, 1, 40_000);
     let mark = append(&mut wal, 2, 40_000);
     while wal.durable() < mark {
-        submit(&mut wal, &mut ring);
-        match wal.in_flight() {
-            0 => std::thread::sleep(Duration::from_millis(1)),
-            _ => reap(&mut wal, &mut ring, |result| result),
-        }
+        turn(&mut wal, &mut ring);
     }
     let path = dir.path().join(SegmentId(1).to_string());
     let mut half = std::fs::read(&path).unwrap();

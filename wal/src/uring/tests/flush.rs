@@ -23,11 +23,7 @@ fn ended(ring: &mut IoUring, count: usize) -> Vec<(u64, i32)> {
 /// Hands over everything in flight, until nothing is left to do.
 fn settle(wal: &mut Wal, ring: &mut IoUring) {
     while wal.has_work() {
-        submit(wal, ring);
-        match wal.in_flight() {
-            0 => std::thread::sleep(Duration::from_millis(1)),
-            _ => reap(wal, ring, |result| result),
-        }
+        turn(wal, ring);
     }
 }
 
@@ -141,11 +137,7 @@ fn a_log_of_either_method_opens_with_the_other() {
         }
         wal.close();
         while !wal.is_closed() {
-            submit(&mut wal, &mut ring);
-            match wal.in_flight() {
-                0 => std::thread::sleep(Duration::from_millis(1)),
-                _ => reap(&mut wal, &mut ring, |result| result),
-            }
+            turn(&mut wal, &mut ring);
         }
         assert!(wal.stats().segments > 3);
     }

@@ -36,11 +36,7 @@ impl Full {
 
     fn turn(&mut self) {
         assert!(self.started.elapsed() < Duration::from_secs(60), "{:?}", self.wal.stats());
-        submit(&mut self.wal, &mut self.ring);
-        match self.wal.in_flight() {
-            0 => std::thread::sleep(Duration::from_millis(1)),
-            _ => reap(&mut self.wal, &mut self.ring, |result| result),
-        }
+        turn(&mut self.wal, &mut self.ring);
     }
 
     fn run_until(&mut self, mark: Mark) {
@@ -201,8 +197,7 @@ fn what_is_read_to_be_copied_is_not_kept() {
         let mark = append(&mut wal, index, 10);
         index += 1;
         while wal.durable() < mark {
-            submit(&mut wal, &mut ring);
-            reap(&mut wal, &mut ring, |result| result);
+            turn(&mut wal, &mut ring);
         }
     }
     let held = wal.shared.fetched.borrow().bytes();
