@@ -1,8 +1,8 @@
 //! A thread-per-core Multi-Raft engine on io_uring.
 //!
 //! A node runs a fixed number of *shards*, one thread each. A shard owns its Raft groups, their
-//! state machines, a write-ahead log (WAL), a connection to the same shard of every peer, and some
-//! of the clients. It runs one event loop and takes no lock on the data path.
+//! state machines, a write-ahead log (WAL), connections to every peer, and some of the clients. It
+//! runs one event loop and takes no lock on the data path.
 //!
 //! To embed the engine, as FlareDB does, implement [`StateMachine`] and pass an [`EngineConfig`] to
 //! [`Engine::builder`]. Submit requests with a [`Client`] from any thread, with a [`ShardHandle`]
@@ -73,6 +73,7 @@ pub use glommio;
 pub use host::handle::{LocalPending, ShardHandle};
 pub use host::tasks::{TaskError, TaskHandle};
 pub use io::identity::{check_data_directory, key_groups_of, shards_of};
+pub use net::shard_counts_fit;
 pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
 pub use node::admin::PendingAdmin;
 pub use node::client::{Client, Pending};

@@ -155,11 +155,11 @@ pub enum Refusal {
         /// The node ID in the peer's hello.
         node: NodeId,
     },
-    /// The peer runs a different number of shards.
+    /// The peer runs a different number of shards, and one side does not support that or the
+    /// nodes would need too many connections.
     #[error(
-        "shard count mismatch: the peer runs {theirs} shards, this node {ours}; use the same \
-         count on both. To change it on a node that has no data yet, restart it with an empty \
-         data directory"
+        "shard count mismatch: the peer runs {theirs} shards, this node {ours}; {}",
+        crate::pairing::describe_mismatch(*theirs, *ours)
     )]
     ShardCount {
         /// The peer's value.

@@ -45,6 +45,7 @@ mod bulk;
 mod error;
 mod inbox;
 mod outbox;
+mod pairing;
 mod tls;
 mod uring;
 
@@ -58,6 +59,9 @@ pub use error::{BindError, FrameError, RecordError, Refusal};
 pub use frame::FRAME_BYTES_MAX;
 pub use inbox::Inbox;
 pub use outbox::{Outbox, OutboxLimits};
+pub use pairing::{
+    FEATURE_UNEQUAL_SHARDS, PEER_CONNECTIONS_MAX, connection_count, shard_counts_fit,
+};
 pub use session::{
     HANDSHAKE_TIMEOUT, HELLO_BYTES, Hello, PROTOCOL_VERSION, Peers, Session, SessionEvent,
     encode_hello, in_time, read_hello, validate,

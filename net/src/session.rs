@@ -16,6 +16,7 @@ use bytes::{Buf, BytesMut};
 use raft_core::NodeId;
 
 use crate::error::Refusal;
+use crate::pairing::{FEATURE_UNEQUAL_SHARDS, connection_count, shard_counts_fit};
 
 /// The peer protocol version of this release.
 pub const PROTOCOL_VERSION: u32 = 2;
@@ -41,7 +42,8 @@ pub struct Hello {
     pub node: NodeId,
     /// The sender's incarnation, which increases on every process start.
     pub incarnation: u64,
-    /// The shard that the connection serves, the same on both sides.
+    /// The number of the connection, the same on both sides. Modulo a node's shard count, it is the
+    /// shard that the connection serves there.
     pub shard: u32,
     /// How many shards the node runs.
     pub shards: u32,
@@ -213,10 +215,11 @@ fn agree(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
     if says(theirs) && says(own) && theirs.key_groups != own.key_groups {
         return Err(Refusal::KeyGroups { theirs: theirs.key_groups, ours: own.key_groups });
     }
-    if theirs.shards != own.shards {
+    let both_adapt = theirs.features & own.features & FEATURE_UNEQUAL_SHARDS != 0;
+    if theirs.shards != own.shards && !(both_adapt && shard_counts_fit(own.shards, theirs.shards)) {
         return Err(Refusal::ShardCount { theirs: theirs.shards, ours: own.shards });
     }
-    if theirs.shard >= theirs.shards {
+    if u64::from(theirs.shard) >= connection_count(own.shards, theirs.shards) {
         return Err(Refusal::Shard { theirs: theirs.shard, shards: theirs.shards });
     }
     Ok(())

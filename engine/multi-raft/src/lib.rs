@@ -71,6 +71,7 @@ mod inputs;
 mod lifecycle;
 mod multi;
 mod outbox;
+mod peer_shard;
 mod ready;
 mod receipts;
 mod router;
@@ -84,6 +85,7 @@ pub use error::{
     ConfChangeError, CreateError, ProposeError, ReadError, StepError, TransferError, UnknownGroup,
 };
 pub use multi::MultiRaft;
+pub use peer_shard::PeerShard;
 pub use ready::{MultiReady, PeerBatch};
 pub use receipts::Receipt;
 pub use router::Router;

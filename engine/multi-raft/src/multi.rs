@@ -173,12 +173,16 @@ impl<S: Storage> MultiRaft<S> {
         let mut elections = [0, 0];
         while let Some(slot) = self.timers.pop_expired(self.now) {
             self.prefetch_next_expired();
-            let Some(core) = &mut self.slots[slot as usize].core else { continue };
+            let Slot { group, core: Some(core), .. } = &mut self.slots[slot as usize] else {
+                continue;
+            };
             // Who asks once more is counted among those under way, and takes nobody's turn: groups
             // without a quorum would, for ever.
             if core.election_due(self.now) && !core.is_electing() {
-                let vain =
-                    self.covers.as_ref().is_some_and(|c| !c.is_quorum_up(self.node, core.conf()));
+                let vain = self
+                    .covers
+                    .as_ref()
+                    .is_some_and(|c| !c.is_quorum_up(self.node, *group, core.conf()));
                 let begun = &mut elections[usize::from(vain)];
                 *begun += 1;
                 if *begun > most {
@@ -274,7 +278,7 @@ impl<S: Storage> MultiRaft<S> {
         }
         self.visits = visits;
         if let Some(covers) = &mut self.covers {
-            covers.take_output(self.now, &mut out.nodes);
+            covers.take_output(self.now, out);
         }
         out.receipt = self.receipts.issue();
         !out.is_empty()

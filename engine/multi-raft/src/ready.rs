@@ -6,6 +6,7 @@ use raft_core::{
 };
 
 use crate::outbox;
+use crate::peer_shard::PeerShard;
 use crate::receipts::Receipt;
 
 /// The work that one poll asks the host to do. Reuse one value: each poll clears it and keeps its
@@ -31,6 +32,9 @@ pub struct MultiReady {
     /// Coalesced heartbeats and replies that can be sent immediately. A newer one supersedes an
     /// unsent one of the same kind to the same node.
     pub nodes: Vec<(NodeId, NodeMessage)>,
+    /// Like `nodes`, for the peers that [`crate::MultiRaft::peer_shard_up`] reported with more than
+    /// one shard.
+    pub peer_shards: Vec<(PeerShard, NodeMessage)>,
     /// Pass this to [`crate::MultiRaft::persisted`] once the hard states, snapshots and entries are
     /// durable. `None` if there is nothing to persist.
     pub receipt: Option<Receipt>,
@@ -65,6 +69,7 @@ impl MultiReady {
         self.reads.clear();
         self.events.clear();
         self.nodes.clear();
+        self.peer_shards.clear();
     }
 
     /// Returns whether there is no work. Data to persist counts only while `receipt` is present.
@@ -77,6 +82,15 @@ impl MultiReady {
             && self.reads.is_empty()
             && self.events.is_empty()
             && self.nodes.is_empty()
+            && self.peer_shards.is_empty()
+    }
+
+    /// Adds a coalesced heartbeat or reply.
+    pub(crate) fn push_beat(&mut self, to: PeerShard, message: NodeMessage) {
+        match to.shards() {
+            1 => self.nodes.push((to.node(), message)),
+            _ => self.peer_shards.push((to, message)),
+        }
     }
 
     /// Moves one group's output in.

@@ -7,6 +7,7 @@ use raft_core::{ConfState, GroupId, Index, NodeId, RaftCore, Role, Storage};
 
 use crate::beyond::Beyond;
 use crate::clients::Clocks;
+use crate::cores::Cores;
 use crate::faults::{Fault, Plan, Step};
 use crate::lives::Lives;
 use crate::messaging::Messaging;
@@ -42,6 +43,7 @@ pub(crate) struct Cluster {
     pub(crate) clients: Vec<Client>,
     pub(crate) history: BTreeMap<String, Vec<Operation>>,
     pub(crate) clocks: Clocks,
+    pub(crate) cores: Option<Cores>,
     pub(crate) lives: Lives,
     pub(crate) operator: Operator,
     pub(crate) messaging: Messaging,
@@ -84,7 +86,10 @@ impl Cluster {
         } else if scenario.messaging || scenario.messaging_plant.is_some() {
             plan.add_messaging(scenario.messaging_plant, &mut rng);
         }
-        let network = Network::new(plan.nodes, Rng::new(rng.next()));
+        let cores = (scenario.cores || scenario.cores_plant.is_some())
+            .then(|| Cores::new(&mut plan, scenario.cores_plant, Rng::new(rng.next())));
+        let shards = (0..plan.nodes).map(|node| plan.shards_of(node)).collect();
+        let network = Network::new(shards, Rng::new(rng.next()));
         let mut nodes: Vec<Node> =
             (0..plan.nodes).map(|node| Node::new(node, 0, &mut rng)).collect();
         for place in plan.nodes..plan.nodes * plan.shards {
@@ -117,6 +122,7 @@ impl Cluster {
             clients,
             history: BTreeMap::new(),
             clocks: Clocks::default(),
+            cores,
             lives: Lives::new(plan.groups),
             operator: Operator::default(),
             messaging: Messaging::default(),

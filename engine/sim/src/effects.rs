@@ -8,6 +8,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use engine::bare::{CATALOGUE, Persisted, SnapshotJob, Surroundings};
 use engine::{Outcome, RequestError};
+use multi_raft::PeerShard;
 use raft_core::{
     Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, SnapshotMeta, Term,
 };
@@ -52,7 +53,7 @@ impl Surroundings for Effects<'_> {
             self.sending.insert((to, group), Nanos::MAX);
             if let Some(kept) = shelf.find(group, index) {
                 for piece in pieces_of(group, install.term, kept) {
-                    self.lanes.push_bulk(to, &piece);
+                    self.lanes.push_bulk(|peer| peer.serves(to, group), &piece);
                 }
             }
             return;
@@ -61,6 +62,10 @@ impl Surroundings for Effects<'_> {
     }
 
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage) {
+        self.send_to_shard(to.into(), message);
+    }
+
+    fn send_to_shard(&mut self, to: PeerShard, message: NodeMessage) {
         self.lanes.push_to_node(to, message);
     }
 
@@ -158,7 +163,10 @@ impl Surroundings for Effects<'_> {
     }
 
     fn note(&mut self, to: NodeId, note: &engine::bare::Note) {
-        self.lanes.push_bulk(to, &net::Bulk::Note(note.encode()));
+        self.lanes.push_bulk(
+            |peer| peer.node() == to && note.is_for(peer),
+            &net::Bulk::Note(note.encode()),
+        );
     }
 
     fn reply(&mut self, ticket: u64, outcome: Outcome) {

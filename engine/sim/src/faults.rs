@@ -148,6 +148,8 @@ pub(crate) struct Plan {
     pub(crate) nodes: usize,
     /// Shards of each node. Shard `s` of node `n` has the place `s * nodes + n`.
     pub(crate) shards: usize,
+    /// The current shard count of each node, at most `shards`. Empty if all have `shards`.
+    pub(crate) shard_counts: Vec<usize>,
     pub(crate) groups: u64,
     /// Replicas of each group at first.
     pub(crate) replicas: usize,
@@ -185,12 +187,12 @@ impl Plan {
     /// The places of the shards of a node, in order of shard.
     pub(crate) fn places(&self, node: usize) -> impl Iterator<Item = usize> + use<> {
         let nodes = self.nodes;
-        (0..self.shards).map(move |shard| shard * nodes + node % nodes)
+        (0..self.shards_of(node)).map(move |shard| shard * nodes + node % nodes)
     }
 
     /// Where a node has its replica of a group.
     pub(crate) fn place_of(&self, node: usize, group: GroupId) -> usize {
-        shard_of(group, self.shards) * self.nodes + node
+        shard_of(group, self.shards_of(node)) * self.nodes + node
     }
 
     /// The node and the shard at a place, for people.
@@ -210,6 +212,7 @@ impl Plan {
         let mut plan = Self {
             nodes,
             shards: [1, 1, 2, 3][rng.place(4)],
+            shard_counts: Vec::new(),
             groups: rng.between(1, 5),
             replicas: nodes,
             wish_ms: None,

@@ -55,7 +55,7 @@ impl Cluster {
         for group in self.groups() {
             let mut states = Vec::new();
             let (mut leaders, mut peers) = (0, Vec::new());
-            for node in &mut self.nodes {
+            for node in self.nodes.iter_mut().filter(|node| self.plan.uses(node)) {
                 let Some(host) = &mut node.host else {
                     broken.push(format!("Recovery: node {} is not running", node.node + 1));
                     continue;

@@ -2,6 +2,7 @@
 //! in production, the node with the lower ID dials.
 
 use bytes::BytesMut;
+use multi_raft::PeerShard;
 use net::{
     Backoff, Bulk, HANDSHAKE_TIMEOUT, Hello, Inbox, Outbox, OutboxLimits, Peers, Session,
     SessionEvent,
@@ -42,7 +43,9 @@ enum State {
 }
 
 struct Lane {
-    peer: NodeId,
+    peer: PeerShard,
+    /// The number in the hellos of this connection.
+    number: u32,
     state: State,
     backoff: Backoff,
     outbox: Outbox,
@@ -60,12 +63,38 @@ pub(crate) struct Lanes {
     peers: Peers,
     lanes: Vec<Lane>,
     strangers: Vec<(u64, BytesMut)>,
-    nodes: usize,
+    /// The established connections that a peer's new shard count has replaced.
+    replaced: Vec<PeerShard>,
+    /// The nodes whose hello has arrived.
+    met: Vec<NodeId>,
+    /// A planted fault: only the first hello of a node sets its shard count.
+    keeps_counts: bool,
     /// A planted fault: who is down stays down.
     pub(crate) never_again: bool,
 }
 
 impl Lane {
+    fn new(own: &Hello, peer: PeerShard, number: u32, again: Option<Nanos>) -> Self {
+        let seed = own.node.0 << 32 | peer.node().0 << 16 | u64::from(number - own.shard);
+        Self {
+            peer,
+            number,
+            state: State::Down { again },
+            backoff: Backoff::new(seed),
+            outbox: Outbox::new(OutboxLimits::default()),
+            inbox: Inbox::new(),
+            beat: None,
+            beat_reply: None,
+            bulk: Vec::new(),
+            asking: false,
+            unheard_since: None,
+        }
+    }
+
+    fn is_up(&self) -> bool {
+        matches!(self.state, State::Up { .. })
+    }
+
     fn conn(&self) -> Option<(u64, Side)> {
         match &self.state {
             State::Down { .. } => None,
@@ -88,7 +117,7 @@ impl Lane {
         self.outbox.clear();
         self.bulk.clear();
         let wait = |lane: &mut Self| now + lane.backoff.next_wait().as_nanos() as u64;
-        let again = (own < self.peer).then(|| wait(self));
+        let again = (own < self.peer.node()).then(|| wait(self));
         self.state = State::Down { again };
     }
 }
@@ -96,30 +125,86 @@ impl Lane {
 impl Lanes {
     pub(crate) fn new(own: Hello, nodes: usize, now: Nanos) -> Self {
         let others = (1..=nodes as u64).map(NodeId).filter(|n| *n != own.node);
-        let lanes: Vec<Lane> = others
-            .map(|peer| Lane {
-                peer,
-                state: State::Down { again: (own.node < peer).then_some(now) },
-                backoff: Backoff::new(own.node.0 << 32 | peer.0 << 16),
-                outbox: Outbox::new(OutboxLimits::default()),
-                inbox: Inbox::new(),
-                beat: None,
-                beat_reply: None,
-                bulk: Vec::new(),
-                asking: false,
-                unheard_since: None,
-            })
-            .collect();
-        let peers = Peers::new(lanes.iter().map(|l| l.peer));
-        Self { own, peers, lanes, strangers: Vec::new(), nodes, never_again: false }
+        let first = |node| {
+            let peer = PeerShard::new(node, own.shard, own.shards);
+            Lane::new(&own, peer, own.shard, (own.node < node).then_some(now))
+        };
+        Self {
+            own,
+            peers: Peers::new(others.clone()),
+            lanes: others.map(first).collect(),
+            strangers: Vec::new(),
+            replaced: Vec::new(),
+            met: Vec::new(),
+            keeps_counts: false,
+            never_again: false,
+        }
     }
 
+    pub(crate) fn allow_unequal_shards(&mut self, keeps_counts: bool) {
+        self.own.features |= net::FEATURE_UNEQUAL_SHARDS;
+        self.keeps_counts = keeps_counts;
+    }
+
+    /// Whether all connections to a node are established.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
-        self.lanes.iter().any(|l| l.peer == node && matches!(l.state, State::Up { .. }))
+        let mut of_node = self.lanes.iter().filter(|l| l.peer.node() == node).peekable();
+        of_node.peek().is_some() && of_node.all(Lane::is_up)
+    }
+
+    /// The shard at the other end of the first connection to the node of `peer`.
+    pub(crate) fn first_of(&self, peer: PeerShard) -> PeerShard {
+        PeerShard::new(peer.node(), self.own.shard, peer.shards())
+    }
+
+    pub(crate) fn is_first(&self, peer: PeerShard) -> bool {
+        self.first_of(peer) == peer
+    }
+
+    pub(crate) fn take_replaced(&mut self) -> Vec<PeerShard> {
+        std::mem::take(&mut self.replaced)
+    }
+
+    /// Marks the connection that `hello` names as established. A new shard count first replaces all
+    /// connections to its node.
+    fn establish(
+        &mut self,
+        hello: &Hello,
+        (conn, side): (u64, Side),
+        now: Nanos,
+        wire: &mut Wire<'_>,
+    ) -> Option<&mut Lane> {
+        let (own, node) = (self.own, hello.node);
+        self.peers.observe(hello);
+        let known = self.lanes.iter().find(|l| l.peer.node() == node)?.peer.shards();
+        let shards =
+            if self.keeps_counts && self.met.contains(&node) { known } else { hello.shards };
+        self.met.extend(Some(node).filter(|node| !self.met.contains(node)));
+        let peer = PeerShard::new(node, hello.shard, shards);
+        for lane in &self.lanes {
+            let is_former = lane.peer.node() == node && shards != known;
+            let old =
+                lane.conn().filter(|(old, _)| *old != conn && (is_former || lane.peer == peer));
+            old.into_iter().for_each(|(old, side)| wire.close(old, side));
+            self.replaced.extend((is_former && lane.is_up()).then_some(lane.peer));
+        }
+        if shards != known {
+            self.lanes.retain(|lane| lane.peer.node() != node);
+            let new = |number| Lane::new(&own, PeerShard::new(node, number, shards), number, None);
+            self.lanes.extend(own.connections(shards).map(new));
+        }
+        for lane in self.lanes.iter_mut().filter(|l| l.peer.node() == node && own.node < node) {
+            if let State::Down { again } = &mut lane.state {
+                again.get_or_insert(now);
+            }
+        }
+        let lane = self.lanes.iter_mut().find(|lane| lane.peer == peer)?;
+        lane.up(conn, side);
+        Some(lane)
     }
 
     /// Whether the next flush sends the bytes queued for `to`.
-    pub(crate) fn has_room(&self, to: NodeId, network: &Network) -> bool {
+    pub(crate) fn has_room(&self, to: PeerShard, network: &Network) -> bool {
         self.lanes.iter().any(|lane| match lane.state {
             State::Up { conn, side } if lane.peer == to => {
                 network.unsent(conn, side) <= UNSENT_BYTES_MAX
@@ -128,20 +213,20 @@ impl Lanes {
         })
     }
 
-    fn lane_up(&mut self, to: NodeId) -> Option<&mut Lane> {
+    fn lane_up(&mut self, to: PeerShard) -> Option<&mut Lane> {
         let up = |l: &&mut Lane| l.peer == to && matches!(l.state, State::Up { .. });
         self.lanes.iter_mut().find(up)
     }
 
     pub(crate) fn push(&mut self, to: NodeId, group: GroupId, message: &Message) {
-        if let Some(lane) = self.lane_up(to) {
+        if let Some(lane) = self.lanes.iter_mut().find(|l| l.peer.serves(to, group) && l.is_up()) {
             lane.asking |= matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_));
             lane.outbox.push(group, message);
         }
     }
 
     /// Puts what is said for all groups on its lane.
-    pub(crate) fn push_to_node(&mut self, to: NodeId, message: NodeMessage) {
+    pub(crate) fn push_to_node(&mut self, to: PeerShard, message: NodeMessage) {
         let Some(lane) = self.lane_up(to) else { return };
         match message {
             NodeMessage::Beat(beat) => {
@@ -153,19 +238,19 @@ impl Lanes {
     }
 
     /// What a node said for all groups, behind its messages.
-    pub(crate) fn next_node_message(&mut self, from: NodeId) -> Option<NodeMessage> {
+    pub(crate) fn next_node_message(&mut self, from: PeerShard) -> Option<NodeMessage> {
         self.lanes.iter_mut().find(|l| l.peer == from)?.inbox.take_node_message()
     }
 
-    /// Puts a snapshot on its lane.
-    pub(crate) fn push_bulk(&mut self, to: NodeId, bulk: &Bulk) {
-        if let Some(lane) = self.lane_up(to) {
+    /// Puts a snapshot or a control message on the lanes that `is_for` selects.
+    pub(crate) fn push_bulk(&mut self, is_for: impl Fn(PeerShard) -> bool, bulk: &Bulk) {
+        for lane in self.lanes.iter_mut().filter(|lane| lane.is_up() && is_for(lane.peer)) {
             bulk.seal_into(&mut lane.bulk);
         }
     }
 
     /// The next snapshot that came in on a lane.
-    pub(crate) fn next_bulk(&mut self, from: NodeId) -> Option<Bulk> {
+    pub(crate) fn next_bulk(&mut self, from: PeerShard) -> Option<Bulk> {
         self.lanes.iter_mut().find(|l| l.peer == from)?.inbox.take_bulk()
     }
 
@@ -193,15 +278,21 @@ impl Lanes {
     }
 
     /// Dials what is due, and gives up on who does not answer. The peers whose lane went down.
-    pub(crate) fn advance_to(&mut self, now: Nanos, wire: &mut Wire<'_>) -> Vec<NodeId> {
+    pub(crate) fn advance_to(&mut self, now: Nanos, wire: &mut Wire<'_>) -> Vec<PeerShard> {
         let (own, mut down) = (self.own.node, Vec::new());
-        let (never_again, shard, nodes) = (self.never_again, self.own.shard, self.nodes);
+        let (never_again, shard, mut is_first_up) = (self.never_again, self.own.shard, false);
         for lane in &mut self.lanes {
+            let is_first = lane.number == shard;
+            if is_first {
+                is_first_up = lane.is_up();
+            }
             match &lane.state {
+                State::Down { again: Some(_) } if !is_first && !is_first_up => {
+                    lane.state = State::Down { again: None };
+                }
                 State::Down { again: Some(at) } if *at <= now && !never_again => {
-                    let first = shard as usize * nodes;
-                    let place = |node: NodeId| first + node.0 as usize - 1;
-                    let (from, to) = (place(own), place(lane.peer));
+                    let [from, to] = [own, lane.peer.node()]
+                        .map(|node| wire.network.place_of(node, lane.number));
                     let conn = wire.network.dial(wire.now, from, to, wire.queue);
                     lane.state = State::Dialing { conn, until: now + DIAL_WAIT };
                 }
@@ -238,8 +329,9 @@ impl Lanes {
         let dialing =
             |l: &&mut Lane| matches!(l.state, State::Dialing { conn: c, .. } if c == conn);
         let Some(lane) = self.lanes.iter_mut().find(dialing) else { return };
-        let known = self.peers.incarnation(lane.peer).unwrap_or(0);
-        let mut session = Box::new(Session::dial(self.own, lane.peer).not_before(known));
+        let known = self.peers.incarnation(lane.peer.node()).unwrap_or(0);
+        let own = Hello { shard: lane.number, ..self.own };
+        let mut session = Box::new(Session::dial(own, lane.peer.node()).not_before(known));
         let mut hello = Vec::new();
         // Without input a dialling session has nothing to refuse: it writes its hello.
         let _ = session.on_bytes(&mut BytesMut::new(), &mut hello);
@@ -260,13 +352,13 @@ impl Lanes {
         bytes: &[u8],
         now: Nanos,
         wire: &mut Wire<'_>,
-    ) -> Option<(NodeId, bool)> {
+    ) -> Option<(PeerShard, bool)> {
         if let Some(place) = self.strangers.iter().position(|(c, _)| *c == conn) {
             self.strangers[place].1.extend_from_slice(bytes);
-            return self.greeted(place, wire).map(|peer| (peer, true));
+            return self.greeted(place, now, wire).map(|peer| (peer, true));
         }
         let own = self.own.node;
-        let lane = self.lanes.iter_mut().find(|l| l.conn().is_some_and(|(c, _)| c == conn))?;
+        let mut lane = self.lanes.iter_mut().find(|l| l.conn().is_some_and(|(c, _)| c == conn))?;
         lane.unheard_since = None;
         let mut input = BytesMut::from(bytes);
         let mut came_up = false;
@@ -280,8 +372,7 @@ impl Lanes {
                     return None;
                 }
                 Ok(SessionEvent::Established(hello)) => {
-                    self.peers.observe(&hello);
-                    lane.up(conn, 0);
+                    lane = self.establish(&hello, (conn, 0), now, wire)?;
                     came_up = true;
                 }
                 Err(_) => {
@@ -296,34 +387,30 @@ impl Lanes {
     }
 
     /// A stranger may have said hello.
-    fn greeted(&mut self, place: usize, wire: &mut Wire<'_>) -> Option<NodeId> {
-        let conn = self.strangers[place].0;
+    fn greeted(&mut self, place: usize, now: Nanos, wire: &mut Wire<'_>) -> Option<PeerShard> {
+        let (conn, own) = (self.strangers[place].0, self.own);
         let hello = match net::read_hello(&mut self.strangers[place].1) {
             Ok(None) => return None,
-            Ok(Some(hello)) => net::validate(&hello, &self.own, &self.peers).ok().map(|()| hello),
+            Ok(Some(hello)) => net::validate(&hello, &own, &self.peers).ok().map(|()| hello),
             Err(_) => None,
         };
         self.strangers.remove(place);
-        let lane = hello.and_then(|h| self.lanes.iter_mut().find(|l| l.peer == h.node));
-        let (Some(hello), Some(lane)) = (hello, lane) else {
+        // The network chose this shard when the peer dialed, possibly before a change of the count.
+        let Some(hello) = hello.filter(|hello| hello.shard % own.shards == own.shard) else {
             wire.close(conn, 1);
             return None;
         };
-        if let Some((old, side)) = lane.conn() {
-            wire.close(old, side);
-        }
-        self.peers.observe(&hello);
+        let peer = self.establish(&hello, (conn, 1), now, wire)?.peer;
         let mut answer = Vec::new();
-        net::encode_hello(&self.own.answer_to(&hello), &mut answer);
+        net::encode_hello(&own.answer_to(&hello), &mut answer);
         wire.send(conn, 1, &answer);
-        lane.up(conn, 1);
-        Some(lane.peer)
+        Some(peer)
     }
 
     /// The next message that came in on a lane.
     pub(crate) fn next_message(
         &mut self,
-        from: NodeId,
+        from: PeerShard,
     ) -> Result<Option<(GroupId, Message)>, net::FrameError> {
         match self.lanes.iter_mut().find(|l| l.peer == from) {
             Some(lane) => lane.inbox.next(),
@@ -332,7 +419,7 @@ impl Lanes {
     }
 
     /// A connection has ended. The peer, if its lane was up.
-    pub(crate) fn closed(&mut self, conn: u64, now: Nanos) -> Option<NodeId> {
+    pub(crate) fn closed(&mut self, conn: u64, now: Nanos) -> Option<PeerShard> {
         self.strangers.retain(|(c, _)| *c != conn);
         let own = self.own.node;
         let lane = self.lanes.iter_mut().find(|l| l.conn().is_some_and(|(c, _)| c == conn))?;

@@ -28,6 +28,7 @@ mod beyond;
 mod boot;
 mod clients;
 mod cluster;
+mod cores;
 mod counts;
 mod damage;
 mod disk;
@@ -62,6 +63,7 @@ mod workload;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+pub use cores::{CORES_PLANT_SEEDS, CoresCounts, CoresPlant};
 pub use faults::{FAULTS, Fault};
 pub use flaredb::plant::Plant as ReshardPlant;
 pub use messaging::{MessagingCounts, MessagingPlant};

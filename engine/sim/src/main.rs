@@ -83,6 +83,9 @@ struct One {
     /// Run transactions across groups while slots move and cuts are taken.
     #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
     transactions: bool,
+    /// Give the nodes different core counts, and change them at restarts.
+    #[arg(long, conflicts_with = "beyond")]
+    cores: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -96,6 +99,7 @@ impl One {
             Scenario::from(options)
                 .with_messaging(messaging)
                 .with_reshard(reshard)
+                .with_cores(self.cores)
                 .with_cuts(self.cuts)
                 .with_transactions(self.transactions),
             plant,
@@ -108,6 +112,9 @@ struct Many {
     /// Seed range FIRST..END, excluding END.
     #[arg(long, value_parser = seeds, default_value = "0..100")]
     seeds: Range<u64>,
+    /// Give the nodes different core counts, and change them at restarts.
+    #[arg(long)]
+    cores: bool,
     /// Number of worker threads.
     #[arg(long, default_value_t = 2)]
     jobs: usize,

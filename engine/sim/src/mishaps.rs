@@ -88,7 +88,7 @@ impl Cluster {
 
     /// A shard of a node.
     pub(crate) fn any_place(&mut self, node: usize) -> usize {
-        node + self.plan.nodes * self.rng.place(self.plan.shards)
+        node + self.plan.nodes * self.rng.place(self.plan.shards_of(node))
     }
 
     /// Lets something happen to all shards of a node.

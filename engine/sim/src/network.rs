@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 use net::{DIALED_KEEPALIVE, DIALED_SILENCE_MAX};
+use raft_core::NodeId;
 
 use crate::queue::{Event, Queue};
 use crate::rng::Rng;
@@ -69,6 +70,8 @@ pub(crate) struct Conn {
 #[derive(Debug)]
 pub(crate) struct Network {
     nodes: usize,
+    /// The shard count of each node.
+    shards: Vec<usize>,
     links: Vec<Link>,
     /// When each way has carried what was put on it.
     free_at: Vec<Nanos>,
@@ -81,11 +84,22 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn new(nodes: usize, rng: Rng) -> Self {
+    pub(crate) fn new(shards: Vec<usize>, rng: Rng) -> Self {
+        let nodes = shards.len();
         let links = vec![Link::default(); nodes * nodes];
         let conns = BTreeMap::new();
         let free_at = vec![0; nodes * nodes];
-        Self { nodes, links, free_at, conns, next: 0, rng, bytes: 0, resent: 0, broken: 0 }
+        Self { nodes, shards, links, free_at, conns, next: 0, rng, bytes: 0, resent: 0, broken: 0 }
+    }
+
+    pub(crate) fn set_shards(&mut self, node: usize, shards: usize) {
+        self.shards[node] = shards;
+    }
+
+    /// The place of the shard to which a node passes the connection with this number.
+    pub(crate) fn place_of(&self, node: NodeId, number: u32) -> usize {
+        let node = node.0 as usize - 1;
+        number as usize % self.shards[node] * self.nodes + node
     }
 
     pub(crate) fn link(&mut self, from: usize, to: usize) -> &mut Link {

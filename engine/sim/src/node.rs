@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use engine::bare::{BareShard, SnapshotJob, SnapshotNews};
 use engine::{AdminOp, NodeView, Op, Outcome};
+use multi_raft::PeerShard;
 use raft_core::{GroupId, Index, NodeId, SnapshotStatus, Term};
 use wal::log::Log;
 use wal::op::SegmentId;
@@ -156,14 +157,14 @@ impl Host {
         for until in self.sending.values_mut().filter(|until| **until == Nanos::MAX) {
             *until = clock + SENDING_MAX;
         }
-        self.give_up_sending(|_, until| until <= clock);
+        self.give_up_sending(|_, _, until| until <= clock);
     }
 
     /// Tells the cores that sent these snapshots that they are lost.
-    fn give_up_sending(&mut self, is_lost: impl Fn(NodeId, Nanos) -> bool) {
+    fn give_up_sending(&mut self, is_lost: impl Fn(NodeId, GroupId, Nanos) -> bool) {
         let raft = self.shard.raft_mut();
         self.sending.retain(|(to, group), until| {
-            let lost = is_lost(*to, *until);
+            let lost = is_lost(*to, *group, *until);
             if lost {
                 // A group that is not here any more needs no word.
                 let _ = raft.snapshot_status(*group, *to, SnapshotStatus::Failed);
@@ -173,21 +174,26 @@ impl Host {
     }
 
     /// The lane to a node is up no more.
-    pub(crate) fn lane_down(&mut self, peer: NodeId) {
-        if self.reports_peers {
-            self.view.note_connected(peer, false);
-        }
-        self.shard.lost(peer);
+    pub(crate) fn lane_down(&mut self, peer: PeerShard) {
+        self.note_connected(peer, false);
+        self.shard.peer_shard_down(peer);
         self.lane_lost(peer);
     }
 
+    /// Records the state of a node's first connection in the view.
+    pub(crate) fn note_connected(&self, peer: PeerShard, is_up: bool) {
+        if self.reports_peers && self.lanes.is_first(peer) {
+            self.view.note_connected(peer.node(), is_up);
+        }
+    }
+
     /// What was on its way over a lane is lost; the cores that sent snapshots are told so.
-    pub(crate) fn lane_lost(&mut self, peer: NodeId) {
-        self.give_up_sending(|to, _| to == peer);
+    pub(crate) fn lane_lost(&mut self, peer: PeerShard) {
+        self.give_up_sending(|to, group, _| peer.serves(to, group));
         // Here groups are few: the real host looks only at those that were sent entries lately.
-        let groups: Vec<GroupId> = self.shard.raft().groups().collect();
+        let groups: Vec<GroupId> = self.shard.raft().groups().filter(|g| peer.holds(*g)).collect();
         for group in groups {
-            let _ = self.shard.raft_mut().unreachable(group, peer);
+            let _ = self.shard.raft_mut().unreachable(group, peer.node());
         }
     }
 }

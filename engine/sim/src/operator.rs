@@ -126,7 +126,7 @@ impl Cluster {
             self.take(group, step);
         }
         self.go_on_with_lives();
-        for place in 0..self.nodes.len() {
+        for place in self.used_places() {
             let shard = GroupId((place / self.plan.nodes) as u64);
             self.order(place, shard, AdminOp::Groups, Asked::Look(place));
         }
@@ -185,7 +185,7 @@ impl Cluster {
     }
 
     fn order(&mut self, place: usize, group: GroupId, order: AdminOp, asked: Asked) {
-        debug_assert!(shard_of(group, self.plan.shards) == place / self.plan.nodes);
+        debug_assert!(shard_of(group, self.plan.shards_of(place)) == place / self.plan.nodes);
         self.operator.tickets += 1;
         let ticket = TICKET | self.operator.tickets;
         self.operator.asked.insert(ticket, asked);

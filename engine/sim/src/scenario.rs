@@ -5,8 +5,8 @@ use std::thread;
 
 use crate::cluster::Cluster;
 use crate::{
-    CutPlant, MessagingCounts, MessagingPlant, Options, PANICKED_AT, Report, ReshardCounts,
-    ReshardPlant, TransactionCounts, TransactionPlant,
+    CoresCounts, CoresPlant, CutPlant, MessagingCounts, MessagingPlant, Options, PANICKED_AT,
+    Report, ReshardCounts, ReshardPlant, TransactionCounts, TransactionPlant,
 };
 
 /// [`Options`] together with the optional workloads. Create it with `Scenario::from(options)`.
@@ -15,6 +15,10 @@ use crate::{
 pub struct Scenario {
     /// The settings that every run has.
     pub options: Options,
+    /// Give the nodes different shard counts, and change them at restarts.
+    pub cores: bool,
+    /// The bug to plant in the handling of shard counts, if any. Implies `cores`.
+    pub cores_plant: Option<CoresPlant>,
     /// Also run request forwarding, pipelines and mail between groups.
     pub messaging: bool,
     /// The messaging bug to plant, if any. Implies `messaging`.
@@ -40,6 +44,8 @@ pub struct Scenario {
 pub struct ScenarioReport {
     /// The outcome, and the statistics that every run has.
     pub report: Report,
+    /// The statistics of changed shard counts; all zero without [`Scenario::cores`].
+    pub cores: CoresCounts,
     /// The statistics of the messaging workload; all zero without it.
     pub messaging: MessagingCounts,
     /// The statistics of the resharding workload; all zero without it.
@@ -55,6 +61,12 @@ impl From<Options> for Scenario {
 }
 
 impl Scenario {
+    /// Turns unequal and changing shard counts on or off.
+    #[must_use]
+    pub fn with_cores(self, cores: bool) -> Self {
+        Self { cores, ..self }
+    }
+
     /// Turns the messaging workload on or off.
     #[must_use]
     pub fn with_messaging(self, messaging: bool) -> Self {
@@ -103,7 +115,8 @@ impl Scenario {
         }
         let (messaging, reshard) = (cluster.messaging.counts.clone(), cluster.reshard.counts());
         let transactions = cluster.reshard.transaction_counts();
-        ScenarioReport { messaging, reshard, transactions, report: cluster.report() }
+        let cores = cluster.cores.as_ref().map(|cores| cores.counts).unwrap_or_default();
+        ScenarioReport { cores, messaging, reshard, transactions, report: cluster.report() }
     }
 
     /// Like [`run_elsewhere`](crate::run_elsewhere), for this scenario.

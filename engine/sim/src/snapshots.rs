@@ -119,6 +119,17 @@ impl Shelf {
         self.kept.retain(|group, _| keeps(group));
     }
 
+    /// Lists the group and last entry of every snapshot.
+    pub(crate) fn list(&self) -> impl Iterator<Item = (GroupId, LogId)> {
+        self.kept.iter().flat_map(|(group, all)| all.iter().map(|kept| (*group, kept.meta.last)))
+    }
+
+    /// Adds the snapshots that `other` has of these groups.
+    pub(crate) fn link(&mut self, other: &Self, is_wanted: impl Fn(GroupId) -> bool) {
+        let wanted = other.kept.iter().filter(|(group, _)| is_wanted(**group));
+        self.kept.extend(wanted.map(|(group, all)| (*group, all.clone())));
+    }
+
     fn reject(&mut self, group: GroupId, index: Index) {
         if let Some(all) = self.kept.get_mut(&group) {
             all.retain(|kept| kept.meta.last.index != index);

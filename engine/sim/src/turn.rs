@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use multi_raft::PeerShard;
 use raft_core::{Index, Message, NodeId, Tick};
 use wal::uring::BEACON_AFTER;
 
@@ -12,6 +13,7 @@ use flaredb::kv::COMMAND_VERSION;
 use net::{Bulk, FORWARDING_TAG};
 
 use crate::cluster::Cluster;
+use crate::cores::CoresPlant;
 use crate::disk::{Flying, GroupStorage, Stage};
 use crate::effects::Effects;
 use crate::faults::Step;
@@ -169,23 +171,21 @@ impl Cluster {
             return;
         };
         if came_up {
+            for former in host.lanes.take_replaced() {
+                host.lane_down(former);
+            }
             host.lane_lost(peer);
-            if host.reports_peers {
-                host.view.note_connected(peer, true);
-            }
-            host.view.note_command_version(peer, COMMAND_VERSION);
-            host.shard.peer_up(peer, true);
-            if self.plan.has_forwarding() {
-                host.shard.open_forwarding(peer, true);
-            }
+            host.note_connected(peer, true);
+            host.view.note_command_version(peer.node(), COMMAND_VERSION);
+            host.shard.peer_shard_up(peer, self.plan.has_forwarding());
             let lanes = &host.lanes;
             host.shard.campaign_where_preferred(|node| node == own || lanes.is_up(node));
-            host.shard.greet(peer);
+            host.shard.greet_peer_shard(peer);
         }
         loop {
             match host.lanes.next_message(peer) {
                 Ok(Some((group, message))) => {
-                    let letter = (peer, group, message);
+                    let letter = (peer.node(), group, message);
                     for (from, group, message) in host.shuffle.pass(self.now, letter, &mut self.rng)
                     {
                         self.step(host, own, from, group, message);
@@ -201,13 +201,17 @@ impl Cluster {
             }
         }
         while let Some(message) = host.lanes.next_node_message(peer) {
-            host.shard.step_node(peer, message);
+            let is_planted = self.has_cores_plant(CoresPlant::BeatOnOtherConnection);
+            let from = if is_planted { host.lanes.first_of(peer) } else { peer };
+            host.shard.step_peer_shard(from, message);
         }
         while let Some(bulk) = host.lanes.next_bulk(peer) {
             match bulk {
                 // Of a group without a replica here nothing is taken.
                 Bulk::Piece(piece) if host.shard.raft().replica(piece.group).is_none() => {}
-                Bulk::Piece(piece) => host.jobs.push(SnapshotJob::Keep { from: peer, piece }),
+                Bulk::Piece(piece) => {
+                    host.jobs.push(SnapshotJob::Keep { from: peer.node(), piece })
+                }
                 Bulk::Note(bytes) => match &bytes[..] {
                     [FORWARDING_TAG, rest @ ..] => {
                         self.receive_forwarding(host, peer, rest, effect)
@@ -223,13 +227,13 @@ impl Cluster {
         &mut self,
         host: &mut Host,
         own: NodeId,
-        from: NodeId,
+        from: PeerShard,
         bytes: &[u8],
         effect: &mut Effect,
     ) {
         match engine::bare::Note::decode(bytes) {
             Some(note) => with_shard(host, own, self.plant, effect, |shard, io| {
-                shard.noted(from, note, io);
+                shard.receive_control(from, note, io);
             }),
             None => {
                 effect

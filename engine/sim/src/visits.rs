@@ -6,6 +6,7 @@ use crate::NANOS_PER_MS;
 use engine::{GroupId, shard_of};
 
 use crate::cluster::Cluster;
+use crate::cores::CoresPlant;
 use crate::disk::{Flying, Stage};
 use crate::faults::Step;
 use crate::node::Input;
@@ -63,7 +64,10 @@ impl Cluster {
             Event::Start { node } => self.start(node),
             Event::Heal => self.heal(),
             Event::Quiet => self.quiet = true,
-            Event::Judge => self.judge(),
+            Event::Judge => {
+                self.judge();
+                self.check_quiescence();
+            }
         }
     }
 
@@ -183,6 +187,7 @@ impl Cluster {
             return;
         }
         self.trace.note(self.now, &[2, node as u64], || format!("node {} starts", node + 1));
+        self.change_cores(node);
         self.start_server(node);
         for place in self.plan.places(node) {
             match self.start_shard(place) {
@@ -205,7 +210,8 @@ impl Cluster {
     }
 
     fn start_shard(&mut self, place: usize) -> Result<(), String> {
-        let (now, plan, plant) = (self.now, self.plan.clone(), self.plant);
+        let (now, plan, plant) = (self.now, self.plan.of_node(place), self.plant);
+        let keeps_counts = self.has_cores_plant(CoresPlant::FormerCountKept);
         let node = &mut self.nodes[place];
         let ours = |group: &GroupId| shard_of(*group, plan.shards) == node.shard;
         self.oracle.restarted(node.node, |group| ours(&group), &node.shelf.borrow());
@@ -215,6 +221,9 @@ impl Cluster {
         let healed = self.healed.is_some();
         if let Some(host) = &mut node.host {
             host.lanes.never_again = plant == Some(Plant::NeverRedial) && healed;
+            if self.cores.is_some() {
+                host.lanes.allow_unequal_shards(keeps_counts);
+            }
         }
         self.hold(law);
         Ok(())

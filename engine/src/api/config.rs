@@ -36,8 +36,9 @@ pub struct EngineConfig {
     pub join: bool,
     /// The data directory, which holds all persistent state of the node.
     pub data: PathBuf,
-    /// The number of shards, one thread each, from 1 to 1024. Must be equal on all nodes and can
-    /// never change. Default: 1.
+    /// The number of shards, one thread each, from 1 to 1024. Nodes may differ; see
+    /// [`shard_counts_fit`](crate::shard_counts_fit). Starting with another count than before
+    /// rewrites the WALs. Default: 1.
     pub shards: usize,
     /// Pins each shard to its own CPU, as far as there are enough CPUs. Default: `true`.
     pub pin: bool,

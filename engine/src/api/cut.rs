@@ -11,6 +11,9 @@ use super::protocol::TIMER;
 /// The lowest group number that is a shard address.
 const ADDRESSES: u64 = 1 << 39;
 
+/// The largest common multiple of shard counts that a cut can carry.
+pub(crate) const MODULUS_MAX: usize = u32::MAX as usize;
+
 /// The address of the shard with this index.
 pub(crate) fn address(shard: usize, shards: usize) -> GroupId {
     GroupId(ADDRESSES.next_multiple_of(shards as u64) + shard as u64)
@@ -184,6 +187,7 @@ pub struct CutGroup {
 #[non_exhaustive]
 pub struct Cut {
     id: u64,
+    /// A common multiple of the shard counts of all nodes.
     shards: usize,
     groups: Vec<CutGroup>,
 }
@@ -231,7 +235,11 @@ impl Cut {
             let (last, replicas) = (LogId::new(Term(term), Index(index)), take_nodes(&mut bytes)?);
             groups.push(CutGroup { group: GroupId(group), last, replicas });
         }
-        Some(Self { id, shards: usize::from(u16::try_from(shards).ok()?).max(1), groups })
+        Some(Self {
+            id,
+            shards: usize::try_from(shards).ok().filter(|n| *n <= MODULUS_MAX)?.max(1),
+            groups,
+        })
     }
 
     /// Encodes the reply to [`Cut::request`].

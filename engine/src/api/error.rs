@@ -3,6 +3,24 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The cause in [`StartError::Folder`] if the WALs could not be rewritten for a new shard count.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to change from {from} to {to} cores: {cause}")]
+pub(crate) struct ShardChangeError {
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+    pub(crate) cause: String,
+}
+
+fn directory_remedy(error: &io::Error) -> String {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(ShardChangeError { from, .. }) => {
+            format!("no data was changed: remove the cause, or start with {from} cores")
+        }
+        None => "choose a directory that this user can write to".to_owned(),
+    }
+}
+
 /// The reason a node failed to start. No request was served, and durable data is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -10,10 +28,7 @@ pub enum StartError {
     #[error("invalid configuration: {0}")]
     Config(&'static str),
     /// The data directory cannot be read or written.
-    #[error(
-        "data directory {path} cannot be used: {error}; choose a directory that this user can \
-         write to"
-    )]
+    #[error("data directory {path} cannot be used: {error}; {}", directory_remedy(.error))]
     Folder {
         /// The data directory.
         path: PathBuf,
@@ -33,10 +48,10 @@ pub enum StartError {
         /// The identity in the configuration.
         expected: String,
     },
-    /// The shard count differs from the one that the data directory was created with.
+    /// The shard count cannot be changed, because a shard has no WAL or an empty one.
     #[error(
         "data directory {path} was created with {found} cores, but the configuration has \
-         {expected}; the number of cores cannot change: set it to {found}"
+         {expected}; the number cannot change while a core has no data: start once with {found}"
     )]
     Shards {
         /// The data directory.

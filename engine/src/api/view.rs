@@ -53,6 +53,8 @@ struct Nodes {
     connected: Vec<NodeId>,
     /// The command version of each peer, from its last handshake.
     command_versions: BTreeMap<NodeId, u8>,
+    /// The shard count of each peer, from its last handshake.
+    shards: BTreeMap<NodeId, usize>,
 }
 
 /// A node's view of the cluster, and its metrics. Readable from any thread.
@@ -93,6 +95,7 @@ impl NodeView {
                 specs: Arc::new(nodes),
                 connected: vec![node],
                 command_versions: BTreeMap::new(),
+                shards: BTreeMap::new(),
             }),
             groups: RwLock::new(Arc::new(groups)),
             leaders: (0..CHUNKS).map(|_| OnceLock::new()).collect(),
@@ -239,6 +242,18 @@ impl NodeView {
         read(&self.nodes).command_versions.get(&id).copied()
     }
 
+    /// Records the shard count of a peer.
+    pub(crate) fn note_shards(&self, id: NodeId, shards: usize) {
+        write(&self.nodes).shards.insert(id, shards);
+    }
+
+    /// Returns the shard count of a node. For a peer that has not connected since this node
+    /// started, it returns the local count.
+    #[must_use]
+    pub fn shards_of(&self, id: NodeId) -> usize {
+        read(&self.nodes).shards.get(&id).copied().unwrap_or(self.shards.len())
+    }
+
     /// Returns the metrics of each shard.
     #[must_use]
     pub fn shards(&self) -> &[Arc<ShardMetrics>] {
@@ -265,8 +280,7 @@ impl NodeView {
     }
 }
 
-/// Returns the index of the shard that owns a group. It is the same on every node, so shard `i`
-/// only connects to shard `i` of its peers.
+/// Returns the index of the shard that owns a group on a node with `shards` shards.
 #[must_use]
 pub fn shard_of(group: GroupId, shards: usize) -> usize {
     (group.number() % shards.max(1) as u64) as usize

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use multi_raft::PeerShard;
 use raft_core::{
     Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, Prefetcher, SnapshotMeta,
 };
@@ -52,6 +53,10 @@ pub(crate) struct HostEffects<'a> {
 
 impl Effects for HostEffects<'_> {
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage) {
+        self.send_to_shard(to.into(), message);
+    }
+
+    fn send_to_shard(&mut self, to: PeerShard, message: NodeMessage) {
         if !self.peers.push_to_node(to, message) {
             self.metrics.messages_dropped.add(1);
         }
@@ -143,12 +148,8 @@ impl Effects for HostEffects<'_> {
     }
 
     fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool {
-        if self.peers.is_full(to) {
-            return false;
-        }
         // If the connection is down, the necessary state is sent again on reconnect.
-        self.peers.push_bulk(to, &net::Bulk::Note(note.encode()));
-        true
+        self.peers.push_note(to, |peer| note.is_for(peer), || note.encode())
     }
 
     fn reply(&mut self, to: ReplyTo, outcome: Outcome) {

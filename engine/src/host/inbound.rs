@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::time::Instant;
 
 use bytes::BytesMut;
+use multi_raft::PeerShard;
 use net::{Hello, SocketEvent, SocketId};
-use raft_core::NodeId;
 
 use super::Host;
 use super::listener::AcceptedClient;
@@ -87,7 +87,8 @@ impl Host {
         let Some(mut input) = self.sockets.input(id).map(std::mem::take) else {
             return;
         };
-        let event = self.peers.received(id, &mut input, self.work.now, &self.metrics);
+        let event =
+            self.peers.received(id, &mut input, self.work.now, &mut self.sockets, &self.metrics);
         if let Some(place) = self.sockets.input(id) {
             *place = input;
         }
@@ -105,7 +106,7 @@ impl Host {
         }
     }
 
-    fn step_messages(&mut self, id: SocketId, from: NodeId) {
+    fn step_messages(&mut self, id: SocketId, from: PeerShard) {
         let end = loop {
             match self.peers.next_message(from) {
                 Ok(Some(message)) => self.work.messages.push(message),
@@ -117,7 +118,7 @@ impl Host {
         };
         self.step_decoded(from);
         if let Err(error) = end {
-            self.peers.log_refusal(from, &error, self.work.now);
+            self.peers.log_refusal(from.node(), &error, self.work.now);
             return self.refuse(id);
         }
         while let Some(message) = self.peers.next_node_message(from) {
@@ -126,19 +127,19 @@ impl Host {
         self.take_bulk(id, from);
     }
 
-    fn step_decoded(&mut self, from: NodeId) {
+    fn step_decoded(&mut self, from: PeerShard) {
         self.shard.prefetch_groups(self.work.messages.iter().map(|(group, _)| *group));
         for (group, message) in self.work.messages.drain(..) {
-            self.shard.step(group, from, message);
+            self.shard.step(group, from.node(), message);
         }
     }
 
-    pub(super) fn receive_forwarding(&mut self, socket: SocketId, from: NodeId, bytes: &[u8]) {
+    pub(super) fn receive_forwarding(&mut self, socket: SocketId, from: PeerShard, bytes: &[u8]) {
         let unix_ms = self.work.unix_micros / 1000;
         if let Err(error) =
             self.with_shard(|shard, io| shard.receive_forwarding(from, bytes, unix_ms, io))
         {
-            self.peers.log_refusal(from, &error, self.work.now);
+            self.peers.log_refusal(from.node(), &error, self.work.now);
             self.refuse(socket);
         }
     }
@@ -149,45 +150,57 @@ impl Host {
     }
 
     pub(super) fn adopt_peer(&mut self, socket: SocketId, hello: &Hello, rest: &BytesMut) {
-        match self.peers.accept(hello, rest, socket, &mut self.sockets) {
+        match self.peers.accept(hello, rest, socket, self.work.now, &mut self.sockets) {
             Ok(peer) => self.peer_connected(peer),
             Err(refusal) => {
                 self.peers.log_refusal(hello.node, &refusal, self.work.now);
-                self.refuse(socket);
+                self.metrics.peers_refused.add(1);
+                self.sockets.close(socket, true);
             }
         }
     }
 
-    fn peer_connected(&mut self, peer: NodeId) {
+    fn peer_connected(&mut self, peer: PeerShard) {
+        // A new shard count has replaced the other connections to this node.
+        while let Some(former) = self.peers.take_lost() {
+            self.peer_disconnected(former);
+        }
         // This connection may replace one whose failure went unnoticed.
         self.report_lost_messages(peer);
-        self.shard.peer_up(peer, self.peers.supports(peer, net::FEATURE_BEATS));
-        self.shard.open_forwarding(peer, self.peers.supports(peer, net::FEATURE_FORWARDING));
-        self.view.note_command_version(peer, self.peers.command_version(peer));
-        if self.index == 0 {
-            self.view.note_connected(peer, true);
-            self.view.events().publish(Event::PeerUp { node: peer });
+        let node = peer.node();
+        self.view.note_shards(node, peer.shards() as usize);
+        self.shard.peer_up(peer, self.peers.supports(node, net::FEATURE_BEATS));
+        self.shard.open_forwarding(peer, self.peers.supports(node, net::FEATURE_FORWARDING));
+        self.view.note_command_version(node, self.peers.command_version(peer));
+        if self.represents_node(peer) {
+            self.view.note_connected(node, true);
+            self.view.events().publish(Event::PeerUp { node });
         }
         let (peers, own) = (&self.peers, self.view.node());
         self.shard.campaign_where_preferred(|node| node == own || peers.is_up(node));
         self.greet(peer);
     }
 
+    /// Whether this is the connection between the two shards 0, which exists with any shard counts.
+    pub(super) fn represents_node(&self, peer: PeerShard) -> bool {
+        self.index == 0 && peer.shard() == 0
+    }
+
     /// Handles the loss of an established peer connection.
-    pub(super) fn peer_disconnected(&mut self, peer: NodeId) {
-        if self.index == 0 {
-            self.view.note_connected(peer, false);
-            self.view.events().publish(Event::PeerDown { node: peer });
+    pub(super) fn peer_disconnected(&mut self, peer: PeerShard) {
+        if self.represents_node(peer) {
+            self.view.note_connected(peer.node(), false);
+            self.view.events().publish(Event::PeerDown { node: peer.node() });
         }
         self.shard.peer_down(peer);
         self.report_lost_messages(peer);
     }
 
     /// Tells the affected groups that entries and snapshots in flight to `peer` may be lost.
-    fn report_lost_messages(&mut self, peer: NodeId) {
-        self.transfers.lost(peer);
+    fn report_lost_messages(&mut self, peer: PeerShard) {
+        self.transfers.lost(peer.node());
         for group in self.peers.take_recent_appends(peer) {
-            self.shard.report_unreachable(group, peer);
+            self.shard.report_unreachable(group, peer.node());
         }
     }
 

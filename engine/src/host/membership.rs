@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raft_core::NodeId;
+use multi_raft::PeerShard;
 
 use super::Host;
 use super::mesh::{SendError, ShardMessage};
@@ -11,21 +11,21 @@ use crate::shard::ControlMessage;
 
 impl Host {
     /// Sends a newly connected peer the state that it may have missed.
-    pub(super) fn greet(&mut self, peer: NodeId) {
-        if self.index == 0 {
-            self.shard.send_node_updates(peer);
+    pub(super) fn greet(&mut self, peer: PeerShard) {
+        if self.represents_node(peer) {
+            self.shard.send_node_updates(peer.node());
         }
         self.shard.greet(peer);
     }
 
     /// Decodes and processes a control message.
-    pub(super) fn receive_control(&mut self, from: NodeId, bytes: &[u8]) {
+    pub(super) fn receive_control(&mut self, from: PeerShard, bytes: &[u8]) {
         let for_shard_0 = |note: &ControlMessage| matches!(note, ControlMessage::Nodes(_));
         match ControlMessage::decode(bytes).filter(|note| self.index == 0 || !for_shard_0(note)) {
-            Some(note) => self.with_shard(|shard, io| shard.noted(from, note, io)),
+            Some(note) => self.with_shard(|shard, io| shard.receive_control(from, note, io)),
             None => {
                 self.metrics.peers_refused.add(1);
-                tracing::debug!(%from, "invalid control message rejected");
+                tracing::debug!(from = %from.node(), "invalid control message rejected");
             }
         }
     }

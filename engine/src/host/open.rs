@@ -263,4 +263,5 @@ fn own_hello(index: usize, config: &EngineConfig, identity: Identity) -> Hello {
         command_version: config.command_version,
         key_groups: config.key_groups,
     }
+    .with_bootstrap_shards(identity.bootstrap_shards)
 }

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use multi_raft::PeerShard;
 use net::{Answer, Bulk, FORWARDING_TAG, SocketId};
-use raft_core::NodeId;
 
 use super::Host;
 use crate::shard::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
@@ -32,12 +32,13 @@ impl Host {
     }
 
     /// Processes the bulk frames received from a peer.
-    pub(super) fn take_bulk(&mut self, socket: SocketId, from: NodeId) {
-        while let Some(bulk) = self.peers.next_bulk(from) {
+    pub(super) fn take_bulk(&mut self, socket: SocketId, peer: PeerShard) {
+        let from = peer.node();
+        while let Some(bulk) = self.peers.next_bulk(peer) {
             match bulk {
                 Bulk::Note(bytes) => match &bytes[..] {
-                    [FORWARDING_TAG, rest @ ..] => self.receive_forwarding(socket, from, rest),
-                    message => self.receive_control(from, message),
+                    [FORWARDING_TAG, rest @ ..] => self.receive_forwarding(socket, peer, rest),
+                    message => self.receive_control(peer, message),
                 },
                 Bulk::Answer(answer) => self.transfers.answered(from, &answer, self.work.now),
                 Bulk::Piece(piece) => {

@@ -8,14 +8,18 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
 
+use super::layout;
 use crate::api::config::EngineConfig;
 use crate::api::error::{ForeignDirectory, StartError};
+use crate::shard::layout::Layout;
 
 const FILE: &str = "NODE";
 /// The file that stores the number of key groups.
 const KEY_GROUPS: &str = "GROUPS";
+/// The file that stores [`Identity::bootstrap_shards`].
+const BOOTSTRAP: &str = "BOOTSTRAP";
 /// The temporary file for replacing [`FILE`].
 const SPARE: &str = "NODE.new";
 
@@ -26,15 +30,17 @@ pub(crate) struct Identity {
     pub(crate) store: u128,
     /// Increases with every start.
     pub(crate) incarnation: u64,
+    /// The shard count from which the first start derived the initial voters; otherwise 0.
+    pub(crate) bootstrap_shards: u32,
 }
 
 /// The contents of the `NODE` file, one `name value` pair per line.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) cluster: u128,
     node: u64,
-    pub(crate) shards: usize,
-    store: u128,
+    pub(crate) layout: Layout,
+    pub(super) store: u128,
     incarnation: u64,
 }
 
@@ -47,7 +53,12 @@ impl Record {
             match name {
                 "cluster" => record.cluster = u128::from_str_radix(value, 16).ok()?,
                 "node" => record.node = value.parse().ok()?,
-                "shards" => record.shards = value.parse().ok()?,
+                "shards" => record.layout.shards = value.parse().ok()?,
+                // Present only during a change of the shard count. Earlier versions reject it.
+                "staged" if value == "1" => {
+                    record.layout.staged = true;
+                    continue;
+                }
                 "store" => record.store = u128::from_str_radix(value, 16).ok()?,
                 "incarnation" => record.incarnation = value.parse().ok()?,
                 _ => return None,
@@ -58,11 +69,16 @@ impl Record {
     }
 
     fn format(&self) -> String {
-        let Self { cluster, node, shards, store, incarnation } = self;
+        let Self { cluster, node, layout: Layout { shards, staged }, store, incarnation } = self;
+        let staged = if *staged { "staged 1\n" } else { "" };
         format!(
             "cluster {cluster:032x}\nnode {node}\nshards {shards}\nstore {store:032x}\n\
-             incarnation {incarnation}\n"
+             incarnation {incarnation}\n{staged}"
         )
+    }
+
+    pub(super) fn write(&self, data: &Path) -> io::Result<()> {
+        replace_atomically(data, &self.format())
     }
 
     fn owner(&self) -> String {
@@ -95,11 +111,11 @@ fn raft_node_owner(text: &str) -> Option<String> {
     }
 }
 
-/// Returns the shard count that a data directory was created with, or `None` if it has no valid
-/// identity. The count cannot change, because each shard has its own WAL.
+/// Returns the shard count of a data directory, or `None` if it has no valid identity. Starting
+/// with another [`EngineConfig::shards`] rewrites its WALs for that count.
 #[must_use]
 pub fn shards_of(data: &Path) -> Option<usize> {
-    of(data).map(|record| record.shards)
+    of(data).map(|record| record.layout.shards)
 }
 
 /// Reads the identity of a data directory, if it has a valid one.
@@ -134,7 +150,40 @@ fn keep_key_groups(config: &EngineConfig) -> Result<(), StartError> {
     }
 }
 
-/// Creates or validates the data directory, and records a new incarnation.
+/// Keeps other processes from starting on a data directory, so that none opens the shards while
+/// another changes their number. Afterwards, the locks of the WALs do that.
+pub(crate) struct StartLock(File);
+
+impl StartLock {
+    /// Waits for the lock. Returns `None` if the directory is unusable, which [`open`] reports.
+    pub(crate) fn acquire(data: &Path) -> Option<Self> {
+        let dir = File::open(data).ok()?;
+        rustix::io::retry_on_intr(|| flock(&dir, FlockOperation::LockExclusive)).ok()?;
+        Some(Self(dir))
+    }
+}
+
+impl Drop for StartLock {
+    fn drop(&mut self) {
+        // Closing would not release it while a forked child has the descriptor.
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
+/// Stores the shard count from which a new node derives its initial voters. Call it before [`open`].
+pub(crate) fn record_bootstrap(config: &EngineConfig) -> Result<(), StartError> {
+    let is_partial = config.groups.iter().any(|group| group.replicas.len() < config.nodes.len());
+    if config.join || !is_partial || config.data.join(FILE).exists() {
+        return Ok(());
+    }
+    let text = format!("{}\n", config.shards);
+    fs::create_dir_all(&config.data)
+        .and_then(|()| write_in_place(&config.data.join(BOOTSTRAP), &text))
+        .map_err(|error| StartError::Folder { path: config.data.clone(), error })
+}
+
+/// Creates or validates the data directory, brings it to the configured shard count, and records a
+/// new incarnation.
 pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
     check_data_directory(&config.data)?;
     let failed = |error| StartError::Folder { path: config.data.clone(), error };
@@ -145,7 +194,7 @@ pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
     let mut record = Record {
         cluster: config.cluster_id,
         node: config.node.0,
-        shards: config.shards,
+        layout: Layout::new(config.shards),
         store: random_id().map_err(failed)?,
         incarnation: clock,
     };
@@ -159,21 +208,19 @@ pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
                 let path = config.data.clone();
                 return Err(StartError::Foreign { path, found, expected: record.owner() });
             };
-            if before.shards != record.shards {
-                let (found, expected) = (before.shards, record.shards);
-                let path = config.data.clone();
-                return Err(StartError::Shards { path, found, expected });
-            }
+            keep_key_groups(config)?;
+            layout::change(config, before.clone())?;
             record.store = before.store;
             record.incarnation = clock.max(before.incarnation + 1);
         }
-        Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+        // This comes first, because the `NODE` file marks the directory as initialized.
+        Err(e) if e.kind() == io::ErrorKind::NotFound => keep_key_groups(config)?,
         Err(e) => return Err(failed(e)),
     }
-    // This comes first, because the `NODE` file marks the directory as initialized.
-    keep_key_groups(config)?;
-    replace_atomically(&config.data, &record.format()).map_err(failed)?;
-    Ok(Identity { store: record.store, incarnation: record.incarnation })
+    record.write(&config.data).map_err(failed)?;
+    let bootstrap = fs::read_to_string(config.data.join(BOOTSTRAP)).unwrap_or_default();
+    let bootstrap_shards = bootstrap.trim().parse().unwrap_or(0);
+    Ok(Identity { store: record.store, incarnation: record.incarnation, bootstrap_shards })
 }
 
 /// Replaces the `NODE` file so that a crash leaves either the old or the new contents.
@@ -214,8 +261,12 @@ mod tests {
 
     #[test]
     fn a_record_survives_its_text() {
-        let record = Record { cluster: 7, node: 3, shards: 2, store: 1 << 90, incarnation: 99 };
-        assert_eq!(Record::parse(&record.format()), Some(record));
+        for staged in [false, true] {
+            let layout = Layout { shards: 2, staged };
+            let record = Record { cluster: 7, node: 3, layout, store: 1 << 90, incarnation: 99 };
+            assert_eq!(record.format().lines().count(), 5 + usize::from(staged));
+            assert_eq!(Record::parse(&record.format()), Some(record));
+        }
         assert_eq!(Record::parse("node 1\n"), None);
         assert_eq!(Record::parse("garbage"), None);
     }

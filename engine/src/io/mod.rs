@@ -2,6 +2,7 @@
 
 pub(crate) mod catchup;
 pub(crate) mod identity;
+pub(crate) mod layout;
 pub(crate) mod log;
 pub(crate) mod ring;
 pub(crate) mod runtime;

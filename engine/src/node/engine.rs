@@ -40,6 +40,7 @@ pub struct EngineBuilder {
     machines: Option<Arc<MachineFactory>>,
     protocol: Option<Arc<ProtocolFactory>>,
     listeners: Vec<ClientListener>,
+    placed_by_shards: bool,
 }
 
 impl EngineBuilder {
@@ -82,19 +83,33 @@ impl EngineBuilder {
         self
     }
 
+    /// Declares that the voters in [`EngineConfig::groups`] are derived from
+    /// [`EngineConfig::shards`]. Nodes that were created with different counts would then disagree
+    /// about them, so they refuse to connect. That does not apply if every node has every group, to
+    /// a node that joins, or to a later change of the count.
+    #[must_use]
+    pub fn groups_placed_by_shard_count(self) -> Self {
+        Self { placed_by_shards: true, ..self }
+    }
+
     /// Starts the node. Returns once every shard has recovered its WAL; elections and log replay
-    /// continue in the background.
+    /// continue in the background. If the data directory has another shard count, its WALs are
+    /// rewritten first.
     ///
     /// # Errors
     /// A [`StartError`] with the cause. No shard is left running.
     pub fn start(self) -> Result<Engine, StartError> {
-        let Self { config, machines, protocol, listeners } = self;
+        let Self { config, machines, protocol, listeners, placed_by_shards } = self;
         config.validate()?;
         let machines = machines.ok_or(StartError::Config("a state machine is required"))?;
         check_memlock(config.shards)?;
         ring::probe().map_err(StartError::Uring)?;
         // Bind first, so that a port conflict leaves the data directory untouched.
         let listeners = Listeners::bind(&config, protocol, listeners)?;
+        let _lock = identity::StartLock::acquire(&config.data);
+        if placed_by_shards {
+            identity::record_bootstrap(&config)?;
+        }
         let identity = identity::open(&config)?;
         log::warn_of_known_faults(&config.data);
         let log_sync = log::resolve_sync(config.log_sync, &config.data)?;
@@ -126,7 +141,13 @@ impl Engine {
     /// Returns a builder for a node with this configuration.
     #[must_use]
     pub fn builder(config: EngineConfig) -> EngineBuilder {
-        EngineBuilder { config, machines: None, protocol: None, listeners: Vec::new() }
+        EngineBuilder {
+            config,
+            machines: None,
+            protocol: None,
+            listeners: Vec::new(),
+            placed_by_shards: false,
+        }
     }
 
     /// Returns this node's view of the cluster.

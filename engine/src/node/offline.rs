@@ -10,6 +10,7 @@ use wal::inspect::{Export, Files, InspectError};
 use crate::api::state_machine::{ApplyBatch, Replies, StateMachine};
 use crate::io::identity;
 use crate::io::identity::key_groups_of;
+use crate::io::layout::shard_dir;
 use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::snapshot::restore::restore_one;
 use crate::shard::{CATALOGUE, Catalogue, Mark, Origin};
@@ -133,8 +134,8 @@ impl OfflineNode {
     pub fn open(path: &Path) -> Result<Self, OfflineError> {
         let record = identity::of(path).ok_or_else(|| OfflineError::NoNode(path.to_owned()))?;
         let (mut cores, mut failures) = (Vec::new(), Vec::new());
-        for core in 0..record.shards {
-            match Core::open(path.join(format!("core-{core:03}"))) {
+        for core in 0..record.layout.shards {
+            match Core::open(shard_dir(path, record.layout, core)) {
                 Ok(core) => cores.push(core),
                 Err(error) if error.is_of_a_running_node() => return Err(error),
                 Err(error) => failures.push(error),

@@ -3,10 +3,12 @@
 //! In a node, the host connects a shard to io_uring, the WAL and sockets. A simulator implements
 //! [`ShardIo`] instead and runs the same code for requests, reads, persistence and apply.
 
+mod peer_shards;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
-use multi_raft::MultiRaft;
+use multi_raft::{MultiRaft, PeerShard};
 use raft_core::{
     ConfState, Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, SnapshotMeta,
     Storage, Tick,
@@ -25,6 +27,7 @@ use crate::api::view::{GroupSpec, NodeView};
 pub use super::config::{ticks_asleep, ticks_per_turn};
 pub use super::effects::Persisted;
 pub use super::forward::ForwardingError;
+pub use super::layout::{Layout, LayoutError, ShardFiles, StoredLog, change_shards};
 pub use super::mail::MailPacket;
 pub use super::membership::catalogue::{CATALOGUE, Catalogue, Origin};
 pub use super::membership::control::ControlMessage;
@@ -42,6 +45,11 @@ pub trait ShardIo {
     /// Sends a coalesced heartbeat or its reply. It may be lost, and it replaces an unsent message
     /// of the same kind.
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage);
+
+    /// Like [`ShardIo::send_to_node`], for a peer reported by [`BareShard::peer_shard_up`].
+    fn send_to_shard(&mut self, to: PeerShard, message: NodeMessage) {
+        self.send_to_node(to.node(), message);
+    }
 
     /// Appends one atomic unit to the WAL. With `restart`, the group's log is first reset to start
     /// after that entry, which a snapshot covers.
@@ -72,7 +80,8 @@ pub trait ShardIo {
     fn drop_snapshot(&mut self, group: GroupId);
 
     /// Sends a control message, to be passed to [`BareShard::noted`] on the same shard of node
-    /// `to`. It may be lost.
+    /// `to`, or with unequal shard counts to those that [`ControlMessage::is_for`] selects. It may
+    /// be lost.
     fn note(&mut self, to: NodeId, note: &ControlMessage);
 }
 
@@ -181,7 +190,7 @@ impl<S: Storage> BareShard<S> {
 
     /// Processes a coalesced heartbeat or its reply.
     pub fn step_node(&mut self, from: NodeId, message: NodeMessage) {
-        self.shard.step_node(from, message);
+        self.shard.step_node(from.into(), message);
     }
 
     /// Reports that a peer has connected. `speaks` is whether it supports coalesced heartbeats.
@@ -229,8 +238,8 @@ impl<S: Storage> BareShard<S> {
 
     /// Offers the pending forwarding bytes for each peer to `send`, until it returns false. Call it
     /// after each turn. Within one connection, bytes must not be lost, repeated or reordered.
-    pub fn flush_forwarding(&mut self, send: impl FnMut(NodeId, &[u8]) -> bool) {
-        self.shard.flush_forwarding(send);
+    pub fn flush_forwarding(&mut self, mut send: impl FnMut(NodeId, &[u8]) -> bool) {
+        self.shard.flush_forwarding(|peer, bytes| send(peer.node(), bytes));
     }
 
     /// Handles the next forwarding bytes of a peer. `unix_ms` is this node's wall clock.
@@ -367,6 +376,10 @@ impl<W: ShardIo> Effects for Bridge<'_, W> {
 
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage) {
         self.0.send_to_node(to, message);
+    }
+
+    fn send_to_shard(&mut self, to: PeerShard, message: NodeMessage) {
+        self.0.send_to_shard(to, message);
     }
 
     fn persist(

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use multi_raft::PeerShard;
 use raft_core::{
     Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, Prefetcher, SnapshotMeta,
 };
@@ -30,6 +31,11 @@ pub(crate) trait Effects {
     /// Sends a coalesced heartbeat or its reply. It may be lost, and it replaces an unsent message
     /// of the same kind.
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage);
+
+    /// Like `send_to_node`, for one of the shards of a node.
+    fn send_to_shard(&mut self, to: PeerShard, message: NodeMessage) {
+        self.send_to_node(to.node(), message);
+    }
 
     /// Appends one atomic unit to the WAL. With `restart`, the group's log is first reset to start
     /// after that entry, which a snapshot covers.
@@ -78,7 +84,7 @@ pub(crate) trait Effects {
     /// Forgets a group's snapshot. Its `Storage` must no longer report it.
     fn drop_snapshot(&mut self, group: GroupId);
 
-    /// Sends a control message to the same shard of a peer. It may be lost. Returns false if the
-    /// queue is full and the caller should retry.
+    /// Sends a control message to the shards of a peer that [`ControlMessage::is_for`] selects. It
+    /// may be lost. Returns false if the queue is full and the caller should retry.
     fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool;
 }

@@ -13,6 +13,7 @@ mod cut;
 mod deferred;
 mod effects;
 mod forward;
+pub(crate) mod layout;
 mod mail;
 mod membership;
 mod peers;
@@ -403,6 +404,10 @@ impl<S: Storage> Shard<S> {
         for (to, message) in ready.nodes.drain(..) {
             self.metrics.beats_sent.add(1);
             io.send_to_node(to, message);
+        }
+        for (to, message) in ready.peer_shards.drain(..) {
+            self.metrics.beats_sent.add(1);
+            io.send_to_shard(to, message);
         }
         for batch in &ready.messages {
             self.metrics.messages_sent.add(batch.messages.len() as u64);

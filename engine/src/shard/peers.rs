@@ -1,8 +1,24 @@
 //! Input from peers: Raft messages, connection changes and delivery reports.
 
+use multi_raft::PeerShard;
 use raft_core::{GroupId, Message, NodeId, NodeMessage, SnapshotStatus, Storage, Term};
 
-use super::Shard;
+use super::{ControlMessage, Effects, Shard};
+
+impl ControlMessage {
+    /// Returns whether this shard of the receiving node must get the message.
+    #[must_use]
+    pub fn is_for(&self, peer: PeerShard) -> bool {
+        match self {
+            Self::Nodes(_) => peer.shard() == 0,
+            Self::Load { .. } => true,
+            Self::Gone { group, .. }
+            | Self::Led { group, .. }
+            | Self::Lacks { group, .. }
+            | Self::Holds { group } => peer.holds(*group),
+        }
+    }
+}
 
 impl<S: Storage> Shard<S> {
     /// Processes a Raft message from a peer.
@@ -42,21 +58,35 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Processes a coalesced heartbeat or its reply.
-    pub(crate) fn step_node(&mut self, from: NodeId, message: NodeMessage) {
+    pub(crate) fn step_node(&mut self, from: PeerShard, message: NodeMessage) {
         self.metrics.beats_received.add(1);
-        self.raft.step_node(from, message);
+        self.raft.step_peer_shard(from, message);
     }
 
-    /// The connection to `node` is up. `coalesces` says whether it accepts coalesced heartbeats.
-    pub(crate) fn peer_up(&mut self, node: NodeId, coalesces: bool) {
-        self.raft.peer_up(node, coalesces);
+    /// Processes a control message. A load report describes only the shard that sent it.
+    pub(crate) fn receive_control(
+        &mut self,
+        from: PeerShard,
+        note: ControlMessage,
+        io: &mut impl Effects,
+    ) {
+        match note {
+            ControlMessage::Load { led, draining } => self.balance.heard(from, led, draining),
+            note => self.noted(from.node(), note, io),
+        }
     }
 
-    /// The connection to `node` is down.
-    pub(crate) fn peer_down(&mut self, node: NodeId) {
-        self.balance.lost(node);
-        self.raft.peer_down(node);
-        self.close_forwarding(node);
+    /// The connection to `peer` is up. `coalesces` says whether it accepts coalesced heartbeats.
+    pub(crate) fn peer_up(&mut self, peer: impl Into<PeerShard>, coalesces: bool) {
+        self.raft.peer_shard_up(peer.into(), coalesces);
+    }
+
+    /// The connection to `peer` is down.
+    pub(crate) fn peer_down(&mut self, peer: impl Into<PeerShard>) {
+        let peer = peer.into();
+        self.balance.lost(peer);
+        self.raft.peer_shard_down(peer);
+        self.close_forwarding(peer);
     }
 
     /// Reports that entries of `group` sent to `node` may have been lost.

@@ -38,6 +38,7 @@ impl Node {
         let cluster_id = config.cluster_id();
         let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
         let mut builder = Engine::builder(config.engine())
+            .groups_placed_by_shard_count()
             .state_machine(move |group| Box::new(machines.state_machine(group, cluster_id)))
             .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))));
         if let Some(socket) = standalone {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use engine::{GroupId, GroupSpec, NodeId, NodeView};
+use engine::{GroupId, GroupSpec, NodeId, NodeView, shard_of};
 
 use crate::kv::hash;
 use crate::slots::{Assignment, SLOTS, SlotRange, SlotSet, SlotTable};
@@ -23,7 +23,8 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     /// That of a node for the groups of this number.
     pub(crate) fn of(view: &NodeView, node: NodeId, group: GroupId) -> Self {
-        let core = if view.has_port_per_shard() { view.shard_of(group) } else { 0 };
+        let core =
+            if view.has_port_per_shard() { shard_of(group, view.shards_of(node)) } else { 0 };
         Self { node, core }
     }
 
@@ -147,10 +148,11 @@ pub(crate) fn local_slots(view: &NodeView, table: &SlotTable) -> SlotSet {
 
 /// All endpoints with their addresses.
 pub(crate) fn endpoints(view: &NodeView) -> Vec<(Endpoint, SocketAddr)> {
-    let cores = if view.has_port_per_shard() { view.shards().len() } else { 1 };
+    let cores = |node| if view.has_port_per_shard() { view.shards_of(node) } else { 1 };
     let nodes = view.nodes();
-    let endpoints =
-        nodes.iter().flat_map(|node| (0..cores).map(move |core| Endpoint { node: node.id, core }));
+    let endpoints = nodes
+        .iter()
+        .flat_map(|node| (0..cores(node.id)).map(move |core| Endpoint { node: node.id, core }));
     endpoints.filter_map(|endpoint| Some((endpoint, endpoint.addr(view)?))).collect()
 }
 

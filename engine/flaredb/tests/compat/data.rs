@@ -128,6 +128,41 @@ fn released_data_directories_open() {
     assert_membership(&cluster);
 }
 
+/// Starts the released nodes, which have two cores each, with these counts.
+fn assert_usable_with_cores(cores: [usize; 3]) {
+    let mut cluster = Cluster::prepare("release");
+    (cluster.layout.groups, cluster.layout.segment_bytes) = (4, Some(8 << 20));
+    release::unpack(cluster.data(1).parent().unwrap());
+    for node in 1..=3 {
+        assert_eq!(engine::shards_of(&cluster.data(node)), Some(2));
+        cluster.layout.cores = cores[node - 1];
+        cluster.start_node(node);
+    }
+    cluster.wait_until_ready();
+    assert_eq!([1, 2, 3].map(|node| engine::shards_of(&cluster.data(node))), cores.map(Some));
+    assert_membership(&cluster);
+    // The restart in here changes the counts again.
+    cluster.layout.cores = 2;
+    assert_usable(&mut cluster);
+    assert_membership(&cluster);
+    println!("{} released keys found with {cores:?} cores", released_content().len());
+}
+
+#[test]
+fn released_data_directories_open_with_one_core() {
+    assert_usable_with_cores([1, 1, 1]);
+}
+
+#[test]
+fn released_data_directories_open_with_three_cores() {
+    assert_usable_with_cores([3, 3, 3]);
+}
+
+#[test]
+fn released_data_directories_open_with_unequal_cores() {
+    assert_usable_with_cores([1, 2, 3]);
+}
+
 #[test]
 fn released_backup_restores() {
     let directory = fresh_folder();

@@ -9,6 +9,7 @@
 //!
 //! `leader.rs` and `follower.rs` keep the two ends of one set; this file tells the groups.
 
+mod connections;
 mod follower;
 mod leader;
 mod peer;
@@ -21,11 +22,12 @@ use raft_core::{
 };
 
 use crate::multi::{MultiRaft, Slot};
+use crate::ready::MultiReady;
 use follower::Meaning;
 use leader::Answer;
 use peer::Peer;
 
-/// Nodes with which groups are shared, at most.
+/// Peer shards with which groups are shared, at most.
 const PEERS_MAX: usize = 1024;
 /// Spreads the bits of a group and a node.
 const TURN_SPREAD: u64 = 0xD6E8_FEB8_6659_FD93;
@@ -73,29 +75,16 @@ pub(crate) struct Covers {
 }
 
 impl Covers {
-    fn place(&self, node: NodeId) -> Option<usize> {
-        self.peers.iter().position(|p| p.node == node)
-    }
-
-    fn place_or_new(&mut self, node: NodeId) -> Option<usize> {
-        let known = self.place(node);
-        if known.is_none() && self.peers.len() < PEERS_MAX {
-            self.peers.push(Peer::new(node, self.config.incarnation));
-            return Some(self.peers.len() - 1);
-        }
-        known
-    }
-
     fn is_alive(&self, peer: &Peer, now: Tick) -> bool {
         peer.leading.is_alive(now, self.config.patience_ticks)
     }
 
     fn seen(&self, slot: u32, node: NodeId) -> Option<Seen> {
-        self.place(node).and_then(|p| self.peers[p].leading.seen(slot))
+        self.peers.iter().filter(|p| p.id.node() == node).find_map(|p| p.leading.seen(slot))
     }
 
-    fn reach(&self, slot: u32, node: NodeId, now: Tick) -> Reach {
-        let Some(peer) = self.place(node).map(|p| &self.peers[p]) else {
+    fn reach(&self, slot: u32, group: GroupId, node: NodeId, now: Tick) -> Reach {
+        let Some(peer) = self.place(node, group).map(|p| &self.peers[p]) else {
             // It was never heard; when it is, it learns of the groups that sleep. One for which
             // there is no place never does.
             return if self.peers.len() < PEERS_MAX { Reach::Away } else { Reach::Awake };
@@ -112,9 +101,10 @@ impl Covers {
     }
 
     /// Whether this node and those that are connected can elect one of them.
-    pub(crate) fn is_quorum_up(&self, own: NodeId, conf: &ConfState) -> bool {
-        let is_up =
-            |node: &&NodeId| **node == own || self.peers.iter().any(|p| p.node == **node && p.up);
+    pub(crate) fn is_quorum_up(&self, own: NodeId, group: GroupId, conf: &ConfState) -> bool {
+        let is_up = |node: &&NodeId| {
+            **node == own || self.place(**node, group).is_some_and(|at| self.peers[at].up)
+        };
         [&conf.voters, &conf.voters_outgoing].into_iter().all(|voters| {
             voters.is_empty() || 2 * voters.iter().filter(is_up).count() > voters.len()
         })
@@ -146,13 +136,14 @@ impl Covers {
     }
 
     /// Takes what is to be said to other nodes.
-    pub(crate) fn take_output(&mut self, now: Tick, out: &mut Vec<(NodeId, NodeMessage)>) {
+    pub(crate) fn take_output(&mut self, now: Tick, out: &mut MultiReady) {
         let beats = std::mem::take(&mut self.beats_due);
         for peer in &mut self.peers {
-            let reply = peer.following.answer(self.config.incarnation);
-            out.extend(reply.map(|reply| (peer.node, NodeMessage::BeatReply(reply))));
+            if let Some(reply) = peer.following.answer(self.config.incarnation) {
+                out.push_beat(peer.id, NodeMessage::BeatReply(reply));
+            }
             if beats && peer.wants_beats() {
-                out.push((peer.node, NodeMessage::Beat(peer.leading.beat(now))));
+                out.push_beat(peer.id, NodeMessage::Beat(peer.leading.beat(now)));
             }
         }
     }
@@ -188,36 +179,6 @@ impl<S: Storage> MultiRaft<S> {
         self.covers = Some(Box::new(covers));
     }
 
-    /// Reports a new connection to `node`. `speaks` is whether it supports coalesced heartbeats.
-    pub fn peer_up(&mut self, node: NodeId, speaks: bool) {
-        let Some(at) = self.covers.as_mut().and_then(|c| c.place_or_new(node)) else { return };
-        let Some(covers) = &mut self.covers else { return };
-        covers.peers[at].speaks = speaks;
-        covers.peers[at].up = true;
-        if !speaks {
-            self.lose(at);
-        }
-        self.heard(at);
-    }
-
-    /// Reports that the connection to `node` was lost.
-    pub fn peer_down(&mut self, node: NodeId) {
-        let peer = self.covers.iter_mut().flat_map(|c| &mut c.peers).find(|p| p.node == node);
-        if let Some(peer) = peer {
-            peer.up = false;
-        }
-    }
-
-    /// Processes a coalesced heartbeat or its reply. Late, duplicate and invalid messages are
-    /// harmless.
-    pub fn step_node(&mut self, from: NodeId, message: NodeMessage) {
-        let Some(at) = self.covers.as_mut().and_then(|c| c.place_or_new(from)) else { return };
-        match message {
-            NodeMessage::Beat(beat) => self.on_beat(at, &beat),
-            NodeMessage::BeatReply(reply) => self.on_beat_reply(at, &reply),
-        }
-    }
-
     /// Returns the number of quiesced `(followers, leaders)`. Scans all groups.
     #[must_use]
     pub fn quiet_groups(&self) -> (usize, usize) {
@@ -230,7 +191,8 @@ impl<S: Storage> MultiRaft<S> {
     /// A peer answered a heartbeat of a group led here: it may be covered from now on.
     pub(crate) fn heartbeat_answered(&mut self, group: GroupId, from: NodeId) {
         let Some(slot) = self.router.slot(group) else { return };
-        let Some(at) = self.covers.as_mut().and_then(|c| c.place_or_new(from)) else { return };
+        let place = |c: &mut Covers| c.place(from, group).or_else(|| c.place_or_new(from.into()));
+        let Some(at) = self.covers.as_deref_mut().and_then(place) else { return };
         self.heard(at);
         let Some(covers) = &mut self.covers else { return };
         let Slot { core: Some(core), cover, .. } = &mut self.slots[slot as usize] else { return };
@@ -250,17 +212,19 @@ impl<S: Storage> MultiRaft<S> {
     fn try_sleep(&mut self, slot: u32) {
         let now = self.now();
         let Some(covers) = &mut self.covers else { return };
-        let Slot { core: Some(core), cover, .. } = &mut self.slots[slot as usize] else { return };
+        let Slot { group, core: Some(core), cover, .. } = &mut self.slots[slot as usize] else {
+            return;
+        };
         if matches!(cover, Cover::Leads { .. })
             && !core.sleeps()
-            && core.try_sleep(|node| covers.reach(slot, node, now))
+            && core.try_sleep(|node| covers.reach(slot, *group, node, now))
         {
             core.share_conf(&mut self.confs);
             self.timers.cancel(slot);
             let patience = covers.config.patience_ticks;
-            for peer in &mut covers.peers {
+            for peer in covers.peers.iter_mut().filter(|p| p.id.holds(*group)) {
                 peer.missed |=
-                    !peer.leading.is_alive(now, patience) && core.conf().contains(peer.node);
+                    !peer.leading.is_alive(now, patience) && core.conf().contains(peer.id.node());
             }
         }
     }
@@ -272,11 +236,14 @@ impl<S: Storage> MultiRaft<S> {
         let was_alive = covers.is_alive(&covers.peers[at], now);
         covers.peers[at].leading.hear(now);
         if !was_alive {
-            let node = covers.peers[at].node;
+            let id = covers.peers[at].id;
             let leading = &covers.peers[at].leading;
             let needs = |slot: &u32| {
-                let Some(core) = &self.slots[*slot as usize].core else { return false };
-                core.sleeps() && !leading.is_member(*slot) && core.conf().contains(node)
+                let Slot { group, core: Some(core), .. } = &self.slots[*slot as usize] else {
+                    return false;
+                };
+                let is_shared = id.holds(*group) && core.conf().contains(id.node());
+                core.sleeps() && !leading.is_member(*slot) && is_shared
             };
             let returns: Vec<u32> = (0..self.slots.len() as u32).filter(needs).collect();
             let ticks = covers.config.patience_ticks.max(1) as usize;
@@ -314,16 +281,16 @@ impl<S: Storage> MultiRaft<S> {
     fn hang(&mut self, at: usize, group: GroupId, term: Term) {
         let slot = self.router.slot(group);
         let Some(covers) = &mut self.covers else { return };
-        let Peer { node, following, .. } = &mut covers.peers[at];
+        let Peer { id, following, .. } = &mut covers.peers[at];
         following.drop(group);
         let Some(slot) = slot.filter(|slot| !self.slots[*slot as usize].stopped) else {
             return following.leave(group);
         };
         let Slot { core: Some(core), cover, .. } = &mut self.slots[slot as usize] else { return };
-        if *cover == Cover::None && core.can_hang(*node, term) {
+        if *cover == Cover::None && core.can_hang(id.node(), term) {
             core.handle_time(self.now);
             // Time may have ended the patience of this replica.
-            if core.can_hang(*node, term) {
+            if core.can_hang(id.node(), term) {
                 following.hanging += 1;
                 core.hang();
                 core.shrink_to_fit();
@@ -373,7 +340,7 @@ impl<S: Storage> MultiRaft<S> {
             _ => false,
         };
         let slots: Vec<u32> = (0..self.slots.len() as u32).filter(hangs).collect();
-        let Some(lost) = self.covers.as_ref().map(|c| c.peers[at].node) else { return };
+        let Some(lost) = self.covers.as_ref().map(|c| c.peers[at].id.node()) else { return };
         for slot in slots {
             let turn = self.turn(slot, lost);
             self.unhang(slot, turn);
@@ -461,8 +428,8 @@ impl<S: Storage> MultiRaft<S> {
                 }
             }
             Cover::Hangs { peer, term } => {
-                let Peer { node, following, .. } = &mut covers.peers[peer as usize];
-                if stopped || !core.follows(*node, term) {
+                let Peer { id, following, .. } = &mut covers.peers[peer as usize];
+                if stopped || !core.follows(id.node(), term) {
                     *cover = Cover::None;
                     following.hanging -= 1;
                     following.leave(group);

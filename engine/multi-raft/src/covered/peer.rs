@@ -1,14 +1,18 @@
-//! What is shared with one other node.
+//! What is shared with one shard of another node.
 
 use raft_core::NodeId;
 
 use super::follower::Following;
 use super::leader::Leading;
+use crate::peer_shard::PeerShard;
 
-/// Both sets shared with one other node.
+/// No node has this ID.
+const VACANT: NodeId = NodeId(0);
+
+/// Both sets shared with one peer shard.
 #[derive(Debug)]
 pub(super) struct Peer {
-    pub(super) node: NodeId,
+    pub(super) id: PeerShard,
     /// It understands beats.
     pub(super) speaks: bool,
     /// A connection to it stands.
@@ -25,9 +29,9 @@ pub(super) struct Peer {
 
 impl Peer {
     /// A node that nothing is known of, for a run with this incarnation.
-    pub(super) fn new(node: NodeId, incarnation: u64) -> Self {
+    pub(super) fn new(id: PeerShard, incarnation: u64) -> Self {
         Self {
-            node,
+            id,
             speaks: false,
             up: false,
             leading: Leading::new(incarnation),
@@ -36,6 +40,19 @@ impl Peer {
             returns_at_once: 0,
             missed: false,
         }
+    }
+
+    pub(super) fn is(&self, id: PeerShard) -> bool {
+        self.id == id
+    }
+
+    /// Frees this place for another peer. Groups refer to peers by place, so it is not removed.
+    pub(super) fn vacate(&mut self) {
+        *self = Self::new(VACANT.into(), 0);
+    }
+
+    pub(super) fn is_vacant(&self) -> bool {
+        self.id.node() == VACANT
     }
 
     /// Whether beats are for anybody: for the groups of the set, or to hear whether a node lives

@@ -15,6 +15,7 @@ use sim::{CutPlant, MessagingPlant, Plant, ReshardPlant, Scenario, TransactionPl
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {
     Base(Plant),
+    Cores(sim::CoresPlant),
     Messaging(MessagingPlant),
     Reshard(ReshardPlant),
     Cut(CutPlant),
@@ -25,6 +26,7 @@ impl Bug {
     fn seeds(self) -> u64 {
         match self {
             Self::Base(plant) => plant.seeds(),
+            Self::Cores(_) => sim::CORES_PLANT_SEEDS,
             Self::Messaging(plant) => plant.seeds(),
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,
@@ -36,7 +38,7 @@ impl Bug {
             // The bugs in transactions follow those in handoffs.
             Self::Reshard(plant) => plant > ReshardPlant::NewGroupOwnsAllSlots,
             Self::Transaction(_) => true,
-            Self::Base(_) | Self::Messaging(_) | Self::Cut(_) => false,
+            Self::Base(_) | Self::Cores(_) | Self::Messaging(_) | Self::Cut(_) => false,
         }
     }
 }
@@ -47,6 +49,8 @@ impl ValueEnum for Bug {
             let messaging = MessagingPlant::value_variants().iter().copied().map(Bug::Messaging);
             let reshard = ReshardPlant::value_variants().iter().copied().map(Bug::Reshard);
             let base = Plant::value_variants().iter().copied().map(Bug::Base);
+            let base =
+                base.chain(sim::CoresPlant::value_variants().iter().copied().map(Bug::Cores));
             let cuts = CutPlant::value_variants().iter().copied().map(Bug::Cut);
             let stamps = TransactionPlant::value_variants().iter().copied().map(Bug::Transaction);
             base.chain(messaging).chain(reshard).chain(cuts).chain(stamps).collect()
@@ -57,6 +61,7 @@ impl ValueEnum for Bug {
     fn to_possible_value(&self) -> Option<PossibleValue> {
         match self {
             Self::Base(plant) => plant.to_possible_value(),
+            Self::Cores(plant) => plant.to_possible_value(),
             Self::Messaging(plant) => plant.to_possible_value(),
             Self::Cut(plant) => plant.to_possible_value(),
             Self::Transaction(plant) => plant.to_possible_value(),
@@ -73,6 +78,7 @@ fn name(plant: impl ValueEnum) -> String {
 pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
     match bug {
         Some(Bug::Base(plant)) => scenario.options.plant = Some(plant),
+        Some(Bug::Cores(plant)) => scenario.cores_plant = Some(plant),
         Some(Bug::Messaging(plant)) => scenario.messaging_plant = Some(plant),
         Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),

@@ -47,6 +47,7 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
     let sound = Scenario::from(Options { leases, ..Options::default() })
         .with_messaging(matches!(plant, Bug::Messaging(_)))
         .with_reshard(matches!(plant, Bug::Reshard(_)))
+        .with_cores(matches!(plant, Bug::Cores(_)))
         .with_cuts(matches!(plant, Bug::Cut(_)))
         .with_transactions(plant.needs_transactions());
     let faulty = planted(sound, Some(plant));

@@ -40,6 +40,10 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     let mut how = plant.map(|name| format!(" --plant {name}")).unwrap_or_default();
     how += if scenario.messaging { " --messaging" } else { "" };
     how += if scenario.reshard { " --reshard" } else { "" };
+    how += if scenario.cores { " --cores" } else { "" };
+    if let Some(plant) = scenario.cores_plant {
+        how += &format!(" --plant {}", name(plant));
+    }
     how += if scenario.cuts { " --cuts" } else { "" };
     how += if scenario.transactions { " --transactions" } else { "" };
     how += if given.members { " --members" } else { "" };

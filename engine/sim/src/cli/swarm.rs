@@ -38,6 +38,7 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     let options = Options { beyond, members, leases, ..Options::default() };
     let scenario =
         Scenario::from(options).with_messaging(many.messaging).with_transactions(many.transactions);
+    let scenario = scenario.with_cores(many.cores && !beyond);
     let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();
     all(&wanted, many.jobs, many.once)

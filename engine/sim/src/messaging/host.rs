@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use engine::bare::{MailPacket, RequestOptions};
 use engine::{GroupId, NodeId, Op, Outcome, RequestError};
+use multi_raft::PeerShard;
 use net::{Bulk, FORWARDING_TAG, NOTE_BYTES_MAX};
 use raft_core::{RaftCore, Role};
 
@@ -52,9 +53,12 @@ pub(crate) struct Submission {
 pub(crate) type StaleReplies = BTreeMap<(NodeId, Vec<u8>), Vec<u8>>;
 
 impl Host {
-    fn push_forwarding(&mut self, peer: NodeId, bytes: &[u8]) {
+    fn push_forwarding(&mut self, peer: PeerShard, bytes: &[u8]) {
         for chunk in bytes.chunks(NOTE_BYTES_MAX - 1) {
-            self.lanes.push_bulk(peer, &Bulk::Note([&[FORWARDING_TAG], chunk].concat().into()));
+            self.lanes.push_bulk(
+                |to| to == peer,
+                &Bulk::Note([&[FORWARDING_TAG], chunk].concat().into()),
+            );
         }
     }
 }
@@ -121,14 +125,15 @@ impl Cluster {
     pub(crate) fn receive_forwarding(
         &mut self,
         host: &mut Host,
-        from: NodeId,
+        from: PeerShard,
         bytes: &[u8],
         effect: &mut Effect,
     ) {
         let (own, unix_ms) = (host.view.node(), host.clock_ms.get());
         let received = with_shard(host, own, self.plant, effect, |shard, io| {
-            shard.receive_forwarding(from, bytes, unix_ms, io)
+            shard.receive_stream(from, bytes, unix_ms, io)
         });
+        let from = from.node();
         self.hold(received.map_err(|error| format!("Whole Frames: {error} from node {from}")));
     }
 
@@ -142,8 +147,8 @@ impl Cluster {
         }
         let keeps_replies = self.has_planted(MessagingPlant::ReplyAcrossReconnect);
         let Some(host) = &mut self.nodes[place].host else { return };
-        let mut streams = BTreeMap::<NodeId, Vec<u8>>::new();
-        host.shard.flush_forwarding(|peer, bytes| {
+        let mut streams = BTreeMap::<PeerShard, Vec<u8>>::new();
+        host.shard.flush_streams(|peer, bytes| {
             let has_room = host.lanes.has_room(peer, &self.network);
             if has_room {
                 streams.entry(peer).or_default().extend_from_slice(bytes);
@@ -155,7 +160,7 @@ impl Cluster {
                 match record[KIND_OFFSET] {
                     KIND_REPLY if keeps_replies => {
                         // Only a restarted origin reuses an ID.
-                        let key = (peer, record[GROUP_OFFSET..RECORD_HEADER_BYTES].to_vec());
+                        let key = (peer.node(), record[GROUP_OFFSET..RECORD_HEADER_BYTES].to_vec());
                         if let Some(stale) = host.stale_replies.insert(key, record.to_vec()) {
                             host.push_forwarding(peer, &stale);
                         }

@@ -43,7 +43,7 @@ impl Cluster {
 
     /// A shard dies. Writes under way may be torn.
     fn kill_shard(&mut self, place: usize) {
-        let shards = self.plan.shards;
+        let shards = self.plan.shards_of(place);
         let shard = &mut self.nodes[place];
         let Some(host) = shard.host.take() else { return };
         (shard.dies, shard.turn_at, shard.write_fails) = (None, None, false);

@@ -113,7 +113,7 @@ impl Cluster {
             return Some(*id);
         }
         let server = Arc::clone(&self.reshard.context(node)?.server);
-        let (id, shard) = (self.reshard.next_id(), self.rng.place(self.plan.shards));
+        let (id, shard) = (self.reshard.next_id(), self.rng.place(self.plan.shards_of(node)));
         let info = ConnectionInfo { id, peer: client_addr(NodeId(0)), shard };
         let protocol = match peer {
             Peer::Transactions(client) if is_standalone(client) => {

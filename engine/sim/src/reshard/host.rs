@@ -107,10 +107,11 @@ impl Cluster {
             clients_max: 100,
             groups: self.plan.groups as usize,
             replicas: self.plan.replicas,
-            shards: self.plan.shards,
+            shards: self.plan.shards_of(node),
             tuning: [("readonly-staleness-max".to_owned(), plan.staleness_ms as i64)].into(),
         });
-        let (process, view) = (self.reshard.next_id(), new_view(self.nodes[node].id(), &self.plan));
+        let view = new_view(self.nodes[node].id(), &self.plan.of_node(node));
+        let process = self.reshard.next_id();
         let (maintenance, ownership) = (Maintenance::default(), Rc::clone(&self.reshard.ownership));
         let context = NodeContext { process, server, view, maintenance, ownership };
         self.reshard.servers.running.insert(node, context);

@@ -109,7 +109,7 @@ impl Cluster {
 
     /// Creates a group with a new number, or the next generation of a destroyed one.
     fn create_group(&mut self) {
-        let is_running = self.nodes.iter().all(|node| node.host.is_some());
+        let is_running = self.nodes.iter().all(|n| n.host.is_some() || !self.plan.uses(n));
         let is_reusable = |group: &GroupId| {
             group.number() > self.plan.groups
                 && !self.lives.living.contains_key(&group.number())

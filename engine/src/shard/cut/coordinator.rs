@@ -12,7 +12,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft_core::{GroupId, LogId, NodeId, Storage, Tick};
 
-use crate::api::cut::{Cut, CutError, CutGroup, CutRequest, ReplicaReport, TakeOptions, address};
+use crate::api::cut::{
+    Cut, CutError, CutGroup, CutRequest, MODULUS_MAX, ReplicaReport, TakeOptions, address,
+};
 use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
 use crate::shard::mail::MailPacket;
@@ -102,7 +104,22 @@ impl<S: Storage> Shard<S> {
 
     fn all_shards(&self) -> Vec<Participant> {
         let nodes = self.view.nodes();
-        nodes.iter().flat_map(|node| (0..self.shards as usize).map(|s| (node.id, s))).collect()
+        let of_node = |id: NodeId| (0..self.view.shards_of(id)).map(move |shard| (id, shard));
+        nodes.iter().flat_map(|node| of_node(node.id)).collect()
+    }
+
+    /// Returns a multiple of every node's shard count. An address that equals a group's number
+    /// modulo this value names the group's shard on all nodes.
+    fn address_modulus(&self) -> usize {
+        let nodes = self.view.nodes();
+        let counts = nodes.iter().map(|node| self.view.shards_of(node.id));
+        counts.fold(self.shards as usize, |all, shards| {
+            let mut multiples = (1..=shards).map(|factor| all * factor);
+            multiples
+                .find(|multiple| multiple % shards == 0)
+                .filter(|m| *m <= MODULUS_MAX)
+                .unwrap_or(all)
+        })
     }
 
     /// Returns the receivers by ticket.
@@ -111,11 +128,11 @@ impl<S: Storage> Shard<S> {
         to: &[Participant],
         request: CutRequest,
     ) -> BTreeMap<u64, Participant> {
-        let (coordinator, shards) = (&mut self.cuts.coordinator, self.shards as usize);
+        let (coordinator, view) = (&mut self.cuts.coordinator, &self.view);
         let send = |&(node, shard): &Participant| {
             coordinator.last_ticket += 1;
             let ticket = TICKET_FLAG | coordinator.last_ticket;
-            let (group, command) = (address(shard, shards), request.encode(node));
+            let (group, command) = (address(shard, view.shards_of(node)), request.encode(node));
             coordinator.outgoing.push_back(MailPacket { ticket, group, command });
             (ticket, (node, shard))
         };
@@ -211,7 +228,7 @@ impl<S: Storage> Shard<S> {
         if result.is_err() {
             self.pin_everywhere(attempt.cut, false);
         }
-        let cut = result.map(|groups| Cut::new(attempt.cut, self.shards as usize, groups));
+        let cut = result.map(|groups| Cut::new(attempt.cut, self.address_modulus(), groups));
         self.reply(attempt.caller, Ok(Cut::encode(&cut)), io);
     }
 }

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 use std::mem::discriminant;
 
 use bytes::BytesMut;
-use raft_core::{NodeId, Storage};
+use multi_raft::PeerShard;
+use raft_core::{GroupId, NodeId, Storage};
 
 use self::origin::Origin;
 use self::relay::Relays;
@@ -53,7 +54,7 @@ impl Link {
 #[derive(Debug, Default)]
 pub(super) struct Forwarding {
     /// The connected peers. A peer whose version cannot forward has no link.
-    links: BTreeMap<NodeId, Option<Link>>,
+    links: BTreeMap<PeerShard, Option<Link>>,
     sessions: u32,
     /// The node is shutting down, and refuses the requests of other nodes.
     refusing: bool,
@@ -66,14 +67,27 @@ impl Forwarding {
         self.links.values_mut().flatten().find(|link| link.session == session)
     }
 
-    fn link(&mut self, node: NodeId) -> Option<&mut Link> {
-        self.links.get_mut(&node)?.as_mut()
+    fn link(&mut self, peer: PeerShard) -> Option<&mut Link> {
+        self.links.get_mut(&peer)?.as_mut()
+    }
+
+    /// The link that carries the requests of `group` to `node`.
+    fn link_to(&mut self, node: NodeId, group: GroupId) -> Option<&mut Link> {
+        let mut from_node = self.links.range_mut(PeerShard::from(node)..);
+        from_node.find(|(peer, _)| peer.serves(node, group))?.1.as_mut()
+    }
+
+    /// The nodes that are connected for `group`, and whether each can forward.
+    fn peers_for(&self, group: GroupId) -> impl Iterator<Item = (NodeId, bool)> + Clone {
+        let holders = self.links.iter().filter(move |(peer, _)| peer.holds(group));
+        holders.map(|(peer, link)| (peer.node(), link.is_some()))
     }
 }
 
 impl<S: Storage> Shard<S> {
     /// A new connection to `node` is up. `supported` says whether the peer can forward.
-    pub(crate) fn open_forwarding(&mut self, node: NodeId, supported: bool) {
+    pub(crate) fn open_forwarding(&mut self, node: impl Into<PeerShard>, supported: bool) {
+        let node = node.into();
         self.close_forwarding(node);
         let session = self.forwarding.sessions.checked_add(1).unwrap_or(LOCAL_SESSION + 1);
         self.forwarding.sessions = session;
@@ -81,7 +95,7 @@ impl<S: Storage> Shard<S> {
         self.forwarding.links.insert(node, supported.then_some(link));
     }
 
-    pub(super) fn close_forwarding(&mut self, node: NodeId) {
+    pub(super) fn close_forwarding(&mut self, node: PeerShard) {
         if let Some(link) = self.forwarding.links.remove(&node).flatten() {
             self.forwarding.origin.peer_lost(node);
             self.forwarding.relays.peer_lost(node);
@@ -90,7 +104,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Offers the pending bytes for each peer to `send`, until it returns false.
-    pub(crate) fn flush_forwarding(&mut self, mut send: impl FnMut(NodeId, &[u8]) -> bool) {
+    pub(crate) fn flush_forwarding(&mut self, mut send: impl FnMut(PeerShard, &[u8]) -> bool) {
         for (node, link) in &mut self.forwarding.links {
             let Some(Link { output, .. }) = link else { continue };
             let chunks = output.chunks(CHUNK_BYTES).take_while(|chunk| send(*node, chunk));
@@ -102,17 +116,18 @@ impl<S: Storage> Shard<S> {
     /// Handles the next bytes of a peer's stream. `unix_ms` is this node's wall clock.
     pub(crate) fn receive_forwarding(
         &mut self,
-        node: NodeId,
+        node: impl Into<PeerShard>,
         bytes: &[u8],
         unix_ms: u64,
         io: &mut impl Effects,
     ) -> Result<(), ForwardingError> {
+        let node = node.into();
         self.receive_records(node, bytes, unix_ms, io).inspect_err(|_| self.close_forwarding(node))
     }
 
     fn receive_records(
         &mut self,
-        node: NodeId,
+        node: PeerShard,
         bytes: &[u8],
         unix_ms: u64,
         io: &mut impl Effects,
@@ -177,7 +192,8 @@ impl<S: Storage> Shard<S> {
     /// Fills the output for `node` until `room` bytes are left below the limit.
     #[cfg(test)]
     pub(super) fn fill_forwarding_output(&mut self, node: NodeId, room: usize) {
-        self.forwarding.link(node).unwrap().output = BytesMut::zeroed(OUTPUT_BYTES_MAX - room);
+        let link = self.forwarding.link(node.into()).unwrap();
+        link.output = BytesMut::zeroed(OUTPUT_BYTES_MAX - room);
     }
 
     /// Whether the connection that carried a request still exists.

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
@@ -112,14 +113,14 @@ impl Origin {
         self.deferred.values().next().map(|oldest| oldest.lost_at)
     }
 
-    /// The outcomes that `node` still owes are lost.
-    pub(super) fn peer_lost(&mut self, node: NodeId) {
+    /// The outcomes that `peer` still owes are lost.
+    pub(super) fn peer_lost(&mut self, peer: PeerShard) {
         for (group, stream) in &mut self.streams {
-            if stream.receiver == node {
+            if peer.serves(stream.receiver, *group) {
                 stream.abandon(*group, &mut self.outcomes);
             }
         }
-        self.abandon_deferred(|detached| detached.receiver == node);
+        self.abandon_deferred(|detached| peer.serves(detached.receiver, detached.group));
     }
 
     fn schedule(&mut self, group: GroupId, at: Tick) {
@@ -358,7 +359,7 @@ impl<S: Storage> Shard<S> {
             // The last receiver merely had no replica.
             RequestError::UnknownGroup(_) if self.view.with_group(group, exists) == Some(true) => {
                 leader
-                    .filter(|leader| self.forwarding.links.contains_key(leader))
+                    .filter(|leader| self.forwarding.peers_for(group).any(|(id, _)| id == *leader))
                     .map_or(RequestError::NoLeader, |leader| RequestError::NotLeader { leader })
             }
             error => error,
@@ -366,11 +367,11 @@ impl<S: Storage> Shard<S> {
         let is_final = match error {
             // The leader runs a version without forwarding.
             RequestError::NotLeader { leader } => {
-                matches!(self.forwarding.links.get(&leader), Some(None))
+                self.forwarding.peers_for(group).any(|peer| peer == (leader, false))
             }
             RequestError::UnknownGroup(_) => {
                 // Every reachable node was asked.
-                stream.failures > 2 * self.forwarding.links.len() as u64 + 1
+                stream.failures > 2 * self.forwarding.peers_for(group).count() as u64 + 1
             }
             _ => false,
         };
@@ -391,8 +392,8 @@ impl<S: Storage> Shard<S> {
     /// hint, which may be stale, and a search. A local voter learns the leader by itself; without
     /// one, the search asks each reachable node in turn.
     fn choose_receiver(&self, group: GroupId, stream: &Stream) -> NodeId {
-        let peers = self.forwarding.links.iter().filter(|(_, link)| link.is_some());
-        let nodes = [self.node].into_iter().chain(peers.map(|(node, _)| *node));
+        let peers = self.forwarding.peers_for(group).filter(|(_, forwards)| *forwards);
+        let nodes = [self.node].into_iter().chain(peers.map(|(node, _)| node));
         let hint = match stream.error {
             Some(RequestError::NotLeader { leader }) => Some(leader),
             Some(RequestError::Busy { .. } | RequestError::Replaying) => Some(stream.receiver),
@@ -407,7 +408,7 @@ impl<S: Storage> Shard<S> {
 
     fn send_waiting(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {
         let (node, Some(pipeline)) = (stream.receiver, stream.round) else { return };
-        while !self.forwarding.link(node).is_some_and(|link| link.is_congested()) {
+        while !self.forwarding.link_to(node, group).is_some_and(|link| link.is_congested()) {
             let Some(mut request) = stream.waiting.pop_front() else { return };
             if let Some(error) = self.pipelines.fence(group, &request.reply_to) {
                 self.finish_forwarded(group, request, Err(error), io);
@@ -423,7 +424,7 @@ impl<S: Storage> Shard<S> {
                 lost_at: self.after_timeouts(ATTEMPT_TIMEOUTS),
                 request,
             });
-            if let Some(link) = self.forwarding.link(node) {
+            if let Some(link) = self.forwarding.link_to(node, group) {
                 Record { group, id, body: Body::Request { op, pipeline, follows } }
                     .encode(&mut link.output);
                 self.metrics.messaging().forwarded_sent.add(1);

@@ -1,10 +1,11 @@
-//! Relays a request for a shard address to the same shard of one given node.
+//! Relays a request for a shard address to that shard of one given node.
 //!
 //! Unlike a forwarded request, it is sent once and has no order relative to others.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::wire::{Body, Record};
@@ -19,7 +20,7 @@ const REPLY_TIMEOUTS: u64 = 2;
 /// The relayed requests that have no outcome yet, by ID, with their receiver and deadline.
 #[derive(Debug, Default)]
 pub(super) struct Relays {
-    pending: BTreeMap<u64, (NodeId, Tick, ReplyTo)>,
+    pending: BTreeMap<u64, ((NodeId, GroupId), Tick, ReplyTo)>,
     last_id: u64,
 }
 
@@ -28,8 +29,9 @@ impl Relays {
         self.pending.values().map(|(_, deadline, _)| *deadline).min()
     }
 
-    pub(super) fn peer_lost(&mut self, lost: NodeId) {
-        for (_, deadline, _) in self.pending.values_mut().filter(|(node, ..)| *node == lost) {
+    pub(super) fn peer_lost(&mut self, lost: PeerShard) {
+        let pending = self.pending.values_mut();
+        for (_, deadline, _) in pending.filter(|((node, to), ..)| lost.serves(*node, *to)) {
             *deadline = Tick(0);
         }
     }
@@ -47,7 +49,8 @@ impl<S: Storage> Shard<S> {
         let (id, deadline) =
             (self.forwarding.relays.last_id + 1, self.after_timeouts(REPLY_TIMEOUTS));
         // A request makes one hop.
-        let link = self.forwarding.link(node).filter(|_| !matches!(to, ReplyTo::Forwarded(_)));
+        let link =
+            self.forwarding.link_to(node, address).filter(|_| !matches!(to, ReplyTo::Forwarded(_)));
         let Some(link) = link.filter(|link| !link.is_congested()) else {
             return self.reply(to, Err(RequestError::Stopped), io);
         };
@@ -55,7 +58,7 @@ impl<S: Storage> Shard<S> {
             Body::Request { op: Op::Read(request), pipeline: PipelineId::FIRST, follows: false };
         Record { group: address, id, body }.encode(&mut link.output);
         self.forwarding.relays.last_id = id;
-        self.forwarding.relays.pending.insert(id, (node, deadline, to));
+        self.forwarding.relays.pending.insert(id, ((node, address), deadline, to));
     }
 
     pub(super) fn finish_relay(&mut self, id: u64, outcome: Outcome, io: &mut impl Effects) {
@@ -74,6 +77,6 @@ impl<S: Storage> Shard<S> {
 
     /// A connected peer whose version has no forwarding stream, if there is one.
     pub(in crate::shard) fn peer_without_forwarding(&self) -> Option<NodeId> {
-        self.forwarding.links.iter().find(|(_, link)| link.is_none()).map(|(node, _)| *node)
+        self.forwarding.links.iter().find(|(_, link)| link.is_none()).map(|(peer, _)| peer.node())
     }
 }

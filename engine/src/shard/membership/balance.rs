@@ -4,9 +4,12 @@
 //!
 //! The counts are those that peers report. Peers that connected recently, lag or are draining
 //! receive no groups. The thresholds prevent oscillation and elections of little benefit.
+//!
+//! Shards are compared, not nodes, so a node with more shards leads more groups.
 
 use std::collections::BTreeMap;
 
+use multi_raft::PeerShard;
 use raft_core::{GroupId, Index, NodeId, RaftCore, Storage, Tick};
 
 use super::control::ControlMessage;
@@ -20,7 +23,7 @@ const DRAIN_TRANSFERS_MAX: u64 = 512;
 /// Ticks between rounds while draining, and between load reports.
 const SHORT_TICKS: u64 = 5;
 
-/// The load reported by the same shard of a peer.
+/// The load reported by a shard of a peer.
 #[derive(Clone, Copy, Debug)]
 struct Load {
     led: u64,
@@ -32,7 +35,7 @@ struct Load {
 /// The state of the leader balancer.
 #[derive(Debug)]
 pub(crate) struct Balance {
-    peers: BTreeMap<NodeId, Load>,
+    peers: BTreeMap<PeerShard, Load>,
     now: Tick,
     /// The time of the next round.
     next: Tick,
@@ -60,7 +63,8 @@ impl Balance {
         }
     }
 
-    pub(in crate::shard) fn heard(&mut self, from: NodeId, led: u64, draining: bool) {
+    pub(in crate::shard) fn heard(&mut self, from: impl Into<PeerShard>, led: u64, draining: bool) {
+        let from = from.into();
         // A peer that stops draining counts as newly connected.
         let known = self.peers.get(&from).filter(|load| draining || !load.draining);
         let since = known.map_or(self.now, |load| load.since);
@@ -69,12 +73,19 @@ impl Balance {
 
     /// Whether the node's last report said that it is draining.
     pub(super) fn is_draining(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|load| load.draining)
+        self.peers.iter().any(|(peer, load)| peer.node() == node && load.draining)
+    }
+
+    /// Returns the connected shard of `node` that holds `group`, with its load.
+    fn load_of(&self, node: NodeId, group: GroupId) -> Option<(PeerShard, Load)> {
+        let from_node = self.peers.range(PeerShard::from(node)..);
+        let mut of_node = from_node.take_while(|(peer, _)| peer.node() == node);
+        of_node.find(|(peer, _)| peer.holds(group)).map(|(peer, load)| (*peer, *load))
     }
 
     /// Forgets the load of a disconnected peer.
-    pub(crate) fn lost(&mut self, node: NodeId) {
-        self.peers.remove(&node);
+    pub(crate) fn lost(&mut self, peer: impl Into<PeerShard>) {
+        self.peers.remove(&peer.into());
     }
 
     /// Whether a peer has been available long enough to receive groups.
@@ -82,9 +93,11 @@ impl Balance {
         self.now.0 >= load.since.0 + 4 * self.interval
     }
 
-    /// Returns the peer that should receive groups, and how many.
-    fn least_loaded(&self, led: u64) -> Option<(NodeId, u64)> {
-        let takers = self.peers.iter().filter(|(_, l)| !l.draining && self.is_settled(l));
+    /// Returns the peer that should receive groups, and how many. The `skipped` ones can take none.
+    fn least_loaded(&self, led: u64, skipped: &[PeerShard]) -> Option<(PeerShard, u64)> {
+        let takers = self.peers.iter().filter(|(peer, load)| {
+            !load.draining && self.is_settled(load) && !skipped.contains(peer)
+        });
         let (node, load) = takers.min_by_key(|(node, load)| (load.led, **node))?;
         let more = led.checked_sub(load.led).filter(|more| *more >= uneven_from(led))?;
         Some((*node, (more / 2).clamp(1, TRANSFERS_MAX.max(led / 128))))
@@ -112,18 +125,22 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Tells a newly connected peer this shard's load, leaderships and destroyed groups.
-    pub(crate) fn greet(&mut self, node: NodeId) {
-        self.balance.lost(node);
+    pub(crate) fn greet(&mut self, peer: impl Into<PeerShard>) {
+        let peer = peer.into();
+        let node = peer.node();
+        self.balance.lost(peer);
         // The peer's earlier membership checks may concern a previous replica.
-        self.membership.asked.retain(|(_, from), _| *from != node);
+        self.membership.asked.retain(|(group, from), _| !peer.serves(*from, *group));
         let (led, draining) = (self.led, self.avoids_leading());
         self.membership.send(node, ControlMessage::Load { led, draining });
         let untold = self.replicas().filter(|r| r.leading && !self.voters(r.id).contains(&node));
-        for group in untold.map(|r| r.id).collect::<Vec<_>>() {
+        for group in untold.map(|r| r.id).filter(|id| peer.holds(*id)).collect::<Vec<_>>() {
             self.announce_leader(group, Some(node));
         }
         // A replica that never campaigns would not ask, and neither would a node without one.
-        for group in self.raft.tombstones().filter(|t| t.gone).map(|t| t.group) {
+        for group in
+            self.raft.tombstones().filter(|t| t.gone && peer.holds(t.group)).map(|t| t.group)
+        {
             self.membership.send(node, ControlMessage::Gone { group, epoch: Index(0), gone: true });
         }
     }
@@ -146,18 +163,26 @@ impl<S: Storage> Shard<S> {
         let pause = if state.1 { SHORT_TICKS } else { self.balance.interval };
         self.balance.next = Tick(now.0 + pause);
         if state.1 {
-            self.transfer_all();
-        } else if let Some((node, count)) = self.balance.least_loaded(state.0) {
-            self.transfer_to(node, count);
+            return self.transfer_all();
+        }
+        // A peer shard that shares only some of this shard's groups may have none that it leads.
+        let mut skipped = Vec::new();
+        while let Some((peer, count)) = self.balance.least_loaded(state.0, &skipped) {
+            let shares_all = peer.shards() == self.shards as u32;
+            if self.transfer_to(peer, count) > 0 || shares_all {
+                break;
+            }
+            skipped.push(peer);
         }
     }
 
-    /// Transfers the leadership of up to `count` groups to `node`.
-    fn transfer_to(&mut self, node: NodeId, count: u64) {
+    /// Transfers the leadership of up to `count` groups to `peer`. Returns how many.
+    fn transfer_to(&mut self, peer: PeerShard, count: u64) -> u64 {
+        let node = peer.node();
         let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
         let mut transferred = 0;
         for group in led {
-            let free = transferred < count && !self.is_transferring(group);
+            let free = transferred < count && peer.holds(group) && !self.is_transferring(group);
             if free && self.successors(group).any(|id| id == node) {
                 transferred += u64::from(self.raft.transfer_leader(group, node).is_ok());
             }
@@ -165,10 +190,11 @@ impl<S: Storage> Shard<S> {
         if transferred > 0 {
             tracing::debug!(%node, transferred, "transferring leaders to balance the load");
         }
-        if let Some(load) = self.balance.peers.get_mut(&node) {
+        if let Some(load) = self.balance.peers.get_mut(&peer) {
             // An estimate until the peer's next report.
             load.led += transferred;
         }
+        transferred
     }
 
     fn is_transferring(&self, group: GroupId) -> bool {
@@ -188,11 +214,11 @@ impl<S: Storage> Shard<S> {
             {
                 continue;
             }
-            let load = |id: &NodeId| self.balance.peers.get(id).map_or(u64::MAX, |l| l.led);
-            let Some(node) = self.successors(group).min_by_key(load) else { continue };
-            if self.raft.transfer_leader(group, node).is_ok() {
+            let loads = self.successors(group).filter_map(|id| self.balance.load_of(id, group));
+            let Some((peer, _)) = loads.min_by_key(|(_, load)| load.led) else { continue };
+            if self.raft.transfer_leader(group, peer.node()).is_ok() {
                 transferred += 1;
-                if let Some(load) = self.balance.peers.get_mut(&node) {
+                if let Some(load) = self.balance.peers.get_mut(&peer) {
                     load.led += 1;
                 }
             }
@@ -206,7 +232,9 @@ impl<S: Storage> Shard<S> {
         let peers = core.into_iter().flat_map(RaftCore::peers);
         let fit = peers.filter(move |p| p.voter && p.active && p.matched.0 + LAG_MAX >= last);
         let ids = fit.map(|p| p.id).filter(|id| self.view.is_connected(*id));
-        ids.filter(|id| self.balance.peers.contains_key(id) && !self.balance.is_draining(*id))
+        ids.filter(move |id| {
+            self.balance.load_of(*id, group).is_some_and(|(_, load)| !load.draining)
+        })
     }
 
     /// Whether the peers can elect a leader without this node, which cannot persist a vote on a
@@ -225,6 +253,10 @@ impl<S: Storage> Shard<S> {
 mod tests {
     use super::*;
 
+    fn least_loaded(balance: &Balance, led: u64) -> Option<(NodeId, u64)> {
+        balance.least_loaded(led, &[]).map(|(peer, count)| (peer.node(), count))
+    }
+
     fn balance(at: u64, loads: &[(u64, u64, bool)]) -> Balance {
         let mut balance = Balance::new(10);
         for (node, led, draining) in loads {
@@ -237,36 +269,36 @@ mod tests {
     #[test]
     fn the_poorest_is_given_half_of_the_difference() {
         let even = balance(100, &[(2, 4, false), (3, 5, false)]);
-        assert_eq!(even.least_loaded(5), None, "one more is none");
-        assert_eq!(even.least_loaded(6), Some((NodeId(2), 1)));
-        assert_eq!(even.least_loaded(4), None);
+        assert_eq!(least_loaded(&even, 5), None, "one more is none");
+        assert_eq!(least_loaded(&even, 6), Some((NodeId(2), 1)));
+        assert_eq!(least_loaded(&even, 4), None);
         let empty = balance(100, &[(2, 9, false), (3, 0, false)]);
-        assert_eq!(empty.least_loaded(9), Some((NodeId(3), 4)));
-        assert_eq!(empty.least_loaded(900), Some((NodeId(3), TRANSFERS_MAX)));
-        assert_eq!(empty.least_loaded(12_800), Some((NodeId(3), 100)));
+        assert_eq!(least_loaded(&empty, 9), Some((NodeId(3), 4)));
+        assert_eq!(least_loaded(&empty, 900), Some((NodeId(3), TRANSFERS_MAX)));
+        assert_eq!(least_loaded(&empty, 12_800), Some((NodeId(3), 100)));
         let many = balance(100, &[(2, 1000, false)]);
-        assert_eq!(many.least_loaded(1014), None, "14 of a thousand are none");
-        assert_eq!(many.least_loaded(1016), Some((NodeId(2), 8)));
+        assert_eq!(least_loaded(&many, 1014), None, "14 of a thousand are none");
+        assert_eq!(least_loaded(&many, 1016), Some((NodeId(2), 8)));
     }
 
     #[test]
     fn who_came_a_moment_ago_or_drains_is_given_nothing() {
         let mut balance = balance(39, &[(2, 0, false), (3, 0, true)]);
-        assert_eq!(balance.least_loaded(9), None);
+        assert_eq!(least_loaded(&balance, 9), None);
         balance.now = Tick(40);
-        assert_eq!(balance.least_loaded(9), Some((NodeId(2), 4)));
+        assert_eq!(least_loaded(&balance, 9), Some((NodeId(2), 4)));
         // It says something new and is still the same; when its lane was down it is new.
         balance.heard(NodeId(2), 1, false);
-        assert_eq!(balance.least_loaded(9), Some((NodeId(2), 4)));
+        assert_eq!(least_loaded(&balance, 9), Some((NodeId(2), 4)));
         balance.lost(NodeId(2));
         balance.heard(NodeId(2), 1, false);
-        assert_eq!(balance.least_loaded(9), None);
+        assert_eq!(least_loaded(&balance, 9), None);
         // So is who wanted to lead nothing until now.
         balance.heard(NodeId(3), 0, false);
         balance.now = Tick(79);
-        assert_eq!(balance.least_loaded(9), None);
+        assert_eq!(least_loaded(&balance, 9), None);
         balance.now = Tick(80);
-        assert_eq!(balance.least_loaded(9), Some((NodeId(3), 4)));
+        assert_eq!(least_loaded(&balance, 9), Some((NodeId(3), 4)));
     }
 
     #[test]

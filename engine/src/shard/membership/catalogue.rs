@@ -87,7 +87,7 @@ impl Record {
         out.into()
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;
         let group = |rest: &mut &[u8]| rest.try_get_u64_le().ok().map(GroupId);
         let term = |rest: &mut &[u8]| rest.try_get_u64_le().ok().map(Term);

@@ -14,6 +14,7 @@ mod gossip;
 pub(super) mod inactive;
 mod lifecycle;
 mod records;
+pub(super) mod redistribute;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -351,7 +351,7 @@ impl Cluster {
             let more = shard.turn(world);
             let mut forwarded = Vec::new();
             shard.flush_forwarding(|to, bytes| {
-                forwarded.push((to.0 as usize - 1, bytes.to_vec()));
+                forwarded.push((to.node().0 as usize - 1, bytes.to_vec()));
                 true
             });
             quiet &= forwarded.is_empty();

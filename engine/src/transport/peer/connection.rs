@@ -4,7 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use net::{Backoff, Hello, Inbox, Outbox, OutboxLimits, Session, SocketId};
+use multi_raft::PeerShard;
+use net::{
+    Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, Hello, Inbox, Outbox, OutboxLimits, Session,
+    SocketId,
+};
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
 use super::recent_appends::RecentAppends;
@@ -14,6 +18,9 @@ use crate::telemetry::metrics::{PeerMetrics, ShardMetrics};
 /// A connection is closed if a request gets no response for this long. The path is assumed broken
 /// even if TCP is still retransmitting.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(4);
+
+/// Maximum queued bytes of bulk frames. Only one snapshot chunk is in flight at a time.
+pub(super) const BULK_BYTES_MAX: usize = 1 << 20;
 
 /// The state of a peer connection.
 pub(super) enum State {
@@ -27,9 +34,11 @@ pub(super) enum State {
     Up { socket: SocketId },
 }
 
-/// The connection to the same shard of one other node.
+/// The connection to one shard of another node.
 pub(super) struct PeerConnection {
-    pub(super) peer: NodeId,
+    pub(super) peer: PeerShard,
+    /// The number in the hellos of this connection.
+    pub(super) number: u32,
     pub(super) addr: SocketAddr,
     pub(super) state: State,
     pub(super) backoff: Backoff,
@@ -57,9 +66,11 @@ pub(super) struct PeerConnection {
 impl PeerConnection {
     /// Whether `nodes` contains this peer at the same address.
     pub(super) fn is_wanted(&self, nodes: &[NodeSpec]) -> bool {
-        nodes.iter().any(|node| (node.id, node.peer_addr) == (self.peer, self.addr))
+        nodes.iter().any(|node| (node.id, node.peer_addr) == (self.peer.node(), self.addr))
     }
 
+    /// Creates the first connection to a node, whose shard count is assumed to be the local one
+    /// until its hello arrives.
     pub(super) fn new(
         own: &Hello,
         node: &NodeSpec,
@@ -67,23 +78,43 @@ impl PeerConnection {
         metrics: &ShardMetrics,
         now: Instant,
     ) -> Self {
+        let peer = PeerShard::new(node.id, own.shard, own.shards);
+        let state = State::Down { again: (own.node < node.id).then_some(now) };
+        let metrics = metrics.lanes.of(node.id);
+        Self { state, ..Self::idle(own.node, peer, own.shard, node.peer_addr, outbox, metrics) }
+    }
+
+    /// Creates a connection that is down and not due to be dialed.
+    pub(super) fn idle(
+        own: NodeId,
+        peer: PeerShard,
+        number: u32,
+        addr: SocketAddr,
+        outbox: OutboxLimits,
+        metrics: Arc<PeerMetrics>,
+    ) -> Self {
         Self {
-            peer: node.id,
-            addr: node.peer_addr,
-            state: State::Down { again: (own.node < node.id).then_some(now) },
-            backoff: Backoff::new(own.node.0 << 32 | node.id.0 << 16 | u64::from(own.shard)),
+            peer,
+            number,
+            addr,
+            state: State::Down { again: None },
+            backoff: Backoff::new(own.0 << 32 | peer.node().0 << 16 | u64::from(number)),
             outbox: Outbox::new(outbox),
             inbox: Inbox::new(),
             bulk: Vec::new(),
             beat: None,
             beat_reply: None,
             recent_appends: RecentAppends::default(),
-            metrics: metrics.lanes.of(node.id),
+            metrics,
             features: 0,
             command_version: 0,
             asking: false,
             unheard_since: None,
         }
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        matches!(self.state, State::Up { .. })
     }
 
     pub(super) fn socket(&self) -> Option<SocketId> {
@@ -114,15 +145,34 @@ impl PeerConnection {
         self.outbox.push(group, message)
     }
 
+    /// Queues a bulk frame. Returns false if the peer is disconnected, lacks the feature or has a
+    /// full queue.
+    pub(super) fn push_bulk(&mut self, bulk: &Bulk) -> bool {
+        let needed = match bulk {
+            Bulk::Note(_) => FEATURE_NOTES,
+            Bulk::Piece(_) | Bulk::Answer(_) => FEATURE_SNAPSHOTS,
+        };
+        if !self.is_up() || self.features & needed == 0 {
+            return false;
+        }
+        if self.bulk.len() > BULK_BYTES_MAX {
+            // Bound the queue of a peer that sends but never reads. Necessary frames are sent
+            // again.
+            self.metrics.messages_dropped.add(1);
+            return false;
+        }
+        bulk.seal_into(&mut self.bulk);
+        true
+    }
+
     pub(super) fn is_silent(&self, now: Instant) -> bool {
         self.unheard_since.is_some_and(|since| since + SILENCE_MAX <= now)
     }
 
     pub(super) fn up(&mut self, socket: SocketId, hello: &Hello) {
-        tracing::info!(peer = %self.peer, "peer connected");
+        tracing::info!(peer = %self.peer.node(), connection = self.number, "peer connected");
         self.state = State::Up { socket };
         self.metrics.ups.add(1);
-        self.metrics.up.set(1);
         self.backoff.reset();
         self.outbox.clear();
         self.inbox = Inbox::new();
@@ -134,12 +184,12 @@ impl PeerConnection {
 
     pub(super) fn down(&mut self, own: NodeId, now: Instant) {
         if matches!(self.state, State::Up { .. }) {
-            tracing::info!(peer = %self.peer, "peer disconnected");
+            tracing::info!(peer = %self.peer.node(), connection = self.number, "peer disconnected");
         }
         self.metrics.up.set(0);
         self.outbox.clear();
         self.bulk.clear();
-        let again = (own < self.peer).then(|| now + self.backoff.next_wait());
+        let again = (own < self.peer.node()).then(|| now + self.backoff.next_wait());
         self.state = State::Down { again };
     }
 }

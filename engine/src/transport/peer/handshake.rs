@@ -39,6 +39,11 @@ pub(crate) enum HandshakeEvent {
     Ours(Hello),
 }
 
+/// Whether the acceptor sends its hello before it closes the connection.
+fn is_explained(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::ShardCount { .. })
+}
+
 impl Handshakes {
     /// Creates an empty set.
     pub(crate) fn new(tls: Option<Tls>) -> Self {
@@ -108,23 +113,31 @@ impl Handshakes {
                 sockets.close(id, true);
                 return HandshakeEvent::None;
             }
-            Ok(Some(hello)) => net::validate(&hello, own, peers).map(|()| hello),
+            Ok(Some(hello)) => {
+                net::validate(&hello, own, peers).map(|()| hello).inspect_err(|refusal| {
+                    // With the reply, the dialer finds and logs the same cause.
+                    let output = sockets.output(id).filter(|_| is_explained(refusal));
+                    output
+                        .into_iter()
+                        .for_each(|out| net::encode_hello(&own.answer_to(&hello), out));
+                })
+            }
             Err(refusal) => Err(refusal),
         };
         match hello {
-            Ok(hello) if hello.shard == own.shard => {
+            Ok(hello) if hello.shard % own.shards == own.shard => {
                 self.by_socket.remove(&id);
                 HandshakeEvent::Ours(hello)
             }
             Ok(hello) => {
-                pending.leaving = Some((hello.shard as usize, hello));
+                pending.leaving = Some(((hello.shard % own.shards) as usize, hello));
                 sockets.release(id);
                 HandshakeEvent::None
             }
             Err(refusal) => {
                 let from = pending.peer;
                 self.by_socket.remove(&id);
-                sockets.close(id, false);
+                sockets.close(id, is_explained(&refusal));
                 self.log_refusal(from, &refusal, now);
                 HandshakeEvent::Refused
             }

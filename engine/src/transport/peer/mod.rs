@@ -1,31 +1,28 @@
-//! The peer connections of a shard: one to the same shard of every other node.
+//! The peer connections of a shard: one to each shard of another node with which it can share a
+//! group. With equal shard counts, that is only the same shard.
 //!
 //! The node with the lower ID dials. The messages of a turn are sent as one frame per peer. While a
 //! connection is down, its messages are dropped (Raft retransmits) and it is redialed with backoff.
 
 mod connection;
+mod establish;
 pub(crate) mod handshake;
 mod recent_appends;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use bytes::BytesMut;
+use bytes::Bytes;
+use multi_raft::PeerShard;
 use net::{
-    Bulk, FEATURE_BEATS, FEATURE_NOTES, FEATURE_SNAPSHOTS, HANDSHAKE_TIMEOUT, Hello, OutboxLimits,
-    Peers, Refusal, Session, SessionEvent, SocketId, Sockets, Tls,
+    Bulk, FEATURE_BEATS, FEATURE_UNEQUAL_SHARDS, Hello, OutboxLimits, Peers, SocketId, Sockets, Tls,
 };
 use raft_core::{GroupId, Message, NodeId, NodeMessage};
 
-use self::connection::{PeerConnection, SILENCE_MAX, State};
+use self::connection::{BULK_BYTES_MAX, PeerConnection, State};
 use crate::api::limits::Limits;
 use crate::api::view::NodeSpec;
 use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::metrics::ShardMetrics;
-
-/// The connect timeout.
-const DIAL_WAIT: Duration = Duration::from_secs(1);
-/// Maximum queued bytes of bulk frames per peer. Only one snapshot chunk is in flight at a time.
-const BULK_BYTES_MAX: usize = 1 << 20;
 
 /// The peer connections of one shard.
 pub(crate) struct PeerConnections {
@@ -40,8 +37,8 @@ pub(crate) struct PeerConnections {
     unsent_bytes_max: usize,
     tls: Option<Tls>,
     log_limiter: LogLimiter<NodeId>,
-    /// Peers whose established connections timed out; see [`PeerConnections::take_lost`].
-    lost: Vec<NodeId>,
+    /// Peers whose established connections were closed here; see [`PeerConnections::take_lost`].
+    lost: Vec<PeerShard>,
 }
 
 /// The result of processing input from a peer.
@@ -49,9 +46,9 @@ pub(crate) enum PeerEvent {
     /// No action is needed.
     None,
     /// The handshake has completed.
-    Up(NodeId),
+    Up(PeerShard),
     /// Messages from this peer are ready.
-    Messages(NodeId),
+    Messages(PeerShard),
 }
 
 impl PeerConnections {
@@ -63,12 +60,13 @@ impl PeerConnections {
         metrics: &ShardMetrics,
         now: Instant,
     ) -> Self {
+        let own = Hello { features: own.features | FEATURE_UNEQUAL_SHARDS, ..own };
         let outbox =
             OutboxLimits { bytes_max: limits.peer_bytes, reserve_bytes: limits.peer_reserve_bytes };
         let others = nodes.iter().filter(|n| n.id != own.node);
         let connections = others.map(|node| PeerConnection::new(&own, node, outbox, metrics, now));
         let connections: Vec<PeerConnection> = connections.collect();
-        let peers = Peers::new(connections.iter().map(|c| c.peer));
+        let peers = Peers::new(connections.iter().map(|c| c.peer.node()));
         let unsent_bytes_max = limits.peer_unsent_bytes;
         Self {
             own,
@@ -84,7 +82,7 @@ impl PeerConnections {
     }
 
     /// Returns the connected peers that [`PeerConnections::set_nodes`] would disconnect.
-    pub(crate) fn unwanted(&self, nodes: &[NodeSpec]) -> Vec<NodeId> {
+    pub(crate) fn unwanted(&self, nodes: &[NodeSpec]) -> Vec<PeerShard> {
         let up = self.connections.iter().filter(|c| matches!(c.state, State::Up { .. }));
         up.filter(|c| !c.is_wanted(nodes)).map(|c| c.peer).collect()
     }
@@ -102,16 +100,16 @@ impl PeerConnections {
             let kept = connection.is_wanted(nodes);
             if !kept {
                 tracing::info!(
-                    peer = %connection.peer, addr = %connection.addr,
+                    peer = %connection.peer.node(), addr = %connection.addr,
                     "peer connection removed"
                 );
                 connection.socket().into_iter().for_each(|socket| sockets.close(socket, false));
-                self.peers.expel(connection.peer);
+                self.peers.expel(connection.peer.node());
             }
             kept
         });
         for node in nodes.iter().filter(|n| n.id != own.node) {
-            if self.connections.iter().all(|connection| connection.peer != node.id) {
+            if self.connections.iter().all(|connection| connection.peer.node() != node.id) {
                 self.peers.admit(node.id);
                 self.connections.push(PeerConnection::new(&own, node, self.outbox, metrics, now));
             }
@@ -128,9 +126,13 @@ impl PeerConnections {
         &self.peers
     }
 
-    /// Whether the connection to `node` is established.
+    /// Whether all connections to `node` are established.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
-        self.connections.iter().any(|c| c.peer == node && matches!(c.state, State::Up { .. }))
+        self.of_node(node).next().is_some() && self.of_node(node).all(PeerConnection::is_up)
+    }
+
+    fn of_node(&self, node: NodeId) -> impl Iterator<Item = &PeerConnection> {
+        self.connections.iter().filter(move |c| c.peer.node() == node)
     }
 
     /// Whether there is any other node.
@@ -138,20 +140,22 @@ impl PeerConnections {
         !self.connections.is_empty()
     }
 
-    /// Returns the connected peers.
+    /// Returns the nodes with an established connection.
     pub(crate) fn up(&self) -> Vec<NodeId> {
-        let up = self.connections.iter().filter(|c| matches!(c.state, State::Up { .. }));
-        up.map(|c| c.peer).collect()
+        let mut up =
+            Vec::from_iter(self.connections.iter().filter(|c| c.is_up()).map(|c| c.peer.node()));
+        up.dedup();
+        up
     }
 
-    fn established(&mut self, to: NodeId) -> Option<&mut PeerConnection> {
-        let up = |c: &&mut PeerConnection| c.peer == to && matches!(c.state, State::Up { .. });
-        self.connections.iter_mut().find(up)
+    fn established(&mut self, to: PeerShard) -> Option<&mut PeerConnection> {
+        self.connections.iter_mut().find(|c| c.peer == to && c.is_up())
     }
 
     /// Queues a Raft message. Returns false if it was dropped.
     pub(crate) fn push(&mut self, to: NodeId, group: GroupId, message: &Message) -> bool {
-        let Some(connection) = self.connections.iter_mut().find(|c| c.peer == to) else {
+        let Some(connection) = self.connections.iter_mut().find(|c| c.peer.serves(to, group))
+        else {
             return false;
         };
         let pushed = connection.push(group, message);
@@ -161,19 +165,19 @@ impl PeerConnections {
 
     /// The groups whose entries may have been lost with the last connection to a node, in ascending
     /// order, each once.
-    pub(crate) fn take_recent_appends(&mut self, to: NodeId) -> Vec<GroupId> {
+    pub(crate) fn take_recent_appends(&mut self, to: PeerShard) -> Vec<GroupId> {
         let connection = self.connections.iter_mut().find(|c| c.peer == to);
         connection.map(|c| c.recent_appends.take()).unwrap_or_default()
     }
 
-    /// Takes a peer whose established connection has timed out.
-    pub(crate) fn take_lost(&mut self) -> Option<NodeId> {
+    /// Takes a peer whose established connection has timed out or was replaced.
+    pub(crate) fn take_lost(&mut self) -> Option<PeerShard> {
         self.lost.pop()
     }
 
     /// Queues a coalesced heartbeat or reply, replacing an unsent one. Returns false if it was
     /// dropped.
-    pub(crate) fn push_to_node(&mut self, to: NodeId, message: NodeMessage) -> bool {
+    pub(crate) fn push_to_node(&mut self, to: PeerShard, message: NodeMessage) -> bool {
         let Some(connection) = self.established(to).filter(|c| c.features & FEATURE_BEATS != 0)
         else {
             return false;
@@ -188,55 +192,64 @@ impl PeerConnections {
         true
     }
 
-    /// Whether the peer named `feature` in its handshake.
+    /// Whether the peer named `feature` in its latest handshake.
     pub(crate) fn supports(&self, node: NodeId, feature: u32) -> bool {
-        self.connections.iter().any(|c| c.peer == node && c.features & feature != 0)
+        self.of_node(node).min_by_key(|c| !c.is_up()).is_some_and(|c| c.features & feature != 0)
     }
 
     /// Returns the highest command version that a peer supports.
-    pub(crate) fn command_version(&self, node: NodeId) -> u8 {
-        self.connections.iter().find(|c| c.peer == node).map_or(0, |c| c.command_version)
+    pub(crate) fn command_version(&self, peer: PeerShard) -> u8 {
+        self.connections.iter().find(|c| c.peer == peer).map_or(0, |c| c.command_version)
     }
 
     /// Takes the next coalesced heartbeat or reply. Call it after draining the Raft messages.
-    pub(crate) fn next_node_message(&mut self, from: NodeId) -> Option<NodeMessage> {
+    pub(crate) fn next_node_message(&mut self, from: PeerShard) -> Option<NodeMessage> {
         self.connections.iter_mut().find(|c| c.peer == from)?.inbox.take_node_message()
     }
 
-    /// Whether the queue of bulk frames for a peer is full.
-    pub(crate) fn is_full(&mut self, to: NodeId) -> bool {
-        self.established(to).is_some_and(|connection| connection.bulk.len() > BULK_BYTES_MAX)
-    }
-
-    /// Queues a bulk frame. Returns false if the peer is disconnected, lacks the feature or has a
-    /// full queue.
-    pub(crate) fn push_bulk(&mut self, to: NodeId, bulk: &Bulk) -> bool {
-        let needed = match bulk {
-            Bulk::Note(_) => FEATURE_NOTES,
-            Bulk::Piece(_) | Bulk::Answer(_) => FEATURE_SNAPSHOTS,
-        };
-        let Some(connection) = self.established(to).filter(|c| c.features & needed != 0) else {
-            return false;
-        };
-        if connection.bulk.len() > BULK_BYTES_MAX {
-            // Bound the queue of a peer that sends but never reads. Necessary frames are sent
-            // again.
-            connection.metrics.messages_dropped.add(1);
+    /// Queues a control message for each connected shard of `to` that `is_for` selects. Returns
+    /// false, and queues nothing, if the queue of one is full.
+    pub(crate) fn push_note(
+        &mut self,
+        to: NodeId,
+        is_for: impl Fn(PeerShard) -> bool,
+        note: impl FnOnce() -> Bytes,
+    ) -> bool {
+        let is_receiver = |c: &PeerConnection| c.peer.node() == to && c.is_up() && is_for(c.peer);
+        if self.connections.iter().any(|c| is_receiver(c) && c.bulk.len() > BULK_BYTES_MAX) {
             return false;
         }
-        bulk.seal_into(&mut connection.bulk);
+        let note = Bulk::Note(note());
+        for connection in self.connections.iter_mut().filter(|c| is_receiver(c)) {
+            connection.push_bulk(&note);
+        }
         true
+    }
+
+    /// Queues a snapshot frame for the shard of its group, or a control message for the node's
+    /// first connection. From shard 0, that leads to shard 0. Returns false if the peer is
+    /// disconnected, lacks the feature or has a full queue.
+    pub(crate) fn push_bulk(&mut self, to: NodeId, bulk: &Bulk) -> bool {
+        let group = match bulk {
+            Bulk::Piece(piece) => piece.group,
+            Bulk::Answer(answer) => answer.group,
+            Bulk::Note(_) => GroupId(self.own.shard.into()),
+        };
+        let connection = self.connections.iter_mut().find(|c| c.peer.serves(to, group));
+        connection.is_some_and(|connection| connection.push_bulk(bulk))
     }
 
     /// Queues a part of the forwarding stream, or returns false if it must wait. Uses at most half
     /// of the bulk queue, which leaves room for snapshots and control messages.
-    pub(crate) fn push_forwarding(&mut self, to: NodeId, bytes: &[u8]) -> bool {
-        self.established(to).is_some_and(|c| c.bulk.len() + bytes.len() <= BULK_BYTES_MAX / 2)
-            && self.push_bulk(to, &Bulk::Note([&[net::FORWARDING_TAG], bytes].concat().into()))
+    pub(crate) fn push_forwarding(&mut self, to: PeerShard, bytes: &[u8]) -> bool {
+        self.established(to).is_some_and(|c| {
+            c.bulk.len() + bytes.len() <= BULK_BYTES_MAX / 2
+                && c.push_bulk(&Bulk::Note([&[net::FORWARDING_TAG], bytes].concat().into()))
+        })
     }
 
     /// Takes the next bulk frame. Call it after draining the Raft messages.
-    pub(crate) fn next_bulk(&mut self, from: NodeId) -> Option<Bulk> {
+    pub(crate) fn next_bulk(&mut self, from: PeerShard) -> Option<Bulk> {
         self.connections.iter_mut().find(|c| c.peer == from)?.inbox.take_bulk()
     }
 
@@ -270,140 +283,10 @@ impl PeerConnections {
         }
     }
 
-    /// Dials the peers that are due, and closes connections that have timed out.
-    pub(crate) fn advance_to(&mut self, now: Instant, sockets: &mut Sockets) {
-        for connection in &mut self.connections {
-            connection.recent_appends.forget(now);
-            match &connection.state {
-                State::Down { again: Some(at) } if *at <= now => {
-                    let socket = sockets.connect(connection.addr);
-                    connection.state = State::Dialing { socket, until: now + DIAL_WAIT };
-                }
-                State::Dialing { socket, until } | State::Handshaking { socket, until, .. }
-                    if *until <= now =>
-                {
-                    sockets.close(*socket, false);
-                    connection.down(self.own.node, now);
-                }
-                State::Up { socket } if connection.is_silent(now) => {
-                    tracing::warn!(peer = %connection.peer, "peer connection timed out");
-                    sockets.close(*socket, false);
-                    connection.down(self.own.node, now);
-                    self.lost.push(connection.peer);
-                }
-                _ => {}
-            }
-        }
-    }
-
-    /// Returns the next dial or timeout.
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let deadlines = self.connections.iter().filter_map(|c| match &c.state {
-            State::Down { again } => *again,
-            State::Dialing { until, .. } | State::Handshaking { until, .. } => Some(*until),
-            State::Up { .. } => c.unheard_since.map(|since| since + SILENCE_MAX),
-        });
-        deadlines.min()
-    }
-
-    /// Sends the hello on a newly opened outbound connection.
-    pub(crate) fn connected(&mut self, id: SocketId, now: Instant, sockets: &mut Sockets) {
-        let dialing =
-            |state: &State| matches!(state, State::Dialing { socket, .. } if *socket == id);
-        let Some(connection) = self.connections.iter_mut().find(|c| dialing(&c.state)) else {
-            return;
-        };
-        match self.tls.as_ref().map(|tls| tls.dial(connection.peer)).transpose() {
-            Ok(secure) => {
-                if let Some(secure) = secure {
-                    sockets.secure(id, Box::new(secure));
-                }
-            }
-            Err(error) => {
-                tracing::error!(peer = %connection.peer, %error, "failed to start TLS to a peer");
-                return sockets.close(id, false);
-            }
-        }
-        let known = self.peers.incarnation(connection.peer).unwrap_or(0);
-        let mut session = Session::dial(self.own, connection.peer).not_before(known);
-        self.hello.clear();
-        // Cannot fail without input: the session only writes its hello.
-        let _ = session.on_bytes(&mut BytesMut::new(), &mut self.hello);
-        if let Some(output) = sockets.output(id) {
-            output.extend_from_slice(&self.hello);
-        }
-        connection.state =
-            State::Handshaking { socket: id, session, until: now + HANDSHAKE_TIMEOUT };
-    }
-
-    /// Accepts an inbound peer and replies to its hello. Replaces any older connection to that
-    /// peer.
-    pub(crate) fn accept(
-        &mut self,
-        hello: &Hello,
-        rest: &BytesMut,
-        socket: SocketId,
-        sockets: &mut Sockets,
-    ) -> Result<NodeId, Refusal> {
-        if !rest.is_empty() {
-            // Sending data before the hello is acknowledged violates the protocol.
-            return Err(Refusal::NotOurs);
-        }
-        net::validate(hello, &self.own, &self.peers)?;
-        let Some(connection) = self.connections.iter_mut().find(|c| c.peer == hello.node) else {
-            return Err(Refusal::UnknownNode { node: hello.node });
-        };
-        if let Some(old) = connection.socket() {
-            sockets.close(old, false);
-        }
-        self.peers.observe(hello);
-        if let Some(output) = sockets.output(socket) {
-            net::encode_hello(&self.own.answer_to(hello), output);
-        }
-        connection.up(socket, hello);
-        Ok(connection.peer)
-    }
-
-    /// Processes received bytes. Then take the messages with [`PeerConnections::next_message`].
-    pub(crate) fn received(
-        &mut self,
-        id: SocketId,
-        input: &mut BytesMut,
-        now: Instant,
-        metrics: &ShardMetrics,
-    ) -> Result<PeerEvent, (NodeId, Refusal)> {
-        let Some(connection) = self.connections.iter_mut().find(|c| c.socket() == Some(id)) else {
-            return Ok(PeerEvent::None);
-        };
-        if let Some(since) = connection.unheard_since.take() {
-            metrics.stages.replicate.record(now.saturating_duration_since(since));
-        }
-        connection.metrics.bytes_received.add(input.len() as u64);
-        let mut event = PeerEvent::None;
-        if let State::Handshaking { session, .. } = &mut connection.state {
-            match session.on_bytes(input, &mut self.hello) {
-                Ok(SessionEvent::Waiting) => return Ok(PeerEvent::None),
-                Ok(SessionEvent::Established(hello)) => {
-                    self.peers.observe(&hello);
-                    connection.up(id, &hello);
-                    event = PeerEvent::Up(connection.peer);
-                }
-                Err(refusal) => return Err((connection.peer, refusal)),
-            }
-        }
-        if !input.is_empty() {
-            connection.inbox.feed_from(input);
-            if matches!(event, PeerEvent::None) {
-                event = PeerEvent::Messages(connection.peer);
-            }
-        }
-        Ok(event)
-    }
-
     /// Takes the next Raft message received from a peer.
     pub(crate) fn next_message(
         &mut self,
-        from: NodeId,
+        from: PeerShard,
     ) -> Result<Option<(GroupId, Message)>, net::FrameError> {
         match self.connections.iter_mut().find(|c| c.peer == from) {
             Some(connection) => {
@@ -416,7 +299,7 @@ impl PeerConnections {
     }
 
     /// Handles a closed socket. Returns the peer if the connection was established.
-    pub(crate) fn closed(&mut self, id: SocketId, now: Instant) -> Option<NodeId> {
+    pub(crate) fn closed(&mut self, id: SocketId, now: Instant) -> Option<PeerShard> {
         let own = self.own.node;
         let connection = self.connections.iter_mut().find(|c| c.socket() == Some(id))?;
         let was_up = matches!(connection.state, State::Up { .. });
@@ -431,7 +314,7 @@ impl PeerConnections {
         reason: &dyn std::fmt::Display,
         now: Instant,
     ) {
-        if let Some(connection) = self.connections.iter().find(|c| c.peer == peer) {
+        if let Some(connection) = self.of_node(peer).next() {
             connection.metrics.refused.add(1);
         }
         if self.log_limiter.allow(peer, &reason.to_string(), now) {
@@ -441,7 +324,7 @@ impl PeerConnections {
 
     /// Returns the peer of a socket.
     pub(crate) fn peer_of(&self, id: SocketId) -> Option<NodeId> {
-        self.connections.iter().find(|c| c.socket() == Some(id)).map(|c| c.peer)
+        self.connections.iter().find(|c| c.socket() == Some(id)).map(|c| c.peer.node())
     }
 
     /// Whether a socket belongs to a peer connection.

@@ -286,7 +286,11 @@ impl AdminSession {
 
     fn add(&mut self, node: NodeId, peer: SocketAddr, client: SocketAddr) -> AdminResult {
         let found = self.cluster.who(client)?;
-        if (found.node, &found.cluster, found.cores) != (node, &self.me.cluster, self.me.cores) {
+        // Versions without handoffs also need equal core counts.
+        let cores_fit = found.cores == self.me.cores
+            || engine::shard_counts_fit(found.cores as u32, self.me.cores as u32)
+                && self.cluster.command_version(client)? >= HANDOFF_VERSION;
+        if (found.node, &found.cluster) != (node, &self.me.cluster) || !cores_fit {
             let Me { node: found, cluster, cores, .. } = found;
             return Err(AdminError::Other { at: client, found, cluster, cores });
         }

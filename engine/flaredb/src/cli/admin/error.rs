@@ -30,7 +30,8 @@ pub enum AdminError {
     /// The node to add has an unexpected ID, cluster or core count.
     #[error(
         "node mismatch at {at}: found node {found}, cluster {cluster}, {cores} cores; its `node` \
-         must be the ID being added, and its `cluster` and `cores` must match the other nodes"
+         must be the ID being added, and its `cluster` must match the other nodes. Its `cores` may \
+         differ only if it runs this version and the counts have a common multiple up to 1024"
     )]
     Other {
         /// The client address that was queried.

@@ -1,0 +1,99 @@
+//! Input about peer connections. Each peer shard has its own sets, so a coalesced heartbeat counts
+//! only for the groups that its connection carries.
+
+use raft_core::{GroupId, NodeId, NodeMessage, Storage};
+
+use super::peer::Peer;
+use super::{Covers, PEERS_MAX};
+use crate::multi::MultiRaft;
+use crate::peer_shard::PeerShard;
+
+impl Covers {
+    /// The peer that carries `group` to `node`.
+    pub(super) fn place(&self, node: NodeId, group: GroupId) -> Option<usize> {
+        self.peers.iter().position(|p| p.id.serves(node, group))
+    }
+
+    /// A shard of the node of `id` under another shard count.
+    fn former_shard(&self, id: PeerShard) -> Option<usize> {
+        self.peers.iter().position(|p| p.id.node() == id.node() && p.id.shards() != id.shards())
+    }
+
+    pub(super) fn place_or_new(&mut self, id: PeerShard) -> Option<usize> {
+        let known = self.peers.iter().position(|p| p.is(id));
+        if known.is_some() || self.former_shard(id).is_some() {
+            return known;
+        }
+        if let Some(at) = self.peers.iter().position(Peer::is_vacant) {
+            self.peers[at] = Peer::new(id, self.config.incarnation);
+            return Some(at);
+        }
+        (self.peers.len() < PEERS_MAX).then(|| {
+            self.peers.push(Peer::new(id, self.config.incarnation));
+            self.peers.len() - 1
+        })
+    }
+}
+
+impl<S: Storage> MultiRaft<S> {
+    /// Reports a new connection to `node`. `speaks` is whether it supports coalesced heartbeats.
+    pub fn peer_up(&mut self, node: NodeId, speaks: bool) {
+        self.peer_shard_up(node.into(), speaks);
+    }
+
+    /// Reports that the connection to `node` was lost.
+    pub fn peer_down(&mut self, node: NodeId) {
+        self.peer_shard_down(node.into());
+    }
+
+    /// Processes a coalesced heartbeat or its reply. Late, duplicate and invalid messages are
+    /// harmless.
+    pub fn step_node(&mut self, from: NodeId, message: NodeMessage) {
+        self.step_peer_shard(from.into(), message);
+    }
+
+    /// Like [`MultiRaft::peer_up`], for a host that connects to several shards of a node. Output
+    /// for them is in [`crate::MultiReady::peer_shards`].
+    ///
+    /// The node's shard count may change only when it restarts. All state that was shared with its
+    /// former shards is then dropped.
+    pub fn peer_shard_up(&mut self, peer: PeerShard, speaks: bool) {
+        self.drop_former_shards(peer);
+        let Some(covers) = &mut self.covers else { return };
+        let Some(at) = covers.place_or_new(peer) else { return };
+        covers.peers[at].speaks = speaks;
+        covers.peers[at].up = true;
+        if !speaks {
+            self.lose(at);
+        }
+        self.heard(at);
+    }
+
+    /// Like [`MultiRaft::peer_down`], for one shard of a node.
+    pub fn peer_shard_down(&mut self, peer: PeerShard) {
+        if let Some(known) = self.covers.iter_mut().flat_map(|c| &mut c.peers).find(|p| p.is(peer))
+        {
+            known.up = false;
+        }
+    }
+
+    /// Like [`MultiRaft::step_node`], for one shard of a node.
+    pub fn step_peer_shard(&mut self, from: PeerShard, message: NodeMessage) {
+        let Some(at) = self.covers.as_mut().and_then(|c| c.place_or_new(from)) else { return };
+        match message {
+            NodeMessage::Beat(beat) => self.on_beat(at, &beat),
+            NodeMessage::BeatReply(reply) => self.on_beat_reply(at, &reply),
+        }
+    }
+
+    /// Ends the sets of the shards that the node of `peer` had with another shard count.
+    fn drop_former_shards(&mut self, peer: PeerShard) {
+        while let Some(at) = self.covers.as_ref().and_then(|c| c.former_shard(peer)) {
+            self.let_go(at);
+            self.lose(at);
+            if let Some(covers) = &mut self.covers {
+                covers.peers[at].vacate();
+            }
+        }
+    }
+}
