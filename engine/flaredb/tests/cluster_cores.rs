@@ -9,13 +9,15 @@ mod support;
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::process::Command;
 use std::time::Duration;
 
 use support::client::{ClusterClient, Fate};
-use support::cluster::{Cluster, flaredb, fresh_folder};
-use support::node::{ask, info, info_number, wait_for};
+use support::cluster::{Cluster, fresh_folder};
+use support::node::{PROGRAM, ask, info, info_number, wait_for};
 use support::ports::port_with;
 use support::resp::Reply;
+use support::tools;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const KEYS: usize = 60;
@@ -77,6 +79,13 @@ fn per_core(cluster: &Cluster, node: usize, name: &str) -> Vec<u64> {
     fields.filter(|(field, _)| *field == name).map(|(_, value)| value.parse().unwrap()).collect()
 }
 
+/// Runs a tool, which must succeed, and returns both of its output streams.
+fn run(args: &[&str]) -> String {
+    let output = tools::run(Command::new(PROGRAM).args(args), "", TIMEOUT);
+    assert!(output.status.success(), "{}", tools::text(&output));
+    tools::text(&output)
+}
+
 fn wait_for_output(cluster: &mut Cluster, node: usize, text: &str) {
     wait_for(text, TIMEOUT, || cluster.process(node).output().contains(text));
 }
@@ -122,8 +131,8 @@ fn unequal_nodes_forward_balance_quiesce_back_up_and_grow() {
     let directory = fresh_folder();
     for via in [3, 4] {
         let (file, at) = (directory.path().join(format!("{via}.rdb")), cluster.client(via));
-        let said = flaredb(&["backup", "--at", &at.to_string(), file.to_str().unwrap()]).unwrap();
-        assert!(said.contains(&format!("{} keys", KEYS + keys.len())), "{said}");
+        let said = run(&["backup", "--at", &at.to_string(), file.to_str().unwrap()]);
+        assert!(said.contains(&format!("saved {} keys", KEYS + keys.len())), "{said}");
     }
 }
 

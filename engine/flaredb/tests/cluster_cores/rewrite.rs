@@ -9,10 +9,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::client::{ClusterClient, Fate};
-use crate::support::cluster::{Cluster, flaredb, fresh_folder};
+use crate::support::cluster::{Cluster, fresh_folder};
 use crate::support::disks::Disks;
 use crate::support::node::{ask, info_number, wait_for};
-use crate::{KEYS, TIMEOUT, assert_filled, fill, prepare, start, start_all};
+use crate::support::{ports, tools};
+use crate::{KEYS, TIMEOUT, assert_filled, fill, prepare, run, start, start_all};
 
 fn shard_dirs(data: &Path) -> Vec<String> {
     let names = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().file_name());
@@ -115,8 +116,8 @@ fn assert_serves_alone(cluster: &mut Cluster, cores: usize) {
 fn assert_salvaged(data: &Path) {
     let directory = fresh_folder();
     let file = directory.path().join("salvaged.rdb");
-    let said = flaredb(&["salvage", file.to_str().unwrap(), data.to_str().unwrap()]).unwrap();
-    assert!(said.contains(&format!("{KEYS} keys")), "{said}");
+    let said = run(&["salvage", file.to_str().unwrap(), data.to_str().unwrap()]);
+    assert!(said.contains(&format!("salvaged {KEYS} keys")), "{said}");
 }
 
 fn assert_refused(cluster: &mut Cluster, cores: usize, cause: &str) {
@@ -152,7 +153,7 @@ fn a_crash_after_the_commit_is_completed_and_can_be_salvaged() {
 
     assert_salvaged(&data);
     assert_serves_alone(&mut cluster, 1);
-    flaredb(&["inspect", "wal", "verify", data.join("core-000/wal").to_str().unwrap()]).unwrap();
+    run(&["inspect", "wal", "verify", data.join("core-000/wal").to_str().unwrap()]);
     let mut entries = fs::read_dir(&data).unwrap();
     assert!(entries.any(|entry| entry.unwrap().path().join("wal/quarantine").exists()));
 }
@@ -197,11 +198,11 @@ fn a_change_that_could_lose_data_is_refused() {
     start(&mut cluster, 1, 2, &[]);
     wait_for("the node starts", TIMEOUT, || ask(cluster.client(1), &["PING"]).is_ok());
     let own = (cluster.layout.peers[0], cluster.layout.clients[0]);
-    let other = crate::support::ports::addresses(2);
+    let other = ports::addresses(2);
     (cluster.layout.peers[0], cluster.layout.clients[0], cluster.layout.cores) =
         (other[0], other[1], 3);
-    let output = crate::support::tools::run(&mut cluster.command(1), "", TIMEOUT);
-    let output = crate::support::tools::text(&output);
+    let output = tools::run(&mut cluster.command(1), "", TIMEOUT);
+    let output = tools::text(&output);
     assert!(output.contains("failed to change from 2 to 3 cores"), "{output}");
     (cluster.layout.peers[0], cluster.layout.clients[0]) = own;
     assert_filled(&[cluster.client(1)]);
