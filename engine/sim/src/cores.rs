@@ -11,6 +11,7 @@ use std::fmt;
 
 use clap::ValueEnum;
 use engine::bare::{LayoutError, change_shards};
+use raft_core::RaftCore;
 
 use self::checks::Contents;
 use self::files::{Failure, Files};
@@ -189,7 +190,7 @@ impl Cluster {
         let (former, count) = (shards.len(), files.layout().shards);
         if files.is_rewritten() {
             cores.counts.changes += 1;
-            self.trace.note(self.now, &[70, node as u64, count as u64], || {
+            self.trace.note(self.now, &[80, node as u64, count as u64], || {
                 format!("node {} changes from {former} to {count} cores", node + 1)
             });
             self.replace_shards(node, files)?;
@@ -232,11 +233,16 @@ impl Cluster {
         }
         for place in self.used_places() {
             let Some(host) = &self.nodes[place].host else { continue };
-            let (followers, leaders) = host.shard.raft().quiet_groups();
-            let awake = host.shard.raft().groups().count() - followers - leaders;
-            if awake > 0 {
+            let raft = host.shard.raft();
+            // A sole member has no peer with which to quiesce.
+            let is_active = |core: &RaftCore<_>| {
+                let conf = core.conf();
+                conf.voters.len() + conf.learners.len() > 1 && !core.hangs() && !core.sleeps()
+            };
+            let active = raft.groups().find(|group| raft.replica(*group).is_some_and(is_active));
+            if let Some(group) = active {
                 let name = self.plan.name(place);
-                self.fail(format!("Idle Groups Quiesce: node {name} has {awake} active replicas"));
+                self.fail(format!("Idle Groups Quiesce: group {group} is active on node {name}"));
             }
         }
     }

@@ -35,8 +35,8 @@ pub(super) struct StartOptions {
     /// Data directory (required) [env: FLAREDB_DATA]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Number of cores, or `auto` for all available CPUs. The same on every node, and fixed at
-    /// first start [default: auto] [env: FLAREDB_CORES]
+    /// Number of cores, or `auto` for all CPUs available at first start. Another number
+    /// rewrites the WALs at startup [default: auto] [env: FLAREDB_CORES]
     #[arg(long, value_name = "N")]
     cores: Option<String>,
     /// Initial number of Raft groups. The same on every node, and fixed at first start; a joining
