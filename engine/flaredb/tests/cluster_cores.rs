@@ -197,8 +197,9 @@ fn founders_that_disagree_about_the_voters_do_not_connect() {
     for node in [1, 2] {
         wait_for_output(&mut cluster, node, "disagree about the voters");
     }
-    // Equal counts do not undo the placement.
+    // Equal counts do not undo the placement, also in a directory of the release.
     cluster.process(2).terminate(TIMEOUT);
+    std::fs::remove_file(cluster.data(2).join("BOOTSTRAP")).unwrap();
     start(&mut cluster, 2, 1, &args);
     wait_for_output(&mut cluster, 2, "disagree about the voters");
     assert!(!cluster.process(1).output().contains("peer connected"));

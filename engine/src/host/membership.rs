@@ -48,7 +48,7 @@ impl Host {
         let updates = self.shard.node_updates();
         for peer in self.peers.up() {
             for update in &updates {
-                self.peers.push_bulk(peer, &net::Bulk::Note(update.encode()));
+                self.peers.push_note(peer, |shard| update.is_for(shard), || update.encode());
             }
         }
         self.peers.flush(self.work.now, &mut self.sockets, &self.metrics);

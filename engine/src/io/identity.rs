@@ -170,16 +170,34 @@ impl Drop for StartLock {
     }
 }
 
-/// Stores the shard count from which a new node derives its initial voters. Call it before [`open`].
+/// Stores [`Identity::bootstrap_shards`] if the directory lacks it. Call it before [`open`].
 pub(crate) fn record_bootstrap(config: &EngineConfig) -> Result<(), StartError> {
+    let shards = match of(&config.data) {
+        None if !config.data.join(FILE).exists() => config.shards,
+        // An earlier version created it, so its count has never changed.
+        Some(record)
+            if (record.cluster, record.node) == (config.cluster_id, config.node.0)
+                && bootstrap_of(&config.data).is_none() =>
+        {
+            record.layout.shards
+        }
+        _ => return Ok(()),
+    };
     let is_partial = config.groups.iter().any(|group| group.replicas.len() < config.nodes.len());
-    if config.join || !is_partial || config.data.join(FILE).exists() {
-        return Ok(());
+    let text = format!("{}\n", if is_partial && !config.join { shards } else { 0 });
+    let written = fs::create_dir_all(&config.data)
+        .and_then(|()| write_in_place(&config.data.join(BOOTSTRAP), &text));
+    match written {
+        // A node must start on a full disk. The next start retries.
+        Err(error) if error.kind() == io::ErrorKind::StorageFull && shards == config.shards => {
+            Ok(())
+        }
+        written => written.map_err(|error| StartError::Folder { path: config.data.clone(), error }),
     }
-    let text = format!("{}\n", config.shards);
-    fs::create_dir_all(&config.data)
-        .and_then(|()| write_in_place(&config.data.join(BOOTSTRAP), &text))
-        .map_err(|error| StartError::Folder { path: config.data.clone(), error })
+}
+
+fn bootstrap_of(data: &Path) -> Option<u32> {
+    fs::read_to_string(data.join(BOOTSTRAP)).ok()?.trim().parse().ok()
 }
 
 /// Creates or validates the data directory, brings it to the configured shard count, and records a
@@ -218,8 +236,7 @@ pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
         Err(e) => return Err(failed(e)),
     }
     record.write(&config.data).map_err(failed)?;
-    let bootstrap = fs::read_to_string(config.data.join(BOOTSTRAP)).unwrap_or_default();
-    let bootstrap_shards = bootstrap.trim().parse().unwrap_or(0);
+    let bootstrap_shards = bootstrap_of(&config.data).unwrap_or(0);
     Ok(Identity { store: record.store, incarnation: record.incarnation, bootstrap_shards })
 }
 

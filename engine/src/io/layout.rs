@@ -9,6 +9,8 @@ use std::time::{Instant, SystemTime};
 use raft_core::{Entry, GroupId, HardState, Index, LogId};
 use wal::WalConfig;
 use wal::blocking::Driver;
+use wal::record::BLOCK_BYTES;
+use wal::segment::SEGMENT_BYTES_MAX;
 
 use super::identity::Record;
 use crate::api::config::EngineConfig;
@@ -39,7 +41,9 @@ pub(super) fn change(config: &EngineConfig, record: Record) -> Result<(), StartE
     if from != expected {
         tracing::info!(from, to = expected, "changing the number of cores: rewriting the WALs");
     }
-    let mut files = Directories { config, record, former: Vec::new(), staged: Vec::new() };
+    let segment_bytes = config.segment_bytes;
+    let mut files =
+        Directories { config, record, segment_bytes, former: Vec::new(), staged: Vec::new() };
     match change_shards(&mut files, found, expected) {
         Ok(()) if from == expected => Ok(()),
         Ok(()) => {
@@ -65,6 +69,8 @@ pub(super) fn change(config: &EngineConfig, record: Record) -> Result<(), StartE
 struct Directories<'a> {
     config: &'a EngineConfig,
     record: Record,
+    /// The segment size of the staged WALs: the largest in use, so that every entry fits.
+    segment_bytes: u64,
     /// Open until the change commits, so that their locks keep out other processes.
     former: Vec<Driver>,
     staged: Vec<Driver>,
@@ -79,12 +85,17 @@ impl Directories<'_> {
         self.config.data.join(STAGING)
     }
 
-    fn open_wal(&self, dir: &Path, shard: usize) -> io::Result<(Driver, wal::Recovered)> {
+    fn open_wal(
+        &self,
+        dir: &Path,
+        shard: usize,
+        segment_bytes: u64,
+    ) -> io::Result<(Driver, wal::Recovered)> {
         // The default `on_damage` fails on corruption, which a copy would hide.
         let config = WalConfig {
             core: shard as u32,
             store: self.record.store,
-            segment_bytes: self.config.segment_bytes,
+            segment_bytes,
             tail_cache_bytes_max: 0,
             ..WalConfig::new(dir.join(WAL))
         };
@@ -127,7 +138,11 @@ impl ShardFiles for Directories<'_> {
                 return Err(io::Error::other(format!("{path} is a link or a mount point")));
             }
         }
-        let (driver, recovered) = self.open_wal(&dir, shard)?;
+        for file in list(&dir.join(WAL))?.iter().filter_map(|path| path.metadata().ok()) {
+            let bytes = file.len().next_multiple_of(BLOCK_BYTES as u64).min(SEGMENT_BYTES_MAX);
+            self.segment_bytes = self.segment_bytes.max(bytes);
+        }
+        let (driver, recovered) = self.open_wal(&dir, shard, self.config.segment_bytes)?;
         let reader = driver.wal().reader();
         self.former.push(driver);
         let logs = recovered.groups.into_iter().map(|(group, log)| {
@@ -150,7 +165,7 @@ impl ShardFiles for Directories<'_> {
         for shard in 0..shards {
             let dir = self.staging().join(name(shard));
             fs::create_dir_all(dir.join(SNAPSHOTS))?;
-            self.staged.push(self.open_wal(&dir, shard)?.0);
+            self.staged.push(self.open_wal(&dir, shard, self.segment_bytes)?.0);
         }
         Ok(())
     }

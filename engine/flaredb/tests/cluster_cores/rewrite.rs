@@ -206,6 +206,17 @@ fn a_change_that_could_lose_data_is_refused() {
     assert!(output.contains("failed to change from 2 to 3 cores"), "{output}");
     (cluster.layout.peers[0], cluster.layout.clients[0]) = own;
     assert_filled(&[cluster.client(1)]);
+
+    // An entry that exceeds the new segment size is copied too.
+    let large = "x".repeat(300_000);
+    let mut client = ClusterClient::new(&[cluster.client(1)]);
+    assert!(matches!(client.call(&["SET", "large", &large], TIMEOUT), Fate::Done(_)));
     cluster.kill(1);
-    assert_serves_alone(&mut cluster, 3);
+    cluster.layout.segment_bytes = Some(256 << 10);
+    start(&mut cluster, 1, 3, &[]);
+    assert_eq!(
+        ClusterClient::new(&[cluster.client(1)]).read(&["GET", "large"], TIMEOUT).text(),
+        large
+    );
+    assert_filled(&[cluster.client(1)]);
 }

@@ -226,14 +226,13 @@ impl PeerConnections {
         true
     }
 
-    /// Queues a snapshot frame for the shard of its group, or a control message for the node's
-    /// first connection. From shard 0, that leads to shard 0. Returns false if the peer is
+    /// Queues a snapshot chunk or reply for the shard of its group. Returns false if the peer is
     /// disconnected, lacks the feature or has a full queue.
     pub(crate) fn push_bulk(&mut self, to: NodeId, bulk: &Bulk) -> bool {
         let group = match bulk {
             Bulk::Piece(piece) => piece.group,
             Bulk::Answer(answer) => answer.group,
-            Bulk::Note(_) => GroupId(self.own.shard.into()),
+            Bulk::Note(_) => unreachable!("control messages name their shards in push_note"),
         };
         let connection = self.connections.iter_mut().find(|c| c.peer.serves(to, group));
         connection.is_some_and(|connection| connection.push_bulk(bulk))
