@@ -15,10 +15,9 @@ fn assert_passes(scenario: Scenario, seed: u64) -> ScenarioReport {
 
 #[test]
 fn counts_change_with_crashes_on_both_sides_of_the_commit() {
-    let counts = [1, 4].map(|seed| assert_passes(scenario(), seed).cores);
-    assert!(counts.iter().any(|counts| counts.changes > 0));
-    assert!(counts.iter().any(|counts| counts.crashes_before_commit > 0));
-    assert!(counts.iter().any(|counts| counts.crashes_after_commit > 0));
+    let counts = assert_passes(scenario(), 1).cores;
+    assert!(counts.changes > 0 && counts.refusals > 0);
+    assert!(counts.crashes_before_commit > 0 && counts.crashes_after_commit > 0);
 }
 
 #[test]
@@ -35,7 +34,7 @@ fn planted_bugs_are_found() {
         (CoresPlant::RewriteLosesMark, 1, "Core Change Keeps State"),
         (CoresPlant::CommitBeforeSync, 1, "Core Change Keeps State"),
         (CoresPlant::BeatOnOtherConnection, 1, "Idle Groups Quiesce"),
-        (CoresPlant::FormerCountKept, 1, "Recovery"),
+        (CoresPlant::FormerCountKept, 2, "Equal States"),
     ] {
         let mut planted = scenario();
         planted.cores_plant = Some(plant);

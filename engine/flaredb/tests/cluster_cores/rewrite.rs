@@ -31,17 +31,17 @@ fn restart(cluster: &mut Cluster, node: usize, cores: usize) {
     assert_eq!(shard_dirs(&cluster.data(node)), expected);
 }
 
-/// Starts a node with a new count, and kills it `delay` after the rewrite has begun. Returns whether
-/// the rewrite was unfinished.
-fn kill_during_rewrite(cluster: &mut Cluster, node: usize, delay: Duration) -> bool {
-    let cores = engine::shards_of(&cluster.data(node)).unwrap() % 4 + 1;
-    let (staging, started) = (cluster.data(node).join("cores.new"), Instant::now());
+/// Starts a node with a new count, and kills it `delay` after the rewrite has begun, or without one
+/// as soon as it has committed. Returns whether the rewrite was unfinished.
+fn kill_during_rewrite(cluster: &mut Cluster, node: usize, delay: Option<Duration>) -> bool {
+    let (data, started) = (cluster.data(node), Instant::now());
+    let (cores, staging) = (engine::shards_of(&data).unwrap() % 4 + 1, data.join("cores.new"));
     start(cluster, node, cores, &[]);
-    while !staging.exists() && !cluster.process(node).output().contains("cores changed") {
+    while engine::shards_of(&data) != Some(cores) && !(delay.is_some() && staging.exists()) {
         assert!(started.elapsed() < TIMEOUT, "the rewrite does not begin");
         thread::sleep(Duration::from_micros(200));
     }
-    thread::sleep(delay);
+    thread::sleep(delay.unwrap_or_default());
     cluster.kill(node);
     staging.exists()
 }
@@ -79,8 +79,8 @@ fn a_rolling_change_under_load_survives_kills_during_the_rewrite() {
         });
         for (node, cores) in [(1, 3), (2, 1), (3, 4)] {
             cluster.kill(node);
-            for millis in [0, 5, 20, 60] {
-                let delay = Duration::from_millis(millis);
+            for millis in [Some(0), Some(20), None, Some(60)] {
+                let delay = millis.map(Duration::from_millis);
                 interrupted += u32::from(kill_during_rewrite(&mut cluster, node, delay));
             }
             restart(&mut cluster, node, cores);
