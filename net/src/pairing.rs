@@ -21,7 +21,10 @@ pub const fn connection_count(shards: u32, peer_shards: u32) -> u64 {
     while rest > 0 {
         (divisor, rest) = (rest, divisor % rest);
     }
-    if divisor == 0 { 0 } else { (shards / divisor) as u64 * peer_shards as u64 }
+    match shards.checked_div(divisor) {
+        Some(factor) => factor as u64 * peer_shards as u64,
+        None => 0,
+    }
 }
 
 /// Returns whether nodes with these counts can connect, if both set [`FEATURE_UNEQUAL_SHARDS`].
