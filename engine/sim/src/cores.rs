@@ -65,7 +65,8 @@ impl fmt::Display for CoresCounts {
             self;
         write!(
             f,
-            "{changes} changes, {refusals} refused, {before} crashes before and {after} after the commit"
+            "{changes} changes, {refusals} refused, {before} crashes before and {after} after the \
+             commit"
         )
     }
 }
@@ -160,7 +161,13 @@ impl Cluster {
 
     /// Often changes the shard count of a node that is about to restart.
     pub(crate) fn change_cores(&mut self, node: usize) {
-        if self.cores.as_mut().is_some_and(|cores| !cores.rng.one_in(3)) {
+        let Some(cores) = &mut self.cores else { return };
+        // A refused start advances only some shards, but a node has one incarnation, and a peer
+        // shard now sees several of its shards.
+        let runs = self.plan.places(node).map(|place| self.nodes[place].incarnation);
+        let incarnation = runs.max().unwrap_or_default();
+        self.plan.places(node).for_each(|place| self.nodes[place].incarnation = incarnation);
+        if !cores.rng.one_in(3) {
             let law = self.try_change_cores(node);
             self.hold(
                 law.map_err(|what| format!("Core Change Keeps State: node {} {what}", node + 1)),
@@ -201,8 +208,6 @@ impl Cluster {
     /// Puts the rewritten disks in place. New shards get the clock and the faults of their node.
     fn replace_shards(&mut self, node: usize, files: Files) -> Result<(), String> {
         let suspect = self.is_suspect(node);
-        let runs = self.plan.places(node).map(|place| self.nodes[place].incarnation);
-        let incarnation = runs.max().unwrap_or_default();
         self.plan.shard_counts[node] = files.layout().shards;
         self.network.set_shards(node, files.layout().shards);
         let mut stores = files.into_shards();
@@ -215,7 +220,6 @@ impl Cluster {
                 log: None,
                 host: None,
                 life: self.nodes[place].life,
-                incarnation,
                 suspect,
                 ..*first
             };
