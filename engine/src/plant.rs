@@ -1,4 +1,4 @@
-//! Planted bugs in transactions, which verify that the simulator detects real defects.
+//! Planted bugs, which verify that the simulator detects real defects.
 //!
 //! Without the `planted-bugs` feature no bug can be enabled, and the checks compile to nothing.
 
@@ -15,6 +15,18 @@ pub enum Plant {
     WaitsWithLaterLocks,
     /// A snapshot does not restore the locks.
     LocksNotRestored,
+    /// A lost replica is recreated in the term of a leader that still counts on it.
+    RebuildInSameTerm,
+    /// A leader grants a rebuild without a quorum that confirms or follows it.
+    RebuildBeforeCommit,
+    /// The replicas of a rolled-back directory keep running.
+    RolledBackReplicaVotes,
+    /// An empty directory takes its groups for new ones without asking its peers.
+    EmptyDirectoryFounds,
+    /// A peer's incarnation is remembered only in memory.
+    PeerIncarnationNotStored,
+    /// A restored node that restarts again passes for current.
+    IncarnationsComparedByOrder,
 }
 
 #[cfg(feature = "planted-bugs")]

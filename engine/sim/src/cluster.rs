@@ -19,6 +19,7 @@ use crate::operator::Operator;
 use crate::oracle::{Broken, Note, Oracle};
 use crate::plant::Plant;
 use crate::queue::{Event, Queue};
+use crate::repair::Repair;
 use crate::reshard::Reshard;
 use crate::rng::Rng;
 use crate::trace::Trace;
@@ -65,6 +66,7 @@ pub(crate) struct Cluster {
     /// More is lost than Raft survives.
     pub(crate) beyond: Option<Beyond>,
     pub(crate) new_disk: Option<NewDisk>,
+    pub(crate) repair: Repair,
     /// When the faults ended.
     pub(crate) healed: Option<Nanos>,
     pub(crate) quiet: bool,
@@ -86,6 +88,7 @@ impl Cluster {
         } else if scenario.messaging || scenario.messaging_plant.is_some() {
             plan.add_messaging(scenario.messaging_plant, &mut rng);
         }
+        let repair = Repair::new(scenario, &mut plan, &mut rng);
         let cores = (scenario.cores || scenario.cores_plant.is_some())
             .then(|| Cores::new(&mut plan, scenario.cores_plant, Rng::new(rng.next())));
         let shards = (0..plan.nodes).map(|node| plan.shards_of(node)).collect();
@@ -141,6 +144,7 @@ impl Cluster {
             log_operations: 0,
             beyond: options.beyond.then(Beyond::default),
             new_disk: None,
+            repair,
             healed: None,
             quiet: false,
             served: BTreeMap::new(),
@@ -172,6 +176,7 @@ impl Cluster {
             self.plan_beyond();
         }
         self.plan_new_disk();
+        self.start_repair();
         self.start_messaging();
         self.start_reshard();
         while let Some((at, event)) = self.queue.pop() {
@@ -268,7 +273,7 @@ impl Cluster {
             if let Note::Buried { group } = note {
                 buried.push(group);
             }
-            let law = self.oracle.note(node, note);
+            let law = self.repair.note(node, &note).and(self.oracle.note(node, note));
             self.hold(law);
         }
         self.check_changes(place);
@@ -287,7 +292,7 @@ impl Cluster {
             broken.extend(self.oracle.lives(node, group, replica.term()).err());
             let stopped = host.shard.has_stopped(group) && !host.shard.has_failed();
             let lost = self.beyond.as_ref().is_some_and(|beyond| beyond.lost);
-            if stopped && (self.nodes[place].suspect || lost) {
+            if stopped && (self.nodes[place].suspect || lost || self.repair.may_stop(node, group)) {
                 // Nothing but its word is wanted of it: that it said nothing wrong before.
                 continue;
             }
@@ -336,6 +341,7 @@ impl Cluster {
             let log = n.log.as_ref();
             log.and_then(|log| log.term(group, top.index)) == Some(top.term)
                 || lost(*place)
+                || self.repair.has_lost(*place, group, top)
                 || n.shelf.borrow().last_of_all(group).index >= top.index
         };
         self.nodes.iter().enumerate().filter(holds).map(|(_, n)| n.id()).collect()

@@ -30,6 +30,8 @@ pub(crate) struct Disk {
     pub(crate) damage: Vec<Damage>,
     /// So many of the next reads come back wrong.
     pub(crate) misreads: u64,
+    /// It replaces a quarantined one, so the configured groups are not created on it.
+    pub(crate) is_quarantined: bool,
 }
 
 /// A write on its way to the medium.

@@ -15,10 +15,10 @@ const TOLD_MAX: usize = 24;
 
 impl Cluster {
     pub(crate) fn judge(&mut self) {
-        let mut broken = Vec::new();
+        let mut broken = self.unrepaired();
         let due = self.healed.unwrap_or_default() + self.plan.recovery_ms * NANOS_PER_MS;
         let used = |group: &GroupId| group.number() <= self.plan.objects.len() as u64;
-        for group in self.groups().into_iter().filter(used) {
+        for group in self.groups().into_iter().filter(used).filter(|g| self.must_recover(*g)) {
             if self.served.get(&group).is_none_or(|at| *at < due) {
                 broken.push(format!("Recovery: group {group} served no request after healing"));
             }
@@ -53,6 +53,9 @@ impl Cluster {
     fn disagreements(&mut self) -> Vec<String> {
         let mut broken = Vec::new();
         for group in self.groups() {
+            if !self.must_recover(group) {
+                continue;
+            }
             let mut states = Vec::new();
             let (mut leaders, mut peers) = (0, Vec::new());
             for node in self.nodes.iter_mut().filter(|node| self.plan.uses(node)) {
@@ -94,7 +97,7 @@ impl Cluster {
                 ));
             }
         }
-        for (group, goal) in &self.operator.goals {
+        for (group, goal) in self.operator.goals.iter().filter(|(g, _)| self.must_recover(**g)) {
             for node in 0..self.plan.nodes {
                 let place = &self.nodes[self.plan.place_of(node, *group)];
                 let Some(host) = &place.host else { continue };

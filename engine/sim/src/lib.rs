@@ -50,6 +50,7 @@ mod oracle;
 mod plant;
 mod queue;
 mod records;
+mod repair;
 mod requests;
 mod reshard;
 mod rng;
@@ -68,6 +69,7 @@ pub use faults::{FAULTS, Fault};
 pub use flaredb::plant::Plant as ReshardPlant;
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use plant::Plant;
+pub use repair::{RepairCounts, RepairPlant};
 pub use reshard::{
     CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, TRANSACTION_PLANT_SEEDS, TransactionCounts,
     TransactionPlant,

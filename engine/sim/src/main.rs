@@ -26,6 +26,7 @@ use crate::cli::Bug;
   sim swarm --seeds 0..100 --reshard     split, merge and move slots under Redis clients
   sim swarm --seeds 0..100 --transactions
                                          run transactions across groups while slots move
+  sim swarm --seeds 0..100 --repair      corrupt, empty and roll back disks, and repair them
   sim beyond --seeds 0..100              lose more disks than Raft tolerates
   sim deaths --seeds 0..4                crash a node at every WAL operation
   sim plants                             check that every planted bug is detected
@@ -86,6 +87,9 @@ struct One {
     /// Give the nodes different core counts, and change them at restarts.
     #[arg(long, conflicts_with = "beyond")]
     cores: bool,
+    /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
+    #[arg(long, conflicts_with_all = ["messaging", "reshard", "transactions", "beyond", "dies_at"])]
+    repair: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -97,6 +101,7 @@ impl One {
         let options = Options { members, beyond, leases, dies_at, ..Options::default() };
         cli::planted(
             Scenario::from(options)
+                .with_repair(self.repair)
                 .with_messaging(messaging)
                 .with_reshard(reshard)
                 .with_cores(self.cores)
@@ -140,6 +145,9 @@ struct Many {
     /// Run transactions across groups while slots move and cuts are taken.
     #[arg(long, conflicts_with_all = ["messaging"])]
     transactions: bool,
+    /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
+    #[arg(long, conflicts_with_all = ["messaging", "reshard", "transactions"])]
+    repair: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

@@ -65,7 +65,7 @@ impl Cluster {
 
     /// Cuts the nodes that lag off from the others. They are the half behind this node in the order
     /// of nodes; that one is on their side or not.
-    fn keep_apart(&mut self, node: usize, with_them: bool, lasts_ms: u64) {
+    pub(crate) fn keep_apart(&mut self, node: usize, with_them: bool, lasts_ms: u64) {
         let nodes = self.plan.nodes;
         let lags = |far: usize| far <= nodes / 2 && (far > 0 || with_them);
         for (a, b) in (0..nodes).flat_map(|a| (0..nodes).map(move |b| (a, b))) {

@@ -283,6 +283,17 @@ impl Oracle {
         self.forgotten.extend(gone);
     }
 
+    /// A node loses the disk of the shard that holds these groups, with its votes and tombstones.
+    pub(crate) fn lost_shard(&mut self, node: usize, is_here: impl Fn(GroupId) -> bool) {
+        let is_kept = |other: usize, group| other != node || !is_here(group);
+        self.finals.retain(|(group, other), _| is_kept(*other, *group));
+        self.graves.retain(|(other, _), grave| is_kept(*other, grave.group));
+        let votes = std::mem::take(&mut self.votes).into_iter();
+        let (kept, gone): (Vec<_>, Vec<_>) = votes.partition(|((n, g, _), _)| is_kept(*n, *g));
+        self.votes = kept.into_iter().collect();
+        self.forgotten.extend(gone);
+    }
+
     /// A replica applied an entry.
     pub(crate) fn applies(&mut self, node: usize, entry: AppliedEntry) -> Broken {
         self.checked += 1;

@@ -9,6 +9,7 @@ use wal::op::OpId;
 use crate::Nanos;
 use crate::faults::Ending;
 use crate::network::Side;
+use crate::repair::RepairEvent;
 use crate::reshard::ReshardEvent;
 use crate::workload::Action;
 
@@ -69,6 +70,8 @@ pub(crate) enum Event {
     Lag,
     /// A node loses its disk.
     NewDisk { node: usize },
+    /// An event of the repair scenario.
+    Repair(RepairEvent),
     /// What went wrong ends.
     Mend(Ending),
     /// A node starts.

@@ -32,6 +32,7 @@ impl Node {
         let ours = |group: GroupId| engine::shard_of(group, config.shards) == self.shard;
         let here = config.groups.iter().filter(|spec| ours(spec.id));
         let here = here.filter(|spec| spec.replicas.contains(&self.id()));
+        let here = here.filter(|_| !self.disk.borrow().is_quarantined);
         for (hard, entry) in catalogue.begin(here) {
             let added = log.log.borrow_mut().append(CATALOGUE, Some(hard), &[entry]);
             added.map_err(|error| self.cannot_start(&error))?;

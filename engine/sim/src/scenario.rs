@@ -36,6 +36,11 @@ pub struct Scenario {
     pub transactions: bool,
     /// The bug to plant in the simulated state machine, if any. Implies `transactions`.
     pub transaction_plant: Option<TransactionPlant>,
+    /// Also corrupt, empty and roll back disks, which the nodes repair by themselves. Not for the
+    /// resharding workload.
+    pub repair: bool,
+    /// The bug to plant in repair, if any. Implies `repair`.
+    pub repair_plant: Option<crate::RepairPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -52,6 +57,8 @@ pub struct ScenarioReport {
     pub reshard: ReshardCounts,
     /// The statistics of the transaction workload; all zero without it.
     pub transactions: TransactionCounts,
+    /// The statistics of repair; all zero without it.
+    pub repair: crate::RepairCounts,
 }
 
 impl From<Options> for Scenario {
@@ -91,6 +98,12 @@ impl Scenario {
         Self { transactions, ..self }
     }
 
+    /// Turns the loss and repair of disks on or off.
+    #[must_use]
+    pub fn with_repair(self, repair: bool) -> Self {
+        Self { repair, ..self }
+    }
+
     pub(crate) fn has_transactions(self) -> bool {
         self.transactions || self.transaction_plant.is_some()
     }
@@ -105,6 +118,9 @@ impl Scenario {
         }
         cluster.reshard.plant_in_transactions(self.transaction_plant);
         flaredb::plant::set(self.reshard_plant);
+        if let Some(plant) = self.repair_plant {
+            engine::plant::set(plant.in_engine());
+        }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         flaredb::plant::set(None);
         if let Err(panic) = ended {
@@ -115,8 +131,9 @@ impl Scenario {
         }
         let (messaging, reshard) = (cluster.messaging.counts.clone(), cluster.reshard.counts());
         let transactions = cluster.reshard.transaction_counts();
+        let repair = cluster.repair.counts;
         let cores = cluster.cores.as_ref().map(|cores| cores.counts).unwrap_or_default();
-        ScenarioReport { cores, messaging, reshard, transactions, report: cluster.report() }
+        ScenarioReport { cores, messaging, reshard, transactions, repair, report: cluster.report() }
     }
 
     /// Like [`run_elsewhere`](crate::run_elsewhere), for this scenario.

@@ -60,6 +60,7 @@ impl Cluster {
             }
             shard.turn(io)
         });
+        host.flush_repair();
         let stopped = host.shard.has_failed();
         self.nodes[place].host = Some(host);
         self.look(place, effect);
@@ -181,6 +182,7 @@ impl Cluster {
             let lanes = &host.lanes;
             host.shard.campaign_where_preferred(|node| node == own || lanes.is_up(node));
             host.shard.greet_peer_shard(peer);
+            host.shard.open_repair(peer.node(), true);
         }
         loop {
             match host.lanes.next_message(peer) {
@@ -215,6 +217,9 @@ impl Cluster {
                 Bulk::Note(bytes) => match &bytes[..] {
                     [FORWARDING_TAG, rest @ ..] => {
                         self.receive_forwarding(host, peer, rest, effect)
+                    }
+                    [engine::bare::REPAIR_TAG, ..] => {
+                        self.receive_repair(host, (own, peer.node()), &bytes, effect);
                     }
                     message => self.noted(host, own, peer, message, effect),
                 },

@@ -60,6 +60,7 @@ impl Cluster {
             Event::Beyond => self.go_beyond(),
             Event::Lag => self.fall_behind(),
             Event::NewDisk { node } => self.replace_disk(node),
+            Event::Repair(event) => self.repair_event(event),
             Event::Mend(ending) => self.mend(ending),
             Event::Start { node } => self.start(node),
             Event::Heal => self.heal(),
@@ -226,6 +227,7 @@ impl Cluster {
             }
         }
         self.hold(law);
+        self.enable_repair(place);
         Ok(())
     }
 }

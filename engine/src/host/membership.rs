@@ -16,10 +16,14 @@ impl Host {
             self.shard.send_node_updates(peer.node());
         }
         self.shard.greet(peer);
+        self.shard.open_repair(peer.node(), self.peers.supports(peer.node(), net::FEATURE_REPAIR));
     }
 
     /// Decodes and processes a control message.
     pub(super) fn receive_control(&mut self, from: PeerShard, bytes: &[u8]) {
+        if bytes.first() == Some(&crate::shard::bare::REPAIR_TAG) {
+            return self.receive_repair(from.node(), bytes);
+        }
         let for_shard_0 = |note: &ControlMessage| matches!(note, ControlMessage::Nodes(_));
         match ControlMessage::decode(bytes).filter(|note| self.index == 0 || !for_shard_0(note)) {
             Some(note) => self.with_shard(|shard, io| shard.receive_control(from, note, io)),

@@ -13,6 +13,7 @@ mod membership;
 pub(crate) mod mesh;
 pub(crate) mod open;
 mod recovery;
+pub(crate) mod repair;
 mod shutdown;
 mod sleep;
 mod snapshots;
@@ -346,6 +347,7 @@ impl Host {
     }
 
     fn flush_peers(&mut self, now: Instant) {
+        self.flush_repair();
         self.shard.flush_forwarding(|peer, bytes| self.peers.push_forwarding(peer, bytes));
         self.peers.flush(now, &mut self.sockets, &self.metrics);
     }

@@ -13,6 +13,7 @@ use super::handle::ShardHandle;
 use super::listener::ClientListener;
 use super::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
 use super::recovery::{delete_destroyed, load_catalogue, replica_factory};
+use super::repair::NodeRepair;
 use super::shutdown::{EndGuard, Shutdown};
 use super::sleep::Pacing;
 use super::tasks::Scheduler;
@@ -25,7 +26,6 @@ use crate::api::view::NodeView;
 use crate::io::catchup::CatchUp;
 use crate::io::identity::Identity;
 use crate::io::log;
-use crate::io::log::ShardLog;
 use crate::io::ring::{Ring, TAG_WAL};
 use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::snapshot::restore::restore;
@@ -44,6 +44,7 @@ pub(crate) struct ShardInit {
     pub(crate) index: usize,
     pub(crate) config: Arc<EngineConfig>,
     pub(crate) identity: Identity,
+    pub(crate) repair: NodeRepair,
     pub(crate) view: Arc<NodeView>,
     pub(crate) mesh: Mesh,
     pub(crate) receiver: MeshReceiver,
@@ -60,6 +61,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         index,
         config,
         identity,
+        repair,
         view,
         mesh,
         receiver,
@@ -73,12 +75,16 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
     let ring = Ring::new(&receiver).map_err(StartError::Uring)?;
     let sockets = Host::sockets(&ring).map_err(StartError::Uring)?;
     let (mut wal, mut recovered) =
-        ShardLog::open(wal_config(index, &config, identity), config.log_sync)
-            .map_err(|error| StartError::Wal { shard: index, error })?;
+        repair.open_wal(index, &config, wal_config(index, &config, identity))?;
     view.shards()[index].wal_sync.set(wal.sync_number());
     let known = wal.register(&ring, config.shards);
     view.shards()[index].wal_registered_bytes.set(known as u64);
-    let lost = log::lost_groups(&recovered);
+    let shard_dir = config.data.join(format!("core-{index:03}"));
+    let rebuildable = repair.preserve_corrupt_entries(&config, &shard_dir, &recovered);
+    let lost = match repair.is_automatic {
+        true => wal::isolate::groups_of(&recovered.lost),
+        false => log::lost_groups(&recovered),
+    };
     tracing::info!(
         shard = index,
         groups = recovered.groups.len(),
@@ -87,13 +93,15 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         "WAL recovered"
     );
     let mut wal = wal;
-    let catalogue = load_catalogue(index, &config, &mut wal, &recovered)?;
+    let catalogue =
+        load_catalogue(index, &config, &mut wal, &recovered, repair.is_first_start(&config)?)?;
     let mut shard = Shard::new(index, limits(&config), Arc::clone(&view));
     shard.remember(&catalogue);
+    shard.enable_repair(repair.incarnations, repair.is_automatic);
     shard.coalesce_heartbeats(&config, identity.incarnation);
     let make = Arc::clone(&machines);
     shard.set_machines(Rc::new(move |group| make(group)));
-    let path = config.data.join(format!("core-{index:03}")).join("snapshots");
+    let path = shard_dir.join("snapshots");
     let dir = SnapshotDir::open(path.clone())
         .map_err(|error| StartError::Folder { path: path.clone(), error })?;
     let found = dir.list().map_err(|error| StartError::Folder { path, error })?;
@@ -114,6 +122,9 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         };
         if lost.contains(&group) {
             shard.add_inactive(group, inactive(true), machines(group));
+            if rebuildable.contains(&group) {
+                shard.allow_rebuild(group);
+            }
             continue;
         }
         // With an empty log and several initial voters, a snapshot file comes from an interrupted
@@ -259,7 +270,8 @@ fn own_hello(index: usize, config: &EngineConfig, identity: Identity) -> Hello {
         features: net::FEATURE_SNAPSHOTS
             | net::FEATURE_BEATS
             | net::FEATURE_NOTES
-            | net::FEATURE_FORWARDING,
+            | net::FEATURE_FORWARDING
+            | net::FEATURE_REPAIR,
         command_version: config.command_version,
         key_groups: config.key_groups,
     }

@@ -19,6 +19,7 @@ pub(crate) fn load_catalogue(
     config: &EngineConfig,
     wal: &mut Wal,
     recovered: &Recovered,
+    is_first_start: bool,
 ) -> Result<Catalogue, StartError> {
     let unreadable = |_| StartError::Catalogue { shard: index };
     let mut entries = Vec::new();
@@ -42,7 +43,7 @@ pub(crate) fn load_catalogue(
         }
     }
     let here = config.groups.iter().filter(|g| shard_of(g.id, config.shards) == index);
-    let here = here.filter(|g| !config.join && g.replicas.contains(&config.node));
+    let here = here.filter(|g| is_first_start && !config.join && g.replicas.contains(&config.node));
     for (hard, entry) in catalogue.begin(here) {
         let added = wal.append(CATALOGUE, Some(hard), &[entry]).map(drop);
         added.map_err(|error| StartError::Append { shard: index, error })?;

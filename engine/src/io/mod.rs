@@ -3,7 +3,9 @@
 pub(crate) mod catchup;
 pub(crate) mod identity;
 pub(crate) mod layout;
+pub(crate) mod incarnations;
 pub(crate) mod log;
+pub(crate) mod quarantine;
 pub(crate) mod ring;
 pub(crate) mod runtime;
 pub(crate) mod snapshot;

@@ -20,6 +20,7 @@ use crate::host::handle::{ShardHandle, ShardTask};
 use crate::host::listener::{ClientListener, Service};
 use crate::host::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
 use crate::host::open::{ShardInit, open_shard};
+use crate::host::repair::NodeRepair;
 use crate::host::tasks::{self, TaskError, TaskHandle};
 use crate::io::identity::Identity;
 use crate::io::runtime::{EventLoop, ShardThread};
@@ -41,6 +42,7 @@ pub struct EngineBuilder {
     protocol: Option<Arc<ProtocolFactory>>,
     listeners: Vec<ClientListener>,
     placed_by_shards: bool,
+    auto_repair: bool,
 }
 
 impl EngineBuilder {
@@ -92,6 +94,18 @@ impl EngineBuilder {
         Self { placed_by_shards: true, ..self }
     }
 
+    /// Sets whether the node rebuilds corrupt, lost and rolled-back replicas from its peers, in
+    /// which case [`EngineConfig::on_log_damage`] is ignored. Corrupt data is kept under
+    /// `quarantine/` in the data directory. Default: `false`.
+    ///
+    /// With it, a node on an empty directory takes no part in elections until it has reached every
+    /// other node once, unless [`EngineConfig::join`] is set. See `docs/REPAIR.md`.
+    #[must_use]
+    pub fn auto_repair(mut self, enabled: bool) -> Self {
+        self.auto_repair = enabled;
+        self
+    }
+
     /// Starts the node. Returns once every shard has recovered its WAL; elections and log replay
     /// continue in the background. If the data directory has another shard count, its WALs are
     /// rewritten first.
@@ -99,7 +113,7 @@ impl EngineBuilder {
     /// # Errors
     /// A [`StartError`] with the cause. No shard is left running.
     pub fn start(self) -> Result<Engine, StartError> {
-        let Self { config, machines, protocol, listeners, placed_by_shards } = self;
+        let Self { config, machines, protocol, listeners, placed_by_shards, auto_repair } = self;
         config.validate()?;
         let machines = machines.ok_or(StartError::Config("a state machine is required"))?;
         check_memlock(config.shards)?;
@@ -111,6 +125,7 @@ impl EngineBuilder {
             identity::record_bootstrap(&config)?;
         }
         let identity = identity::open(&config)?;
+        let repair = NodeRepair::open(&config, identity, auto_repair)?;
         log::warn_of_known_faults(&config.data);
         let log_sync = log::resolve_sync(config.log_sync, &config.data)?;
         let config = EngineConfig { log_sync, ..config };
@@ -132,7 +147,7 @@ impl EngineBuilder {
         let (mesh, receivers) =
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine { view, mesh, threads: Vec::new() };
-        engine.spawn(config, identity, receivers, machines, listeners)?;
+        engine.spawn(config, (identity, repair), receivers, machines, listeners)?;
         Ok(engine)
     }
 }
@@ -147,6 +162,7 @@ impl Engine {
             protocol: None,
             listeners: Vec::new(),
             placed_by_shards: false,
+            auto_repair: false,
         }
     }
 
@@ -282,7 +298,7 @@ impl Engine {
     fn spawn(
         &mut self,
         config: EngineConfig,
-        identity: Identity,
+        (identity, repair): (Identity, NodeRepair),
         receivers: Vec<MeshReceiver>,
         machines: Arc<MachineFactory>,
         mut listeners: Listeners,
@@ -298,6 +314,7 @@ impl Engine {
                 index,
                 config: Arc::clone(&config),
                 identity,
+                repair: repair.clone(),
                 view: Arc::clone(&self.view),
                 mesh: self.mesh.clone(),
                 receiver,

@@ -4,6 +4,7 @@
 //! [`ShardIo`] instead and runs the same code for requests, reads, persistence and apply.
 
 mod peer_shards;
+mod repair;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use crate::api::request::{Op, Outcome};
 use crate::api::state_machine::StateMachine;
 use crate::api::view::{GroupSpec, NodeView};
 
+pub use self::repair::{IncarnationHistory, Incarnations, REPAIR_TAG};
 pub use super::config::{ticks_asleep, ticks_per_turn};
 pub use super::effects::Persisted;
 pub use super::forward::ForwardingError;

@@ -186,7 +186,7 @@ impl<S: Storage> Shard<S> {
         })?;
         self.add(group, members.first() == Some(&self.node), applied, machine);
         if !self.apply_mark(group) {
-            tracing::error!(%group, "replica not started: log conflicts with committed entries");
+            tracing::error!(%group, "replica not started: its log lacks or contradicts commits");
             self.note_fault(group);
             if let Some(replica) = self.replica(group) {
                 replica.stopped = true;
@@ -273,7 +273,9 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn advance_to(&mut self, now: Tick) {
         if now > self.now {
             self.now = now;
-            self.raft.advance_to(now);
+            if !self.is_founding() {
+                self.raft.advance_to(now);
+            }
         }
     }
 
@@ -289,7 +291,7 @@ impl<S: Storage> Shard<S> {
         let log = self.persistence.next_try(self.now);
         let balance = self.next_balance();
         [
-            self.raft.next_deadline(),
+            self.next_raft_deadline(),
             parked,
             self.sleepers.front().map(|(at, _)| *at),
             outcome_deadlines,
@@ -361,12 +363,13 @@ impl<S: Storage> Shard<S> {
             self.fail(io);
             return false;
         }
+        self.advance_repair(io);
         self.advance_forwarding(io);
         self.request_read_indexes(io);
         let mut ready = std::mem::take(&mut self.ready);
         let mut more = true;
         for _ in 0..POLLS_PER_TURN {
-            more = self.raft.poll_ready(&mut ready);
+            more = !self.is_founding() && self.raft.poll_ready(&mut ready);
             if !more {
                 break;
             }

@@ -23,6 +23,7 @@ impl ControlMessage {
 impl<S: Storage> Shard<S> {
     /// Processes a Raft message from a peer.
     pub(crate) fn step(&mut self, group: GroupId, from: NodeId, message: Message) {
+        let Some(message) = self.admit_message(group, from, message) else { return };
         self.metrics.messages_received.add(1);
         if self.replica(group).is_none() {
             return self.step_unknown(group, from, &message);

@@ -1,7 +1,9 @@
 //! Handles events of the Raft cores: role changes, faults, membership changes and fetches.
 
 use multi_raft::MultiReady;
-use raft_core::{Event, Fault, GroupId, Index, LogId, NodeId, Role, Storage, Term, Tick};
+use raft_core::{
+    Event, Fault, GroupId, Index, LogId, NodeId, Role, Storage, StorageError, Term, Tick,
+};
 
 use super::membership::catalogue::Mark;
 use super::{Effects, Shard};
@@ -25,6 +27,12 @@ impl<S: Storage> Shard<S> {
                     self.note_fault(group);
                     self.stop_replica(group, io);
                     match fault {
+                        Fault::CommitBeyondLog { .. } if self.repairs_automatically() => {
+                            self.mark(group, Mark::Lost, io);
+                        }
+                        Fault::Storage { error: StorageError::Corrupt, .. } => {
+                            self.allow_rebuild(group);
+                        }
                         Fault::CommitBeyondLog { last: Index(0), .. } => self.drop_lost(group, io),
                         // The replica must not vote after a restart either.
                         Fault::CommitBeyondLog { .. } | Fault::CommittedConflict { .. } => {

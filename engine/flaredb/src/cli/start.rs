@@ -59,7 +59,8 @@ pub(super) struct StartOptions {
     /// [env: FLAREDB_LOG_SYNC]
     #[arg(long, value_name = "METHOD")]
     log_sync: Option<String>,
-    /// Action on WAL corruption: `fail` to start, or `isolate` the affected groups [default: fail]
+    /// Action on WAL corruption: `fail` to start, `isolate` the affected groups, or `repair` them
+    /// from other nodes [default: fail]
     /// [env: FLAREDB_ON_WAL_CORRUPTION]
     #[arg(long, value_name = "ACTION", alias = "on-log-damage")]
     on_wal_corruption: Option<String>,

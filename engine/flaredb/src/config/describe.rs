@@ -14,6 +14,7 @@ impl Config {
         let one = |n: &NodeEntry| format!("{}={}/{}", n.id, n.peer, n.client);
         let nodes: Vec<String> = self.nodes.iter().map(one).collect();
         let on_corruption = match self.on_log_damage {
+            _ if self.auto_repair => "repair",
             OnDamage::Fail => "fail",
             OnDamage::Isolate => "isolate",
         };

@@ -112,6 +112,8 @@ pub struct Config {
     pub log_sync: LogSync,
     /// Action on WAL corruption: the `on_wal_corruption` setting.
     pub on_log_damage: OnDamage,
+    /// Whether `on_wal_corruption` is `repair`, which overrides `on_log_damage`.
+    pub auto_repair: bool,
     /// Size of a WAL segment file, in bytes.
     pub segment_bytes: u64,
     /// Soft limit on WAL size per core, in bytes.
@@ -226,6 +228,7 @@ impl Config {
             merge.origins.extend(groups.map(|_| ("groups", Origin::Folder)));
         }
         let join = merge.take("join", |p| p.join.as_ref()).unwrap_or(false);
+        let corruption_action = merge.take("on_wal_corruption", |p| p.on_log_damage.as_ref());
         let config = Self {
             node,
             cluster,
@@ -237,9 +240,8 @@ impl Config {
             pin: merge.take("pin", |p| p.pin.as_ref()).unwrap_or(true),
             read_leases: merge.take("read_leases", |p| p.read_leases.as_ref()).unwrap_or(false),
             log_sync: log_sync(merge.take("log_sync", |p| p.log_sync.as_ref()))?,
-            on_log_damage: on_corruption(
-                merge.take("on_wal_corruption", |p| p.on_log_damage.as_ref()),
-            )?,
+            auto_repair: corruption_action.as_deref() == Some("repair"),
+            on_log_damage: on_corruption(corruption_action)?,
             segment_bytes: merge
                 .take("segment_bytes", |p| p.segment_bytes.as_ref())
                 .unwrap_or(64 << 20),

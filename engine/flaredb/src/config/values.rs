@@ -77,8 +77,8 @@ pub(super) fn log_sync(given: Option<String>) -> Result<LogSync, ConfigError> {
 pub(super) fn on_corruption(given: Option<String>) -> Result<OnDamage, ConfigError> {
     match given.as_deref() {
         None | Some("fail") => Ok(OnDamage::Fail),
-        Some("isolate") => Ok(OnDamage::Isolate),
-        Some(name) => Err(invalid("on_wal_corruption", name, "expected fail or isolate")),
+        Some("isolate" | "repair") => Ok(OnDamage::Isolate),
+        Some(name) => Err(invalid("on_wal_corruption", name, "expected fail, isolate or repair")),
     }
 }
 

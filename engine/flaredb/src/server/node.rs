@@ -39,6 +39,7 @@ impl Node {
         let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
         let mut builder = Engine::builder(config.engine())
             .groups_placed_by_shard_count()
+            .auto_repair(config.auto_repair)
             .state_machine(move |group| Box::new(machines.state_machine(group, cluster_id)))
             .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))));
         if let Some(socket) = standalone {

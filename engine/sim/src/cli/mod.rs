@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use sim::{CutPlant, MessagingPlant, Plant, ReshardPlant, Scenario, TransactionPlant};
+use sim::{CutPlant, MessagingPlant, Plant, RepairPlant, ReshardPlant, Scenario, TransactionPlant};
 
 /// A value of `--plant`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +17,7 @@ pub(crate) enum Bug {
     Base(Plant),
     Cores(sim::CoresPlant),
     Messaging(MessagingPlant),
+    Repair(RepairPlant),
     Reshard(ReshardPlant),
     Cut(CutPlant),
     Transaction(TransactionPlant),
@@ -28,6 +29,7 @@ impl Bug {
             Self::Base(plant) => plant.seeds(),
             Self::Cores(_) => sim::CORES_PLANT_SEEDS,
             Self::Messaging(plant) => plant.seeds(),
+            Self::Repair(_) => RepairPlant::SEEDS,
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,
         }
@@ -38,7 +40,7 @@ impl Bug {
             // The bugs in transactions follow those in handoffs.
             Self::Reshard(plant) => plant > ReshardPlant::NewGroupOwnsAllSlots,
             Self::Transaction(_) => true,
-            Self::Base(_) | Self::Cores(_) | Self::Messaging(_) | Self::Cut(_) => false,
+            Self::Base(_) | Self::Cores(_) | Self::Messaging(_) | Self::Repair(_) | Self::Cut(_) => false,
         }
     }
 }
@@ -51,6 +53,7 @@ impl ValueEnum for Bug {
             let base = Plant::value_variants().iter().copied().map(Bug::Base);
             let base =
                 base.chain(sim::CoresPlant::value_variants().iter().copied().map(Bug::Cores));
+            let base = base.chain(RepairPlant::value_variants().iter().copied().map(Bug::Repair));
             let cuts = CutPlant::value_variants().iter().copied().map(Bug::Cut);
             let stamps = TransactionPlant::value_variants().iter().copied().map(Bug::Transaction);
             base.chain(messaging).chain(reshard).chain(cuts).chain(stamps).collect()
@@ -63,6 +66,7 @@ impl ValueEnum for Bug {
             Self::Base(plant) => plant.to_possible_value(),
             Self::Cores(plant) => plant.to_possible_value(),
             Self::Messaging(plant) => plant.to_possible_value(),
+            Self::Repair(plant) => plant.to_possible_value(),
             Self::Cut(plant) => plant.to_possible_value(),
             Self::Transaction(plant) => plant.to_possible_value(),
             Self::Reshard(plant) => plant.to_possible_value(),
@@ -80,6 +84,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         Some(Bug::Base(plant)) => scenario.options.plant = Some(plant),
         Some(Bug::Cores(plant)) => scenario.cores_plant = Some(plant),
         Some(Bug::Messaging(plant)) => scenario.messaging_plant = Some(plant),
+        Some(Bug::Repair(plant)) => scenario.repair_plant = Some(plant),
         Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
         Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),

@@ -45,6 +45,7 @@ pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
 fn finds(plant: Bug, seed: u64) -> Option<Failure> {
     let leases = plant == Bug::Base(Plant::LeaseOutlivesStall);
     let sound = Scenario::from(Options { leases, ..Options::default() })
+        .with_repair(matches!(plant, Bug::Repair(_)))
         .with_messaging(matches!(plant, Bug::Messaging(_)))
         .with_reshard(matches!(plant, Bug::Reshard(_)))
         .with_cores(matches!(plant, Bug::Cores(_)))

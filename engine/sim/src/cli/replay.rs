@@ -36,8 +36,9 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     let given = scenario.options;
     let plant = given.plant.map(name).or(scenario.messaging_plant.map(name));
     let plant = plant.or(scenario.reshard_plant.map(name)).or(scenario.cut_plant.map(name));
-    let plant = plant.or(scenario.transaction_plant.map(name));
+    let plant = plant.or(scenario.transaction_plant.map(name)).or(scenario.repair_plant.map(name));
     let mut how = plant.map(|name| format!(" --plant {name}")).unwrap_or_default();
+    how += if scenario.repair { " --repair" } else { "" };
     how += if scenario.messaging { " --messaging" } else { "" };
     how += if scenario.reshard { " --reshard" } else { "" };
     how += if scenario.cores { " --cores" } else { "" };

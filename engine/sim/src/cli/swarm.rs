@@ -28,6 +28,10 @@ pub(crate) fn one(one: &One) -> ExitCode {
 }
 
 pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
+    if beyond && (many.repair || matches!(many.plant, Some(Bug::Repair(_)))) {
+        eprintln!("error: `sim beyond` does not support repair; use `sim swarm --repair`");
+        return ExitCode::from(2);
+    }
     let implies_reshard =
         many.plant.is_some_and(|bug| !matches!(bug, Bug::Base(_) | Bug::Messaging(_)));
     if beyond && (many.reshard || many.transactions || implies_reshard) {
@@ -39,6 +43,7 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     let scenario =
         Scenario::from(options).with_messaging(many.messaging).with_transactions(many.transactions);
     let scenario = scenario.with_cores(many.cores && !beyond);
+    let scenario = scenario.with_repair(many.repair);
     let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();
     all(&wanted, many.jobs, many.once)

@@ -47,6 +47,9 @@ impl<S: Storage> Shard<S> {
                 let lines =
                     groups.into_iter().filter_map(|g| Some(format!("{}\n", self.report(g)?)));
                 let mut all: String = lines.collect();
+                for (group, leader) in self.missing_replicas() {
+                    all += &format!("{}\n", GroupReport::inactive(group, Term(0), Some(leader)));
+                }
                 if self.avoids_leading() {
                     all.push_str(DRAINING);
                     all.push('\n');
@@ -278,6 +281,9 @@ impl<S: Storage> Shard<S> {
         let is_known = tombstone.is_some()
             || group.generation() == 0
             || self.current_generation(group).is_some();
+        if !there {
+            self.cancel_rebuild(group);
+        }
         if !there && (!gone || is_over || !is_known) {
             return self.reply_when_durable(to, text("ok"), io);
         }

@@ -29,6 +29,8 @@ pub(crate) enum Record {
     Created { group: GroupId, voters: Vec<NodeId> },
     /// A replica that joined an existing group, with its initial term.
     Joined { group: GroupId, term: Term },
+    /// A replica that replaces a lost one, with its initial term and the group's initial voters.
+    Rebuilt { group: GroupId, term: Term, voters: Vec<NodeId> },
     /// A destroyed replica.
     Buried(Tombstone),
     /// A node of the cluster.
@@ -45,6 +47,8 @@ pub(crate) enum Mark {
     Succeeds(Term),
     /// The log conflicts with the group's committed entries, so the replica must not participate.
     Stopped,
+    /// The replica has lost acknowledged data, so it must not participate. It may be rebuilt.
+    Lost,
 }
 
 impl Record {
@@ -83,6 +87,16 @@ impl Record {
                 out.put_u8(7);
                 out.put_u64_le(group.0);
             }
+            Self::Rebuilt { group, term, voters } => {
+                out.put_u8(8);
+                out.put_u64_le(group.0);
+                out.put_u64_le(term.0);
+                put_nodes(&mut out, voters);
+            }
+            Self::Marked { group, mark: Mark::Lost } => {
+                out.put_u8(9);
+                out.put_u64_le(group.0);
+            }
         }
         out.into()
     }
@@ -111,6 +125,11 @@ impl Record {
                 Self::Marked { group, mark: Mark::Succeeds(term) }
             }
             7 => Self::Marked { group: group(&mut rest)?, mark: Mark::Stopped },
+            8 => {
+                let (group, term) = (group(&mut rest)?, term(&mut rest)?);
+                Self::Rebuilt { group, term, voters: take_nodes(&mut rest)? }
+            }
+            9 => Self::Marked { group: group(&mut rest)?, mark: Mark::Lost },
             _ => return None,
         };
         rest.is_empty().then_some(record)
@@ -243,6 +262,10 @@ impl Catalogue {
             }
             Record::Joined { group, term } => {
                 let origin = Origin { group, conf: ConfState::default(), term };
+                self.origins.insert(group.number(), origin);
+            }
+            Record::Rebuilt { group, term, voters } => {
+                let origin = Origin { group, conf: ConfState::of_voters(voters), term };
                 self.origins.insert(group.number(), origin);
             }
             Record::Buried(tombstone) => {

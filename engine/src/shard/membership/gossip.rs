@@ -77,10 +77,10 @@ impl<S: Storage> Shard<S> {
     /// Handles a message for a group without a local replica. The sender may be a leftover replica
     /// of a destroyed group.
     ///
-    /// No replica is created, even if a leader expects one. This node may have lost a replica with
-    /// its disk, and an empty one could vote twice in a term, or for a candidate that lacks
-    /// acknowledged entries. Only the operator who changes the membership can rule that out, with
-    /// [`crate::AdminOp::Join`]. Until then, callers are redirected to the leader.
+    /// No replica is created at once, even if a leader expects one. This node may have lost a
+    /// replica with its disk, and an empty one could vote twice in a term, or for a candidate that
+    /// lacks acknowledged entries. Only a rebuild, or an operator who changes the membership, can
+    /// rule that out. Until then, callers are redirected to the leader.
     pub(in crate::shard) fn step_unknown(
         &mut self,
         group: GroupId,
@@ -90,6 +90,10 @@ impl<S: Storage> Shard<S> {
         let leads = matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_));
         if !self.notify_destroyed(group, from) && leads && !self.is_superseded(group) {
             self.view.note_leader(group, Some(from));
+            if !self.request_rebuild(group, from) && self.repairs_automatically() {
+                // An old data directory may hold an earlier generation.
+                self.query_previous_generation(group);
+            }
         }
     }
 
@@ -176,6 +180,7 @@ impl<S: Storage> Shard<S> {
         id: ReadId,
         outcome: ReadOutcome,
     ) {
+        self.finish_term_confirmation(group, id, outcome);
         let of_group = (group, NodeId(0))..=(group, NodeId(u64::MAX));
         let mut asked = self.membership.asked.range(of_group);
         let Some((&key, _)) = asked.find(|(_, read)| **read == id) else { return };

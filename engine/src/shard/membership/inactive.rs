@@ -102,8 +102,12 @@ impl<S: Storage> Shard<S> {
         self.membership.inactive.get(&group).is_some_and(|inactive| inactive.lacks.is_some())
     }
 
-    /// Asks the leader for a repair snapshot, unless one was requested recently or has arrived.
+    /// Asks the leader to repair a stopped replica: by a rebuild, or by a snapshot unless one was
+    /// requested recently or has arrived.
     pub(in crate::shard) fn request_snapshot(&mut self, group: GroupId, leader: NodeId) {
+        if self.request_rebuild(group, leader) {
+            return;
+        }
         let now = self.now;
         let on_its_way = self.pending_snapshots().any(|arrived| arrived.group == group);
         let Some(inactive) = self.membership.inactive.get_mut(&group) else { return };

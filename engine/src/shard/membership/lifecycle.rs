@@ -4,7 +4,7 @@ use multi_raft::Tombstone;
 use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage};
 
 use super::Ack;
-use super::catalogue::{CATALOGUE, Catalogue, Record};
+use super::catalogue::{CATALOGUE, Catalogue, Mark, Record};
 use super::control::ControlMessage;
 use crate::api::admin::AdminError;
 use crate::api::view::{GROUP_NUMBER_MAX, GroupSpec, shard_of};
@@ -95,6 +95,7 @@ impl<S: Storage> Shard<S> {
             let why = if destroyed { AdminError::Destroyed } else { AdminError::NotMade };
             return Err((why, acks));
         }
+        self.cancel_rebuild(group);
         self.record(record, acks, io);
         tracing::info!(%group, "replica created");
         Ok(())
@@ -127,7 +128,10 @@ impl<S: Storage> Shard<S> {
         // An inactive replica may have sent messages in its term before it stopped.
         let term = self.inactive_term(group);
         self.membership.inactive.remove(&group);
-        self.membership.marks.remove(&group);
+        if self.membership.marks.remove(&group) == Some(Mark::Lost) {
+            // An alert on this gauge must end with the repair.
+            self.metrics.groups_faulted.set(self.metrics.groups_faulted.read().saturating_sub(1));
+        }
         let tombstone = tombstone.unwrap_or(Tombstone::of_term(group, term, gone));
         self.raft.add_tombstone(tombstone);
         // Record the result of merging with any earlier tombstone of this generation.
@@ -142,6 +146,7 @@ impl<S: Storage> Shard<S> {
         }
         io.drop_snapshot(group);
         if gone {
+            self.cancel_rebuild(group);
             if leader_hint.is_some() {
                 self.membership.leader_hints.remove(&group.number());
             }
@@ -162,6 +167,7 @@ impl<S: Storage> Shard<S> {
                 Ack::Reply(to, outcome) => self.reply(to, outcome, io),
                 Ack::Forget(group) => io.snapshot(SnapshotJob::Forget { group }),
                 Ack::GiveUp(through) => io.compact(CATALOGUE, through),
+                Ack::RollbackRecorded => self.rollback_recorded(),
             }
         }
     }

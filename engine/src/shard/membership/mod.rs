@@ -5,6 +5,7 @@
 //! - `admin`: executes operator requests.
 //! - `control` and `gossip`: control messages between nodes, and their handling.
 //! - `balance`: leader balancing.
+//! - `repair`: detects a rolled-back data directory and rebuilds lost replicas.
 
 mod admin;
 pub(super) mod balance;
@@ -15,6 +16,7 @@ pub(super) mod inactive;
 mod lifecycle;
 mod records;
 pub(super) mod redistribute;
+pub(super) mod repair;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -25,6 +27,7 @@ use self::catalogue::Mark;
 use self::control::ControlMessage;
 use self::inactive::InactiveReplica;
 use self::records::Renewal;
+use self::repair::Repair;
 use super::Shard;
 use crate::api::nodes::NodeTable;
 use crate::api::reply::ReplyTo;
@@ -47,6 +50,8 @@ pub(crate) enum Ack {
     Forget(GroupId),
     /// Purges the records up to this index, which later records supersede.
     GiveUp(Index),
+    /// Reports that the replicas of a rolled-back directory stay stopped after a restart.
+    RollbackRecorded,
 }
 
 /// A peer's announcement that it leads a group.
@@ -82,6 +87,7 @@ pub(crate) struct Membership<S> {
     pub(super) marks: BTreeMap<GroupId, Mark>,
     /// The shard is giving up all leadership.
     pub(super) draining: bool,
+    repair: Repair,
 }
 
 impl<S> Membership<S> {
@@ -99,6 +105,7 @@ impl<S> Membership<S> {
             inactive: BTreeMap::new(),
             marks: BTreeMap::new(),
             draining: false,
+            repair: Repair::default(),
         }
     }
 

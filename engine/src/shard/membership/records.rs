@@ -82,7 +82,8 @@ impl<S: Storage> Shard<S> {
                 (began.hard, began.conf)
             }
         };
-        Some(origin_record(group, hard, conf))
+        let is_successor = self.raft.tombstone(group).is_some_and(|t| t.group == group);
+        Some(origin_record(group, hard, conf, is_successor))
     }
 }
 
@@ -120,7 +121,7 @@ impl<S: Storage> Shard<S> {
     /// Applies the recorded mark to a new replica. Returns whether the replica may participate.
     pub(in crate::shard) fn apply_mark(&mut self, group: GroupId) -> bool {
         let known = match self.membership.marks.get(&group) {
-            Some(Mark::Stopped) => return self.raft.stop(group).is_err(),
+            Some(Mark::Stopped | Mark::Lost) => return self.raft.stop(group).is_err(),
             Some(Mark::Succeeds(term)) => Some(LogId::end_of(*term)),
             None => None,
         };
@@ -130,9 +131,11 @@ impl<S: Storage> Shard<S> {
     }
 }
 
-fn origin_record(group: GroupId, hard: HardState, conf: ConfState) -> Record {
+fn origin_record(group: GroupId, hard: HardState, conf: ConfState, is_successor: bool) -> Record {
     match conf.voters.is_empty() {
         true => Record::Joined { group, term: hard.term },
+        // Without its term, the predecessor's tombstone would cover this replica too.
+        false if is_successor => Record::Rebuilt { group, term: hard.term, voters: conf.voters },
         false => Record::Created { group, voters: conf.voters },
     }
 }

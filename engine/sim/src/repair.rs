@@ -1,0 +1,106 @@
+//! The repair scenario: disks are corrupted, emptied or rolled back for good, and no operator helps.
+//!
+//! Most runs lose one node at a time, and must end with every replica rebuilt. The others end with
+//! the loss of a majority, after which groups may stay unavailable. Every invariant holds in both.
+
+mod checks;
+mod host;
+mod losses;
+mod plant;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+
+use engine::bare::Incarnations;
+use raft_core::GroupId;
+
+pub(crate) use self::losses::RepairEvent;
+pub use self::plant::RepairPlant;
+use crate::disk::{Disk, NodeLog};
+use crate::faults::{Fault, Plan};
+use crate::rng::Rng;
+use crate::snapshots::Shelf;
+use crate::{NANOS_PER_MS, Scenario};
+
+/// What happened in the repair scenario.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RepairCounts {
+    /// Shards that were quarantined.
+    pub corrupted: u64,
+    /// Data directories that were emptied.
+    pub emptied: u64,
+    /// Data directories that were replaced by an old copy.
+    pub rolled_back: u64,
+    /// Losses that hit a majority of the nodes at once.
+    pub majorities: u64,
+    /// Lost replicas that run again.
+    pub rebuilt: u64,
+}
+
+/// The parts of a node's data directory and process that its shards share.
+#[derive(Default)]
+struct NodeState {
+    /// The contents of the `INCARNATIONS` file.
+    file: Arc<Mutex<Option<String>>>,
+    incarnation: u64,
+    running: Option<Arc<Incarnations>>,
+    /// The latest incarnation that each peer has told this directory to record.
+    witnessed: BTreeMap<usize, u64>,
+}
+
+/// A copy of a node's data directory.
+struct Backup {
+    node: usize,
+    incarnation: u64,
+    file: Option<String>,
+    shards: Vec<(Disk, Shelf)>,
+}
+
+/// The state of the repair scenario.
+#[derive(Default)]
+pub(crate) struct Repair {
+    is_enabled: bool,
+    plant: Option<RepairPlant>,
+    /// The run ends with the loss of a majority.
+    loses_majority: bool,
+    nodes: Vec<NodeState>,
+    backup: Option<Backup>,
+    /// The replicas, by node, that have lost data and still exist or may be created from the
+    /// configuration.
+    tainted: BTreeSet<(usize, GroupId)>,
+    /// The replicas that were lost and do not run again yet.
+    missing: BTreeSet<(usize, GroupId)>,
+    /// What the lost disks held, by place.
+    lost: Vec<(usize, Option<Rc<NodeLog>>, Shelf)>,
+    pub(crate) counts: RepairCounts,
+}
+
+impl Repair {
+    /// Returns the state for `scenario`, and adapts `plan` if the scenario includes repair.
+    pub(crate) fn new(scenario: Scenario, plan: &mut Plan, rng: &mut Rng) -> Self {
+        if !scenario.repair && scenario.repair_plant.is_none() {
+            return Self::default();
+        }
+        plan.nodes = plan.nodes.max(3);
+        plan.wish_ms = plan.wish_ms.filter(|_| scenario.options.members || rng.one_in(2));
+        plan.replicas = if plan.wish_ms.is_some() { 3 } else { plan.nodes };
+        // These end with a disk being restored, which is a rollback here.
+        plan.faults.retain(|f| !matches!(f, Fault::Rot | Fault::RottenSnapshot | Fault::Misread));
+        plan.faults.push(Fault::Kill);
+        plan.new_disk = false;
+        // The time goes into losses, not into a large load.
+        plan.faults_for = 25_000 * NANOS_PER_MS;
+        plan.think_ms = 100;
+        plan.pause_ms = plan.pause_ms.max(600);
+        plan.groups = plan.groups.min(3);
+        Self {
+            is_enabled: true,
+            plant: scenario.repair_plant,
+            loses_majority: plan.wish_ms.is_none() && rng.one_in(3),
+            nodes: (0..plan.nodes).map(|_| NodeState::default()).collect(),
+            ..Self::default()
+        }
+    }
+}

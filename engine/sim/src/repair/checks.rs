@@ -1,0 +1,103 @@
+//! The invariants of repair.
+
+use raft_core::{GroupId, LogId, NodeId, RaftCore, Role};
+
+use super::Repair;
+use crate::cluster::Cluster;
+use crate::disk::GroupStorage;
+use crate::oracle::{Broken, Note};
+
+impl Repair {
+    /// Whether the shard at `place` has lost this entry with a disk.
+    pub(crate) fn has_lost(&self, place: usize, group: GroupId, id: LogId) -> bool {
+        self.lost.iter().filter(|(at, ..)| *at == place).any(|(_, log, shelf)| {
+            log.as_ref().is_some_and(|log| log.term(group, id.index) == Some(id.term))
+                || shelf.last_of_all(group).index >= id.index
+        })
+    }
+
+    /// Whether a node has a reason to stop its replica of a group.
+    pub(crate) fn may_stop(&self, node: usize, group: GroupId) -> bool {
+        let running = self.nodes.get(node).and_then(|state| state.running.as_ref());
+        self.tainted.contains(&(node, group)) || running.is_some_and(|run| run.is_rolled_back())
+    }
+
+    /// A replica that has lost data neither votes nor acknowledges until it is replaced.
+    pub(crate) fn note(&mut self, node: usize, note: &Note) -> Broken {
+        match note {
+            Note::Buried { group } => {
+                self.tainted.remove(&(node, *group));
+            }
+            // Asking for votes is harmless, and precedes the check of the peers' replies.
+            Note::Voted { candidate, .. } if candidate.0 == node as u64 + 1 => {}
+            Note::Voted { group, .. } | Note::Promised { group, .. } => {
+                if self.tainted.contains(&(node, *group)) {
+                    return Err(format!(
+                        "Lost Replicas Are Silent: node {} took part in group {group} with a \
+                         replica that has lost data: {note:?}",
+                        node + 1
+                    ));
+                }
+                self.counts.rebuilt += u64::from(self.missing.remove(&(node, *group)));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl Cluster {
+    /// The replica of a group on a node, if it runs and has lost nothing.
+    fn healthy(&self, node: NodeId, group: GroupId) -> Option<&RaftCore<GroupStorage>> {
+        let node = node.0 as usize - 1;
+        let host = self.nodes[self.plan.place_of(node, group)].host.as_ref()?;
+        let is_lost = host.shard.has_stopped(group) || self.repair.tainted.contains(&(node, group));
+        host.shard.raft().replica(group).filter(|_| !is_lost)
+    }
+
+    /// Whether the group has a leader, and each of its voters a healthy replica.
+    fn is_redundant(&self, group: GroupId) -> bool {
+        let replicas = self.all_nodes().into_iter().filter_map(|node| self.healthy(node, group));
+        let leader = replicas.filter(|r| r.role() == Role::Leader).max_by_key(|r| r.term());
+        leader.is_some_and(|leader| {
+            leader.conf().voters.iter().all(|voter| self.healthy(*voter, group).is_some())
+        })
+    }
+
+    pub(super) fn has_full_redundancy(&self) -> bool {
+        self.groups().into_iter().all(|group| self.is_redundant(group))
+    }
+
+    /// Whether a group must recover. It need not if it has lost a quorum, to the loss of a majority
+    /// of the nodes or because the operator has made it small.
+    pub(crate) fn must_recover(&self, group: GroupId) -> bool {
+        let may_lose_quorum = self.repair.counts.majorities > 0 || self.plan.wish_ms.is_some();
+        if !self.repair.is_enabled || !may_lose_quorum {
+            return true;
+        }
+        let has_quorum = |voters: &[NodeId]| {
+            // A founding member votes only for empty logs until it has received entries.
+            let healthy = voters.iter().filter_map(|voter| self.healthy(*voter, group));
+            let healthy = healthy.filter(|replica| replica.status().last != LogId::default());
+            voters.is_empty() || 2 * healthy.count() > voters.len()
+        };
+        let replicas = self.all_nodes().into_iter().filter_map(|node| self.healthy(node, group));
+        let mut confs = replicas.map(RaftCore::conf).filter(|c| !c.voters.is_empty()).peekable();
+        confs.peek().is_some()
+            && confs.all(|conf| has_quorum(&conf.voters) && has_quorum(&conf.voters_outgoing))
+    }
+
+    /// Groups with a replica that was not rebuilt by the end of the run.
+    pub(crate) fn unrepaired(&self) -> Vec<String> {
+        let groups = self.groups().into_iter().filter(|_| self.repair.is_enabled);
+        let broken = groups.filter(|group| self.must_recover(*group) && !self.is_redundant(*group));
+        let describe = |group| {
+            let state = |node| Some((node, self.healthy(node, group)?));
+            let replicas = self.all_nodes().into_iter().filter_map(state);
+            let states: Vec<_> =
+                replicas.map(|(node, r)| (node.0, r.term(), r.status().last, r.conf())).collect();
+            format!("Repaired: group {group} lacks a leader or a replica; it has {states:?}")
+        };
+        broken.map(describe).collect()
+    }
+}

@@ -1,0 +1,78 @@
+//! The host's part in repair: the `INCARNATIONS` file and the repair messages.
+
+use std::sync::{Arc, PoisonError};
+
+use engine::bare::{IncarnationHistory, Incarnations};
+use net::Bulk;
+use raft_core::NodeId;
+
+use super::NodeState;
+use crate::cluster::Cluster;
+use crate::node::Host;
+use crate::oracle::Note;
+use crate::turn::{Effect, with_shard};
+
+/// The kind of the message that tells a peer to record the sender's incarnation.
+const RUNNING: u8 = 2;
+
+impl NodeState {
+    pub(super) fn read_file(&self) -> Option<String> {
+        self.file.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Starts a run whose incarnation comes from the clock.
+    fn begin_run(&mut self, now: u64, shards: usize) {
+        self.incarnation = now.max(self.incarnation + 1);
+        let stored = self.read_file().and_then(|text| IncarnationHistory::decode(text.as_bytes()));
+        let mut history = stored.unwrap_or_else(IncarnationHistory::founding);
+        history.add(self.incarnation);
+        let file = Arc::clone(&self.file);
+        let store = move |text| *file.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
+        store(history.encode());
+        let running = Incarnations::new(self.incarnation, (history, true), shards, store);
+        self.running = Some(Arc::new(running));
+    }
+}
+
+impl Host {
+    /// Puts the shard's repair messages on their connections.
+    pub(crate) fn flush_repair(&mut self) {
+        self.shard.flush_repair(|to, _, bytes| {
+            self.lanes.push_bulk(to, &Bulk::Note(bytes));
+            true
+        });
+    }
+}
+
+impl Cluster {
+    /// Enables repair on a shard that has just started. Shard 0 starts first.
+    pub(crate) fn enable_repair(&mut self, place: usize) {
+        let shard = &mut self.nodes[place];
+        let Some(state) = self.repair.nodes.get_mut(shard.node) else { return };
+        if shard.shard == 0 {
+            state.begin_run(self.now, self.plan.shards);
+        }
+        let (Some(host), Some(running)) = (&mut shard.host, &state.running) else { return };
+        host.shard.enable_repair(Arc::clone(running), true);
+        let is_here = |group| self.plan.place_of(shard.node, group) == place;
+        self.repair.tainted.retain(|(node, group)| {
+            *node != shard.node || !is_here(*group) || host.shard.raft().replica(*group).is_some()
+        });
+    }
+
+    pub(crate) fn receive_repair(
+        &mut self,
+        host: &mut Host,
+        (own, from): (NodeId, NodeId),
+        bytes: &[u8],
+        effect: &mut Effect,
+    ) {
+        if let (Some(RUNNING), Some(word)) = (bytes.get(1).copied(), bytes.last_chunk()) {
+            let witnessed = &mut self.repair.nodes[own.0 as usize - 1].witnessed;
+            witnessed.insert(from.0 as usize - 1, u64::from_le_bytes(*word));
+        }
+        if !with_shard(host, own, self.plant, effect, |s, io| s.receive_repair(from, bytes, io)) {
+            effect.notes.push(Note::Wrong("Whole Frames: malformed repair message".to_owned()));
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Connects replica repair to the data directory and to the peer connections.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use raft_core::{GroupId, NodeId};
+use wal::{OnDamage, Recovered, WalConfig};
+
+use super::Host;
+use crate::api::config::EngineConfig;
+use crate::api::error::StartError;
+use crate::io::identity::Identity;
+use crate::io::log::ShardLog;
+use crate::io::{incarnations, quarantine};
+use crate::shard::CATALOGUE;
+use crate::shard::bare::Incarnations;
+
+/// The repair settings and state that the shards of a node share.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeRepair {
+    pub(super) is_automatic: bool,
+    pub(super) incarnations: Arc<Incarnations>,
+    /// The directory has taken part in a cluster, so a shard without a catalogue has lost it.
+    has_met_peers: bool,
+    identity: Identity,
+}
+
+impl NodeRepair {
+    /// Records this run in the data directory.
+    pub(crate) fn open(
+        config: &EngineConfig,
+        identity: Identity,
+        is_automatic: bool,
+    ) -> Result<Self, StartError> {
+        let history = incarnations::load(config, identity.incarnation, is_automatic)?;
+        let has_met_peers = history.has_met_peers();
+        let incarnations = incarnations::begin_run(config, identity.incarnation, history)?;
+        Ok(Self { is_automatic, incarnations: Arc::new(incarnations), has_met_peers, identity })
+    }
+
+    /// Whether a shard without a catalogue is new, and creates the configured groups.
+    pub(super) fn is_first_start(&self, config: &EngineConfig) -> Result<bool, StartError> {
+        let is_quarantined = quarantine::has_moved_shard(&config.data, self.identity.store)
+            .map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
+        Ok(!(is_quarantined || self.is_automatic && self.has_met_peers))
+    }
+
+    /// Opens the WAL of a shard. With automatic repair, corruption that cannot be attributed to
+    /// single groups moves the shard's directory into the quarantine, and an empty WAL is opened.
+    pub(super) fn open_wal(
+        &self,
+        shard: usize,
+        config: &EngineConfig,
+        mut wal: WalConfig,
+    ) -> Result<(ShardLog, Recovered), StartError> {
+        if self.is_automatic {
+            wal.on_damage = OnDamage::Isolate;
+        }
+        let open = || ShardLog::open(wal.clone(), config.log_sync);
+        let failed = |error| StartError::Wal { shard, error };
+        // A single node has nothing to rebuild from.
+        let may_quarantine = self.is_automatic && config.nodes.len() > 1;
+        let cause = match open() {
+            Ok((_, found)) if may_quarantine && found.lost.iter().any(|l| l.group == CATALOGUE) => {
+                "the replica catalogue is corrupt".to_owned()
+            }
+            Err(error) if may_quarantine && quarantine::is_corruption(&error) => {
+                // The manual remedy does not apply.
+                let text = error.to_string().replace(wal::REJOIN, "");
+                text.trim_end_matches(" or ").trim_end_matches([',', ';', ' ']).to_owned()
+            }
+            opened => return opened.map_err(failed),
+        };
+        let dir = wal.dir.parent().unwrap_or(&wal.dir);
+        let Identity { store, incarnation, .. } = self.identity;
+        let moved = quarantine::move_shard(&config.data, dir, store, incarnation);
+        let moved = moved.map_err(|error| {
+            tracing::error!(shard, %cause, "failed to quarantine a corrupt WAL");
+            StartError::Folder { path: dir.to_owned(), error }
+        })?;
+        tracing::error!(
+            shard, %cause, quarantine = %moved.display(),
+            "WAL is corrupt and was quarantined; its replicas are rebuilt from their peers"
+        );
+        open().map_err(failed)
+    }
+
+    /// Copies the corrupt segments of the shard in `dir` into the quarantine. Returns the isolated
+    /// groups that may now be rebuilt.
+    pub(super) fn preserve_corrupt_entries(
+        &self,
+        config: &EngineConfig,
+        dir: &Path,
+        recovered: &Recovered,
+    ) -> BTreeSet<GroupId> {
+        let entries = recovered.lost.iter().filter(|_| self.is_automatic);
+        let mut groups: BTreeSet<GroupId> = entries.clone().map(|lost| lost.group).collect();
+        for lost in entries {
+            let (group, index) = (lost.group, lost.index);
+            match quarantine::copy_segment(&config.data, dir, lost, self.identity.incarnation) {
+                Ok(copy) => tracing::error!(
+                    %group, %index, quarantine = %copy.display(),
+                    "an acknowledged entry is corrupt and its segment was quarantined; the \
+                     replica does not vote until it is rebuilt from its peers"
+                ),
+                Err(error) => {
+                    groups.remove(&group);
+                    tracing::error!(
+                        %group, %index, %error,
+                        "failed to quarantine the segment of a corrupt entry; the replica stays \
+                         stopped. Free disk space and restart the node"
+                    );
+                }
+            }
+        }
+        groups
+    }
+}
+
+impl Host {
+    /// Processes a repair message from a peer.
+    pub(super) fn receive_repair(&mut self, from: NodeId, bytes: &[u8]) {
+        if !self.with_shard(|shard, io| shard.receive_repair(from, bytes, io)) {
+            self.metrics.peers_refused.add(1);
+            tracing::debug!(%from, "invalid repair message rejected");
+        }
+    }
+
+    /// Queues the shard's repair messages on the peer connections.
+    pub(super) fn flush_repair(&mut self) {
+        let peers = &mut self.peers;
+        self.shard.flush_repair(|to, _, bytes| {
+            let has_room = !peers.is_full(to);
+            if has_room {
+                // If the connection is down, the message is repeated after it is restored.
+                peers.push_bulk(to, &net::Bulk::Note(bytes));
+            }
+            has_room
+        });
+    }
+}

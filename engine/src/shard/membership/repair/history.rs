@@ -1,0 +1,141 @@
+//! The incarnations that have run on a data directory, and the latest one seen of each peer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use raft_core::NodeId;
+
+use crate::plant::Plant;
+
+/// The durable state of rollback detection. The default is that of a directory from a release that
+/// kept none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct IncarnationHistory {
+    /// The directory is new, and not every peer has said yet whether the node has run before.
+    pub(super) is_founding: bool,
+    /// Incarnations up to this one are accounted for: they ran here, or no replica relies on them.
+    floor: u64,
+    /// The later incarnations that ran on this directory.
+    own: BTreeSet<u64>,
+    peers: BTreeMap<NodeId, u64>,
+}
+
+impl IncarnationHistory {
+    /// The history of an empty directory that may belong to a new cluster or replace a lost one.
+    #[must_use]
+    pub fn founding() -> Self {
+        Self { is_founding: true, ..Self::default() }
+    }
+
+    /// A history that accepts every incarnation up to `incarnation` without a record of it.
+    #[must_use]
+    pub fn since(incarnation: u64) -> Self {
+        Self { floor: incarnation, ..Self::default() }
+    }
+
+    /// Whether the node is still waiting to learn if its cluster is new.
+    #[must_use]
+    pub fn is_founding(&self) -> bool {
+        self.is_founding
+    }
+
+    /// Whether the node has taken part in a cluster from this directory.
+    #[must_use]
+    pub fn has_met_peers(&self) -> bool {
+        !self.is_founding && !self.peers.is_empty()
+    }
+
+    /// Records that `incarnation` runs on this directory.
+    pub fn add(&mut self, incarnation: u64) {
+        self.own.insert(incarnation);
+    }
+
+    /// Whether this directory contains the effects of `incarnation`. The test is membership, not
+    /// order: an old copy gets ever higher incarnations by restarting, but never the missing one.
+    pub(super) fn includes(&self, incarnation: u64) -> bool {
+        if Plant::IncarnationsComparedByOrder.is_enabled() {
+            return self.own.iter().nth_back(1).is_some_and(|previous| incarnation <= *previous)
+                || self.own.contains(&incarnation)
+                || incarnation <= self.floor;
+        }
+        incarnation <= self.floor || self.own.contains(&incarnation)
+    }
+
+    /// Accepts every incarnation up to `floor` from now on.
+    pub(super) fn raise_floor(&mut self, floor: u64) {
+        self.floor = self.floor.max(floor);
+        self.own.retain(|incarnation| *incarnation > floor);
+    }
+
+    /// The latest recorded incarnation of `peer`; zero if none.
+    pub(super) fn seen(&self, peer: NodeId) -> u64 {
+        self.peers.get(&peer).copied().unwrap_or(0)
+    }
+
+    /// Records the incarnation of `peer`. Returns whether that changed the history.
+    pub(super) fn see(&mut self, peer: NodeId, incarnation: u64) -> bool {
+        self.peers.insert(peer, incarnation) != Some(incarnation)
+    }
+
+    /// Returns the stored form: one fact per line, then a checksum.
+    #[must_use]
+    pub fn encode(&self) -> String {
+        let mut text = format!("founding {}\nfloor {}\n", self.is_founding, self.floor);
+        // Writing to a string cannot fail.
+        for incarnation in &self.own {
+            let _ = writeln!(text, "own {incarnation}");
+        }
+        for (peer, incarnation) in &self.peers {
+            let _ = writeln!(text, "peer {peer} {incarnation}");
+        }
+        format!("{text}crc32c {:08x}\n", crc32c::crc32c(text.as_bytes()))
+    }
+
+    /// Decodes the output of [`IncarnationHistory::encode`]. Returns `None` if it is corrupt.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (text, checksum) = std::str::from_utf8(bytes).ok()?.rsplit_once("crc32c ")?;
+        if checksum != format!("{:08x}\n", crc32c::crc32c(text.as_bytes())) {
+            return None;
+        }
+        let mut history = Self::default();
+        for line in text.lines() {
+            match line.split(' ').collect::<Vec<_>>()[..] {
+                ["founding", value] => history.is_founding = value.parse().ok()?,
+                ["floor", value] => history.floor = value.parse().ok()?,
+                ["own", value] => history.add(value.parse().ok()?),
+                ["peer", peer, value] => {
+                    history.see(NodeId(peer.parse().ok()?), value.parse().ok()?);
+                }
+                _ => return None,
+            }
+        }
+        Some(history)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_history_round_trips_and_every_flipped_bit_is_detected() {
+        let mut history = IncarnationHistory::since(5);
+        history.add(9);
+        history.see(NodeId(2), 77);
+        let bytes = history.encode().into_bytes();
+        assert_eq!(IncarnationHistory::decode(&bytes), Some(history));
+        for bit in 0..8 * bytes.len() {
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(IncarnationHistory::decode(&corrupt), None, "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn restarts_do_not_supply_a_missing_incarnation() {
+        let mut copy = IncarnationHistory::since(10);
+        (30..1000).for_each(|incarnation| copy.add(incarnation));
+        assert!(copy.includes(10) && copy.includes(30) && !copy.includes(20));
+    }
+}

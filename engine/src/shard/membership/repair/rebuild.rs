@@ -1,0 +1,293 @@
+//! Replaces a lost replica with an empty one, without a membership change.
+//!
+//! A node that has no working replica of a group, but hears from its leader, takes three steps:
+//!
+//! 1. It asks the leader for its term, confirmed by a quorum. Any leader of a later term is then
+//!    known to have been elected after the loss.
+//! 2. It asks for such a leader, which a leadership transfer provides. Once that leader has
+//!    committed an entry without this node, the other members hold every committed entry, no vote
+//!    of the lost replica can decide an election, and no leader counts its acknowledgements.
+//! 3. It records a tombstone for all earlier terms, and creates the replica in the leader's term.
+//!
+//! Nothing is stored before the last step, so after a crash the node simply starts again.
+
+use std::collections::BTreeMap;
+
+use multi_raft::Tombstone;
+use raft_core::{
+    ConfState, GroupId, HardState, HeartbeatReply, Message, NodeId, PeerStatus, RaftCore, ReadId,
+    ReadOutcome, Role, Storage, Term, Tick,
+};
+
+use super::wire::{AttemptId, Rebuild, RepairMessage};
+use crate::plant::Plant;
+use crate::shard::membership::catalogue::{Mark, Record};
+use crate::shard::{Effects, Shard};
+
+/// Maximum requests per shard within [`WINDOW_TICKS`]. Each may cause an election.
+const REQUESTS_MAX: u32 = 32;
+const WINDOW_TICKS: u64 = 10;
+/// Ticks before the first retry. The delay doubles up to [`DOUBLINGS_MAX`] times, because a
+/// transfer that keeps failing blocks the group's writes each time.
+const RETRY_TICKS: u64 = 10;
+const DOUBLINGS_MAX: u32 = 5;
+/// Election timeouts without a message from a leader after which an attempt is given up.
+const EXPIRY_TIMEOUTS: u64 = 10;
+/// Maximum lag of a transfer target, in entries.
+const LAG_MAX: u64 = 256;
+
+/// An attempt to rebuild a local replica.
+#[derive(Debug)]
+struct Attempt {
+    id: AttemptId,
+    /// The result of the first step.
+    confirmed: Option<Term>,
+    leader: NodeId,
+    /// The requests sent to `leader` for the current step.
+    requests: u32,
+    retry_at: Tick,
+    expires_at: Tick,
+}
+
+/// The rebuilds in which a shard takes part.
+#[derive(Debug, Default)]
+pub(super) struct Rebuilds {
+    attempts: BTreeMap<GroupId, Attempt>,
+    next_serial: u64,
+    /// The end of the current rate limit window, and the requests sent in it.
+    window: (Tick, u32),
+    next_expiry: Tick,
+    /// As leader: the reads that confirm the term for a peer's attempt.
+    confirming: BTreeMap<(GroupId, NodeId), (ReadId, AttemptId)>,
+}
+
+/// The side of the node that lost its replica.
+impl<S: Storage> Shard<S> {
+    /// Whether this node rebuilds its replica of the group, which is lost or missing.
+    fn needs_rebuild(&self, group: GroupId) -> bool {
+        if !self.repairs_automatically() || self.failed || !self.may_hold(group) {
+            return false;
+        }
+        match self.replica_of_number(group) {
+            Some(replica) => {
+                replica.id == group && self.membership.marks.get(&group) == Some(&Mark::Lost)
+            }
+            None => {
+                let is_destroyed = |t: Tombstone| t.group > group || t.group == group && t.gone;
+                !self.raft.tombstone(group).is_some_and(is_destroyed) && !self.is_superseded(group)
+            }
+        }
+    }
+
+    /// Makes a stopped replica eligible for a rebuild, unless its log conflicts with its group's.
+    /// The caller finds the same fault again after a restart, so nothing is recorded.
+    pub(crate) fn allow_rebuild(&mut self, group: GroupId) {
+        if self.repairs_automatically() && self.membership.marks.get(&group) != Some(&Mark::Stopped)
+        {
+            self.membership.marks.insert(group, Mark::Lost);
+        }
+    }
+
+    /// The groups whose leaders expect a replica here that does not exist yet, with each leader.
+    pub(in crate::shard) fn missing_replicas(&self) -> impl Iterator<Item = (GroupId, NodeId)> {
+        let attempts = self.membership.repair.rebuilds.attempts.iter();
+        let missing = attempts.filter(|(group, _)| self.replica_of_number(**group).is_none());
+        missing.map(|(group, attempt)| (*group, attempt.leader))
+    }
+
+    /// Handles a message from the leader of a group that has no running replica here. Returns
+    /// whether the replica is being rebuilt.
+    pub(in crate::shard) fn request_rebuild(&mut self, group: GroupId, leader: NodeId) -> bool {
+        let repair = &self.membership.repair;
+        let incarnation = repair.incarnations.as_ref().map(|incarnations| incarnations.own());
+        let Some(incarnation) = incarnation.filter(|_| self.needs_rebuild(group)) else {
+            return false;
+        };
+        let (now, expires_at) = (self.now, self.after_timeouts(EXPIRY_TIMEOUTS));
+        let Rebuilds { attempts, next_serial, window, .. } = &mut self.membership.repair.rebuilds;
+        let attempt = attempts.entry(group).or_insert_with(|| {
+            tracing::warn!(%group, %leader, "replica is lost; rebuilding it from its peers");
+            *next_serial += 1;
+            let id = AttemptId { incarnation, serial: *next_serial };
+            Attempt { id, confirmed: None, leader, requests: 0, retry_at: now, expires_at }
+        });
+        attempt.expires_at = expires_at;
+        if attempt.leader != leader {
+            (attempt.leader, attempt.requests, attempt.retry_at) = (leader, 0, now);
+        }
+        if now >= window.0 {
+            *window = (Tick(now.0 + WINDOW_TICKS), 0);
+        }
+        if now >= attempt.retry_at && window.1 < REQUESTS_MAX {
+            window.1 += 1;
+            self.send_rebuild_request(group);
+        }
+        true
+    }
+
+    fn send_rebuild_request(&mut self, group: GroupId) {
+        let own_term = self.last_own_term(group);
+        let repair = &mut self.membership.repair;
+        let Some(attempt) = repair.rebuilds.attempts.get_mut(&group) else { return };
+        attempt.retry_at = Tick(self.now.0 + (RETRY_TICKS << attempt.requests.min(DOUBLINGS_MAX)));
+        attempt.requests += 1;
+        let step = match attempt.confirmed {
+            None => Rebuild::AskTerm,
+            Some(term) => Rebuild::AskLeaderAfter(term.max(own_term)),
+        };
+        let (leader, id) = (attempt.leader, attempt.id);
+        repair.send(leader, RepairMessage::Group(group, id, step));
+    }
+
+    /// The latest term that this node remembers of its earlier replicas of the group.
+    fn last_own_term(&self, group: GroupId) -> Term {
+        let tombstone = self.raft.tombstone(group).filter(|tombstone| tombstone.group == group);
+        let stopped = self.raft.replica(group).map_or(self.inactive_term(group), RaftCore::term);
+        stopped.max(tombstone.map_or(Term(0), |tombstone| tombstone.term))
+    }
+
+    /// Ends the attempt for a group. Its replies say nothing about a replica created since.
+    pub(in crate::shard) fn cancel_rebuild(&mut self, group: GroupId) {
+        self.membership.repair.rebuilds.attempts.remove(&group);
+    }
+
+    /// Gives up the attempts of groups that have removed this node or have no leader.
+    pub(super) fn expire_rebuilds(&mut self) {
+        let rebuilds = &self.membership.repair.rebuilds;
+        if !rebuilds.attempts.is_empty() && self.now >= rebuilds.next_expiry {
+            let (now, next) = (self.now, self.after_timeouts(1));
+            let rebuilds = &mut self.membership.repair.rebuilds;
+            rebuilds.attempts.retain(|_, attempt| now < attempt.expires_at);
+            rebuilds.next_expiry = next;
+        }
+    }
+
+    pub(super) fn receive_rebuild(
+        &mut self,
+        from: NodeId,
+        group: GroupId,
+        id: AttemptId,
+        step: Rebuild,
+        io: &mut impl Effects,
+    ) {
+        let attempts = &mut self.membership.repair.rebuilds.attempts;
+        let attempt = attempts.get_mut(&group).filter(|attempt| attempt.id == id);
+        match (step, attempt) {
+            (Rebuild::AskTerm, _) => self.confirm_term(from, group, id),
+            (Rebuild::AskLeaderAfter(term), _) => self.grant_rebuild(from, group, id, term),
+            (Rebuild::Term(term), Some(attempt)) if attempt.confirmed.is_none() => {
+                (attempt.confirmed, attempt.leader, attempt.requests) = (Some(term), from, 0);
+                self.send_rebuild_request(group);
+            }
+            (Rebuild::Granted { term, initial_voters }, Some(attempt)) => {
+                (attempt.requests, attempt.retry_at) = (0, self.now);
+                let is_later = attempt.confirmed.is_some_and(|confirmed| confirmed < term);
+                if is_later || Plant::RebuildInSameTerm.is_enabled() {
+                    self.recreate(group, term, ConfState::of_voters(initial_voters), io);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Replaces the lost replica with an empty one in `term`.
+    fn recreate(&mut self, group: GroupId, term: Term, conf: ConfState, io: &mut impl Effects) {
+        if !self.needs_rebuild(group) || term <= self.last_own_term(group) {
+            return;
+        }
+        if self.replica(group).is_some() {
+            // The deletion takes a WAL write. The next request is granted at once.
+            return self.destroy_replica(group, false, Vec::new(), io);
+        }
+        let tombstone = Tombstone::of_term(group, Term(term.0 - 1), false);
+        if self.raft.tombstone(group) != Some(tombstone) {
+            self.raft.add_tombstone(tombstone);
+            self.record(&Record::Buried(tombstone), Vec::new(), io);
+        }
+        let record = Record::Rebuilt { group, term, voters: conf.voters.clone() };
+        let hard = HardState { term, ..HardState::default() };
+        if !self.failed && self.create_replica(group, &record, hard, conf, Vec::new(), io).is_ok() {
+            tracing::info!(%group, %term, "lost replica recreated; catching up from the leader");
+        }
+    }
+}
+
+/// The side of the leader.
+impl<S: Storage> Shard<S> {
+    /// Returns the local replica if it is the established leader of a group that includes `member`.
+    fn leader_of_member(&self, group: GroupId, member: NodeId) -> Option<&RaftCore<S>> {
+        let is_running = self.replica_of_number(group).is_some_and(|replica| !replica.stopped);
+        let core = self.raft.replica(group).filter(|_| is_running && member != self.node)?;
+        let is_established = core.status().established
+            || Plant::RebuildBeforeCommit.is_enabled() && core.role() == Role::Leader;
+        (is_established && core.conf().contains(member)).then_some(core)
+    }
+
+    fn confirm_term(&mut self, from: NodeId, group: GroupId, attempt: AttemptId) {
+        let Some(term) = self.leader_of_member(group, from).map(RaftCore::term) else { return };
+        if Plant::RebuildBeforeCommit.is_enabled() {
+            let reply = RepairMessage::Group(group, attempt, Rebuild::Term(term));
+            return self.membership.repair.send(from, reply);
+        }
+        let read = self.new_read();
+        if self.raft.read_index(group, read).is_ok() {
+            self.membership.repair.rebuilds.confirming.insert((group, from), (read, attempt));
+        }
+    }
+
+    /// Replies to the attempt that waited for `read`, if any.
+    pub(in crate::shard) fn finish_term_confirmation(
+        &mut self,
+        group: GroupId,
+        read: ReadId,
+        outcome: ReadOutcome,
+    ) {
+        let confirming = &mut self.membership.repair.rebuilds.confirming;
+        let mut of_group = confirming.range((group, NodeId(0))..=(group, NodeId(u64::MAX)));
+        let Some((&key, &(_, attempt))) = of_group.find(|(_, (id, _))| *id == read) else { return };
+        confirming.remove(&key);
+        // If the term has advanced since the read, the later term is a valid bound too.
+        let term = self.raft.replica(group).map(RaftCore::term);
+        if let (ReadOutcome::Ready { .. }, Some(term)) = (outcome, term) {
+            let reply = RepairMessage::Group(group, attempt, Rebuild::Term(term));
+            self.membership.repair.send(key.1, reply);
+        }
+    }
+
+    fn grant_rebuild(&mut self, from: NodeId, group: GroupId, attempt: AttemptId, after: Term) {
+        let Some(core) = self.leader_of_member(group, from) else { return };
+        let term = core.term();
+        if term <= after && !Plant::RebuildInSameTerm.is_enabled() {
+            return self.end_term(group, from);
+        }
+        // The log names the members only from their first change on.
+        let Ok(initial) = core.storage().initial_state() else { return };
+        let granted = Rebuild::Granted { term, initial_voters: initial.conf.voters };
+        self.membership.repair.send(from, RepairMessage::Group(group, attempt, granted));
+    }
+
+    /// Causes an election in a group that this node leads, without the member `lost`.
+    fn end_term(&mut self, group: GroupId, lost: NodeId) {
+        let Some(core) = self.raft.replica(group) else { return };
+        let status = core.status();
+        if status.transfer.is_some() {
+            return;
+        }
+        // These calls fail only if leadership has changed, in which case the request is repeated.
+        if core.conf().voters == [self.node] && !core.conf().is_joint() {
+            // A sole voter steps down when it sees a later term, and then elects itself.
+            let reply = HeartbeatReply { term: status.hard.term.next(), round: 0 };
+            let _ = self.raft.step(group, lost, Message::HeartbeatReply(reply));
+            let _ = self.raft.campaign(group);
+            return;
+        }
+        let is_fit = |peer: &PeerStatus| {
+            let is_close = peer.matched.0 + LAG_MAX >= status.hard.commit.0;
+            peer.id != lost && peer.voter && peer.active && is_close
+        };
+        let rank = |peer: &PeerStatus| (!self.balance.is_draining(peer.id), peer.matched);
+        if let Some(target) = core.peers().filter(is_fit).max_by_key(rank) {
+            let _ = self.raft.transfer_leader(group, target.id);
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Detects that the data directory is an old copy or was emptied.
+//!
+//! On every connection, each side reports the other's latest incarnation that it has recorded. A
+//! node whose history lacks that incarnation has forgotten votes and entries, so it stops all its
+//! replicas. It holds back a peer's Raft messages until it has checked the peer's report, and only
+//! then tells the peer to record the current incarnation.
+
+use std::collections::BTreeSet;
+
+use raft_core::{GroupId, Message, NodeId, Storage, Tick};
+
+use super::wire::{NodeNote, RepairMessage};
+use crate::api::view::NodeSpec;
+use crate::plant::Plant;
+use crate::shard::membership::Ack;
+use crate::shard::membership::catalogue::Mark;
+use crate::shard::{Effects, Shard};
+
+/// Maximum Raft messages held back. Raft retransmits those that are dropped.
+const HELD_MAX: usize = 1 << 14;
+/// Ticks between checks whether another shard has received the last awaited report.
+const POLL_TICKS: u64 = 10;
+/// Election timeouts before the first warning about awaited peers, and between warnings.
+const WARN_TIMEOUTS: (u64, u64) = (5, 75);
+
+/// The progress of rollback detection on one shard.
+#[derive(Debug, Default)]
+pub(super) struct RollbackCheck {
+    /// The peers whose report was checked in this run.
+    checked: BTreeSet<NodeId>,
+    /// The peers that have connected and whose report is outstanding.
+    unchecked: BTreeSet<NodeId>,
+    /// The checked peers that were not told this incarnation on their current connection.
+    unannounced: BTreeSet<NodeId>,
+    held: Vec<(GroupId, NodeId, Message)>,
+    /// Set while Raft is paused because the directory is new: the time of the next warning.
+    founding: Option<Tick>,
+    has_stopped_replicas: bool,
+}
+
+impl<S: Storage> Shard<S> {
+    fn other_nodes(&self) -> Vec<NodeSpec> {
+        self.view.nodes().iter().filter(|node| node.id != self.node).cloned().collect()
+    }
+
+    pub(super) fn begin_rollback_check(&mut self) {
+        let (peers, warn_at) = (self.other_nodes(), self.after_timeouts(WARN_TIMEOUTS.0));
+        let repair = &mut self.membership.repair;
+        let waits = repair.incarnations.as_ref().is_some_and(|i| !i.awaited(&peers).is_empty());
+        repair.check.founding =
+            (waits && !Plant::EmptyDirectoryFounds.is_enabled()).then_some(warn_at);
+    }
+
+    /// Whether Raft is paused until every peer has said if this node has run before. Two emptied
+    /// nodes would otherwise take their groups for new ones and elect a leader.
+    pub(in crate::shard) fn is_founding(&self) -> bool {
+        self.membership.repair.check.founding.is_some()
+    }
+
+    /// The time of the next Raft timer or, while Raft is paused, of the next check.
+    pub(in crate::shard) fn next_raft_deadline(&self) -> Option<Tick> {
+        match self.is_founding() {
+            true => Some(Tick(self.now.0 + POLL_TICKS)),
+            false => self.raft.next_deadline(),
+        }
+    }
+
+    pub(super) fn exchange_incarnations(&mut self, peer: NodeId, is_supported: bool) {
+        let peers = self.other_nodes();
+        let repair = &mut self.membership.repair;
+        let Some(incarnations) = &repair.incarnations else { return };
+        if !is_supported {
+            // An earlier release keeps no record.
+            repair.check.unchecked.remove(&peer);
+            return incarnations.check(peer, 0, &peers);
+        }
+        if !repair.check.checked.contains(&peer) {
+            repair.check.unchecked.insert(peer);
+        }
+        let seen = NodeNote::Seen(incarnations.seen(peer));
+        repair.send(peer, RepairMessage::Node(seen));
+    }
+
+    pub(super) fn receive_node_note(
+        &mut self,
+        from: NodeId,
+        note: NodeNote,
+        io: &mut impl Effects,
+    ) {
+        let peers = self.other_nodes();
+        let repair = &mut self.membership.repair;
+        let Some(incarnations) = &repair.incarnations else { return };
+        match note {
+            NodeNote::Running(incarnation) => incarnations.see(from, incarnation),
+            NodeNote::Seen(incarnation) => {
+                incarnations.check(from, incarnation, &peers);
+                repair.check.unchecked.remove(&from);
+                repair.check.checked.insert(from);
+                repair.check.unannounced.insert(from);
+                self.advance_rollback_check(io);
+            }
+        }
+    }
+
+    /// Returns a Raft message if it may be processed now, and otherwise keeps it for later.
+    #[inline]
+    pub(in crate::shard) fn admit_message(
+        &mut self,
+        group: GroupId,
+        from: NodeId,
+        message: Message,
+    ) -> Option<Message> {
+        let check = &mut self.membership.repair.check;
+        if check.founding.is_none() && !check.unchecked.contains(&from) {
+            return Some(message);
+        }
+        if check.held.len() < HELD_MAX {
+            check.held.push((group, from, message));
+        }
+        None
+    }
+
+    pub(super) fn advance_rollback_check(&mut self, io: &mut impl Effects) {
+        let repair = &self.membership.repair;
+        let Some(incarnations) = &repair.incarnations else { return };
+        if incarnations.is_rolled_back() && !repair.check.has_stopped_replicas {
+            self.stop_rolled_back(io);
+        }
+        if self.is_founding() {
+            self.advance_founding();
+        }
+        if !self.is_founding() {
+            for (group, from, message) in std::mem::take(&mut self.membership.repair.check.held) {
+                self.step(group, from, message);
+            }
+            self.announce_incarnation();
+        }
+    }
+
+    fn advance_founding(&mut self) {
+        let (peers, next_warning) = (self.other_nodes(), self.after_timeouts(WARN_TIMEOUTS.1));
+        let repair = &mut self.membership.repair;
+        let Some(incarnations) = &repair.incarnations else { return };
+        let awaited = incarnations.awaited(&peers);
+        // Another shard may have detected a rollback since this one looked.
+        if awaited.is_empty() && incarnations.is_rolled_back() == repair.check.has_stopped_replicas
+        {
+            repair.check.founding = None;
+            self.raft.advance_to(self.now);
+        } else if self.index == 0 && repair.check.founding.is_some_and(|at| at <= self.now) {
+            repair.check.founding = Some(next_warning);
+            tracing::warn!(
+                nodes = ?awaited.iter().map(|node| node.0).collect::<Vec<_>>(),
+                "waiting for these nodes to start: the data directory is new, and only they can \
+                 confirm that it does not replace a lost one. To create a cluster without them, \
+                 start once with on_wal_corruption = \"fail\""
+            );
+        }
+    }
+
+    fn announce_incarnation(&mut self) {
+        let repair = &mut self.membership.repair;
+        let Some(incarnations) = &repair.incarnations else { return };
+        if repair.check.unannounced.is_empty() || !incarnations.may_announce() {
+            return;
+        }
+        let running = NodeNote::Running(incarnations.own());
+        for peer in std::mem::take(&mut repair.check.unannounced) {
+            repair.send(peer, RepairMessage::Node(running));
+        }
+    }
+
+    /// Durably stops every replica.
+    fn stop_rolled_back(&mut self, io: &mut impl Effects) {
+        self.membership.repair.check.has_stopped_replicas = true;
+        let groups = self.replicas().map(|replica| (replica.id, replica.stopped));
+        let groups = groups.filter(|_| !Plant::RolledBackReplicaVotes.is_enabled());
+        for (group, was_stopped) in groups.collect::<Vec<_>>() {
+            // Fails only for an inactive replica, which has no core.
+            let _ = self.raft.stop(group);
+            if !was_stopped {
+                self.note_fault(group);
+                self.stop_replica(group, io);
+            }
+            // A log that conflicts with its group's is kept for the operator.
+            if self.membership.marks.get(&group) != Some(&Mark::Stopped) {
+                self.mark(group, Mark::Lost, io);
+            }
+        }
+        if self.persistence.behind_records(Ack::RollbackRecorded).is_some() {
+            self.rollback_recorded();
+        }
+    }
+
+    /// Reports that the marks of [`Shard::stop_rolled_back`] are durable.
+    pub(in crate::shard) fn rollback_recorded(&self) {
+        if let Some(incarnations) = self.membership.repair.incarnations.as_ref() {
+            if !self.failed {
+                incarnations.shard_stopped();
+            }
+        }
+    }
+}
