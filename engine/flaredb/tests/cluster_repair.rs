@@ -212,11 +212,12 @@ fn a_flipped_bit_is_quarantined_and_repaired() {
 #[test]
 fn an_emptied_directory_is_repaired() {
     let mut cluster = prepare("emptied");
-    cluster.layout.cores = 2;
     start_all(&mut cluster, "repair");
     write_keys(&cluster, "key", 30, 40);
     cluster.kill(3);
     fs::remove_dir_all(cluster.data(3)).unwrap();
+    // The replacement has more cores than its peers.
+    cluster.layout.cores = 2;
     start(&mut cluster, 3, "repair");
     wait_until_redundant(&cluster);
     cluster.kill(1);
@@ -274,10 +275,49 @@ fn a_group_with_one_replica_does_not_restart_empty() {
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
     corrupt_header(&cluster, 2, "value-key-");
     fs::remove_dir_all(cluster.data(3)).unwrap();
-    [2, 3].into_iter().for_each(|node| start_with(&mut cluster, node, &flags));
-    assert_no_leader(&cluster, &[2, 3]);
+    let mut command = cluster.command(2);
+    command.args(flags);
+    cluster.run(2, command);
+    assert!(!cluster.process(2).wait(TIMEOUT).success());
+    assert!(!cluster.data(2).join("quarantine").exists());
+    start_with(&mut cluster, 3, &flags);
+    assert_no_leader(&cluster, &[3]);
     wait_until_stopped(&cluster, 3);
-    assert_eq!(reports(&cluster, 2), []);
+}
+
+/// Stops a node, copies its directory, and starts it again.
+fn back_up(cluster: &mut Cluster, node: usize, action: &str) {
+    cluster.kill(node);
+    let data = cluster.data(node);
+    let copied = Command::new("cp").arg("-a").arg(&data).arg(data.with_extension("old")).status();
+    assert!(copied.unwrap().success());
+    start(cluster, node, action);
+    wait_until_witnessed(cluster, node);
+}
+
+fn put_back(cluster: &Cluster, node: usize) {
+    fs::remove_dir_all(cluster.data(node)).unwrap();
+    fs::rename(cluster.data(node).with_extension("old"), cluster.data(node)).unwrap();
+}
+
+#[test]
+fn an_operator_can_accept_the_rollback_of_a_whole_cluster() {
+    let mut cluster = prepare("accepted");
+    start_all(&mut cluster, "fail");
+    write_keys(&cluster, "key", 30, 40);
+    (1..=3).for_each(|node| back_up(&mut cluster, node, "fail"));
+    (1..=3).for_each(|node| cluster.kill(node));
+    (1..=3).for_each(|node| put_back(&cluster, node));
+    (1..=3).for_each(|node| start(&mut cluster, node, "fail"));
+    for node in [1, 2] {
+        wait_until_stopped(&cluster, node);
+        cluster.process(node).terminate(TIMEOUT);
+        fs::write(cluster.data(node).join("ACCEPT_ROLLBACK"), "").unwrap();
+        start(&mut cluster, node, "fail");
+        assert!(!cluster.data(node).join("ACCEPT_ROLLBACK").exists());
+    }
+    wait_until_redundant(&cluster);
+    assert_keys(&cluster, "key", 30, 40);
 }
 
 /// Node 2 misses 300 writes, and node 3 gets a directory from before them. Returns with nodes 2 and
@@ -285,17 +325,11 @@ fn a_group_with_one_replica_does_not_restart_empty() {
 fn roll_back(name: &str, action: &str) -> Cluster {
     let mut cluster = prepare(name);
     start_all(&mut cluster, action);
-    cluster.kill(3);
-    let copy = cluster.data(3).with_file_name("copy");
-    let copied = Command::new("cp").arg("-a").arg(cluster.data(3)).arg(&copy).status();
-    assert!(copied.unwrap().success());
-    start(&mut cluster, 3, action);
-    wait_until_witnessed(&cluster, 3);
+    back_up(&mut cluster, 3, action);
     cluster.kill(2);
     write_keys(&cluster, "key", 300, 40);
     [1, 3].into_iter().for_each(|node| cluster.kill(node));
-    fs::remove_dir_all(cluster.data(3)).unwrap();
-    fs::rename(copy, cluster.data(3)).unwrap();
+    put_back(&cluster, 3);
     // Restarts without peers take its incarnation past the one that they have seen.
     for _ in 0..2 {
         start(&mut cluster, 3, action);

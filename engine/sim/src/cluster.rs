@@ -89,7 +89,7 @@ impl Cluster {
             plan.add_messaging(scenario.messaging_plant, &mut rng);
         }
         let repair = Repair::new(scenario, &mut plan, &mut rng);
-        let cores = (scenario.cores || scenario.cores_plant.is_some())
+        let cores = ((scenario.cores || scenario.cores_plant.is_some()) && !repair.is_enabled())
             .then(|| Cores::new(&mut plan, scenario.cores_plant, Rng::new(rng.next())));
         let shards = (0..plan.nodes).map(|node| plan.shards_of(node)).collect();
         let network = Network::new(shards, Rng::new(rng.next()));

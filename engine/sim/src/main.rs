@@ -85,7 +85,7 @@ struct One {
     #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
     transactions: bool,
     /// Give the nodes different core counts, and change them at restarts.
-    #[arg(long, conflicts_with = "beyond")]
+    #[arg(long, conflicts_with_all = ["beyond", "repair"])]
     cores: bool,
     /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
     #[arg(long, conflicts_with_all = ["messaging", "reshard", "transactions", "beyond", "dies_at"])]

@@ -78,6 +78,10 @@ pub(crate) struct Repair {
 }
 
 impl Repair {
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
     /// Returns the state for `scenario`, and adapts `plan` if the scenario includes repair.
     pub(crate) fn new(scenario: Scenario, plan: &mut Plan, rng: &mut Rng) -> Self {
         if !scenario.repair && scenario.repair_plant.is_none() {

@@ -93,8 +93,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         "WAL recovered"
     );
     let mut wal = wal;
-    let catalogue =
-        load_catalogue(index, &config, &mut wal, &recovered, repair.is_first_start(&config)?)?;
+    let catalogue = load_catalogue(index, &config, &mut wal, &recovered, &repair)?;
     let mut shard = Shard::new(index, limits(&config), Arc::clone(&view));
     shard.remember(&catalogue);
     shard.enable_repair(repair.incarnations, repair.is_automatic);

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use raft_core::{Config, GroupId, Index};
 use wal::{Recovered, SnapshotTable, Wal, WalStorage};
 
+use super::repair::NodeRepair;
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::nodes::NodeTable;
@@ -19,7 +20,7 @@ pub(crate) fn load_catalogue(
     config: &EngineConfig,
     wal: &mut Wal,
     recovered: &Recovered,
-    is_first_start: bool,
+    repair: &NodeRepair,
 ) -> Result<Catalogue, StartError> {
     let unreadable = |_| StartError::Catalogue { shard: index };
     let mut entries = Vec::new();
@@ -42,9 +43,14 @@ pub(crate) fn load_catalogue(
             catalogue.nodes.merge(record.clone());
         }
     }
+    let is_first_start = repair.is_first_start(config)?;
     let here = config.groups.iter().filter(|g| shard_of(g.id, config.shards) == index);
     let here = here.filter(|g| is_first_start && !config.join && g.replicas.contains(&config.node));
-    for (hard, entry) in catalogue.begin(here) {
+    let mut records = catalogue.begin(here);
+    if repair.accepts_rollback {
+        records.extend(catalogue.accept_losses());
+    }
+    for (hard, entry) in records {
         let added = wal.append(CATALOGUE, Some(hard), &[entry]).map(drop);
         added.map_err(|error| StartError::Append { shard: index, error })?;
     }

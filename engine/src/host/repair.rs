@@ -23,20 +23,31 @@ pub(crate) struct NodeRepair {
     pub(super) incarnations: Arc<Incarnations>,
     /// The directory has taken part in a cluster, so a shard without a catalogue has lost it.
     has_met_peers: bool,
+    /// The operator has declared the directory's contents valid.
+    pub(super) accepts_rollback: bool,
     identity: Identity,
 }
 
 impl NodeRepair {
-    /// Records this run in the data directory.
+    /// Records this run in the data directory. `previous` is the incarnation of the last run, if any.
     pub(crate) fn open(
         config: &EngineConfig,
         identity: Identity,
+        previous: Option<u64>,
         is_automatic: bool,
     ) -> Result<Self, StartError> {
-        let history = incarnations::load(config, identity.incarnation, is_automatic)?;
+        let mut history = incarnations::load(config, identity.incarnation, is_automatic)?;
+        if let Some(previous) = previous {
+            history.follow_run(previous);
+        }
+        let accepts_rollback = incarnations::take_acceptance(config)?;
+        if accepts_rollback {
+            history.accept_until(identity.incarnation);
+        }
         let has_met_peers = history.has_met_peers();
         let incarnations = incarnations::begin_run(config, identity.incarnation, history)?;
-        Ok(Self { is_automatic, incarnations: Arc::new(incarnations), has_met_peers, identity })
+        let incarnations = Arc::new(incarnations);
+        Ok(Self { is_automatic, incarnations, has_met_peers, accepts_rollback, identity })
     }
 
     /// Whether a shard without a catalogue is new, and creates the configured groups.
@@ -59,8 +70,7 @@ impl NodeRepair {
         }
         let open = || ShardLog::open(wal.clone(), config.log_sync);
         let failed = |error| StartError::Wal { shard, error };
-        // A single node has nothing to rebuild from.
-        let may_quarantine = self.is_automatic && config.nodes.len() > 1;
+        let may_quarantine = self.is_automatic && can_rebuild(config);
         let cause = match open() {
             Ok((_, found)) if may_quarantine && found.lost.iter().any(|l| l.group == CATALOGUE) => {
                 "the replica catalogue is corrupt".to_owned()
@@ -118,6 +128,12 @@ impl NodeRepair {
     }
 }
 
+/// Whether the configuration allows for a group that has a quorum without this node.
+fn can_rebuild(config: &EngineConfig) -> bool {
+    let most = config.groups.iter().map(|group| group.replicas.len()).max();
+    config.join || most.unwrap_or(config.nodes.len()) >= 3
+}
+
 impl Host {
     /// Processes a repair message from a peer.
     pub(super) fn receive_repair(&mut self, from: NodeId, bytes: &[u8]) {
@@ -130,13 +146,9 @@ impl Host {
     /// Queues the shard's repair messages on the peer connections.
     pub(super) fn flush_repair(&mut self) {
         let peers = &mut self.peers;
-        self.shard.flush_repair(|to, _, bytes| {
-            let has_room = !peers.is_full(to);
-            if has_room {
-                // If the connection is down, the message is repeated after it is restored.
-                peers.push_bulk(to, &net::Bulk::Note(bytes));
-            }
-            has_room
+        // If a connection is down, its messages are repeated after it is restored.
+        self.shard.flush_repair(|to, group, bytes| {
+            peers.push_note(to, |peer| group.is_none_or(|group| peer.holds(group)), || bytes)
         });
     }
 }

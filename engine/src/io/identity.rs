@@ -41,7 +41,7 @@ pub(crate) struct Record {
     node: u64,
     pub(crate) layout: Layout,
     pub(super) store: u128,
-    incarnation: u64,
+    pub(crate) incarnation: u64,
 }
 
 impl Record {

@@ -12,6 +12,8 @@ use crate::shard::bare::{IncarnationHistory, Incarnations};
 const FILE: &str = "INCARNATIONS";
 /// The temporary file for replacing [`FILE`].
 const SPARE: &str = "INCARNATIONS.new";
+/// An operator creates this file to make the node run on an old copy of its directory.
+const ACCEPT: &str = "ACCEPT_ROLLBACK";
 
 /// Reads the history of the data directory, or starts one.
 pub(crate) fn load(
@@ -43,6 +45,18 @@ pub(crate) fn load(
     })
 }
 
+/// Whether the operator has accepted a rollback. That holds for this start only.
+pub(crate) fn take_acceptance(config: &EngineConfig) -> Result<bool, StartError> {
+    let path = config.data.join(ACCEPT);
+    if !path.exists() {
+        return Ok(false);
+    }
+    let removed = fs::remove_file(&path).and_then(|()| File::open(&config.data)?.sync_all());
+    removed.map_err(|error| StartError::Folder { path, error })?;
+    tracing::warn!("{ACCEPT} found: all replicas run as they are; acknowledged writes may be lost");
+    Ok(true)
+}
+
 /// Whether a shard has ever stored data in the directory.
 fn has_shards(data: &Path) -> io::Result<bool> {
     let is_shard = |entry: fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(b"core");
@@ -59,7 +73,7 @@ pub(crate) fn begin_run(
     let is_stored = match replace(&config.data, &history.encode()) {
         Ok(()) => true,
         // A node must start on a full disk.
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => false,
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => false,
         Err(error) => return Err(StartError::Folder { path: config.data.clone(), error }),
     };
     let mut writer = Writer { data: config.data.clone(), last: None };

@@ -2,8 +2,8 @@
 
 pub(crate) mod catchup;
 pub(crate) mod identity;
-pub(crate) mod layout;
 pub(crate) mod incarnations;
+pub(crate) mod layout;
 pub(crate) mod log;
 pub(crate) mod quarantine;
 pub(crate) mod ring;

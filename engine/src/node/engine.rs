@@ -124,8 +124,9 @@ impl EngineBuilder {
         if placed_by_shards {
             identity::record_bootstrap(&config)?;
         }
+        let previous = identity::of(&config.data).map(|record| record.incarnation);
         let identity = identity::open(&config)?;
-        let repair = NodeRepair::open(&config, identity, auto_repair)?;
+        let repair = NodeRepair::open(&config, identity, previous, auto_repair)?;
         log::warn_of_known_faults(&config.data);
         let log_sync = log::resolve_sync(config.log_sync, &config.data)?;
         let config = EngineConfig { log_sync, ..config };

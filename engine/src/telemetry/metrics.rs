@@ -164,7 +164,7 @@ metrics! {
         connections_refused: Counter,
         /// Groups with a replica on this shard.
         groups: Gauge,
-        /// Replicas that stopped after a fault or could not start, since the node started.
+        /// Replicas that stopped after a fault or could not start, except those rebuilt since.
         groups_faulted: Gauge,
         /// Groups still replaying their log after startup.
         groups_replaying: Gauge,

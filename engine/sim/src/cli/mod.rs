@@ -40,7 +40,11 @@ impl Bug {
             // The bugs in transactions follow those in handoffs.
             Self::Reshard(plant) => plant > ReshardPlant::NewGroupOwnsAllSlots,
             Self::Transaction(_) => true,
-            Self::Base(_) | Self::Cores(_) | Self::Messaging(_) | Self::Repair(_) | Self::Cut(_) => false,
+            Self::Base(_)
+            | Self::Cores(_)
+            | Self::Messaging(_)
+            | Self::Repair(_)
+            | Self::Cut(_) => false,
         }
     }
 }

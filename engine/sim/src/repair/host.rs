@@ -3,6 +3,7 @@
 use std::sync::{Arc, PoisonError};
 
 use engine::bare::{IncarnationHistory, Incarnations};
+use multi_raft::PeerShard;
 use net::Bulk;
 use raft_core::NodeId;
 
@@ -37,8 +38,9 @@ impl NodeState {
 impl Host {
     /// Puts the shard's repair messages on their connections.
     pub(crate) fn flush_repair(&mut self) {
-        self.shard.flush_repair(|to, _, bytes| {
-            self.lanes.push_bulk(to, &Bulk::Note(bytes));
+        self.shard.flush_repair(|to, group, bytes| {
+            let is_for = |peer: PeerShard| peer.node() == to && group.is_none_or(|g| peer.holds(g));
+            self.lanes.push_bulk(is_for, &Bulk::Note(bytes));
             true
         });
     }

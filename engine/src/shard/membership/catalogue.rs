@@ -238,6 +238,14 @@ impl Catalogue {
         self.append(records)
     }
 
+    /// Lets the replicas that are marked as lost run again. Returns the entries to append.
+    pub(crate) fn accept_losses(&mut self) -> Vec<(HardState, Entry)> {
+        let lost = self.marks.iter().filter(|(_, mark)| **mark == Mark::Lost);
+        let mark = Mark::Succeeds(Term(0));
+        let records = lost.map(|(group, _)| Record::Marked { group: *group, mark }).collect();
+        self.append(records)
+    }
+
     /// Applies `records` and returns the entries that store them.
     pub(crate) fn append(&mut self, records: Vec<Record>) -> Vec<(HardState, Entry)> {
         let entries = records.into_iter().map(|record| {

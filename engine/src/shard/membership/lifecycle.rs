@@ -4,7 +4,7 @@ use multi_raft::Tombstone;
 use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage};
 
 use super::Ack;
-use super::catalogue::{CATALOGUE, Catalogue, Mark, Record};
+use super::catalogue::{CATALOGUE, Catalogue, Record};
 use super::control::ControlMessage;
 use crate::api::admin::AdminError;
 use crate::api::view::{GROUP_NUMBER_MAX, GroupSpec, shard_of};
@@ -128,10 +128,8 @@ impl<S: Storage> Shard<S> {
         // An inactive replica may have sent messages in its term before it stopped.
         let term = self.inactive_term(group);
         self.membership.inactive.remove(&group);
-        if self.membership.marks.remove(&group) == Some(Mark::Lost) {
-            // An alert on this gauge must end with the repair.
-            self.metrics.groups_faulted.set(self.metrics.groups_faulted.read().saturating_sub(1));
-        }
+        self.forget_loss(group);
+        self.membership.marks.remove(&group);
         let tombstone = tombstone.unwrap_or(Tombstone::of_term(group, term, gone));
         self.raft.add_tombstone(tombstone);
         // Record the result of merging with any earlier tombstone of this generation.

@@ -20,6 +20,7 @@ impl Record {
         match self {
             Self::Created { group, .. }
             | Self::Joined { group, .. }
+            | Self::Rebuilt { group, .. }
             | Self::Marked { group, .. } => Scope::Group(*group),
             Self::Buried(tombstone) => Scope::Group(tombstone.group),
             Self::Node(_) => Scope::Node,

@@ -50,6 +50,20 @@ impl IncarnationHistory {
         self.own.insert(incarnation);
     }
 
+    /// Takes account of the directory's last run. If an earlier release made that run, peers may
+    /// have been given new disks without this history learning of it, so their records are dropped.
+    pub(crate) fn follow_run(&mut self, previous: u64) {
+        if !self.includes(previous) {
+            self.peers.clear();
+        }
+    }
+
+    /// Accepts the directory as current, whichever runs up to `incarnation` it lacks.
+    pub(crate) fn accept_until(&mut self, incarnation: u64) {
+        self.raise_floor(incarnation);
+        self.is_founding = false;
+    }
+
     /// Whether this directory contains the effects of `incarnation`. The test is membership, not
     /// order: an old copy gets ever higher incarnations by restarting, but never the missing one.
     pub(super) fn includes(&self, incarnation: u64) -> bool {
@@ -72,9 +86,13 @@ impl IncarnationHistory {
         self.peers.get(&peer).copied().unwrap_or(0)
     }
 
-    /// Records the incarnation of `peer`. Returns whether that changed the history.
+    /// Records the incarnation of `peer`, or with zero forgets it. Returns whether that is a change.
     pub(super) fn see(&mut self, peer: NodeId, incarnation: u64) -> bool {
-        self.peers.insert(peer, incarnation) != Some(incarnation)
+        let before = match incarnation {
+            0 => self.peers.remove(&peer),
+            _ => self.peers.insert(peer, incarnation),
+        };
+        before.unwrap_or(0) != incarnation
     }
 
     /// Returns the stored form: one fact per line, then a checksum.
@@ -130,6 +148,17 @@ mod tests {
             corrupt[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(IncarnationHistory::decode(&corrupt), None, "bit {bit}");
         }
+    }
+
+    #[test]
+    fn peers_are_forgotten_after_a_run_of_an_earlier_release() {
+        let mut history = IncarnationHistory::default();
+        history.add(10);
+        history.see(NodeId(2), 7);
+        history.follow_run(10);
+        assert_eq!(history.seen(NodeId(2)), 7);
+        history.follow_run(20);
+        assert_eq!(history.seen(NodeId(2)), 0);
     }
 
     #[test]

@@ -91,7 +91,9 @@ impl Incarnations {
                 "the data directory is an old copy or was emptied: a peer has seen a run of this \
                  node that the directory lacks. All replicas stop and do not vote. They are \
                  rebuilt from peers if on_wal_corruption is \"repair\"; otherwise run `flaredb \
-                 admin group add-replica` for each"
+                 admin group add-replica` for each. If no quorum is left, as after restoring every \
+                 node, create the file ACCEPT_ROLLBACK in the data directory and restart to run \
+                 on this data, which can lose acknowledged writes"
             );
             return self.is_rolled_back.store(true, Ordering::Release);
         }
@@ -124,8 +126,7 @@ impl Incarnations {
         state.shards_left = state.shards_left.saturating_sub(1);
         if state.shards_left == 0 {
             let floor = state.reports.values().copied().fold(self.own, u64::max);
-            state.history.raise_floor(floor);
-            state.history.is_founding = false;
+            state.history.accept_until(floor);
             state.save();
         }
     }

@@ -11,7 +11,7 @@
 //!
 //! Nothing is stored before the last step, so after a crash the node simply starts again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use multi_raft::Tombstone;
 use raft_core::{
@@ -53,6 +53,8 @@ struct Attempt {
 #[derive(Debug, Default)]
 pub(super) struct Rebuilds {
     attempts: BTreeMap<GroupId, Attempt>,
+    /// Replicas that were stopped by a corrupt entry.
+    corrupt: BTreeSet<GroupId>,
     next_serial: u64,
     /// The end of the current rate limit window, and the requests sent in it.
     window: (Tick, u32),
@@ -69,9 +71,7 @@ impl<S: Storage> Shard<S> {
             return false;
         }
         match self.replica_of_number(group) {
-            Some(replica) => {
-                replica.id == group && self.membership.marks.get(&group) == Some(&Mark::Lost)
-            }
+            Some(replica) => replica.id == group && self.is_lost(group),
             None => {
                 let is_destroyed = |t: Tombstone| t.group > group || t.group == group && t.gone;
                 !self.raft.tombstone(group).is_some_and(is_destroyed) && !self.is_superseded(group)
@@ -84,7 +84,20 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn allow_rebuild(&mut self, group: GroupId) {
         if self.repairs_automatically() && self.membership.marks.get(&group) != Some(&Mark::Stopped)
         {
-            self.membership.marks.insert(group, Mark::Lost);
+            self.membership.repair.rebuilds.corrupt.insert(group);
+        }
+    }
+
+    fn is_lost(&self, group: GroupId) -> bool {
+        self.membership.marks.get(&group) == Some(&Mark::Lost)
+            || self.membership.repair.rebuilds.corrupt.contains(&group)
+    }
+
+    /// Reports that a replica is being destroyed. An alert on a lost one ends with it.
+    pub(in crate::shard) fn forget_loss(&mut self, group: GroupId) {
+        if self.is_lost(group) {
+            self.membership.repair.rebuilds.corrupt.remove(&group);
+            self.metrics.groups_faulted.set(self.metrics.groups_faulted.read().saturating_sub(1));
         }
     }
 

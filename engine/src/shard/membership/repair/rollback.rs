@@ -70,7 +70,8 @@ impl<S: Storage> Shard<S> {
         let repair = &mut self.membership.repair;
         let Some(incarnations) = &repair.incarnations else { return };
         if !is_supported {
-            // An earlier release keeps no record.
+            // An earlier release keeps no record, and may change its disk without one.
+            incarnations.see(peer, 0);
             repair.check.unchecked.remove(&peer);
             return incarnations.check(peer, 0, &peers);
         }
@@ -152,8 +153,8 @@ impl<S: Storage> Shard<S> {
             tracing::warn!(
                 nodes = ?awaited.iter().map(|node| node.0).collect::<Vec<_>>(),
                 "waiting for these nodes to start: the data directory is new, and only they can \
-                 confirm that it does not replace a lost one. To create a cluster without them, \
-                 start once with on_wal_corruption = \"fail\""
+                 confirm that it does not replace a lost one. If it does, start with --join. To \
+                 create a cluster without them, start once with on_wal_corruption = \"fail\""
             );
         }
     }
