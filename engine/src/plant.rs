@@ -17,8 +17,6 @@ pub enum Plant {
     LocksNotRestored,
     /// A lost replica is recreated in the term of a leader that still counts on it.
     RebuildInSameTerm,
-    /// A leader grants a rebuild without a quorum that confirms or follows it.
-    RebuildBeforeCommit,
     /// The replicas of a rolled-back directory keep running.
     RolledBackReplicaVotes,
     /// An empty directory takes its groups for new ones without asking its peers.

@@ -11,10 +11,10 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use engine::GroupReport;
+use engine::{GroupId, GroupReport};
 use support::client::ClusterClient;
 use support::cluster::Cluster;
-use support::node::{ask, info_number, wait_for};
+use support::node::{ask, wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const GROUPS: usize = 3;
@@ -187,7 +187,8 @@ fn a_flipped_bit_is_quarantined_and_repaired() {
     assert!(is_in_tree(&cluster.data(3).join("quarantine"), &segment));
     let output = cluster.process(3).output();
     assert_eq!(output.matches("lost replica recreated").count(), 1, "{output}");
-    assert_eq!(info_number(cluster.client(3), "groups_faulted"), 0);
+    let info = ask(cluster.client(3), &["INFO"]).unwrap();
+    assert!(info.text().contains("groups_faulted=0"), "{}", info.text());
 
     // This time the whole WAL is unusable, and the rebuild needs snapshots.
     write_keys(&cluster, "large", 60, 10_000);
@@ -214,12 +215,18 @@ fn an_emptied_directory_is_repaired() {
     let mut cluster = prepare("emptied");
     start_all(&mut cluster, "repair");
     write_keys(&cluster, "key", 30, 40);
+    cluster.admin(1, "group create 9 --on 1,2,3").unwrap();
+    cluster.admin(1, "group destroy 9 --yes").unwrap();
+    let next_id = |c: &Cluster| ask(c.client(3), &["FLARE.ADMIN", "LIFE", "9"]).unwrap();
+    let expected = next_id(&cluster);
+    assert_eq!(expected.text(), GroupId(9).next_generation().unwrap().to_string());
     cluster.kill(3);
     fs::remove_dir_all(cluster.data(3)).unwrap();
     // The replacement has more cores than its peers.
     cluster.layout.cores = 2;
     start(&mut cluster, 3, "repair");
     wait_until_redundant(&cluster);
+    wait_for("the tombstone is restored", TIMEOUT, || next_id(&cluster) == expected);
     cluster.kill(1);
     assert_keys(&cluster, "key", 30, 40);
     write_keys(&cluster, "later", 10, 40);
@@ -245,7 +252,7 @@ fn two_corrupt_nodes_of_three_elect_no_leader() {
     let data = cluster.data(1);
     let file = data.with_file_name("rest.rdb");
     let words = ["salvage", file.to_str().unwrap(), data.to_str().unwrap()];
-    println!("{}", support::cluster::flaredb(&words).unwrap());
+    support::cluster::flaredb(&words).unwrap();
     let saved = String::from_utf8_lossy(&fs::read(file).unwrap()).into_owned();
     assert!((0..30).all(|n| saved.contains(&format!("key-{n}"))));
 }

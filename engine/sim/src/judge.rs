@@ -16,9 +16,11 @@ const TOLD_MAX: usize = 24;
 impl Cluster {
     pub(crate) fn judge(&mut self) {
         let mut broken = self.unrepaired();
+        // Clients keep retrying a group that has lost its quorum, and then use no other.
+        let is_available = self.groups().into_iter().all(|group| self.must_recover(group));
         let due = self.healed.unwrap_or_default() + self.plan.recovery_ms * NANOS_PER_MS;
         let used = |group: &GroupId| group.number() <= self.plan.objects.len() as u64;
-        for group in self.groups().into_iter().filter(used).filter(|g| self.must_recover(*g)) {
+        for group in self.groups().into_iter().filter(used).filter(|_| is_available) {
             if self.served.get(&group).is_none_or(|at| *at < due) {
                 broken.push(format!("Recovery: group {group} served no request after healing"));
             }
@@ -31,7 +33,7 @@ impl Cluster {
         });
         for node in &self.nodes {
             let open = node.host.as_ref().and_then(|h| h.asked.keys().next());
-            if let Some(ticket) = open {
+            if let Some(ticket) = open.filter(|_| is_available) {
                 broken.push(format!(
                     "One Answer: request {ticket} at node {} got no reply",
                     node.node + 1

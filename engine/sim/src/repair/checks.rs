@@ -68,6 +68,16 @@ impl Cluster {
         self.groups().into_iter().all(|group| self.is_redundant(group))
     }
 
+    /// Whether no group is being created or destroyed, or has fewer than three voters.
+    pub(super) fn tolerates_loss(&self) -> bool {
+        let is_large = |group: GroupId| {
+            let mut replicas = self.all_nodes().into_iter().filter_map(|n| self.healthy(n, group));
+            replicas.all(|replica| !(1..3).contains(&replica.conf().voters.len()))
+        };
+        let is_stable = self.lives.coming.is_empty() && self.lives.ending.is_empty();
+        is_stable && self.groups().into_iter().all(is_large)
+    }
+
     /// Whether a group must recover. It need not if it has lost a quorum, to the loss of a majority
     /// of the nodes or because the operator has made it small.
     pub(crate) fn must_recover(&self, group: GroupId) -> bool {

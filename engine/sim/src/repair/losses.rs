@@ -48,14 +48,16 @@ impl Cluster {
             RepairEvent::Lose { node, is_worst_case } => {
                 let pause = self.rng.between(200, 2000);
                 self.repair_after(pause, RepairEvent::Plan);
-                self.lose(node, is_worst_case);
+                if self.tolerates_loss() {
+                    self.lose(node, is_worst_case);
+                }
             }
             RepairEvent::Restart { node } => self.kill(node, false),
         }
     }
 
     fn plan_loss(&mut self) {
-        if !self.has_full_redundancy() || !self.is_witnessed() {
+        if !self.has_full_redundancy() || !self.is_witnessed() || !self.tolerates_loss() {
             return self.repair_after(100, RepairEvent::Plan);
         }
         if self.repair.loses_majority && self.rng.one_in(2) {
@@ -145,6 +147,8 @@ impl Cluster {
             return shard.disk.borrow_mut().restore();
         }
         self.repair.counts.corrupted += 1;
+        // The next loss waits until this node has heard from its peers again.
+        self.repair.nodes[node].witnessed.clear();
         let is_quarantined = self.repair.plant != Some(RepairPlant::QuarantineRestartsEmpty);
         let disk = Disk { is_quarantined, ..Disk::default() };
         self.replace_shard(place, "is corrupt", (disk, Shelf::default()));

@@ -9,8 +9,6 @@ use engine::plant::Plant as InEngine;
 pub enum RepairPlant {
     /// A lost replica is recreated in place, in the term of a leader that still counts on it.
     RebuildInSameTerm,
-    /// A leader grants a rebuild without a quorum that confirms or follows it.
-    RebuildBeforeCommit,
     /// The replicas of a rolled-back directory keep voting.
     RolledBackReplicaVotes,
     /// An empty directory takes its groups for new ones without asking its peers.
@@ -31,7 +29,6 @@ impl RepairPlant {
     pub(crate) fn in_engine(self) -> Option<InEngine> {
         Some(match self {
             Self::RebuildInSameTerm => InEngine::RebuildInSameTerm,
-            Self::RebuildBeforeCommit => InEngine::RebuildBeforeCommit,
             Self::RolledBackReplicaVotes => InEngine::RolledBackReplicaVotes,
             Self::EmptyDirectoryFounds => InEngine::EmptyDirectoryFounds,
             Self::PeerIncarnationNotStored => InEngine::PeerIncarnationNotStored,

@@ -30,6 +30,7 @@ impl<S: Storage> Shard<S> {
                     tracing::info!(%group, %from, "group destroyed");
                     self.destroy_replica(group, true, Vec::new(), io);
                 }
+                self.restore_tombstone(group, io);
             }
             ControlMessage::Gone { group, epoch, gone: false } => {
                 // A leader knows the membership better than the sender.

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use multi_raft::Tombstone;
 use raft_core::{
     ConfState, GroupId, HardState, HeartbeatReply, Message, NodeId, PeerStatus, RaftCore, ReadId,
-    ReadOutcome, Role, Storage, Term, Tick,
+    ReadOutcome, Storage, Term, Tick,
 };
 
 use super::wire::{AttemptId, Rebuild, RepairMessage};
@@ -159,6 +159,14 @@ impl<S: Storage> Shard<S> {
         stopped.max(tombstone.map_or(Term(0), |tombstone| tombstone.term))
     }
 
+    /// Records a peer's report of a destroyed group. Repairing the nodes one after another would
+    /// otherwise erase every tombstone, and the group's ID could be used again.
+    pub(in crate::shard) fn restore_tombstone(&mut self, group: GroupId, io: &mut impl Effects) {
+        if self.needs_rebuild(group) {
+            self.destroy_replica(group, true, Vec::new(), io);
+        }
+    }
+
     /// Ends the attempt for a group. Its replies say nothing about a replica created since.
     pub(in crate::shard) fn cancel_rebuild(&mut self, group: GroupId) {
         self.membership.repair.rebuilds.attempts.remove(&group);
@@ -231,16 +239,12 @@ impl<S: Storage> Shard<S> {
     fn leader_of_member(&self, group: GroupId, member: NodeId) -> Option<&RaftCore<S>> {
         let is_running = self.replica_of_number(group).is_some_and(|replica| !replica.stopped);
         let core = self.raft.replica(group).filter(|_| is_running && member != self.node)?;
-        let is_established = core.status().established
-            || Plant::RebuildBeforeCommit.is_enabled() && core.role() == Role::Leader;
-        (is_established && core.conf().contains(member)).then_some(core)
+        (core.status().established && core.conf().contains(member)).then_some(core)
     }
 
     fn confirm_term(&mut self, from: NodeId, group: GroupId, attempt: AttemptId) {
-        let Some(term) = self.leader_of_member(group, from).map(RaftCore::term) else { return };
-        if Plant::RebuildBeforeCommit.is_enabled() {
-            let reply = RepairMessage::Group(group, attempt, Rebuild::Term(term));
-            return self.membership.repair.send(from, reply);
+        if self.leader_of_member(group, from).is_none() {
+            return;
         }
         let read = self.new_read();
         if self.raft.read_index(group, read).is_ok() {
