@@ -111,7 +111,8 @@ impl Incarnations {
             return Vec::new();
         }
         let silent = peers.iter().map(|peer| peer.id).filter(|id| !state.reports.contains_key(id));
-        let silent: Vec<NodeId> = silent.collect();
+        let silent: Vec<NodeId> =
+            silent.filter(|_| !Plant::EmptyDirectoryFounds.is_enabled()).collect();
         if silent.is_empty() {
             state.history.is_founding = false;
             state.save();

@@ -47,8 +47,7 @@ impl<S: Storage> Shard<S> {
         let (peers, warn_at) = (self.other_nodes(), self.after_timeouts(WARN_TIMEOUTS.0));
         let repair = &mut self.membership.repair;
         let waits = repair.incarnations.as_ref().is_some_and(|i| !i.awaited(&peers).is_empty());
-        repair.check.founding =
-            (waits && !Plant::EmptyDirectoryFounds.is_enabled()).then_some(warn_at);
+        repair.check.founding = waits.then_some(warn_at);
     }
 
     /// Whether Raft is paused until every peer has said if this node has run before. Two emptied
