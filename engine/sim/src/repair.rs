@@ -1,4 +1,4 @@
-//! The repair scenario: disks are corrupted, emptied or rolled back for good, and no operator helps.
+//! The repair scenario: disks are corrupted, emptied or rolled back for good, with no operator.
 //!
 //! Most runs lose one node at a time, and must end with every replica rebuilt. The others end with
 //! the loss of a majority, after which groups may stay unavailable. Every invariant holds in both.

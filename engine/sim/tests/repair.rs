@@ -2,6 +2,9 @@
 
 use sim::{RepairCounts, RepairPlant, Scenario};
 
+/// Together these have every kind of loss.
+const SEEDS: [u64; 3] = [0, 3, 35];
+
 #[test]
 fn lost_disks_are_repaired_and_a_lost_majority_loses_no_write() {
     let scenario = Scenario::default().with_repair(true);
@@ -16,12 +19,18 @@ fn lost_disks_are_repaired_and_a_lost_majority_loses_no_write() {
     assert!(kinds.iter().all(|kind| runs.iter().map(kind).sum::<u64>() > 0), "{runs:?}");
 }
 
-const SEEDS: [u64; 4] = [0, 1, 2, 3];
-
 #[test]
 fn repair_bugs_are_found() {
+    let silent = "Lost Replicas Are Silent";
     // The first seed detects the bug quickly. The others allow for changes to the traces.
-    for (plant, first, invariant) in PLANTS {
+    for (plant, first, invariant) in [
+        (RepairPlant::RebuildInSameTerm, 2, "Sound Nodes Serve"),
+        (RepairPlant::RolledBackReplicaVotes, 1, silent),
+        (RepairPlant::EmptyDirectoryFounds, 0, silent),
+        (RepairPlant::QuarantineRestartsEmpty, 35, silent),
+        (RepairPlant::PeerIncarnationNotStored, 3, silent),
+        (RepairPlant::IncarnationsComparedByOrder, 3, silent),
+    ] {
         let mut scenario = Scenario::default();
         scenario.repair_plant = Some(plant);
         let seeds = [first].into_iter().chain(0..RepairPlant::SEEDS);
@@ -30,5 +39,3 @@ fn repair_bugs_are_found() {
         println!("{plant:?} violates {invariant}");
     }
 }
-
-const PLANTS: [(RepairPlant, u64, &str); 0] = [];

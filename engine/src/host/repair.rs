@@ -29,7 +29,7 @@ pub(crate) struct NodeRepair {
 }
 
 impl NodeRepair {
-    /// Records this run in the data directory. `previous` is the incarnation of the last run, if any.
+    /// Records this run in the data directory. `previous` is the incarnation of its last run.
     pub(crate) fn open(
         config: &EngineConfig,
         identity: Identity,

@@ -86,7 +86,7 @@ impl IncarnationHistory {
         self.peers.get(&peer).copied().unwrap_or(0)
     }
 
-    /// Records the incarnation of `peer`, or with zero forgets it. Returns whether that is a change.
+    /// Records the incarnation of `peer`, or with zero forgets it. Returns true on a change.
     pub(super) fn see(&mut self, peer: NodeId, incarnation: u64) -> bool {
         let before = match incarnation {
             0 => self.peers.remove(&peer),
