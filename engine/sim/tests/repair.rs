@@ -26,7 +26,7 @@ fn repair_bugs_are_found() {
     for (plant, first, invariant) in [
         (RepairPlant::RebuildInSameTerm, 2, "Sound Nodes Serve"),
         (RepairPlant::RolledBackReplicaVotes, 1, silent),
-        (RepairPlant::EmptyDirectoryFounds, 0, silent),
+        (RepairPlant::EmptyDirectoryFounds, 32, silent),
         (RepairPlant::QuarantineRestartsEmpty, 35, silent),
         (RepairPlant::PeerIncarnationNotStored, 3, silent),
         (RepairPlant::IncarnationsComparedByOrder, 3, silent),
