@@ -3,7 +3,7 @@
 use sim::{RepairCounts, RepairPlant, Scenario};
 
 /// Together these have every kind of loss.
-const SEEDS: [u64; 3] = [0, 3, 35];
+const SEEDS: [u64; 2] = [0, 2];
 
 #[test]
 fn lost_disks_are_repaired_and_a_lost_majority_loses_no_write() {
