@@ -15,10 +15,12 @@ const TOLD_MAX: usize = 24;
 
 impl Cluster {
     pub(crate) fn judge(&mut self) {
-        let mut broken = Vec::new();
+        let mut broken = self.unrepaired();
+        // Clients keep retrying a group that has lost its quorum, and then use no other.
+        let is_available = self.groups().into_iter().all(|group| self.must_recover(group));
         let due = self.healed.unwrap_or_default() + self.plan.recovery_ms * NANOS_PER_MS;
         let used = |group: &GroupId| group.number() <= self.plan.objects.len() as u64;
-        for group in self.groups().into_iter().filter(used) {
+        for group in self.groups().into_iter().filter(used).filter(|_| is_available) {
             if self.served.get(&group).is_none_or(|at| *at < due) {
                 broken.push(format!("Recovery: group {group} served no request after healing"));
             }
@@ -31,7 +33,7 @@ impl Cluster {
         });
         for node in &self.nodes {
             let open = node.host.as_ref().and_then(|h| h.asked.keys().next());
-            if let Some(ticket) = open {
+            if let Some(ticket) = open.filter(|_| is_available) {
                 broken.push(format!(
                     "One Answer: request {ticket} at node {} got no reply",
                     node.node + 1
@@ -53,6 +55,9 @@ impl Cluster {
     fn disagreements(&mut self) -> Vec<String> {
         let mut broken = Vec::new();
         for group in self.groups() {
+            if !self.must_recover(group) {
+                continue;
+            }
             let mut states = Vec::new();
             let (mut leaders, mut peers) = (0, Vec::new());
             for node in self.nodes.iter_mut().filter(|node| self.plan.uses(node)) {
@@ -94,7 +99,7 @@ impl Cluster {
                 ));
             }
         }
-        for (group, goal) in &self.operator.goals {
+        for (group, goal) in self.operator.goals.iter().filter(|(g, _)| self.must_recover(**g)) {
             for node in 0..self.plan.nodes {
                 let place = &self.nodes[self.plan.place_of(node, *group)];
                 let Some(host) = &place.host else { continue };

@@ -95,6 +95,7 @@ impl<S: Storage> Shard<S> {
             let why = if destroyed { AdminError::Destroyed } else { AdminError::NotMade };
             return Err((why, acks));
         }
+        self.cancel_rebuild(group);
         self.record(record, acks, io);
         tracing::info!(%group, "replica created");
         Ok(())
@@ -127,6 +128,7 @@ impl<S: Storage> Shard<S> {
         // An inactive replica may have sent messages in its term before it stopped.
         let term = self.inactive_term(group);
         self.membership.inactive.remove(&group);
+        self.forget_loss(group);
         self.membership.marks.remove(&group);
         let tombstone = tombstone.unwrap_or(Tombstone::of_term(group, term, gone));
         self.raft.add_tombstone(tombstone);
@@ -142,6 +144,7 @@ impl<S: Storage> Shard<S> {
         }
         io.drop_snapshot(group);
         if gone {
+            self.cancel_rebuild(group);
             if leader_hint.is_some() {
                 self.membership.leader_hints.remove(&group.number());
             }
@@ -162,6 +165,7 @@ impl<S: Storage> Shard<S> {
                 Ack::Reply(to, outcome) => self.reply(to, outcome, io),
                 Ack::Forget(group) => io.snapshot(SnapshotJob::Forget { group }),
                 Ack::GiveUp(through) => io.compact(CATALOGUE, through),
+                Ack::RollbackRecorded => self.rollback_recorded(),
             }
         }
     }
