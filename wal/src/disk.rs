@@ -15,6 +15,7 @@ use memmap2::{Advice, Mmap};
 use crate::arena::Blocks;
 use crate::error::OpenError;
 use crate::isolate::{LostEntry, OnDamage, recover_isolating};
+use crate::newest;
 use crate::op::{SegmentId, SyncMethod};
 use crate::record::{BLOCK_BYTES, whole_blocks};
 use crate::recover::{Medium, Survey, recover};
@@ -320,6 +321,10 @@ impl Medium for Folder {
             self.ahead = Ahead::new().ok();
         }
         self.read_ahead();
+    }
+
+    fn newest_segment(&mut self) -> SegmentId {
+        newest::read(&self.dir)
     }
 }
 

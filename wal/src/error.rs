@@ -119,14 +119,14 @@ pub enum OpenError {
     },
     /// A required segment is missing. State unchanged.
     #[error(
-        "segment {missing} is missing (required by segment {needed_by}): acknowledged data may be \
-         lost; restore the file, or {}",
+        "{}: acknowledged data may be lost; restore the file, or {}",
+        describe_missing(*missing, *needed_by),
         REJOIN
     )]
     MissingSegment {
-        /// The segment that is not there.
+        /// The missing segment; zero if the whole WAL is missing.
         missing: SegmentId,
-        /// The one that names it as its predecessor.
+        /// The segment that refers to it; zero if the newest segment is missing.
         needed_by: SegmentId,
     },
     /// A segment is not linked into the segment chain. State unchanged.
@@ -232,6 +232,14 @@ pub enum OpenError {
         /// The number of segments.
         segments: usize,
     },
+}
+
+fn describe_missing(missing: SegmentId, needed_by: SegmentId) -> String {
+    match (missing.0, needed_by.0) {
+        (0, _) => "the WAL directory is missing or has no segments, but it was in use".to_owned(),
+        (_, 0) => format!("the newest segment, {missing}, is missing"),
+        _ => format!("segment {missing} is missing (required by segment {needed_by})"),
+    }
 }
 
 impl OpenError {
@@ -386,6 +394,17 @@ pub enum WalError {
     /// The submission queue refused an entry it had room for. The log has stopped.
     #[error("the io_uring submission queue rejected a WAL write; restart the node")]
     Ring,
+    /// The file `NEWEST` could not be updated. The WAL has stopped.
+    #[error(
+        "recording segment {segment} in the WAL's file NEWEST failed (os error {os_error}); check \
+         the disk, then restart the node"
+    )]
+    Newest {
+        /// The new segment.
+        segment: SegmentId,
+        /// The error number.
+        os_error: i32,
+    },
 }
 
 /// Why the speed of the disk could not be measured. A file may be left behind.

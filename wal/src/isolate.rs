@@ -142,6 +142,10 @@ impl Medium for Mended<'_> {
         self.medium.segments()
     }
 
+    fn newest_segment(&mut self) -> SegmentId {
+        self.medium.newest_segment()
+    }
+
     fn read(&mut self, segment: SegmentId, offset: u64, out: &mut [u8]) -> Result<(), OpenError> {
         self.medium.read(segment, offset, out)?;
         let end = offset + out.len() as u64;

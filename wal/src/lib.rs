@@ -67,6 +67,8 @@
 //! - **A failed write is fatal.** The device's state is unknown, so nothing more is acknowledged.
 //! - **Corruption is never mistaken for a torn tail** once a later write shows that the data was
 //!   durable.
+//! - **A missing segment is detected.** No batch is acknowledged before its segment is recorded in
+//!   the file `NEWEST`.
 
 mod arena;
 pub mod batch;
@@ -81,6 +83,7 @@ pub mod index;
 pub mod inspect;
 pub mod isolate;
 pub mod log;
+mod newest;
 pub mod op;
 mod probe;
 mod reader;
@@ -102,6 +105,7 @@ pub use disk::free_bytes;
 pub use error::{AppendError, Damage, OpenError, ProbeError, REJOIN, WalError};
 pub use isolate::{LostEntry, OnDamage};
 pub use log::{Durations, NOTES, WalSpace, WalStats};
+pub use newest::require_existing;
 pub use op::{Mark, SegmentId, SyncMethod};
 pub use probe::{SyncChoice, SyncSpeed, choose_sync, probe_fsync};
 pub use reader::LogReader;

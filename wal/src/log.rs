@@ -275,6 +275,20 @@ impl Log {
     /// Processes a completed write or flush, and makes newly durable entries readable.
     pub fn complete(&mut self, completion: Completion) {
         self.writer.complete(completion);
+        self.index_durable();
+    }
+
+    /// Reports that the caller has durably recorded `segment` as the newest, for
+    /// [`crate::recover::Medium::newest_segment`].
+    ///
+    /// This is optional. To use it, first report the recovered tail. The batches of each new
+    /// segment are then acknowledged only after [`Writer::unrecorded_segment`] has been reported.
+    pub fn newest_recorded(&mut self, segment: SegmentId) {
+        self.writer.set_recorded(segment);
+        self.index_durable();
+    }
+
+    fn index_durable(&mut self) {
         while let Some(batch) = self.writer.pop_durable() {
             let bytes = self.writer.arena().bytes(batch.span);
             self.stats.writes += 1;

@@ -43,6 +43,12 @@ pub trait Medium {
     /// Says which segments will be read next, each from its start to so many bytes, in pieces of
     /// [`READ_BYTES`]. A medium that can reads ahead.
     fn expect(&mut self, _segments: &[(SegmentId, u64)]) {}
+
+    /// Returns the segment last passed to [`crate::log::Log::newest_recorded`], or zero if that is
+    /// unknown. Recovery fails if the WAL ends in an earlier segment.
+    fn newest_segment(&mut self) -> SegmentId {
+        SegmentId(0)
+    }
 }
 
 /// An incomplete write at the end of the WAL, left by a crash. It was never acknowledged.
@@ -97,7 +103,9 @@ pub struct Survey {
 /// # Errors
 /// [`OpenError`]. Recovery changes nothing and can be repeated.
 pub fn recover(medium: &mut dyn Medium, store: u128, core: u32) -> Result<Survey, OpenError> {
+    let newest = medium.newest_segment();
     let heads = Heads::read(medium, store, core)?;
+    heads.check_reaches(newest)?;
     let mut scan = Scan::new(medium);
     let anchor = newest_anchor(&mut scan, &heads)?;
     let chain = heads.chain(anchor.map_or(SegmentId(0), |anchor| anchor.from))?;

@@ -1,6 +1,5 @@
 //! The io_uring backend: submits writes to a ring that the caller owns.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::rc::Rc;
@@ -10,17 +9,14 @@ use std::{fmt, io};
 use io_uring::SubmissionQueue;
 use raft_core::{Entry, GroupId, HardState, Index, LogId};
 
-use crate::config::{Recovered, RecoveredGroup, WalConfig};
-use crate::disk::{self, Access, Folder, Segments};
-use crate::error::{AppendError, OpenError, WalError};
+use crate::disk::{self, Access};
+use crate::error::{AppendError, WalError};
 use crate::fetch::Fetching;
 use crate::log::{Durations, Log};
 use crate::op::{Completion, Mark, OpId, SegmentId, WriteOp};
 use crate::reader::Shared;
-use crate::recover::Survey;
 use crate::relocate::Relocation;
-use crate::spare::{Spare, Spares, Workshop, workshop};
-use crate::writer::Setup;
+use crate::spare::{Spare, Spares};
 
 mod ahead;
 mod driver;
@@ -28,6 +24,8 @@ mod fetch;
 mod fill;
 mod fixed;
 mod grow;
+mod newest;
+mod open;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -47,10 +45,6 @@ const SPARE_POLL: Duration = Duration::from_millis(2);
 
 /// While the next segment is not ready, appends are refused when more bytes than this wait.
 pub const STARVED_BYTES_MAX: usize = 8 << 20;
-
-/// A file whose number is so far above the log's last one is not the log's: counted on from there,
-/// numbers would soon come to their end.
-const STRAY_FROM: u64 = 1 << 32;
 
 /// Low bits of `user_data`: the number of the operation.
 const OP_MASK: u64 = (1 << 56) - 1;
@@ -89,6 +83,8 @@ pub struct Wal {
     fetching: Fetching,
     /// The files that the ring knows, if it was asked to.
     fixed: Option<fixed::Fixed>,
+    /// `None` if the disk had no room for the file.
+    newest: Option<newest::Newest>,
     lock: File,
 }
 
@@ -103,91 +99,6 @@ impl fmt::Debug for Wal {
 }
 
 impl Wal {
-    /// Locks the directory, recovers the WAL and prepares the first new segment. Blocks.
-    ///
-    /// # Errors
-    /// [`OpenError`]; acknowledged data is unchanged. A full disk is not an error: the WAL opens
-    /// and appends wait for space.
-    pub fn open(config: WalConfig) -> Result<(Self, Recovered), OpenError> {
-        let access = Access::direct(config.sync);
-        Self::open_for(config, access)
-    }
-
-    /// As [`Wal::open`], for an adapter that writes in this way.
-    pub(crate) fn open_for(
-        config: WalConfig,
-        access: Access,
-    ) -> Result<(Self, Recovered), OpenError> {
-        let workshop = workshop(config.dir.clone(), config.segment_bytes, access);
-        Self::open_with(config, access, workshop)
-    }
-
-    pub(crate) fn open_with(
-        config: WalConfig,
-        access: Access,
-        workshop: Workshop,
-    ) -> Result<(Self, Recovered), OpenError> {
-        config.check()?;
-        let lock = disk::lock(&config.dir)?;
-        let mut folder = Folder::new(&config.dir, access);
-        let (survey, lost) = folder.recover(config.store, config.core, config.on_damage)?;
-        let recovered = Recovered { lost, ..recovered(&survey) };
-        let spares = start_spares(&config, &survey, folder.is_settled(), workshop)
-            .map_err(|error| disk::io_error("start a thread for", &config.dir, error))?;
-        let setup = Setup {
-            store: config.store,
-            core: config.core,
-            epoch: survey.epoch + 1,
-            segment_bytes: config.segment_bytes,
-            space_bytes_max: config.space_bytes_max,
-            batch_bytes_max: config.batch_bytes_max,
-            depth: config.depth,
-            sync: access.sync(),
-            tail_cache_bytes_max: config.tail_cache_bytes_max,
-        };
-        let shared = Shared {
-            log: RefCell::new(Log::new(setup, survey)),
-            segments: RefCell::new(Segments::new(&config.dir)),
-            fetched: RefCell::default(),
-        };
-        let mut wal = Self {
-            shared: Rc::new(shared),
-            tag: config.tag,
-            access,
-            files: VecDeque::new(),
-            spares,
-            grow: grow::Grow::default(),
-            no_spare: None,
-            full: 0,
-            submitted: VecDeque::new(),
-            durable: Durations::default(),
-            now: None,
-            beacon_at: None,
-            poisoned: None,
-            relocations: Vec::new(),
-            fetching: Fetching::new(&config.dir),
-            fixed: None,
-            segment_bytes: config.segment_bytes,
-            lock,
-        };
-        wal.spares.order(Instant::now());
-        match wal.spares.wait() {
-            Some(Ok(spare)) => wal.take_spare(spare),
-            Some(Err(error)) if is_full(&error) => wal.lacks_spare(&error),
-            Some(Err(error)) if error.raw_os_error() == Some(libc::EINVAL) => {
-                return Err(OpenError::NoDirectIo { dir: config.dir });
-            }
-            Some(Err(error)) => {
-                return Err(disk::io_error("create a segment in", &config.dir, error));
-            }
-            None => {
-                let error = io::Error::other("the segment preallocation thread has stopped");
-                return Err(disk::io_error("create a segment in", &config.dir, error));
-            }
-        }
-        Ok((wal, recovered))
-    }
-
     /// Copies a group's entries and optional hard state into one atomic append. It is durable once
     /// [`Wal::durable`] reaches the returned mark.
     ///
@@ -269,7 +180,8 @@ impl Wal {
     pub fn submit(&mut self, now: Instant, sq: &mut SubmissionQueue<'_>) -> usize {
         match self.access {
             Access::Direct | Access::Flushed => {
-                self.start(now, sq) + self.start_reads(sq) + self.start_update(sq)
+                let writes = self.start_newest(sq) + self.start(now, sq);
+                writes + self.start_reads(sq) + self.start_update(sq)
             }
             Access::Buffered => 0,
         }
@@ -424,8 +336,14 @@ impl Wal {
         {
             return;
         }
-        let mut log = self.shared.log.borrow_mut();
-        log.complete(Completion { id: OpId(user_data & OP_MASK), result });
+        if !self.complete_newest(user_data, result) {
+            let id = OpId(user_data & OP_MASK);
+            self.shared.log.borrow_mut().complete(Completion { id, result });
+        }
+        if self.access == Access::Buffered {
+            self.write_newest();
+        }
+        let log = self.shared.log.borrow();
         self.poisoned = log.writer().poisoned().copied();
         if log.writer().wants_beacon() {
             self.beacon_at = self.now.map(|now| now + BEACON_AFTER);
@@ -438,6 +356,7 @@ impl Drop for Wal {
         if let Some(fixed) = self.fixed.take_if(|fixed| fixed.is_changing()) {
             std::mem::forget(fixed);
         }
+        std::mem::forget(self.newest.take_if(|newest| newest.is_writing()));
         let mut log = self.shared.log.borrow_mut();
         if log.writer().in_flight() > 0 {
             log.writer_mut().leak();
@@ -449,44 +368,4 @@ impl Drop for Wal {
 
 fn is_full(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
-}
-
-fn recovered(survey: &Survey) -> Recovered {
-    let group = |(id, log): (GroupId, &crate::index::GroupLog)| {
-        let (hard_state, first_index) = (log.hard_state(), log.first());
-        (id, RecoveredGroup { hard_state, first_index, last: log.last_id() })
-    };
-    Recovered {
-        groups: survey.index.groups().map(group).collect(),
-        bytes: survey.bytes,
-        batches: survey.batches,
-        segments: survey.segments.len() as u64,
-        torn_tail: survey.torn_tail,
-        lost: Vec::new(),
-    }
-}
-
-/// Files that were made and never used serve first; what else is no part of the log is removed. So
-/// are all of them when an earlier process may still write to them.
-fn start_spares(
-    config: &WalConfig,
-    survey: &Survey,
-    settled: bool,
-    workshop: Workshop,
-) -> io::Result<Spares> {
-    let (mut adopt, mut remove) = (VecDeque::new(), Vec::new());
-    let mut last = survey.tail.segment;
-    for leftover in &survey.leftovers {
-        let beyond = leftover.segment.0.saturating_sub(survey.tail.segment.0);
-        let ours = beyond < STRAY_FROM;
-        if ours && settled && leftover.clean && leftover.bytes == config.segment_bytes {
-            adopt.push_back(leftover.segment);
-        } else {
-            remove.push(leftover.segment);
-        }
-        if ours {
-            last = last.max(leftover.segment);
-        }
-    }
-    Spares::start(workshop, remove, adopt, SegmentId(last.0 + 1))
 }

@@ -141,6 +141,8 @@ pub struct Writer {
     tail: Tail,
     /// The newest durable checkpoint.
     anchor: Option<Anchor>,
+    /// The segment that is recorded as the newest; `None` if the caller keeps no such record.
+    recorded: Option<SegmentId>,
     durable_seq: u64,
     appended: Mark,
     next_op: u64,
@@ -178,6 +180,7 @@ impl Writer {
             fresh: VecDeque::new(),
             tail,
             anchor,
+            recorded: None,
             durable_seq: tail.batch_seq,
             appended: Mark(tail.batch_seq),
             next_op: 0,

@@ -120,6 +120,10 @@ pub(crate) enum ShardLog {
 impl ShardLog {
     /// Opens the WAL with this sync method. Falls back to blocking I/O without direct I/O support.
     pub(crate) fn open(config: WalConfig, sync: LogSync) -> Result<(Self, Recovered), OpenError> {
+        // The snapshot directory is created after the WAL, so it proves that the WAL has existed.
+        if config.dir.with_file_name("snapshots").exists() {
+            wal::require_existing(&config.dir)?;
+        }
         let method = match sync {
             LogSync::Auto | LogSync::Dsync => Some(SyncMethod::Dsync),
             LogSync::Flush => Some(SyncMethod::Flush),

@@ -9,6 +9,7 @@ use super::InspectError;
 use crate::arena::Blocks;
 use crate::disk::{self, hold, io_error, path_of};
 use crate::error::OpenError;
+use crate::newest;
 use crate::op::SegmentId;
 use crate::record::BLOCK_BYTES;
 use crate::recover::{Medium, Survey, recover};
@@ -54,7 +55,7 @@ impl Files {
     pub fn live(dir: impl Into<PathBuf>) -> Result<Self, InspectError> {
         let dir = dir.into();
         let mut files = Self { dir, open: None, live: true, lock: None, bad: Vec::new() };
-        if files.segments()?.is_empty() {
+        if files.segments()?.is_empty() && files.newest_segment() == SegmentId(0) {
             return Err(InspectError::NoLog { dir: files.dir });
         }
         Ok(files)
@@ -174,5 +175,9 @@ impl Medium for Files {
         let read = salvage::read(&mut read_at, offset, out, &mut bad);
         self.bad.extend(bad.into_iter().map(|at| (segment, at)));
         read.map_err(|error| io_error("read", &path, error))
+    }
+
+    fn newest_segment(&mut self) -> SegmentId {
+        newest::read(&self.dir)
     }
 }

@@ -26,13 +26,16 @@ pub(super) struct Plan<'a> {
     listed: Vec<(SegmentId, u64)>,
     pub(super) moved: BTreeSet<SegmentId>,
     pub(super) cut: Option<Cut>,
+    /// The segment in the file `NEWEST`; zero once the plan resets that file.
+    newest: SegmentId,
 }
 
 impl<'a> Plan<'a> {
     /// A plan that changes nothing yet.
     pub(super) fn new(files: &'a mut Files) -> Result<Self, OpenError> {
         let listed = files.sorted()?;
-        Ok(Self { files, listed, moved: BTreeSet::new(), cut: None })
+        let newest = files.newest_segment();
+        Ok(Self { files, listed, moved: BTreeSet::new(), cut: None, newest })
     }
 
     /// Takes away the least that makes the log open; what is left, and the first damage, if there
@@ -46,7 +49,8 @@ impl<'a> Plan<'a> {
                 Err(error) if error.is_damage() => error,
                 Err(error) => return Err(error.into()),
             };
-            let before = (self.moved.len(), self.cut);
+            let before = (self.moved.len(), self.cut, self.newest);
+            self.newest = SegmentId(0);
             match &error {
                 OpenError::WrongStore { .. } | OpenError::WrongCore { .. } => {
                     return Err(InspectError::Mixed(error));
@@ -61,7 +65,7 @@ impl<'a> Plan<'a> {
                 }
                 _ => {}
             }
-            if before == (self.moved.len(), self.cut) {
+            if before == (self.moved.len(), self.cut, self.newest) {
                 return Err(error.into());
             }
             first.get_or_insert(error);
@@ -123,5 +127,9 @@ impl Medium for Plan<'_> {
         let (read, zeros) = out.split_at_mut(kept);
         zeros.fill(0);
         if read.is_empty() { Ok(()) } else { self.files.read(segment, offset, read) }
+    }
+
+    fn newest_segment(&mut self) -> SegmentId {
+        self.newest
     }
 }

@@ -11,10 +11,12 @@ use raft_core::GroupId;
 use super::plan::{Cut, Plan};
 use super::walk::{Item, walk};
 use super::{Files, InspectError};
-use crate::disk::{path_of, sync_dir};
+use crate::disk::{Access, path_of, sync_dir};
 use crate::error::OpenError;
+use crate::newest::NewestFile;
 use crate::op::SegmentId;
 use crate::record::{BLOCK_BYTES, RecordKind};
+use crate::writer::Tail;
 
 /// The folder beside the segments that takes what is moved.
 const FOLDER: &str = "quarantine";
@@ -38,7 +40,8 @@ pub struct Lost {
 pub struct Quarantine<'a> {
     plan: Plan<'a>,
     reason: OpenError,
-    batch_seq: u64,
+    /// Where the WAL will end.
+    tail: Tail,
     lost: Lost,
 }
 
@@ -58,7 +61,7 @@ impl<'a> Quarantine<'a> {
             return Ok(None);
         };
         let lost = lost(&mut plan)?;
-        Ok(Some(Self { plan, reason, batch_seq: left.tail.batch_seq, lost }))
+        Ok(Some(Self { plan, reason, tail: left.tail, lost }))
     }
 
     /// The first damage.
@@ -81,7 +84,7 @@ impl<'a> Quarantine<'a> {
     /// The last batch that stays; zero when none does.
     #[must_use]
     pub const fn last_batch(&self) -> u64 {
-        self.batch_seq
+        self.tail.batch_seq
     }
 
     /// What can still be read of what goes.
@@ -120,7 +123,10 @@ impl<'a> Quarantine<'a> {
         for folder in [&folder, &dir] {
             sync_dir(folder).map_err(failed("flush", folder))?;
         }
-        cut.map_or(Ok(()), |cut| shorten(&dir, &folder, cut))
+        cut.map_or(Ok(()), |cut| shorten(&dir, &folder, cut))?;
+        // Last, so that the WAL does not open while only some of its segments have been moved.
+        let recorded = NewestFile::create(&dir, self.tail.segment, Access::Buffered);
+        recorded.map(drop).map_err(failed("write the file NEWEST in", &dir))
     }
 }
 

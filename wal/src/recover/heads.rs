@@ -33,6 +33,15 @@ impl Heads {
         self.valid().next_back().copied()
     }
 
+    /// Fails unless `recorded`, or a later segment, has a valid header. A later one is normal: the
+    /// record follows the header, and earlier releases do not update it.
+    pub(super) fn check_reaches(&self, recorded: SegmentId) -> Result<(), OpenError> {
+        if self.newest().map_or(0, |header| header.segment_id) < recorded.0 {
+            return Err(self.absent(recorded.0, None));
+        }
+        Ok(())
+    }
+
     /// The length of the largest segments.
     pub(super) fn segment_bytes_max(&self) -> u64 {
         self.valid().map(|header| header.segment_bytes).max().unwrap_or(0)

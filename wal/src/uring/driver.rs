@@ -99,8 +99,9 @@ impl Driver {
         self.wal.submit(Instant::now(), &mut self.ring.submission());
         // What the log waits for, a segment for instance, is known only after the submit.
         self.enter(self.wait().map_or(wait, |due| due.min(wait)))?;
-        // A batch that is full already does not wait for what is appended next.
-        if self.wal.pending_bytes() >= FULL_BYTES {
+        // A batch that is full already does not wait for what is appended next. Neither does a
+        // segment switch wait for another turn.
+        if self.wal.pending_bytes() >= FULL_BYTES || self.wal.is_newest_due() {
             self.wal.submit(Instant::now(), &mut self.ring.submission());
             self.ring.submit()?;
         }

@@ -9,7 +9,7 @@ use io_uring::{SubmissionQueue, opcode, types};
 /// Neither is moved, freed or written to before the write completes: a slab with unfinished batches
 /// is never reused, the header block is used again only when nothing is in flight, and dropping
 /// the log with operations in flight leaks both. The file stays open: the segment in use is dropped
-/// only when all writes to it are durable.
+/// only when all writes to it are durable. The file `NEWEST` and its block are kept the same way.
 pub(crate) struct Write<'a> {
     /// What its completion carries.
     pub(crate) user_data: u64,

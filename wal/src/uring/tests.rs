@@ -8,7 +8,8 @@ use raft_core::{EntryKind, Index, LogId, Term};
 use tempfile::TempDir;
 
 use super::*;
-use crate::spare::{Order, Signals};
+use crate::config::WalConfig;
+use crate::spare::{Order, Signals, Workshop, workshop};
 
 fn folder() -> TempDir {
     let exe = std::env::current_exe().unwrap();
@@ -49,6 +50,13 @@ fn turn(wal: &mut Wal, ring: &mut IoUring) {
     }
 }
 
+/// Completes the write of the file `NEWEST`, which the first segment's batches wait for.
+fn record_newest(wal: &mut Wal, ring: &mut IoUring) {
+    assert_eq!(wal.durable(), Mark(0), "acknowledged before its segment is recorded");
+    assert_eq!(wal.start_newest(&mut ring.submission()), 1);
+    reap(wal, ring, |result| result);
+}
+
 /// A log with two batches in flight behind a durable one.
 fn two_in_flight(dir: &TempDir, ring: &mut IoUring) -> (Wal, Mark) {
     let (mut wal, _) = Wal::open(WalConfig { batch_bytes_max: 4096, ..config(dir) }).unwrap();
@@ -56,6 +64,7 @@ fn two_in_flight(dir: &TempDir, ring: &mut IoUring) -> (Wal, Mark) {
     assert_eq!(submit(&mut wal, ring), 2, "the header and the batch");
     reap(&mut wal, ring, |result| result);
     reap(&mut wal, ring, |result| result);
+    record_newest(&mut wal, ring);
     assert_eq!(wal.durable(), first);
     for index in 2..5 {
         append(&mut wal, index, 3000);
@@ -181,6 +190,7 @@ fn an_idle_log_writes_one_beacon_and_then_nothing() {
     assert_eq!(sq(&mut wal, &mut ring, start), 2);
     reap(&mut wal, &mut ring, |result| result);
     reap(&mut wal, &mut ring, |result| result);
+    record_newest(&mut wal, &mut ring);
     assert_eq!(wal.next_deadline(), Some(start + BEACON_AFTER));
     assert_eq!(sq(&mut wal, &mut ring, start + BEACON_AFTER / 2), 0);
     assert_eq!(sq(&mut wal, &mut ring, start + BEACON_AFTER), 1);

@@ -37,7 +37,7 @@ impl Wal {
         if writer.poisoned().is_some() {
             return None;
         }
-        if self.fetching.wants_turn() {
+        if self.fetching.wants_turn() || self.is_newest_due() {
             return self.now;
         }
         if log.is_relocating() && writer.is_idle() && !self.fetching.is_fetching_places() {
@@ -75,7 +75,8 @@ impl Wal {
     pub fn in_flight(&self) -> usize {
         let update = self.fixed.as_ref().is_some_and(super::fixed::Fixed::is_changing);
         let writes = self.shared.log.borrow().writer().in_flight();
-        writes + self.fetching.in_flight() + usize::from(update)
+        let newest = self.newest.as_ref().is_some_and(super::newest::Newest::is_writing);
+        writes + self.fetching.in_flight() + usize::from(update) + usize::from(newest)
     }
 
     /// Returns the bytes appended but not yet submitted.

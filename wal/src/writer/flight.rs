@@ -2,7 +2,7 @@
 
 use super::{Closing, Durable, Writer};
 use crate::error::WalError;
-use crate::op::{Completion, OpId, SyncMethod, SyncOp, WriteOp};
+use crate::op::{Completion, OpId, SegmentId, SyncMethod, SyncOp, WriteOp};
 use crate::record::flags;
 
 /// What an operation in flight carries.
@@ -118,11 +118,26 @@ impl Writer {
         }
     }
 
+    /// Returns the segment whose header is durable and whose batches wait for
+    /// [`crate::log::Log::newest_recorded`].
+    #[must_use]
+    pub fn unrecorded_segment(&self) -> Option<SegmentId> {
+        let oldest = self.flying.front().filter(|flight| flight.state == State::Durable)?;
+        Some(oldest.op.segment).filter(|segment| self.recorded.is_some_and(|id| id < *segment))
+    }
+
+    pub(crate) const fn set_recorded(&mut self, segment: SegmentId) {
+        self.recorded = Some(segment);
+    }
+
     /// The next batch of the contiguous durable prefix. Until it is released its memory is in
     /// use.
     pub fn pop_durable(&mut self) -> Option<Durable> {
         let durable = |flight: &Flight| flight.state == State::Durable;
         while self.poisoned.is_none() && self.flying.front().is_some_and(durable) {
+            if self.unrecorded_segment().is_some() {
+                break;
+            }
             let Load::Batch { seq, flags, durable } = self.flying.pop_front()?.load else {
                 continue;
             };

@@ -33,6 +33,8 @@ impl Rng {
 #[derive(Clone, Default)]
 pub struct Disk {
     pub files: BTreeMap<SegmentId, Vec<u8>>,
+    /// The contents of the file `NEWEST`.
+    pub newest: SegmentId,
 }
 
 impl Medium for Disk {
@@ -43,6 +45,10 @@ impl Medium for Disk {
     fn read(&mut self, id: SegmentId, offset: u64, out: &mut [u8]) -> Result<(), OpenError> {
         out.copy_from_slice(&self.files[&id][offset as usize..][..out.len()]);
         Ok(())
+    }
+
+    fn newest_segment(&mut self) -> SegmentId {
+        self.newest
     }
 }
 

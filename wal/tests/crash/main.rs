@@ -128,17 +128,41 @@ fn a_missing_or_shortened_segment_is_refused() {
         let mut world = live(seed);
         world.settle();
         let segments = world.disk.recover().unwrap().segments;
-        for (i, segment) in segments.iter().enumerate() {
+        for segment in &segments {
             let mut disk = world.disk.clone();
             disk.files.get_mut(segment).unwrap().truncate(SEGMENT_BYTES as usize - 4096);
             assert!(matches!(disk.recover(), Err(OpenError::Truncated { .. })), "seed {seed}");
             disk.files.remove(segment);
-            if i + 1 < segments.len() {
-                let found = disk.recover();
-                assert!(matches!(found, Err(OpenError::MissingSegment { .. })), "seed {seed}");
+            let found = disk.recover();
+            assert!(matches!(found, Err(OpenError::MissingSegment { .. })), "seed {seed}");
+        }
+    }
+}
+
+/// At any moment, deleting the newest files is refused or loses nothing that was acknowledged.
+#[test]
+fn deleting_the_newest_segments_never_loses_a_batch_silently() {
+    let (mut refused, mut missed_without_record) = (0, 0);
+    for seed in 0..40 {
+        let mut world = live(seed);
+        for _ in 0..12 {
+            (0..9).for_each(|_| world.step());
+            let mut disk = world.disk.clone();
+            while disk.files.pop_last().is_some() {
+                let loses = |disk: &mut Disk| {
+                    disk.recover().map(|survey| survey.tail.batch_seq < world.acked())
+                };
+                if let Ok(lost) = loses(&mut disk) {
+                    assert!(!lost, "seed {seed}");
+                    continue;
+                }
+                refused += 1;
+                let mut unrecorded = Disk { files: disk.files.clone(), ..Disk::default() };
+                missed_without_record += u64::from(loses(&mut unrecorded).unwrap_or(false));
             }
         }
     }
+    assert!(missed_without_record > 100, "{missed_without_record} of {refused}");
 }
 
 #[test]

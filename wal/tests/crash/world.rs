@@ -97,7 +97,8 @@ impl World {
     pub fn new(seed: u64) -> Self {
         let mut rng = Rng(seed);
         let mut disk = Disk::default();
-        let log = Log::new(setup(&mut rng, 1), disk.recover().unwrap());
+        let mut log = Log::new(setup(&mut rng, 1), disk.recover().unwrap());
+        log.newest_recorded(disk.newest);
         let crowded = rng.one_in(2);
         let mut world = Self {
             rng,
@@ -275,6 +276,12 @@ impl World {
 
     /// Anything in flight completes, not only the oldest.
     pub fn finish_one(&mut self) {
+        let unrecorded = self.log.writer().unrecorded_segment();
+        if let Some(segment) = unrecorded.filter(|_| self.rng.one_in(2)) {
+            self.disk.newest = segment;
+            self.log.newest_recorded(segment);
+            return self.take_freed();
+        }
         let flush = usize::from(self.syncing.is_some());
         let choices = self.flying.len() + flush;
         if choices == 0 {
@@ -295,6 +302,10 @@ impl World {
             Completion { id: op.id, result: op.len as i32 }
         };
         self.log.complete(done);
+        self.take_freed();
+    }
+
+    fn take_freed(&mut self) {
         while let Some(freed) = self.log.take_freed() {
             self.issued.retain(|issued| issued.op.segment != freed.segment);
             self.freed.push(freed);
@@ -339,6 +350,11 @@ impl World {
                 self.disk.tear(freed.segment, 0, &[0; BLOCK], &mut self.rng);
             }
         }
+        if let Some(segment) = self.log.writer().unrecorded_segment() {
+            // A torn record reads as zero.
+            let outcomes = [self.disk.newest, segment, SegmentId(0)];
+            self.disk.newest = outcomes[self.rng.below(3) as usize];
+        }
         self.tally.crashes += 1;
         self.tally.checkpoints += self.log.stats().checkpoints;
         self.tally.freed += self.log.stats().freed;
@@ -379,6 +395,8 @@ impl World {
             }
         }
         let setup = setup(&mut self.rng, survey.epoch + 1);
+        self.disk.newest = survey.tail.segment;
         self.log = Log::new(setup, survey);
+        self.log.newest_recorded(self.disk.newest);
     }
 }

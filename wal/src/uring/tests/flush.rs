@@ -45,6 +45,7 @@ fn what_is_written_is_acknowledged_by_the_flush_behind_it() {
     wal.complete(done[0].0, done[0].1);
     assert_eq!(wal.durable(), Mark(first.0 - 1), "the newer batch alone proves nothing");
     wal.complete(done[1].0, done[1].1);
+    record_newest(&mut wal, &mut ring);
     assert_eq!(wal.durable(), first, "the flush covers what was written before it");
     settle(&mut wal, &mut ring);
     assert_eq!((wal.durable(), wal.stats().flushes), (second, 2));

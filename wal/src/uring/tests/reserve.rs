@@ -7,12 +7,12 @@ use raft_core::{HardState, NodeId};
 
 use super::*;
 
-/// Room for so many files, the lock among them.
+/// Room for so many files, the lock among them, in addition to the file `NEWEST`.
 fn small(dir: &TempDir, files: usize) -> Workshop {
     let mut real = workshop(dir.path().to_owned(), 64 << 10, Access::Direct);
     let path = dir.path().to_owned();
     Box::new(move |order, signals: &Signals| match order {
-        Order::Make(_) if std::fs::read_dir(&path)?.count() >= files => {
+        Order::Make(_) if std::fs::read_dir(&path)?.count() > files => {
             Err(io::Error::from_raw_os_error(libc::ENOSPC))
         }
         order => real(order, signals),
@@ -110,6 +110,8 @@ fn a_torn_header_on_a_full_disk_opens() {
     // As if neither the header nor anything behind it had come to the end.
     file.write_all_at(&[0xA5; 512], 0).unwrap();
     file.write_all_at(&vec![0; (64 << 10) - 4096], 4096).unwrap();
+    // A segment is recorded only after its header is durable.
+    crate::newest::NewestFile::create(dir.path(), SegmentId(newest.0 - 1), Access::Direct).unwrap();
     let full = Full::open(&dir, 1, 1);
     let last = full.wal.reader().last_index(GroupId(1));
     assert!(last > Index(5), "{last}");

@@ -1,0 +1,155 @@
+//! Opens a [`Wal`]: locks its directory, recovers it and starts preparing segments.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::io;
+use std::rc::Rc;
+use std::time::Instant;
+
+use raft_core::GroupId;
+
+use super::{Wal, grow, is_full, newest};
+use crate::config::{Recovered, RecoveredGroup, WalConfig};
+use crate::disk::{self, Access, Folder, Segments};
+use crate::error::OpenError;
+use crate::fetch::Fetching;
+use crate::log::{Durations, Log};
+use crate::op::SegmentId;
+use crate::reader::Shared;
+use crate::recover::Survey;
+use crate::spare::{Spares, Workshop, workshop};
+use crate::writer::Setup;
+
+/// A file whose number is so far above the log's last one is not the log's: counted on from there,
+/// numbers would soon come to their end.
+const STRAY_FROM: u64 = 1 << 32;
+
+impl Wal {
+    /// Locks the directory, recovers the WAL and prepares the first new segment. Blocks.
+    ///
+    /// # Errors
+    /// [`OpenError`]; acknowledged data is unchanged. A full disk is not an error: the WAL opens
+    /// and appends wait for space.
+    pub fn open(config: WalConfig) -> Result<(Self, Recovered), OpenError> {
+        let access = Access::direct(config.sync);
+        Self::open_for(config, access)
+    }
+
+    /// As [`Wal::open`], for an adapter that writes in this way.
+    pub(crate) fn open_for(
+        config: WalConfig,
+        access: Access,
+    ) -> Result<(Self, Recovered), OpenError> {
+        let workshop = workshop(config.dir.clone(), config.segment_bytes, access);
+        Self::open_with(config, access, workshop)
+    }
+
+    pub(crate) fn open_with(
+        config: WalConfig,
+        access: Access,
+        workshop: Workshop,
+    ) -> Result<(Self, Recovered), OpenError> {
+        config.check()?;
+        let lock = disk::lock(&config.dir)?;
+        let mut folder = Folder::new(&config.dir, access);
+        let (survey, lost) = folder.recover(config.store, config.core, config.on_damage)?;
+        let recovered = Recovered { lost, ..recovered(&survey) };
+        let spares = start_spares(&config, &survey, folder.is_settled(), workshop)
+            .map_err(|error| disk::io_error("start a thread for", &config.dir, error))?;
+        let setup = Setup {
+            store: config.store,
+            core: config.core,
+            epoch: survey.epoch + 1,
+            segment_bytes: config.segment_bytes,
+            space_bytes_max: config.space_bytes_max,
+            batch_bytes_max: config.batch_bytes_max,
+            depth: config.depth,
+            sync: access.sync(),
+            tail_cache_bytes_max: config.tail_cache_bytes_max,
+        };
+        let mut log = Log::new(setup, survey);
+        let newest = newest::Newest::open(&config.dir, access, &mut log)?;
+        let shared = Shared {
+            log: RefCell::new(log),
+            segments: RefCell::new(Segments::new(&config.dir)),
+            fetched: RefCell::default(),
+        };
+        let mut wal = Self {
+            shared: Rc::new(shared),
+            tag: config.tag,
+            access,
+            files: VecDeque::new(),
+            spares,
+            grow: grow::Grow::default(),
+            no_spare: None,
+            full: 0,
+            submitted: VecDeque::new(),
+            durable: Durations::default(),
+            now: None,
+            beacon_at: None,
+            poisoned: None,
+            relocations: Vec::new(),
+            fetching: Fetching::new(&config.dir),
+            fixed: None,
+            segment_bytes: config.segment_bytes,
+            newest,
+            lock,
+        };
+        wal.spares.order(Instant::now());
+        match wal.spares.wait() {
+            Some(Ok(spare)) => wal.take_spare(spare),
+            Some(Err(error)) if is_full(&error) => wal.lacks_spare(&error),
+            Some(Err(error)) if error.raw_os_error() == Some(libc::EINVAL) => {
+                return Err(OpenError::NoDirectIo { dir: config.dir });
+            }
+            Some(Err(error)) => {
+                return Err(disk::io_error("create a segment in", &config.dir, error));
+            }
+            None => {
+                let error = io::Error::other("the segment preallocation thread has stopped");
+                return Err(disk::io_error("create a segment in", &config.dir, error));
+            }
+        }
+        Ok((wal, recovered))
+    }
+}
+
+fn recovered(survey: &Survey) -> Recovered {
+    let group = |(id, log): (GroupId, &crate::index::GroupLog)| {
+        let (hard_state, first_index) = (log.hard_state(), log.first());
+        (id, RecoveredGroup { hard_state, first_index, last: log.last_id() })
+    };
+    Recovered {
+        groups: survey.index.groups().map(group).collect(),
+        bytes: survey.bytes,
+        batches: survey.batches,
+        segments: survey.segments.len() as u64,
+        torn_tail: survey.torn_tail,
+        lost: Vec::new(),
+    }
+}
+
+/// Files that were made and never used serve first; what else is no part of the log is removed. So
+/// are all of them when an earlier process may still write to them.
+fn start_spares(
+    config: &WalConfig,
+    survey: &Survey,
+    settled: bool,
+    workshop: Workshop,
+) -> io::Result<Spares> {
+    let (mut adopt, mut remove) = (VecDeque::new(), Vec::new());
+    let mut last = survey.tail.segment;
+    for leftover in &survey.leftovers {
+        let beyond = leftover.segment.0.saturating_sub(survey.tail.segment.0);
+        let ours = beyond < STRAY_FROM;
+        if ours && settled && leftover.clean && leftover.bytes == config.segment_bytes {
+            adopt.push_back(leftover.segment);
+        } else {
+            remove.push(leftover.segment);
+        }
+        if ours {
+            last = last.max(leftover.segment);
+        }
+    }
+    Spares::start(workshop, remove, adopt, SegmentId(last.0 + 1))
+}
