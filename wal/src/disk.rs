@@ -148,7 +148,7 @@ impl Access {
 
 /// Opens a file through the page cache, but without what the cache holds of it. The caller has
 /// flushed the file, so that nothing is lost.
-fn open_anew(path: &Path) -> io::Result<File> {
+pub(crate) fn open_anew(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     // SAFETY: the descriptor is open for the whole call, which touches no memory of ours. Where it
     // does nothing, as in memory, there is no device that could differ.

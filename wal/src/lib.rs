@@ -36,7 +36,7 @@
 //! - [`blocking`] writes and flushes on the calling thread, for systems without io_uring or direct
 //!   I/O.
 //!
-//! [`inspect`] examines the files of a stopped WAL.
+//! [`inspect`] examines the files of a stopped WAL, and [`scrub`] verifies those of a running one.
 //!
 //! The only Raft rule the WAL knows is that an entry replaces the log suffix from its index on. It
 //! treats payloads as opaque, has no clock or logger, and keeps entries until the caller purges or
@@ -91,6 +91,7 @@ pub mod record;
 pub mod recover;
 pub mod relocate;
 mod salvage;
+pub mod scrub;
 pub mod segment;
 pub mod snapshot;
 mod spare;

@@ -58,6 +58,7 @@ pub struct Log {
     /// Groups that should compact, not told of yet, and those that were told.
     should_compact: VecDeque<GroupId>,
     told: BTreeSet<GroupId>,
+    retiring: retire::Retiring,
     stats: WalStats,
 }
 
@@ -79,6 +80,7 @@ impl Log {
             copied_at: 0,
             should_compact: VecDeque::new(),
             told: BTreeSet::new(),
+            retiring: retire::Retiring::default(),
             stats: WalStats { segments, ..WalStats::default() },
         }
     }
@@ -260,6 +262,7 @@ impl Log {
             self.begin_checkpoint(op.segment);
             self.begin_sweep();
         } else if op.is_none() && self.writer.has_segment() {
+            self.advance_retiring();
             self.make_room();
         }
         op
@@ -323,6 +326,14 @@ impl Log {
         }
     }
 
+    /// Raises the size of the segments offered from now on, and frees the unused smaller ones.
+    pub(crate) fn grow(&mut self, segment_bytes: u64) {
+        for spare in self.writer.grow(segment_bytes) {
+            let freed = self.table.free(spare.slot);
+            self.freed.extend(freed.map(|freed| Freed { reusable: false, ..freed }));
+        }
+    }
+
     /// Returns the segment in an index slot, if any.
     #[must_use]
     pub fn segment(&self, slot: u16) -> Option<SegmentId> {
@@ -360,6 +371,7 @@ impl Log {
     }
 }
 
+mod retire;
 mod space;
 mod stats;
 

@@ -196,17 +196,10 @@ fn finish(
     let leftovers =
         others.map(|(segment, bytes, has_header)| scan.leftover(segment, bytes, has_header));
     let leftovers = leftovers.collect::<Result<Vec<_>, _>>()?;
-    let last = LiveSegment {
-        segment_id: tail.segment.0,
-        end: tail.end,
-        last_seq: tail.batch_seq,
-        chain: tail.chain,
-        zero: 0,
-    };
     Ok(Survey {
         index: replay.finish(),
         segments,
-        ends: log.iter().map(|(_, end)| end.unwrap_or(last)).collect(),
+        ends: log.iter().map(|(_, end)| end.unwrap_or(tail.to_live())).collect(),
         tail,
         anchor,
         epoch,

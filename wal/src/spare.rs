@@ -10,7 +10,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -36,6 +36,7 @@ const REMOVE_BYTES: u64 = 4 << 20;
 pub(crate) struct Spare {
     pub(crate) id: SegmentId,
     pub(crate) file: File,
+    pub(crate) bytes: u64,
     pub(crate) salt: u64,
     /// Whether it had held another segment; else it is zero.
     pub(crate) recycled: bool,
@@ -66,11 +67,17 @@ pub(crate) type Workshop = Box<dyn FnMut(Order, &Signals) -> io::Result<Option<S
 pub(crate) struct Signals {
     stop: AtomicBool,
     hurry: AtomicBool,
+    /// The minimum size of new segments, in bytes.
+    bytes_min: AtomicU64,
 }
 
 impl Signals {
     pub(crate) const fn new(stop: bool, hurry: bool) -> Self {
-        Self { stop: AtomicBool::new(stop), hurry: AtomicBool::new(hurry) }
+        Self {
+            stop: AtomicBool::new(stop),
+            hurry: AtomicBool::new(hurry),
+            bytes_min: AtomicU64::new(0),
+        }
     }
 
     /// Whether nobody wants the segment any more.
@@ -123,6 +130,11 @@ impl Spares {
     /// Says whether appends wait for the next segment, or soon will.
     pub(crate) fn hurry(&self, urgent: bool) {
         self.signals.hurry.store(urgent, Ordering::Relaxed);
+    }
+
+    /// Raises the size of the segments that are made from now on.
+    pub(crate) fn set_bytes_min(&self, bytes: u64) {
+        self.signals.bytes_min.store(bytes, Ordering::Relaxed);
     }
 
     /// Segments ordered and not delivered yet.
@@ -272,6 +284,7 @@ struct Maker {
 
 impl Maker {
     fn carry_out(&mut self, order: Order, signals: &Signals) -> io::Result<Option<Spare>> {
+        self.segment_bytes = self.segment_bytes.max(signals.bytes_min.load(Ordering::Relaxed));
         let id = match order {
             Order::Remove(segment) => {
                 remove(&path_of(&self.dir, segment), signals)?;
@@ -327,7 +340,7 @@ impl Maker {
 
 fn spare(dir: &Path, id: SegmentId, access: Access, recycled: bool) -> io::Result<Spare> {
     let file = access.open(&path_of(dir, id))?;
-    Ok(Spare { id, file, salt: random()?, recycled })
+    Ok(Spare { id, bytes: file.metadata()?.len(), file, salt: random()?, recycled })
 }
 
 /// Turns the file of a segment that was freed into one that has no header, and only then gives it

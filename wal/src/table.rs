@@ -60,6 +60,11 @@ impl Table {
         self.rows.get(usize::from(slot)).copied().flatten().map(|row| row.segment)
     }
 
+    pub(crate) fn slot_of(&self, segment: SegmentId) -> Option<u16> {
+        let slot = self.rows.iter().position(|row| row.is_some_and(|row| row.segment == segment));
+        slot.map(|slot| slot as u16)
+    }
+
     /// Number of segments, those to come among them.
     pub(crate) fn len(&self) -> usize {
         self.rows.len() - self.vacant.len()
@@ -67,16 +72,9 @@ impl Table {
 
     /// Nothing is written to the segment in use any more.
     pub(crate) fn seal(&mut self, tail: &Tail) {
-        let end = LiveSegment {
-            segment_id: tail.segment.0,
-            end: tail.end,
-            last_seq: tail.batch_seq,
-            chain: tail.chain,
-            zero: 0,
-        };
         let row = self.rows.iter_mut().flatten().find(|row| row.segment == tail.segment);
         if let Some(row) = row {
-            row.end = Some(end);
+            row.end = Some(tail.to_live());
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, io};
 
@@ -16,7 +17,9 @@ use crate::log::{Durations, Log};
 use crate::op::{Completion, Mark, OpId, SegmentId, WriteOp};
 use crate::reader::Shared;
 use crate::relocate::Relocation;
+use crate::scrub::DurableSegments;
 use crate::spare::{Spare, Spares};
+use crate::writer::Tail;
 
 mod ahead;
 mod driver;
@@ -27,6 +30,7 @@ mod grow;
 mod newest;
 mod open;
 mod queue;
+mod resize;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -67,6 +71,8 @@ pub struct Wal {
     files: VecDeque<(SegmentId, File)>,
     spares: Spares,
     segment_bytes: u64,
+    /// The segment size that appends have asked for; `None` if the size is fixed.
+    segment_bytes_wanted: Option<u64>,
     grow: grow::Grow,
     /// Why the last attempt to make a segment failed, until one succeeds.
     no_spare: Option<i32>,
@@ -85,6 +91,8 @@ pub struct Wal {
     fixed: Option<fixed::Fixed>,
     /// `None` if the disk had no room for the file.
     newest: Option<newest::Newest>,
+    /// The segments that a scrubber may read, and the last batch that they include.
+    scrubbable: (Arc<DurableSegments>, u64),
     lock: File,
 }
 
@@ -120,6 +128,7 @@ impl Wal {
         } else {
             log.append(group, hard_state, entries)
         };
+        drop(log);
         let os_error = self.no_spare.unwrap_or(libc::EAGAIN);
         match appended {
             Err(AppendError::StorageFull { pending })
@@ -127,7 +136,7 @@ impl Wal {
             {
                 Err(AppendError::NoSegment { pending, os_error })
             }
-            other => other,
+            other => self.grow_for(other),
         }
     }
 
@@ -144,7 +153,8 @@ impl Wal {
         hard_state: Option<HardState>,
         entries: &[Entry],
     ) -> Result<Mark, AppendError> {
-        self.shared.log.borrow_mut().restart(group, snapshot, hard_state, entries)
+        let appended = self.shared.log.borrow_mut().restart(group, snapshot, hard_state, entries);
+        self.grow_for(appended)
     }
 
     /// Discards a group's entries up to and including `up_to`. The first index advances once the
@@ -205,7 +215,11 @@ impl Wal {
             log.writer_mut().beacon();
             self.beacon_at = None;
         }
+        if log.writer().is_idle() && !log.writer().wants_beacon() {
+            self.share_with_scrubber(&log, log.writer().tail());
+        }
         while queue.has_room() {
+            let tail = log.writer().tail();
             let Some(op) = log.next_op() else { break };
             if op.offset > 0 {
                 self.submitted.push_back((Mark(log.writer().tail().batch_seq), now));
@@ -213,6 +227,7 @@ impl Wal {
                 // The old segment is complete and durable: nothing writes to it again.
                 self.files.retain(|(segment, _)| *segment >= op.segment);
                 self.files_changed();
+                self.share_with_scrubber(&log, tail);
             }
             let taken = self.write(&log, &op).is_some_and(|write| queue.push(&write));
             if !taken {
@@ -225,6 +240,16 @@ impl Wal {
         pushed += usize::from(self.flush(&mut log, queue));
         self.poisoned = log.writer().poisoned().copied();
         pushed
+    }
+
+    /// Lets a scrubber read up to `tail` if that is durable. This takes a lock, so it is called
+    /// only at a segment switch and on an idle WAL.
+    fn share_with_scrubber(&mut self, log: &Log, tail: Tail) {
+        let (segments, shared) = &mut self.scrubbable;
+        if *shared < tail.batch_seq && Mark(tail.batch_seq) <= log.writer().durable() {
+            *shared = tail.batch_seq;
+            segments.extend(tail.to_live());
+        }
     }
 
     fn note_durable(&mut self, durable: Mark, now: Instant) {
@@ -284,6 +309,7 @@ impl Wal {
             // Nothing may look at the file under its old name any more.
             self.shared.segments.borrow_mut().forget(freed.slot);
             self.fetching.forget(freed.segment);
+            self.scrubbable.0.remove(freed.segment);
             self.files.retain(|(segment, _)| *segment != freed.segment);
             if freed.reusable {
                 let room = disk::free_bytes(&self.lock).unwrap_or(0) / self.segment_bytes;
@@ -305,6 +331,8 @@ impl Wal {
             for _ in have..target {
                 self.spares.order(now);
             }
+            drop(log);
+            self.order_larger(now);
         }
     }
 
@@ -319,6 +347,10 @@ impl Wal {
         let created = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |age| age.as_nanos() as u64);
         let mut log = self.shared.log.borrow_mut();
         log.set_full(false);
+        if spare.bytes > self.segment_bytes {
+            self.segment_bytes = spare.bytes;
+            log.grow(spare.bytes);
+        }
         if spare.recycled {
             log.offer_recycled(spare.id, spare.salt, created);
         } else {

@@ -7,7 +7,7 @@ use crate::arena::{Arena, Blocks, HUGE_BYTES};
 use crate::batch::{Builder, Expected};
 use crate::error::WalError;
 use crate::op::{Mark, OpId, Origin, SegmentId, Span, SyncMethod, SyncOp, WriteOp};
-use crate::record::{BLOCK_BYTES, flags, whole_blocks};
+use crate::record::{BLOCK_BYTES, LiveSegment, flags, whole_blocks};
 use crate::segment::{
     Anchor, FORMAT_MAJOR, FORMAT_MINOR, RECYCLED, RESERVED_BLOCKS, SEGMENT_MAGIC, SegmentHeader,
 };
@@ -71,6 +71,14 @@ pub struct Tail {
     pub batch_seq: u64,
 }
 
+impl Tail {
+    /// Describes the last segment as ending here.
+    pub(crate) const fn to_live(self) -> LiveSegment {
+        let Self { segment, end, chain, batch_seq } = self;
+        LiveSegment { segment_id: segment.0, end, last_seq: batch_seq, chain, zero: 0 }
+    }
+}
+
 /// A file that is ready to become a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreshSegment {
@@ -104,6 +112,10 @@ pub struct Durable {
 struct Current {
     segment: FreshSegment,
     end: u64,
+    /// Its length, which is less than that of the next segments after [`Writer::grow`].
+    bytes: u64,
+    /// It is corrupt, and the next batch should start a new segment.
+    is_corrupt: bool,
 }
 
 /// A batch that takes no more records and has no place yet.
@@ -256,9 +268,13 @@ impl Writer {
             None => (whole_blocks(self.open.used), flags::NORMAL, self.open.entries),
         };
         let reserved = if kind == flags::NORMAL { RESERVED_BLOCKS * BLOCK_BYTES } else { 0 };
-        let room = self.setup.segment_bytes - reserved as u64;
         match &self.current {
-            Some(current) if current.end + len as u64 <= room => self.issue_batch(),
+            Some(current) if current.is_corrupt && self.fresh.len() > 1 => {
+                self.switch_segment(entries > 0)
+            }
+            Some(current) if current.end + (len + reserved) as u64 <= current.bytes => {
+                self.issue_batch()
+            }
             _ => self.switch_segment(entries > 0),
         }
     }
@@ -333,7 +349,8 @@ impl Writer {
             header.encode(block);
         }
         let end = BLOCK_BYTES as u64;
-        self.current = Some(Current { segment, end });
+        self.current =
+            Some(Current { segment, end, bytes: self.setup.segment_bytes, is_corrupt: false });
         self.tail = Tail { segment: segment.id, end, ..self.tail };
         Some(self.fly(segment.id, 0, Origin::Header, BLOCK_BYTES as u32, Load::Header))
     }
@@ -355,6 +372,25 @@ impl Writer {
     /// Offers the file of a segment. Segments are used in the order they are offered.
     pub fn offer(&mut self, segment: FreshSegment) {
         self.fresh.push_back(segment);
+    }
+
+    /// Raises the size of the segments offered from now on. Returns the unused smaller ones.
+    pub(crate) fn grow(&mut self, segment_bytes: u64) -> VecDeque<FreshSegment> {
+        self.setup.segment_bytes = segment_bytes;
+        std::mem::take(&mut self.fresh)
+    }
+
+    /// Makes sure that a segment after the corrupt `segment` is started, by a BEACON if the log is
+    /// idle. The last spare is not used for this.
+    pub(crate) fn leave(&mut self, segment: SegmentId) {
+        match &mut self.current {
+            Some(current) if current.segment.id == segment => {
+                current.is_corrupt = true;
+                self.unproven |= self.fresh.len() > 1;
+            }
+            Some(_) => {}
+            None => self.unproven |= !self.fresh.is_empty(),
+        }
     }
 
     /// Writes a BEACON if the log is idle and its last batch is not proven by a later one.

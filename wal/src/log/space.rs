@@ -185,7 +185,7 @@ impl Log {
         // A checkpoint fills segments which the next one frees. It must gain more than that, or an
         // idle log would go on for ever.
         let worth = if cost < segment_bytes / 4 { 1 } else { 2 * (cost + segment_bytes) };
-        if self.checkpoint.is_some() || gain < worth {
+        if self.checkpoint.is_some() || gain < worth && !self.has_empty_corrupt_segment() {
             return;
         }
         let live: Vec<LiveSegment> = self.living().collect();
@@ -240,7 +240,9 @@ impl Log {
                 0,
                 "Space Safety: a freed segment must contain no live entry"
             );
-            self.freed.extend(self.table.free(slot));
+            let is_corrupt = self.retiring.remove(slot);
+            let freed = self.table.free(slot);
+            self.freed.extend(freed.map(|f| Freed { reusable: f.reusable && !is_corrupt, ..f }));
             self.stats.freed += 1;
         }
     }

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
 use raft_core::GroupId;
@@ -17,6 +18,7 @@ use crate::log::{Durations, Log};
 use crate::op::SegmentId;
 use crate::reader::Shared;
 use crate::recover::Survey;
+use crate::scrub::DurableSegments;
 use crate::spare::{Spares, Workshop, workshop};
 use crate::writer::Setup;
 
@@ -67,6 +69,8 @@ impl Wal {
             sync: access.sync(),
             tail_cache_bytes_max: config.tail_cache_bytes_max,
         };
+        let segments = Arc::new(DurableSegments::new(&config.dir, survey.ends.clone()));
+        let scrubbable = (segments, survey.tail.batch_seq);
         let mut log = Log::new(setup, survey);
         let newest = newest::Newest::open(&config.dir, access, &mut log)?;
         let shared = Shared {
@@ -92,7 +96,9 @@ impl Wal {
             fetching: Fetching::new(&config.dir),
             fixed: None,
             segment_bytes: config.segment_bytes,
+            segment_bytes_wanted: None,
             newest,
+            scrubbable,
             lock,
         };
         wal.spares.order(Instant::now());

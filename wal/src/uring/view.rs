@@ -1,15 +1,17 @@
 //! What a log on a ring says about itself, and how it ends.
 
 use std::rc::Rc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use raft_core::{GroupId, Prefetcher};
+use raft_core::{GroupId, Index, Prefetcher};
 
 use super::{SPARE_POLL, Wal};
 use crate::error::WalError;
 use crate::log::{WalSpace, WalStats};
-use crate::op::SyncMethod;
+use crate::op::{SegmentId, SyncMethod};
 use crate::reader::LogReader;
+use crate::scrub::DurableSegments;
 
 impl Wal {
     /// Starts loading the in-memory state of groups that are appended to next into the CPU cache.
@@ -42,6 +44,9 @@ impl Wal {
         }
         if log.is_relocating() && writer.is_idle() && !self.fetching.is_fetching_places() {
             // The next look may find nothing to write, so no completion would ask for another.
+            return self.now;
+        }
+        if log.is_checkpointing() && writer.is_idle() && !writer.is_closing() {
             return self.now;
         }
         if writer.is_starved() {
@@ -128,5 +133,22 @@ impl Wal {
     /// the next round, its entries are copied.
     pub fn take_should_compact(&mut self) -> Option<GroupId> {
         self.shared.log.borrow_mut().take_should_compact()
+    }
+
+    /// Starts freeing a corrupt segment, so that the next open does not need it. Its readable live
+    /// entries are copied, and [`Wal::take_stranded`] reports the rest. Its file is removed once
+    /// those are purged. Ignores a segment that is not in use.
+    pub fn retire_segment(&mut self, segment: SegmentId) {
+        self.shared.log.borrow_mut().retire_segment(segment);
+    }
+
+    /// Returns the next group that keeps a retired segment in use, with the index through which
+    /// it must take a snapshot and purge its log. Call it after [`Wal::submit`].
+    pub fn take_stranded(&mut self) -> Option<(GroupId, Index)> {
+        self.shared.log.borrow_mut().take_stranded()
+    }
+
+    pub(crate) fn durable_segments(&self) -> Weak<DurableSegments> {
+        Arc::downgrade(&self.scrubbable.0)
     }
 }

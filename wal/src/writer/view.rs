@@ -102,14 +102,14 @@ impl Writer {
     #[must_use]
     pub fn ready_bytes(&self) -> u64 {
         let room = self.setup.batch_room() as u64;
-        let rest = self.current.as_ref().map_or(0, |current| self.rest(current.end));
+        let rest = self.rest();
         rest + self.fresh.len() as u64 * room
     }
 
-    /// What a segment that ends here still takes of records.
-    const fn rest(&self, end: u64) -> u64 {
-        let room = self.setup.segment_bytes - (RESERVED_BLOCKS * BLOCK_BYTES) as u64;
-        room.saturating_sub(end)
+    /// The bytes left for records in the segment in use.
+    fn rest(&self) -> u64 {
+        let reserved = (RESERVED_BLOCKS * BLOCK_BYTES) as u64;
+        self.current.as_ref().map_or(0, |c| c.bytes.saturating_sub(c.end + reserved))
     }
 
     /// Whether a unit of `bytes` has a place behind all that waits, and a whole segment is left
@@ -117,7 +117,7 @@ impl Writer {
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
         let mut spares = self.fresh.len();
-        let mut rest = self.current.as_ref().map_or(0, |current| self.rest(current.end));
+        let mut rest = self.rest();
         let mut place = |len: usize| {
             if rest < len as u64 {
                 (spares, rest) = match spares.checked_sub(1) {
@@ -157,8 +157,7 @@ impl Writer {
     /// Whether the next segment is wanted soon: the last that is ready is kept, and the one in use
     /// is half full.
     pub(crate) fn is_short(&self) -> bool {
-        let half = self.setup.segment_bytes / 2;
-        self.fresh.len() < 2 && self.current.as_ref().is_none_or(|current| current.end > half)
+        self.fresh.len() < 2 && self.current.as_ref().is_none_or(|c| c.end > c.bytes / 2)
     }
 
     /// Whether nothing will be written any more to a segment of the log.
