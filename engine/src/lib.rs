@@ -91,6 +91,7 @@ pub use telemetry::events::{Event, Events};
 pub use telemetry::histogram::{Durations, Histogram};
 pub use telemetry::metrics::{MetricInfo, PeerMetrics, PeerMetricsTable, ShardMetrics, Stages};
 pub use wal::OnDamage;
+pub use wal::scrub::ScrubConfig;
 
 /// Runs the examples of the guide as doctests.
 #[cfg(doctest)]

@@ -18,7 +18,10 @@ use std::time::Instant;
 use bytes::BytesMut;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded, unbounded};
 use net::{Hello, Secure};
+use raft_core::{GroupId, Index};
 use rustix::event::{EventfdFlags, eventfd};
+use wal::SegmentId;
+use wal::scrub::ScrubConfig;
 
 use super::handle::ShardTask;
 use super::listener::AcceptedClient;
@@ -44,12 +47,22 @@ pub(crate) enum ShardMessage {
     Disconnect(u64),
     /// The result of a snapshot job.
     Snapshot(Box<SnapshotEvent>),
+    /// Restarts the scrubber with these settings for the node.
+    Scrub(ScrubConfig),
+    /// A finding of the scrubber.
+    Corrupt(CorruptFile),
     /// The nodes of the cluster, from shard 0.
     Nodes(Arc<Vec<NodeSpec>>),
     /// A closure to run.
     Task(ShardTask),
     /// Starts the graceful shutdown.
     Shutdown,
+}
+
+/// A file that the scrubber has found corrupt.
+pub(crate) enum CorruptFile {
+    Segment(SegmentId),
+    Snapshot(GroupId, Index),
 }
 
 impl ShardMessage {

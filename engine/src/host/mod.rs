@@ -13,6 +13,7 @@ mod membership;
 pub(crate) mod mesh;
 pub(crate) mod open;
 mod recovery;
+mod scrub;
 mod shutdown;
 mod sleep;
 mod snapshots;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use net::{SocketEvent, SocketId, SocketLimits, Sockets};
+use wal::scrub::{ScrubConfig, Scrubber};
 use wal::{SnapshotTable, WalStorage};
 
 use self::effects::{HostEffects, Outgoing};
@@ -115,6 +117,7 @@ struct Work {
     client_listeners: Vec<(SocketId, Service)>,
     /// When to send the next keepalive to the senders of snapshots being restored.
     remind_at: Option<Instant>,
+    scrubber: Option<Scrubber>,
     timings: Timings,
 }
 
@@ -137,6 +140,7 @@ impl Work {
             resend_nodes: false,
             client_listeners: Vec::new(),
             remind_at: None,
+            scrubber: None,
             timings: Timings::new(Instant::now()),
         }
     }
@@ -179,8 +183,10 @@ impl Host {
         }
     }
 
-    /// Starts Raft time and the first elections.
+    /// Starts the scrubber, Raft time and the first elections.
     fn start(&mut self) {
+        self.wal.grow_segments_on_demand();
+        self.start_scrub(ScrubConfig::default());
         self.work.ticked = Instant::now();
         self.shard.campaign_where_preferred(|node| node == self.view.node());
     }
@@ -245,11 +251,7 @@ impl Host {
         busy |= self.flush_mesh();
         self.work.timings.submitting(now, &self.metrics.stages);
         busy |= self.submit(now);
-        while let Some(group) = self.wal.take_should_compact() {
-            self.metrics.wal_compactions.add(1);
-            self.shard.suggest_snapshot(group);
-            busy = true;
-        }
+        busy |= self.schedule_snapshots_for_wal();
         self.count();
         busy | self.ring.is_full() | self.sockets.has_starved()
     }
@@ -442,6 +444,8 @@ impl Host {
                     self.connections.disconnect(key, &mut self.sockets)
                 }
                 ShardMessage::Snapshot(event) => self.snapshot_news(*event),
+                ShardMessage::Scrub(config) => self.start_scrub(config),
+                ShardMessage::Corrupt(file) => self.replace_corrupt(file),
                 ShardMessage::Nodes(nodes) => self.take_nodes(&nodes),
                 ShardMessage::Task(task) => {
                     self.pacing.note_closure();

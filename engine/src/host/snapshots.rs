@@ -21,6 +21,9 @@ impl Host {
             SnapshotEvent::ToSend { to, group, index, file_bytes, offset, data }
                 if to != OPERATOR =>
             {
+                if data.is_none() {
+                    self.shard.snapshot_unreadable(group, index);
+                }
                 self.transfers.read(to, (group, index), file_bytes, offset, data, now);
             }
             SnapshotEvent::Kept { from, group, last, next } => {
@@ -29,6 +32,21 @@ impl Host {
             }
             event => self.with_shard(|shard, io| shard.snapshot_news(event, io)),
         }
+    }
+
+    /// Schedules the snapshots that let the WAL free segments. Returns whether it asked for any.
+    pub(super) fn schedule_snapshots_for_wal(&mut self) -> bool {
+        let mut asked = false;
+        while let Some(group) = self.wal.take_should_compact() {
+            self.metrics.wal_compactions.add(1);
+            self.shard.suggest_snapshot(group);
+            asked = true;
+        }
+        while let Some((group, through)) = self.wal.take_stranded() {
+            self.shard.purge_corrupt_entries(group, through);
+            asked = true;
+        }
+        asked
     }
 
     /// Processes the bulk frames received from a peer.

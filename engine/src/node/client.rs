@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::GroupId;
+use wal::scrub::ScrubConfig;
 
 use crate::api::admin::AdminOp;
 use crate::api::reply::{ClientReply, ReplyTo, Request};
@@ -120,6 +121,14 @@ impl Client {
     /// created, joined or dropped, an ID of generation 0 refers to the current generation.
     pub fn admin(&self, group: GroupId, step: AdminOp) -> Pending {
         self.submit(group, Op::Admin(Box::new(step)))
+    }
+
+    /// Restarts the node's background scrub of WAL segments and snapshot files, which starts with
+    /// the default [`ScrubConfig`]. The shards share the rate. Returns `false` if a shard has
+    /// stopped or has a full queue, and so keeps its settings.
+    pub fn set_scrub(&self, config: ScrubConfig) -> bool {
+        let send = |shard| self.mesh.send(shard, ShardMessage::Scrub(config)).is_ok();
+        (0..self.mesh.shards()).map(send).fold(true, |all, sent| all & sent)
     }
 
     /// Closes the client connection with this [`crate::ConnectionInfo::id`]. Its submitted requests

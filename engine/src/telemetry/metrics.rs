@@ -27,7 +27,7 @@ impl MetricInfo {
 
 fn declared() -> impl Iterator<Item = &'static (&'static str, Kind)> {
     let kinds = [ShardMetrics::KINDS, MessagingMetrics::KINDS, TaskMetrics::KINDS];
-    kinds.into_iter().flatten().chain(PeerMetrics::KINDS)
+    kinds.into_iter().flatten().chain(PeerMetrics::KINDS).chain(ScrubMetrics::KINDS)
 }
 
 /// The Prometheus type of a metric. The exported name of a counter ends in `_total`.
@@ -243,6 +243,34 @@ metrics! {
         task_panics: Counter,
         /// Times the event loop paused so that the runtime could serve async tasks.
         task_pauses: Counter,
+    } and {
+        scrub: ScrubMetrics,
+    } then scrub() -> ScrubMetrics
+}
+
+impl TaskMetrics {
+    fn scrub(&self) -> &ScrubMetrics {
+        &self.scrub
+    }
+}
+
+impl ShardMetrics {
+    pub(crate) fn scrub(&self) -> &ScrubMetrics {
+        self.tasks().scrub()
+    }
+}
+
+metrics! {
+    /// The counters of the background scrub and its repairs.
+    pub(crate) ScrubMetrics {
+        /// Completed scrub passes over the shard's WAL segments and snapshot files.
+        scrub_passes: Counter,
+        /// Bytes read and verified by the scrub.
+        scrub_bytes: Counter,
+        /// Corrupt files found by the scrub. Each pass counts a file until it is replaced.
+        scrub_corruptions: Counter,
+        /// Corrupt or unreadable snapshots that were replaced by a new one.
+        snapshots_replaced: Counter,
     } and {}
 }
 

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use engine::ScrubConfig;
 
 use crate::kv::number::parse_i64;
 
@@ -20,6 +23,10 @@ pub(crate) enum Tunable {
     IdleSeconds,
     /// Maximum staleness of `READONLY` reads, in milliseconds.
     StaleMillis,
+    /// Read rate of the background scrub, in bytes per second; 0 disables.
+    ScrubBytes,
+    /// Pause before each scrub pass, in seconds.
+    ScrubSeconds,
 }
 
 /// A parameter's name, valid range and default.
@@ -34,7 +41,7 @@ struct Parameter {
 /// Where Redis keeps a setting in so many bits.
 const INT_MAX: i64 = i32::MAX as i64;
 
-const PARAMETERS: [Parameter; 6] = [
+const PARAMETERS: [Parameter; 8] = [
     Parameter {
         tunable: Tunable::MemoryBytes,
         name: "maxmemory",
@@ -71,6 +78,20 @@ const PARAMETERS: [Parameter; 6] = [
         max: INT_MAX,
         default: 1000,
     },
+    Parameter {
+        tunable: Tunable::ScrubBytes,
+        name: "scrub-bytes-per-second",
+        min: 0,
+        max: i64::MAX,
+        default: 8 << 20,
+    },
+    Parameter {
+        tunable: Tunable::ScrubSeconds,
+        name: "scrub-interval",
+        min: 1,
+        max: INT_MAX,
+        default: 6 * 3600,
+    },
 ];
 
 /// The values in force.
@@ -106,6 +127,11 @@ impl Tuning {
         self.0[tunable as usize].store(value, Ordering::Relaxed);
     }
 
+    pub(crate) fn scrub(&self) -> ScrubConfig {
+        let seconds = self.get(Tunable::ScrubSeconds).unsigned_abs();
+        ScrubConfig::new(self.get(Tunable::ScrubBytes).unsigned_abs(), Duration::from_secs(seconds))
+    }
+
     /// All settings by name.
     pub(crate) fn each(&self) -> impl Iterator<Item = (&'static str, String)> {
         PARAMETERS.iter().map(|parameter| (parameter.name, self.get(parameter.tunable).to_string()))
@@ -115,7 +141,7 @@ impl Tuning {
     /// that can be changed.
     pub(crate) fn read(name: &[u8], word: &[u8]) -> Option<Result<(Tunable, i64), ValueError>> {
         let parameter = PARAMETERS.iter().find(|r| name.eq_ignore_ascii_case(r.name.as_bytes()))?;
-        let memory = parameter.tunable == Tunable::MemoryBytes;
+        let memory = matches!(parameter.tunable, Tunable::MemoryBytes | Tunable::ScrubBytes);
         let text = String::from_utf8_lossy(word);
         let value = if memory { bytes(&text) } else { parse_i64(word) };
         Some(match value {
@@ -161,6 +187,7 @@ mod tests {
         assert_eq!(tuning.get(Tunable::MemoryBytes), 7);
         assert_eq!(tuning.get(Tunable::SlowCommands), 128);
         assert_eq!(tuning.get(Tunable::IdleSeconds), 60);
+        assert_eq!(tuning.scrub(), ScrubConfig::default());
     }
 
     #[test]

@@ -277,6 +277,15 @@ impl Server {
     pub(crate) fn tune(&self, tunable: Tunable, value: i64) {
         self.tuning.set(tunable, value);
         self.memory_checked_ms.store(0, Ordering::Relaxed);
+        if matches!(tunable, Tunable::ScrubBytes | Tunable::ScrubSeconds) {
+            self.restart_scrub();
+        }
+    }
+
+    fn restart_scrub(&self) {
+        if self.client.get().is_some_and(|client| !client.set_scrub(self.tuning.scrub())) {
+            tracing::warn!("a busy or stopped core kept its scrub settings; repeat CONFIG SET");
+        }
     }
 
     /// What was slow.
@@ -287,6 +296,7 @@ impl Server {
     /// Stores the engine client once the shards are running.
     pub(crate) fn set_client(&self, client: Client) {
         let _ = self.client.set(client);
+        self.restart_scrub();
     }
 
     /// Stores the address of the standalone port once it is bound.

@@ -75,6 +75,10 @@ impl SnapshotDir {
         Self { path }
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Creates the temporary file of a snapshot.
     pub(crate) fn create(
         &self,
@@ -169,7 +173,7 @@ impl SnapshotDir {
     pub(crate) fn list(&self) -> io::Result<BTreeMap<GroupId, Vec<Index>>> {
         let mut found: BTreeMap<GroupId, Vec<Index>> = BTreeMap::new();
         for entry in fs::read_dir(&self.path)? {
-            if let Some((group, index)) = entry?.file_name().to_str().and_then(parse) {
+            if let Some((group, index)) = entry?.file_name().to_str().and_then(parse_name) {
                 found.entry(group).or_default().push(index);
             }
         }
@@ -226,7 +230,7 @@ fn sync(path: &Path) -> io::Result<()> {
 }
 
 /// The group and the index in the name of a snapshot.
-fn parse(name: &str) -> Option<(GroupId, Index)> {
+pub(crate) fn parse_name(name: &str) -> Option<(GroupId, Index)> {
     let (group, index) = name.strip_suffix(".snap")?.split_once('-')?;
     let number = |text: &str| u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);
     Some((GroupId(number(group)?), Index(number(index)?)))

@@ -1,6 +1,7 @@
 //! Snapshot files and the worker thread that reads and writes them.
 
 pub(crate) mod dir;
+mod outgoing;
 mod pace;
 pub(crate) mod restore;
 pub(crate) mod worker;

@@ -3,35 +3,34 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Write};
-use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
 use net::Piece;
 use raft_core::{GroupId, Index, LogId, NodeId, SnapshotMeta};
 use wal::snapshot::{FileError, FileReader, FileWriter};
 
 use super::dir::{SnapshotDir, Unfinished};
+use super::outgoing::Outgoing;
 use super::pace;
 use super::writeback::{UNWRITTEN_MAX, WritebackFile};
-use crate::api::state_machine::CHUNK_BYTES;
 use crate::shard::{Arrived, SnapshotEvent, SnapshotJob};
 
 /// The queue length at which chunks from peers are dropped. Local jobs are never dropped: a missing
 /// chunk would corrupt the snapshot, and they are few because each waits for an earlier result.
 const QUEUE_JOBS: usize = 256;
 
-/// An outgoing file that is not read for this long counts as abandoned by its peer or operator.
-const READ_PAUSE_MAX: Duration = Duration::from_secs(600);
-
 /// The handle of a snapshot worker. Dropping it stops the thread.
 pub(crate) struct Worker {
     jobs: Option<Sender<SnapshotJob>>,
     ended: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
+    dir: PathBuf,
 }
 
 impl Worker {
@@ -45,7 +44,7 @@ impl Worker {
     ) -> io::Result<Self> {
         let (sender, receiver): (_, Receiver<SnapshotJob>) = unbounded();
         let ended = Arc::new(AtomicBool::new(false));
-        let over = Arc::clone(&ended);
+        let (over, path) = (Arc::clone(&ended), dir.path().to_owned());
         let thread = thread::Builder::new().name(name).spawn(move || {
             pace::lower_priority();
             let mut files = Files::new(dir, bytes_max);
@@ -70,7 +69,12 @@ impl Worker {
                 thread::sleep(pace::rest_after(elsewhere + begun.elapsed()));
             }
         })?;
-        Ok(Self { jobs: Some(sender), ended, thread: Some(thread) })
+        Ok(Self { jobs: Some(sender), ended, thread: Some(thread), dir: path })
+    }
+
+    /// Returns the path of the snapshot directory.
+    pub(crate) fn dir(&self) -> PathBuf {
+        self.dir.clone()
     }
 
     /// Queues a job. Returns false if the worker has stopped, or for a peer's chunk if the queue is
@@ -119,17 +123,8 @@ struct Receiving {
     /// Verifies the data as it arrives.
     check: FileReader<VecDeque<u8>>,
     file_bytes: u64,
-}
-
-/// A file being sent, at most one per node. It stays open, so it remains readable after it is
-/// retired.
-struct Sending {
-    group: GroupId,
-    index: Index,
-    file: File,
-    file_bytes: u64,
-    /// When it was read last.
-    read: Instant,
+    /// Tells a resumed transfer from one of a file that was rewritten at the same index.
+    first_chunk: Bytes,
 }
 
 /// Returns the next job, or `None` once the shard has stopped. If `busy`, returns `Some(None)`
@@ -149,7 +144,8 @@ struct Files {
     dir: SnapshotDir,
     creating: Option<Creating>,
     loading: Option<(GroupId, Index, FileReader<BufReader<File>>)>,
-    sending: BTreeMap<NodeId, Sending>,
+    /// At most one file per node.
+    sending: BTreeMap<NodeId, Outgoing>,
     receiving: BTreeMap<GroupId, Receiving>,
     /// Obsolete snapshots, deleted incrementally.
     retired: VecDeque<(GroupId, Index)>,
@@ -165,10 +161,7 @@ impl Files {
 
     /// Returns the position of a retired snapshot that is not being sent.
     fn removable(&self) -> Option<usize> {
-        let sent = |of| {
-            let mut of = self.sending.values().filter(|s| (s.group, s.index) == of);
-            of.any(|sending| sending.read.elapsed() < READ_PAUSE_MAX)
-        };
+        let sent = |of| self.sending.values().any(|s| s.snapshot() == of && !s.is_abandoned());
         self.retired.iter().position(|retired| !sent(*retired))
     }
 
@@ -229,7 +222,6 @@ impl Files {
                     Ok((file_bytes, data)) => (file_bytes, Some(data.into())),
                     Err(error) => {
                         warn(group, &error);
-                        self.sending.remove(&to);
                         (0, None)
                     }
                 };
@@ -237,7 +229,7 @@ impl Files {
             }
             SnapshotJob::Forget { group } => {
                 self.forget(group);
-                self.sending.retain(|_, sending| sending.group != group);
+                self.sending.retain(|_, sending| sending.snapshot().0 != group);
                 let retired = self.dir.retire_group(group);
                 self.note_retired(group, retired);
                 Vec::new()
@@ -321,24 +313,15 @@ impl Files {
         group: GroupId,
         index: Index,
         offset: u64,
-    ) -> io::Result<(u64, Vec<u8>)> {
-        let open = self.sending.get(&to).is_some_and(|s| (s.group, s.index) == (group, index));
-        if !open {
-            let file = self.dir.raw(group, index)?;
-            let file_bytes = file.metadata()?.len();
-            let read = Instant::now();
-            self.sending.insert(to, Sending { group, index, file, file_bytes, read });
-        }
-        let Some(Sending { file, file_bytes, read, .. }) = self.sending.get_mut(&to) else {
-            return Err(io::ErrorKind::NotFound.into());
+    ) -> Result<(u64, Vec<u8>), FileError> {
+        let mut file = match self.sending.remove(&to).filter(|f| f.snapshot() == (group, index)) {
+            Some(file) if offset > 0 => file,
+            // The open file may be a corrupt one that has been replaced since.
+            file => Outgoing::open(&self.dir, group, index).or_else(|error| file.ok_or(error))?,
         };
-        *read = Instant::now();
-        let file_bytes = *file_bytes;
-        let length = file_bytes.saturating_sub(offset).min(CHUNK_BYTES as u64);
-        let mut data = vec![0; length as usize];
-        file.read_exact_at(&mut data, offset)?;
-        if offset + length >= file_bytes {
-            self.sending.remove(&to);
+        let (file_bytes, data) = (file.file_bytes(), file.read(offset)?);
+        if offset + (data.len() as u64) < file_bytes {
+            self.sending.insert(to, file);
         }
         Ok((file_bytes, data))
     }
@@ -366,7 +349,10 @@ impl Files {
     ) -> Result<(u64, Option<Arrived>), FileError> {
         let Piece { group, term, snapshot: meta, file_bytes, offset, data } = piece;
         let last = meta.last;
-        let known = |c: &Receiving| (c.from, c.last, c.file_bytes) == (from, last, file_bytes);
+        let known = |c: &Receiving| {
+            (c.from, c.last, c.file_bytes) == (from, last, file_bytes)
+                && (offset != 0 || c.first_chunk == data)
+        };
         if !self.receiving.get(&group).is_some_and(known) {
             // Validate before storing: the next start would trust the file even if the core rejects
             // it now.
@@ -391,7 +377,9 @@ impl Files {
             }
             let file = self.dir.create(group, last.index, Unfinished::Receiving)?;
             let file = WritebackFile::new(file);
-            self.receiving.insert(group, Receiving { from, last, file, check, file_bytes });
+            let first_chunk = Bytes::copy_from_slice(&data);
+            let receiving = Receiving { from, last, file, check, file_bytes, first_chunk };
+            self.receiving.insert(group, receiving);
         }
         let Some(receiving) = self.receiving.get_mut(&group) else {
             return Err(FileError::Damaged("no transfer is in progress"));

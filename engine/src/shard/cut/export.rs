@@ -29,6 +29,11 @@ impl<S: Storage> Shard<S> {
         let newest = self.replica(group).map(|replica| replica.snapshot);
         let older = self.cuts.older_snapshots.get(&group).copied();
         let base = newest.into_iter().chain(older).find(|snapshot| *snapshot <= last);
+        if base.is_some_and(|base| self.is_snapshot_corrupt(group, base)) {
+            // An earlier attempt to replace it may have failed.
+            self.want_snapshot(group);
+            return Err(NOT_YET);
+        }
         base.map(|base| encode([base.0])).ok_or(RequestError::Stopped)
     }
 

@@ -66,11 +66,12 @@ impl<S: Storage> Shard<S> {
     }
 
     fn begin_snapshot(&mut self, group: GroupId, io: &mut impl Effects) {
+        let replaces = self.snapshots.replacements.contains_key(&group);
         let Some(replica) = self.replica(group).filter(|r| !r.stopped) else {
             return;
         };
         let last = replica.applied;
-        if last.index <= replica.snapshot {
+        if last.index <= replica.snapshot && !replaces || last.index == Index(0) {
             return;
         }
         // Bytes applied from here on count toward the next snapshot.
@@ -134,8 +135,8 @@ impl<S: Storage> Shard<S> {
         };
         let older = replica.snapshot;
         replica.snapshot = meta.last.index;
-        self.cuts.snapshot_replaced(group, older);
-        let through = self.compaction_limit(group, older);
+        let obsolete = self.finish_replacement(group, (older, meta.last.index), io);
+        let through = self.compaction_limit(group, obsolete);
         io.keep_snapshot(group, meta);
         tracing::debug!(%group, last = %meta.last, %through, "snapshot saved");
         if through > Index(0) {

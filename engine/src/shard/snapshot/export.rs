@@ -28,6 +28,8 @@ impl<S: Storage> Shard<S> {
     ) -> Option<Index> {
         let replica = self.replica(group).filter(|replica| !replica.stopped)?;
         let newest = replica.snapshot;
+        // The caller polls until a corrupt snapshot has been replaced.
+        let newest = if self.is_snapshot_corrupt(group, newest) { Index(0) } else { newest };
         let covers = |creating: &Creating| creating.covers(group, through);
         if newest < through && !self.snapshots.creating.as_ref().is_some_and(covers) {
             self.want_snapshot(group);
@@ -47,6 +49,9 @@ impl<S: Storage> Shard<S> {
         if self.snapshots.readers.len() >= READERS_MAX {
             self.metrics.requests_refused.add(1);
             return self.reply(to, Err(RequestError::Busy { retry_after: READ_RETRY }), io);
+        }
+        if self.is_snapshot_corrupt(group, index) {
+            return self.reply(to, Err(RequestError::Refused(AdminError::NoSnapshot)), io);
         }
         self.snapshots.readers.push_back(to);
         io.snapshot(SnapshotJob::Read { to: OPERATOR, group, index, offset });

@@ -72,7 +72,12 @@ impl<S: Storage> Shard<S> {
                 self.snapshots.arrived.push_back(arrived);
                 self.stage_next(io);
             }
-            SnapshotEvent::ToSend { to: OPERATOR, data, .. } => self.give_part(data, io),
+            SnapshotEvent::ToSend { to: OPERATOR, group, index, data, .. } => {
+                if data.is_none() {
+                    self.snapshot_unreadable(group, index);
+                }
+                self.give_part(data, io);
+            }
             // The host handles these.
             SnapshotEvent::ToSend { .. } | SnapshotEvent::Kept { .. } => {}
         }
@@ -124,6 +129,7 @@ impl<S: Storage> Shard<S> {
     /// Discards the staged and queued snapshots of a replica that is being destroyed.
     pub(in crate::shard) fn unstage_group(&mut self, group: GroupId, io: &mut impl Effects) {
         self.snapshots.arrived.retain(|arrived| arrived.group != group);
+        self.snapshots.replacements.remove(&group);
         if let Some(ended) = self.snapshots.staging.take_if(|s| s.arrived.group == group) {
             self.snapshots.retired.push_back(ended.machine);
             self.stage_next(io);
@@ -178,6 +184,7 @@ impl<S: Storage> Shard<S> {
         self.view.events().publish(Event::SnapshotInstalled { group, last: meta.last });
         tracing::info!(%group, last = %meta.last, "snapshot installed");
         self.snapshots.retired.extend(old);
+        self.snapshots.replacements.remove(&group);
         self.abort_snapshot(group, io);
         self.fail_deferred(group, io);
         io.keep_snapshot(group, meta);

@@ -2,6 +2,7 @@
 //!
 //! [`schedule`] decides when one is due, and [`create`] reads one chunk per turn from the state
 //! machine. [`install`] restores received snapshots, and [`export`] serves the files to operators.
+//! [`replace`] takes snapshots in place of corrupt files.
 //! All file I/O runs as [`jobs`] on a worker thread per shard, so the shard never blocks on it.
 //! `transport::snapshots` sends snapshots to followers.
 
@@ -9,6 +10,7 @@ mod create;
 mod export;
 mod install;
 pub(super) mod jobs;
+mod replace;
 mod schedule;
 
 use std::collections::VecDeque;
@@ -19,6 +21,7 @@ use raft_core::{GroupId, Storage};
 use self::create::Creating;
 use self::install::Staging;
 use self::jobs::Arrived;
+use self::replace::Replacements;
 use super::Shard;
 use crate::api::reply::ReplyTo;
 use crate::api::state_machine::StateMachine;
@@ -37,6 +40,7 @@ pub(crate) struct Snapshots {
     /// Groups that are due for a snapshot.
     due: VecDeque<GroupId>,
     creating: Option<Creating>,
+    replacements: Replacements,
     arrived: VecDeque<Arrived>,
     staging: Option<Staging>,
     /// Received snapshots that failed to restore, to be reported to their senders.
@@ -55,6 +59,7 @@ impl Snapshots {
             machines: None,
             due: VecDeque::new(),
             creating: None,
+            replacements: Replacements::new(),
             arrived: VecDeque::new(),
             staging: None,
             refused: Vec::new(),

@@ -332,3 +332,37 @@ fn the_wal_gets_the_snapshot_of_a_small_state_that_it_asks_for() {
     cluster.members[0].shard.suggest_snapshot(GROUP);
     assert_eq!(apply_bytes(&mut cluster.members[0], GROUP, 1).len(), 1);
 }
+
+/// Takes the pending snapshot to its end. Returns its index and the jobs that follow it.
+fn finish_snapshot(member: &mut Member) -> (Index, &[SnapshotJob]) {
+    let [meta] = &apply_bytes(member, GROUP, 0)[..] else { panic!("no snapshot is due") };
+    member.world.jobs.clear();
+    let taken = SnapshotEvent::Taken { group: GROUP, meta: meta.clone() };
+    member.shard.snapshot_news(taken, &mut member.world);
+    (meta.last.index, &member.world.jobs)
+}
+
+#[test]
+fn only_an_unreadable_newest_snapshot_is_replaced() {
+    let mut cluster = Cluster::led();
+    let member = &mut cluster.members[0];
+    member.shard.suggest_snapshot(GROUP);
+    let (first, _) = finish_snapshot(member);
+    for other in [first.prev(), first.next()] {
+        member.shard.snapshot_unreadable(GROUP, other);
+        assert_eq!(apply_bytes(member, GROUP, 0), []);
+    }
+    member.shard.snapshot_unreadable(GROUP, first);
+    assert_eq!(member.shard.snapshot_through(GROUP, first), Some(Index(0)));
+    assert!(matches!(finish_snapshot(member), (index, []) if index == first), "in place");
+    assert_eq!(member.shard.snapshot_through(GROUP, first), Some(first));
+    assert_eq!(apply_bytes(member, GROUP, 0), []);
+
+    cluster.write(0, 1);
+    cluster.settle();
+    let member = &mut cluster.members[0];
+    member.shard.snapshot_unreadable(GROUP, first);
+    let (second, jobs) = finish_snapshot(member);
+    assert!(second > first);
+    assert!(matches!(jobs, [SnapshotJob::Reject { index, .. }] if *index == first), "{jobs:?}");
+}

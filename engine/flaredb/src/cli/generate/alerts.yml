@@ -73,6 +73,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is rejecting {{ $value | humanize }} requests per second"
           description: The node is overloaded. Use `flaredb top` to find the bottleneck.
+      - alert: FlareDBDiskCorruption
+        expr: >-
+          sum by (instance) (increase(flaredb_scrub_corruptions_total[1h]) + increase(flaredb_snapshots_replaced_total[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found corrupt WAL segments or snapshots"
+          description: >-
+            The node replaces the files named in its log. Check its disk. If the count keeps rising, a file
+            cannot be replaced: move the node's replicas elsewhere before you restart it.
       - alert: FlareDBDiskSlow
         expr: >-
           sum by (instance) (rate(flaredb_wal_micros_total[5m])) / sum by (instance) (rate(flaredb_wal_writes_total[5m])) > 50000
