@@ -306,7 +306,11 @@ fn a_snapshot_that_the_log_does_not_know_of_stands_for_nothing() {
     wait_for("a snapshot", PATIENCE, || snapshots.iter().any(|s| metric(&engines[2], s) > 0));
     engines.into_iter().for_each(Engine::shutdown);
 
-    fs::remove_dir_all(folder.path().join("node-3/core-000/wal")).unwrap();
+    // An empty WAL, as on a new disk. A missing one would be corruption.
+    let dir = folder.path().join("node-3/core-000/wal");
+    fs::remove_dir_all(&dir).unwrap();
+    let empty = wal::WalConfig { segment_bytes: 64 << 10, ..wal::WalConfig::new(dir) };
+    drop(wal::blocking::Driver::open(empty).unwrap());
     seen.lock().unwrap().clear();
     let new = start(3);
     assert!(seen.lock().unwrap().is_empty(), "it begins with what it was sent in part");

@@ -12,7 +12,7 @@ use super::dir::SnapshotDir;
 use crate::api::state_machine::CHUNK_BYTES;
 
 /// A file that is not read for this long counts as abandoned by its peer or operator.
-const READ_PAUSE_MAX: Duration = Duration::from_secs(600);
+pub(super) const READ_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// A file being sent. It stays open, so it remains readable after it is retired.
 pub(super) struct Outgoing {
@@ -21,7 +21,7 @@ pub(super) struct Outgoing {
     file: File,
     file_bytes: u64,
     /// When it was read last.
-    read: Instant,
+    pub(super) read: Instant,
     /// Verifies the file as it is read, so that its sender learns of corruption. `None` before the
     /// first chunk.
     check: Option<FileReader<VecDeque<u8>>>,

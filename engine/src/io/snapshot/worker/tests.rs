@@ -7,6 +7,8 @@ use std::time::Duration;
 use raft_core::{ConfState, Term};
 
 use super::*;
+use crate::api::state_machine::CHUNK_BYTES;
+use crate::io::snapshot::outgoing::READ_PAUSE_MAX;
 
 const GROUP: GroupId = GroupId(1);
 
@@ -229,4 +231,40 @@ fn snapshots_that_come_drive_out_none_that_are_of_use() {
     }
     files.work(SnapshotJob::Installed { group: GROUP, index: Index(40) });
     assert_eq!(kept(&files), [40, 7].map(Index));
+}
+
+#[test]
+fn a_corrupt_file_is_not_read_to_its_end() {
+    let (temp, mut files) = files();
+    let mut writer = FileWriter::new(Vec::new(), GROUP, &meta(7)).unwrap();
+    writer.piece(&vec![3; CHUNK_BYTES]).unwrap();
+    let intact = writer.finish().unwrap();
+    let mut is_read = |bytes: &[u8]| {
+        std::fs::write(temp.path().join("0000000000000001-0000000000000007.snap"), bytes).unwrap();
+        let mut offsets = [0, CHUNK_BYTES as u64].into_iter();
+        offsets.all(|offset| files.read(NodeId(2), GROUP, Index(7), offset).is_ok())
+    };
+    for offset in [9, 30, 1000, intact.len() - 1] {
+        let mut flipped = intact.clone();
+        flipped[offset] ^= 1;
+        assert!(!is_read(&flipped), "offset {offset}");
+        assert!(!is_read(&intact[..offset]), "{offset} bytes");
+        assert!(is_read(&intact));
+    }
+}
+
+#[test]
+fn a_transfer_resumes_only_with_the_same_file() {
+    let (_temp, mut files) = files();
+    let mut next_after = |byte: u8, offset: usize| {
+        let mut writer = FileWriter::new(Vec::new(), GROUP, &meta(9)).unwrap();
+        writer.piece(&[byte; 900]).unwrap();
+        let file = writer.finish().unwrap();
+        let (file_bytes, data) = (file.len() as u64, file[offset..][..200].to_vec().into());
+        let (term, snapshot, offset) = (Term(1), meta(9), offset as u64);
+        let piece = Piece { group: GROUP, term, snapshot, file_bytes, offset, data };
+        files.keep_next(NodeId(2), piece).unwrap().0
+    };
+    assert_eq!([next_after(1, 0), next_after(1, 200), next_after(1, 0)], [200, 400, 400]);
+    assert_eq!(next_after(2, 0), 200);
 }
