@@ -102,7 +102,7 @@ fn a_missing_stale_or_torn_record_is_replaced_on_open() {
         append(dir.path(), 2..8);
         change(&file, &stale);
         check(&open(dir.path()).0.wal().reader(), 7, &[1; 7], 60_000);
-        remove(&used(dir.path())[2..]);
+        fs::remove_file(used(dir.path()).pop().unwrap()).unwrap();
         assert!(corruption(dir.path()).starts_with("the newest segment"));
     }
 }

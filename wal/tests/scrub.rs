@@ -84,7 +84,7 @@ fn each_corrupt_file_is_found_at_the_configured_rate() {
         [(&sealed, 30), (&sealed, 200_000), (&active, BLOCK), (&snapshot, 9), (&snapshot, 299_000)];
     for (file, offset) in places {
         flip(file, offset);
-        assert_eq!(pass(&log, dir, u64::MAX).1, [file.clone()], "offset {offset}");
+        assert_eq!(pass(&log, dir, u64::MAX).1, [file.as_path()], "offset {offset}");
         flip(file, offset);
     }
     fs::remove_file(&sealed).unwrap();

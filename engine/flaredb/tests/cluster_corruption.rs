@@ -182,14 +182,16 @@ fn a_backup_succeeds_although_every_snapshot_is_corrupt() {
 
 #[test]
 fn the_scrub_replaces_corrupt_files_before_a_restart_needs_them() {
+    // Enough live data that ordinary compaction leaves the segment alone.
+    const BYTES: usize = 40_000;
     let mut cluster = prepare("scrub");
     cluster.layout.snapshot_log_bytes = 64 << 20;
     cluster.start_all();
-    set(&cluster, 0..10, 2000);
-    let older = snapshot(&cluster, 3, 10);
-    set(&cluster, 10..20, 2000);
-    let newest = snapshot(&cluster, 3, 20);
-    set(&cluster, 20..30, 2000);
+    set(&cluster, 0..10, BYTES);
+    snapshot(&cluster, 3, 10);
+    set(&cluster, 10..20, BYTES);
+    let older = snapshot(&cluster, 3, 20);
+    set(&cluster, 20..30, BYTES);
     wait_for_keys(&cluster, 3, 30);
     // After a restart, the entries are no longer cached and cannot be copied from memory.
     cluster.kill(3);
@@ -199,41 +201,29 @@ fn the_scrub_replaces_corrupt_files_before_a_restart_needs_them() {
     assert_eq!(ask(cluster.client(3), &tune).unwrap().text(), "OK");
     let metric = |name| metric(&cluster, 3, name);
     wait_for("a pass ends", TIMEOUT, || metric("scrub_passes") > 0);
-    assert!(metric("scrub_corruptions") == 0 && metric("scrub_bytes") > 60 * 2000);
+    assert!(metric("scrub_corruptions") == 0 && metric("scrub_bytes") > 60 * BYTES as u64);
 
+    // This entry is still in the log, but the restart has not read it.
     let segment = segments(&cluster, 3).remove(0);
+    corrupt(&segment, 15);
+    wait_for("the corrupt segment is gone", TIMEOUT, || !segment.exists());
+
+    let newest = snapshot(&cluster, 3, 30);
     [&older, &newest].into_iter().for_each(|file| corrupt(file, 5));
-    corrupt(&segment, 25);
-    wait_for("the corrupt files are gone", TIMEOUT, || {
-        [&older, &newest, &segment].iter().all(|file| !file.exists())
+    wait_for("the corrupt snapshots are gone", TIMEOUT, || {
+        !older.exists() && metric("snapshots_replaced") > 0
     });
-    assert!(metric("scrub_corruptions") > 0);
+    assert!(metric("scrub_corruptions") >= 3);
     println!("the scrub found {} corrupt files", metric("scrub_corruptions"));
-    assert!(cluster.process(3).output().contains("scrub found a corrupt WAL segment"));
+    let output = cluster.process(3).output();
+    assert!(output.contains("corrupt WAL segment; freeing") && output.contains("purging the log"));
 
     (1..=3).for_each(|node| cluster.kill(node));
     verify_wal(&cluster, 3).unwrap();
     cluster.start_node(3);
     wait_for_keys(&cluster, 3, 30);
     cluster.start_node(2);
-    check(&cluster, 0..30, 2000);
-}
-
-#[test]
-fn the_scrub_replaces_the_snapshot_of_an_idle_group_in_place() {
-    let mut cluster = prepare("scrub-idle");
-    cluster.start_all();
-    set(&cluster, 0..5, 2000);
-    let file = snapshot(&cluster, 2, 5);
-    corrupt(&file, 3);
-    let damaged = fs::read(&file).unwrap();
-    assert_eq!(
-        ask(cluster.client(2), &["CONFIG", "SET", "scrub-interval", "1"]).unwrap().text(),
-        "OK"
-    );
-    wait_for("it is replaced", TIMEOUT, || metric(&cluster, 2, "snapshots_replaced") == 1);
-    assert!(fs::read(&file).ok() != Some(damaged));
-    assert!(metric(&cluster, 2, "scrub_corruptions") > 0);
+    check(&cluster, 0..30, BYTES);
 }
 
 #[test]

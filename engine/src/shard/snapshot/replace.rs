@@ -47,6 +47,7 @@ impl<S: Storage> Shard<S> {
     /// Schedules a snapshot after which the log is purged up to the corrupt entry at `through`.
     pub(crate) fn purge_corrupt_entries(&mut self, group: GroupId, through: Index) {
         if self.replica(group).is_some_and(|replica| !replica.stopped) {
+            tracing::warn!(%group, %through, "purging the log to free a corrupt WAL segment");
             self.snapshots.replacements.entry(group).or_default().entry = through;
             self.want_snapshot(group);
         }
