@@ -15,6 +15,7 @@ use memmap2::{Advice, Mmap};
 use crate::arena::Blocks;
 use crate::error::OpenError;
 use crate::isolate::{LostEntry, OnDamage, recover_isolating};
+use crate::newest;
 use crate::op::{SegmentId, SyncMethod};
 use crate::record::{BLOCK_BYTES, whole_blocks};
 use crate::recover::{Medium, Survey, recover};
@@ -147,7 +148,7 @@ impl Access {
 
 /// Opens a file through the page cache, but without what the cache holds of it. The caller has
 /// flushed the file, so that nothing is lost.
-fn open_anew(path: &Path) -> io::Result<File> {
+pub(crate) fn open_anew(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     // SAFETY: the descriptor is open for the whole call, which touches no memory of ours. Where it
     // does nothing, as in memory, there is no device that could differ.
@@ -320,6 +321,10 @@ impl Medium for Folder {
             self.ahead = Ahead::new().ok();
         }
         self.read_ahead();
+    }
+
+    fn newest_segment(&mut self) -> SegmentId {
+        newest::read(&self.dir)
     }
 }
 

@@ -58,6 +58,7 @@ pub struct Log {
     /// Groups that should compact, not told of yet, and those that were told.
     should_compact: VecDeque<GroupId>,
     told: BTreeSet<GroupId>,
+    retiring: retire::Retiring,
     stats: WalStats,
 }
 
@@ -79,6 +80,7 @@ impl Log {
             copied_at: 0,
             should_compact: VecDeque::new(),
             told: BTreeSet::new(),
+            retiring: retire::Retiring::default(),
             stats: WalStats { segments, ..WalStats::default() },
         }
     }
@@ -260,6 +262,7 @@ impl Log {
             self.begin_checkpoint(op.segment);
             self.begin_sweep();
         } else if op.is_none() && self.writer.has_segment() {
+            self.advance_retiring();
             self.make_room();
         }
         op
@@ -275,6 +278,20 @@ impl Log {
     /// Processes a completed write or flush, and makes newly durable entries readable.
     pub fn complete(&mut self, completion: Completion) {
         self.writer.complete(completion);
+        self.index_durable();
+    }
+
+    /// Reports that the caller has durably recorded `segment` as the newest, for
+    /// [`crate::recover::Medium::newest_segment`].
+    ///
+    /// This is optional. To use it, first report the recovered tail. The batches of each new
+    /// segment are then acknowledged only after [`Writer::unrecorded_segment`] has been reported.
+    pub fn newest_recorded(&mut self, segment: SegmentId) {
+        self.writer.set_recorded(segment);
+        self.index_durable();
+    }
+
+    fn index_durable(&mut self) {
         while let Some(batch) = self.writer.pop_durable() {
             let bytes = self.writer.arena().bytes(batch.span);
             self.stats.writes += 1;
@@ -306,6 +323,14 @@ impl Log {
         match self.table.add(id) {
             Ok(slot) => self.writer.offer(FreshSegment { id, slot, salt, created, recycled }),
             Err(error) => self.writer.poison(error),
+        }
+    }
+
+    /// Raises the size of the segments offered from now on, and frees the unused smaller ones.
+    pub(crate) fn grow(&mut self, segment_bytes: u64) {
+        for spare in self.writer.grow(segment_bytes) {
+            let freed = self.table.free(spare.slot);
+            self.freed.extend(freed.map(|freed| Freed { reusable: false, ..freed }));
         }
     }
 
@@ -346,6 +371,7 @@ impl Log {
     }
 }
 
+mod retire;
 mod space;
 mod stats;
 

@@ -1,26 +1,25 @@
 //! The io_uring backend: submits writes to a ring that the caller owns.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, io};
 
 use io_uring::SubmissionQueue;
 use raft_core::{Entry, GroupId, HardState, Index, LogId};
 
-use crate::config::{Recovered, RecoveredGroup, WalConfig};
-use crate::disk::{self, Access, Folder, Segments};
-use crate::error::{AppendError, OpenError, WalError};
+use crate::disk::{self, Access};
+use crate::error::{AppendError, WalError};
 use crate::fetch::Fetching;
 use crate::log::{Durations, Log};
 use crate::op::{Completion, Mark, OpId, SegmentId, WriteOp};
 use crate::reader::Shared;
-use crate::recover::Survey;
 use crate::relocate::Relocation;
-use crate::spare::{Spare, Spares, Workshop, workshop};
-use crate::writer::Setup;
+use crate::scrub::DurableSegments;
+use crate::spare::{Spare, Spares};
+use crate::writer::Tail;
 
 mod ahead;
 mod driver;
@@ -28,7 +27,10 @@ mod fetch;
 mod fill;
 mod fixed;
 mod grow;
+mod newest;
+mod open;
 mod queue;
+mod resize;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -47,10 +49,6 @@ const SPARE_POLL: Duration = Duration::from_millis(2);
 
 /// While the next segment is not ready, appends are refused when more bytes than this wait.
 pub const STARVED_BYTES_MAX: usize = 8 << 20;
-
-/// A file whose number is so far above the log's last one is not the log's: counted on from there,
-/// numbers would soon come to their end.
-const STRAY_FROM: u64 = 1 << 32;
 
 /// Low bits of `user_data`: the number of the operation.
 const OP_MASK: u64 = (1 << 56) - 1;
@@ -73,6 +71,8 @@ pub struct Wal {
     files: VecDeque<(SegmentId, File)>,
     spares: Spares,
     segment_bytes: u64,
+    /// The segment size that appends have asked for; `None` if the size is fixed.
+    segment_bytes_wanted: Option<u64>,
     grow: grow::Grow,
     /// Why the last attempt to make a segment failed, until one succeeds.
     no_spare: Option<i32>,
@@ -89,6 +89,10 @@ pub struct Wal {
     fetching: Fetching,
     /// The files that the ring knows, if it was asked to.
     fixed: Option<fixed::Fixed>,
+    /// `None` if the disk had no room for the file.
+    newest: Option<newest::Newest>,
+    /// The segments that a scrubber may read, and the last batch that they include.
+    scrubbable: (Arc<DurableSegments>, u64),
     lock: File,
 }
 
@@ -103,91 +107,6 @@ impl fmt::Debug for Wal {
 }
 
 impl Wal {
-    /// Locks the directory, recovers the WAL and prepares the first new segment. Blocks.
-    ///
-    /// # Errors
-    /// [`OpenError`]; acknowledged data is unchanged. A full disk is not an error: the WAL opens
-    /// and appends wait for space.
-    pub fn open(config: WalConfig) -> Result<(Self, Recovered), OpenError> {
-        let access = Access::direct(config.sync);
-        Self::open_for(config, access)
-    }
-
-    /// As [`Wal::open`], for an adapter that writes in this way.
-    pub(crate) fn open_for(
-        config: WalConfig,
-        access: Access,
-    ) -> Result<(Self, Recovered), OpenError> {
-        let workshop = workshop(config.dir.clone(), config.segment_bytes, access);
-        Self::open_with(config, access, workshop)
-    }
-
-    pub(crate) fn open_with(
-        config: WalConfig,
-        access: Access,
-        workshop: Workshop,
-    ) -> Result<(Self, Recovered), OpenError> {
-        config.check()?;
-        let lock = disk::lock(&config.dir)?;
-        let mut folder = Folder::new(&config.dir, access);
-        let (survey, lost) = folder.recover(config.store, config.core, config.on_damage)?;
-        let recovered = Recovered { lost, ..recovered(&survey) };
-        let spares = start_spares(&config, &survey, folder.is_settled(), workshop)
-            .map_err(|error| disk::io_error("start a thread for", &config.dir, error))?;
-        let setup = Setup {
-            store: config.store,
-            core: config.core,
-            epoch: survey.epoch + 1,
-            segment_bytes: config.segment_bytes,
-            space_bytes_max: config.space_bytes_max,
-            batch_bytes_max: config.batch_bytes_max,
-            depth: config.depth,
-            sync: access.sync(),
-            tail_cache_bytes_max: config.tail_cache_bytes_max,
-        };
-        let shared = Shared {
-            log: RefCell::new(Log::new(setup, survey)),
-            segments: RefCell::new(Segments::new(&config.dir)),
-            fetched: RefCell::default(),
-        };
-        let mut wal = Self {
-            shared: Rc::new(shared),
-            tag: config.tag,
-            access,
-            files: VecDeque::new(),
-            spares,
-            grow: grow::Grow::default(),
-            no_spare: None,
-            full: 0,
-            submitted: VecDeque::new(),
-            durable: Durations::default(),
-            now: None,
-            beacon_at: None,
-            poisoned: None,
-            relocations: Vec::new(),
-            fetching: Fetching::new(&config.dir),
-            fixed: None,
-            segment_bytes: config.segment_bytes,
-            lock,
-        };
-        wal.spares.order(Instant::now());
-        match wal.spares.wait() {
-            Some(Ok(spare)) => wal.take_spare(spare),
-            Some(Err(error)) if is_full(&error) => wal.lacks_spare(&error),
-            Some(Err(error)) if error.raw_os_error() == Some(libc::EINVAL) => {
-                return Err(OpenError::NoDirectIo { dir: config.dir });
-            }
-            Some(Err(error)) => {
-                return Err(disk::io_error("create a segment in", &config.dir, error));
-            }
-            None => {
-                let error = io::Error::other("the segment preallocation thread has stopped");
-                return Err(disk::io_error("create a segment in", &config.dir, error));
-            }
-        }
-        Ok((wal, recovered))
-    }
-
     /// Copies a group's entries and optional hard state into one atomic append. It is durable once
     /// [`Wal::durable`] reaches the returned mark.
     ///
@@ -209,6 +128,7 @@ impl Wal {
         } else {
             log.append(group, hard_state, entries)
         };
+        drop(log);
         let os_error = self.no_spare.unwrap_or(libc::EAGAIN);
         match appended {
             Err(AppendError::StorageFull { pending })
@@ -216,7 +136,7 @@ impl Wal {
             {
                 Err(AppendError::NoSegment { pending, os_error })
             }
-            other => other,
+            other => self.grow_for(other),
         }
     }
 
@@ -233,7 +153,8 @@ impl Wal {
         hard_state: Option<HardState>,
         entries: &[Entry],
     ) -> Result<Mark, AppendError> {
-        self.shared.log.borrow_mut().restart(group, snapshot, hard_state, entries)
+        let appended = self.shared.log.borrow_mut().restart(group, snapshot, hard_state, entries);
+        self.grow_for(appended)
     }
 
     /// Discards a group's entries up to and including `up_to`. The first index advances once the
@@ -269,7 +190,8 @@ impl Wal {
     pub fn submit(&mut self, now: Instant, sq: &mut SubmissionQueue<'_>) -> usize {
         match self.access {
             Access::Direct | Access::Flushed => {
-                self.start(now, sq) + self.start_reads(sq) + self.start_update(sq)
+                let writes = self.start_newest(sq) + self.start(now, sq);
+                writes + self.start_reads(sq) + self.start_update(sq)
             }
             Access::Buffered => 0,
         }
@@ -293,7 +215,11 @@ impl Wal {
             log.writer_mut().beacon();
             self.beacon_at = None;
         }
+        if log.writer().is_idle() && !log.writer().wants_beacon() {
+            self.share_with_scrubber(&log, log.writer().tail());
+        }
         while queue.has_room() {
+            let tail = log.writer().tail();
             let Some(op) = log.next_op() else { break };
             if op.offset > 0 {
                 self.submitted.push_back((Mark(log.writer().tail().batch_seq), now));
@@ -301,6 +227,7 @@ impl Wal {
                 // The old segment is complete and durable: nothing writes to it again.
                 self.files.retain(|(segment, _)| *segment >= op.segment);
                 self.files_changed();
+                self.share_with_scrubber(&log, tail);
             }
             let taken = self.write(&log, &op).is_some_and(|write| queue.push(&write));
             if !taken {
@@ -313,6 +240,16 @@ impl Wal {
         pushed += usize::from(self.flush(&mut log, queue));
         self.poisoned = log.writer().poisoned().copied();
         pushed
+    }
+
+    /// Lets a scrubber read up to `tail` if that is durable. This takes a lock, so it is called
+    /// only at a segment switch and on an idle WAL.
+    fn share_with_scrubber(&mut self, log: &Log, tail: Tail) {
+        let (segments, shared) = &mut self.scrubbable;
+        if *shared < tail.batch_seq && Mark(tail.batch_seq) <= log.writer().durable() {
+            *shared = tail.batch_seq;
+            segments.extend(tail.to_live());
+        }
     }
 
     fn note_durable(&mut self, durable: Mark, now: Instant) {
@@ -372,6 +309,7 @@ impl Wal {
             // Nothing may look at the file under its old name any more.
             self.shared.segments.borrow_mut().forget(freed.slot);
             self.fetching.forget(freed.segment);
+            self.scrubbable.0.remove(freed.segment);
             self.files.retain(|(segment, _)| *segment != freed.segment);
             if freed.reusable {
                 let room = disk::free_bytes(&self.lock).unwrap_or(0) / self.segment_bytes;
@@ -393,6 +331,8 @@ impl Wal {
             for _ in have..target {
                 self.spares.order(now);
             }
+            drop(log);
+            self.order_larger(now);
         }
     }
 
@@ -407,6 +347,10 @@ impl Wal {
         let created = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |age| age.as_nanos() as u64);
         let mut log = self.shared.log.borrow_mut();
         log.set_full(false);
+        if spare.bytes > self.segment_bytes {
+            self.segment_bytes = spare.bytes;
+            log.grow(spare.bytes);
+        }
         if spare.recycled {
             log.offer_recycled(spare.id, spare.salt, created);
         } else {
@@ -424,8 +368,14 @@ impl Wal {
         {
             return;
         }
-        let mut log = self.shared.log.borrow_mut();
-        log.complete(Completion { id: OpId(user_data & OP_MASK), result });
+        if !self.complete_newest(user_data, result) {
+            let id = OpId(user_data & OP_MASK);
+            self.shared.log.borrow_mut().complete(Completion { id, result });
+        }
+        if self.access == Access::Buffered {
+            self.write_newest();
+        }
+        let log = self.shared.log.borrow();
         self.poisoned = log.writer().poisoned().copied();
         if log.writer().wants_beacon() {
             self.beacon_at = self.now.map(|now| now + BEACON_AFTER);
@@ -438,6 +388,7 @@ impl Drop for Wal {
         if let Some(fixed) = self.fixed.take_if(|fixed| fixed.is_changing()) {
             std::mem::forget(fixed);
         }
+        std::mem::forget(self.newest.take_if(|newest| newest.is_writing()));
         let mut log = self.shared.log.borrow_mut();
         if log.writer().in_flight() > 0 {
             log.writer_mut().leak();
@@ -449,44 +400,4 @@ impl Drop for Wal {
 
 fn is_full(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
-}
-
-fn recovered(survey: &Survey) -> Recovered {
-    let group = |(id, log): (GroupId, &crate::index::GroupLog)| {
-        let (hard_state, first_index) = (log.hard_state(), log.first());
-        (id, RecoveredGroup { hard_state, first_index, last: log.last_id() })
-    };
-    Recovered {
-        groups: survey.index.groups().map(group).collect(),
-        bytes: survey.bytes,
-        batches: survey.batches,
-        segments: survey.segments.len() as u64,
-        torn_tail: survey.torn_tail,
-        lost: Vec::new(),
-    }
-}
-
-/// Files that were made and never used serve first; what else is no part of the log is removed. So
-/// are all of them when an earlier process may still write to them.
-fn start_spares(
-    config: &WalConfig,
-    survey: &Survey,
-    settled: bool,
-    workshop: Workshop,
-) -> io::Result<Spares> {
-    let (mut adopt, mut remove) = (VecDeque::new(), Vec::new());
-    let mut last = survey.tail.segment;
-    for leftover in &survey.leftovers {
-        let beyond = leftover.segment.0.saturating_sub(survey.tail.segment.0);
-        let ours = beyond < STRAY_FROM;
-        if ours && settled && leftover.clean && leftover.bytes == config.segment_bytes {
-            adopt.push_back(leftover.segment);
-        } else {
-            remove.push(leftover.segment);
-        }
-        if ours {
-            last = last.max(leftover.segment);
-        }
-    }
-    Spares::start(workshop, remove, adopt, SegmentId(last.0 + 1))
 }
