@@ -83,7 +83,8 @@ pub use adapter::{EngineAdapter, EngineMachine};
 pub use config::{ClientTlsEntry, Config, ConfigError, NodeEntry, TlsEntry};
 pub use net::{Tls, TlsError};
 pub use node::{
-    BootstrapError, BootstrapError as FoundError, ChangeError, ChangeRefusal, NodeConfig,
+    BootstrapError, BootstrapError as FoundError, ChangeError, ChangeRefusal, Condition, NodeConfig,
+    NodeHealth, NodeOptions, OnLogDamage,
     NodeStatus, RaftNode, ReadError, RestoreError, SalvageError, Salvaged, SnapshotFile,
     StartError, StateMachine, TransferError, WriteError, bootstrap_from_snapshot, found, salvage,
 };

@@ -81,6 +81,11 @@ impl NodeConfig {
         self.members.get(&self.node).copied().ok_or(unknown)
     }
 
+    /// Returns the size of the largest entry that fits in a WAL segment beside its headers.
+    pub(crate) const fn entry_capacity(&self) -> usize {
+        (self.segment_bytes as usize).saturating_sub(16 << 10)
+    }
+
     pub(crate) fn request_ticks(&self) -> u64 {
         (self.request_timeout.as_nanos() / self.tick.as_nanos().max(1)) as u64
     }

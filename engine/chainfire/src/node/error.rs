@@ -16,7 +16,8 @@ pub enum WriteError {
     /// This node's queue of pending proposals (64 MiB) is full. Not applied.
     #[error("too many pending proposals; the command was not applied, retry later")]
     Overloaded,
-    /// The command exceeds [`crate::NodeConfig::command_bytes_max`]. Not applied.
+    /// The command exceeds [`crate::NodeConfig::command_bytes_max`], or does not fit in a WAL
+    /// segment of some member. Not applied.
     #[error("the command exceeds the entry size limit and was not applied")]
     TooLarge,
     /// The node stopped before a leader accepted the command. Not applied.
@@ -72,9 +73,10 @@ pub enum ChangeRefusal {
     /// The node to promote is not a member.
     #[error("the node is not a member; add it as a learner first")]
     NotAMember = 2,
-    /// The learner is not replicating or has less than 90% of the log, so it would delay commits as
-    /// a voter.
-    #[error("the learner has not caught up yet; try again later")]
+    /// A member that the change depends on is unreachable or has not caught up. Either the learner
+    /// to promote has less than 90% of the log, or the healthy voters that remain after the change
+    /// would not be a quorum.
+    #[error("a member that the change depends on is unreachable or has not caught up; retry later")]
     Behind = 3,
     /// The change would leave no voter.
     #[error("the last voter cannot be removed")]
@@ -177,6 +179,15 @@ pub enum StartError {
         /// The first index in the log, or 0 if unknown.
         first: raft_core::Index,
         /// The snapshot directory.
+        path: PathBuf,
+    },
+    /// The node has run before, but its WAL directory is missing or empty.
+    #[error(
+        "the WAL in {path} is missing, so acknowledged data may be lost; restore the files, or \
+         restart with an empty data directory to catch up from the other members"
+    )]
+    MissingWal {
+        /// The WAL directory.
         path: PathBuf,
     },
     /// The node's thread or runtime could not be started.

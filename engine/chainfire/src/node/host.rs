@@ -3,45 +3,51 @@
 //! Each iteration drains the inputs, issues one WAL write and sends one batch per peer. While a
 //! write is in flight, the next iteration collects the following batch.
 
+mod greeting;
+mod health;
+mod query;
 mod removal;
 mod snapshot;
 mod transfer;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use net::Bulk;
-use raft_core::{
-    BootError, ConfState, Config, Index, Message, NodeId, RaftCore, SnapshotMeta, SnapshotStatus,
-    StorageError, Tick,
-};
+use bytes::Bytes;
+use raft_core::{ConfState, Index, LogId, Message, NodeId, SnapshotStatus, Tick};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep_until;
 use wal::uring::DriverError;
-use wal::{SnapshotTable, WalConfig, WalStorage};
+use wal::{SnapshotTable, WalStorage};
 
 use super::config::NodeConfig;
 use super::error::{StartError, TransferError};
+use super::health::NodeHealth;
 use super::identity::{self, Identity};
-use super::joining::JoiningNode;
+use super::incarnations::Incarnations;
 use super::log::Log;
+use super::options::NodeOptions;
 use super::pending_proposals::Responder;
 use super::pending_reads::ReadFn;
+use super::recovery::{Recovered, recover};
 use super::replica::{Batch, Replica, ReplicaIo, fail_stopped};
 use super::rpc::{Proposal, Rpc};
 use super::snapshots::{
-    SNAPSHOT_POLL_INTERVAL, SnapshotDir, SnapshotEvent, SnapshotFile, SnapshotJob,
-    SnapshotSchedule, Snapshots,
+    SNAPSHOT_POLL_INTERVAL, SnapshotEvent, SnapshotFile, SnapshotJob, SnapshotSchedule, Snapshots,
 };
 use super::state_machine::StateMachine;
 use super::status::{NodeStatus, StatusPublisher};
 use super::transport::{Inbound, Transport};
+use health::HealthMonitor;
+pub(crate) use query::AnswerFn;
+use query::Queries;
 
 /// Maximum inputs taken from each channel per iteration.
 const INPUTS_MAX: usize = 1024;
-/// Interval between peer address refreshes and removal checks.
+/// Interval between peer address refreshes, and removal and health checks.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request from a `RaftNode` handle.
@@ -52,6 +58,8 @@ pub(crate) enum Request<M: StateMachine> {
     Transfer(NodeId, oneshot::Sender<Result<(), TransferError>>),
     Snapshot(oneshot::Sender<Option<SnapshotFile>>),
     SetPeerAddress(NodeId, SocketAddr),
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only the server queries"))]
+    Query(NodeId, Bytes, oneshot::Sender<Bytes>),
     Stop,
 }
 
@@ -60,8 +68,6 @@ struct HostIo<M> {
     log: Log,
     transport: Transport,
     snapshots: Snapshots<M>,
-    /// Present until this node has caught up with its group.
-    joining: Option<JoiningNode>,
 }
 
 impl<M: StateMachine> ReplicaIo for HostIo<M> {
@@ -71,7 +77,6 @@ impl<M: StateMachine> ReplicaIo for HostIo<M> {
 
     fn send(&mut self, to: NodeId, message: Message) {
         match message {
-            message if self.joining.as_ref().is_some_and(|n| n.blocks(&message)) => {}
             Message::InstallSnapshot(message) => self.snapshots.send(to, message),
             message => self.transport.send(to, &message),
         }
@@ -89,6 +94,11 @@ impl<M: StateMachine> ReplicaIo for HostIo<M> {
 pub(crate) struct Host<M: StateMachine> {
     config: NodeConfig,
     identity: Identity,
+    incarnations: Incarnations,
+    /// Peers whose greeting has arrived since startup.
+    greeted: BTreeSet<NodeId>,
+    health: HealthMonitor,
+    queries: Queries<M>,
     replica: Replica<WalStorage, M>,
     io: HostIo<M>,
     newest: SnapshotTable,
@@ -101,6 +111,8 @@ pub(crate) struct Host<M: StateMachine> {
     refresh_at: Instant,
     snapshot_schedule: SnapshotSchedule,
     snapshot_job: Option<SnapshotJob>,
+    /// A snapshot that was found unreadable, and must be replaced if it is the newest.
+    unreadable_snapshot: Option<LogId>,
     /// Callers waiting for the snapshot in progress.
     snapshot_waiters: Vec<oneshot::Sender<Option<SnapshotFile>>>,
     /// Callers that arrived after it began. They need a new snapshot, which includes everything
@@ -121,67 +133,54 @@ impl<M: StateMachine> Host<M> {
     /// Binds the peer port and recovers from disk. Blocks; call it in the node's own runtime.
     pub(crate) async fn open(
         config: NodeConfig,
+        options: NodeOptions,
         make: Factory<M>,
+        answer: AnswerFn<M>,
         requests: mpsc::Receiver<Request<M>>,
-    ) -> Result<(Self, watch::Receiver<NodeStatus>), StartError> {
+    ) -> Result<(Self, watch::Receiver<NodeStatus>, watch::Receiver<NodeHealth>), StartError> {
         // Validate before writing: the first start binds the directory to this node permanently.
-        let (address, core_config) = (config.address()?, config.core()?);
+        let (address, _) = (config.address()?, config.core()?);
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|error| StartError::Bind { address, error })?;
-        let identity = identity::open(&config.data, config.cluster_id, config.node)?;
-        let failed = |error| StartError::Folder { path: config.data.clone(), error };
-        let wal = WalConfig {
-            store: identity.store,
-            segment_bytes: config.segment_bytes,
-            ..WalConfig::new(config.data.join("wal"))
-        };
-        let (mut log, _) = Log::open(wal, config.group)?;
-        let dir = SnapshotDir::open(config.data.join("snapshots"), config.group).map_err(failed)?;
-        let found = dir.newest(&*make).map_err(failed)?;
-        let (meta, machine) = found.unwrap_or_else(|| (SnapshotMeta::default(), make()));
-        let newest = SnapshotTable::default();
-        newest.insert(config.group, meta.clone());
-        let members =
-            if config.join { Vec::new() } else { config.members.keys().copied().collect() };
-        let conf = ConfState::of_voters(members);
-        let storage =
-            WalStorage::new(log.wal().reader(), config.group, conf, &newest).nonblocking();
-        let core = RaftCore::new(Config { seed: identity.incarnation, ..core_config }, storage);
-        let core = core.map_err(|error| match error {
-            BootError::SnapshotGap { first, .. } => {
-                StartError::NoSnapshot { first, path: dir.path().to_owned() }
-            }
-            BootError::Storage(StorageError::Compacted) => {
-                StartError::NoSnapshot { first: Index(0), path: dir.path().to_owned() }
-            }
-            error => StartError::Group(error),
-        })?;
+        let mut identity = identity::open(&config.data, config.cluster_id, config.node)?;
+        let mut incarnations = Incarnations::read(&config.data);
+        let Recovered { log, snapshot_dir, newest, core, machine } =
+            recover(&config, options.on_log_damage, &mut identity, &incarnations, &*make)?;
+        let started = incarnations.update(&config.data, |f| f.record_start(identity.incarnation));
+        started.map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
         let (transport, inbound) =
             Transport::open(&identity, config.group, config.tls.clone(), listener);
         for (member, address) in &config.members {
             transport.set_peer_address(*member, *address);
         }
-        let (snapshots, snapshot_events) = Snapshots::new(dir, make);
+        let (snapshots, snapshot_events) = Snapshots::new(snapshot_dir, make);
         let mut replica = Replica::new(core, machine);
-        if replica.core().conf().voters == [config.node] {
-            // A sole voter need not wait for an election timeout.
-            replica.campaign();
-        }
-        let joining = identity.new.then(JoiningNode::default);
-        if joining.is_some() {
+        if identity.log_lost {
+            replica.start_with_lost_log();
+        } else if identity.new {
+            replica.mark_new();
             tracing::info!(
                 "new data directory; this node must catch up before it votes in an existing group"
             );
         }
+        if replica.core().conf().voters == [config.node] {
+            // A sole voter need not wait for an election timeout.
+            replica.campaign();
+        }
+        let (health, watched_health) = HealthMonitor::new();
         let (status, watched) = watch::channel(NodeStatus::of(&replica, ConfState::default(), 0));
         let mut snapshot_schedule = SnapshotSchedule::default();
-        snapshot_schedule.taken(meta.last.index);
+        snapshot_schedule.taken(newest.get(config.group).last.index);
         let now = Instant::now();
         let host = Self {
             config,
             replica,
-            io: HostIo { log, transport, snapshots, joining },
+            io: HostIo { log, transport, snapshots },
+            queries: Queries::new(answer, identity.incarnation),
             identity,
+            incarnations,
+            greeted: BTreeSet::new(),
+            health,
             newest,
             requests,
             inbound,
@@ -193,13 +192,14 @@ impl<M: StateMachine> Host<M> {
             refresh_at: now,
             snapshot_schedule,
             snapshot_job: None,
+            unreadable_snapshot: None,
             snapshot_waiters: Vec::new(),
             next_snapshot_waiters: Vec::new(),
             stop_deadline: None,
             leaderless_checks: 0,
             is_removed: false,
         };
-        Ok((host, watched))
+        Ok((host, watched, watched_health))
     }
 
     /// Runs until the node is stopped or removed, or its WAL fails.
@@ -264,7 +264,6 @@ impl<M: StateMachine> Host<M> {
             self.replica.fetched();
             self.replica.poll(&mut self.io);
         }
-        self.io.transport.flush();
         self.advance_snapshot();
         self.check_caught_up();
         self.publish();
@@ -272,7 +271,12 @@ impl<M: StateMachine> Host<M> {
             self.refresh_at = Instant::now() + REFRESH_INTERVAL;
             self.refresh_addresses();
             self.check_removal();
+            self.check_health();
+            self.record_redundancy();
+            self.replace_unreadable_snapshot();
         }
+        self.update_health();
+        self.io.transport.flush();
         Ok(())
     }
 
@@ -308,21 +312,18 @@ impl<M: StateMachine> Host<M> {
                 self.replica.unreachable(peer);
                 self.io.snapshots.cancel_transfers(peer);
                 self.replica.snapshot_status(peer, SnapshotStatus::Failed);
+                self.queries.cancel(peer);
+                self.health.forget(peer);
+                self.greet(peer);
             }
         }
     }
 
     fn handle_message(&mut self, from: NodeId, message: Message) {
-        if let Some(joining) = &self.io.joining {
-            let last = self.replica.core().status().last.index;
-            if joining.blocks(&message) {
-                return;
-            }
-            if let Some(step_down_reply) = joining.step_down_reply(&message, last) {
-                return self.io.transport.send(from, &step_down_reply);
-            }
+        if !self.awaits_greeting(from, &message) && self.can_store(&message) {
+            self.replica.handle_message(from, message);
+            self.observe_leader(from);
         }
-        self.replica.handle_message(from, message);
     }
 
     fn handle_request(&mut self, request: Request<M>) {
@@ -348,6 +349,7 @@ impl<M: StateMachine> Host<M> {
             Request::SetPeerAddress(node, address) => {
                 self.io.transport.set_peer_address(node, address)
             }
+            Request::Query(to, data, reply_tx) => self.query(to, data, reply_tx),
             Request::Stop if self.stop_deadline.is_some() => {}
             Request::Stop => {
                 self.stop_deadline = Some(Tick(self.now().0 + self.config.election_timeout_ticks));
@@ -356,70 +358,9 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    fn handle_snapshot_event(&mut self, event: SnapshotEvent<M>) {
-        match event {
-            SnapshotEvent::Written(taken) => {
-                self.snapshot_schedule.ended(self.snapshot_job.take().filter(|_| taken.is_ok()));
-                let file = taken.as_ref().ok().map(|meta| self.io.snapshots.file(meta.last));
-                self.notify_snapshot_waiters(file.as_ref());
-                match taken {
-                    Ok(meta) => self.compact(meta),
-                    Err(error) => {
-                        tracing::error!(%error, "failed to write snapshot");
-                        self.replica.machine().end_snapshot();
-                    }
-                }
-                self.snapshot_waiters = std::mem::take(&mut self.next_snapshot_waiters);
-                if !self.snapshot_waiters.is_empty() {
-                    self.begin_snapshot();
-                }
-            }
-            SnapshotEvent::Bulk(to, bulk) => {
-                // Without a connection no reply will arrive, so stop the sender thread.
-                if matches!(bulk, Bulk::Piece(_)) && !self.io.transport.is_up(to) {
-                    self.io.snapshots.cancel_transfers(to);
-                }
-                self.io.transport.send_bulk(to, &bulk);
-            }
-            SnapshotEvent::Sending { to, alive } => {
-                let status = if alive { SnapshotStatus::Moving } else { SnapshotStatus::Failed };
-                self.replica.snapshot_status(to, status);
-            }
-            SnapshotEvent::Received { from, message, machine } => {
-                let meta = SnapshotMeta::clone(&message.snapshot);
-                if meta.last.index > self.newest.get(self.config.group).last.index {
-                    self.snapshot_schedule.taken(meta.last.index);
-                    self.newest.insert(self.config.group, meta);
-                }
-                // The state machine being snapshotted may be replaced.
-                if let Some(snapshot_job) = &mut self.snapshot_job {
-                    snapshot_job.abort();
-                }
-                self.replica.install(from, message, machine);
-            }
-        }
-    }
-
-    /// Lifts the voting restriction once a joining node has caught up.
-    fn check_caught_up(&mut self) {
-        let Some(joining) = &mut self.io.joining else { return };
-        joining.observe_vote(&self.replica.core().status().hard);
-        let deadline = Tick(self.replica.core().now().0 + self.config.request_ticks());
-        if !joining.is_caught_up(|read| self.replica.read(read, deadline)) {
-            return;
-        }
-        match identity::mark_caught_up(&self.config.data, &self.identity) {
-            Ok(()) => self.io.joining = None,
-            Err(error) => {
-                tracing::error!(%error, "failed to update the identity file, will retry");
-                joining.retry_later();
-            }
-        }
-    }
-
     /// Publishes the status, waking watchers only if it changed.
     fn publish(&mut self) {
-        let core = self.replica.core();
+        let (core, leader) = (self.replica.core(), self.live_leader());
         let (conf_index, conf) = (core.conf_index(), core.conf());
         let changed = std::mem::replace(&mut self.conf_index, conf_index) != conf_index;
         let members = changed.then(|| conf.clone());
@@ -429,7 +370,7 @@ impl<M: StateMachine> Host<M> {
         self.status.0.send_if_modified(|status| {
             let members = members.unwrap_or_else(|| std::mem::take(&mut status.members));
             let version = self.io.transport.command_version(&members);
-            let new = NodeStatus::of(&self.replica, members, version);
+            let new = NodeStatus { leader, ..NodeStatus::of(&self.replica, members, version) };
             let same = (
                 new.role,
                 new.term,
@@ -478,6 +419,7 @@ fn reject_request<M: StateMachine>(request: Request<M>) {
         | Request::Transfer(..)
         | Request::Snapshot(_)
         | Request::SetPeerAddress(..)
+        | Request::Query(..)
         | Request::Stop => {}
     }
 }

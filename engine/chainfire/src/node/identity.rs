@@ -25,6 +25,8 @@ pub(crate) struct Identity {
     /// The node has not yet caught up. It may have lost its disk, and with it entries and votes
     /// that its peers rely on.
     pub(crate) new: bool,
+    /// In addition, the group is known to have a history, so the node votes in no election.
+    pub(crate) log_lost: bool,
 }
 
 impl Identity {
@@ -37,15 +39,17 @@ impl Identity {
             store: u128::from_str_radix(value("store")?, 16).ok()?,
             incarnation: value("incarnation")?.parse().ok()?,
             new: value("new").is_some(),
+            log_lost: value("log_lost").is_some(),
         })
     }
 
     fn format(&self) -> String {
-        let Self { cluster, node, store, incarnation, new } = self;
+        let Self { cluster, node, store, incarnation, new, log_lost } = self;
         let new = if *new { "new yes\n" } else { "" };
+        let log_lost = if *log_lost { "log_lost yes\n" } else { "" };
         format!(
             "cluster {cluster:032x}\nnode {node}\nstore {store:032x}\n\
-             incarnation {incarnation}\n{new}"
+             incarnation {incarnation}\n{new}{log_lost}"
         )
     }
 
@@ -82,7 +86,7 @@ pub(crate) fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity,
     let failed = |error| StartError::Folder { path: data.to_owned(), error };
     fs::create_dir_all(data).map_err(failed)?;
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
-    let mut identity = Identity { cluster, node, store: 0, incarnation: clock, new: false };
+    let mut identity = Identity { cluster, node, incarnation: clock, ..Identity::default() };
     match fs::read_to_string(data.join(FILE)) {
         Ok(text) => {
             let found = Identity::parse(&text);
@@ -92,30 +96,39 @@ pub(crate) fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity,
                 let (path, expected) = (data.to_owned(), identity.describe());
                 return Err(StartError::Foreign { path, found, expected });
             };
-            (identity.store, identity.new) = (before.store, before.new);
-            identity.incarnation = clock.max(before.incarnation + 1);
+            identity = Identity { incarnation: clock.max(before.incarnation + 1), ..before };
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             (identity.store, identity.new) = (random().map_err(failed)?, true);
         }
         Err(error) => return Err(failed(error)),
     }
-    write_atomically(data, &identity.format()).map_err(failed)?;
+    write(data, &identity).map_err(failed)?;
     Ok(identity)
 }
 
 /// Durably records that the node has caught up.
 pub(crate) fn mark_caught_up(data: &Path, identity: &Identity) -> io::Result<()> {
-    write_atomically(data, &Identity { new: false, ..*identity }.format())
+    write(data, &Identity { new: false, log_lost: false, ..*identity })
 }
 
-/// Replaces the file so that a crash leaves either the old one or the new one.
-fn write_atomically(dir: &Path, text: &str) -> io::Result<()> {
-    let temp_path = dir.join("NODE.new");
+/// Durably records that the node must not vote until it has caught up.
+pub(crate) fn mark_log_lost(data: &Path, identity: &mut Identity) -> io::Result<()> {
+    let marked = Identity { new: true, log_lost: true, ..*identity };
+    write(data, &marked).map(|()| *identity = marked)
+}
+
+pub(crate) fn write(data: &Path, identity: &Identity) -> io::Result<()> {
+    write_atomically(data, FILE, &identity.format())
+}
+
+/// Replaces a file so that a crash leaves either the old one or the new one.
+pub(crate) fn write_atomically(dir: &Path, name: &str, text: &str) -> io::Result<()> {
+    let temp_path = dir.join(name).with_extension("new");
     let mut file = File::create(&temp_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&temp_path, dir.join(FILE))?;
+    fs::rename(&temp_path, dir.join(name))?;
     File::open(dir)?.sync_all()
 }
 

@@ -5,6 +5,7 @@ use raft_core::{ConfChange, ConfChangeError, ConfState, ConfStep, LogId, NodeId}
 use raft_core::{PeerState, ProposeError, ReadId, Role, Storage};
 
 use super::error::ChangeRefusal;
+use super::quorum_check::QuorumCheck;
 use super::replica::{ReadOrigin, Replica, ReplicaIo};
 use super::rpc::{Proposal, Rejection, Rpc};
 use super::state_machine::StateMachine;
@@ -13,6 +14,9 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     /// Appends a proposal to the leader's log.
     pub(super) fn append(&mut self, proposal: &Proposal) -> Result<LogId, Rejection> {
         match proposal {
+            Proposal::Command(command) if !self.fits_every_wal(command.len()) => {
+                Err(Rejection::TooLarge)
+            }
             Proposal::Command(command) => {
                 self.core.handle_proposal(command.clone()).map_err(|error| match error {
                     ProposeError::TooLarge => Rejection::TooLarge,
@@ -22,6 +26,9 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             Proposal::Change(step) => {
                 if let Some(refusal) = self.check_promotion(*step) {
                     return Err(Rejection::Change(refusal));
+                }
+                if self.core.role() == Role::Leader {
+                    QuorumCheck::decide(&mut self.quorum_check, &self.core, *step)?;
                 }
                 let change = ConfChange::new([*step]);
                 self.core.handle_conf_change(&change).map_err(|error| match error {
@@ -34,6 +41,16 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
                 })
             }
         }
+    }
+
+    /// Records the size of the largest entry that fits in a WAL segment of `peer`.
+    pub(super) fn set_entry_capacity(&mut self, peer: NodeId, bytes: usize) {
+        self.entry_capacities.insert(peer, bytes);
+    }
+
+    fn fits_every_wal(&self, bytes: usize) -> bool {
+        let mut peers = self.entry_capacities.iter();
+        peers.all(|(peer, capacity)| bytes <= *capacity || !self.core.conf().contains(*peer))
     }
 
     /// Rejects promotion of a non-member or a lagging learner, which the core would allow.

@@ -46,6 +46,8 @@ pub(crate) struct Log {
     waiting: VecDeque<Append>,
     /// When to retry them.
     retry_at: Option<Instant>,
+    /// The last append was rejected for lack of disk space.
+    is_full: bool,
     /// Receipts of accepted batches, with the WAL position at which each is durable.
     in_flight: VecDeque<(Mark, Receipt)>,
 }
@@ -77,7 +79,15 @@ impl Log {
             Err(error) => return Err(error),
         };
         let (waiting, in_flight) = (VecDeque::new(), VecDeque::new());
-        let log = Self { disk, group, append_bytes_max, waiting, retry_at: None, in_flight };
+        let log = Self {
+            disk,
+            group,
+            append_bytes_max,
+            waiting,
+            retry_at: None,
+            is_full: false,
+            in_flight,
+        };
         Ok((log, recovered))
     }
 
@@ -136,7 +146,8 @@ impl Log {
         if self.retry_at.is_some_and(|at| now < at) {
             return Ok(());
         }
-        let was_full = self.retry_at.take().is_some();
+        self.retry_at = None;
+        let was_full = std::mem::take(&mut self.is_full);
         while let Some(append) = self.waiting.front() {
             let (group, hard, entries) = (self.group, append.hard_state, &append.entries);
             let wal = match &mut self.disk {
@@ -154,7 +165,10 @@ impl Log {
                 }
                 Err(AppendError::Poisoned(error)) => return Err(error.into()),
                 Err(error @ (AppendError::StorageFull { .. } | AppendError::NoSegment { .. })) => {
-                    if !was_full {
+                    // `EAGAIN` means that the next segment is still being created.
+                    self.is_full = !matches!(error, AppendError::NoSegment { os_error, .. }
+                        if io::Error::from_raw_os_error(os_error).kind() == io::ErrorKind::WouldBlock);
+                    if self.is_full && !was_full {
                         tracing::warn!(%error, "WAL has no space; writes wait until it does");
                     }
                     self.retry_at = Some(now + RETRY_INTERVAL);
@@ -167,6 +181,11 @@ impl Log {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether writes are waiting for disk space.
+    pub(crate) const fn is_full(&self) -> bool {
+        self.is_full
     }
 
     /// Starts loading entries into memory.

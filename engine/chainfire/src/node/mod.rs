@@ -3,13 +3,18 @@
 mod bootstrap;
 mod config;
 mod error;
+mod health;
 mod host;
 mod identity;
+mod incarnations;
 mod joining;
 mod leader;
 mod log;
+mod options;
 mod pending_proposals;
 mod pending_reads;
+mod quorum_check;
+mod recovery;
 mod replica;
 mod rpc;
 mod salvage;
@@ -35,9 +40,11 @@ use tokio::task::LocalSet;
 pub use bootstrap::{BootstrapError, bootstrap_from_snapshot, found};
 pub use config::NodeConfig;
 pub use error::{ChangeError, ChangeRefusal, ReadError, StartError, TransferError, WriteError};
-use host::{Host, Request};
+pub use health::{Condition, NodeHealth};
+use host::{AnswerFn, Host, Request};
 #[cfg(feature = "server")]
 pub(crate) use identity::check_data_directory;
+pub use options::{NodeOptions, OnLogDamage};
 use pending_proposals::Responder;
 use rpc::Proposal;
 pub use salvage::{SalvageError, Salvaged, salvage};
@@ -59,6 +66,7 @@ const REQUESTS_MAX: usize = 4096;
 pub struct RaftNode<M: StateMachine> {
     requests: mpsc::Sender<Request<M>>,
     status: watch::Receiver<NodeStatus>,
+    health: watch::Receiver<NodeHealth>,
     /// Closes once the node's thread has released its resources.
     exited: watch::Receiver<()>,
 }
@@ -68,6 +76,7 @@ impl<M: StateMachine> Clone for RaftNode<M> {
         Self {
             requests: self.requests.clone(),
             status: self.status.clone(),
+            health: self.health.clone(),
             exited: self.exited.clone(),
         }
     }
@@ -91,6 +100,28 @@ impl<M: StateMachine> RaftNode<M> {
         config: NodeConfig,
         make: impl Fn() -> M + Send + Sync + 'static,
     ) -> Result<Self, StartError> {
+        Self::start_with(config, NodeOptions::default(), make).await
+    }
+
+    /// Like [`RaftNode::start`], with further settings.
+    ///
+    /// # Errors
+    /// [`StartError`] if the node could not start. No durable data was deleted.
+    pub async fn start_with(
+        config: NodeConfig,
+        options: NodeOptions,
+        make: impl Fn() -> M + Send + Sync + 'static,
+    ) -> Result<Self, StartError> {
+        Self::start_answering(config, options, make, |_, _| Vec::new()).await
+    }
+
+    /// Like [`RaftNode::start_with`], with a function that answers the queries of peers.
+    pub(crate) async fn start_answering(
+        config: NodeConfig,
+        options: NodeOptions,
+        make: impl Fn() -> M + Send + Sync + 'static,
+        answer: AnswerFn<M>,
+    ) -> Result<Self, StartError> {
         let (requests, taken) = mpsc::channel(REQUESTS_MAX);
         let (reply_tx, started) = oneshot::channel();
         let (alive, exited) = watch::channel(());
@@ -102,10 +133,10 @@ impl<M: StateMachine> RaftNode<M> {
                 Err(error) => return drop(reply_tx.send(Err(StartError::Thread(error)))),
             };
             LocalSet::new().block_on(&runtime, async move {
-                match Host::open(config, Arc::new(make), taken).await {
-                    Ok((host, status)) => {
+                match Host::open(config, options, Arc::new(make), answer, taken).await {
+                    Ok((host, status, health)) => {
                         // If the caller is gone, so are all handles, and `run` returns at once.
-                        let _ = reply_tx.send(Ok(status));
+                        let _ = reply_tx.send(Ok((status, health)));
                         host.run().await;
                     }
                     Err(error) => drop(reply_tx.send(Err(error))),
@@ -117,8 +148,8 @@ impl<M: StateMachine> RaftNode<M> {
         };
         thread::Builder::new().name(name).spawn(run).map_err(StartError::Thread)?;
         let gone = || StartError::Thread(std::io::Error::other("it exited during startup"));
-        let status = started.await.map_err(|_| gone())??;
-        Ok(Self { requests, status, exited })
+        let (status, health) = started.await.map_err(|_| gone())??;
+        Ok(Self { requests, status, health, exited })
     }
 
     /// Replicates a command and returns the state machine's reply, once the command is durable on a
@@ -184,6 +215,32 @@ impl<M: StateMachine> RaftNode<M> {
         self.status.borrow().clone()
     }
 
+    /// Returns the condition of this node and of each voter, which is a few seconds old at most.
+    /// It names the cause when requests time out, such as a lost quorum or a full disk.
+    #[must_use]
+    pub fn health(&self) -> NodeHealth {
+        self.inspect_health(NodeHealth::clone)
+    }
+
+    /// Calls `inspect` with the health, without copying it.
+    pub(crate) fn inspect_health<R>(&self, inspect: impl FnOnce(&NodeHealth) -> R) -> R {
+        if self.status.borrow().stopped {
+            let condition = Condition::Unreachable;
+            let voters = self.health.borrow().voters.keys().map(|id| (*id, condition)).collect();
+            return inspect(&NodeHealth { condition, voters });
+        }
+        inspect(&self.health.borrow())
+    }
+
+    /// Sends `data` to the answering function of `peer`. Returns `None` if the peer is unreachable,
+    /// is too old or does not answer within a second.
+    #[cfg(feature = "server")]
+    pub(crate) async fn query(&self, peer: NodeId, data: Vec<u8>) -> Option<Bytes> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.requests.send(Request::Query(peer, data.into(), reply_tx)).await.ok()?;
+        tokio::time::timeout(std::time::Duration::from_secs(1), reply_rx).await.ok()?.ok()
+    }
+
     /// Returns a receiver that is notified whenever the [`NodeStatus`] changes.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<NodeStatus> {
@@ -229,7 +286,8 @@ impl<M: StateMachine> RaftNode<M> {
     /// new ID and an empty data directory.
     ///
     /// # Errors
-    /// [`ChangeError`] says whether the change may have been applied.
+    /// [`ChangeError`] says whether the change may have been applied. [`ChangeRefusal::Behind`]
+    /// means that the remaining healthy voters would not be a quorum; remove failed members first.
     pub async fn remove(&self, node: NodeId) -> Result<(), ChangeError> {
         self.change(ConfStep::Remove(node)).await
     }

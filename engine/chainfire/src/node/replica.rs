@@ -14,8 +14,10 @@ use raft_core::{
 };
 
 use super::error::WriteError;
+use super::joining::JoiningNode;
 use super::pending_proposals::{PendingProposal, PendingProposals, Responder};
 use super::pending_reads::{PendingReads, ReadBatch, ReadFn};
+use super::quorum_check::QuorumCheck;
 use super::rpc::{Proposal, Rpc};
 use super::state_machine::StateMachine;
 
@@ -78,6 +80,11 @@ pub(crate) struct Replica<S: Storage, M: StateMachine> {
     retry_at: Tick,
     expire_at: Tick,
     fault: Option<raft_core::Fault>,
+    /// Present while this node must not vote.
+    pub(super) joining: Option<JoiningNode>,
+    pub(super) quorum_check: Option<QuorumCheck>,
+    /// The largest entry that each peer can store, in bytes, as far as known.
+    pub(super) entry_capacities: BTreeMap<NodeId, usize>,
 }
 
 impl<S: Storage, M: StateMachine> Replica<S, M> {
@@ -104,6 +111,9 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             retry_at: Tick(0),
             expire_at: Tick(0),
             fault: None,
+            joining: None,
+            quorum_check: None,
+            entry_capacities: BTreeMap::new(),
         }
     }
 
@@ -146,6 +156,12 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
 
     /// Handles a Raft message. A rejected message has no effect.
     pub(crate) fn handle_message(&mut self, from: NodeId, message: Message) {
+        if !self.admits(from, &message) {
+            return;
+        }
+        if let Some(check) = self.quorum_check.as_mut().filter(|_| message.is_reply()) {
+            check.record_reply(from, self.core.now());
+        }
         if let Err(error) = self.core.handle_message(from, message) {
             tracing::debug!(peer = %from, %error, "Raft message rejected");
         }
@@ -277,13 +293,14 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
                 }
             }
             // Handled by the host.
-            Rpc::CheckMembership { .. } | Rpc::Removed { .. } => {}
+            _ => {}
         }
     }
 
     /// Submits pending requests and processes all output of the core.
     pub(crate) fn poll(&mut self, io: &mut impl ReplicaIo) {
         let leader = self.core.leader();
+        self.poll_joining(io);
         self.submit(io);
         self.drain(io);
         let commit = self.core.commit();
@@ -373,7 +390,9 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
 
     fn process_ready(&mut self, ready: &mut Ready, io: &mut impl ReplicaIo) {
         for (to, message) in ready.messages.drain(..) {
-            io.send(to, message);
+            if !self.joining.as_ref().is_some_and(|joining| joining.blocks(&message)) {
+                io.send(to, message);
+            }
         }
         for event in ready.events.drain(..) {
             self.handle_event(event, io);
@@ -416,6 +435,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             Event::Changed { role, term, leader } => {
                 tracing::info!(?role, %term, ?leader, "Raft state changed");
                 self.awaited.clear();
+                self.quorum_check = None;
             }
             Event::Fetch { from, to } => io.fetch(from, to),
             Event::Fault(fault) => {

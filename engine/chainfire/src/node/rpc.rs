@@ -1,4 +1,4 @@
-//! RPCs between members, outside Raft: proposal forwarding, read index and membership checks.
+//! RPCs between members, outside Raft: proposal forwarding, read index, membership and health.
 //!
 //! They form a byte stream carried in `Bulk::Note` frames (see PROTOCOL.md in `net`), ahead of the
 //! same iteration's Raft messages, so a follower learns a command's log ID before its entry
@@ -8,6 +8,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_core::{ConfStep, Index, LogId, NodeId, Term};
 
 use super::error::ChangeRefusal;
+use super::health::Condition;
 
 /// The payload of a proposed entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,10 +76,34 @@ pub(crate) enum Rpc {
     Removed {
         conf: Index,
     },
+    /// Opens each connection, with the receiver's latest incarnation that the sender has `seen`,
+    /// and the size of the largest entry that the sender can store.
+    Greeting {
+        seen: u64,
+        entry_capacity: u64,
+    },
+    /// Replies to a greeting, once the sender has durably acted on it.
+    Incarnation(u64),
+    /// The sender's health, sent every second and on a change.
+    Report {
+        condition: Condition,
+        commit: Index,
+    },
+    /// A question about node-local state of the receiver's state machine.
+    Query {
+        request_id: u64,
+        data: Bytes,
+    },
+    Answer {
+        request_id: u64,
+        data: Bytes,
+    },
 }
 
 /// The newest RPC and command version that this build supports.
-pub(crate) const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 2;
+/// The version that introduced greetings, reports and queries.
+pub(crate) const GREETING_VERSION: u8 = 2;
 /// Header size: length, kind and request ID.
 const HEADER_BYTES: usize = 13;
 /// Upper bound on an RPC's size. An entry is at most 4 MiB.
@@ -94,6 +119,11 @@ impl Rpc {
     pub(crate) const fn version(&self) -> u8 {
         match self {
             Self::CheckMembership { .. } | Self::Removed { .. } => 1,
+            Self::Greeting { .. }
+            | Self::Incarnation(_)
+            | Self::Report { .. }
+            | Self::Query { .. }
+            | Self::Answer { .. } => GREETING_VERSION,
             _ => 0,
         }
     }
@@ -137,6 +167,23 @@ impl Rpc {
             }
             Self::CheckMembership { conf } => put_header(out, 8, conf.0),
             Self::Removed { conf } => put_header(out, 9, conf.0),
+            Self::Greeting { seen, entry_capacity } => {
+                put_header(out, 10, *seen);
+                out.put_u64_le(*entry_capacity);
+            }
+            Self::Incarnation(incarnation) => put_header(out, 11, *incarnation),
+            Self::Report { condition, commit } => {
+                put_header(out, 12, commit.0);
+                out.put_u8(*condition as u8);
+            }
+            Self::Query { request_id, data } => {
+                put_header(out, 13, *request_id);
+                out.extend_from_slice(data);
+            }
+            Self::Answer { request_id, data } => {
+                put_header(out, 14, *request_id);
+                out.extend_from_slice(data);
+            }
         }
         let length = (out.len() - start) as u32;
         out[start..start + 4].copy_from_slice(&length.to_le_bytes());
@@ -196,6 +243,14 @@ impl Rpc {
             7 => Self::Changed { request_id },
             8 => Self::CheckMembership { conf: Index(request_id) },
             9 => Self::Removed { conf: Index(request_id) },
+            10 => Self::Greeting { seen: request_id, entry_capacity: item.try_get_u64_le().ok()? },
+            11 => Self::Incarnation(request_id),
+            12 => {
+                let condition = Condition::from_u8(item.try_get_u8().ok()?);
+                Self::Report { condition, commit: Index(request_id) }
+            }
+            13 => return Some(Self::Query { request_id, data: item }),
+            14 => return Some(Self::Answer { request_id, data: item }),
             _ => return None,
         };
         item.is_empty().then_some(rpc)
@@ -229,6 +284,11 @@ mod tests {
             Rpc::ReadIndex { request_id: 11, index: Index(12) },
             Rpc::CheckMembership { conf: Index(13) },
             Rpc::Removed { conf: Index(14) },
+            Rpc::Greeting { seen: 15, entry_capacity: 16 },
+            Rpc::Incarnation(17),
+            Rpc::Report { condition: Condition::DiskFull, commit: Index(18) },
+            Rpc::Query { request_id: 19, data: Bytes::from_static(b"query") },
+            Rpc::Answer { request_id: 19, data: Bytes::new() },
         ];
         let mut wire = Vec::new();
         items.iter().for_each(|item| item.encode(&mut wire));

@@ -1,6 +1,7 @@
 //! Deterministic simulation of real replicas in virtual time, with crashes, lost unsynced writes
 //! and broken connections. Client histories are checked for linearizability.
 
+mod data_loss;
 mod tests;
 
 use std::cell::RefCell;
@@ -88,6 +89,8 @@ struct Node {
     replica: Option<Replica<Disk, Register>>,
     /// Writes in flight, with the tick at which each becomes durable.
     writing: VecDeque<(u64, Batch)>,
+    /// The durable marker that forbids voting.
+    log_lost: bool,
 }
 
 /// A client operation and its result.
@@ -139,12 +142,14 @@ struct World {
     history: Vec<Op>,
     written: u64,
     trace: std::hash::DefaultHasher,
+    data_loss: Option<data_loss::DataLoss>,
 }
 
 impl World {
     fn new(seed: u64) -> Self {
         let disk = || Rc::new(RefCell::new(MemStorage::new((1..=NODES).map(NodeId))));
-        let node = |_| Node { disk: disk(), replica: None, writing: VecDeque::new() };
+        let node =
+            |_| Node { disk: disk(), replica: None, writing: VecDeque::new(), log_lost: false };
         let mut world = Self {
             rng: Rng(seed),
             now: 0,
@@ -155,6 +160,7 @@ impl World {
             history: Vec::new(),
             written: 0,
             trace: std::hash::DefaultHasher::new(),
+            data_loss: None,
         };
         (0..NODES as usize).for_each(|index| world.boot(index));
         world
@@ -171,6 +177,7 @@ impl World {
         let view = Rc::clone(&self.nodes[index].disk);
         let core = RaftCore::new_at(config, view, Tick(self.now)).unwrap();
         self.nodes[index].replica = Some(Replica::new(core, Register::default()));
+        self.restrict_voting(index);
     }
 
     /// Crashes a node. A random prefix of its writes in flight survives.
@@ -298,6 +305,7 @@ impl World {
             (index, replica.applied(), replica.machine().0).hash(&mut self.trace);
         }
         self.take(index, out);
+        self.lift_restriction(index);
     }
 
     /// Collects replies and sends new requests to random nodes.
@@ -373,6 +381,7 @@ impl World {
             self.now += 1;
             if self.now < FAULTS_END {
                 self.inject_fault();
+                self.inject_data_loss();
             } else if self.now == FAULTS_END {
                 self.partitions.clear();
                 let down = |index: &usize| self.nodes[*index].replica.is_none();

@@ -43,6 +43,8 @@ pub(crate) enum SnapshotEvent<M> {
     Bulk(NodeId, Bulk),
     /// A transfer to this peer made progress or failed.
     Sending { to: NodeId, alive: bool },
+    /// The local snapshot at this entry is corrupt or missing.
+    Unreadable(LogId),
     /// A received snapshot is durable and was restored into `machine`.
     Received { from: NodeId, message: InstallSnapshot, machine: M },
 }
@@ -285,6 +287,13 @@ impl<M: StateMachine> Snapshots<M> {
         let (path, events) = (self.dir.file(message.snapshot.last), self.events.clone());
         let group = self.dir.group;
         spawn_blocking(move || {
+            let progress = || drop(events.send(SnapshotEvent::Sending { to, alive: true }));
+            if let Err(error) = verify(&path, progress) {
+                tracing::warn!(path = %path.display(), %error, "cannot send an unreadable snapshot");
+                let _ = events.send(SnapshotEvent::Unreadable(message.snapshot.last));
+                let _ = events.send(SnapshotEvent::Sending { to, alive: false });
+                return;
+            }
             let sent = send(&path, group, to, &message, acks_rx, &events);
             match sent {
                 Ok(()) => {}
@@ -345,6 +354,15 @@ impl<M: StateMachine> Snapshots<M> {
             let _ = chunks.try_send(chunk);
         }
     }
+}
+
+/// Verifies a file's checksums, calling `progress` after each chunk.
+fn verify(path: &Path, progress: impl Fn()) -> Result<(), FileError> {
+    let (mut file, mut chunk) = (FileReader::new(BufReader::new(File::open(path)?))?, Vec::new());
+    while file.next(&mut chunk)? {
+        progress();
+    }
+    Ok(())
 }
 
 /// Sends a file chunk by chunk. Closing `acks` cancels the transfer.

@@ -200,6 +200,11 @@ impl Transport {
         self.0.connections.borrow().get(&to).is_some_and(|conn| conn.up.get())
     }
 
+    /// Returns the version that `peer` announced when it last connected, or zero.
+    pub(crate) fn version(&self, peer: NodeId) -> u8 {
+        self.0.connections.borrow().get(&peer).map_or(0, |conn| conn.version.get())
+    }
+
     /// Wakes the connections that have queued output.
     pub(crate) fn flush(&self) {
         for conn in self.0.connections.borrow().values().filter(|conn| conn.has_output()) {

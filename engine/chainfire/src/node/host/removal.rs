@@ -29,7 +29,7 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    /// Handles membership checks and passes other RPCs to the replica.
+    /// Handles membership checks and dispatches other RPCs.
     pub(super) fn handle_rpc(&mut self, from: NodeId, rpc: Rpc) {
         let core = self.replica.core();
         let known = core.conf_index();
@@ -43,6 +43,13 @@ impl<M: StateMachine> Host<M> {
             }
             // Ignore stale replies, sent before this node rejoined or by a partitioned leader.
             Rpc::Removed { conf } => self.is_removed |= self.leaderless_checks > 0 && conf >= known,
+            Rpc::Greeting { seen, entry_capacity } => {
+                self.handle_greeting(from, seen, entry_capacity as usize);
+            }
+            Rpc::Incarnation(incarnation) => self.record_incarnation(from, incarnation),
+            Rpc::Report { condition, commit } => self.handle_report(from, condition, commit),
+            Rpc::Query { request_id, data } => self.handle_query(from, request_id, &data),
+            Rpc::Answer { request_id, data } => self.queries.complete(from, request_id, data),
             rpc => self.replica.handle_rpc(from, rpc, &mut self.io),
         }
     }

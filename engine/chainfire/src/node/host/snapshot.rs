@@ -1,9 +1,10 @@
 //! Snapshot scheduling and log compaction.
 
-use raft_core::{Index, SnapshotMeta};
+use net::Bulk;
+use raft_core::{Index, SnapshotMeta, SnapshotStatus};
 
 use super::Host;
-use crate::node::snapshots::SnapshotFile;
+use crate::node::snapshots::{SnapshotEvent, SnapshotFile};
 use crate::node::state_machine::StateMachine;
 
 impl<M: StateMachine> Host<M> {
@@ -36,6 +37,7 @@ impl<M: StateMachine> Host<M> {
 
     /// Records a durable snapshot and purges the log up to the previous one.
     pub(super) fn compact(&mut self, meta: SnapshotMeta) {
+        self.unreadable_snapshot.take_if(|last| *last <= meta.last);
         if meta.last.index <= self.newest.get(self.config.group).last.index {
             return;
         }
@@ -44,6 +46,62 @@ impl<M: StateMachine> Host<M> {
         if through > Index(0) {
             self.io.log.purge(through);
             self.replica.compacted(through);
+        }
+    }
+
+    /// Takes a new snapshot if the newest one is unreadable. Call once per second.
+    pub(super) fn replace_unreadable_snapshot(&mut self) {
+        let newest = self.newest.get(self.config.group).last;
+        if self.snapshot_job.is_none() && self.unreadable_snapshot.take() == Some(newest) {
+            tracing::warn!(last = %newest, "the newest snapshot is unreadable; taking a new one");
+            self.begin_snapshot();
+        }
+    }
+
+    pub(super) fn handle_snapshot_event(&mut self, event: SnapshotEvent<M>) {
+        match event {
+            SnapshotEvent::Written(taken) => {
+                self.snapshot_schedule.ended(self.snapshot_job.take().filter(|_| taken.is_ok()));
+                let file = taken.as_ref().ok().map(|meta| self.io.snapshots.file(meta.last));
+                self.notify_snapshot_waiters(file.as_ref());
+                match taken {
+                    Ok(meta) => self.compact(meta),
+                    Err(error) => {
+                        tracing::error!(%error, "failed to write snapshot");
+                        self.replica.machine().end_snapshot();
+                    }
+                }
+                self.snapshot_waiters = std::mem::take(&mut self.next_snapshot_waiters);
+                if !self.snapshot_waiters.is_empty() {
+                    self.begin_snapshot();
+                }
+            }
+            SnapshotEvent::Bulk(to, bulk) => {
+                // Without a connection no reply will arrive, so stop the sender thread.
+                if matches!(bulk, Bulk::Piece(_)) && !self.io.transport.is_up(to) {
+                    self.io.snapshots.cancel_transfers(to);
+                }
+                self.io.transport.send_bulk(to, &bulk);
+            }
+            SnapshotEvent::Sending { to, alive } => {
+                let status = if alive { SnapshotStatus::Moving } else { SnapshotStatus::Failed };
+                self.replica.snapshot_status(to, status);
+            }
+            SnapshotEvent::Unreadable(last) => {
+                self.unreadable_snapshot = self.unreadable_snapshot.max(Some(last));
+            }
+            SnapshotEvent::Received { from, message, machine } => {
+                let meta = SnapshotMeta::clone(&message.snapshot);
+                if meta.last.index > self.newest.get(self.config.group).last.index {
+                    self.snapshot_schedule.taken(meta.last.index);
+                    self.newest.insert(self.config.group, meta);
+                }
+                // The state machine being snapshotted may be replaced.
+                if let Some(snapshot_job) = &mut self.snapshot_job {
+                    snapshot_job.abort();
+                }
+                self.replica.install(from, message, machine);
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use super::*;
 
 /// Shrinks the search by dropping swaps with an unknown outcome whose value was never observed:
 /// they cannot explain any result.
-fn observable(history: Vec<Op>) -> Vec<Op> {
+pub(super) fn observable(history: Vec<Op>) -> Vec<Op> {
     let seen: BTreeSet<u64> = history.iter().filter(|d| d.ended.is_some()).map(|d| d.saw).collect();
     let is_observable = |op: &Op| op.ended.is_some() || op.wrote.is_some_and(|v| seen.contains(&v));
     history.into_iter().filter(is_observable).collect()
@@ -61,4 +61,36 @@ fn restarted_node_gets_no_stale_replies() {
     assert_eq!((leader.read_index_requests.len(), leader.changes.len()), (1, 1));
     leader.unreachable(origin);
     assert!(leader.read_index_requests.is_empty() && leader.changes.is_empty());
+}
+
+#[test]
+fn removal_just_after_a_crash_never_loses_the_quorum() {
+    /// Returns whether the two running members still commit after the removal of one is requested.
+    fn survives(seed: u64, skips_check: bool) -> bool {
+        let mut world = World::new(seed);
+        let run = |world: &mut World, ticks| {
+            for _ in 0..ticks {
+                world.now += 1;
+                world.pass();
+            }
+            let leads = |node: &Node| {
+                node.replica.as_ref().is_some_and(|r| r.core().role() == Role::Leader)
+            };
+            world.nodes.iter().position(leads)
+        };
+        let led = run(&mut world, 300 + seed).unwrap();
+        // The leader is not told of the crash, as when a machine loses power.
+        world.nodes[(led + 1) % 3].replica = None;
+        let step = ConfStep::Remove(NodeId((led as u64 + 2) % NODES + 1));
+        let (leader, deadline) =
+            (world.nodes[led].replica.as_mut().unwrap(), Tick(world.now + 200));
+        if skips_check {
+            leader.core.handle_conf_change(&raft_core::ConfChange::new([step])).unwrap();
+        } else {
+            leader.propose(Proposal::Change(step), Responder::Done(oneshot::channel().0), deadline);
+        }
+        run(&mut world, 300).is_some()
+    }
+    assert!((0..20).all(|seed| survives(seed, false)));
+    assert!(!survives(0, true), "the planted bug was not found");
 }

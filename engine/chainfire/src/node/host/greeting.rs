@@ -1,0 +1,108 @@
+//! The greeting that opens a peer connection, and the durable side of the voting restriction.
+
+use raft_core::{Message, NodeId, Tick};
+
+use super::Host;
+use crate::node::identity;
+use crate::node::incarnations::Incarnations;
+use crate::node::joining::is_election;
+use crate::node::rpc::{GREETING_VERSION, Rpc};
+use crate::node::state_machine::StateMachine;
+
+impl<M: StateMachine> Host<M> {
+    /// Greets `peer`, if it is connected and supports greetings.
+    pub(super) fn greet(&mut self, peer: NodeId) {
+        let seen = self.incarnations.seen(peer);
+        let entry_capacity = self.config.entry_capacity() as u64;
+        // The report comes first, so that a new node knows of the history before it may vote.
+        self.report_to(peer);
+        self.io.transport.send_rpc(peer, &Rpc::Greeting { seen, entry_capacity });
+    }
+
+    /// Returns whether to drop `message` because its sender may yet show that this node must not
+    /// take part in elections.
+    pub(super) fn awaits_greeting(&self, from: NodeId, message: &Message) -> bool {
+        is_election(message)
+            && !self.greeted.contains(&from)
+            && self.io.transport.version(from) >= GREETING_VERSION
+    }
+
+    pub(super) fn handle_greeting(&mut self, from: NodeId, seen: u64, entry_capacity: usize) {
+        let is_first = self.greeted.insert(from);
+        self.replica.set_entry_capacity(from, entry_capacity);
+        if is_first && entry_capacity < self.replica.core().config().entry_bytes_max {
+            tracing::warn!(
+                peer = %from, entry_capacity,
+                "the peer's WAL segments are small; larger commands will be rejected"
+            );
+        }
+        if self.incarnations.is_older_than(seen) && !self.replica.is_log_lost() {
+            tracing::error!(
+                peer = %from, incarnation = seen,
+                "the data directory is an old copy: a peer has seen a later incarnation of this \
+                 node; it will not vote until it has caught up"
+            );
+            self.replica.mark_log_lost();
+        }
+        // The reply makes the peer overwrite its evidence.
+        if self.record_lost_log() {
+            self.io.transport.send_rpc(from, &Rpc::Incarnation(self.identity.incarnation));
+        }
+    }
+
+    pub(super) fn record_incarnation(&mut self, peer: NodeId, incarnation: u64) {
+        self.update_incarnations(|file| file.record_seen(peer, incarnation));
+    }
+
+    /// Records whether the other voters could rebuild this node.
+    pub(super) fn record_redundancy(&mut self) {
+        let voters = &self.replica.core().conf().voters;
+        let others = voters.iter().filter(|id| **id != self.config.node).count();
+        let is_redundant = others > voters.len() / 2;
+        // A node that is catching up may have an outdated configuration.
+        if !self.replica.is_catching_up() && self.incarnations.is_redundant() != Some(is_redundant)
+        {
+            self.update_incarnations(|file| file.set_redundant(is_redundant));
+        }
+        self.record_lost_log();
+    }
+
+    fn update_incarnations(&mut self, change: impl FnOnce(&mut Incarnations)) {
+        if let Err(error) = self.incarnations.update(&self.config.data, change) {
+            tracing::warn!(%error, "failed to update the PEERS file");
+        }
+    }
+
+    /// Makes a lost log known to later starts. Returns `false` if that failed.
+    fn record_lost_log(&mut self) -> bool {
+        if !self.replica.is_log_lost() || self.identity.log_lost {
+            return true;
+        }
+        let marked = identity::mark_log_lost(&self.config.data, &mut self.identity);
+        marked.inspect_err(log_identity_error).is_ok()
+    }
+
+    /// Lifts the voting restriction once this node has caught up.
+    pub(super) fn check_caught_up(&mut self) {
+        if !self.identity.new && self.replica.is_log_lost() {
+            self.record_lost_log();
+        }
+        let deadline = Tick(self.replica.core().now().0 + self.config.request_ticks());
+        let (data, identity) = (&self.config.data, &mut self.identity);
+        let incarnations = &mut self.incarnations;
+        self.replica.check_caught_up(deadline, || {
+            let recorded = incarnations.update(data, Incarnations::record_caught_up);
+            let recorded = recorded.and_then(|()| identity::mark_caught_up(data, identity));
+            if recorded.inspect_err(log_identity_error).is_err() {
+                return false;
+            }
+            tracing::info!("this node has caught up and may vote");
+            (identity.new, identity.log_lost) = (false, false);
+            true
+        });
+    }
+}
+
+fn log_identity_error(error: &std::io::Error) {
+    tracing::error!(%error, "failed to update the identity file, will retry");
+}
