@@ -13,12 +13,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
-use crate::backup;
 use crate::config::{Config, NodeEntry};
 use crate::machine::Machine;
 use crate::node::{Salvaged, check_data_directory};
+use crate::options::ServerOptions;
 use crate::server::Server;
 use crate::store::forget_members;
+use crate::{backup, etcd_snapshot};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -50,7 +51,7 @@ must be unused, and the cluster name must differ from that of the backup.")]
     Restore {
         #[command(flatten)]
         node: NodeOptions,
-        /// Backup written by `etcdctl snapshot save` or `chainfire salvage`
+        /// Backup written by `etcdctl snapshot save`, from ChainFire or etcd, or by `salvage`
         #[arg(long, value_name = "FILE")]
         from: PathBuf,
     },
@@ -121,7 +122,10 @@ pub fn run() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let ended = runtime.map_err(Failure::from).and_then(|runtime| match cli.command {
         Command::Dev(options) => runtime.block_on(dev(&options)),
-        Command::Start(node) => runtime.block_on(async { start(&node.read()?).await }),
+        Command::Start(node) => runtime.block_on(async {
+            let options = ServerOptions::read(&node.config)?;
+            start(&node.read()?, &options).await
+        }),
         Command::Restore { node, from } => restore(node, &from),
         Command::Salvage { file, dirs } => salvage(&file, &dirs),
     });
@@ -141,9 +145,9 @@ fn raise_file_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
-async fn start(config: &Config) -> Result<(), Failure> {
+async fn start(config: &Config, options: &ServerOptions) -> Result<(), Failure> {
     log_to_stderr(&config.log);
-    let server = Server::start(config).await?;
+    let server = Server::start_with(config, options).await?;
     println!("node {} of cluster {} is up", config.node, config.cluster);
     let tls = if config.client_tls.is_some() { "https://" } else { "" };
     println!("connect: etcdctl --endpoints {tls}{} endpoint status", server.client_address());
@@ -152,6 +156,11 @@ async fn start(config: &Config) -> Result<(), Failure> {
 
 fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {
     let config = node.read()?;
+    let imported = etcd_snapshot::import(from)
+        .map_err(|error| format!("cannot read backup {}: {error}", from.display()))?;
+    if let Some(imported) = imported {
+        return restore_from_etcd(&config, &imported);
+    }
     let unread = |error| format!("cannot read backup {}: {error}", from.display());
     let (snapshot, cluster) = backup::open(from).map_err(unread)?;
     if cluster == Some(config.cluster_id() as u64) {
@@ -161,6 +170,23 @@ fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {
     }
     let index = crate::node::bootstrap_from_snapshot(&config.node()?, snapshot, forget_members)?;
     println!("restored node {} of cluster {} up to log index {index}", config.node, config.cluster);
+    println!("restore the same file on the other nodes, then start them all");
+    Ok(())
+}
+
+fn restore_from_etcd(config: &Config, imported: &etcd_snapshot::Imported) -> Result<(), Failure> {
+    let etcd_snapshot::Imported { snapshot, revision, leases, had_authentication } = imported;
+    crate::node::bootstrap_from_snapshot(&config.node()?, &snapshot[..], |_| Ok(()))?;
+    if *had_authentication {
+        eprintln!(
+            "chainfire: warning: etcd had authentication enabled, but users and roles are not \
+             imported; set `client_tls.ca` to restrict access"
+        );
+    }
+    let (node, cluster) = (config.node, &config.cluster);
+    println!(
+        "restored node {node} of cluster {cluster} from etcd at revision {revision}, leases: {leases}"
+    );
     println!("restore the same file on the other nodes, then start them all");
     Ok(())
 }

@@ -148,7 +148,8 @@ impl Config {
         }
     }
 
-    /// Reads a TOML file. The TLS files it names are loaded when the server starts.
+    /// Reads a TOML file. The TLS files it names are loaded when the server starts. Its other
+    /// keys are read by [`ServerOptions::read`](crate::ServerOptions::read).
     ///
     /// # Errors
     /// [`ConfigError`] if the file cannot be read or parsed.
@@ -156,7 +157,7 @@ impl Config {
         let wrong = |error| ConfigError::Toml { path: path.to_owned(), error: Box::new(error) };
         let text = std::fs::read_to_string(path)
             .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
-        toml::from_str(&text).map_err(wrong)
+        crate::options::parse_config(&text).map_err(wrong)
     }
 
     /// Loads the client TLS files, if configured.

@@ -60,9 +60,13 @@ mod backup;
 #[cfg(feature = "server")]
 pub mod cli;
 #[cfg(feature = "server")]
+mod compactor;
+#[cfg(feature = "server")]
 mod config;
 #[cfg(feature = "server")]
 mod connections;
+#[cfg(feature = "server")]
+mod etcd_snapshot;
 #[cfg(feature = "server")]
 mod grpc;
 #[cfg(feature = "server")]
@@ -70,6 +74,10 @@ mod lease_timers;
 #[cfg(feature = "server")]
 mod machine;
 mod node;
+#[cfg(feature = "server")]
+mod options;
+#[cfg(feature = "server")]
+mod peer_queries;
 #[cfg(feature = "server")]
 mod server;
 #[cfg(feature = "server")]
@@ -83,11 +91,13 @@ pub use adapter::{EngineAdapter, EngineMachine};
 pub use config::{ClientTlsEntry, Config, ConfigError, NodeEntry, TlsEntry};
 pub use net::{Tls, TlsError};
 pub use node::{
-    BootstrapError, BootstrapError as FoundError, ChangeError, ChangeRefusal, Condition, NodeConfig,
-    NodeHealth, NodeOptions, OnLogDamage,
-    NodeStatus, RaftNode, ReadError, RestoreError, SalvageError, Salvaged, SnapshotFile,
-    StartError, StateMachine, TransferError, WriteError, bootstrap_from_snapshot, found, salvage,
+    BootstrapError, BootstrapError as FoundError, ChangeError, ChangeRefusal, Condition,
+    NodeConfig, NodeHealth, NodeOptions, NodeStatus, OnLogDamage, RaftNode, ReadError,
+    RestoreError, SalvageError, Salvaged, SnapshotFile, StartError, StateMachine, TransferError,
+    WriteError, bootstrap_from_snapshot, found, salvage,
 };
+#[cfg(feature = "server")]
+pub use options::ServerOptions;
 pub use raft_core::{Bytes, ConfState, GroupId, Index, LogId, NodeId, Role, Term};
 #[cfg(feature = "server")]
 pub use server::Server;

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{LogId, NodeId, Term};
 
-use crate::lease_timers::{LeaseTimers, ttl};
+use crate::lease_timers::LeaseTimers;
 use crate::node::{RestoreError, StateMachine};
 use crate::store::{Expiry, Reply, Store, StoreError};
 use crate::watches::Watches;
@@ -21,10 +21,16 @@ const SWEEP_MAX: usize = 10_000;
 pub(crate) struct Machine {
     pub(crate) store: Store,
     pub(crate) watches: Watches,
-    /// Lease deadlines as of the last expiry check.
     lease_timers: LeaseTimers,
-    /// The term in which the timers were started.
+    /// Whether the restored leases have been given timers.
+    has_timers: bool,
+    /// When the timers were last checked.
+    checked_at: Option<Instant>,
+    /// The last term in which a check found a leader.
     term: Term,
+    /// The term in which the timers were compared with the peers'. They may have run late since a
+    /// restart, a snapshot or a partition.
+    pub(crate) timers_synced: Option<Term>,
     /// The compaction revision at the last call of `droppable`.
     compacted: i64,
     /// The store's size, shared with the quota check.
@@ -50,29 +56,52 @@ impl Machine {
         more
     }
 
-    /// Returns the expired leases. Call it periodically on every member. A timer restarts when a
-    /// renewal is first observed, so no lease expires early. A new term restarts all timers,
-    /// because clients cannot renew without a leader.
-    pub(crate) fn overdue(&mut self, now: Instant, term: Term) -> Vec<Expiry> {
+    /// Returns whether the history before `revision` has been freed.
+    pub(crate) fn is_swept(&self, revision: i64) -> bool {
+        let oldest = self.store.changed(0).next();
+        self.store.swept() >= revision && oldest.is_none_or(|(at, _)| at >= revision)
+    }
+
+    /// Restarts the timers of the leases granted or renewed since the last call. A timer starts
+    /// after its command was applied, so no lease expires early.
+    fn update_timers(&mut self, now: Instant) {
         let touched = self.store.take_signs();
         let leases = self.store.leases();
-        if std::mem::replace(&mut self.term, term) == term {
-            touched.iter().for_each(|id| self.lease_timers.start(*id, leases.get(id), now));
-        } else {
-            self.lease_timers = LeaseTimers::default();
+        if !std::mem::replace(&mut self.has_timers, true) {
             leases.iter().for_each(|(id, lease)| self.lease_timers.start(*id, Some(lease), now));
         }
+        touched.iter().for_each(|id| self.lease_timers.start(*id, leases.get(id), now));
+    }
+
+    /// Returns the expired leases. Call it periodically on every member, with the leader's term if
+    /// there is a leader. Time without one does not count, because clients cannot renew.
+    pub(crate) fn overdue(&mut self, now: Instant, term: Option<Term>) -> Vec<Expiry> {
+        let elapsed = self.checked_at.replace(now).map(|at| now.saturating_duration_since(at));
+        let Some(term) = term else {
+            self.lease_timers.pause(elapsed.unwrap_or_default());
+            self.timers_synced = None;
+            return Vec::new();
+        };
+        if std::mem::replace(&mut self.term, term) != term {
+            self.lease_timers.extend_after_election(now);
+        }
+        let leases = self.store.leases();
         let expired =
             self.lease_timers.expired(now).filter_map(|id| Some(leases.get(&id)?.expiry(id)));
         expired.collect()
     }
 
-    /// Returns a lease's remaining TTL in seconds, if it exists.
-    pub(crate) fn seconds_left(&self, id: i64, now: Instant) -> Option<i64> {
-        let lease = self.store.leases().get(&id)?;
-        let deadline = self.lease_timers.deadline(id).filter(|_| !self.store.has_sign(id));
-        let left = deadline.map_or(ttl(lease), |deadline| deadline.saturating_duration_since(now));
-        Some(left.as_secs() as i64 + i64::from(left.subsec_nanos() > 0))
+    /// Returns the time until a lease expires, if it exists.
+    pub(crate) fn time_left(&self, id: i64, now: Instant) -> Option<Duration> {
+        self.lease_timers.remaining(id, now)
+    }
+
+    /// Adopts a peer's shorter timer, if it is for the same renewal of the lease.
+    pub(crate) fn adopt_timer(&mut self, renewal: &Expiry, left: Duration, now: Instant) {
+        let lease = self.store.leases().get(&renewal.id);
+        if lease.is_some_and(|lease| lease.expiry(renewal.id) == *renewal) {
+            self.lease_timers.shorten(renewal.id, left, now);
+        }
     }
 }
 
@@ -95,6 +124,7 @@ impl StateMachine for Machine {
 
     fn settled(&mut self) {
         self.watches.notify(&self.store);
+        self.update_timers(Instant::now());
         self.bytes.store(self.store.bytes(), Ordering::Relaxed);
     }
 
@@ -121,51 +151,69 @@ impl StateMachine for Machine {
     }
 
     fn replaces(&mut self, before: Self) {
-        // Lease timers are not carried over; they restart.
+        // Lease timers are not carried over; they restart and are compared with the peers' again.
         self.watches = before.watches;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use prost::Message;
 
     use super::*;
     use crate::store::command::What;
     use crate::store::{Command, LeaseTerms};
 
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn apply(machine: &mut Machine, what: What, now: Instant) {
+        let command = Command { what: Some(what) }.encode_to_vec().into();
+        machine.apply(LogId::default(), &command).unwrap();
+        machine.update_timers(now);
+    }
+
     #[test]
-    fn a_lease_is_overdue_so_long_after_its_last_sign_and_no_earlier() {
-        let mut machine = Machine::default();
-        let apply = |machine: &mut Machine, what| {
-            let command = Command { what: Some(what) }.encode_to_vec().into();
-            machine.apply(LogId::default(), &command).unwrap();
-        };
-        let (start, second) = (Instant::now(), Duration::from_secs(1));
-        apply(&mut machine, What::Grant(LeaseTerms { id: 7, ttl: 5 }));
-        let term = Term(1);
-        assert_eq!(machine.overdue(start, term), []);
-        assert_eq!(machine.overdue(start + 4 * second, term), []);
-        assert_eq!(machine.seconds_left(7, start + 4 * second), Some(1));
-        apply(&mut machine, What::Renew(7));
-        assert_eq!(machine.overdue(start + 6 * second, term), []);
-        assert_eq!(machine.overdue(start + 10 * second, term), []);
-        let overdue = [Expiry { id: 7, renewals: 1, heard: 0 }];
-        assert_eq!(machine.overdue(start + 11 * second, term), overdue);
-        // Another leader begins anew.
-        assert_eq!(machine.overdue(start + 12 * second, Term(2)), []);
-        assert_eq!(machine.overdue(start + 16 * second, Term(2)), []);
-        assert_eq!(machine.overdue(start + 17 * second, Term(2)), overdue);
-        // One that takes the number of another has a time of its own.
-        apply(&mut machine, What::Revoke(7));
-        apply(&mut machine, What::Grant(LeaseTerms { id: 7, ttl: 5 }));
-        apply(&mut machine, What::Renew(7));
-        assert_eq!(machine.seconds_left(7, start + 18 * second), Some(5));
-        assert_eq!(machine.overdue(start + 18 * second, Term(2)), []);
-        apply(&mut machine, What::Revoke(7));
-        assert_eq!(machine.overdue(start + 99 * second, Term(2)), []);
-        assert_eq!(machine.seconds_left(7, start), None);
+    fn lease_expires_one_ttl_after_its_last_renewal() {
+        let (mut machine, start, term) = (Machine::default(), Instant::now(), Some(Term(1)));
+        let at = |seconds| start + seconds * SECOND;
+        apply(&mut machine, What::Grant(LeaseTerms { id: 7, ttl: 5 }), at(0));
+        assert_eq!(machine.overdue(at(0), term), []);
+        assert_eq!(machine.overdue(at(4), term), []);
+        assert_eq!(machine.time_left(7, at(4)), Some(SECOND));
+        apply(&mut machine, What::Renew(7), at(6));
+        assert_eq!(machine.overdue(at(10), term), []);
+        assert_eq!(machine.overdue(at(11), term), [Expiry { id: 7, renewals: 1, heard: 0 }]);
+        // A lease that reuses the ID has its own timer.
+        apply(&mut machine, What::Revoke(7), at(12));
+        apply(&mut machine, What::Grant(LeaseTerms { id: 7, ttl: 5 }), at(12));
+        assert_eq!(machine.time_left(7, at(12)), Some(5 * SECOND));
+        apply(&mut machine, What::Revoke(7), at(13));
+        assert_eq!(machine.overdue(at(99), term), []);
+        assert_eq!(machine.time_left(7, at(99)), None);
+    }
+
+    #[test]
+    fn elections_pause_a_lease_and_extend_it_only_once() {
+        let (mut machine, start) = (Machine::default(), Instant::now());
+        let at = |seconds| start + seconds * SECOND;
+        apply(&mut machine, What::Grant(LeaseTerms { id: 7, ttl: 6 }), at(0));
+        assert_eq!(machine.overdue(at(1), Some(Term(1))), []);
+        assert_eq!(machine.overdue(at(61), None), []);
+        assert_eq!(machine.overdue(at(61), Some(Term(2))), []);
+        assert_eq!(machine.time_left(7, at(61)), Some(5 * SECOND));
+        assert_eq!(machine.overdue(at(66), Some(Term(3))), []);
+        assert_eq!(machine.overdue(at(67), Some(Term(4))), []);
+        assert_eq!(machine.overdue(at(68), Some(Term(5))).len(), 1);
+    }
+
+    #[test]
+    fn only_a_shorter_timer_of_the_same_renewal_is_adopted() {
+        let (mut machine, now) = (Machine::default(), Instant::now());
+        apply(&mut machine, What::Grant(LeaseTerms { id: 7, ttl: 60 }), now);
+        apply(&mut machine, What::Renew(7), now);
+        for (renewals, offered, kept) in [(0, 10, 60), (1, 47, 47), (1, 50, 47), (1, 0, 2)] {
+            machine.adopt_timer(&Expiry { id: 7, renewals, heard: 0 }, offered * SECOND, now);
+            assert_eq!(machine.time_left(7, now), Some(kept * SECOND));
+        }
     }
 }

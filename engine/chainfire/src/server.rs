@@ -12,12 +12,13 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::api::Member;
 use crate::config::Config;
-use crate::connections;
 use crate::grpc::{Availability, Router, Shared};
 use crate::machine::Machine;
 use crate::node::{NodeStatus, RaftNode, StartError};
+use crate::options::ServerOptions;
 use crate::store::Command;
 use crate::store::command::What;
+use crate::{compactor, connections, peer_queries};
 
 /// Interval between lease expiry checks and sweeps of compacted history.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
@@ -37,7 +38,7 @@ pub struct Server {
     availability: watch::Sender<Availability>,
     stop: oneshot::Sender<()>,
     listener_task: JoinHandle<()>,
-    tasks: [JoinHandle<()>; 2],
+    tasks: [JoinHandle<()>; 5],
 }
 
 impl Server {
@@ -47,6 +48,14 @@ impl Server {
     /// # Errors
     /// [`StartError`] if the server could not start. Nothing is left running.
     pub async fn start(config: &Config) -> Result<Self, StartError> {
+        Self::start_with(config, &ServerOptions::default()).await
+    }
+
+    /// Like [`Server::start`], with further settings.
+    ///
+    /// # Errors
+    /// [`StartError`] if the server could not start. Nothing is left running.
+    pub async fn start_with(config: &Config, options: &ServerOptions) -> Result<Self, StartError> {
         let entry = config.own().ok_or(StartError::Config(NODE_NOT_LISTED))?;
         let (client, tls) = (entry.client, config.client_tls()?);
         let bound = |error| StartError::Bind { address: client, error };
@@ -55,7 +64,14 @@ impl Server {
         let bytes = Arc::new(AtomicUsize::new(0));
         let shared_bytes = Arc::clone(&bytes);
         let machine = move || Machine::new(Arc::clone(&shared_bytes));
-        let node = RaftNode::start(config.node()?, machine).await?;
+        let node = RaftNode::start_answering(
+            config.node()?,
+            options.node(),
+            machine,
+            peer_queries::answer,
+        )
+        .await?;
+        let diverged = Arc::new(AtomicUsize::new(0));
         let (availability, seen) = watch::channel(Availability::NoLeader);
         let leader_changes = Arc::new(AtomicU64::new(0));
         let shared = Shared {
@@ -68,6 +84,12 @@ impl Server {
             bytes,
             leader_changes: Arc::clone(&leader_changes),
             proposals_failed: AtomicU64::new(0),
+            diverged: Arc::clone(&diverged),
+            peers: config
+                .nodes
+                .iter()
+                .map(|node| (node.id, format!("http://{}", node.peer)))
+                .collect(),
         };
         let (stop, stopped) = oneshot::channel();
         let (router, stopped) = (Router(Arc::new(shared)), async move { drop(stopped.await) });
@@ -81,7 +103,13 @@ impl Server {
             is_learner: false,
         };
         let maintenance = run_maintenance(node.clone(), availability.clone(), leader_changes);
-        let tasks = [tokio::spawn(register_member(node.clone(), me)), tokio::spawn(maintenance)];
+        let tasks = [
+            tokio::spawn(register_member(node.clone(), me)),
+            tokio::spawn(maintenance),
+            tokio::spawn(compactor::run(node.clone(), options.clone())),
+            tokio::spawn(peer_queries::sync_lease_timers(node.clone())),
+            tokio::spawn(peer_queries::compare_hashes(node.clone(), diverged)),
+        ];
         Ok(Self { node, client, availability, stop, listener_task, tasks })
     }
 
@@ -175,7 +203,7 @@ async fn run_maintenance(
         };
         availability.send_if_modified(|before| std::mem::replace(before, now) != now);
         let read = move |machine: &mut Machine| {
-            (machine.overdue(Instant::now(), term), machine.droppable())
+            (machine.overdue(Instant::now(), leader.map(|_| term)), machine.droppable())
         };
         let Ok((overdue, droppable)) = node.local(read).await else {
             availability.send_replace(Availability::Stopped);

@@ -219,7 +219,7 @@ async fn probes_and_monitors_learn_how_the_node_is() {
     let metrics = page("/metrics").await;
     assert!(metrics.contains("\netcd_server_has_leader 1\n"));
     for name in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
-        let name = name.strip_suffix(" gauge").unwrap();
+        let (name, _) = name.split_once(' ').unwrap();
         assert!(metrics.contains(&format!("# HELP {name} ")), "{name} has no help text");
     }
     // `etcdctl check datascale` wants it.

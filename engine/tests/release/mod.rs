@@ -95,7 +95,9 @@ pub(crate) fn assert_metrics_are_served(address: SocketAddr) {
     assert_supported("metrics.txt", "no_such_metric gauge", |line| {
         let mut words = line.split(' ');
         let (name, kind) = (words.next().unwrap(), words.next().unwrap());
-        types.get(name) == Some(&kind)
+        // The one documented exception: ChainFire released its counters as gauges.
+        let is_retyped = name.starts_with("etcd_server_") && name.ends_with("_total");
+        types.get(name) == Some(if is_retyped { &"counter" } else { &kind })
             && labels.get(name).is_some_and(|found| words.all(|label| found.contains(label)))
     });
 }

@@ -1,16 +1,20 @@
-//! Probes and metrics: `/health`, `/version`, `/metrics` and the gRPC health service.
+//! Probes: `/livez`, `/readyz`, `/health`, `/version` and the gRPC health service.
 
-use std::fmt::Write;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use rustix::process::{Resource, getrlimit};
+use serde_json::json;
+use tokio::time::timeout;
 use tonic::body::Body;
-use tonic::codegen::http::{HeaderValue, Response, StatusCode, header};
+use tonic::codegen::http::{HeaderValue, Response, StatusCode, Uri, header};
 
-use super::Shared;
 use super::maintenance::VERSION;
 use super::status::GrpcError;
+use super::{Shared, metrics};
+use crate::node::Condition;
+
+/// How long a probe waits for a read.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A `grpc.health.v1` request. The service name is ignored.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -23,25 +27,137 @@ pub(super) struct HealthResponse {
     pub(super) status: i32,
 }
 
+/// One condition of a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    Quota,
+    DataCorruption,
+    SerializableRead,
+    Replica,
+    LinearizableRead,
+}
+
+const LIVE: &[Check] = &[Check::SerializableRead];
+const READY: &[Check] =
+    &[Check::DataCorruption, Check::SerializableRead, Check::Replica, Check::LinearizableRead];
+
+impl Check {
+    /// Returns the name for `?exclude=`, which is etcd's where it has the check.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Quota => "NOSPACE",
+            Self::DataCorruption => "data_corruption",
+            Self::SerializableRead => "serializable_read",
+            Self::Replica => "replica",
+            Self::LinearizableRead => "linearizable_read",
+        }
+    }
+
+    /// Returns the reason if the check fails.
+    async fn failure(self, shared: &Shared) -> Option<String> {
+        let reason = match self {
+            Self::Quota => shared.is_full().then_some("ALARM NOSPACE"),
+            Self::DataCorruption => shared.has_diverged().then_some("ALARM CORRUPT"),
+            Self::SerializableRead => {
+                let read = timeout(READ_TIMEOUT, shared.node.local(|_| ())).await;
+                (read != Ok(Ok(()))).then_some("the node has stopped or does not respond")
+            }
+            Self::Replica => {
+                // A member with a corrupt WAL still serves from memory, and leader loss is the
+                // next check's.
+                let condition = shared.node.inspect_health(|health| health.condition);
+                let works = matches!(
+                    condition,
+                    Condition::Healthy | Condition::Corrupt | Condition::NoLeader
+                );
+                return (!works).then(|| format!("this member {condition}"));
+            }
+            Self::LinearizableRead if !shared.has_leader() => Some("no leader"),
+            Self::LinearizableRead => {
+                let read = timeout(READ_TIMEOUT, shared.node.read(|_| ())).await;
+                (read != Ok(Ok(()))).then_some("the read timed out")
+            }
+        };
+        reason.map(str::to_owned)
+    }
+}
+
+async fn first_failure(shared: &Shared, checks: &[Check]) -> Option<String> {
+    for check in checks {
+        if let Some(reason) = check.failure(shared).await {
+            return Some(reason);
+        }
+    }
+    None
+}
+
 pub(super) async fn check(
     shared: Arc<Shared>,
     _: HealthRequest,
 ) -> Result<HealthResponse, GrpcError> {
-    Ok(HealthResponse { status: if shared.has_leader() { 1 } else { 2 } })
+    Ok(HealthResponse { status: if first_failure(&shared, READY).await.is_none() { 1 } else { 2 } })
+}
+
+/// Returns the values of a query parameter. One without `=` has an empty value.
+fn parameter<'a>(uri: &'a Uri, name: &'a str) -> impl Iterator<Item = &'a str> {
+    let pairs = uri.query().unwrap_or_default().split('&');
+    let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.filter(move |(key, _)| *key == name).map(|(_, value)| value)
+}
+
+fn without_excluded(uri: &Uri, checks: &[Check]) -> Vec<Check> {
+    let is_excluded = |check: &Check| parameter(uri, "exclude").any(|name| name == check.name());
+    checks.iter().copied().filter(|check| !is_excluded(check)).collect()
+}
+
+/// Serves `/health`.
+async fn health(shared: &Shared, uri: &Uri) -> (StatusCode, String) {
+    let serializable = parameter(uri, "serializable").any(|value| value == "true");
+    let checks =
+        if serializable { &[Check::DataCorruption, Check::SerializableRead] } else { READY };
+    match first_failure(shared, &without_excluded(uri, &[&[Check::Quota], checks].concat())).await {
+        None => (StatusCode::OK, r#"{"health":"true"}"#.to_owned()),
+        Some(reason) => {
+            let text = json!({ "health": "false", "reason": reason });
+            (StatusCode::SERVICE_UNAVAILABLE, text.to_string())
+        }
+    }
+}
+
+/// Serves `/livez` or `/readyz`. Lists the checks on failure, or with `?verbose`.
+async fn probe(shared: &Shared, uri: &Uri, checks: &[Check]) -> (StatusCode, String) {
+    let (mut text, mut passed) = (String::new(), true);
+    for check in without_excluded(uri, checks) {
+        let (name, failure) = (check.name(), check.failure(shared).await);
+        passed &= failure.is_none();
+        text += &match failure {
+            Some(reason) => format!("[-]{name} failed: {reason}\n"),
+            None => format!("[+]{name} ok\n"),
+        };
+    }
+    text += &format!("cluster: {}\n", shared.node.health());
+    match (passed, parameter(uri, "verbose").next()) {
+        (true, None) => (StatusCode::OK, "ok\n".to_owned()),
+        (true, Some(_)) => (StatusCode::OK, text + "ok\n"),
+        (false, _) => (StatusCode::SERVICE_UNAVAILABLE, text),
+    }
 }
 
 /// Serves a plain HTTP request.
-pub(super) fn page(shared: &Shared, path: &str) -> Response<Body> {
-    let led = shared.has_leader();
-    let (code, text) = match path {
-        "/health" if led => (StatusCode::OK, r#"{"health":"true"}"#.to_owned()),
-        "/health" => (StatusCode::SERVICE_UNAVAILABLE, r#"{"health":"false"}"#.to_owned()),
+pub(super) async fn page(shared: &Shared, uri: &Uri) -> Response<Body> {
+    let (code, text) = match uri.path() {
+        "/health" => health(shared, uri).await,
+        "/livez" => probe(shared, uri, LIVE).await,
+        "/readyz" => probe(shared, uri, READY).await,
         "/version" => {
             let text = format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{VERSION}"}}"#);
             (StatusCode::OK, text)
         }
-        "/metrics" => (StatusCode::OK, metrics(shared)),
-        _ => (StatusCode::NOT_FOUND, "not found; try /health, /version or /metrics\n".to_owned()),
+        "/metrics" => (StatusCode::OK, metrics::render(shared)),
+        _ => (
+            StatusCode::NOT_FOUND,
+            "not found; try /health, /livez, /readyz, /version or /metrics\n".to_owned(),
+        ),
     };
     let mut response = Response::new(Body::new(text));
     *response.status_mut() = code;
@@ -49,77 +165,4 @@ pub(super) fn page(shared: &Shared, path: &str) -> Response<Body> {
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     response
-}
-
-/// Returns resident memory in bytes, open file descriptors and their limit.
-fn process_usage() -> Option<[u64; 3]> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let memory = memory.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10;
-    let files = std::fs::read_dir("/proc/self/fd").ok()?.count() as u64;
-    Some([memory, files, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)])
-}
-
-/// Renders the metrics under etcd's names, so that etcd dashboards work.
-fn metrics(shared: &Shared) -> String {
-    let status = shared.status.borrow().clone();
-    let [memory, files, files_max] = process_usage().unwrap_or_default();
-    let bytes = shared.bytes.load(Ordering::Relaxed) as u64;
-    // Types are part of the released interface: the `_total` series are gauges too.
-    let gauges = [
-        (
-            "etcd_server_has_leader",
-            "1 if this member knows a leader, otherwise 0.",
-            u64::from(status.leader.is_some()),
-        ),
-        (
-            "etcd_server_is_leader",
-            "1 if this member is the leader, otherwise 0.",
-            u64::from(status.leader == Some(status.node)),
-        ),
-        (
-            "etcd_server_leader_changes_seen_total",
-            "Leader changes observed since startup.",
-            shared.leader_changes.load(Ordering::Relaxed),
-        ),
-        (
-            "etcd_server_proposals_failed_total",
-            "Client proposals that failed or had an unknown outcome since startup.",
-            shared.proposals_failed.load(Ordering::Relaxed),
-        ),
-        (
-            "etcd_server_proposals_committed_total",
-            "Highest log index known to be committed.",
-            status.commit.0,
-        ),
-        (
-            "etcd_server_proposals_applied_total",
-            "Highest log index applied on this member.",
-            status.applied.0,
-        ),
-        (
-            "etcd_server_quota_backend_bytes",
-            "Store size above which puts are rejected, in bytes.",
-            shared.quota_bytes as u64,
-        ),
-        (
-            "etcd_mvcc_db_total_size_in_bytes",
-            "Approximate size of keys and values in memory, including old revisions, in bytes.",
-            bytes,
-        ),
-        (
-            "etcd_mvcc_db_total_size_in_use_in_bytes",
-            "Same as etcd_mvcc_db_total_size_in_bytes: the store needs no defragmentation.",
-            bytes,
-        ),
-        ("process_resident_memory_bytes", "Resident memory size, in bytes.", memory),
-        ("process_open_fds", "Open file descriptors.", files),
-        ("process_max_fds", "Limit on open file descriptors.", files_max),
-    ];
-    let mut text = String::new();
-    for (name, help, value) in gauges {
-        // Writing to a `String` cannot fail.
-        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}");
-    }
-    text
 }

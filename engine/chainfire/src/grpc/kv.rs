@@ -1,6 +1,7 @@
 //! The `KV` service.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tonic::Code;
 
@@ -23,6 +24,8 @@ const DEPTH_MAX: usize = 40;
 const SPANS_MAX: usize = 3 * 128;
 /// Keys scanned per step, which takes well under a millisecond.
 const KEYS_AT_ONCE: usize = 2000;
+/// Interval at which a physical compaction checks whether the history has been freed.
+const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the scan that `begin` creates at a single revision, yielding to other work between steps.
 async fn read(
@@ -80,7 +83,7 @@ pub(super) async fn put(
     shared: Arc<Shared>,
     request: PutRequest,
 ) -> Result<PutResponse, GrpcError> {
-    check_quota(&shared)?;
+    shared.check_quota()?;
     let Reply::Put(done) = shared.command(What::Put(request)).await? else {
         return Err(unexpected());
     };
@@ -115,13 +118,13 @@ pub(super) async fn txn(
         return Err(StoreError::TooManyOps.into());
     }
     if puts(&request) {
-        check_quota(&shared)?;
+        shared.check_quota()?;
     }
     if reads_only(&request) {
         // Read-only transactions bypass the log.
-        let request = Arc::new(request);
+        let (serializable, request) = (is_serializable(&request), Arc::new(request));
         let asked = Arc::clone(&request);
-        let read = read(&shared, false, move |store| store.begin_txn(&asked)).await?;
+        let read = read(&shared, serializable, move |store| store.begin_txn(&asked)).await?;
         let done = read.txn(&request);
         return Ok(TxnResponse { header: shared.header(done.header), ..done });
     }
@@ -135,14 +138,12 @@ pub(super) async fn compact(
     shared: Arc<Shared>,
     request: CompactionRequest,
 ) -> Result<CompactionResponse, GrpcError> {
+    let CompactionRequest { revision, physical } = request;
     let (header, _) = shared.done(What::Compact(request)).await?;
+    while physical && !shared.node.local(move |machine| machine.is_swept(revision)).await? {
+        tokio::time::sleep(SWEEP_POLL_INTERVAL).await;
+    }
     Ok(CompactionResponse { header })
-}
-
-/// Checks this node's quota before proposing. Committed commands are never subject to it.
-fn check_quota(shared: &Shared) -> Result<(), GrpcError> {
-    let text = "etcdserver: mvcc: database space exceeded";
-    if shared.is_full() { Err(GrpcError::new(Code::ResourceExhausted, text)) } else { Ok(()) }
 }
 
 fn is_deeper(txn: &TxnRequest, depth: usize) -> bool {
@@ -180,4 +181,12 @@ fn puts(txn: &TxnRequest) -> bool {
 
 fn reads_only(txn: &TxnRequest) -> bool {
     !any(txn, &|request| !matches!(request, Some(Request::Range(_))))
+}
+
+/// Returns whether a transaction has ranges, and all of them are serializable.
+fn is_serializable(txn: &TxnRequest) -> bool {
+    let has = |wanted: bool| {
+        any(txn, &|request| matches!(request, Some(Request::Range(r)) if r.serializable == wanted))
+    };
+    has(true) && !has(false)
 }

@@ -15,6 +15,7 @@ use crate::api::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use crate::peer_queries::leader_time_left;
 use crate::store::command::What;
 use crate::store::{LeaseTerms, Reply, StoreError};
 
@@ -34,6 +35,7 @@ pub(super) async fn grant(
     shared: Arc<Shared>,
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, GrpcError> {
+    shared.check_quota()?;
     let id = if request.id == 0 { random() } else { request.id };
     let ttl = request.ttl.max(TTL_MIN);
     let (header, _) = shared.done(What::Grant(LeaseTerms { id, ttl })).await?;
@@ -54,14 +56,17 @@ pub(super) async fn time_to_live(
 ) -> Result<LeaseTimeToLiveResponse, GrpcError> {
     let LeaseTimeToLiveRequest { id, keys } = request;
     let read = move |machine: &crate::machine::Machine| {
-        let left = machine.seconds_left(id, Instant::now());
+        let left = machine.time_left(id, Instant::now());
         let lease = machine.store.leases().get(&id).cloned();
         (machine.store.revision(), left.zip(lease))
     };
     let (revision, found) = shared.node.read(read).await?;
     let header = shared.header_at(revision);
     Ok(match found {
-        Some((ttl, lease)) => {
+        Some((left, lease)) => {
+            // The leader's timer decides when the lease expires.
+            let left = leader_time_left(&shared.node, lease.expiry(id)).await.unwrap_or(left);
+            let ttl = (left.as_secs() as i64 + i64::from(left.subsec_nanos() > 0)).min(lease.ttl);
             let keys = if keys { lease.keys.into_iter().collect() } else { Vec::new() };
             LeaseTimeToLiveResponse { header, id, ttl, granted_ttl: lease.ttl, keys }
         }
@@ -74,8 +79,7 @@ pub(super) async fn leases(
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, GrpcError> {
     let (revision, ids) = shared
-        .node
-        .read(|machine| {
+        .read_if_possible(|machine| {
             let ids: Vec<i64> = machine.store.leases().keys().copied().collect();
             (machine.store.revision(), ids)
         })

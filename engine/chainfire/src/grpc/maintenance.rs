@@ -17,6 +17,7 @@ use crate::api::{
     StatusResponse,
 };
 use crate::backup;
+use crate::node::Condition;
 use crate::store::{Hashed, StoreError};
 
 /// The etcd version reported to clients: the first 3.4 release whose progress notifications never
@@ -32,9 +33,13 @@ pub(super) async fn status(
     let revision = shared.node.local(|machine| machine.store.revision()).await?;
     let status = shared.node.status();
     let db_size = shared.bytes.load(std::sync::atomic::Ordering::Relaxed) as i64;
+    let health = shared.node.health();
+    let problem = format!("this member {}: {health}", health.condition);
     let errors = [
         (status.leader.is_none(), "etcdserver: no leader"),
         (shared.is_full(), "memberID has alarm NOSPACE: quota exceeded, puts are rejected"),
+        (shared.has_diverged(), "memberID has alarm CORRUPT: its keys differ from its peers'"),
+        (health.condition != Condition::Healthy, &problem),
     ];
     let errors = errors.into_iter().filter(|(is, _)| *is).map(|(_, text)| text.to_owned());
     Ok(StatusResponse {
@@ -51,7 +56,7 @@ pub(super) async fn status(
     })
 }
 
-/// The only alarm is `NOSPACE`, which clears itself once the store is within its quota.
+/// Lists this member's alarms, which clear themselves when their cause is gone.
 pub(super) async fn alarm(
     shared: Arc<Shared>,
     request: AlarmRequest,
@@ -59,8 +64,14 @@ pub(super) async fn alarm(
     if request.action == AlarmAction::Activate as i32 {
         return Err(GrpcError::new(Code::Unimplemented, "alarms cannot be activated manually"));
     }
-    let full = AlarmMember { member_id: shared.member_id, alarm: AlarmType::NoSpace as i32 };
-    let alarms = shared.is_full().then_some(full).into_iter().collect();
+    let condition = shared.node.health().condition;
+    let alarms = [
+        (AlarmType::NoSpace, shared.is_full() || condition == Condition::DiskFull),
+        (AlarmType::Corrupt, shared.has_diverged() || condition == Condition::Corrupt),
+    ];
+    let raised = alarms.into_iter().filter(|(_, is_raised)| *is_raised);
+    let member_id = shared.member_id;
+    let alarms = raised.map(|(alarm, _)| AlarmMember { member_id, alarm: alarm as i32 }).collect();
     Ok(AlarmResponse { header: shared.header_at(0), alarms })
 }
 
@@ -109,7 +120,10 @@ pub(super) async fn move_leader(
     shared: Arc<Shared>,
     request: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, GrpcError> {
-    shared.node.transfer(NodeId(request.target_id)).await?;
+    let (status, target) = (shared.node.status(), NodeId(request.target_id));
+    if (status.leader, status.node) != (Some(target), target) {
+        shared.node.transfer(target).await?;
+    }
     Ok(MoveLeaderResponse { header: shared.header_at(0) })
 }
 

@@ -9,15 +9,18 @@ mod json;
 mod kv;
 mod lease;
 mod maintenance;
+mod metrics;
 mod status;
 mod watch;
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::{Future, Ready, ready};
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -31,7 +34,7 @@ use tonic_prost::ProstCodec;
 
 use crate::api::ResponseHeader;
 use crate::machine::Machine;
-use crate::node::{NodeStatus, RaftNode};
+use crate::node::{Condition, NodeHealth, NodeStatus, RaftNode};
 use crate::store::command::What;
 use crate::store::{Command, Reply};
 use status::GrpcError;
@@ -40,6 +43,10 @@ use status::GrpcError;
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Responses buffered per stream before backpressure applies.
 const RESPONSES_MAX: usize = 16;
+/// How long a request that can be served without a quorum waits for one.
+const OPTIONAL_QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The metadata key with which a client asks for an error instead of waiting for a leader.
+const REQUIRE_LEADER: &str = "hasleader";
 
 /// Coarse node state, updated periodically, so that its watchers are not woken by every commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +74,10 @@ pub(crate) struct Shared {
     pub(crate) leader_changes: Arc<AtomicU64>,
     /// Client proposals that failed or have an unknown outcome.
     pub(crate) proposals_failed: AtomicU64,
+    /// Voters whose keys differed from this member's at the last comparison.
+    pub(crate) diverged: Arc<AtomicUsize>,
+    /// The peer URLs in the configuration file, by member ID.
+    pub(crate) peers: BTreeMap<u64, String>,
 }
 
 impl Shared {
@@ -92,8 +103,54 @@ impl Shared {
         self.bytes.load(Ordering::Relaxed) > self.quota_bytes
     }
 
+    /// Checks this node's quota before proposing. Committed commands are never subject to it.
+    fn check_quota(&self) -> Result<(), GrpcError> {
+        let text = "etcdserver: mvcc: database space exceeded";
+        if self.is_full() {
+            Err(GrpcError::new(tonic::Code::ResourceExhausted, text))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns whether this member's keys differ from those of most other voters.
+    fn has_diverged(&self) -> bool {
+        let diverged = self.diverged.load(Ordering::Relaxed);
+        diverged > 0
+            && diverged >= self.node.inspect_health(|health| health.voters.len().div_ceil(2))
+    }
+
+    /// Fails if full disks keep this node from completing a write.
+    fn check_disks(&self) -> Result<(), GrpcError> {
+        let check = |health: &NodeHealth| {
+            let full = health.count(Condition::DiskFull);
+            let blocks_quorum = full > 0 && health.voters.len() - full < health.quorum();
+            if health.condition != Condition::DiskFull && !blocks_quorum {
+                return Ok(());
+            }
+            let text = format!("etcdserver: no space left on device, write not applied: {health}");
+            Err(GrpcError(tonic::Code::ResourceExhausted, text))
+        };
+        self.node.inspect_health(check)
+    }
+
+    /// Runs a linearizable read if a quorum is available, and otherwise a local one.
+    async fn read_if_possible<R: Send + 'static>(
+        &self,
+        read: fn(&Machine) -> R,
+    ) -> Result<R, GrpcError> {
+        if self.has_leader() {
+            let confirmed = tokio::time::timeout(OPTIONAL_QUORUM_TIMEOUT, self.node.read(read));
+            if let Ok(Ok(result)) = confirmed.await {
+                return Ok(result);
+            }
+        }
+        Ok(self.node.local(move |machine| read(machine)).await?)
+    }
+
     /// Proposes a store command and returns its reply.
     async fn command(&self, what: What) -> Result<Reply, GrpcError> {
+        self.check_disks()?;
         let command = Command { what: Some(what) }.encode_to_vec();
         let reply = self.node.propose(command).await.inspect_err(|_| {
             self.proposals_failed.fetch_add(1, Ordering::Relaxed);
@@ -217,7 +274,12 @@ where
         let kind = request.headers().get(http::header::CONTENT_TYPE);
         let is_grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if !is_grpc || request.version() < http::Version::HTTP_2 {
-            return Box::pin(ready(Ok(health::page(&self.0, &path))));
+            let (shared, uri) = (Arc::clone(&self.0), request.uri().clone());
+            return Box::pin(async move { Ok(health::page(&shared, &uri).await) });
+        }
+        let leader = request.headers().get(REQUIRE_LEADER).is_some_and(|value| value == "true");
+        if leader && !self.0.has_leader() {
+            return Box::pin(ready(Ok(Status::unavailable("etcdserver: no leader").into_http())));
         }
         let call = path.strip_prefix("/etcdserverpb.").unwrap_or(&path);
         match call {
@@ -226,13 +288,9 @@ where
             "KV/DeleteRange" => self.unary(request, kv::delete),
             "KV/Txn" => self.unary(request, kv::txn),
             "KV/Compact" => self.unary(request, kv::compact),
-            "Watch/Watch" => {
-                // Clients set this to get an error instead of waiting on a partitioned member.
-                let leader = request.headers().contains_key("hasleader");
-                self.stream(request, move |shared, requests, responses| {
-                    watch::serve(shared, requests, responses, leader)
-                })
-            }
+            "Watch/Watch" => self.stream(request, move |shared, requests, responses| {
+                watch::serve(shared, requests, responses, leader)
+            }),
             "Lease/LeaseGrant" => self.unary(request, lease::grant),
             "Lease/LeaseRevoke" => self.unary(request, lease::revoke),
             "Lease/LeaseTimeToLive" => self.unary(request, lease::time_to_live),

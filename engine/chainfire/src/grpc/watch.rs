@@ -14,6 +14,7 @@ use super::{Availability, Shared};
 use crate::api::watch_request::RequestUnion;
 use crate::api::{Event, EventKind, FilterType, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::machine::Machine;
+use crate::store::StoreError;
 use crate::watches::WatchUpdate;
 
 /// Interval between progress notifications, for watches that request them.
@@ -182,6 +183,9 @@ impl Stream {
         let (end, start) = (create.range_end, create.start_revision);
         if !end.is_empty() && end[..] != [0] && end <= key {
             return self.refuse("mvcc: watcher range is empty").await;
+        }
+        if start < 0 {
+            return self.refuse(&StoreError::Compacted.to_string()).await;
         }
         let mut watch_id = create.watch_id;
         if watch_id == 0 {

@@ -2,6 +2,7 @@
 //! is deterministic and uses no clock or I/O.
 
 mod error;
+mod import;
 mod keys;
 mod lease;
 mod range;

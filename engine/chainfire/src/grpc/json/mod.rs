@@ -19,7 +19,7 @@ use tonic::codegen::http::{self, Method, Response, StatusCode};
 use tonic::codegen::tokio_stream::{self, StreamExt};
 use tonic::{Code, Status};
 
-use super::{REQUEST_BYTES_MAX, Router};
+use super::{REQUEST_BYTES_MAX, REQUIRE_LEADER, Router};
 pub(super) use schema::Call;
 use transcode::{ToWire, from_wire};
 
@@ -37,14 +37,24 @@ pub(super) async fn serve(
     if request.method() != Method::POST {
         return Ok(respond(StatusCode::METHOD_NOT_ALLOWED, Body::new("use POST\n".to_owned())));
     }
-    Ok(invoke(router, call, request.into_body()).await)
+    Ok(invoke(router, call, request).await)
 }
 
-async fn invoke(mut router: Router, call: &'static Call, body: Body) -> Response<Body> {
-    let request = match to_grpc(call, body).await {
+async fn invoke(
+    mut router: Router,
+    call: &'static Call,
+    request: http::Request<Body>,
+) -> Response<Body> {
+    // etcd's gateway passes on headers with this prefix as gRPC metadata.
+    let names = ["grpc-metadata-hasleader", REQUIRE_LEADER];
+    let leader = names.into_iter().find_map(|name| request.headers().get(name).cloned());
+    let mut request = match to_grpc(call, request.into_body()).await {
         Ok(request) => request,
         Err(status) => return error_response(&status),
     };
+    if let Some(leader) = leader {
+        request.headers_mut().insert(REQUIRE_LEADER, leader);
+    }
     let Ok(response) = router.call(request).await;
     if let Some(status) = failure(response.headers()) {
         return error_response(&status);

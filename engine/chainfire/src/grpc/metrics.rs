@@ -1,0 +1,104 @@
+//! The Prometheus metrics.
+
+use std::fmt::Write;
+use std::sync::atomic::Ordering;
+
+use rustix::process::{Resource, getrlimit};
+
+use super::Shared;
+use crate::node::Condition;
+
+/// Returns resident memory in bytes, open file descriptors and their limit.
+fn process_usage() -> Option<[u64; 3]> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let memory = memory.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10;
+    let files = std::fs::read_dir("/proc/self/fd").ok()?.count() as u64;
+    Some([memory, files, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)])
+}
+
+/// Renders the metrics under etcd's names, so that etcd dashboards work.
+pub(super) fn render(shared: &Shared) -> String {
+    let status = shared.status.borrow().clone();
+    let [memory, files, files_max] = process_usage().unwrap_or_default();
+    let bytes = shared.bytes.load(Ordering::Relaxed) as u64;
+    let health = shared.node.health();
+    let series = [
+        (
+            "etcd_server_has_leader",
+            "1 if this member knows a leader, otherwise 0.",
+            u64::from(status.leader.is_some()),
+        ),
+        (
+            "etcd_server_is_leader",
+            "1 if this member is the leader, otherwise 0.",
+            u64::from(status.leader == Some(status.node)),
+        ),
+        (
+            "etcd_server_leader_changes_seen_total",
+            "Leader changes observed since startup.",
+            shared.leader_changes.load(Ordering::Relaxed),
+        ),
+        (
+            "etcd_server_proposals_failed_total",
+            "Client proposals that failed or had an unknown outcome since startup.",
+            shared.proposals_failed.load(Ordering::Relaxed),
+        ),
+        (
+            "etcd_server_proposals_committed_total",
+            "Highest log index known to be committed.",
+            status.commit.0,
+        ),
+        (
+            "etcd_server_proposals_applied_total",
+            "Highest log index applied on this member.",
+            status.applied.0,
+        ),
+        (
+            "etcd_server_quota_backend_bytes",
+            "Store size above which puts are rejected, in bytes.",
+            shared.quota_bytes as u64,
+        ),
+        (
+            "etcd_mvcc_db_total_size_in_bytes",
+            "Approximate size of keys and values in memory, including old revisions, in bytes.",
+            bytes,
+        ),
+        (
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "Same as etcd_mvcc_db_total_size_in_bytes: the store needs no defragmentation.",
+            bytes,
+        ),
+        (
+            "chainfire_member_healthy",
+            "1 if this member has a leader, is up to date, may vote and has a working WAL.",
+            u64::from(health.condition == Condition::Healthy),
+        ),
+        ("chainfire_voters", "Voting members of the cluster.", health.voters.len() as u64),
+        (
+            "chainfire_voters_healthy",
+            "Voters that this member can reach and that report themselves healthy.",
+            health.count(Condition::Healthy) as u64,
+        ),
+        (
+            "chainfire_voters_diverged",
+            "Voters whose keys differed from this member's at the last comparison.",
+            shared.diverged.load(Ordering::Relaxed) as u64,
+        ),
+        (
+            "chainfire_wal_full",
+            "1 if this member's WAL is waiting for disk space, otherwise 0.",
+            u64::from(health.condition == Condition::DiskFull),
+        ),
+        ("process_resident_memory_bytes", "Resident memory size, in bytes.", memory),
+        ("process_open_fds", "Open file descriptors.", files),
+        ("process_max_fds", "Limit on open file descriptors.", files_max),
+    ];
+    let mut text = String::new();
+    for (name, help, value) in series {
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        // Writing to a `String` cannot fail.
+        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
+    }
+    text
+}

@@ -1,0 +1,76 @@
+//! Server settings beyond [`Config`], read from the same file.
+
+use std::num::NonZeroU64;
+use std::path::Path;
+
+use serde::Deserialize;
+use toml::Spanned;
+use toml::de::{DeTable, Deserializer, Error};
+
+use crate::config::{Config, ConfigError};
+use crate::node::{NodeOptions, OnLogDamage};
+
+/// The keys of [`ServerOptions`].
+const KEYS: [&str; 3] = ["on_log_damage", "auto_compaction_seconds", "auto_compaction_revisions"];
+
+/// Optional settings for [`Server::start_with`](crate::Server::start_with).
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ServerOptions {
+    /// The response to corruption found at startup. Default: [`OnLogDamage::Fail`].
+    pub on_log_damage: OnLogDamage,
+    /// Compacts history that is older than this many seconds. Default: off.
+    pub auto_compaction_seconds: Option<NonZeroU64>,
+    /// Compacts all but this many revisions. If both limits are set, history that either one covers
+    /// is retained. Default: off.
+    pub auto_compaction_revisions: Option<NonZeroU64>,
+}
+
+impl ServerOptions {
+    /// Reads the options from a configuration file, which [`Config::read`] also accepts.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if the file cannot be read or parsed.
+    pub fn read(path: &Path) -> Result<Self, ConfigError> {
+        let wrong = |error| ConfigError::Toml { path: path.to_owned(), error: Box::new(error) };
+        let text = std::fs::read_to_string(path)
+            .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
+        toml::from_str(&text).map_err(wrong)
+    }
+
+    pub(crate) const fn node(&self) -> NodeOptions {
+        NodeOptions { on_log_damage: self.on_log_damage }
+    }
+}
+
+/// Parses a configuration file. The keys of [`ServerOptions`] are validated and left out.
+pub(crate) fn parse_config(text: &str) -> Result<Config, Error> {
+    toml::from_str::<ServerOptions>(text)?;
+    let table = DeTable::parse(text)?;
+    let span = table.span();
+    let is_option = |key: &str| KEYS.contains(&key);
+    let rest = table.into_inner().into_iter().filter(|(key, _)| !is_option(key.get_ref()));
+    Config::deserialize(Deserializer::from(Spanned::new(span, rest.collect()))).map_err(
+        |mut error| {
+            error.set_input(Some(text));
+            error
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn example_repairs_and_invalid_options_are_located() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("node.example.toml");
+        assert_eq!(ServerOptions::read(&path).unwrap().on_log_damage, OnLogDamage::Repair);
+        for line in ["on_log_damage = 'drop'", "auto_compaction_seconds = 0", "unknown = 1"] {
+            let text = format!("cluster = 'a'\n{line}\ndata = 'b'\nnodes = []");
+            let error = parse_config(&text).unwrap_err().to_string();
+            assert!(error.contains("line 2"), "{error}");
+        }
+    }
+}

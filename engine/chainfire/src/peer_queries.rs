@@ -1,0 +1,200 @@
+//! Compares node-local state with the peers: lease timers, and checksums of the keys.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message;
+use raft_core::NodeId;
+use tokio::time::sleep;
+
+use crate::machine::Machine;
+use crate::node::RaftNode;
+use crate::store::{Expiry, Hashed};
+
+/// Interval between checks whether there is anything to compare.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Lease timers per answer.
+const TIMERS_MAX: u32 = 2048;
+/// Bytes hashed per step, and the pause between steps.
+const HASH_BYTES: usize = 256 << 10;
+const HASH_PAUSE: Duration = Duration::from_millis(5);
+/// Interval between checksum comparisons, after one that every voter passed and after any other.
+const HASH_INTERVAL: Duration = Duration::from_secs(3600);
+const HASH_RETRY_INTERVAL: Duration = Duration::from_secs(300);
+/// Attempts to reach a peer that is not yet connected or has not yet applied the revision.
+const HASH_ATTEMPTS: u32 = 10;
+
+#[derive(Clone, PartialEq, Message)]
+struct Query {
+    /// Requests up to `timers_max` lease timers, from this lease ID on.
+    #[prost(int64, tag = "1")]
+    first_lease: i64,
+    #[prost(uint32, tag = "2")]
+    timers_max: u32,
+    /// Requests the next step of a checksum.
+    #[prost(message, optional, tag = "3")]
+    hash: Option<HashStep>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Answer {
+    #[prost(message, repeated, tag = "1")]
+    timers: Vec<Timer>,
+    /// Absent if the revision is not readable on this member.
+    #[prost(message, optional, tag = "2")]
+    hash: Option<HashStep>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Timer {
+    /// Identifies the lease and its last renewal.
+    #[prost(message, required, tag = "1")]
+    renewal: Expiry,
+    #[prost(uint64, tag = "2")]
+    millis_left: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct HashStep {
+    #[prost(int64, tag = "1")]
+    revision: i64,
+    #[prost(uint32, tag = "2")]
+    hash: u32,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    next: Option<Bytes>,
+}
+
+/// Answers an encoded query.
+pub(crate) fn answer(machine: &mut Machine, query: &[u8]) -> Vec<u8> {
+    let (query, store, now) =
+        (Query::decode(query).unwrap_or_default(), &machine.store, Instant::now());
+    let leases = store.leases().range(query.first_lease..);
+    let timers =
+        leases.take(query.timers_max.min(TIMERS_MAX) as usize).filter_map(|(id, lease)| {
+            let millis_left = machine.time_left(*id, now)?.as_nanos().div_ceil(1_000_000) as u64;
+            Some(Timer { renewal: lease.expiry(*id), millis_left })
+        });
+    let is_readable = |step: &HashStep| (store.swept()..=store.revision()).contains(&step.revision);
+    let hash = query.hash.filter(is_readable).map(|HashStep { revision, hash, next }| {
+        let Hashed { hash, next } = store.hash_part(revision, Hashed { hash, next }, HASH_BYTES);
+        HashStep { revision, hash, next }
+    });
+    Answer { timers: timers.collect(), hash }.encode_to_vec()
+}
+
+/// Queries any member, including this one.
+async fn ask(node: &RaftNode<Machine>, member: NodeId, query: Query) -> Option<Answer> {
+    let query = query.encode_to_vec();
+    let data = if member == node.status().node {
+        node.local(move |machine| answer(machine, &query)).await.ok()?.into()
+    } else {
+        node.query(member, query).await?
+    };
+    Answer::decode(data).ok()
+}
+
+fn other_voters(node: &RaftNode<Machine>) -> Vec<NodeId> {
+    let status = node.status();
+    status.members.voters.into_iter().filter(|id| *id != status.node).collect()
+}
+
+/// Returns the time that the leader's timer has left for this renewal of a lease, if it answers.
+pub(crate) async fn leader_time_left(
+    node: &RaftNode<Machine>,
+    renewal: Expiry,
+) -> Option<Duration> {
+    let query = Query { first_lease: renewal.id, timers_max: 1, hash: None };
+    let timer = ask(node, node.status().leader?, query).await?.timers.pop()?;
+    (timer.renewal == renewal).then(|| Duration::from_millis(timer.millis_left))
+}
+
+/// Adopts the shortest lease timers of the voters after every restart, snapshot and election. No
+/// member's timer runs early, so neither does the shortest.
+pub(crate) async fn sync_lease_timers(node: RaftNode<Machine>) {
+    while let Ok(synced) = node.local(|machine| machine.timers_synced).await {
+        let status = node.status();
+        let term = Some(status.term);
+        // The read waits until this member has applied the renewals that the peers time.
+        if status.leader.is_some() && synced != term && node.read(|_| ()).await.is_ok() {
+            // The loop ends if the node has stopped.
+            let _ = node.local(move |machine| machine.timers_synced = term).await;
+            for peer in other_voters(&node) {
+                adopt_timers(&node, peer).await;
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn adopt_timers(node: &RaftNode<Machine>, peer: NodeId) -> Option<()> {
+    let mut first_lease = i64::MIN;
+    loop {
+        let query = Query { first_lease, timers_max: TIMERS_MAX, hash: None };
+        let timers = ask(node, peer, query).await?.timers;
+        let last = timers.last()?.renewal.id;
+        let adopt = move |machine: &mut Machine| {
+            let now = Instant::now();
+            for Timer { renewal, millis_left } in timers {
+                machine.adopt_timer(&renewal, Duration::from_millis(millis_left), now);
+            }
+        };
+        node.local(adopt).await.ok()?;
+        first_lease = last.checked_add(1)?;
+    }
+}
+
+/// Returns a member's `HashKV` checksum at `revision`, if it can compute it.
+async fn hash(node: &RaftNode<Machine>, member: NodeId, revision: i64) -> Option<u32> {
+    let Hashed { hash, next } = Hashed::default();
+    let (mut step, mut failures) = (HashStep { revision, hash, next }, 0);
+    while failures < HASH_ATTEMPTS {
+        let query = Query { hash: Some(step.clone()), ..Query::default() };
+        match ask(node, member, query).await.and_then(|answer| answer.hash) {
+            Some(HashStep { hash, next: None, .. }) => return Some(hash),
+            Some(next) => {
+                step = next;
+                sleep(HASH_PAUSE).await;
+            }
+            None => {
+                failures += 1;
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+    None
+}
+
+/// Compares this member's keys with the voters' at startup and then periodically, and stores the
+/// number that differ in `diverged`.
+pub(crate) async fn compare_hashes(node: RaftNode<Machine>, diverged: Arc<AtomicUsize>) {
+    while !node.status().stopped {
+        let Ok(revision) = node.read(|machine| machine.store.revision()).await else {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        };
+        let peers = other_voters(&node);
+        let (mut equal, mut different) = (0, 0);
+        let own =
+            if peers.is_empty() { None } else { hash(&node, node.status().node, revision).await };
+        if let Some(own) = own {
+            for peer in &peers {
+                match hash(&node, *peer, revision).await {
+                    Some(theirs) if theirs == own => equal += 1,
+                    Some(theirs) => {
+                        different += 1;
+                        tracing::error!(
+                            %peer, revision, own, theirs,
+                            "replicas have diverged; compare `etcdctl endpoint hashkv --cluster` \
+                             and empty the data directory of the member that differs"
+                        );
+                    }
+                    None => {}
+                }
+            }
+            diverged.store(different, Ordering::Relaxed);
+        }
+        sleep(if equal == peers.len() { HASH_INTERVAL } else { HASH_RETRY_INTERVAL }).await;
+    }
+}

@@ -1,0 +1,13 @@
+//! Failures, repairs and etcd's documented behaviour, with real processes.
+
+#![cfg(feature = "server")]
+#![expect(clippy::unwrap_used, reason = "test code")]
+
+mod cluster;
+mod etcd_behaviour;
+mod etcd_import;
+mod health;
+mod library;
+mod repair;
+#[path = "../support/mod.rs"]
+mod support;
