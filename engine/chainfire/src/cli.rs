@@ -147,6 +147,7 @@ fn raise_file_limit() {
 
 async fn start(config: &Config, options: &ServerOptions) -> Result<(), Failure> {
     log_to_stderr(&config.log);
+    crate::etcd_variables::warn();
     let server = Server::start_with(config, options).await?;
     println!("node {} of cluster {} is up", config.node, config.cluster);
     let tls = if config.client_tls.is_some() { "https://" } else { "" };
@@ -233,6 +234,7 @@ fn write_salvaged_backup(
 
 async fn dev(options: &DevOptions) -> Result<(), Failure> {
     log_to_stderr(&options.log);
+    crate::etcd_variables::warn();
     let dir = DevDir::open(options.data.as_deref())?;
     let local = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let entry = |place| {

@@ -68,6 +68,8 @@ mod connections;
 #[cfg(feature = "server")]
 mod etcd_snapshot;
 #[cfg(feature = "server")]
+mod etcd_variables;
+#[cfg(feature = "server")]
 mod grpc;
 #[cfg(feature = "server")]
 mod lease_timers;
@@ -101,3 +103,4 @@ pub use options::ServerOptions;
 pub use raft_core::{Bytes, ConfState, GroupId, Index, LogId, NodeId, Role, Term};
 #[cfg(feature = "server")]
 pub use server::Server;
+pub use wal::scrub::ScrubConfig;

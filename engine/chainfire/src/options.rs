@@ -2,16 +2,24 @@
 
 use std::num::NonZeroU64;
 use std::path::Path;
+use std::time::Duration;
 
 use serde::Deserialize;
 use toml::Spanned;
 use toml::de::{DeTable, Deserializer, Error};
+use wal::scrub::ScrubConfig;
 
 use crate::config::{Config, ConfigError};
 use crate::node::{NodeOptions, OnLogDamage};
 
 /// The keys of [`ServerOptions`].
-const KEYS: [&str; 3] = ["on_log_damage", "auto_compaction_seconds", "auto_compaction_revisions"];
+const KEYS: [&str; 5] = [
+    "on_log_damage",
+    "auto_compaction_seconds",
+    "auto_compaction_revisions",
+    "scrub_bytes_per_second",
+    "scrub_interval_seconds",
+];
 
 /// Optional settings for [`Server::start_with`](crate::Server::start_with).
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -25,6 +33,10 @@ pub struct ServerOptions {
     /// Compacts all but this many revisions. If both limits are set, history that either one covers
     /// is retained. Default: off.
     pub auto_compaction_revisions: Option<NonZeroU64>,
+    /// Read rate of the scrub of the WAL and snapshots; 0 disables it. Default: 8 MiB.
+    pub scrub_bytes_per_second: Option<u64>,
+    /// Pause before each scrub pass. Default: six hours.
+    pub scrub_interval_seconds: Option<NonZeroU64>,
 }
 
 impl ServerOptions {
@@ -39,8 +51,13 @@ impl ServerOptions {
         toml::from_str(&text).map_err(wrong)
     }
 
-    pub(crate) const fn node(&self) -> NodeOptions {
-        NodeOptions { on_log_damage: self.on_log_damage }
+    pub(crate) fn node(&self) -> NodeOptions {
+        let default = ScrubConfig::default();
+        let interval =
+            self.scrub_interval_seconds.map(|seconds| Duration::from_secs(seconds.get()));
+        let rate = self.scrub_bytes_per_second.unwrap_or(default.bytes_per_second);
+        let scrub = ScrubConfig::new(rate, interval.unwrap_or(default.interval));
+        NodeOptions { on_log_damage: self.on_log_damage, scrub }
     }
 }
 

@@ -90,6 +90,11 @@ pub(super) fn render(shared: &Shared) -> String {
             "1 if this member's WAL is waiting for disk space, otherwise 0.",
             u64::from(health.condition == Condition::DiskFull),
         ),
+        (
+            "chainfire_scrub_corruptions_total",
+            "Corrupt files that the scrub has found since startup.",
+            health.corrupt_files,
+        ),
         ("process_resident_memory_bytes", "Resident memory size, in bytes.", memory),
         ("process_open_fds", "Open file descriptors.", files),
         ("process_max_fds", "Limit on open file descriptors.", files_max),

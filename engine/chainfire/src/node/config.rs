@@ -45,7 +45,8 @@ pub struct NodeConfig {
     /// Bytes of commands applied between snapshots, or the size of the last snapshot if that is
     /// larger. After each snapshot, the log is purged up to the previous one. Default: 64 MiB.
     pub snapshot_log_bytes: u64,
-    /// WAL segment size, in bytes. Default: 64 MiB.
+    /// WAL segment size, in bytes. Segments grow if the leader sends a larger entry. Default:
+    /// 64 MiB.
     pub segment_bytes: u64,
 }
 
@@ -79,11 +80,6 @@ impl NodeConfig {
     pub(crate) fn address(&self) -> Result<SocketAddr, StartError> {
         let unknown = StartError::Config("`members` must include this node's ID");
         self.members.get(&self.node).copied().ok_or(unknown)
-    }
-
-    /// Returns the size of the largest entry that fits in a WAL segment beside its headers.
-    pub(crate) const fn entry_capacity(&self) -> usize {
-        (self.segment_bytes as usize).saturating_sub(16 << 10)
     }
 
     pub(crate) fn request_ticks(&self) -> u64 {

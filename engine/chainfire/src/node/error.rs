@@ -16,8 +16,7 @@ pub enum WriteError {
     /// This node's queue of pending proposals (64 MiB) is full. Not applied.
     #[error("too many pending proposals; the command was not applied, retry later")]
     Overloaded,
-    /// The command exceeds [`crate::NodeConfig::command_bytes_max`], or does not fit in a WAL
-    /// segment of some member. Not applied.
+    /// The command exceeds [`crate::NodeConfig::command_bytes_max`]. Not applied.
     #[error("the command exceeds the entry size limit and was not applied")]
     TooLarge,
     /// The node stopped before a leader accepted the command. Not applied.

@@ -27,17 +27,15 @@ pub enum Condition {
     Lagging = 4,
     /// The member's WAL has no space.
     DiskFull = 5,
-    /// The member's WAL segments are too small for an entry of the leader's log.
-    SegmentTooSmall = 6,
     /// The member serves requests, but its WAL is corrupt and would not survive a restart.
-    Corrupt = 7,
+    Corrupt = 6,
 }
 
 impl Condition {
     /// Decodes a reported condition. One from a later version counts as lagging.
     pub(super) fn from_u8(byte: u8) -> Self {
         use Condition::*;
-        let all = [Healthy, Unreachable, NoLeader, CatchingUp, DiskFull, SegmentTooSmall, Corrupt];
+        let all = [Healthy, Unreachable, NoLeader, CatchingUp, DiskFull, Corrupt];
         all.into_iter().find(|condition| *condition as u8 == byte).unwrap_or(Lagging)
     }
 }
@@ -51,7 +49,6 @@ impl fmt::Display for Condition {
             Self::CatchingUp => "is catching up and does not vote",
             Self::Lagging => "is lagging",
             Self::DiskFull => "has a full disk",
-            Self::SegmentTooSmall => "has WAL segments too small for an entry",
             Self::Corrupt => "has a corrupt WAL",
         })
     }
@@ -66,6 +63,8 @@ pub struct NodeHealth {
     pub condition: Condition,
     /// The condition of each voter. A connected peer of an older version counts as healthy.
     pub voters: BTreeMap<NodeId, Condition>,
+    /// How often the scrub has found a corrupt file on this node since it started.
+    pub corrupt_files: u64,
 }
 
 impl NodeHealth {

@@ -7,6 +7,7 @@ mod greeting;
 mod health;
 mod query;
 mod removal;
+mod scrub;
 mod snapshot;
 mod transfer;
 
@@ -44,6 +45,7 @@ use super::transport::{Inbound, Transport};
 use health::HealthMonitor;
 pub(crate) use query::AnswerFn;
 use query::Queries;
+use scrub::Scrub;
 
 /// Maximum inputs taken from each channel per iteration.
 const INPUTS_MAX: usize = 1024;
@@ -99,6 +101,7 @@ pub(crate) struct Host<M: StateMachine> {
     greeted: BTreeSet<NodeId>,
     health: HealthMonitor,
     queries: Queries<M>,
+    scrub: Scrub,
     replica: Replica<WalStorage, M>,
     io: HostIo<M>,
     newest: SnapshotTable,
@@ -144,10 +147,12 @@ impl<M: StateMachine> Host<M> {
         let listener = listener.map_err(|error| StartError::Bind { address, error })?;
         let mut identity = identity::open(&config.data, config.cluster_id, config.node)?;
         let mut incarnations = Incarnations::read(&config.data);
-        let Recovered { log, snapshot_dir, newest, core, machine } =
+        let Recovered { mut log, snapshot_dir, newest, core, machine } =
             recover(&config, options.on_log_damage, &mut identity, &incarnations, &*make)?;
         let started = incarnations.update(&config.data, |f| f.record_start(identity.incarnation));
         started.map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
+        let scrub = Scrub::start(log.wal(), snapshot_dir.path(), options.scrub);
+        let scrub = scrub.map_err(StartError::Thread)?;
         let (transport, inbound) =
             Transport::open(&identity, config.group, config.tls.clone(), listener);
         for (member, address) in &config.members {
@@ -181,6 +186,7 @@ impl<M: StateMachine> Host<M> {
             incarnations,
             greeted: BTreeSet::new(),
             health,
+            scrub,
             newest,
             requests,
             inbound,
@@ -273,7 +279,9 @@ impl<M: StateMachine> Host<M> {
             self.check_removal();
             self.check_health();
             self.record_redundancy();
+            self.handle_scrub_findings();
             self.replace_unreadable_snapshot();
+            self.purge_corrupt_entries();
         }
         self.update_health();
         self.io.transport.flush();
@@ -320,7 +328,7 @@ impl<M: StateMachine> Host<M> {
     }
 
     fn handle_message(&mut self, from: NodeId, message: Message) {
-        if !self.awaits_greeting(from, &message) && self.can_store(&message) {
+        if !self.awaits_greeting(from, &message) {
             self.replica.handle_message(from, message);
             self.observe_leader(from);
         }

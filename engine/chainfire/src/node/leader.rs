@@ -14,9 +14,6 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     /// Appends a proposal to the leader's log.
     pub(super) fn append(&mut self, proposal: &Proposal) -> Result<LogId, Rejection> {
         match proposal {
-            Proposal::Command(command) if !self.fits_every_wal(command.len()) => {
-                Err(Rejection::TooLarge)
-            }
             Proposal::Command(command) => {
                 self.core.handle_proposal(command.clone()).map_err(|error| match error {
                     ProposeError::TooLarge => Rejection::TooLarge,
@@ -41,16 +38,6 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
                 })
             }
         }
-    }
-
-    /// Records the size of the largest entry that fits in a WAL segment of `peer`.
-    pub(super) fn set_entry_capacity(&mut self, peer: NodeId, bytes: usize) {
-        self.entry_capacities.insert(peer, bytes);
-    }
-
-    fn fits_every_wal(&self, bytes: usize) -> bool {
-        let mut peers = self.entry_capacities.iter();
-        peers.all(|(peer, capacity)| bytes <= *capacity || !self.core.conf().contains(*peer))
     }
 
     /// Rejects promotion of a non-member or a lagging learner, which the core would allow.

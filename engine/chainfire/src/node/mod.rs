@@ -226,8 +226,9 @@ impl<M: StateMachine> RaftNode<M> {
     pub(crate) fn inspect_health<R>(&self, inspect: impl FnOnce(&NodeHealth) -> R) -> R {
         if self.status.borrow().stopped {
             let condition = Condition::Unreachable;
-            let voters = self.health.borrow().voters.keys().map(|id| (*id, condition)).collect();
-            return inspect(&NodeHealth { condition, voters });
+            let mut health = NodeHealth { condition, ..self.health.borrow().clone() };
+            health.voters.values_mut().for_each(|voter| *voter = condition);
+            return inspect(&health);
         }
         inspect(&self.health.borrow())
     }

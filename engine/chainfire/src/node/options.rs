@@ -1,5 +1,7 @@
 //! Settings of a Raft node beyond [`NodeConfig`](crate::NodeConfig).
 
+use wal::scrub::ScrubConfig;
+
 /// What a node does when it finds its WAL or snapshots corrupt or incomplete at startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "server", derive(serde::Deserialize), serde(rename_all = "lowercase"))]
@@ -20,4 +22,7 @@ pub enum OnLogDamage {
 pub struct NodeOptions {
     /// The response to corruption found at startup. Default: [`OnLogDamage::Fail`].
     pub on_log_damage: OnLogDamage,
+    /// The pace of the background check of the WAL and snapshots, which replaces corrupt files
+    /// from the state in memory. Default: 8 MiB/s, every six hours.
+    pub scrub: ScrubConfig,
 }

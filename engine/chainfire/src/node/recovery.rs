@@ -84,6 +84,7 @@ fn open<M: StateMachine>(
         ..WalConfig::new(config.data.join("wal"))
     };
     let (mut log, _) = Log::open(wal, config.group)?;
+    log.wal().grow_segments_on_demand();
     let dir = SnapshotDir::open(config.data.join("snapshots"), config.group).map_err(failed)?;
     let found = dir.newest(make).map_err(failed)?;
     let (meta, machine) = found.unwrap_or_else(|| (SnapshotMeta::default(), make()));

@@ -83,8 +83,6 @@ pub(crate) struct Replica<S: Storage, M: StateMachine> {
     /// Present while this node must not vote.
     pub(super) joining: Option<JoiningNode>,
     pub(super) quorum_check: Option<QuorumCheck>,
-    /// The largest entry that each peer can store, in bytes, as far as known.
-    pub(super) entry_capacities: BTreeMap<NodeId, usize>,
 }
 
 impl<S: Storage, M: StateMachine> Replica<S, M> {
@@ -113,7 +111,6 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             fault: None,
             joining: None,
             quorum_check: None,
-            entry_capacities: BTreeMap::new(),
         }
     }
 

@@ -76,11 +76,9 @@ pub(crate) enum Rpc {
     Removed {
         conf: Index,
     },
-    /// Opens each connection, with the receiver's latest incarnation that the sender has `seen`,
-    /// and the size of the largest entry that the sender can store.
+    /// Opens each connection, with the receiver's latest incarnation that the sender has `seen`.
     Greeting {
         seen: u64,
-        entry_capacity: u64,
     },
     /// Replies to a greeting, once the sender has durably acted on it.
     Incarnation(u64),
@@ -167,10 +165,7 @@ impl Rpc {
             }
             Self::CheckMembership { conf } => put_header(out, 8, conf.0),
             Self::Removed { conf } => put_header(out, 9, conf.0),
-            Self::Greeting { seen, entry_capacity } => {
-                put_header(out, 10, *seen);
-                out.put_u64_le(*entry_capacity);
-            }
+            Self::Greeting { seen } => put_header(out, 10, *seen),
             Self::Incarnation(incarnation) => put_header(out, 11, *incarnation),
             Self::Report { condition, commit } => {
                 put_header(out, 12, commit.0);
@@ -243,7 +238,7 @@ impl Rpc {
             7 => Self::Changed { request_id },
             8 => Self::CheckMembership { conf: Index(request_id) },
             9 => Self::Removed { conf: Index(request_id) },
-            10 => Self::Greeting { seen: request_id, entry_capacity: item.try_get_u64_le().ok()? },
+            10 => Self::Greeting { seen: request_id },
             11 => Self::Incarnation(request_id),
             12 => {
                 let condition = Condition::from_u8(item.try_get_u8().ok()?);
@@ -284,7 +279,7 @@ mod tests {
             Rpc::ReadIndex { request_id: 11, index: Index(12) },
             Rpc::CheckMembership { conf: Index(13) },
             Rpc::Removed { conf: Index(14) },
-            Rpc::Greeting { seen: 15, entry_capacity: 16 },
+            Rpc::Greeting { seen: 15 },
             Rpc::Incarnation(17),
             Rpc::Report { condition: Condition::DiskFull, commit: Index(18) },
             Rpc::Query { request_id: 19, data: Bytes::from_static(b"query") },

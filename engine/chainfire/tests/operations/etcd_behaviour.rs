@@ -206,3 +206,16 @@ fn lease_expires_although_the_leader_keeps_changing() {
     wait("the long lease has aged", || ttl(&cluster, 0, 600).is_some_and(|ttl| ttl <= 596));
     println!("expired after {:?} and {changes} leader changes", granted.elapsed());
 }
+
+#[test]
+fn etcd_variables_get_a_warning() {
+    let mut cluster = Cluster::prepare(ChainFire, 1, "");
+    let variables = ["ETCD_DATA_DIR=secret", "ETCD_INITIAL_CLUSTER_STATE=new", "ETCD_ENABLE_V2=1"];
+    let launcher = ["env", "ETCD_SERVICE_HOST=127.0.0.1"].into_iter().chain(variables);
+    cluster.launcher = launcher.map(str::to_owned).collect();
+    cluster.boot_all();
+    cluster.wait_log(0, "ETCD_DATA_DIR is ignored; use `data` or --data");
+    cluster.wait_log(0, "ETCD_INITIAL_CLUSTER_STATE is ignored; use `join`");
+    cluster.wait_log(0, "ETCD_ENABLE_V2 is ignored; ChainFire has no such setting");
+    assert!(!cluster.log(0).contains("secret") && !cluster.log(0).contains("SERVICE_HOST"));
+}

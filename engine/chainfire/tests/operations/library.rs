@@ -1,6 +1,6 @@
 //! The same guards in `RaftNode`.
 
-use chainfire::{ChangeError, ChangeRefusal, Condition, NodeConfig, NodeId, WriteError};
+use chainfire::{ChangeError, ChangeRefusal, Condition, NodeConfig, NodeId};
 
 use crate::support::{config, items, leader, members, start, until};
 
@@ -36,26 +36,14 @@ async fn small_segments_never_stop_a_follower() {
         start(NodeConfig { segment_bytes, command_bytes_max, ..config(id, &members, dir.path()) })
     };
     let nodes = [sized(1, 4 << 20).await, sized(2, 4 << 20).await];
-    // The leader has not met the third member, and cannot know its limit.
+    nodes[0].propose(vec![0; 200_000]).await.unwrap();
+    let small = sized(3, 64 << 10).await;
+    assert_eq!(small.read(|list| list.items.len()).await, Ok(1));
     nodes[0].propose(vec![0; 900_000]).await.unwrap();
-    let small = sized(3, 256 << 10).await;
-    let reports =
-        |condition| nodes.iter().all(|node| node.health().voters[&NodeId(3)] == condition);
-    until("the follower reports the cause", async || reports(Condition::SegmentTooSmall)).await;
-    for node in &nodes {
-        assert_eq!(node.propose(vec![0; 900_000]).await, Err(WriteError::TooLarge));
-    }
-    assert!(!small.status().stopped);
-
+    assert_eq!(small.read(|list| list.items.len()).await, Ok(2));
     small.shutdown().await;
-    let larger = sized(3, 1 << 20).await;
-    until("it has caught up", async || reports(Condition::Healthy)).await;
-    assert_eq!(items(&larger).await.len(), 1);
-    // The largest command that the leader accepts fits.
-    let capacity = (1 << 20) - (16 << 10);
-    assert_eq!(nodes[0].propose(vec![0; capacity + 1]).await, Err(WriteError::TooLarge));
-    nodes[0].propose(vec![0; capacity]).await.unwrap();
-    assert_eq!(larger.read(|list| list.items.len()).await, Ok(2));
+    let small = sized(3, 64 << 10).await;
+    assert_eq!(small.read(|list| list.items.clone()).await, Ok(items(&nodes[0]).await));
 }
 
 #[tokio::test]

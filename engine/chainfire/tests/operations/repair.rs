@@ -203,3 +203,45 @@ fn diverged_member_is_reported() {
     assert_eq!(call(diverged, "maintenance/alarm")["alarms"][0]["alarm"], "CORRUPT");
     assert_eq!([diverged, leader].map(|member| cluster.page(member, "/readyz").0), [503, 200]);
 }
+
+#[test]
+fn deleted_newest_segment_is_detected_and_does_not_vote() {
+    let mut cluster = Cluster::start(ChainFire, 3, REPAIR);
+    write_everywhere(&cluster, "old");
+    // A restart begins a new segment.
+    cluster.kill(2);
+    cluster.kill(1);
+    cluster.boot(2);
+    cluster.put(0, "key", "acknowledged");
+    cluster.kill(0);
+    cluster.kill(2);
+    fs::remove_file(corrupt(&cluster.data(2).join("wal"), "acknowledged")).unwrap();
+    cluster.boot(1);
+    cluster.boot(2);
+    cluster.wait_log(2, "the newest segment");
+    assert_no_election(&cluster, &[2, 1]);
+    cluster.boot(0);
+    cluster.assert_value(2, "key", "acknowledged");
+}
+
+#[test]
+fn scrub_replaces_corrupt_files_of_a_running_member() {
+    let mut cluster = Cluster::start(ChainFire, 1, "scrub_interval_seconds = 1");
+    write_everywhere(&cluster, "needle");
+    // A restart from a snapshot does not cache the entry, so it must be purged instead of copied.
+    cluster.snapshot(0);
+    cluster.kill(0);
+    cluster.boot_all();
+    let segment = corrupt(&cluster.data(0).join("wal"), "needle");
+    cluster.wait_log(0, "scrub found a corrupt WAL segment");
+    wait("the segment is freed", || !segment.exists());
+    let snapshot = corrupt(&cluster.data(0).join("snapshots"), "needle");
+    cluster.put(0, "later", "4");
+    cluster.wait_log(0, "scrub found a corrupt snapshot");
+    let is_intact = |bytes: Vec<u8>| bytes.windows(6).any(|bytes| bytes == b"needle");
+    wait("the snapshot is replaced", || fs::read(&snapshot).map_or(true, is_intact));
+    assert!(cluster.metric(0, "chainfire_scrub_corruptions_total") >= Some(2));
+    cluster.kill(0);
+    cluster.boot(0);
+    cluster.assert_value(0, "key", "needle");
+}

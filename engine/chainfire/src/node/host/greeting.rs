@@ -13,10 +13,9 @@ impl<M: StateMachine> Host<M> {
     /// Greets `peer`, if it is connected and supports greetings.
     pub(super) fn greet(&mut self, peer: NodeId) {
         let seen = self.incarnations.seen(peer);
-        let entry_capacity = self.config.entry_capacity() as u64;
         // The report comes first, so that a new node knows of the history before it may vote.
         self.report_to(peer);
-        self.io.transport.send_rpc(peer, &Rpc::Greeting { seen, entry_capacity });
+        self.io.transport.send_rpc(peer, &Rpc::Greeting { seen });
     }
 
     /// Returns whether to drop `message` because its sender may yet show that this node must not
@@ -27,15 +26,8 @@ impl<M: StateMachine> Host<M> {
             && self.io.transport.version(from) >= GREETING_VERSION
     }
 
-    pub(super) fn handle_greeting(&mut self, from: NodeId, seen: u64, entry_capacity: usize) {
-        let is_first = self.greeted.insert(from);
-        self.replica.set_entry_capacity(from, entry_capacity);
-        if is_first && entry_capacity < self.replica.core().config().entry_bytes_max {
-            tracing::warn!(
-                peer = %from, entry_capacity,
-                "the peer's WAL segments are small; larger commands will be rejected"
-            );
-        }
+    pub(super) fn handle_greeting(&mut self, from: NodeId, seen: u64) {
+        self.greeted.insert(from);
         if self.incarnations.is_older_than(seen) && !self.replica.is_log_lost() {
             tracing::error!(
                 peer = %from, incarnation = seen,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use raft_core::{Index, Message, NodeId, Role, Tick};
+use raft_core::{Index, NodeId, Role, Tick};
 use tokio::sync::watch;
 
 use super::{Host, REFRESH_INTERVAL};
@@ -25,8 +25,6 @@ pub(super) struct HealthMonitor {
     checked_at: Option<Instant>,
     /// When the leader was last heard.
     leader_heard: Tick,
-    /// An entry that does not fit in this node's WAL segments.
-    oversized: Index,
     /// When the current problem began.
     degraded_since: Option<Instant>,
     /// The last warning and its time.
@@ -37,7 +35,7 @@ impl HealthMonitor {
     pub(super) fn new() -> (Self, watch::Receiver<NodeHealth>) {
         let condition = Condition::NoLeader;
         let (published, watched) =
-            watch::channel(NodeHealth { condition, voters: BTreeMap::new() });
+            watch::channel(NodeHealth { condition, voters: BTreeMap::new(), corrupt_files: 0 });
         let monitor = Self {
             published,
             tracker: HealthTracker::default(),
@@ -45,7 +43,6 @@ impl HealthMonitor {
             is_stale: true,
             checked_at: None,
             leader_heard: Tick(0),
-            oversized: Index(0),
             degraded_since: None,
             warned: None,
         };
@@ -102,37 +99,18 @@ impl<M: StateMachine> Host<M> {
         core.leader().filter(|_| core.role() == Role::Leader || core.now().0 < deadline)
     }
 
-    /// Returns `false` for a message with an entry that this node's WAL would reject.
-    pub(super) fn can_store(&mut self, message: &Message) -> bool {
-        let Message::AppendEntries(append) = message else { return true };
-        let capacity = self.config.entry_capacity();
-        if append.entries.payload_bytes() <= capacity {
-            return true;
-        }
-        let Some(entry) = append.entries.iter().find(|entry| entry.data.len() > capacity) else {
-            return true;
-        };
-        if std::mem::replace(&mut self.health.oversized, entry.id.index) != entry.id.index {
-            tracing::error!(
-                index = %entry.id.index, bytes = entry.data.len(), capacity,
-                "an entry does not fit in a WAL segment; restart this node with larger segments"
-            );
-        }
-        false
-    }
-
     fn condition(&self) -> Condition {
         let applied = self.replica.applied().index;
         if self.io.log.is_full() {
             Condition::DiskFull
-        } else if applied < self.health.oversized {
-            Condition::SegmentTooSmall
         } else if self.replica.is_catching_up() {
             Condition::CatchingUp
         } else if self.live_leader().is_none() {
             Condition::NoLeader
         } else if self.health.tracker.is_lagging(applied) {
             Condition::Lagging
+        } else if self.scrub.has_unrepaired_entries() {
+            Condition::Corrupt
         } else {
             Condition::Healthy
         }
@@ -169,7 +147,11 @@ impl<M: StateMachine> Host<M> {
             id => self.health.tracker.condition(id),
         };
         let voters = self.replica.core().conf().voters.iter().map(|id| (*id, of(*id))).collect();
-        self.health.published.send_replace(NodeHealth { condition, voters });
+        self.health.published.send_replace(NodeHealth {
+            condition,
+            voters,
+            corrupt_files: self.scrub.corrupt_files(),
+        });
     }
 
     /// Call once per second, and after a membership change.

@@ -43,9 +43,7 @@ impl<M: StateMachine> Host<M> {
             }
             // Ignore stale replies, sent before this node rejoined or by a partitioned leader.
             Rpc::Removed { conf } => self.is_removed |= self.leaderless_checks > 0 && conf >= known,
-            Rpc::Greeting { seen, entry_capacity } => {
-                self.handle_greeting(from, seen, entry_capacity as usize);
-            }
+            Rpc::Greeting { seen } => self.handle_greeting(from, seen),
             Rpc::Incarnation(incarnation) => self.record_incarnation(from, incarnation),
             Rpc::Report { condition, commit } => self.handle_report(from, condition, commit),
             Rpc::Query { request_id, data } => self.handle_query(from, request_id, &data),
