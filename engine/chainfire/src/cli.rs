@@ -176,7 +176,7 @@ fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {
 }
 
 fn restore_from_etcd(config: &Config, imported: &etcd_snapshot::Imported) -> Result<(), Failure> {
-    let etcd_snapshot::Imported { snapshot, revision, leases, had_authentication } = imported;
+    let etcd_snapshot::Imported { snapshot, revision, had_authentication } = imported;
     crate::node::bootstrap_from_snapshot(&config.node()?, &snapshot[..], |_| Ok(()))?;
     if *had_authentication {
         eprintln!(
@@ -185,9 +185,7 @@ fn restore_from_etcd(config: &Config, imported: &etcd_snapshot::Imported) -> Res
         );
     }
     let (node, cluster) = (config.node, &config.cluster);
-    println!(
-        "restored node {node} of cluster {cluster} from etcd at revision {revision}, leases: {leases}"
-    );
+    println!("restored node {node} of cluster {cluster} from etcd at revision {revision}");
     println!("restore the same file on the other nodes, then start them all");
     Ok(())
 }

@@ -44,7 +44,6 @@ pub(crate) struct Imported {
     /// The contents of a snapshot file.
     pub(crate) snapshot: Vec<u8>,
     pub(crate) revision: i64,
-    pub(crate) leases: usize,
     /// Users and roles are not imported.
     pub(crate) had_authentication: bool,
 }
@@ -62,7 +61,7 @@ pub(crate) fn import(path: &Path) -> Result<Option<Imported>, ImportError> {
         had_authentication |= key == "authEnabled" && value[..] == [1];
         Ok(())
     })?;
-    let (revision, leases) = (store.revision(), store.leases().len());
+    let revision = store.revision();
     // Restoring replaces the membership.
     let last = LogId::new(Term(1), Index(revision as u64));
     let meta = SnapshotMeta { last, conf: ConfState::of_voters([NodeId(1)]) };
@@ -74,7 +73,7 @@ pub(crate) fn import(path: &Path) -> Result<Option<Imported>, ImportError> {
         more = store.snapshot_piece(CHUNK_BYTES, &mut chunk);
         writer.piece(&chunk)?;
     }
-    Ok(Some(Imported { snapshot: writer.finish()?, revision, leases, had_authentication }))
+    Ok(Some(Imported { snapshot: writer.finish()?, revision, had_authentication }))
 }
 
 /// Verifies the trailer and returns the size of the database before it.

@@ -165,9 +165,7 @@ impl Log {
                 }
                 Err(AppendError::Poisoned(error)) => return Err(error.into()),
                 Err(error @ (AppendError::StorageFull { .. } | AppendError::NoSegment { .. })) => {
-                    // `EAGAIN` means that the next segment is still being created.
-                    self.is_full = !matches!(error, AppendError::NoSegment { os_error, .. }
-                        if io::Error::from_raw_os_error(os_error).kind() == io::ErrorKind::WouldBlock);
+                    self.is_full = !is_segment_in_preparation(&error);
                     if self.is_full && !was_full {
                         tracing::warn!(%error, "WAL has no space; writes wait until it does");
                     }
@@ -230,4 +228,10 @@ impl Log {
             Disk::Files(driver) => Ok(driver.close()?),
         }
     }
+}
+
+/// Returns whether an append only waits for a segment that is being created.
+fn is_segment_in_preparation(error: &AppendError) -> bool {
+    let AppendError::NoSegment { os_error, .. } = error else { return false };
+    io::Error::from_raw_os_error(*os_error).kind() == io::ErrorKind::WouldBlock
 }

@@ -289,7 +289,7 @@ impl<M: StateMachine> Snapshots<M> {
         spawn_blocking(move || {
             let progress = || drop(events.send(SnapshotEvent::Sending { to, alive: true }));
             if let Err(error) = verify(&path, progress) {
-                tracing::warn!(path = %path.display(), %error, "cannot send an unreadable snapshot");
+                tracing::warn!(path = %path.display(), %error, "snapshot is unreadable");
                 let _ = events.send(SnapshotEvent::Unreadable(message.snapshot.last));
                 let _ = events.send(SnapshotEvent::Sending { to, alive: false });
                 return;

@@ -139,7 +139,7 @@ impl Cluster {
         let all = self.peers.iter().enumerate().map(|(name, peer)| format!("{name}=http://{peer}"));
         let mut command = Command::new("etcd");
         command
-            .args(["--name", &member.to_string()])
+            .args(["--pre-vote", "--name", &member.to_string()])
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &all.collect::<Vec<_>>().join(",")])

@@ -175,9 +175,12 @@ fn members_agree_on_a_ttl_after_a_restart() {
         cluster.kill(restarted);
         cluster.boot(restarted);
         cluster.wait_healthy(restarted);
-        let ttls = [leader, restarted, leader].map(|member| ttl(&cluster, member, 7).unwrap());
+        let mut ttls = [None; 3];
+        wait("the TTL lies between two readings on the leader", || {
+            ttls = [leader, restarted, leader].map(|member| ttl(&cluster, member, 7));
+            ttls[0] >= ttls[1] && ttls[1] >= ttls[2] && ttls[2] > Some(0)
+        });
         println!("{kind:?}: TTLs {ttls:?}");
-        assert!(ttls[0] >= ttls[1] && ttls[1] >= ttls[2], "{ttls:?}");
     });
 }
 

@@ -25,7 +25,10 @@ fn etcd_snapshot_is_restored_with_revisions_and_leases() {
     call("lease/grant", json!({ "ID": 7, "TTL": 600 }));
     // Enough for branch pages, and a value that needs overflow pages.
     for round in 0..3 {
-        let put = |n| json!({ "request_put": { "key": base64(&format!("k{n}")), "value": base64(&round.to_string().repeat(n)) } });
+        let put = |n| {
+            let (key, value) = (base64(&format!("k{n}")), base64(&round.to_string().repeat(n)));
+            json!({ "request_put": { "key": key, "value": value } })
+        };
         call("kv/txn", json!({ "success": (round..100).map(put).collect::<Vec<_>>() }));
     }
     etcd.put(0, "large", &"x".repeat(20_000));

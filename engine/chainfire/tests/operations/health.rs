@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::cluster::Kind::ChainFire;
 use crate::cluster::{Cluster, wait};
+use crate::support::client::{Client, Failure};
 
 #[test]
 fn wiped_member_is_not_ready_and_lost_redundancy_is_reported() {
@@ -46,24 +47,42 @@ fn wiped_member_is_not_ready_and_lost_redundancy_is_reported() {
 
 #[test]
 fn full_disk_is_named_and_writes_resume_when_space_is_free() {
-    let mut cluster = Cluster::prepare(ChainFire, 1, "snapshot_log_bytes = 10000000000");
+    fill_the_leaders_disk(1);
+}
+
+#[test]
+fn leader_with_a_full_disk_hands_over() {
+    fill_the_leaders_disk(3);
+}
+
+fn fill_the_leaders_disk(size: usize) {
+    let mut cluster = Cluster::prepare(ChainFire, size, "snapshot_log_bytes = 10000000000");
+    (1..size).for_each(|member| cluster.boot(member));
     let data = cluster.data(0);
     fs::create_dir(&data).unwrap();
     // A private file system with room for two segments.
-    let script = "mount -t tmpfs -o size=280m tmpfs \"$0\" && fallocate -l 140m \"$0/filler\" && exec \"$@\"";
+    let script = "mount -t tmpfs -o size=280m tmpfs \"$0\" && fallocate -l 140m \"$0/filler\" \
+                  && exec \"$@\"";
     let launcher = ["unshare", "-rm", "sh", "-c", script, data.to_str().unwrap()];
     let probe = Command::new(launcher[0]).args(&launcher[1..]).arg("true").status();
     if !probe.is_ok_and(|status| status.success()) {
         return println!("skipped: cannot mount a tmpfs in a user namespace");
     }
     cluster.launcher = launcher.map(str::to_owned).to_vec();
-    cluster.boot_all();
+    cluster.boot(0);
+    cluster.wait_healthy(0);
+    wait("the member leads", || {
+        let target = json!({ "targetID": 1 });
+        (0..size)
+            .any(|member| cluster.call(member, "maintenance/transfer-leadership", &target).is_ok())
+    });
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let client = runtime.block_on(crate::support::client::Client::connect(cluster.clients[0]));
+    let client = runtime.block_on(Client::connect(cluster.clients[0]));
     let (client, value) = (client.unwrap(), "x".repeat(1 << 20));
-    runtime.spawn(async move { while client.put("key", &value).await.is_ok() {} });
+    runtime.spawn(async move { while client.put("key", &value).await != Err(Failure::Broken) {} });
 
     cluster.wait_log(0, "WAL has no space");
+    drop(runtime);
     wait("the metric is set", || cluster.metric(0, "chainfire_wal_full") == Some(1));
     let error = cluster.try_put(0, "small", "1").unwrap_err();
     assert!(
@@ -75,7 +94,10 @@ fn full_disk_is_named_and_writes_resume_when_space_is_free() {
     let alarms = cluster.call(0, "maintenance/alarm", &json!({})).unwrap();
     assert_eq!(alarms["alarms"][0]["alarm"], "NOSPACE");
 
-    drop(runtime);
+    if size > 1 {
+        wait("another member leads", || cluster.roles()[0] != 0);
+        cluster.put(1, "small", "1");
+    }
     fs::remove_file(format!("/proc/{}/root{}/filler", cluster.pid(0), data.display())).unwrap();
     cluster.put(0, "small", "2");
     cluster.wait_healthy(0);

@@ -47,7 +47,9 @@ impl<M: StateMachine> Host<M> {
             self.scrub.corrupt_files += 1;
             match finding {
                 ScrubEvent::CorruptSegment { segment, cause } => {
-                    tracing::error!(%segment, cause, "scrub found a corrupt WAL segment; check the disk");
+                    tracing::error!(
+                        %segment, cause, "scrub found a corrupt WAL segment; check the disk"
+                    );
                     self.io.log.wal().retire_segment(segment);
                 }
                 ScrubEvent::CorruptSnapshot { path, cause } => {
