@@ -145,11 +145,18 @@ impl<M: StateMachine> Host<M> {
         let (address, _) = (config.address()?, config.core()?);
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|error| StartError::Bind { address, error })?;
+        let previous = identity::read(&config.data).ok().flatten().map(|found| found.incarnation);
         let mut identity = identity::open(&config.data, config.cluster_id, config.node)?;
         let mut incarnations = Incarnations::read(&config.data);
         let Recovered { mut log, snapshot_dir, newest, core, machine } =
             recover(&config, options.on_log_damage, &mut identity, &incarnations, &*make)?;
-        let started = incarnations.update(&config.data, |f| f.record_start(identity.incarnation));
+        let started = incarnations.update(&config.data, |file| {
+            // A directory of the release lists no incarnation, but may be an old copy too.
+            if let Some(previous) = previous.filter(|_| !file.has_run()) {
+                file.record_start(previous);
+            }
+            file.record_start(identity.incarnation);
+        });
         started.map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
         let scrub = Scrub::start(log.wal(), snapshot_dir.path(), options.scrub);
         let scrub = scrub.map_err(StartError::Thread)?;

@@ -10,10 +10,16 @@ use raft_core::{ConfStep, Index, NodeId, PeerState, RaftCore, Storage, Tick};
 use super::error::ChangeRefusal;
 use super::rpc::Rejection;
 
+/// Heartbeat intervals without a retry after which a request counts as abandoned.
+const ABANDONED_AFTER: u64 = 4;
+
 /// The replies that the leader has received since a membership change was first requested.
 #[derive(Debug)]
 pub(super) struct QuorumCheck {
+    step: ConfStep,
     started: Tick,
+    /// When the step was last requested.
+    requested: Tick,
     /// Replies before this tick may have been in flight when the request arrived.
     counts_from: Tick,
     /// The commit index at the start. A healthy voter has replicated it.
@@ -45,11 +51,21 @@ impl QuorumCheck {
             return Ok(());
         }
         let (now, timeout) = (core.now(), core.config().election_timeout_ticks);
-        slot.take_if(|check| now.0 > check.started.0 + 2 * timeout);
-        let counts_from = Tick(now.0 + core.config().heartbeat_interval_ticks);
-        let start =
-            || Self { started: now, counts_from, commit: core.commit(), replied: BTreeSet::new() };
-        let check = slot.get_or_insert_with(start);
+        let heartbeat = core.config().heartbeat_interval_ticks;
+        // The replies to one request say nothing about a later one.
+        slot.take_if(|check| now.0 > check.requested.0 + ABANDONED_AFTER * heartbeat);
+        let check = slot.get_or_insert_with(|| Self {
+            step,
+            started: now,
+            requested: now,
+            counts_from: Tick(now.0 + heartbeat),
+            commit: core.commit(),
+            replied: BTreeSet::new(),
+        });
+        if check.step != step {
+            return Err(Rejection::Retry);
+        }
+        check.requested = now;
         let is_over = now.0 >= check.started.0 + timeout;
         let responds = |id: NodeId| id == core.config().id || check.replied.contains(&id);
         // Removing an unresponsive voter takes nothing away, even while others are catching up.

@@ -145,6 +145,8 @@ fn old_copy_of_a_directory_is_detected_and_does_not_vote() {
     let copied =
         Command::new("cp").args(["-r", "--sparse=always"]).args([&cluster.data(2), &copy]).status();
     assert!(copied.unwrap().success());
+    // As in a copy that was taken before the upgrade from the release.
+    fs::remove_file(copy.join("PEERS")).unwrap();
     let seen = |cluster: &Cluster| {
         let text = fs::read_to_string(cluster.data(1).join("PEERS")).unwrap();
         text.lines().find(|line| line.starts_with("seen 3 ")).map(str::to_owned)
