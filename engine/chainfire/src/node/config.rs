@@ -45,7 +45,8 @@ pub struct NodeConfig {
     /// Bytes of commands applied between snapshots, or the size of the last snapshot if that is
     /// larger. After each snapshot, the log is purged up to the previous one. Default: 64 MiB.
     pub snapshot_log_bytes: u64,
-    /// WAL segment size, in bytes. Default: 64 MiB.
+    /// WAL segment size, in bytes. Segments grow if the leader sends a larger entry. Default:
+    /// 64 MiB.
     pub segment_bytes: u64,
 }
 

@@ -72,9 +72,10 @@ pub enum ChangeRefusal {
     /// The node to promote is not a member.
     #[error("the node is not a member; add it as a learner first")]
     NotAMember = 2,
-    /// The learner is not replicating or has less than 90% of the log, so it would delay commits as
-    /// a voter.
-    #[error("the learner has not caught up yet; try again later")]
+    /// A member that the change depends on is unreachable or has not caught up. Either the learner
+    /// to promote has less than 90% of the log, or the healthy voters that remain after the change
+    /// would not be a quorum.
+    #[error("a member that the change depends on is unreachable or has not caught up; retry later")]
     Behind = 3,
     /// The change would leave no voter.
     #[error("the last voter cannot be removed")]
@@ -177,6 +178,15 @@ pub enum StartError {
         /// The first index in the log, or 0 if unknown.
         first: raft_core::Index,
         /// The snapshot directory.
+        path: PathBuf,
+    },
+    /// The node has run before, but its WAL directory is missing or empty.
+    #[error(
+        "the WAL in {path} is missing, so acknowledged data may be lost; restore the files, or \
+         restart with an empty data directory to catch up from the other members"
+    )]
+    MissingWal {
+        /// The WAL directory.
         path: PathBuf,
     },
     /// The node's thread or runtime could not be started.

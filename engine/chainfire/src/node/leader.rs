@@ -5,6 +5,7 @@ use raft_core::{ConfChange, ConfChangeError, ConfState, ConfStep, LogId, NodeId}
 use raft_core::{PeerState, ProposeError, ReadId, Role, Storage};
 
 use super::error::ChangeRefusal;
+use super::quorum_check::QuorumCheck;
 use super::replica::{ReadOrigin, Replica, ReplicaIo};
 use super::rpc::{Proposal, Rejection, Rpc};
 use super::state_machine::StateMachine;
@@ -22,6 +23,9 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             Proposal::Change(step) => {
                 if let Some(refusal) = self.check_promotion(*step) {
                     return Err(Rejection::Change(refusal));
+                }
+                if self.core.role() == Role::Leader {
+                    QuorumCheck::decide(&mut self.quorum_check, &self.core, *step)?;
                 }
                 let change = ConfChange::new([*step]);
                 self.core.handle_conf_change(&change).map_err(|error| match error {
