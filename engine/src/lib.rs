@@ -49,11 +49,13 @@ mod transport;
 
 pub use api::admin::{AdminError, AdminOp, DRAINING, SNAPSHOT_PART_BYTES};
 pub use api::admin_step::{AdminStep, AdminStepError};
+pub use api::busy::BusyCause;
 pub use api::config::EngineConfig;
 pub use api::cut::{Cut, CutError, CutGroup};
 pub use api::error::ForeignDirectory;
 pub use api::error::RestoreError;
 pub use api::error::StartError;
+pub use api::health::{ClusterHealth, GroupHealth, ReplicaFault};
 pub use api::limits::Limits;
 pub use api::log_sync::LogSync;
 pub use api::mailbox::{MailError, Mailbox, Messages};

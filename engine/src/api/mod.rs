@@ -2,10 +2,12 @@
 
 pub(crate) mod admin;
 pub(crate) mod admin_step;
+pub(crate) mod busy;
 pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod cut;
 pub(crate) mod error;
+pub(crate) mod health;
 pub(crate) mod limits;
 pub(crate) mod log_sync;
 pub(crate) mod mailbox;

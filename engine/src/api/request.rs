@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raft_core::{GroupId, Index, LogId, NodeId, Term};
 
 use super::admin::{AdminError, AdminOp};
+use super::busy::BusyCause;
 
 /// An operation on a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,8 +55,13 @@ pub enum RequestError {
     /// This node has no replica of the group. Not applied.
     #[error("this node has no replica of group {0}")]
     UnknownGroup(GroupId),
-    /// A resource limit was reached, or the disk is full. Not applied.
-    #[error("overloaded; retry in {} ms", retry_after.as_millis())]
+    /// A resource limit was reached, or the disk is full; see [`RequestError::busy_cause`]. Not
+    /// applied.
+    #[error(
+        "overloaded; retry in {} ms{}",
+        retry_after.as_millis(),
+        BusyCause::of(*retry_after).explanation()
+    )]
     Busy {
         /// The suggested delay before a retry.
         retry_after: Duration,
@@ -84,6 +90,13 @@ pub enum RequestError {
 }
 
 impl RequestError {
+    /// Returns the cause of [`RequestError::Busy`], and `None` for any other error.
+    #[must_use]
+    pub fn busy_cause(&self) -> Option<BusyCause> {
+        let Self::Busy { retry_after } = self else { return None };
+        Some(BusyCause::of(*retry_after))
+    }
+
     /// The outcome was lost with a connection or a node, so the entry is unknown.
     pub(crate) const LOST: Self = Self::Uncertain { id: LogId::new(Term(0), Index(0)) };
 

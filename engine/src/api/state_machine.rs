@@ -130,6 +130,21 @@ pub trait StateMachine: 'static {
         None
     }
 
+    /// Returns the Unix time, in milliseconds, from which the leader should propose
+    /// [`StateMachine::deadline_command`], for example to expire data in an idle group. Called
+    /// after every batch on the leader, so it should be fast.
+    fn next_deadline(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns the command to propose once the leader's wall clock, `unix_ms`, has reached
+    /// [`StateMachine::next_deadline`]. It is repeated, at most every 10 ms, until the deadline
+    /// moves, and may be applied late or more than once.
+    fn deadline_command(&self, unix_ms: u64) -> Option<Bytes> {
+        let _ = unix_ms;
+        None
+    }
+
     /// Starts a snapshot of the current state and abandons any snapshot in progress. Entries
     /// applied later must not appear in it. Must be fast: pin the state or use copy-on-write.
     ///

@@ -142,6 +142,26 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
         Err(CutError::Unavailable(group.group))
     }
 
+    /// Like [`CutReader::read`], but uses only the snapshot and log of the replica on `node`, so
+    /// that replicas can be compared. `machine` must be empty.
+    ///
+    /// # Errors
+    /// [`CutError::Unavailable`] if that replica cannot serve the state, and [`CutError::Request`]
+    /// if it is behind or its data is invalid.
+    pub fn read_replica<M: StateMachine>(
+        &mut self,
+        group: &CutGroup,
+        node: NodeId,
+        machine: M,
+    ) -> Result<M, CutError> {
+        check_thread("CutReader::read_replica")?;
+        self.read_from(node, group, machine).map_err(|cause| match cause.downcast_ref() {
+            Some(RequestError::Busy { .. }) => CutError::Request("the replica is behind".into()),
+            Some(_) => CutError::Unavailable(group.group),
+            None => CutError::Request(cause.to_string()),
+        })
+    }
+
     /// Keeps the cut readable. Call it during long work between two reads; it sends at most one
     /// request per second.
     pub fn renew(&mut self) {

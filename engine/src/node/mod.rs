@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod client;
 pub(crate) mod cut;
 pub(crate) mod engine;
+mod health;
 pub(crate) mod inquiry;
 mod listeners;
 pub(crate) mod offline;

@@ -100,6 +100,7 @@ impl<S: Storage> Shard<S> {
         self.note_applied(group, last, bytes);
         self.check_mailbox(group);
         self.check_timer(group);
+        self.check_deadline(group);
         self.serve_reads(group, last.index, None, io);
         if self.raft.applied(group, Applied(last.index)).is_err() {
             tracing::error!(%group, "applied entries of an unknown group");

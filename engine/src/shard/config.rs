@@ -14,6 +14,8 @@ const ELECTIONS_MAX: u64 = 256;
 /// The limits of a shard, with times in ticks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShardLimits {
+    /// The length of a tick, in microseconds. Not zero.
+    pub(super) tick_micros: u64,
     /// How long a request waits for a leader.
     pub(super) leaderless_wait_ticks: u64,
     /// How long a proposal waits for its outcome after leadership is lost.
@@ -41,6 +43,7 @@ pub(crate) struct ShardLimits {
 pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
     let ticks = |d: Duration| (d.as_nanos() / config.tick.as_nanos().max(1)) as u64;
     ShardLimits {
+        tick_micros: (config.tick.as_micros() as u64).max(1),
         leaderless_wait_ticks: ticks(config.leaderless_wait).max(1),
         outcome_timeout_ticks: 2 * config.election_timeout_ticks,
         requests_max: config.limits.requests,

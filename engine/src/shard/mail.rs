@@ -107,7 +107,8 @@ impl<S: Storage> Shard<S> {
 
     /// Takes the next packet that is due. Call it after each turn, until it returns `None`.
     pub(crate) fn take_mail(&mut self) -> Option<MailPacket> {
-        if let Some(packet) = self.take_cut_packet().or_else(|| self.take_timer_packet()) {
+        let packet = self.take_cut_packet().or_else(|| self.take_timer_packet());
+        if let Some(packet) = packet.or_else(|| self.take_deadline_packet()) {
             return Some(packet);
         }
         while self.mail.next_deadline()? <= self.now {

@@ -10,9 +10,11 @@ mod apply;
 pub mod bare;
 mod config;
 mod cut;
+mod deadlines;
 mod deferred;
 mod effects;
 mod forward;
+mod health;
 mod mail;
 mod membership;
 mod peers;
@@ -26,6 +28,7 @@ mod reads;
 mod replay;
 mod replica;
 mod snapshot;
+mod stalls;
 mod stop;
 mod versions;
 
@@ -104,6 +107,8 @@ pub(crate) struct Shard<S: Storage> {
     persistence: Persistence,
     pipelines: Pipelines,
     deferred: Deferred,
+    deadlines: deadlines::Deadlines,
+    stalls: stalls::Stalls,
     forwarding: Forwarding,
     mail: Mail,
     cuts: Cuts,
@@ -150,6 +155,8 @@ impl<S: Storage> Shard<S> {
             persistence: Persistence::default(),
             pipelines: Pipelines::default(),
             deferred: Deferred::default(),
+            deadlines: deadlines::Deadlines::default(),
+            stalls: stalls::Stalls::default(),
             forwarding: Forwarding::default(),
             mail: Mail::default(),
             cuts: Cuts::default(),
@@ -297,6 +304,7 @@ impl<S: Storage> Shard<S> {
             self.next_forwarding(),
             self.mail.next_deadline(),
             self.deferred.next_deadline(),
+            self.next_machine_deadline(),
             self.cuts.next_deadline().map(|at| at.max(self.now)),
         ]
         .into_iter()

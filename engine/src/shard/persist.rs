@@ -322,7 +322,11 @@ impl<S: Storage> Shard<S> {
         let shard = self.index;
         let event = if stuck { Event::DiskFull { shard } } else { Event::DiskHasRoom { shard } };
         self.metrics.disk_full.set(u64::from(stuck));
-        tracing::warn!(shard, full = stuck, "WAL disk-full state changed");
+        let message = match stuck {
+            true => "disk full: the WAL has no space, so writes are refused until space is freed",
+            false => "the WAL has space again",
+        };
+        tracing::warn!(shard, full = stuck, "{message}");
         self.view.events().publish(event);
     }
 

@@ -12,14 +12,13 @@ use raft_core::{GroupId, LogId, ProposeError, Storage, Tick};
 
 use super::replica::{Parked, WaitingRead, WaitingWrite};
 use super::{Effects, Shard};
+use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 use crate::api::state_machine::Admission;
 
 /// The retry delay for a request refused because of a byte limit.
-pub(super) const BUSY_RETRY: Duration = Duration::from_millis(5);
-/// The retry delay while the disk is full.
-const LOG_RETRY: Duration = Duration::from_millis(100);
+pub(super) const BUSY_RETRY: Duration = BusyCause::Requests.retry_after();
 
 impl<S: Storage> Shard<S> {
     /// Submits a request if this node leads, redirects it if another node does, and parks it
@@ -126,10 +125,10 @@ impl<S: Storage> Shard<S> {
             self.reject(group, to, RequestError::TooNew { node }, io);
         } else if self.cuts.is_paused() {
             return Some(to);
-        } else if self.persistence.is_stuck() {
-            self.refuse(group, to, LOG_RETRY, io);
+        } else if self.persistence.is_stuck() || self.waits_for_full_disks(group) {
+            self.refuse(group, to, BusyCause::DiskFull.retry_after(), io);
         } else if self.persistence.bytes() > self.limits.log_fill_bytes_max {
-            self.refuse(group, to, BUSY_RETRY, io);
+            self.refuse(group, to, BusyCause::WalBacklog.retry_after(), io);
         } else {
             match self.raft.propose(group, command.clone()) {
                 Ok(id) => {
@@ -149,7 +148,9 @@ impl<S: Storage> Shard<S> {
                     ProposeError::NotLeader { .. } | ProposeError::Transferring { .. } => {
                         return Some(to);
                     }
-                    ProposeError::Busy => self.refuse(group, to, BUSY_RETRY, io),
+                    ProposeError::Busy => {
+                        self.refuse(group, to, BusyCause::Replication.retry_after(), io);
+                    }
                     ProposeError::TooLarge => self.reject(group, to, RequestError::TooLarge, io),
                     ProposeError::Stopped => self.reject(group, to, RequestError::Stopped, io),
                 },

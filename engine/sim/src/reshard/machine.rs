@@ -95,6 +95,14 @@ impl StateMachine for ObservedKv {
         self.kv.timer_command()
     }
 
+    fn next_deadline(&self) -> Option<u64> {
+        self.kv.next_deadline()
+    }
+
+    fn deadline_command(&self, unix_ms: u64) -> Option<Bytes> {
+        self.kv.deadline_command(unix_ms)
+    }
+
     fn command_version(&self, command: &[u8]) -> u8 {
         self.kv.command_version(command)
     }

@@ -92,10 +92,14 @@ impl<S: Storage> Shard<S> {
         let (Op::Read(bytes) | Op::Write(bytes)) = op else {
             return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
         };
-        let Some((node, request)) = CutRequest::decode(&bytes).filter(|_| !self.failed) else {
+        let is_served = |(_, request): &(_, _)| !self.failed || *request == CutRequest::Health;
+        let Some((node, request)) = CutRequest::decode(&bytes).filter(is_served) else {
             return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
         };
         if node != self.node && node != NodeId(0) {
+            if self.failed {
+                return self.reply(to, Err(RequestError::Stopped), io);
+            }
             return self.relay(node, address, bytes, to, io);
         }
         let outcome = match request {
@@ -112,6 +116,7 @@ impl<S: Storage> Shard<S> {
                 self.renew_pin(cut, keep);
                 Ok(Bytes::new())
             }
+            CutRequest::Health => Ok(self.health().encode()),
             CutRequest::Probe => Ok(self.report_replicas(|replica| Some(replica.applied))),
             CutRequest::Resume { cut } => self.resume(cut, io).ok_or(RequestError::NoLeader),
             CutRequest::Base { group, last } => self.export_base(group, last),

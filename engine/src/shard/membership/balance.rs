@@ -72,6 +72,11 @@ impl Balance {
         self.peers.get(&node).is_some_and(|load| load.draining)
     }
 
+    /// The peers whose last report said that they are draining.
+    pub(in crate::shard) fn draining_peers(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.peers.keys().copied().filter(|node| self.is_draining(*node))
+    }
+
     /// Forgets the load of a disconnected peer.
     pub(crate) fn lost(&mut self, node: NodeId) {
         self.peers.remove(&node);

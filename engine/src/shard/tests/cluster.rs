@@ -252,6 +252,7 @@ impl Member {
         let replicas = vec![NodeId(1), NodeId(2), NodeId(3)];
         let groups = vec![GroupSpec { id: GROUP, replicas: replicas.clone() }];
         let limits = ShardLimits {
+            tick_micros: 10_000,
             has_log_budget: false,
             leaderless_wait_ticks: 70,
             outcome_timeout_ticks: 200,

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod forward;
+mod health;
 mod limits;
 mod lost;
 mod members;

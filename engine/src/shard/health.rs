@@ -1,0 +1,67 @@
+//! Reports the state of a shard's replicas on request. It keeps no state and wakes no group.
+
+use raft_core::{NodeId, PeerState, PeerStatus, RaftCore, Role, Storage};
+
+use super::Shard;
+use super::replica::Replica;
+use crate::api::health::wire::{Member, Progress, ReplicaState, ShardHealth};
+
+/// A follower is behind if more committed entries than this have not even been sent to it. Those
+/// in flight do not count, so that the result does not depend on the write rate.
+const UNSENT_ENTRIES_MAX: u64 = 1024;
+
+impl<S: Storage> Shard<S> {
+    pub(super) fn health(&self) -> ShardHealth {
+        ShardHealth {
+            shard: self.index,
+            shards: self.shards as usize,
+            is_disk_full: self.persistence.is_full(self.now),
+            replicas: self.replicas().map(|r| (r.id, self.replica_state(r))).collect(),
+        }
+    }
+
+    fn replica_state(&self, replica: &Replica) -> ReplicaState {
+        let core = self.raft.replica(replica.id);
+        let Some(core) = core.filter(|core| !replica.stopped && !core.is_stopped()) else {
+            return ReplicaState::Stopped;
+        };
+        match (core.role(), core.leader()) {
+            (Role::Leader, _) => {
+                ReplicaState::Leading { term: core.term().0, members: self.members(core) }
+            }
+            (_, Some(_)) => ReplicaState::Following,
+            (_, None) => {
+                ReplicaState::Leaderless { epoch: core.conf_index().0, members: self.members(core) }
+            }
+        }
+    }
+
+    fn members(&self, core: &RaftCore<S>) -> Vec<Member> {
+        let conf = core.conf();
+        let outgoing = conf.voters_outgoing.iter().filter(|node| !conf.voters.contains(node));
+        let member = |node: &NodeId| {
+            let peer = core.peers().find(|peer| peer.id == *node);
+            Member {
+                node: *node,
+                votes: [conf.voters.contains(node), conf.voters_outgoing.contains(node)],
+                progress: peer.map_or(Progress::Current, |peer| self.progress(core, &peer)),
+            }
+        };
+        conf.voters.iter().chain(outgoing).chain(&conf.learners).map(member).collect()
+    }
+
+    /// The clock of a quiesced leader stands still, so `active` is as of its last input. That is
+    /// still true: it gets an input whenever a follower's node times out or its replica stops.
+    fn progress(&self, core: &RaftCore<S>, peer: &PeerStatus) -> Progress {
+        let commit = core.commit();
+        let keeps_up =
+            peer.state == PeerState::Replicate && peer.next.0 + UNSENT_ENTRIES_MAX > commit.0;
+        if !peer.active || !self.view.is_connected(peer.id) {
+            Progress::Silent
+        } else if peer.matched >= commit || keeps_up {
+            Progress::Current
+        } else {
+            Progress::Behind
+        }
+    }
+}
