@@ -8,7 +8,8 @@
 //! expires when the group clock passes its deadline, so it expires at the same log index on every
 //! replica and apply never reads a local clock. Queries carry a timestamp too. If a key's deadline
 //! lies between the group clock and that timestamp, the result is [`Answer::Behind`]: the
-//! connection proposes an entry that advances the clock, then retries.
+//! connection proposes an entry that advances the clock, then retries. The leader proposes the
+//! same entry when data expires in an idle group.
 //!
 //! # Invariants
 //! - The deadline index contains exactly the keys that have a deadline.
@@ -25,6 +26,7 @@ mod codec;
 mod cursor;
 pub(crate) mod distributed;
 pub mod entry;
+mod expiry;
 mod export;
 mod fields;
 mod float;
@@ -359,6 +361,14 @@ impl StateMachine for Kv {
 
     fn timer_command(&self) -> Option<Bytes> {
         self.timer()
+    }
+
+    fn next_deadline(&self) -> Option<u64> {
+        self.serving().filter_map(Partition::next_expiry).min()
+    }
+
+    fn deadline_command(&self, unix_ms: u64) -> Option<Bytes> {
+        Some(Write::AdvanceClock.encode(unix_ms))
     }
 
     fn is_settled(&self) -> bool {

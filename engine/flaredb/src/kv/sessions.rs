@@ -145,6 +145,11 @@ impl Sessions {
         }
     }
 
+    /// The group time after which the least recently used session expires.
+    pub(super) fn first_deadline(&self) -> Option<u64> {
+        self.by_use.first().map(|(used, _)| used.saturating_add(IDLE_MS))
+    }
+
     /// An earlier version took for forgotten whatever began so long before this time.
     pub(super) fn assume_forgotten(&mut self, clock: u64) {
         self.forgotten = session_number(clock.saturating_sub(IDLE_MS), 0);

@@ -4,6 +4,7 @@
 
 pub(crate) mod connection;
 mod fan_out;
+pub(crate) mod health;
 pub(crate) mod http;
 mod idle;
 pub mod maintenance;

@@ -8,6 +8,7 @@ use engine::{Client, Engine, Metrics, NodeView, Op, Pending, StartError};
 
 use crate::config::Config;
 use crate::server::connection::Connection;
+use crate::server::health::warnings;
 use crate::server::http::{Http, Source};
 use crate::server::idle;
 use crate::server::maintenance::Maintenance;
@@ -23,6 +24,7 @@ pub struct Node {
     engine: Engine,
     server: Arc<Server>,
     _idle: Periodic,
+    _warnings: Periodic,
 }
 
 impl Node {
@@ -61,7 +63,9 @@ impl Node {
         let idle = idle::start(Arc::clone(&server)).map_err(no_thread)?;
         let maintenance = maintain(Arc::clone(&server), &engine.client()).map_err(no_thread)?;
         let http = listener.map(|listener| Http::start(listener, source)).transpose();
-        Ok(Self { http: http.map_err(no_thread)?, maintenance, engine, server, _idle: idle })
+        let (http, _warnings) =
+            (http.map_err(no_thread)?, warnings::start(engine.client()).map_err(no_thread)?);
+        Ok(Self { http, maintenance, engine, server, _idle: idle, _warnings })
     }
 
     /// Returns the address of the HTTP listener, if one is configured.
@@ -110,7 +114,7 @@ impl Node {
 
     /// Stops the node, blocking until requests in flight have completed or received an error.
     pub fn shutdown(self) {
-        drop((self.http, self.maintenance));
+        drop((self.http, self.maintenance, self._warnings));
         self.engine.shutdown();
     }
 }

@@ -58,6 +58,11 @@ impl AdminSession {
         Ok(())
     }
 
+    pub(super) fn check(&mut self) -> AdminResult {
+        let table = self.resharder().slot_table();
+        super::check::run(&mut self.cluster, &self.me, &table, self.timeout)
+    }
+
     /// Fails if a node that does not answer may hold the last replica of a group.
     fn check_last(&mut self, seen: &BTreeMap<GroupId, Seen>, node: NodeId) -> AdminResult {
         let answers = seen.values().any(|seen| seen.reachable.contains(&node));
@@ -135,6 +140,10 @@ impl AdminSession {
 
     pub(super) fn node(&mut self, command: &NodeCommand) -> AdminResult {
         match command {
+            NodeCommand::SafeToStop { node } => {
+                let table = self.resharder().slot_table();
+                super::safe_to_stop::run(&mut self.cluster, &table, NodeId(*node))
+            }
             NodeCommand::List => {
                 let seen = self.cluster.look();
                 self.list(&seen);

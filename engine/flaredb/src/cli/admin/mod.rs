@@ -5,14 +5,17 @@
 //! from the observed state, so repeating an interrupted command resumes it. The private
 //! `reshard` module moves slots between groups.
 
+mod check;
 mod commands;
 pub mod conductor;
 mod error;
+pub(crate) mod gateway;
 pub mod goals;
 pub mod plan;
 pub mod remote;
 mod reshard;
 pub mod run;
+mod safe_to_stop;
 mod status;
 
 use std::net::SocketAddr;
@@ -45,6 +48,8 @@ pub struct AdminOptions {
 enum AdminCommand {
     /// Show all nodes, and the leader, members (+N is a learner) and slots of each group
     Status,
+    /// Compare the data of all replicas; exit with 1 if they differ or one cannot be checked
+    Check,
     /// Split, merge, create or destroy Raft groups, and manage their replicas and leaders
     #[command(
         subcommand,
@@ -197,6 +202,11 @@ enum NodeCommand {
         #[arg(long, value_name = "ADDR")]
         client: SocketAddr,
     },
+    /// Exit with 0 only if every group keeps a working, caught-up quorum without a node
+    SafeToStop {
+        /// Node ID
+        node: u64,
+    },
     /// Move leadership, then replicas, off a node
     Drain {
         /// Node ID
@@ -241,6 +251,7 @@ pub fn run(options: &AdminOptions) -> Result<(), AdminError> {
     let mut work = commands::AdminSession::connect(options.at, dialer, options.timeout)?;
     match &options.command {
         AdminCommand::Status => work.status(),
+        AdminCommand::Check => work.check(),
         AdminCommand::Group(command) => work.group(command),
         AdminCommand::Node(command) => work.node(command),
         AdminCommand::Slots(command) => work.slots(command),

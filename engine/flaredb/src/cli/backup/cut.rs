@@ -7,45 +7,19 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use engine::{Cut, CutError, CutReader, CutTransport, GroupId, NodeId, Outcome, RequestError};
+use engine::{Cut, CutError, CutReader, GroupId, NodeId};
 
 use super::save::SlotWriter;
 use super::{BackupError, Progress, owners, write_atomically};
+use crate::cli::admin::gateway::Gateway;
 use crate::cli::admin::remote::{AskError, Cluster};
 use crate::kv::Kv;
-use crate::resp::reply::Reply;
 use crate::slots::{SlotMap, SlotRange, SlotSet, SlotTable};
 
 /// How long attempts at a cut go on between two progress lines.
 const ATTEMPTS_FOR: Duration = Duration::from_secs(4);
 /// The pause before more attempts, each of which may stall writes.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-
-/// Sends the requests of a cut through one node, and changes the node when that one fails.
-struct Gateway<'c> {
-    cluster: &'c mut Cluster,
-    /// The node in use is first.
-    nodes: Vec<NodeId>,
-}
-
-impl CutTransport for Gateway<'_> {
-    fn request(&mut self, address: GroupId, request: Bytes) -> Outcome {
-        let address = address.0.to_string();
-        for _ in 0..self.nodes.len() {
-            let words = [b"FLARE.ADMIN", &b"CUT"[..], address.as_bytes(), &request];
-            match self.cluster.command(self.nodes[0], &words) {
-                Ok(Reply::Bulk(reply)) => return Ok(reply.into()),
-                Err(AskError::Refused(text)) if text.starts_with("ERR overloaded") => {
-                    return Err(RequestError::Busy { retry_after: Duration::from_millis(1) });
-                }
-                Err(AskError::Refused(_)) => break,
-                _ => self.nodes.rotate_left(1),
-            }
-        }
-        Err(RequestError::Stopped)
-    }
-}
 
 /// Returns a node that replies but does not support cuts, if there is one.
 fn outdated_node(cluster: &mut Cluster) -> Option<NodeId> {

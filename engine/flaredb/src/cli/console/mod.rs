@@ -20,6 +20,8 @@ use crate::cli::print_stdout;
 
 /// Output width of `top --once`.
 const COLUMNS: u16 = 110;
+/// The delay before `status` confirms that a group is under-replicated.
+const CONFIRM_AFTER: Duration = Duration::from_millis(300);
 
 /// Options shared by `status` and `top`.
 #[derive(Clone, Debug, Args)]
@@ -46,7 +48,7 @@ pub struct StatusOptions {
 pub struct TopOptions {
     #[command(flatten)]
     nodes: CommonOptions,
-    /// Print one report and exit; the exit code is 1 if a node or a leader is missing
+    /// Print one report and exit; the exit code is 1 if a node, a leader or a replica is missing
     #[arg(long)]
     once: bool,
     /// Sampling interval (ms, s or m)
@@ -73,14 +75,23 @@ pub enum ConsoleError {
     Json(#[from] serde_json::Error),
 }
 
-/// Prints cluster health. Returns exit code 1 if a node or a leader is missing.
+/// Prints cluster health. Returns exit code 1 if a node or a leader is missing, or a group is
+/// under-replicated.
 ///
 /// # Errors
 /// See [`ConsoleError`].
 pub fn status(options: &StatusOptions) -> Result<ExitCode, ConsoleError> {
     let nodes = poll::find(&options.nodes.at)?;
-    let sample = Sample::at(&nodes);
-    let overview = Overview::between(&sample, &sample);
+    let observe = || {
+        let sample = Sample::at(&nodes);
+        Overview::between(&sample, &sample)
+    };
+    let mut overview = observe();
+    // The followers of a new leader count as behind for one round trip.
+    if overview.missing.is_empty() && overview.under_replicated().next().is_some() {
+        std::thread::sleep(CONFIRM_AFTER);
+        overview = observe();
+    }
     print_stdout(&match options.nodes.json {
         true => serde_json::to_string_pretty(&overview)? + "\n",
         false => status::text(&overview),
@@ -93,7 +104,7 @@ fn exit_code(overview: &Overview) -> ExitCode {
 }
 
 /// Shows cluster activity until the user quits. With `--once` or `--json`, prints one report and
-/// returns exit code 1 if a node or a leader is missing.
+/// returns the exit code of [`status()`].
 ///
 /// # Errors
 /// See [`ConsoleError`].

@@ -69,6 +69,16 @@ pub(super) struct GroupStats {
     pub(super) bytes: u64,
     /// By how many entries the other members are behind, by node; none if its leader is silent.
     pub(super) lag: Option<BTreeMap<u64, u64>>,
+    /// The voters that add no redundancy and why, by node.
+    pub(super) faults: BTreeMap<u64, String>,
+}
+
+impl GroupStats {
+    /// Formats the faults as `node 1 unreachable, node 3 missing`.
+    pub(super) fn fault_list(&self) -> String {
+        let faults = self.faults.iter().map(|(node, fault)| format!("node {node} {fault}"));
+        faults.collect::<Vec<_>>().join(", ")
+    }
 }
 
 impl Overview {
@@ -98,9 +108,24 @@ impl Overview {
         self.nodes.len() + self.missing.len().max(self.silent.len())
     }
 
-    /// Whether every node of the cluster answers and every group has a leader.
+    pub(super) fn under_replicated(&self) -> impl Iterator<Item = &GroupStats> {
+        self.groups.iter().filter(|group| !group.faults.is_empty())
+    }
+
+    /// Formats the number of groups with a leader, and of those that are under-replicated.
+    pub(super) fn group_summary(&self) -> String {
+        let led = self.groups.iter().filter(|group| group.leader.is_some()).count();
+        let text = format!("{led} of {} groups have a leader", self.groups.len());
+        match self.under_replicated().count() {
+            0 => text,
+            count => format!("{text}, {count} under-replicated"),
+        }
+    }
+
+    /// Whether every node answers, every slot has a leader and no group is under-replicated.
     pub(super) fn is_healthy(&self) -> bool {
         self.nodes_expected() == self.nodes.len()
+            && self.under_replicated().next().is_none()
             && self.nodes.iter().all(|node| node.ok)
             && !self.nodes.is_empty()
     }
@@ -204,6 +229,7 @@ fn groups(now: &Sample) -> Vec<GroupStats> {
                 keys: group.keys,
                 bytes: group.bytes,
                 lag: group.lag.clone().filter(|_| leads),
+                faults: group.faults.clone(),
             };
             all.insert(group.id, stats);
         }

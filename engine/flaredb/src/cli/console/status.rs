@@ -12,14 +12,9 @@ const GROUPS_NAMED: usize = 10;
 pub(super) fn text(overview: &Overview) -> String {
     let Overview { nodes, groups, handoffs, silent, missing } = overview;
     let (up, all) = (nodes.len(), overview.nodes_expected());
-    let led = groups.iter().filter(|group| group.leader.is_some()).count();
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = writeln!(
-        text,
-        "{up} of {all} nodes reachable, {led} of {} groups have a leader",
-        groups.len()
-    );
+    let _ = writeln!(text, "{up} of {all} nodes reachable, {}", overview.group_summary());
     if !nodes.is_empty() {
         let _ = writeln!(
             text,
@@ -74,6 +69,16 @@ pub(super) fn text(overview: &Overview) -> String {
     }
     if trouble.len() > GROUPS_NAMED {
         let _ = writeln!(text, "and {} more groups", trouble.len() - GROUPS_NAMED);
+    }
+    let degraded: Vec<&GroupStats> = overview.under_replicated().collect();
+    if !degraded.is_empty() {
+        text += "\nunder-replicated groups:\n";
+    }
+    for group in degraded.iter().take(GROUPS_NAMED) {
+        let _ = writeln!(text, "  group {}: {}", group.group, group.fault_list());
+    }
+    if degraded.len() > GROUPS_NAMED {
+        let _ = writeln!(text, "  and {} more groups", degraded.len() - GROUPS_NAMED);
     }
     text
 }

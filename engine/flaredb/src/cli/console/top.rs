@@ -24,6 +24,8 @@ const HISTORY: usize = 400;
 const GAP: u16 = 2;
 /// The widest list of slot ranges. A longer one is shown as a count.
 const SLOTS_WIDTH_MAX: usize = 35;
+/// The widest list of replica faults. A longer one is cut off.
+const FAULTS_WIDTH_MAX: usize = 38;
 
 /// Draws until somebody wants to leave.
 pub(super) fn run(nodes: &[SocketAddr], every: Duration) -> Result<(), ConsoleError> {
@@ -119,12 +121,11 @@ fn handoff_lines(overview: &Overview) -> Vec<Line<'static>> {
 }
 
 fn headline(overview: &Overview, has_keys: bool) -> Paragraph<'_> {
-    let led = overview.groups.iter().filter(|group| group.leader.is_some()).count();
     let health = format!(
-        "{} of {} nodes, {led} of {} groups have a leader",
+        "{} of {} nodes, {}",
         overview.nodes.len(),
         overview.nodes_expected(),
-        overview.groups.len()
+        overview.group_summary()
     );
     let colour = if overview.is_healthy() { Color::Green } else { Color::Red };
     Paragraph::new(Line::from(vec![
@@ -147,7 +148,7 @@ fn table<'t, const N: usize>(
     let shown = (0..N).take_while(|column| end(*column) <= room).count();
     let cell = |column: usize, text: String| {
         let line = Line::from(text);
-        let is_name = column == 0 || head[column] == "address";
+        let is_name = column == 0 || ["address", "faults"].contains(&head[column]);
         Cell::from(if is_name { line } else { line.right_aligned() })
     };
     let cells = |texts: [String; N]| {
@@ -226,15 +227,18 @@ fn core_table(overview: &Overview, room: u16) -> Table<'static> {
 fn group_table(frame: &mut Frame<'_>, overview: &Overview, area: Rect) {
     let lag = |group: &GroupStats| group.lag.iter().flat_map(|lag| lag.values()).max().copied();
     let mut groups: Vec<&GroupStats> = overview.groups.iter().collect();
-    groups.sort_by_key(|group| (group.leader.is_some(), group.group));
+    groups.sort_by_key(|group| (group.leader.is_some(), group.faults.is_empty(), group.group));
     let slots = |group: &GroupStats| match group.slots.to_string() {
         ranges if ranges.len() <= SLOTS_WIDTH_MAX => ranges,
         _ => format!("{} slots", group.slots.slot_count()),
     };
     let width = groups.iter().map(|group| slots(group).len() as u16).fold(13, u16::max);
+    let faults = groups.iter().map(|group| group.fault_list().len().min(FAULTS_WIDTH_MAX));
+    let faults_width = faults.fold(6, usize::max) as u16;
     let rows = groups.into_iter().map(|group| {
         let style = match group.leader {
             None => Style::new().fg(Color::Red),
+            Some(_) if !group.faults.is_empty() => Style::new().fg(Color::Yellow),
             Some(_) => Style::new(),
         };
         let texts = [
@@ -244,11 +248,13 @@ fn group_table(frame: &mut Frame<'_>, overview: &Overview, area: Rect) {
             count(group.keys),
             bytes(group.bytes),
             lag(group).map_or("?".into(), |entries| format!("{} entries", count(entries))),
+            group.fault_list(),
         ];
         (style, texts)
     });
-    let head = ["group", "slots", "leader", "keys", "memory", "max replica lag"];
-    frame.render_widget(table(area.width, head, [5, width, 6, 7, 10, 15], rows), area);
+    let head = ["group", "slots", "leader", "keys", "memory", "max replica lag", "faults"];
+    let widths = [5, width, 6, 7, 10, 15, faults_width];
+    frame.render_widget(table(area.width, head, widths, rows), area);
 }
 
 #[cfg(test)]

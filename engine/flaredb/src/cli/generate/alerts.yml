@@ -12,6 +12,24 @@ groups:
           description: >-
             Some groups have lost quorum. Start the nodes that `flaredb status` lists as missing. If they are
             permanently lost, recover the data on the surviving nodes with `flaredb salvage`.
+      - alert: FlareDBGroupsUnderReplicated
+        expr: max(flaredb_groups_under_replicated) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} groups are under-replicated"
+          description: >-
+            They may lose quorum if another node fails or is stopped. `flaredb status` names the replicas and
+            their faults.
+      - alert: FlareDBReplicasUnhealthy
+        expr: flaredb_replicas_unhealthy > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} do not work"
+          description: >-
+            The node's /readyz gives the reason. Rebuild missing or stopped replicas with
+            `flaredb admin group add-replica`.
       - alert: FlareDBSlotsInTransit
         expr: flaredb_slots_in_transit > 0 and changes(flaredb_slots_in_transit[1m]) == 0
         for: 1m

@@ -1,4 +1,4 @@
-//! The Grafana dashboard: five rows of key panels, and a collapsed row of the other core metrics.
+//! The Grafana dashboard: rows of key panels, and a collapsed row of the other core metrics.
 
 use engine::{MetricInfo, ShardMetrics};
 use serde_json::{Value, json};
@@ -12,9 +12,9 @@ const SELECTOR: &str = "{instance=~\"$instance\"}";
 
 /// The whole dashboard, over what Prometheus reads from `/metrics`.
 pub(super) fn dashboard() -> Value {
-    let rows = [("Health", health()), ("Clients", clients()), ("Writes", writes())];
-    let rows =
-        rows.into_iter().chain([("Disk and memory", space()), ("Slot handoffs", handoffs())]);
+    let rows = [("Health", health()), ("Redundancy", redundancy())];
+    let rows = rows.into_iter().chain([("Clients", clients()), ("Writes", writes())]);
+    let rows = rows.chain([("Disk and memory", space()), ("Slot handoffs", handoffs())]);
     let rows = rows.chain([("Cross-slot transactions", transactions())]);
     let (mut panels, mut top) = (Vec::new(), 0);
     for (title, row) in rows {
@@ -64,6 +64,22 @@ fn health() -> Vec<Value> {
         panel("Groups led", led, "short", &[("", sum("groups_led"))]),
         panel("Faults", faults, "short", &failures),
         panel("Peer connections", peers, "short", &[("to {{peer}}", up)]),
+    ]
+}
+
+fn redundancy() -> Vec<Value> {
+    let degraded = "Groups with a voter that does not work. `flaredb status` names them.";
+    let lost = "Groups whose working voters are not a majority.";
+    let local = "Groups in which the node is a voter whose replica does not work.";
+    vec![
+        panel(
+            "Under-replicated groups",
+            degraded,
+            "short",
+            &[("", sum("groups_under_replicated"))],
+        ),
+        panel("Groups without quorum", lost, "short", &[("", sum("groups_without_quorum"))]),
+        panel("Unhealthy replicas", local, "short", &[("", sum("replicas_unhealthy"))]),
     ]
 }
 

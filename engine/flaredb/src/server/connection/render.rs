@@ -7,11 +7,11 @@ use crate::kv::number::Decimal;
 use crate::kv::{Answer, Items};
 use crate::resp::{Version, Writer};
 use crate::server::fan_out::{FanOut, without_redirect};
+use crate::server::health::causes;
 use crate::state::DoorCounters;
 use crate::state::topology::{Endpoint, remote_leader};
 
 const MALFORMED_REPLY: &str = "ERR internal error: malformed reply from the state machine";
-const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served: its group has no leader at the moment";
 const STOPPED: &str = "CLUSTERDOWN Hash slot not served: this replica of its group has stopped";
 const REPLAYING: &str = "LOADING FlareDB is replaying the WAL for this hash slot; retry shortly";
 const TOO_LARGE: &str =
@@ -105,7 +105,7 @@ pub(super) fn error(
     }
     let text = match *error {
         RequestError::NotLeader { .. } | RequestError::UnknownGroup(_) | RequestError::NoLeader => {
-            NOT_SERVED.to_owned()
+            causes::no_leader(view, group)
         }
         RequestError::Replaying => REPLAYING.to_owned(),
         RequestError::Refused(why) => format!("ERR {why}"),
@@ -117,7 +117,8 @@ pub(super) fn error(
         ),
         RequestError::Busy { retry_after } => {
             let millis = retry_after.as_millis();
-            format!("OVERLOADED retry_after_ms={millis} reason=requests")
+            let reason = causes::overload(view, group, error.busy_cause());
+            format!("OVERLOADED retry_after_ms={millis} reason={reason}")
         }
         RequestError::Uncertain { id } => format!("UNCERTAIN {} {}", id.term, id.index),
     };

@@ -4,6 +4,7 @@
 //! it shows the cluster topology and has no authentication: bind it to a trusted network.
 
 pub(crate) mod ownership;
+mod ready;
 pub(crate) mod state;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -16,14 +17,18 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
-use engine::{Client, Metrics, NodeView};
+use engine::{Client, ClusterHealth, Metrics, NodeView};
 use tokio::sync::oneshot;
 
+use self::ready::Probes;
+use crate::server::health;
 use crate::state::Server;
-use crate::state::loading::Loading;
-use crate::state::topology::Health;
 
 const PAGE: &str = include_str!("page.html");
+/// Maximum concurrent requests that wait for health reports. Others queue.
+const BLOCKING_THREADS_MAX: usize = 8;
+
+type Failure = (StatusCode, String);
 
 /// The data sources of the HTTP handlers.
 #[derive(Clone, Debug)]
@@ -51,7 +56,10 @@ impl Http {
     pub(crate) fn start(listener: TcpListener, source: Source) -> std::io::Result<Self> {
         let addr = listener.local_addr()?;
         listener.set_nonblocking(true)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(BLOCKING_THREADS_MAX)
+            .enable_all()
+            .build()?;
         let (stop, stopped) = oneshot::channel::<()>();
         let serve = async move {
             let listener = tokio::net::TcpListener::from_std(listener)?;
@@ -88,10 +96,11 @@ impl Drop for Http {
 }
 
 fn routes(source: Source) -> Router {
+    let probes = Arc::new(Probes::default());
     Router::new()
         .route("/", get(page))
         .route("/livez", get(async || "ok\n"))
-        .route("/readyz", get(readiness))
+        .route("/readyz", get(move |State(source)| readiness(source, Arc::clone(&probes))))
         .route("/metrics", get(metrics))
         .route("/v1/state", get(state))
         .with_state(source)
@@ -104,24 +113,22 @@ async fn page() -> impl IntoResponse {
     ([(header::CONTENT_SECURITY_POLICY, policy)], Html(PAGE))
 }
 
-/// Ready is who sees a reachable leader for every slot and has replayed its log.
-async fn readiness(State(source): State<Source>) -> impl IntoResponse {
-    readiness_of(Health::of(&source.view, source.server.slot_table()), Loading::of(&source.view))
+async fn readiness(source: Source, probes: Arc<Probes>) -> (StatusCode, String) {
+    let response = tokio::task::spawn_blocking(move || probes.respond(&source)).await;
+    response.unwrap_or_else(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
-fn readiness_of(health: Health, loading: Option<Loading>) -> (StatusCode, String) {
-    let is_ready = health.is_ok() && loading.is_none();
-    let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let mut text = format!("{} of {} slots have a leader\n", health.reachable, crate::slots::SLOTS);
-    if let Some(Loading { total, loaded }) = loading {
-        text += &format!("WAL replay in progress: {loaded} of {total} bytes\n");
-    }
-    (status, text)
+/// Collects the cluster's health without blocking other requests.
+async fn cluster_health(source: &Source) -> Result<ClusterHealth, Failure> {
+    let client = source.client.clone();
+    let health = tokio::task::spawn_blocking(move || health::collect(&client)).await;
+    health.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
-async fn metrics(State(source): State<Source>) -> impl IntoResponse {
-    let text = source.metrics.render() + &state::server_metrics(&source);
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
+async fn metrics(State(source): State<Source>) -> Result<impl IntoResponse, Failure> {
+    let health = cluster_health(&source).await?;
+    let text = source.metrics.render() + &state::server_metrics(&source, &health);
+    Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
 }
 
 async fn state(State(source): State<Source>, headers: HeaderMap) -> Response {
@@ -130,7 +137,10 @@ async fn state(State(source): State<Source>, headers: HeaderMap) -> Response {
             use the node's IP address\n";
         return (StatusCode::FORBIDDEN, text).into_response();
     }
-    let seen = state::NodeState::of(&source).await;
+    let seen = match cluster_health(&source).await {
+        Ok(health) => state::NodeState::of(&source, &health).await,
+        Err(failure) => return failure.into_response(),
+    };
     match serde_json::to_string(&seen) {
         Ok(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
@@ -153,18 +163,6 @@ fn is_trusted_host(headers: &HeaderMap) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slots::SLOTS;
-
-    #[test]
-    fn ready_is_who_has_leaders_and_has_replayed_its_log() {
-        let health = |reachable| Health { assigned: SLOTS, reachable, leaders: 1 };
-        let loading = Loading { total: 20, loaded: 7 };
-        assert_eq!(readiness_of(health(SLOTS), None).0, StatusCode::OK);
-        assert_eq!(readiness_of(health(1), None).0, StatusCode::SERVICE_UNAVAILABLE);
-        let (status, text) = readiness_of(health(SLOTS), Some(loading));
-        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-        assert!(text.ends_with("\nWAL replay in progress: 7 of 20 bytes\n"), "{text}");
-    }
 
     #[test]
     fn names_that_strangers_can_own_are_told_apart() {

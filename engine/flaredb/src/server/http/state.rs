@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use engine::{AdminStep, Durations, GroupId, GroupReport};
+use engine::{AdminStep, ClusterHealth, Durations, GroupHealth, GroupId, GroupReport};
 use serde::{Deserialize, Serialize};
 
 use super::Source;
@@ -70,6 +70,10 @@ pub(crate) struct GroupState {
     pub(crate) applied: Option<u64>,
     /// If it is led here: by how many entries the other members are behind, by node.
     pub(crate) lag: Option<BTreeMap<u64, u64>>,
+    /// The voters that add no redundancy and why, by node. If there are any, the group is
+    /// under-replicated. Older nodes omit this.
+    #[serde(default)]
+    pub(crate) faults: BTreeMap<u64, String>,
 }
 
 impl GroupState {
@@ -89,7 +93,7 @@ pub(crate) struct StageState {
 }
 
 impl NodeState {
-    pub(super) async fn of(source: &Source) -> Self {
+    pub(super) async fn of(source: &Source, health: &ClusterHealth) -> Self {
         let (view, server) = (&source.view, &source.server);
         let reports = reports(source).await;
         let owned = ownership::slots_by_group(server);
@@ -116,6 +120,7 @@ impl NodeState {
                 bytes: gauges.map_or(0, |gauges| gauges.bytes.read()),
                 applied: report.map(|report| report.applied.0),
                 lag: report.filter(|report| report.leads).map(lag),
+                faults: faults(health, spec.id),
             }
         };
         let node = |spec: &engine::NodeSpec| PeerState {
@@ -146,6 +151,12 @@ impl NodeState {
     }
 }
 
+fn faults(health: &ClusterHealth, group: GroupId) -> BTreeMap<u64, String> {
+    let found = health.groups.binary_search_by_key(&group.number(), |group| group.group.number());
+    let faults = found.into_iter().flat_map(|place| &health.groups[place].voter_faults);
+    faults.map(|(node, fault)| (node.0, fault.to_string())).collect()
+}
+
 /// How the replicas here are, by the number of their group.
 async fn reports(source: &Source) -> BTreeMap<u64, GroupReport> {
     let mut reports = BTreeMap::new();
@@ -172,8 +183,11 @@ fn stages(source: &Source) -> BTreeMap<String, StageState> {
     names.map(stage).collect()
 }
 
-/// Renders the metrics that the engine does not have: commands, slots and memory.
-pub(super) fn server_metrics(Source { view, server, .. }: &Source) -> String {
+/// Renders the metrics that the engine does not have: commands, slots, health and memory.
+pub(super) fn server_metrics(
+    Source { view, server, .. }: &Source,
+    health: &ClusterHealth,
+) -> String {
     type Read = fn(&DoorCounters) -> u64;
     let all: [(&str, &str, Read); 4] = [
         ("commands", "Commands received from clients.", |door| door.commands.read()),
@@ -203,7 +217,26 @@ pub(super) fn server_metrics(Source { view, server, .. }: &Source) -> String {
     let mut handoffs = ownership::handoffs(server);
     handoffs.retain(|handoff| handoff.is_led_here(view));
     let transactions = server.transaction_stats();
+    let count = |is: &dyn Fn(&GroupHealth) -> bool| {
+        health.groups.iter().filter(|group| is(group)).count() as u64
+    };
     for (name, help, value) in [
+        (
+            "groups_under_replicated",
+            "Groups of the cluster with a voter that is unreachable, missing, stopped, isolated, \
+             behind or out of disk space.",
+            count(&|group| !group.voter_faults.is_empty()),
+        ),
+        (
+            "groups_without_quorum",
+            "Groups of the cluster whose working voters are not a majority.",
+            count(&|group| !group.has_quorum),
+        ),
+        (
+            "replicas_unhealthy",
+            "Groups in which this node is a voter whose replica does not work.",
+            count(&|group| group.voter_faults.contains_key(&view.node())),
+        ),
         ("slots_served", "Slots whose leader this node can reach.", u64::from(served)),
         (
             "slots_in_transit",

@@ -1,0 +1,133 @@
+//! A thread that logs lasting losses of peers, quorum, redundancy and disk space.
+//!
+//! It collects health reports only after a sign of trouble, and until the cluster is healthy again.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use engine::{Client, ClusterHealth, GroupHealth, NodeId, NodeView};
+
+use super::{collect, named};
+use crate::server::periodic::Periodic;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The minimum interval between different warnings.
+const CHANGE_AFTER: Duration = Duration::from_secs(5);
+/// The interval between identical warnings.
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
+
+/// Starts the thread.
+pub(crate) fn start(client: Client) -> std::io::Result<Periodic> {
+    let (mut warnings, mut signs) = (Warnings::default(), 0);
+    Periodic::start("health", CHECK_INTERVAL, move || {
+        let view = client.view();
+        let unreachable = unreachable_nodes(view);
+        let count = count_signs(view);
+        let has_changed = std::mem::replace(&mut signs, count) != count;
+        if !has_changed && unreachable.is_empty() && warnings.current.is_empty() {
+            return;
+        }
+        match warnings.update(describe(&unreachable, &collect(&client)), Instant::now()) {
+            Some("") => tracing::info!("all peers are reachable and all groups are healthy again"),
+            Some(text) => tracing::warn!("cluster degraded: {text}; see `flaredb status`"),
+            None => {}
+        }
+    })
+}
+
+fn unreachable_nodes(view: &NodeView) -> Vec<NodeId> {
+    view.nodes().iter().map(|node| node.id).filter(|node| !view.is_connected(*node)).collect()
+}
+
+/// Sums the counters that grow when a peer reconnects, a replica stops or writes are refused.
+fn count_signs(view: &NodeView) -> u64 {
+    let count = |shard: &std::sync::Arc<engine::ShardMetrics>| {
+        let reconnections: u64 = shard.lanes.all().iter().map(|(_, peer)| peer.ups.read()).sum();
+        let refusals = shard.wal_refused.read() + shard.requests_refused.read();
+        reconnections + refusals + shard.groups_faulted.read() + shard.failed.read()
+    };
+    view.shards().iter().map(count).sum()
+}
+
+/// Returns an empty text if all is well.
+fn describe(unreachable: &[NodeId], health: &ClusterHealth) -> String {
+    let mut parts = Vec::new();
+    if !unreachable.is_empty() {
+        parts.push(format!("{} unreachable", named("node", unreachable)));
+    }
+    if !health.full_disks.is_empty() {
+        parts.push(format!("disk full on {}", named("node", &health.full_disks)));
+    }
+    let state = |group: &GroupHealth| match group {
+        GroupHealth { has_quorum: false, .. } => "without quorum",
+        GroupHealth { leader: None, .. } => "without a leader",
+        GroupHealth { voter_faults, .. } if !voter_faults.is_empty() => "under-replicated",
+        _ => "",
+    };
+    for wanted in ["without quorum", "without a leader", "under-replicated"] {
+        let groups = health.groups.iter().filter(|group| state(group) == wanted);
+        let numbers: Vec<_> = groups.map(|group| group.group.number()).collect();
+        if !numbers.is_empty() {
+            parts.push(format!("{} {wanted}", named("group", numbers)));
+        }
+    }
+    let faults = health.groups.iter().flat_map(|group| &group.voter_faults);
+    let others =
+        faults.filter(|(node, _)| !unreachable.contains(node) && !health.full_disks.contains(node));
+    let others: BTreeSet<_> = others.collect();
+    let lines = others.iter().map(|(node, fault)| format!("replicas on node {node} {fault}"));
+    parts.extend(lines.take(super::NAMED_MAX));
+    parts.join("; ")
+}
+
+/// Limits the rate of warnings.
+#[derive(Debug, Default)]
+struct Warnings {
+    /// The description at the last check.
+    current: String,
+    logged: Option<(String, Instant)>,
+}
+
+impl Warnings {
+    /// Returns the description if it is to be logged. A problem must be seen by two checks in a
+    /// row, which an election does not outlast. An empty text follows a warning once.
+    fn update(&mut self, description: String, now: Instant) -> Option<&str> {
+        let before = std::mem::replace(&mut self.current, description);
+        if self.current.is_empty() {
+            return self.logged.take().map(|_| "");
+        }
+        let is_due = self.logged.as_ref().is_none_or(|(text, at)| {
+            now >= *at + if *text == self.current { REPEAT_AFTER } else { CHANGE_AFTER }
+        });
+        if before.is_empty() || !is_due {
+            return None;
+        }
+        self.logged = Some((self.current.clone(), now));
+        Some(&self.current)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lasting_problems_are_logged_at_a_limited_rate() {
+        let (mut warnings, start) = (Warnings::default(), Instant::now());
+        for (second, description, logged) in [
+            (0, "election", None),
+            (2, "", None),
+            (4, "a", None),
+            (6, "a", Some("a")),
+            (8, "b", None),
+            (12, "b", Some("b")),
+            (70, "b", None),
+            (72, "b", Some("b")),
+            (74, "", Some("")),
+            (76, "", None),
+        ] {
+            let now = start + Duration::from_secs(second);
+            assert_eq!(warnings.update(description.into(), now), logged, "at {second} s");
+        }
+    }
+}
