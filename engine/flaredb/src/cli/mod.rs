@@ -141,7 +141,7 @@ Examples:
     Salvage(SalvageOptions),
     /// Inspect a node's data files
     Inspect(InspectOptions),
-    /// Show cluster health; exit with code 1 if a node or a leader is missing
+    /// Show cluster health; exit with code 1 if a node, a leader or a replica is missing
     Status(StatusOptions),
     /// Show live activity of nodes, cores, WALs and groups
     #[command(after_help = "Examples:

@@ -58,7 +58,12 @@ fn draining_followers_count_as_full_only_if_they_do_not_acknowledge() {
     for ticket in 5..=7 {
         announce(&mut cluster);
         cluster.write(0, ticket);
-        cluster.pass(110);
+        for _ in 0..110 {
+            cluster.now += 1;
+            let now = Tick(cluster.now);
+            cluster.members.iter_mut().for_each(|member| member.shard.advance_to(now));
+            cluster.settle_stuck();
+        }
     }
     assert_eq!(cluster.outcome(0, 5), None, "it is in the log");
     let refusal = cluster.outcome(0, 7).unwrap().clone().unwrap_err();
