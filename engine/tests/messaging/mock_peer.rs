@@ -49,6 +49,10 @@ struct Peer {
 
 impl Peer {
     fn connect(engine: &Engine) -> Self {
+        Self::with_features(engine, net::FEATURE_NOTES | net::FEATURE_FORWARDING)
+    }
+
+    fn with_features(engine: &Engine, features: u32) -> Self {
         let mut socket = TcpStream::connect(engine.view().peer_addr().unwrap()).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let hello = Hello {
@@ -58,7 +62,7 @@ impl Peer {
             incarnation: 1,
             shard: 0,
             shards: 1,
-            features: net::FEATURE_NOTES | net::FEATURE_FORWARDING,
+            features,
             command_version: 0,
             key_groups: 0,
         };
@@ -199,4 +203,19 @@ fn a_congested_connection_loses_large_replies_but_not_small_ones() {
     }
     assert!(peer.receive() == Some(record(UNCERTAIN, LOCAL, 3, &[0; 16])));
     assert_eq!(peer.receive(), Some(record(REPLY, LOCAL, 4, &encode([1]))));
+}
+
+#[test]
+fn a_leader_too_old_for_health_reports_counts_as_a_leader_and_a_frozen_one_does_not() {
+    let is_listed = |features| {
+        let (_dir, engine) = start_node();
+        let _peer = Peer::with_features(&engine, features);
+        wait_for("the peer is connected", TIMEOUT, || engine.view().is_connected(NodeId(1)));
+        engine.view().note_leader(REMOTE, Some(NodeId(1)));
+        // The relayed request times out by itself.
+        let health = engine.client().health(TIMEOUT);
+        health.groups.iter().any(|group| group.group == REMOTE && group.leader.is_none())
+    };
+    assert!(!is_listed(net::FEATURE_NOTES));
+    assert!(is_listed(net::FEATURE_NOTES | net::FEATURE_FORWARDING));
 }

@@ -46,6 +46,10 @@ impl<S: Storage> Shard<S> {
     ) {
         let (id, deadline) =
             (self.forwarding.relays.last_id + 1, self.after_timeouts(REPLY_TIMEOUTS));
+        if matches!(self.forwarding.links.get(&node), Some(None)) {
+            // Its version has no forwarding stream, and so no shard addresses.
+            return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
+        }
         // A request makes one hop.
         let link = self.forwarding.link(node).filter(|_| !matches!(to, ReplyTo::Forwarded(_)));
         let Some(link) = link.filter(|link| !link.is_congested()) else {

@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn a_voter_with_any_fault_does_not_count() {
-        let faults: [(fn(&mut GroupReport), &str); 3] = [
+        type Change = fn(&mut GroupReport);
+        let faults: [(Change, &str); 3] = [
             (|report| report.stopped = true, "has a stopped replica"),
             (|report| report.leader = None, "is isolated from the leader"),
             (|report| report.applied = Index(8), "is behind"),
