@@ -89,9 +89,9 @@ fn files_for_other_programs_are_made() {
         serde_json::from_str(&text(&["generate", "grafana"])).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
     let (rows, first): (Vec<_>, Vec<_>) = panels.iter().partition(|panel| panel["type"] == "row");
-    assert_eq!((rows.len(), first.len()), (7, 18));
-    assert_eq!(rows[6]["collapsed"], true);
-    assert!(rows[6]["panels"].as_array().unwrap().len() > 30);
+    assert_eq!((rows.len(), first.len()), (8, 21));
+    assert_eq!(rows[7]["collapsed"], true);
+    assert!(rows[7]["panels"].as_array().unwrap().len() > 30);
     assert!(text(&["generate", "completions", "bash"]).contains("selftest"));
 }
 
