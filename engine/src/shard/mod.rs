@@ -10,10 +10,12 @@ mod apply;
 pub mod bare;
 mod config;
 mod cut;
+mod deadlines;
 mod deferred;
 mod effects;
 mod forward;
 pub(crate) mod layout;
+mod health;
 mod mail;
 mod membership;
 mod peers;
@@ -27,6 +29,7 @@ mod reads;
 mod replay;
 mod replica;
 mod snapshot;
+mod stalls;
 mod stop;
 mod versions;
 
@@ -105,6 +108,8 @@ pub(crate) struct Shard<S: Storage> {
     persistence: Persistence,
     pipelines: Pipelines,
     deferred: Deferred,
+    deadlines: deadlines::Deadlines,
+    stalls: stalls::Stalls,
     forwarding: Forwarding,
     mail: Mail,
     cuts: Cuts,
@@ -151,6 +156,8 @@ impl<S: Storage> Shard<S> {
             persistence: Persistence::default(),
             pipelines: Pipelines::default(),
             deferred: Deferred::default(),
+            deadlines: deadlines::Deadlines::default(),
+            stalls: stalls::Stalls::default(),
             forwarding: Forwarding::default(),
             mail: Mail::default(),
             cuts: Cuts::default(),
@@ -300,6 +307,7 @@ impl<S: Storage> Shard<S> {
             self.next_forwarding(),
             self.mail.next_deadline(),
             self.deferred.next_deadline(),
+            self.next_machine_deadline(),
             self.cuts.next_deadline().map(|at| at.max(self.now)),
         ]
         .into_iter()

@@ -83,6 +83,11 @@ impl Balance {
         of_node.find(|(peer, _)| peer.holds(group)).map(|(peer, load)| (*peer, *load))
     }
 
+    /// The peers whose last report said that they are draining.
+    pub(in crate::shard) fn draining_peers(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.peers.keys().copied().filter(|node| self.is_draining(*node))
+    }
+
     /// Forgets the load of a disconnected peer.
     pub(crate) fn lost(&mut self, peer: impl Into<PeerShard>) {
         self.peers.remove(&peer.into());
