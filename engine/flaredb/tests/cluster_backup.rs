@@ -131,8 +131,10 @@ fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
     dump.string(b"longest", &vec![b'v'; 4 << 20], None).unwrap();
     dump.string(b"after it", b"v", None).unwrap();
     fs::write(file, dump.finish().unwrap()).unwrap();
-    let partly = flaredb(&["restore", "--replace", "--at", &at, file]).unwrap_err();
-    assert!(partly.contains("longest"), "{partly}");
+    let refused = flaredb(&["restore", "--replace", "--at", &at, file]).unwrap_err();
+    assert!(refused.contains("longest"), "{refused}");
+    assert_eq!(other.read(&["GET", "after it"], PATIENCE), Reply::Nil);
+    flaredb(&["restore", "--replace", "--skip-unsupported", "--at", &at, file]).unwrap();
     assert_eq!(other.read(&["GET", "after it"], PATIENCE), Reply::Text("v".into()));
 }
 

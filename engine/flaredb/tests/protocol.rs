@@ -337,8 +337,8 @@ fn bad_input_is_answered_in_its_turn_and_ends_the_connection() {
     assert!(client.closed && client.input.is_empty());
 
     let mut client = host.connect();
-    let said = client.send(&mut host, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2000000\r\n");
-    assert_eq!(said, b"-ERR Protocol error: invalid bulk length: value_bytes_max is 1048576\r\n");
+    let said = client.send(&mut host, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2000000000\r\n");
+    assert_eq!(said, b"-ERR Protocol error: invalid bulk length\r\n");
     assert!(client.closed);
 
     let mut client = host.connect();

@@ -256,9 +256,9 @@ fn a_command_longer_than_anybody_waits_for_is_refused_in_words() {
     let said = client.send(&mut host, &bytes);
     assert_eq!(
         show(&Reply::parse(&said).unwrap().unwrap().0),
-        "-ERR Protocol error: too big command"
+        "-ERR command exceeds the limit of 6291456 bytes; split it"
     );
-    assert!(client.closed);
+    assert_eq!(client.send(&mut host, b"PING\r\n"), b"+PONG\r\n");
 }
 
 #[test]

@@ -110,6 +110,7 @@ point in time, for which writes pause briefly. The cluster keeps serving request
 Examples:
   flaredb backup nightly.rdb
   flaredb backup --at 10.0.0.1:7000 nightly.rdb
+  flaredb backup --field-ttl valkey dump.rdb           Write a file for Valkey 9
   flaredb backup - | zstd > nightly.rdb.zst
 
 Environment:
@@ -117,11 +118,14 @@ Environment:
     Backup(BackupOptions),
     /// Restore a backup or a Redis RDB file into a running cluster
     #[command(after_help = "\
-The target cluster may have different nodes and a different group count than the source.
+The whole file is validated before the first key is written. Standard input is first copied to a
+temporary file in TMPDIR (default: /var/tmp). The target cluster may have different nodes and a
+different group count than the source.
 
 Examples:
   flaredb restore nightly.rdb
   flaredb restore --replace nightly.rdb                Overwrite existing keys
+  flaredb restore --dry-run dump.rdb                   Show what would be restored
   zstd -dc nightly.rdb.zst | flaredb restore -
   redis-cli -h old --rdb dump.rdb && flaredb restore dump.rdb
 

@@ -24,7 +24,7 @@ pub(super) fn read<R: Read>(
         (9, _) => pairs(packed::zipmap(&input.string()?)),
         (13, _) => pairs(packed::ziplist(&input.string()?)),
         (16, _) => pairs(packed::listpack(&input.string()?)),
-        (22, true) => Some(with_deadlines_last(input)?),
+        (opcode::VALKEY_TTL_HASH, true) => Some(with_deadlines_last(input)?),
         // Release candidates of Redis 7.4 wrote 22 and 23. Since then the earliest deadline stands
         // before the fields, and in the first form theirs count from it; 1 is the earliest of all.
         (22, false) => Some(with_deadlines_first(input, 1)?),

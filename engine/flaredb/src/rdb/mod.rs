@@ -5,11 +5,11 @@
 //! magic      REDIS and a four-digit version, or VALKEY and a three-digit version
 //! records    an opcode (database, expiry of the next key, end, ...) with its operands,
 //!            or a value type followed by the key and the value
-//! checksum   CRC-64 of all preceding bytes, little-endian; zero if disabled
+//! checksum   CRC-64 of all preceding bytes, little-endian; zero if disabled; since version 5
 //! ```
 //!
 //! [`Writer`] uses the plain string and hash encodings, which all versions read. [`Reader`] reads
-//! files from Redis 2.8 to 8.8 and Valkey up to 9.1. It reports values of unsupported types as
+//! files from Redis up to 8.8 and Valkey up to 9.1. It reports values of unsupported types as
 //! [`Value::Other`] instead of dropping them silently.
 //!
 //! Both stream one key at a time. The reader does not trust declared lengths: it allocates memory
@@ -17,6 +17,7 @@
 
 mod checksum;
 mod error;
+mod extensions;
 mod hashes;
 mod input;
 mod lzf;
@@ -30,8 +31,10 @@ mod tests;
 mod writer;
 
 pub use error::RdbError;
+pub(crate) use extensions::Extensions;
 pub use payload::{parse_payload, payload};
 pub use reader::Reader;
+pub(crate) use writer::FieldTtl;
 pub use writer::Writer;
 
 /// The Redis version that FlareDB is compatible with, as reported in RDB files, INFO and HELLO.
@@ -65,6 +68,9 @@ pub enum Value {
 }
 
 impl Value {
+    /// The name of [`Value::Other`] for all module types.
+    pub(crate) const MODULE: &str = "module value";
+
     /// Returns the length of the longest string, field name or field value, in bytes.
     #[must_use]
     pub fn longest(&self) -> usize {

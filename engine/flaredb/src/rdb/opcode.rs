@@ -11,6 +11,8 @@ pub(super) const SLOT_IMPORT: u8 = 243;
 pub(super) const SLOT_INFO: u8 = 244;
 /// A library of functions.
 pub(super) const FUNCTIONS: u8 = 245;
+/// A library of functions, as the release candidates of Redis 7.0 wrote it.
+pub(super) const EARLY_FUNCTIONS: u8 = 246;
 /// What a module keeps beside the keys.
 pub(super) const MODULE_DATA: u8 = 247;
 /// How long the next key was not used.
@@ -34,6 +36,10 @@ pub(super) const END: u8 = 255;
 pub(super) const STRING: u8 = 0;
 /// A hash: how many fields, then their names and values in turn.
 pub(super) const HASH: u8 = 4;
+/// A value of a module type.
+pub(super) const MODULE_VALUE: u8 = 7;
+/// A hash with field TTLs in Valkey: the field count, then each name, value and 8-byte expiry time.
+pub(super) const VALKEY_TTL_HASH: u8 = 22;
 /// A hash whose fields have deadlines: the earliest in eight bytes, how many fields, then for each
 /// by how much it dies later and one more, or zero if it does not, its name and its value.
 pub(super) const FADING_HASH: u8 = 24;

@@ -4,7 +4,10 @@ use std::io::Read;
 
 use super::hashes::{self, Templates};
 use super::input::Input;
-use super::{Entry, RdbError, Value, opcode, skip};
+use super::{Entry, Extensions, RdbError, Value, opcode, skip};
+
+/// The first version whose files end with a checksum.
+const CHECKSUM_VERSION: u32 = 5;
 
 /// A streaming RDB reader that holds one key in memory at a time.
 ///
@@ -17,7 +20,7 @@ pub struct Reader<R> {
     is_valkey: bool,
     db: u64,
     templates: Templates,
-    functions: u64,
+    extensions: Extensions,
     over: bool,
 }
 
@@ -34,21 +37,29 @@ impl<R: Read> Reader<R> {
         let valkey = || magic.strip_prefix(b"VALKEY").map(|digits| (digits, true));
         let (digits, is_valkey) = redis.or_else(valkey).ok_or(RdbError::Foreign)?;
         let version = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
-        let version = version.ok_or(RdbError::Foreign)?;
-        let templates = Templates::new();
-        Ok(Self { input, version, is_valkey, db: 0, templates, functions: 0, over: false })
+        let version = version.filter(|version| *version > 0).ok_or(RdbError::Foreign)?;
+        Ok(Self::with_input(input, version, is_valkey))
+    }
+
+    fn with_input(input: Input<R>, version: u32, is_valkey: bool) -> Self {
+        let (templates, extensions) = (Templates::new(), Extensions::default());
+        Self { input, version, is_valkey, db: 0, templates, extensions, over: false }
     }
 
     /// Returns the number of Redis function libraries skipped so far.
     #[must_use]
     pub const fn functions(&self) -> u64 {
-        self.functions
+        self.extensions.library_count()
+    }
+
+    /// Returns the functions and module data skipped so far.
+    pub(crate) fn extensions(&self) -> &Extensions {
+        &self.extensions
     }
 
     /// Reads a value that stands by itself. All its strings together have at most `bytes_max`.
     pub(super) fn bare(source: R, version: u32, is_valkey: bool, bytes_max: u64) -> Self {
-        let (input, templates) = (Input::bounded(source, bytes_max), Templates::new());
-        Self { input, version, is_valkey, db: 0, templates, functions: 0, over: false }
+        Self::with_input(Input::bounded(source, bytes_max), version, is_valkey)
     }
 
     pub(super) fn is_at_end(&mut self) -> bool {
@@ -91,6 +102,9 @@ impl<R: Read> Reader<R> {
         if code == opcode::STRING {
             return input.string().map(Value::String);
         }
+        if code == opcode::MODULE_VALUE {
+            return self.extensions.read_value(input).map(|()| Value::Other(Value::MODULE));
+        }
         if let Some(fields) = hashes::read(input, code, is_valkey, &self.templates)? {
             return Ok(Value::Hash(fields));
         }
@@ -107,21 +121,11 @@ impl<R: Read> Reader<R> {
             opcode::ABOUT => input.skip_strings(2)?,
             opcode::SIZE => input.skip_lengths(2)?,
             opcode::SLOT_INFO => input.skip_lengths(3)?,
-            opcode::FUNCTIONS => {
-                input.skip_string()?;
-                self.functions += 1;
-            }
-            opcode::MODULE_DATA => {
-                input.length()?;
-                skip::skip_module_parts(input)?;
-            }
+            opcode::FUNCTIONS => self.extensions.read_library(input)?,
+            opcode::EARLY_FUNCTIONS => self.extensions.read_early_library(input)?,
+            opcode::MODULE_DATA => self.extensions.read_data(input)?,
             opcode::SLOT_IMPORT if self.is_valkey => return Err(RdbError::SlotImport { at }),
-            opcode::KEY_METADATA => {
-                for _ in 0..input.length()? {
-                    input.skip(4)?;
-                    skip::skip_module_parts(input)?;
-                }
-            }
+            opcode::KEY_METADATA => self.extensions.read_key_metadata(input)?,
             opcode::HASH_TEMPLATE if !self.is_valkey => {
                 hashes::read_template(input, &mut self.templates)?;
             }
@@ -131,6 +135,11 @@ impl<R: Read> Reader<R> {
     }
 
     fn end(&mut self) -> Result<(), RdbError> {
+        if self.version < CHECKSUM_VERSION {
+            // Otherwise one flipped bit in the version could turn the checksum off.
+            let (at, what) = (self.input.position(), "data follows the end marker");
+            return self.input.peek()?.map_or(Ok(()), |_| Err(RdbError::Damaged { at, what }));
+        }
         let computed = self.input.checksum();
         let written = u64::from_le_bytes(self.input.array()?);
         // Zero says that there is none: servers may be told to save the time.

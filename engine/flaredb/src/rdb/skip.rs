@@ -24,11 +24,6 @@ pub(super) fn skip<R: Read>(
             skip_scores(input, code == 5)?;
             "sorted set"
         }
-        7 => {
-            input.length()?;
-            skip_module_parts(input)?;
-            "module value"
-        }
         10..=12 | 17 | 20 => {
             input.skip_string()?;
             match code {

@@ -6,7 +6,7 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
 use super::input::Input;
-use super::{Entry, Field, RdbError, Reader, Value, Writer};
+use super::{Entry, Field, FieldTtl, RdbError, Reader, Value, Writer};
 
 fn field(name: &[u8], value: &[u8], deadline: Option<u64>) -> Field {
     Field { name: name.to_vec(), value: value.to_vec(), deadline }
@@ -52,8 +52,9 @@ proptest! {
     #[test]
     fn what_is_written_is_read(
         keys in vec((bytes(20_000), value(), proptest::option::of(0..1_u64 << 60)), 0..10),
+        field_ttl in prop_oneof![Just(FieldTtl::Redis), Just(FieldTtl::Valkey)],
     ) {
-        let mut writer = Writer::new(Vec::new(), 1_700_000_000).unwrap();
+        let mut writer = Writer::with_field_ttl(Vec::new(), 1_700_000_000, field_ttl).unwrap();
         let mut entries = Vec::new();
         for (key, value, deadline) in keys {
             match &value {
@@ -205,6 +206,33 @@ fn errors_say_where_and_lengths_are_not_believed() {
     assert!(matches!(promised, Err(RdbError::CutShort { at: 15 })), "{promised:?}");
     let long = broken(b"REDIS0009", b"\0\x80\x20\0\0\x01");
     assert!(matches!(long, RdbError::TooLong { at: 10, bytes: 536_870_913 }), "{long}");
+}
+
+#[test]
+fn versions_before_five_end_without_a_checksum() {
+    for version in 1..=4 {
+        let whole = [format!("REDIS000{version}").as_bytes(), b"\xfe\0\0\x01a\x011\xff"].concat();
+        assert_eq!(read(&whole).unwrap()[0].value, Value::String(b"1".to_vec()));
+        assert!(matches!(read(&whole[..whole.len() - 1]), Err(RdbError::CutShort { .. })));
+    }
+    assert!(matches!(read(b"REDIS0005\xff"), Err(RdbError::CutShort { .. })));
+    assert!(matches!(read(b"REDIS0000\xff"), Err(RdbError::Foreign)));
+}
+
+#[test]
+fn functions_and_modules_are_named() {
+    let records = [
+        &b"\xf5"[..],
+        &string(b"#!lua name=current\nreturn name=other"),
+        b"\xf6\x05early\x03LUA\x01\x04text\x04code\xf6\x04bare\x03LUA\0\x04code",
+        // The ID of `ReJSON-RL`, encoding version 3.
+        b"\xf7\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x02\x02\0",
+    ];
+    let file = file(b"REDIS0010", &records.concat());
+    let mut reader = Reader::new(&file[..]).unwrap();
+    assert!(reader.next().is_none());
+    assert_eq!(Vec::from_iter(reader.extensions().libraries()), ["bare", "current", "early"]);
+    assert_eq!(Vec::from_iter(reader.extensions().data_types()), ["ReJSON-RL"]);
 }
 
 #[test]

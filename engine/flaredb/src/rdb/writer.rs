@@ -9,8 +9,21 @@ use crate::rdb::REDIS_VERSION;
 /// That of Redis 5. Strings and plain hashes never changed, but before this version deadlines were
 /// in the byte order of whoever wrote them.
 const MAGIC: &[u8] = b"REDIS0009";
+/// The first version that has Valkey's own value types.
+const VALKEY_MAGIC: &[u8] = b"VALKEY080";
 
 const BUFFER_BYTES: usize = 64 << 10;
+
+/// The encoding of hash field TTLs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FieldTtl {
+    /// That of Redis 7.4.
+    Redis,
+    /// That of Valkey 9. The file gets Valkey's header, which Redis and older versions reject.
+    Valkey,
+    /// Fields are written without their TTLs.
+    Drop,
+}
 
 /// A streaming RDB writer whose output loads into Valkey and Redis 5 or later.
 ///
@@ -20,12 +33,15 @@ pub struct Writer<W> {
     buffer: Vec<u8>,
     /// Of all that went out.
     checksum: Checksum,
+    field_ttl: FieldTtl,
+    hashes_with_field_ttls: u64,
 }
 
 impl<W: Write> Writer<W> {
     /// Writes keys without the beginning of a dump.
     pub(super) fn bare(out: W) -> Self {
-        Self { out, buffer: Vec::new(), checksum: checksum::start() }
+        let (buffer, checksum) = (Vec::new(), checksum::start());
+        Self { out, buffer, checksum, field_ttl: FieldTtl::Redis, hashes_with_field_ttls: 0 }
     }
 
     /// Gives back what was written to, without the end of a dump.
@@ -39,9 +55,14 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Returns any I/O error from the underlying writer.
     pub fn new(out: W, created: u64) -> io::Result<Self> {
-        let mut writer = Self::bare(out);
+        Self::with_field_ttl(out, created, FieldTtl::Redis)
+    }
+
+    /// Like [`Writer::new`], with this encoding of field TTLs.
+    pub(crate) fn with_field_ttl(out: W, created: u64, field_ttl: FieldTtl) -> io::Result<Self> {
+        let mut writer = Self { field_ttl, ..Self::bare(out) };
         writer.buffer.reserve(BUFFER_BYTES);
-        writer.put(MAGIC)?;
+        writer.put(if field_ttl == FieldTtl::Valkey { VALKEY_MAGIC } else { MAGIC })?;
         let created = created.to_string();
         let about = [
             ("redis-ver", REDIS_VERSION),
@@ -105,10 +126,21 @@ impl<W: Write> Writer<W> {
         deadline: Option<u64>,
     ) -> io::Result<()> {
         let count = fields.len() as u64;
-        let Some(earliest) = fields.iter().filter_map(|(.., dies)| *dies).min() else {
+        let earliest = fields.iter().filter_map(|(.., dies)| *dies).min();
+        self.hashes_with_field_ttls += u64::from(earliest.is_some());
+        let Some(earliest) = earliest.filter(|_| self.field_ttl != FieldTtl::Drop) else {
             let pairs = fields.iter().map(|(name, value, _)| (name, value));
             return self.hash(key, count, pairs, deadline);
         };
+        if self.field_ttl == FieldTtl::Valkey {
+            self.put_key(opcode::VALKEY_TTL_HASH, key, deadline)?;
+            self.put_length(count)?;
+            return fields.iter().try_for_each(|(name, value, expiry)| {
+                self.put_string(name)?;
+                self.put_string(value)?;
+                self.put(&expiry.map_or(-1, |at| at.min(i64::MAX as u64) as i64).to_le_bytes())
+            });
+        }
         self.put_key(opcode::FADING_HASH, key, deadline)?;
         self.put(&earliest.to_le_bytes())?;
         self.put_length(count)?;
@@ -118,6 +150,11 @@ impl<W: Write> Writer<W> {
             self.put_string(value)?;
         }
         Ok(())
+    }
+
+    /// Returns the number of hashes so far that had a field with a TTL.
+    pub(crate) fn hashes_with_field_ttls(&self) -> u64 {
+        self.hashes_with_field_ttls
     }
 
     /// Writes the end marker and checksum, and returns the underlying writer.

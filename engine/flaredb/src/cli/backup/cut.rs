@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use engine::{Cut, CutError, CutReader, CutTransport, GroupId, NodeId, Outcome, RequestError};
 
+use super::format::Saved;
 use super::save::SlotWriter;
-use super::{BackupError, Progress, owners, write_atomically};
+use super::{BackupError, Progress, failed, owners, write_atomically};
 use crate::cli::admin::remote::{AskError, Cluster};
 use crate::kv::Kv;
+use crate::rdb::FieldTtl;
 use crate::resp::reply::Reply;
 use crate::slots::{SlotMap, SlotRange, SlotSet, SlotTable};
 
@@ -55,7 +57,7 @@ fn outdated_node(cluster: &mut Cluster) -> Option<NodeId> {
     })
 }
 
-/// Writes a consistent backup to `path`, and returns the number of keys, or a node that does not
+/// Writes a consistent backup to `path`, and returns its key counts, or a node that does not
 /// support cuts. Starts again if a cut cannot be read, as when one of its groups has been merged
 /// away since.
 pub(super) fn save(
@@ -63,7 +65,8 @@ pub(super) fn save(
     path: &Path,
     timeout: Duration,
     (initial, cluster_id): (SlotMap, u128),
-) -> Result<Result<u64, NodeId>, BackupError> {
+    field_ttl: FieldTtl,
+) -> Result<Result<Saved, NodeId>, BackupError> {
     if let Some(node) = outdated_node(cluster) {
         return Ok(Err(node));
     }
@@ -75,7 +78,7 @@ pub(super) fn save(
             Ok(cut) => {
                 let machine = |group| Kv::for_group(group, initial, cluster_id);
                 let write = |out: &mut dyn Write| {
-                    write_cut(&cut, &mut gateway, machine, &mut read_first, out)
+                    write_cut(&cut, &mut gateway, machine, &mut read_first, field_ttl, out)
                 };
                 match write_atomically(path, write) {
                     // Standard output cannot be rewound.
@@ -123,21 +126,19 @@ impl<F: FnMut()> Write for Renewing<'_, F> {
     }
 }
 
-fn failed(why: String) -> BackupError {
-    AskError::Refused(why).into()
-}
-
 /// A busy group may not keep its state for long, so one that fails is added to `read_first`.
 fn write_cut(
     cut: &Cut,
     gateway: &mut Gateway<'_>,
     machine: impl Fn(GroupId) -> Kv,
     read_first: &mut BTreeSet<GroupId>,
+    field_ttl: FieldTtl,
     out: &mut dyn Write,
-) -> Result<u64, BackupError> {
+) -> Result<Saved, BackupError> {
     let reader = RefCell::new(CutReader::new(cut, gateway));
     let mut out = Renewing(out, || reader.borrow_mut().renew());
-    let (mut file, mut missing) = (SlotWriter::new(&mut out)?, SlotSet::from(SlotRange::ALL));
+    let mut file = SlotWriter::new(&mut out, field_ttl)?;
+    let mut missing = SlotSet::from(SlotRange::ALL);
     let mut groups = Vec::from_iter(cut.groups());
     groups.sort_by_key(|at| !read_first.contains(&at.group));
     for at in groups {

@@ -5,18 +5,21 @@
 //! directories of stopped nodes.
 
 mod cut;
+mod format;
+mod input;
 mod owners;
 mod restore;
 mod salvage;
 mod save;
 mod selection;
+mod validate;
 
 pub use salvage::{SalvageOptions, salvage};
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -32,8 +35,11 @@ use crate::cli::load::duration;
 use crate::rdb::RdbError;
 use crate::resp::reply::Reply;
 use crate::slots::{SlotMap, SlotRange, SlotSet};
+use format::{FormatOptions, Saved};
+use input::Input;
 use owners::Owned;
 use restore::Loader;
+use validate::{Contents, Filter};
 
 /// Rate-limited progress output.
 struct Progress {
@@ -78,6 +84,8 @@ pub struct BackupOptions {
     #[arg(long)]
     per_group: bool,
     #[command(flatten)]
+    format: FormatOptions,
+    #[command(flatten)]
     connect: ConnectOptions,
 }
 
@@ -91,9 +99,16 @@ pub struct RestoreOptions {
     /// Restore into a non-empty cluster, overwriting keys of the same name
     #[arg(long)]
     replace: bool,
-    /// Redis database to restore from the file
-    #[arg(long, default_value_t = 0, value_name = "N")]
-    database: u64,
+    /// Restore this Redis database of the file and ignore the others [default: 0]
+    #[arg(long, value_name = "N")]
+    database: Option<u64>,
+    /// Restore what is supported instead of failing on other types, oversized values, other
+    /// databases, functions or module data
+    #[arg(long)]
+    skip_unsupported: bool,
+    /// Validate the file and the cluster and report the outcome, without writing
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// Why a backup, restore or salvage failed or is incomplete.
@@ -110,7 +125,7 @@ pub enum BackupError {
         /// The underlying I/O error.
         error: io::Error,
     },
-    /// The input is not a valid RDB file. Keys before the error may have been restored.
+    /// The input is not a valid RDB file.
     #[error("restore failed: {0}")]
     Rdb(#[from] RdbError),
     /// Writing the output failed.
@@ -184,12 +199,6 @@ pub enum BackupError {
 struct RestoreStats {
     /// Written.
     keys: u64,
-    /// Already expired.
-    expired: u64,
-    /// In other databases.
-    elsewhere: u64,
-    /// Keys of unsupported types, by type.
-    others: BTreeMap<&'static str, u64>,
     /// How many were refused, the first, and why.
     refused: Option<(u64, String, String)>,
 }
@@ -199,6 +208,10 @@ impl RestoreStats {
         let first = || (0, key.escape_ascii().to_string(), why.to_owned());
         self.refused.get_or_insert_with(first).0 += 1;
     }
+}
+
+fn failed(why: String) -> BackupError {
+    AskError::Refused(why).into()
 }
 
 fn at_path(path: &Path) -> impl Fn(io::Error) -> BackupError {
@@ -224,40 +237,42 @@ pub fn backup(options: &BackupOptions) -> Result<(), BackupError> {
     let cluster_id = u128::from_str_radix(&cluster.who(options.connect.at)?.cluster, 16)
         .map_err(|error| AskError::Refused(format!("malformed cluster ID: {error}")))?;
     let (path, timeout) = (&options.file, options.connect.timeout);
-    let take_cut = || cut::save(&mut cluster, path, timeout, (initial, cluster_id));
+    let field_ttl = options.format.field_ttl();
+    let take_cut = || cut::save(&mut cluster, path, timeout, (initial, cluster_id), field_ttl);
     let at_cut = (!options.per_group).then(take_cut).transpose()?;
     if let Some(Err(node)) = at_cut {
         eprintln!("node {node} runs an older version, so each group is saved at its own time");
     }
-    let keys = match at_cut {
-        Some(Ok(keys)) => keys,
+    let saved = match at_cut {
+        Some(Ok(saved)) => saved,
         _ => {
             let mut source = save::Source::new(cluster, cluster_id, initial);
-            write_atomically(path, |out| source.save(timeout, out))?
+            write_atomically(path, |out| source.save(timeout, field_ttl, out))?
         }
     };
-    eprintln!("saved {keys} keys to {}", options.file.display());
+    eprintln!("saved {} keys to {}", saved.keys, options.file.display());
+    eprintln!("{}", options.format.compatibility(saved));
     Ok(())
 }
 
 /// Runs `write` on standard output, or on a temporary file that is renamed to `path` on success.
 fn write_atomically(
     path: &Path,
-    write: impl FnOnce(&mut dyn Write) -> Result<u64, BackupError>,
-) -> Result<u64, BackupError> {
+    write: impl FnOnce(&mut dyn Write) -> Result<Saved, BackupError>,
+) -> Result<Saved, BackupError> {
     if path.as_os_str() == "-" {
         let mut out = io::stdout().lock();
-        let keys = write(&mut out)?;
+        let saved = write(&mut out)?;
         out.flush()?;
-        return Ok(keys);
+        return Ok(saved);
     }
     let mut partial = path.as_os_str().to_owned();
     partial.push(".partial");
     let mut file = File::create(&partial).map_err(at_path(Path::new(&partial)))?;
-    let named = write(&mut file).and_then(|keys| {
+    let named = write(&mut file).and_then(|saved| {
         file.sync_all()?;
         fs::rename(&partial, path).map_err(at_path(path))?;
-        Ok(keys)
+        Ok(saved)
     });
     if named.is_err() {
         let _ = fs::remove_file(&partial);
@@ -265,31 +280,54 @@ fn write_atomically(
     named
 }
 
-/// Loads a FlareDB backup or a Redis dump into a running cluster.
+/// Validates a FlareDB backup or a Redis dump, then loads it into a running cluster.
 ///
 /// # Errors
-/// See [`BackupError`]. Keys restored before a failure are kept.
+/// See [`BackupError`]. Nothing is written if the file is invalid, or has unsupported data and
+/// `--skip-unsupported` was not given. Keys restored before a later failure are kept.
 pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
+    let mut input = Input::open(&options.file, !options.dry_run)?;
+    let filter = Filter::new(options.database, value_bytes_max(&options.connect)?);
+    let contents = Contents::read(&mut input, filter)
+        .inspect_err(|_| eprintln!("validation failed; no keys were written"))?;
+    report_skipped(&contents, options)?;
     let (mut cluster, slots, dialer) = connect(&options.connect)?;
+    let timeout = options.connect.timeout;
     if !options.replace {
-        let there = keys_of(&mut cluster, slots, options.connect.timeout)?;
+        let there = keys_of(&mut cluster, slots, timeout)?;
         if there > 0 {
             return Err(BackupError::NotEmpty(there));
         }
     }
+    if options.dry_run {
+        eprintln!("dry run: would restore {} keys; no keys were written", contents.keys());
+        return Ok(());
+    }
     let records = cluster.records().values().filter(|record| !record.removed);
     let others = records.filter_map(|record| record.spec.client_addr);
     let nodes = std::iter::once(options.connect.at).chain(others).collect();
-    let input: Box<dyn Read> = if options.file.as_os_str() == "-" {
-        Box::new(io::stdin().lock())
-    } else {
-        Box::new(File::open(&options.file).map_err(at_path(&options.file))?)
-    };
-    let timeout = options.connect.timeout;
-    let longest = value_bytes_max(&options.connect, &dialer)?;
-    let loader = Loader::new(dialer, cluster, slots, nodes, timeout, options.replace, longest);
-    let restored = loader.load(input, options.database)?;
-    report(restored)
+    let loader = Loader::new(dialer, cluster, slots, nodes, timeout, options.replace);
+    let restored = loader.load(input.rewind().map_err(at_path(&options.file))?, filter)?;
+    eprintln!("restored {} keys", restored.keys);
+    restored
+        .refused
+        .map_or(Ok(()), |(count, key, why)| Err(BackupError::Partial { count, key, why }))
+}
+
+/// Lists what a restore leaves out, and fails if that would lose data without the user's consent.
+fn report_skipped(contents: &Contents, options: &RestoreOptions) -> Result<(), BackupError> {
+    let unsupported = contents.unsupported();
+    if !unsupported.is_empty() && !options.skip_unsupported {
+        return Err(failed(format!(
+            "the file has data that cannot be restored:\n  {}\nno keys were written; pass \
+             --skip-unsupported to restore the other {} keys",
+            unsupported.join("\n  "),
+            contents.keys()
+        )));
+    }
+    let verb = if options.dry_run { "would skip" } else { "skipping" };
+    contents.ignored().iter().chain(&unsupported).for_each(|line| eprintln!("{verb} {line}"));
+    Ok(())
 }
 
 /// Counts the keys of the cluster. The count is zero only if every slot was seen empty, so it waits
@@ -338,28 +376,10 @@ fn count_keys(
 }
 
 /// The longest value that the nodes take.
-fn value_bytes_max(connect: &ConnectOptions, dialer: &Dialer) -> Result<usize, AskError> {
-    let mut node = Remote::new(connect.at, dialer.clone());
+fn value_bytes_max(connect: &ConnectOptions) -> Result<usize, AskError> {
+    let mut node = Remote::new(connect.at, connect.dial.dialer()?);
     let told = node.command(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
     let number = |value: &Reply| std::str::from_utf8(value.as_bytes()?).ok()?.parse().ok();
     let Reply::Array(pair) = told else { return Ok(usize::MAX) };
     Ok(pair.last().and_then(number).unwrap_or(usize::MAX))
-}
-
-fn report(restored: RestoreStats) -> Result<(), BackupError> {
-    let RestoreStats { keys, expired, elsewhere, others, refused } = restored;
-    eprintln!("restored {keys} keys");
-    if expired > 0 {
-        eprintln!("skipped {expired} expired keys");
-    }
-    if elsewhere > 0 {
-        eprintln!("skipped {elsewhere} keys in other databases; select one with --database");
-    }
-    for (kind, count) in others {
-        eprintln!("skipped {count} keys of unsupported type {kind}");
-    }
-    match refused {
-        Some((count, key, why)) => Err(BackupError::Partial { count, key, why }),
-        None => Ok(()),
-    }
 }

@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::thread;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use engine::GroupId;
 
+use super::validate::Filter;
 use super::{BackupError, Progress, RestoreStats, owners};
 use crate::cli::admin::remote::Cluster;
 use crate::cli::dial::{Dialed, Dialer};
@@ -102,8 +103,6 @@ pub(super) struct Loader {
     connections: BTreeMap<SocketAddr, Dialed>,
     timeout: Duration,
     replace: bool,
-    /// The longest value that is taken. Who sends a longer one is cut off with all that follows it.
-    value_bytes_max: usize,
     restored: RestoreStats,
 }
 
@@ -115,67 +114,34 @@ impl Loader {
         nodes: Vec<SocketAddr>,
         timeout: Duration,
         replace: bool,
-        value_bytes_max: usize,
     ) -> Self {
         let (leaders, connections) = (BTreeMap::new(), BTreeMap::new());
         let restored = RestoreStats::default();
         let slots = SlotTable::new(initial);
         owners::refresh(&mut cluster, &slots);
-        Self {
-            dialer,
-            cluster,
-            slots,
-            nodes,
-            leaders,
-            connections,
-            timeout,
-            replace,
-            value_bytes_max,
-            restored,
-        }
+        Self { dialer, cluster, slots, nodes, leaders, connections, timeout, replace, restored }
     }
 
-    /// Writes the keys of one database in the file.
+    /// Writes the keys of the file that pass `filter`.
     pub(super) fn load(
         mut self,
         input: impl Read,
-        database: u64,
+        filter: Filter,
     ) -> Result<RestoreStats, BackupError> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let (mut batch, mut bytes) = (Vec::new(), 0);
         let mut progress = Progress::new();
         for entry in Reader::new(input)? {
-            let entry = entry?;
-            if entry.db != database {
-                self.restored.elsewhere += 1;
-                continue;
-            }
-            let is_over = |deadline: Option<u64>| deadline.is_some_and(|at| u128::from(at) < now);
-            if is_over(entry.deadline) {
-                self.restored.expired += 1;
-                continue;
-            }
-            if entry.value.longest().max(entry.key.len()) > self.value_bytes_max {
-                self.restored.refuse(&entry.key, "key or value exceeds the nodes' value_bytes_max");
-                continue;
-            }
+            let mut entry = entry?;
+            let skip = filter.apply(&mut entry);
             let deadline = entry.deadline.map(|at| at.to_string().into_bytes());
-            let unit = match entry.value {
-                Value::String(value) => {
+            let unit = match (skip, entry.value) {
+                (None, Value::String(value)) => {
                     KeyCommands::string(&entry.key, &value, deadline.as_deref())
                 }
-                Value::Hash(mut fields) => {
-                    fields.retain(|field| !is_over(field.deadline));
-                    if fields.is_empty() {
-                        self.restored.expired += 1;
-                        continue;
-                    }
+                (None, Value::Hash(fields)) => {
                     KeyCommands::hash(&entry.key, &fields, deadline.as_deref(), self.replace)
                 }
-                Value::Other(kind) => {
-                    *self.restored.others.entry(kind).or_default() += 1;
-                    continue;
-                }
+                _ => continue,
             };
             bytes += unit.commands.len();
             batch.push(unit);

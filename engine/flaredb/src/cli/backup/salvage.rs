@@ -8,10 +8,12 @@ use std::path::PathBuf;
 use clap::Args;
 use engine::{GroupId, OfflineError, OfflineNode, Replayed};
 
+use super::format::{FormatOptions, Saved};
 use super::save::SlotWriter;
 use super::selection::{Condition, Found, Selection};
 use super::{BackupError, Progress, write_atomically};
 use crate::kv::{COMMAND_VERSION, Kv};
+use crate::rdb::FieldTtl;
 use crate::slots::{SlotMap, SlotSet, SlotTable};
 
 /// Arguments of `flaredb salvage`.
@@ -25,6 +27,8 @@ pub struct SalvageOptions {
     /// Initial group count of the cluster [default: read from the data directories]
     #[arg(long, value_name = "N")]
     groups: Option<u32>,
+    #[command(flatten)]
+    format: FormatOptions,
 }
 
 /// Writes the keys in the data directories of stopped nodes to an RDB file, in the format of
@@ -49,12 +53,16 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
     let mut directories = Directories { nodes, initial: SlotMap::new(groups as usize) };
     let found = directories.survey();
     let selection = Selection::of(&found);
-    let keys = write_atomically(&options.file, |out| directories.write(&selection, out))?;
+    let field_ttl = options.format.field_ttl();
+    let saved =
+        write_atomically(&options.file, |out| directories.write(&selection, field_ttl, out))?;
     eprintln!(
-        "salvaged {keys} keys to {}; recent writes may be missing from groups that had a majority \
+        "salvaged {} keys to {}; recent writes may be missing from groups that had a majority \
          of their replicas on other nodes",
+        saved.keys,
         options.file.display()
     );
+    eprintln!("{}", options.format.compatibility(saved));
     directories.check_complete(&found, &selection)
 }
 
@@ -98,8 +106,13 @@ impl Directories {
         found
     }
 
-    fn write(&mut self, selection: &Selection, out: &mut dyn Write) -> Result<u64, BackupError> {
-        let mut file = SlotWriter::new(out)?;
+    fn write(
+        &mut self,
+        selection: &Selection,
+        field_ttl: FieldTtl,
+        out: &mut dyn Write,
+    ) -> Result<Saved, BackupError> {
+        let mut file = SlotWriter::new(out, field_ttl)?;
         for (group, slots) in selection.sources() {
             file.write(&self.newest(*group)?.machine, slots)?;
         }

@@ -13,12 +13,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use engine::{AdminStep, GroupId, Index, NodeId, SNAPSHOT_PART_BYTES, StateMachine};
 use wal::snapshot::FileReader;
 
+use super::format::Saved;
 use super::owners::{self, Owned};
 use super::{BackupError, Progress};
 use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{Cluster, decode};
 use crate::kv::{CutTransactions, Kv};
-use crate::rdb::Writer;
+use crate::rdb::{FieldTtl, Writer};
 use crate::resp::reply::Reply;
 use crate::slots::{SLOTS, SlotMap, SlotRange, SlotSet, SlotTable};
 
@@ -38,9 +39,9 @@ pub(super) struct SlotWriter<'o> {
 }
 
 impl<'o> SlotWriter<'o> {
-    pub(super) fn new(out: &'o mut dyn Write) -> io::Result<Self> {
+    pub(super) fn new(out: &'o mut dyn Write, field_ttl: FieldTtl) -> io::Result<Self> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let writer = Writer::new(out, now.as_secs())?;
+        let writer = Writer::with_field_ttl(out, now.as_secs(), field_ttl)?;
         let transactions = CutTransactions::default();
         Ok(Self {
             writer,
@@ -75,12 +76,13 @@ impl<'o> SlotWriter<'o> {
         self.transactions.in_progress()
     }
 
-    /// Completes the committed transactions, ends the file and returns the number of keys.
-    pub(super) fn finish(mut self) -> io::Result<u64> {
+    /// Completes the committed transactions, and ends the file.
+    pub(super) fn finish(mut self) -> io::Result<Saved> {
         let completed = std::mem::take(&mut self.transactions).finish();
         self.write_unlocked(&completed, &SlotSet::all())?;
+        let hashes_with_field_ttls = self.writer.hashes_with_field_ttls();
         self.writer.finish()?;
-        Ok(self.keys)
+        Ok(Saved { keys: self.keys, hashes_with_field_ttls })
     }
 }
 
@@ -96,14 +98,15 @@ impl Source {
         Self { cluster, cluster_id, initial }
     }
 
-    /// Writes all keys to `out` and returns their number. Retries across leader changes, node
-    /// failures and handoffs until no slot was saved for `timeout`.
+    /// Writes all keys to `out`. Retries across leader changes, node failures and handoffs
+    /// until no slot was saved for `timeout`.
     pub(super) fn save(
         &mut self,
         timeout: Duration,
+        field_ttl: FieldTtl,
         out: &mut dyn Write,
-    ) -> Result<u64, BackupError> {
-        let mut file = SlotWriter::new(out)?;
+    ) -> Result<Saved, BackupError> {
+        let mut file = SlotWriter::new(out, field_ttl)?;
         let (mut until, mut progress) = (Instant::now() + timeout, Progress::new());
         loop {
             let mut failures = BTreeMap::new();

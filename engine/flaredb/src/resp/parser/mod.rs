@@ -6,8 +6,11 @@
 
 use crate::kv::number::parse_i64;
 
+mod discard;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use discard::Discard;
 
 /// The longest line of an inline command.
 const INLINE_BYTES_MAX: usize = 64 * 1024;
@@ -46,7 +49,7 @@ impl Limits {
     }
 }
 
-/// Malformed RESP or an exceeded [`Limits`] value. The connection must be closed.
+/// Malformed RESP or an exceeded [`Limits`] value. The parser cannot continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The argument count is invalid or too large. State unchanged.
@@ -182,7 +185,7 @@ impl Parser {
     /// incomplete; the next call must then pass the same bytes with more appended.
     ///
     /// # Errors
-    /// The input is malformed or exceeds a limit. The connection must be closed.
+    /// The input is malformed or exceeds a limit. The parser cannot continue.
     pub fn next(&mut self, input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
         if self.at == 0 {
             self.start();

@@ -11,6 +11,7 @@ use engine::{ConnectionInfo, Op, Outcome, PipelineId, Protocol, ProtocolContext,
 
 use crate::command::CommandError;
 use crate::command::session::{Session, is_local};
+use crate::resp::parser::Discard;
 use crate::resp::{Limits, Parser, ProtocolError, Version, Writer};
 use crate::server::fan_out::FanOut;
 use crate::slots::Route;
@@ -30,6 +31,7 @@ mod execute;
 mod forward;
 mod keyspace;
 mod order;
+mod oversized;
 mod render;
 mod reply_queue;
 mod routing;
@@ -52,6 +54,8 @@ pub struct Connection {
     server: Arc<Server>,
     session: Session,
     parser: Parser,
+    /// The rest of an oversized command, which is dropped as it arrives.
+    discard: Option<Discard>,
     shard: usize,
     /// Replies that cannot be sent yet.
     queue: VecDeque<Pending>,
@@ -123,6 +127,7 @@ impl Connection {
             session: Session::new(info, Arc::clone(&server)),
             server,
             parser: Parser::default(),
+            discard: None,
             shard: info.shard,
             queue: VecDeque::new(),
             front: 0,
@@ -303,9 +308,12 @@ impl Protocol for Connection {
         self.advance(context);
         self.finish_draining();
         self.refresh_routes();
-        let mut taken = 0;
+        let mut taken = self.skip_oversized(input, context);
         let mut commands = 0;
         while !self.closing && commands < COMMANDS_MAX && !self.is_full(context) {
+            if self.discard.is_some() {
+                break;
+            }
             let limits = *self.limits();
             match self.parser.next(&input[taken..], &limits) {
                 Ok(Some(length)) => {
@@ -317,7 +325,7 @@ impl Protocol for Connection {
                     taken += length;
                 }
                 Ok(None) => break,
-                Err(error) => self.fail(error, context),
+                Err(error) => taken += self.reject_unparsed(error, &input[taken..], context),
             }
         }
         self.start_forwarded(context);
@@ -332,7 +340,8 @@ impl Protocol for Connection {
         } else {
             input.advance(taken);
             self.order.note_parsed(taken);
-            self.unparsed = input.len();
+            // A command that is still being skipped continues its pipeline.
+            self.unparsed = input.len().max(usize::from(self.discard.is_some()));
             if !input.is_empty() && (commands == COMMANDS_MAX || self.is_full(context)) {
                 context.hold();
             }

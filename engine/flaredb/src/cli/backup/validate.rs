@@ -1,0 +1,145 @@
+//! Decides which keys of an RDB file a restore writes, and reports the rest before it starts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::Progress;
+use crate::rdb::{Entry, Extensions, RdbError, Reader, Value};
+
+/// The most bytes of a key that a report shows.
+const KEY_BYTES_SHOWN: usize = 64;
+
+/// Why a key is not restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Skip {
+    Expired,
+    Type(&'static str),
+    TooLarge,
+    Database(u64),
+}
+
+/// Selects the keys to restore. Both passes use one filter, so they agree on what has expired.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Filter {
+    /// `None` means database 0, without the user's consent to skip the others.
+    database: Option<u64>,
+    value_bytes_max: usize,
+    now_ms: u128,
+}
+
+impl Filter {
+    pub(super) fn new(database: Option<u64>, value_bytes_max: usize) -> Self {
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        Self { database, value_bytes_max, now_ms }
+    }
+
+    /// Removes the expired fields of `entry`, and returns why it is not restored, if it is not.
+    pub(super) fn apply(&self, entry: &mut Entry) -> Option<Skip> {
+        let expired =
+            |deadline: Option<u64>| deadline.is_some_and(|at| u128::from(at) < self.now_ms);
+        if let Value::Hash(fields) = &mut entry.value {
+            fields.retain(|field| !expired(field.deadline));
+        }
+        match &entry.value {
+            _ if expired(entry.deadline) => Some(Skip::Expired),
+            Value::Hash(fields) if fields.is_empty() => Some(Skip::Expired),
+            _ if entry.db != self.database.unwrap_or(0) => Some(Skip::Database(entry.db)),
+            Value::Other(kind) => Some(Skip::Type(kind)),
+            value => {
+                let longest = value.longest().max(entry.key.len());
+                (longest > self.value_bytes_max).then_some(Skip::TooLarge)
+            }
+        }
+    }
+}
+
+/// The contents of a valid file.
+pub(super) struct Contents {
+    filter: Filter,
+    keys: u64,
+    /// The number of keys and the first key, by reason.
+    skipped: BTreeMap<Skip, (u64, String)>,
+    extensions: Extensions,
+}
+
+impl Contents {
+    /// Reads the whole file and verifies its checksum.
+    pub(super) fn read(input: impl Read, filter: Filter) -> Result<Self, RdbError> {
+        let (mut reader, mut progress) = (Reader::new(input)?, Progress::new());
+        let (mut keys, mut skipped) = (0, BTreeMap::new());
+        for (count, entry) in reader.by_ref().enumerate() {
+            let mut entry = entry?;
+            match filter.apply(&mut entry) {
+                None => keys += 1,
+                Some(skip) => {
+                    entry.key.truncate(KEY_BYTES_SHOWN);
+                    let first = || (0, entry.key.escape_ascii().to_string());
+                    skipped.entry(skip).or_insert_with(first).0 += 1;
+                }
+            }
+            progress.print(|| format!("validated {count} keys so far"));
+        }
+        Ok(Self { filter, keys, skipped, extensions: reader.extensions().clone() })
+    }
+
+    /// Returns the number of keys to restore.
+    pub(super) fn keys(&self) -> u64 {
+        self.keys
+    }
+
+    /// Describes the keys whose omission loses nothing that the user asked for.
+    pub(super) fn ignored(&self) -> Vec<String> {
+        self.describe_keys(|skip| self.is_harmless(skip))
+    }
+
+    /// Describes the data that a restore would lose.
+    pub(super) fn unsupported(&self) -> Vec<String> {
+        let (mut lines, found) =
+            (self.describe_keys(|skip| !self.is_harmless(skip)), &self.extensions);
+        if !found.libraries().is_empty() {
+            lines.push(format!("function libraries: {}", list(found.libraries())));
+        }
+        if !found.data_types().is_empty() {
+            lines.push(format!("auxiliary data of module types: {}", list(found.data_types())));
+        }
+        if found.keys_with_metadata() > 0 {
+            lines.push(format!("module metadata of {} keys", found.keys_with_metadata()));
+        }
+        lines
+    }
+
+    fn is_harmless(&self, skip: Skip) -> bool {
+        match skip {
+            Skip::Expired => true,
+            Skip::Database(_) => self.filter.database.is_some(),
+            Skip::Type(_) | Skip::TooLarge => false,
+        }
+    }
+
+    fn describe_keys(&self, wanted: impl Fn(Skip) -> bool) -> Vec<String> {
+        let line = |(skip, (count, first)): (&Skip, &(u64, String))| match skip {
+            Skip::Expired => format!("{count} expired keys"),
+            Skip::Type(Value::MODULE) => {
+                let types = list(self.extensions.value_types());
+                format!("{count} keys of unsupported module types {types} (first: `{first}`)")
+            }
+            Skip::Type(kind) => {
+                format!("{count} keys of unsupported type {kind} (first: `{first}`)")
+            }
+            Skip::TooLarge => format!(
+                "{count} keys with a name, field or value above the nodes' value_bytes_max of {} \
+                 (first: `{first}`)",
+                self.filter.value_bytes_max
+            ),
+            Skip::Database(number) => {
+                format!("{count} keys in database {number}; select one database with --database")
+            }
+        };
+        self.skipped.iter().filter(|(skip, _)| wanted(**skip)).map(line).collect()
+    }
+}
+
+fn list(names: &BTreeSet<String>) -> String {
+    Vec::from_iter(names.iter().map(String::as_str)).join(", ")
+}

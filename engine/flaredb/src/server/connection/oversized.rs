@@ -1,0 +1,55 @@
+//! Rejects a command that exceeds a size limit, and keeps its connection.
+
+use engine::ProtocolContext;
+
+use super::{Connection, render};
+use crate::kv::LONG_STRING;
+use crate::resp::parser::Discard;
+use crate::resp::{Parser, ProtocolError};
+
+impl Connection {
+    /// Handles a parse error in the command at the start of `input`. Returns the bytes consumed.
+    /// Malformed input, and any error before authentication, closes the connection.
+    #[cold]
+    pub(super) fn reject_unparsed(
+        &mut self,
+        error: ProtocolError,
+        input: &[u8],
+        context: &mut ProtocolContext<'_>,
+    ) -> usize {
+        let text = match error {
+            ProtocolError::ValueLength(max) => format!("{LONG_STRING}: value_bytes_max is {max}"),
+            ProtocolError::CommandLength if self.session.authenticated => {
+                let max = self.limits().command_bytes_max;
+                format!("ERR command exceeds the limit of {max} bytes; split it")
+            }
+            _ => {
+                self.fail(error, context);
+                return 0;
+            }
+        };
+        self.parser = Parser::default();
+        self.discard = Some(Discard::default());
+        let skipped = self.skip_oversized(input, context);
+        if !self.closing {
+            self.fail_transaction();
+            self.reply(context, |writer, counters| render::fail(text.as_bytes(), writer, counters));
+        }
+        skipped
+    }
+
+    /// Returns how many bytes at the start of `input` belong to a rejected command.
+    pub(super) fn skip_oversized(
+        &mut self,
+        input: &[u8],
+        context: &mut ProtocolContext<'_>,
+    ) -> usize {
+        let Some(discard) = &mut self.discard else { return 0 };
+        let skipped = discard.advance(input);
+        self.discard.take_if(|discard| discard.is_done() || skipped.is_err());
+        skipped.unwrap_or_else(|error| {
+            self.fail(error, context);
+            0
+        })
+    }
+}
