@@ -29,6 +29,7 @@ mod fill;
 mod fixed;
 mod grow;
 mod queue;
+mod support;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -38,6 +39,7 @@ pub use driver::{Driver, DriverError};
 pub(crate) use fill::{Filler, rest_after};
 pub use fixed::Registered;
 pub(crate) use queue::{Queue, Write};
+pub use support::{REQUIREMENTS, check_support};
 
 /// Idle time after which a BEACON proves the last batch.
 pub const BEACON_AFTER: Duration = Duration::from_millis(10);

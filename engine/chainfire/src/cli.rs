@@ -1,20 +1,20 @@
 //! The `chainfire` command line: `dev`, `start`, `restore` and `salvage`.
 
 use std::fs::File;
-use std::io::{BufWriter, IsTerminal, Write};
+use std::io::{BufWriter, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use raft_core::GroupId;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use server_common::{data_dir, files};
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 use crate::backup;
 use crate::config::{Config, NodeEntry};
+use crate::environment::{Artifact, log_to_stderr};
 use crate::machine::Machine;
 use crate::node::{Salvaged, check_data_directory};
 use crate::server::Server;
@@ -43,6 +43,9 @@ enum Command {
     Dev(DevOptions),
     /// Run one node of a cluster
     Start(NodeOptions),
+    /// Generate a systemd unit or shell completions
+    #[command(subcommand)]
+    Generate(Artifact),
     /// Initialize a new node's data directory from a backup
     #[command(after_help = "\
 Restore the same file on every node of the new cluster before its first start. The data directory
@@ -89,6 +92,8 @@ impl NodeOptions {
         let mut config = Config::read(&self.config)?;
         config.node = self.node.unwrap_or(config.node);
         config.data = self.data.unwrap_or(config.data);
+        crate::values::check(&config)?;
+        data_dir::warning(&config.data).inspect(|text| eprintln!("chainfire: warning: {text}"));
         Ok(config)
     }
 }
@@ -117,9 +122,10 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 #[must_use]
 pub fn run() -> ExitCode {
     let cli = Cli::parse();
-    raise_file_limit();
+    files::raise_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let ended = runtime.map_err(Failure::from).and_then(|runtime| match cli.command {
+        Command::Generate(artifact) => Ok(artifact.print(Cli::command())?),
         Command::Dev(options) => runtime.block_on(dev(&options)),
         Command::Start(node) => runtime.block_on(async { start(&node.read()?).await }),
         Command::Restore { node, from } => restore(node, &from),
@@ -132,13 +138,6 @@ pub fn run() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Raises the soft limit on open files to the hard limit, since each client needs a descriptor.
-fn raise_file_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    // Not fatal: the node accepts fewer clients.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
 async fn start(config: &Config) -> Result<(), Failure> {
@@ -291,14 +290,4 @@ impl Drop for DevDir {
             let _ = std::fs::remove_dir_all(&self.path);
         }
     }
-}
-
-fn log_to_stderr(filter: &str) {
-    let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("info"));
-    // Fails only if a subscriber is already installed.
-    let _ = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr)
-        .try_init();
 }

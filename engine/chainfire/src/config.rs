@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use net::{ClientTls, ClientTlsFiles, Tls, TlsFiles};
 use raft_core::NodeId;
 use serde::Deserialize;
+use server_common::values::{boolean, number, size};
 use tokio_rustls::rustls::DEFAULT_VERSIONS;
 
 use crate::node::{NodeConfig, StartError};
@@ -36,6 +37,7 @@ pub enum ConfigError {
 #[serde(deny_unknown_fields)]
 pub struct NodeEntry {
     /// Node ID; must not be zero.
+    #[serde(deserialize_with = "number")]
     pub id: u64,
     /// IP address and port for peer connections.
     pub peer: SocketAddr,
@@ -74,7 +76,7 @@ pub struct ClientTlsEntry {
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// This node's ID, which must appear in `nodes`. Zero means unset.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "number")]
     pub node: u64,
     /// Cluster name. Peers with a different name are rejected.
     pub cluster: String,
@@ -83,13 +85,13 @@ pub struct Config {
     /// The initial members or, with `join`, all current members and this node.
     pub nodes: Vec<NodeEntry>,
     /// Join a running cluster after `etcdctl member add`. Default: `false`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "boolean")]
     pub join: bool,
     /// Store size, including old revisions, above which puts are rejected. Default: 2 GiB.
-    #[serde(default = "quota_bytes")]
+    #[serde(default = "quota_bytes", deserialize_with = "size")]
     pub quota_bytes: usize,
     /// Bytes of commands applied between snapshots. Default: 64 MiB.
-    #[serde(default = "snapshot_log_bytes")]
+    #[serde(default = "snapshot_log_bytes", deserialize_with = "size")]
     pub snapshot_log_bytes: u64,
     /// Log level or `tracing` filter, used by `chainfire start`. Default: `info`.
     #[serde(default = "log")]

@@ -12,7 +12,7 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use hyper_util::service::TowerToHyperService;
 use net::ClientTls;
-use rustix::process::{Resource, getrlimit};
+use server_common::files;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -40,8 +40,7 @@ const CONNECTIONS_MAX: usize = 1 << 16;
 /// Returns the connection limit. A quarter of the open file limit is reserved for the WAL,
 /// snapshots and peers.
 fn connection_limit() -> usize {
-    let files = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize);
-    (files / 4 * 3).clamp(1, CONNECTIONS_MAX)
+    files::client_limit(files::limit(), 0).min(CONNECTIONS_MAX)
 }
 
 /// Listens with a backlog large enough for all clients of a failed member to reconnect at once.
@@ -68,22 +67,22 @@ pub(crate) async fn serve(
     let (served, permits) = (GracefulShutdown::new(), Arc::new(Semaphore::new(connection_limit())));
     let (mut stop, mut was_full) = (pin!(stop), false);
     loop {
-        // At the limit, new clients wait in the listen backlog.
         let is_full = permits.available_permits() == 0;
         if !std::mem::replace(&mut was_full, is_full) && is_full {
             tracing::warn!(
                 "client connection limit reached; raise the open file limit (ulimit -n)"
             );
         }
-        let next = async { (Arc::clone(&permits).acquire_owned().await, listener.accept().await) };
-        let (permit, accepted) = tokio::select! {
-            next = next => next,
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
             () = &mut stop => break,
         };
         let Ok((stream, _)) = accepted else {
             sleep(ACCEPT_BACKOFF).await;
             continue;
         };
+        // At the limit, the connection is closed so that the client tries another member.
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
         prepare(&stream);
         let tls = tls.as_ref().map(ClientTls::config);
         let watcher = served.watcher();

@@ -64,6 +64,8 @@ mod config;
 #[cfg(feature = "server")]
 mod connections;
 #[cfg(feature = "server")]
+mod environment;
+#[cfg(feature = "server")]
 mod grpc;
 #[cfg(feature = "server")]
 mod lease_timers;
@@ -74,6 +76,8 @@ mod node;
 mod server;
 #[cfg(feature = "server")]
 pub mod store;
+#[cfg(feature = "server")]
+mod values;
 #[cfg(feature = "server")]
 mod watches;
 

@@ -47,6 +47,7 @@ impl Server {
     /// # Errors
     /// [`StartError`] if the server could not start. Nothing is left running.
     pub async fn start(config: &Config) -> Result<Self, StartError> {
+        crate::values::check(config)?;
         let entry = config.own().ok_or(StartError::Config(NODE_NOT_LISTED))?;
         let (client, tls) = (entry.client, config.client_tls()?);
         let bound = |error| StartError::Bind { address: client, error };

@@ -132,7 +132,7 @@ async fn clients_leave_files_to_the_node_and_room_to_others() {
     let _node = Node(command.arg(&config).stdout(quiet).stderr(said).spawn().unwrap());
     until("the node serves", async || answers(all[0]).await).await;
     let client = Client::connect(all[0]).await.unwrap();
-    // More than there is room for; the rest waits in the system's queues.
+    // More than there is room for.
     let strangers = [vec![all[0]; 600], vec![all[1]; 140]].concat();
     let connect = |at| TcpStream::connect_timeout(at, Duration::from_secs(5));
     let silent: Vec<_> = strangers.iter().map(|at| connect(at).unwrap()).collect();
@@ -142,7 +142,7 @@ async fn clients_leave_files_to_the_node_and_room_to_others() {
         client.put("a", &value).await.unwrap_or_else(|error| panic!("{n}: {error:?}"));
     }
     drop(silent);
-    assert!(answers(all[0]).await);
+    until("the node accepts clients again", async || answers(all[0]).await).await;
     let said = std::fs::read_to_string(log).unwrap();
     assert!(!said.contains("Too many open files"), "{said}");
     assert!(said.contains("client connection limit reached"), "{said}");

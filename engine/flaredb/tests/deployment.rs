@@ -4,6 +4,12 @@
 
 #[path = "deployment/data.rs"]
 mod data;
+#[path = "deployment/host.rs"]
+mod host;
+#[path = "../../tests/support/restrictions.rs"]
+mod restrictions;
+#[path = "deployment/settings.rs"]
+mod settings;
 mod support;
 
 use std::fs;

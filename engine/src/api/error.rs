@@ -79,10 +79,7 @@ pub enum StartError {
         shards: usize,
     },
     /// io_uring is unavailable.
-    #[error(
-        "io_uring is not available ({0}); it requires Linux 6.1 or later, \
-         kernel.io_uring_disabled = 0 and no seccomp filter that blocks it"
-    )]
+    #[error("io_uring is not available ({0}); {needs}", needs = wal::uring::REQUIREMENTS)]
     Uring(io::Error),
     /// A thread could not be started.
     #[error("failed to start a shard thread: {0}")]

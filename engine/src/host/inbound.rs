@@ -27,7 +27,7 @@ impl Host {
                 let known = self.work.client_listeners.iter().find(|(id, _)| *id == listener);
                 if let Some((_, service)) = known {
                     let service = service.clone();
-                    self.work.arrived.push_back(AcceptedClient { fd, peer, service });
+                    self.admit_client(AcceptedClient { fd, peer, service });
                 } else {
                     let socket = self.sockets.adopt(fd);
                     self.handshakes.add(socket, peer, now, &mut self.sockets);
@@ -212,10 +212,10 @@ impl Host {
         }
     }
 
-    /// Assigns a new client to a shard: round-robin, or by port if each shard has its own.
-    fn place_client(&mut self, client: AcceptedClient) {
+    /// Queues a new client, or refuses it at once so that a burst cannot use up the descriptors.
+    fn admit_client(&mut self, client: AcceptedClient) {
         let total: u64 = self.view.shards().iter().map(|s| s.connections.read()).sum();
-        if total >= self.connections_max as u64 {
+        if total + self.work.arrived.len() as u64 >= self.connections_max as u64 {
             self.metrics.connections_refused.add(1);
             // The new socket's send buffer is empty, so this does not block. A TLS client could not
             // read it.
@@ -224,6 +224,11 @@ impl Host {
             }
             return;
         }
+        self.work.arrived.push_back(client);
+    }
+
+    /// Assigns a new client to a shard: round-robin, or by port if each shard has its own.
+    fn place_client(&mut self, client: AcceptedClient) {
         let mut shard = self.index;
         if !client.service.stays_on_shard {
             shard = self.work.next_client_shard % self.mesh.shards();

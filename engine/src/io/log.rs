@@ -44,38 +44,11 @@ pub(crate) fn resolve_sync(sync: LogSync, data: &Path) -> Result<LogSync, StartE
     }
 }
 
-/// Warns about kernels and file system options that are known to lose direct writes.
+/// Warns about kernels and file systems that are known to lose synced writes.
 pub(crate) fn warn_of_known_faults(data: &Path) {
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    if is_faulty_kernel(&release) {
-        tracing::warn!(
-            kernel = release.trim(),
-            "this kernel is known to corrupt direct writes on ext4; upgrade it"
-        );
+    for hazard in wal::hazards(data) {
+        tracing::warn!(dir = %data.display(), "{hazard}");
     }
-    if options_of(data).is_some_and(|options| options.lines().any(|line| line == "fast_commit")) {
-        tracing::warn!(
-            dir = %data.display(),
-            "ext4 fast_commit is enabled and is known to lose synced data; disable it with \
-             `tune2fs -O ^fast_commit`"
-        );
-    }
-}
-
-/// Linux 6.1.64 and 6.1.65 put synchronous direct writes on ext4 at the wrong offset.
-fn is_faulty_kernel(release: &str) -> bool {
-    let number = release.trim().split('-').next().unwrap_or_default();
-    matches!(number, "6.1.64" | "6.1.65")
-}
-
-/// Returns the options of the file system that holds `data`, if it is ext4.
-fn options_of(data: &Path) -> Option<String> {
-    use std::os::unix::fs::MetadataExt;
-    let device = std::fs::metadata(data).ok()?.dev();
-    let (major, minor) = (libc::major(device), libc::minor(device));
-    let device = std::fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")).ok()?;
-    let options = Path::new("/proc/fs/ext4").join(device.file_name()?).join("options");
-    std::fs::read_to_string(options).ok()
 }
 
 /// Logs each corrupt acknowledged entry, and returns the affected groups, which must not run.
@@ -134,8 +107,8 @@ impl ShardLog {
         }
         tracing::warn!(
             dir = %config.dir.display(),
-            "WAL uses blocking buffered I/O, which is slow, and not durable on an in-memory file \
-             system; put the data directory on a local ext4 or XFS disk"
+            "WAL uses blocking buffered I/O, which is slow; put the data directory on a local \
+             ext4 or XFS disk"
         );
         let (files, recovered) = blocking::Driver::open(config)?;
         Ok((Self::Files(files), recovered))
@@ -191,19 +164,6 @@ impl DerefMut for ShardLog {
         match self {
             Self::Ring(wal) => wal,
             Self::Files(files) => files.wal_mut(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_kernels_that_corrupt_are_known() {
-        assert!(is_faulty_kernel("6.1.64\n") && is_faulty_kernel("6.1.65-1-amd64"));
-        for fine in ["6.1.66", "6.1.6", "6.1.640", "6.6.64", "", "6.18.44-fc-v657"] {
-            assert!(!is_faulty_kernel(fine), "{fine}");
         }
     }
 }

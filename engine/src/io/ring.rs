@@ -167,7 +167,7 @@ impl Ring {
     }
 }
 
-/// Checks that this process may create an io_uring.
+/// Checks that this process may use io_uring.
 pub(crate) fn probe() -> io::Result<()> {
-    IoUring::new(2).map(drop)
+    wal::uring::check_support()
 }

@@ -98,7 +98,8 @@ impl EngineBuilder {
         let identity = identity::open(&config)?;
         log::warn_of_known_faults(&config.data);
         let log_sync = log::resolve_sync(config.log_sync, &config.data)?;
-        let config = EngineConfig { log_sync, ..config };
+        let pin = config.pin && runtime::can_pin(config.shards);
+        let config = EngineConfig { log_sync, pin, ..config };
         let fsync = match wal::probe_fsync(&config.data) {
             Ok(time) => Some(time),
             // A node must start on a full disk, to serve reads and take part in elections.

@@ -23,9 +23,13 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("engine", &["raft-core", "multi-raft", "wal", "net"]),
     // The checker judges what flaredb's tests and the simulator saw.
     ("linearizability", &[]),
-    ("flaredb", &["engine", "wal", "linearizability"]),
+    ("server-common", &[]),
+    ("flaredb", &["engine", "wal", "server-common", "linearizability"]),
     // The engine only for the optional adapter; itself to enable that feature in its tests.
-    ("chainfire", &["raft-core", "wal", "net", "engine", "linearizability", "chainfire"]),
+    (
+        "chainfire",
+        &["raft-core", "wal", "net", "engine", "server-common", "linearizability", "chainfire"],
+    ),
     ("sim", &["raft-core", "multi-raft", "wal", "net", "engine", "flaredb", "linearizability"]),
     ("bench", &["raft-core", "multi-raft", "wal", "net", "engine", "flaredb"]),
 ];

@@ -9,19 +9,39 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use io_uring::Submitter;
 use io_uring::types::BufRingEntry;
 
-const PAGE_BYTES: usize = 4096;
+/// Zeroed memory that covers whole pages, as the kernel requires of a buffer ring.
+#[derive(Debug, Default)]
+struct Pages {
+    memory: Vec<u8>,
+    /// The offset of the first page boundary.
+    start: usize,
+}
 
-/// The kernel wants the names of the buffers to start a page.
-#[derive(Clone, Debug)]
-#[repr(C, align(4096))]
-struct Page([u8; PAGE_BYTES]);
+impl Pages {
+    fn new(bytes: usize, page_bytes: usize) -> Self {
+        let memory = vec![0; bytes.next_multiple_of(page_bytes) + page_bytes];
+        let address = memory.as_ptr().addr();
+        Self { start: address.next_multiple_of(page_bytes) - address, memory }
+    }
+
+    fn as_mut_ptr(&mut self) -> *mut u8 {
+        self.memory.as_mut_ptr().wrapping_add(self.start)
+    }
+}
+
+/// Returns the kernel's page size: 4 KiB on x86-64, and up to 64 KiB on ARM and POWER.
+fn page_bytes() -> io::Result<usize> {
+    // SAFETY: the call takes no pointer.
+    let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    usize::try_from(bytes).map_err(|_| io::Error::last_os_error())
+}
 
 /// The buffers of one ring.
 #[derive(Debug)]
 pub(super) struct Pool {
     /// Where the kernel finds the buffers: a ring of [`BufRingEntry`], as many as there are
     /// buffers.
-    entries: Vec<Page>,
+    entries: Pages,
     buffers: Vec<Box<[u8]>>,
     /// How often one was lent; it wraps.
     lent: u16,
@@ -37,9 +57,8 @@ impl Pool {
         buffer_bytes: usize,
     ) -> io::Result<Self> {
         let entries_bytes = usize::from(count) * size_of::<BufRingEntry>();
-        let pages = entries_bytes.div_ceil(PAGE_BYTES);
         let mut pool = Self {
-            entries: vec![Page([0; PAGE_BYTES]); pages],
+            entries: Pages::new(entries_bytes, page_bytes()?),
             buffers: (0..count).map(|_| vec![0; buffer_bytes].into_boxed_slice()).collect(),
             lent: 0,
         };
@@ -85,5 +104,21 @@ impl Pool {
     pub(super) fn leak(&mut self) {
         std::mem::forget(std::mem::take(&mut self.entries));
         std::mem::forget(std::mem::take(&mut self.buffers));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ring_covers_whole_pages_of_any_size() {
+        for page in [4 << 10, 16 << 10, 64 << 10] {
+            for bytes in [16, page, page + 16] {
+                let mut pages = Pages::new(bytes, page);
+                assert_eq!(pages.as_mut_ptr().addr() % page, 0);
+                assert!(pages.memory.len() - pages.start >= bytes.next_multiple_of(page));
+            }
+        }
     }
 }

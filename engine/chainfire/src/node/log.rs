@@ -57,7 +57,12 @@ impl Log {
         group: GroupId,
     ) -> Result<(Self, Recovered), DriverError> {
         let append_bytes_max = APPEND_BYTES_MAX.min(config.segment_bytes as usize / 2);
-        let (disk, recovered) = match uring::Driver::open(config.clone()) {
+        let data = config.dir.parent().unwrap_or(&config.dir);
+        for hazard in wal::hazards(data) {
+            tracing::warn!(dir = %data.display(), "{hazard}");
+        }
+        let support = uring::check_support().map_err(DriverError::Ring);
+        let (disk, recovered) = match support.and_then(|()| uring::Driver::open(config.clone())) {
             Ok((driver, recovered)) => {
                 let alarm = driver.alarm()?;
                 // SAFETY: the descriptor is open, and owned by what is registered.
@@ -65,12 +70,14 @@ impl Log {
                 let alarm = alarm.map_err(io::Error::from)?;
                 (Disk::Ring { driver: Box::new(driver), alarm }, recovered)
             }
-            Err(DriverError::Open(OpenError::NoDirectIo { .. }) | DriverError::Ring(_)) => {
-                tracing::warn!(
-                    dir = %config.dir.display(),
-                    "io_uring or direct I/O is unavailable, so the WAL uses slow blocking writes; \
-                     use ext4 or XFS on Linux 6.1 or later"
-                );
+            Err(e @ (DriverError::Open(OpenError::NoDirectIo { .. }) | DriverError::Ring(_))) => {
+                let cause = match e {
+                    DriverError::Ring(e) => {
+                        format!("io_uring is not available ({e}); {}", uring::REQUIREMENTS)
+                    }
+                    e => e.to_string(),
+                };
+                tracing::warn!("the WAL uses slow blocking writes: {cause}");
                 let (files, recovered) = blocking::Driver::open(config)?;
                 (Disk::Files(Box::new(files)), recovered)
             }

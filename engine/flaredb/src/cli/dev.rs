@@ -144,8 +144,10 @@ impl Drop for DataDir {
 pub fn run(options: &DevOptions, stop: &AtomicBool) -> Result<(), DevError> {
     let dir = DataDir::open(options.data.as_deref())?;
     let ids = 1..=u64::from(options.nodes);
-    let configs = ids.map(|id| config(options, id, &dir.path)).collect::<Result<Vec<_>, _>>()?;
-    for config in &configs {
+    let mut configs =
+        ids.map(|id| config(options, id, &dir.path)).collect::<Result<Vec<_>, _>>()?;
+    for config in &mut configs {
+        super::startup::fit_file_limit(config, options.nodes.into());
         // Before any node starts and creates its directory.
         let refused =
             |error: ForeignDirectory| DevError::Start { node: config.node, error: error.into() };

@@ -10,8 +10,9 @@ mod inspect;
 pub(crate) mod load;
 pub(crate) mod selftest;
 mod start;
+mod startup;
 
-use std::io::{IsTerminal, Write as _};
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{CommandFactory, Parser, Subcommand};
-use tracing_subscriber::EnvFilter;
+use server_common::data_dir;
 
 use self::admin::AdminOptions;
 use self::backup::{BackupOptions, RestoreOptions, SalvageOptions};
@@ -29,6 +30,7 @@ use self::generate::GenerateOptions;
 use self::inspect::InspectOptions;
 use self::selftest::SelftestOptions;
 use self::start::StartOptions;
+use self::startup::log_to_stderr;
 use crate::config::{Config, Source};
 use crate::server::node::Node;
 
@@ -68,7 +70,7 @@ enum Command {
     #[command(after_help = "\
 Flags override environment variables, which override the configuration file. `node`, `cluster`,
 `nodes` and `data` must be set in one of the three. The [tls], [client_tls], [limits] and [tuning]
-tables can be set only in the file.
+tables can be set only in the file. Sizes take a unit, such as 64MB or 2GiB.
 
 Environment:
   FLAREDB_PASSWORD  Client password (`password` in the file). Without it, only local clients
@@ -232,6 +234,7 @@ fn report_valid(config: &Config, report: &str) -> ExitCode {
     if let Err(error) = engine::check_data_directory(&config.data) {
         return fail(2, &error);
     }
+    startup::print_warnings(config);
     print!("{report}");
     ExitCode::SUCCESS
 }
@@ -262,6 +265,8 @@ fn learn_groups(config: &mut Config) -> std::io::Result<()> {
 
 fn start(mut config: Config) -> ExitCode {
     log_to_stderr(&config.log, config.log_json);
+    data_dir::warning(&config.data).inspect(|warning| tracing::warn!("{warning}"));
+    startup::fit_file_limit(&mut config, 1);
     // Before a joining node waits for its cluster.
     if let Err(error) = engine::check_data_directory(&config.data) {
         return fail(1, &error);
@@ -314,17 +319,4 @@ fn stop_flag() -> Arc<AtomicBool> {
         );
     }
     stop
-}
-
-fn log_to_stderr(filter: &str, json: bool) {
-    let colours = std::io::stderr().is_terminal();
-    // Glommio warns of locked memory that it does without. What the filter says of it counts more.
-    let filter = EnvFilter::try_new(format!("glommio=error,{filter}"))
-        .unwrap_or_else(|_| EnvFilter::new("glommio=error,info"));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    // A second subscriber is refused; the first one goes on.
-    let _ = match json {
-        true => log.json().flatten_event(true).try_init(),
-        false => log.with_ansi(colours).try_init(),
-    };
 }

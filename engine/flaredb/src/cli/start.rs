@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use server_common::values::{parse_bool, parse_size};
 
 use crate::config::{Config, ConfigError, Partial, Source, nodes, number_or_word};
 
@@ -49,11 +50,11 @@ pub(super) struct StartOptions {
     #[arg(long, value_name = "N")]
     replicas: Option<usize>,
     /// Pin each core's thread to a CPU [default: true] [env: FLAREDB_PIN]
-    #[arg(long, value_name = "true|false", hide_possible_values = true)]
+    #[arg(long, value_name = "true|false", value_parser = parse_bool)]
     pin: Option<bool>,
     /// Serve reads under a leader lease, without a quorum round trip; assumes bounded clock drift
     /// [default: false] [env: FLAREDB_READ_LEASES]
-    #[arg(long, value_name = "true|false", hide_possible_values = true)]
+    #[arg(long, value_name = "true|false", value_parser = parse_bool)]
     read_leases: Option<bool>,
     /// WAL sync method: `auto`, `dsync`, `flush` or `blocking` [default: auto]
     /// [env: FLAREDB_LOG_SYNC]
@@ -64,22 +65,22 @@ pub(super) struct StartOptions {
     #[arg(long, value_name = "ACTION", alias = "on-log-damage")]
     on_wal_corruption: Option<String>,
     /// Size of a WAL segment file [default: 67108864] [env: FLAREDB_SEGMENT_BYTES]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size::<u64>)]
     segment_bytes: Option<u64>,
     /// Soft limit on WAL size per core; above it, segments are compacted [default: no limit]
     /// [env: FLAREDB_LOG_BYTES_MAX]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size::<u64>)]
     log_bytes_max: Option<u64>,
     /// Growth of a group's log that triggers a snapshot [default: 67108864]
     /// [env: FLAREDB_SNAPSHOT_LOG_BYTES]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size::<u64>)]
     snapshot_log_bytes: Option<u64>,
     /// Maximum size of a value [default: 1048576] [env: FLAREDB_VALUE_BYTES_MAX]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size::<usize>)]
     value_bytes_max: Option<usize>,
     /// Memory limit for keys and values on this node; above it, writes that may need more memory
     /// are rejected [default: no limit] [env: FLAREDB_MEMORY_BYTES_MAX]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size::<u64>)]
     memory_bytes_max: Option<u64>,
     /// Advertise one endpoint per `node` or per `core` [default: node]
     /// [env: FLAREDB_CLIENT_ENDPOINT]
@@ -98,7 +99,7 @@ pub(super) struct StartOptions {
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
     /// Write log messages as JSON Lines [default: false] [env: FLAREDB_LOG_JSON]
-    #[arg(long, value_name = "true|false", hide_possible_values = true)]
+    #[arg(long, value_name = "true|false", value_parser = parse_bool)]
     log_json: Option<bool>,
 }
 

@@ -2,16 +2,21 @@
 
 use engine::Limits;
 use serde::Deserialize;
+use server_common::values::{optional_number, optional_size};
 
 use super::aliases::standard_name;
 
 macro_rules! limits {
-    ($($(#[$attribute:meta])* $key:ident => $field:ident: $type:ty),+ $(,)?) => {
+    ($($(#[$attribute:meta])* $key:ident => $field:ident: $type:ty, $parse:literal);+ $(;)?) => {
         /// Overrides of the default resource limits.
         #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
         #[serde(deny_unknown_fields)]
         pub struct LimitsEntry {
-            $($(#[$attribute])* pub $key: Option<$type>,)+
+            $(
+                $(#[$attribute])*
+                #[serde(default, deserialize_with = $parse)]
+                pub $key: Option<$type>,
+            )+
         }
 
         impl LimitsEntry {
@@ -38,39 +43,39 @@ macro_rules! limits {
 
 limits! {
     /// Client connections per node.
-    connections_max => connections: usize,
+    connections_max => connections: usize, "optional_number";
     /// In-flight requests per client connection.
-    connection_requests_max => connection_requests: usize,
+    connection_requests_max => connection_requests: usize, "optional_number";
     /// Bytes of in-flight requests per client connection.
-    connection_bytes_max => connection_bytes: usize,
+    connection_bytes_max => connection_bytes: usize, "optional_size";
     /// `throttle_bytes_per_second`: rate per core for throttled clients; 0 for no limit.
     #[serde(rename = "throttle_bytes_per_second", alias = "flood_bytes_per_second")]
-    flood_bytes_per_second => flood_bytes_per_second: u64,
+    flood_bytes_per_second => flood_bytes_per_second: u64, "optional_size";
     /// `core_client_requests_max`: in-flight client requests per core.
     #[serde(rename = "core_client_requests_max", alias = "door_requests_max")]
-    door_requests_max => door_requests: usize,
+    door_requests_max => door_requests: usize, "optional_number";
     /// `core_client_bytes_max`: bytes of in-flight client requests per core.
     #[serde(rename = "core_client_bytes_max", alias = "door_bytes_max")]
-    door_bytes_max => door_bytes: usize,
+    door_bytes_max => door_bytes: usize, "optional_size";
     /// `core_client_input_bytes_max`: bytes of partially received commands per core.
     #[serde(rename = "core_client_input_bytes_max", alias = "door_input_bytes_max")]
-    door_input_bytes_max => door_input_bytes: usize,
+    door_input_bytes_max => door_input_bytes: usize, "optional_size";
     /// Bytes of unsent replies per connection, above which the client is disconnected.
-    connection_output_bytes_max => connection_output_bytes_max: usize,
+    connection_output_bytes_max => connection_output_bytes_max: usize, "optional_size";
     /// `core_client_output_bytes_max`: bytes of unsent replies per core, above which slow readers
     /// are disconnected.
     #[serde(rename = "core_client_output_bytes_max", alias = "door_output_bytes_max")]
-    door_output_bytes_max => door_output_bytes: usize,
+    door_output_bytes_max => door_output_bytes: usize, "optional_size";
     /// Bytes of read replies per core and event loop iteration; further reads are rejected.
-    answer_bytes_max => answer_bytes: usize,
+    answer_bytes_max => answer_bytes: usize, "optional_size";
     /// Bytes of uncommitted entries per group.
-    group_uncommitted_bytes_max => group_uncommitted_bytes: usize,
+    group_uncommitted_bytes_max => group_uncommitted_bytes: usize, "optional_size";
     /// Bytes submitted to a core's WAL that are not yet durable.
-    log_fill_bytes_max => log_fill_bytes: usize,
+    log_fill_bytes_max => log_fill_bytes: usize, "optional_size";
     /// Bytes queued for one peer, per core.
-    peer_bytes_max => peer_bytes: usize,
+    peer_bytes_max => peer_bytes: usize, "optional_size";
     /// Maximum size of a snapshot file received from a peer, in bytes.
-    snapshot_file_bytes_max => snapshot_file_bytes: u64,
+    snapshot_file_bytes_max => snapshot_file_bytes: u64, "optional_size";
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@ mod describe;
 mod error;
 mod join;
 mod limits;
+mod ports;
+mod service_links;
 pub(crate) mod settings;
 mod sources;
 mod tls;
@@ -41,6 +43,7 @@ const VALUE_BYTES_MAX: usize = (4 << 20) - ENTRY_ROOM_BYTES;
 #[serde(deny_unknown_fields)]
 pub struct NodeEntry {
     /// Node ID, 1 or greater.
+    #[serde(deserialize_with = "server_common::values::number")]
     pub id: u64,
     /// Address for connections from other nodes.
     pub peer: SocketAddr,
@@ -273,6 +276,8 @@ impl Config {
     }
 
     fn check(&self) -> Result<(), ConfigError> {
+        server_common::data_dir::check(&self.data)
+            .map_err(|why| invalid("data", self.data.display(), why))?;
         if self.nodes.iter().all(|node| node.id != self.node) {
             let why = "this ID is not in `nodes`; add an entry with its addresses";
             return Err(invalid("node", self.node, why));
@@ -296,15 +301,15 @@ impl Config {
                        client_endpoint = \"core\", each node uses one port per core)";
             return Err(invalid("nodes", one.id, why));
         }
-        self.check_standalone(ports)?;
+        self.check_ports(ports)?;
         if self.replicas == 0 {
             return Err(invalid("replicas", self.replicas, "expected at least 1"));
         }
-        if self.segment_bytes == 0 || self.segment_bytes % 4096 != 0 {
+        if !(64 << 10..=128 << 20).contains(&self.segment_bytes) || self.segment_bytes % 4096 != 0 {
             return Err(invalid(
                 "segment_bytes",
                 self.segment_bytes,
-                "expected a positive multiple of 4096",
+                "expected a multiple of 4096 from 64 KiB to 128 MiB",
             ));
         }
         if self.snapshot_log_bytes < 4096 {
@@ -327,28 +332,6 @@ impl Config {
         }
         check_tuning(&self.tuning)?;
         Ok(self.engine().validate()?)
-    }
-
-    /// Rejects a standalone address on which this node listens for something else.
-    fn check_standalone(&self, client_ports: usize) -> Result<(), ConfigError> {
-        let Some(addr) = self.standalone.filter(|addr| addr.port() != 0) else { return Ok(()) };
-        let overlaps = |first: SocketAddr, ports: usize| {
-            let is_wildcard = first.ip().is_unspecified() || addr.ip().is_unspecified();
-            let offset = addr.port().checked_sub(first.port());
-            (is_wildcard || first.ip() == addr.ip())
-                && offset.is_some_and(|n| usize::from(n) < ports)
-        };
-        let own = self.nodes.iter().find(|node| node.id == self.node);
-        let why = if own.is_some_and(|own| overlaps(own.client, client_ports)) {
-            "this is a client port of the node; choose another port"
-        } else if own.is_some_and(|own| overlaps(own.peer, 1)) {
-            "this is the peer port of the node; choose another port"
-        } else if self.http.is_some_and(|http| overlaps(http, 1)) {
-            "this is the HTTP port of the node; choose another port"
-        } else {
-            return Ok(());
-        };
-        Err(invalid("standalone", addr, why))
     }
 
     /// Returns the cluster ID, a hash of the cluster name.

@@ -6,10 +6,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use server_common::values::{optional_boolean, optional_number, optional_size};
 use toml::de::{DeTable, Deserializer, ValueDeserializer};
 
 use super::aliases::explain_conflict;
-use super::values::{address, boolean, explained, invalid, nodes, number, number_or_word, secret};
+use super::service_links::is_service_link;
+use super::values::{
+    address, boolean, explained, invalid, nodes, number, number_or_word, secret, size, tuning,
+};
 use super::{ClientTlsEntry, ConfigError, LimitsEntry, NodeEntry, NumberOrWord, TlsEntry};
 
 /// Unvalidated settings from one source. `None` defers to a lower-precedence source or the default.
@@ -19,24 +23,30 @@ use super::{ClientTlsEntry, ConfigError, LimitsEntry, NodeEntry, NumberOrWord, T
 #[serde(deny_unknown_fields)]
 pub struct Partial {
     /// ID of this node.
+    #[serde(default, deserialize_with = "optional_number")]
     pub node: Option<u64>,
     /// Cluster name.
     pub cluster: Option<String>,
     /// All nodes of the cluster.
     pub nodes: Option<Vec<NodeEntry>>,
     /// Whether the node joins a running cluster.
+    #[serde(default, deserialize_with = "optional_boolean")]
     pub join: Option<bool>,
     /// Data directory.
     pub data: Option<PathBuf>,
     /// Number of cores, or `auto`.
     pub cores: Option<NumberOrWord>,
     /// Initial number of Raft groups in the cluster.
+    #[serde(default, deserialize_with = "optional_number")]
     pub groups: Option<usize>,
     /// Initial number of replicas per group.
+    #[serde(default, deserialize_with = "optional_number")]
     pub replicas: Option<usize>,
     /// Whether each core's thread is pinned to a CPU.
+    #[serde(default, deserialize_with = "optional_boolean")]
     pub pin: Option<bool>,
     /// Whether leaders serve reads under a lease.
+    #[serde(default, deserialize_with = "optional_boolean")]
     pub read_leases: Option<bool>,
     /// WAL sync method.
     pub log_sync: Option<String>,
@@ -44,14 +54,19 @@ pub struct Partial {
     #[serde(rename = "on_wal_corruption", alias = "on_log_damage")]
     pub on_log_damage: Option<String>,
     /// Size of a WAL segment file, in bytes.
+    #[serde(default, deserialize_with = "optional_size")]
     pub segment_bytes: Option<u64>,
     /// Soft limit on WAL size per core, in bytes.
+    #[serde(default, deserialize_with = "optional_size")]
     pub log_bytes_max: Option<u64>,
     /// Growth of a group's log that triggers a snapshot, in bytes.
+    #[serde(default, deserialize_with = "optional_size")]
     pub snapshot_log_bytes: Option<u64>,
     /// Maximum size of a value, in bytes.
+    #[serde(default, deserialize_with = "optional_size")]
     pub value_bytes_max: Option<usize>,
     /// Memory limit for keys and values, in bytes.
+    #[serde(default, deserialize_with = "optional_size")]
     pub memory_bytes_max: Option<u64>,
     /// Client password.
     #[serde(default, deserialize_with = "secret")]
@@ -63,6 +78,7 @@ pub struct Partial {
     /// Log level or filter, such as `info,engine=debug`.
     pub log: Option<String>,
     /// Whether log messages are written as JSON Lines.
+    #[serde(default, deserialize_with = "optional_boolean")]
     pub log_json: Option<bool>,
     /// TLS between nodes. Only in the file.
     pub tls: Option<TlsEntry>,
@@ -71,6 +87,7 @@ pub struct Partial {
     /// Resource limits. Only in the file.
     pub limits: Option<LimitsEntry>,
     /// Initial values of `CONFIG SET` parameters, by name. Only in the file.
+    #[serde(default, deserialize_with = "tuning")]
     pub tuning: Option<BTreeMap<String, i64>>,
 }
 
@@ -139,7 +156,8 @@ impl Partial {
         read_toml(path, |text| toml::from_str(text))
     }
 
-    /// Reads settings from the variables whose names start with `FLAREDB_`.
+    /// Reads settings from the variables whose names start with `FLAREDB_`, except those that
+    /// Kubernetes and Docker set for services, such as `FLAREDB_SERVICE_HOST`.
     ///
     /// # Errors
     /// Fails if such a variable is unknown or malformed, or is set together with its alias.
@@ -153,6 +171,9 @@ impl Partial {
             let Some(key) = name.strip_prefix("FLAREDB_") else {
                 continue;
             };
+            if is_service_link(key, value.as_encoded_bytes()) {
+                continue;
+            }
             let not_text = |_| ConfigError::NotText(name.clone().into_owned());
             let value = value.into_string().map_err(not_text)?;
             match key {
@@ -175,18 +196,18 @@ impl Partial {
                     }
                     all.on_log_damage = Some(value);
                 }
-                "SEGMENT_BYTES" => all.segment_bytes = Some(number("segment_bytes", &value)?),
+                "SEGMENT_BYTES" => all.segment_bytes = Some(size("segment_bytes", &value)?),
                 "LOG_BYTES_MAX" => {
-                    all.log_bytes_max = Some(number("log_bytes_max", &value)?);
+                    all.log_bytes_max = Some(size("log_bytes_max", &value)?);
                 }
                 "SNAPSHOT_LOG_BYTES" => {
-                    all.snapshot_log_bytes = Some(number("snapshot_log_bytes", &value)?);
+                    all.snapshot_log_bytes = Some(size("snapshot_log_bytes", &value)?);
                 }
                 "VALUE_BYTES_MAX" => {
-                    all.value_bytes_max = Some(number("value_bytes_max", &value)?);
+                    all.value_bytes_max = Some(size("value_bytes_max", &value)?);
                 }
                 "MEMORY_BYTES_MAX" => {
-                    all.memory_bytes_max = Some(number("memory_bytes_max", &value)?);
+                    all.memory_bytes_max = Some(size("memory_bytes_max", &value)?);
                 }
                 "CLIENT_ENDPOINT" => all.client_endpoint = Some(value),
                 "HTTP" => all.http = Some(address("http", &value)?),

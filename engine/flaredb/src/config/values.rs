@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use engine::{LogSync, OnDamage};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
+use server_common::values::{parse_bool, parse_number, parse_size};
 
 use super::{ConfigError, NodeEntry, NumberOrWord};
 use crate::config::tuning::{Tunable, Tuning};
@@ -16,11 +17,15 @@ pub(super) fn number<T: std::str::FromStr>(
     key: &'static str,
     value: &str,
 ) -> Result<T, ConfigError> {
-    value.parse().map_err(|_| invalid(key, value, "expected a non-negative integer without a unit"))
+    parse_number(value).map_err(|why| invalid(key, value, why))
+}
+
+pub(super) fn size<T: TryFrom<u64>>(key: &'static str, value: &str) -> Result<T, ConfigError> {
+    parse_size(value).map_err(|why| invalid(key, value, why))
 }
 
 pub(super) fn boolean(key: &'static str, value: &str) -> Result<bool, ConfigError> {
-    value.parse().map_err(|_| invalid(key, value, "expected true or false"))
+    parse_bool(value).map_err(|why| invalid(key, value, why))
 }
 
 pub(super) fn address(key: &'static str, value: &str) -> Result<SocketAddr, ConfigError> {
@@ -40,6 +45,21 @@ pub(super) fn invalid(key: &'static str, value: impl ToString, why: &'static str
 pub(super) fn secret<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     let hidden = |_| D::Error::custom("the password must be a quoted string");
     String::deserialize(from).map(Some).map_err(hidden)
+}
+
+/// Deserializes the `[tuning]` table, whose numbers may be quoted.
+pub(super) fn tuning<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<BTreeMap<String, i64>>, D::Error> {
+    #[derive(Deserialize)]
+    struct Number(#[serde(deserialize_with = "server_common::values::number")] i64);
+    let table = Option::<BTreeMap<String, Number>>::deserialize(from)?;
+    Ok(table.map(|table| table.into_iter().map(|(name, value)| (name, value.0)).collect()))
+}
+
+/// Returns a keyword in its standard form.
+fn keyword(word: &str) -> String {
+    word.trim().to_ascii_lowercase()
 }
 
 /// Parses `value` as a number, falling back to a keyword.
@@ -71,11 +91,11 @@ pub fn nodes(line: &str) -> Result<Vec<NodeEntry>, ConfigError> {
 pub(super) fn log_sync(given: Option<String>) -> Result<LogSync, ConfigError> {
     let Some(name) = given else { return Ok(LogSync::Auto) };
     let why = "expected auto, dsync, flush or blocking";
-    LogSync::from_name(&name).ok_or_else(|| invalid("log_sync", name, why))
+    LogSync::from_name(&keyword(&name)).ok_or_else(|| invalid("log_sync", name, why))
 }
 
 pub(super) fn on_corruption(given: Option<String>) -> Result<OnDamage, ConfigError> {
-    match given.as_deref() {
+    match given.as_deref().map(keyword).as_deref() {
         None | Some("fail") => Ok(OnDamage::Fail),
         Some("isolate") => Ok(OnDamage::Isolate),
         Some(name) => Err(invalid("on_wal_corruption", name, "expected fail or isolate")),
@@ -84,7 +104,7 @@ pub(super) fn on_corruption(given: Option<String>) -> Result<OnDamage, ConfigErr
 
 /// Whether the number of cores is left to the node.
 pub(super) fn is_auto(given: &NumberOrWord) -> bool {
-    matches!(given, NumberOrWord::Word(word) if word == "auto")
+    matches!(given, NumberOrWord::Word(word) if keyword(word) == "auto")
 }
 
 /// How many cores a node uses that begins.
@@ -94,13 +114,16 @@ pub(super) fn cores(given: Option<&NumberOrWord>) -> Result<usize, ConfigError> 
         None => Ok(std::thread::available_parallelism().map_or(1, usize::from).min(1024)),
         Some(NumberOrWord::Number(n @ 1..=1024)) => Ok(*n as usize),
         Some(NumberOrWord::Number(n)) => Err(invalid("cores", n, why)),
-        Some(NumberOrWord::Word(word)) => Err(invalid("cores", word, why)),
+        Some(NumberOrWord::Word(word)) => match parse_number(word) {
+            Ok(number) => cores(Some(&NumberOrWord::Number(number))),
+            Err(_) => Err(invalid("cores", word, why)),
+        },
     }
 }
 
 /// Whether each core is a node to clients.
 pub(super) fn port_per_core(given: Option<String>) -> Result<bool, ConfigError> {
-    match given.as_deref() {
+    match given.as_deref().map(keyword).as_deref() {
         None | Some("node") => Ok(false),
         Some("core") => Ok(true),
         Some(other) => Err(invalid("client_endpoint", other, "expected node or core")),

@@ -5,6 +5,7 @@
 pub(crate) mod connection;
 mod fan_out;
 pub(crate) mod http;
+pub(crate) mod http_listener;
 mod idle;
 pub mod maintenance;
 pub(crate) mod node;

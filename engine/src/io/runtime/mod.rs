@@ -5,6 +5,7 @@
 
 mod alarm;
 mod doorbell;
+mod processors;
 
 use std::any::Any;
 use std::cell::{Cell, OnceCell};
@@ -14,11 +15,12 @@ use std::rc::Rc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use glommio::{CpuSet, Latency, LocalExecutorBuilder, Placement, PoolPlacement, Shares};
+use glommio::{Latency, LocalExecutorBuilder, Placement, PoolPlacement, Shares};
 
 use self::alarm::Alarm;
 pub(crate) use self::alarm::resume_loop;
 use self::doorbell::Doorbell;
+pub(crate) use self::processors::{can_pin, processors};
 use crate::api::error::StartError;
 
 /// The locked memory that glommio needs to start an executor, in KiB.
@@ -56,22 +58,6 @@ impl ShardThread {
     pub(crate) fn join(self) -> Result<(), StartError> {
         self.0.join().map_err(|panic| thread_error(panic_message(&*panic)))?
     }
-}
-
-/// Returns the usable CPUs: one per physical core first, then their SMT siblings.
-pub(crate) fn processors() -> Vec<usize> {
-    let Ok(online) = CpuSet::online() else {
-        return Vec::new();
-    };
-    let mut all: Vec<_> = online.iter().map(|l| (l.cpu, l.core, l.numa_node)).collect();
-    all.sort_unstable();
-    let mut cores = std::collections::BTreeSet::new();
-    let (mut first, mut siblings) = (Vec::new(), Vec::new());
-    for (cpu, core, node) in all {
-        if cores.insert((node, core)) { first.push(cpu) } else { siblings.push(cpu) }
-    }
-    first.append(&mut siblings);
-    first
 }
 
 /// Runs an event loop on a thread of its own, pinned to a processor if one is given.

@@ -24,6 +24,9 @@ enum Artifact {
         /// User to run the service as
         #[arg(long, default_value = "flaredb")]
         user: String,
+        /// Path of the installed program [default: this binary]
+        #[arg(long, value_name = "FILE")]
+        binary: Option<PathBuf>,
     },
     /// Print a Grafana dashboard for the Prometheus metrics at /metrics
     Grafana,
@@ -40,14 +43,9 @@ enum Artifact {
 #[must_use]
 pub fn text(options: &GenerateOptions, program: &mut Command) -> String {
     match &options.artifact {
-        Artifact::Systemd { config, user } => {
-            let binary = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/flaredb".into());
-            format!(
-                include_str!("flaredb.service"),
-                binary = binary.display(),
-                config = config.display(),
-                user = user
-            )
+        Artifact::Systemd { config, user, binary } => {
+            let description = "FlareDB, a sharded, replicated key-value store";
+            server_common::systemd::unit("flaredb", description, binary.as_deref(), config, user)
         }
         Artifact::Grafana => format!("{:#}\n", grafana::dashboard()),
         Artifact::Alerts => include_str!("alerts.yml").to_owned(),

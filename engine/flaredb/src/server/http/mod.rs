@@ -19,6 +19,7 @@ use axum::routing::get;
 use engine::{Client, Metrics, NodeView};
 use tokio::sync::oneshot;
 
+use crate::server::http_listener::LimitedListener;
 use crate::state::Server;
 use crate::state::loading::Loading;
 use crate::state::topology::Health;
@@ -55,7 +56,7 @@ impl Http {
         let (stop, stopped) = oneshot::channel::<()>();
         let serve = async move {
             let listener = tokio::net::TcpListener::from_std(listener)?;
-            let service = axum::serve(listener, routes(source));
+            let service = axum::serve(LimitedListener::new(listener), routes(source));
             // An error means that the node let go of its end: it stops as well.
             tokio::select! {
                 served = service => served,

@@ -1,0 +1,57 @@
+//! Prepares the process for a node: logging, warnings about settings, and the open file limit.
+
+use std::io::IsTerminal;
+
+use server_common::log::LogFilter;
+use server_common::{data_dir, files};
+use tracing_subscriber::EnvFilter;
+
+use crate::config::Config;
+use crate::server::http_listener::connections_max;
+
+/// Open files of a node beside those of its cores: standard streams, listeners, TLS files.
+const NODE_FILES: usize = 32;
+/// Open files of a core beside its peer connections: rings, eventfds, WAL segments, snapshots.
+const CORE_FILES: usize = 48;
+
+/// Installs the logger.
+pub(super) fn log_to_stderr(filter: &str, json: bool) {
+    let (colours, filter) = (std::io::stderr().is_terminal(), LogFilter::parse(filter));
+    // Glommio warns of locked memory that it does without. What the filter says of it counts more.
+    let directives = EnvFilter::new(format!("glommio=error,{}", filter.directives()));
+    let log = tracing_subscriber::fmt().with_env_filter(directives).with_writer(std::io::stderr);
+    // A second subscriber is refused; the first one goes on.
+    let _ = match json {
+        true => log.json().flatten_event(true).try_init(),
+        false => log.with_ansi(colours).try_init(),
+    };
+    filter.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+}
+
+/// Prints the warnings about `config` that a start would log.
+pub(super) fn print_warnings(config: &Config) {
+    let (filter, data) = (LogFilter::parse(&config.log), data_dir::warning(&config.data));
+    for warning in filter.warnings().iter().chain(&data) {
+        eprintln!("flaredb: warning: {warning}");
+    }
+}
+
+/// Raises the open file limit, and lowers the client limit of `config` until it leaves files for
+/// the WAL, snapshots and peers. The process runs `nodes_in_process` such nodes.
+pub(super) fn fit_file_limit(config: &mut Config, nodes_in_process: usize) {
+    files::raise_limit();
+    // A reconnecting peer may briefly have two connections.
+    let per_core = CORE_FILES + 2 * config.nodes.len();
+    let http = config.http.map_or(0, |_| connections_max());
+    let reserve = NODE_FILES + http + config.cores * per_core;
+    let fitting = files::client_limit(files::limit() / nodes_in_process, reserve);
+    let configured = config.limits.limits().connections;
+    if fitting < configured {
+        tracing::warn!(
+            open_files = files::limit(),
+            "connections_max is reduced from {configured} to {fitting} to keep files for the WAL; \
+             raise the hard open file limit (ulimit -Hn, or LimitNOFILE= in the systemd unit)"
+        );
+        config.limits.connections_max = Some(fitting);
+    }
+}

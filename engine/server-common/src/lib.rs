@@ -1,0 +1,17 @@
+//! Code that the FlareDB and ChainFire servers share, so that they treat their settings and their
+//! host alike. It is internal to them, and its API may change in any release.
+//!
+//! ```
+//! use server_common::values::parse_size;
+//!
+//! assert_eq!(parse_size::<u64>("64MB"), Ok(64 << 20));
+//! ```
+
+#![forbid(unsafe_code)]
+
+pub mod data_dir;
+pub mod files;
+pub mod log;
+pub mod ports;
+pub mod systemd;
+pub mod values;

@@ -1,0 +1,69 @@
+//! The systemd unit of a server.
+
+use std::path::{Path, PathBuf};
+
+/// Returns a unit that runs `binary start --config config` as `user`. `name` is the server's
+/// program name, and `binary` defaults to the running program.
+#[must_use]
+pub fn unit(
+    name: &str,
+    description: &str,
+    binary: Option<&Path>,
+    config: &Path,
+    user: &str,
+) -> String {
+    let running = || std::env::current_exe().unwrap_or_else(|_| Path::new("/usr/bin").join(name));
+    let (binary, config) = (binary.map_or_else(running, absolute), absolute(config));
+    format!(
+        include_str!("unit.service"),
+        name = name,
+        description = description,
+        // systemd expands variables in arguments, but not in the program's path.
+        binary = word(&binary),
+        config = word(&config).replace('$', "$$"),
+        user = literal(user),
+        directory = literal(&config.parent().unwrap_or(&config).to_string_lossy()),
+    )
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Escapes the value of a setting that takes the rest of its line and knows no quotes.
+fn literal(text: &str) -> String {
+    text.replace('%', "%%").replace(char::is_control, "?")
+}
+
+/// Escapes one word of a command line, and quotes it if necessary.
+fn word(path: &Path) -> String {
+    let bytes = path.as_os_str().as_encoded_bytes();
+    let mut text = String::new();
+    for &byte in bytes {
+        match byte {
+            b'%' => text.push_str("%%"),
+            b'"' | b'\\' => text.extend(['\\', char::from(byte)]),
+            b' '..=b'~' => text.push(char::from(byte)),
+            _ => text.push_str(&format!("\\x{byte:02x}")),
+        }
+    }
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._-+".contains(byte);
+    if bytes.iter().all(is_plain) { text } else { format!("\"{text}\"") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_quoted_and_nothing_is_hidden() {
+        let (binary, config) = (Path::new("/home/a b/db"), Path::new("/srv/5% $x/\"é\n.toml"));
+        let unit = unit("db", "A server", Some(binary), config, "me");
+        let start = r#"ExecStart="/home/a b/db" start --config "/srv/5%% $$x/\"\xc3\xa9\x0a.toml""#;
+        assert!(unit.lines().any(|line| line == start), "{unit}");
+        assert!(unit.contains("\nWorkingDirectory=/srv/5%% $x\n"), "{unit}");
+        for hiding in ["ProtectHome", "PrivateTmp", "ProtectSystem=strict"] {
+            assert!(!unit.contains(hiding), "{unit}");
+        }
+    }
+}

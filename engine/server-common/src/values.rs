@@ -1,0 +1,172 @@
+//! Parses sizes, numbers and booleans in the same way for files, variables and flags.
+//!
+//! The `parse_` functions take text. The others are for serde's `deserialize_with`, and accept a
+//! value with or without quotes, as configuration templates produce both.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::de::{Error, Visitor};
+use serde::{Deserialize, Deserializer};
+
+const EXPECTED_SIZE: &str = "expected a whole number of bytes, or of a unit such as 64MB or 2GiB";
+
+/// Parses a size in bytes. As in Redis, `KB`, `MB`, `GB` and `TB` are powers of 1024, like `KiB`
+/// and `Ki`, and `K`, `M`, `G` and `T` are powers of 1000. Case is ignored.
+///
+/// # Errors
+/// The expected format, or that the size is too large.
+pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, &'static str> {
+    let text = text.trim().to_ascii_lowercase();
+    let (digits, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let number: u64 = digits.trim_end().parse().map_err(|_| EXPECTED_SIZE)?;
+    let factor = match unit.as_bytes() {
+        [] | [b'b'] => 1,
+        [prefix, suffix @ ..] => {
+            let power = b"kmgt".iter().position(|known| known == prefix).ok_or(EXPECTED_SIZE)?;
+            let base: u64 = match suffix {
+                b"" => 1000,
+                b"b" | b"i" | b"ib" => 1024,
+                _ => return Err(EXPECTED_SIZE),
+            };
+            base.pow(power as u32 + 1)
+        }
+    };
+    let bytes = number.checked_mul(factor).and_then(|bytes| T::try_from(bytes).ok());
+    bytes.ok_or("the size is too large")
+}
+
+/// Parses an integer.
+///
+/// # Errors
+/// The expected format.
+pub fn parse_number<T: FromStr>(text: &str) -> Result<T, &'static str> {
+    text.trim().parse().map_err(|_| match "-1".parse::<T>() {
+        Ok(_) => "expected an integer without a unit",
+        Err(_) => "expected a non-negative integer without a unit",
+    })
+}
+
+/// Parses `true`, `yes`, `on` or `1`, or their opposites. Case is ignored.
+///
+/// # Errors
+/// The expected format.
+pub fn parse_bool(text: &str) -> Result<bool, &'static str> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err("expected true or false"),
+    }
+}
+
+/// A string, integer or boolean, as text.
+struct Scalar(String);
+
+impl Scalar {
+    fn parse<T, E: Error>(self, parse: fn(&str) -> Result<T, &'static str>) -> Result<T, E> {
+        parse(&self.0).map_err(|why| E::custom(format!("invalid value `{}`: {why}", self.0)))
+    }
+}
+
+impl<'de> Deserialize<'de> for Scalar {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(ScalarVisitor).map(Self)
+    }
+}
+
+struct ScalarVisitor;
+
+impl Visitor<'_> for ScalarVisitor {
+    type Value = String;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an integer, a boolean or a string")
+    }
+
+    fn visit_str<E>(self, value: &str) -> Result<String, E> {
+        Ok(value.to_owned())
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<String, E> {
+        Ok(value.to_string())
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<String, E> {
+        Ok(value.to_string())
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<String, E> {
+        Ok(value.to_string())
+    }
+}
+
+/// Defines the deserializers of a field and of an optional field.
+macro_rules! deserializers {
+    ($required:ident, $optional:ident, $bound:path, $parse:expr) => {
+        #[doc = concat!("Deserializes a ", stringify!($required), ".")]
+        ///
+        /// # Errors
+        /// The value and the expected format.
+        pub fn $required<'de, D: Deserializer<'de>, T: $bound>(from: D) -> Result<T, D::Error> {
+            Scalar::deserialize(from)?.parse($parse)
+        }
+
+        #[doc = concat!("Deserializes an optional ", stringify!($required), ".")]
+        ///
+        /// # Errors
+        /// The value and the expected format.
+        pub fn $optional<'de, D: Deserializer<'de>, T: $bound>(
+            from: D,
+        ) -> Result<Option<T>, D::Error> {
+            Option::<Scalar>::deserialize(from)?.map(|scalar| scalar.parse($parse)).transpose()
+        }
+    };
+}
+
+deserializers!(size, optional_size, TryFrom<u64>, parse_size);
+deserializers!(number, optional_number, FromStr, parse_number);
+deserializers!(boolean, optional_boolean, From<bool>, |text| parse_bool(text).map(T::from));
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn units_mean_what_they_mean_to_redis_and_kubernetes() {
+        for (text, bytes) in [
+            ("4096", 4096),
+            ("7 b", 7),
+            ("64MB", 64 << 20),
+            ("64 MiB\n", 64 << 20),
+            ("2Gi", 2 << 30),
+            ("1tb", 1 << 40),
+            ("5k", 5000),
+            ("3G", 3_000_000_000),
+        ] {
+            assert_eq!(parse_size::<u64>(text), Ok(bytes), "{text}");
+        }
+        for text in ["", "MB", "-1", "1.5GB", "1 2", "1MBs", "1é", "1x", "99999999999TB"] {
+            assert!(parse_size::<u64>(text).is_err(), "{text}");
+        }
+        assert!(parse_size::<u32>("4GB").is_err());
+    }
+
+    #[test]
+    fn quotes_are_optional() {
+        #[derive(Debug, Deserialize, PartialEq)]
+        struct Settings {
+            #[serde(deserialize_with = "size")]
+            size: u64,
+            #[serde(default, deserialize_with = "optional_number")]
+            count: Option<usize>,
+            #[serde(default, deserialize_with = "boolean")]
+            flag: bool,
+        }
+        let parse = toml::from_str::<Settings>;
+        let expected = Ok(Settings { size: 1024, count: Some(16), flag: true });
+        assert_eq!(parse("size = 1_024\ncount = 0x10\nflag = true"), expected);
+        assert_eq!(parse("size = '1KB'\ncount = '16'\nflag = 'Yes'"), expected);
+        let error = parse("size = 1\ncount = '1KB'").unwrap_err().to_string();
+        assert!(error.contains("line 2") && error.contains("without a unit"), "{error}");
+    }
+}
