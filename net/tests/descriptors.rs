@@ -71,6 +71,14 @@ fn a_listener_without_descriptors_waits_and_recovers() {
         }
         other => panic!("{other:?}"),
     });
+    // Under a low limit, the caller can refuse each client of a burst before the next is accepted.
+    let burst: Vec<_> = (0..20).map(|_| TcpStream::connect(addr).unwrap()).collect();
+    let (mut waiting, start) = (burst.len(), Instant::now());
+    while waiting > 0 {
+        let events = driver.turn(backoff);
+        assert!(events.len() <= 1 && start.elapsed().as_secs() < 60, "{events:?}");
+        waiting -= events.len();
+    }
     // Closing ends a wait as well as an accept.
     while let Ok(file) = File::open("/dev/null") {
         hoard.push(file);

@@ -106,6 +106,19 @@ impl Sockets {
     }
 }
 
+/// Builds the accept of a listener. A multishot accept takes the whole backlog before the caller can
+/// refuse anyone, which under a low limit would leave no descriptor for the WAL.
+fn accept(fd: Fd) -> squeue::Entry {
+    const MULTISHOT_FILES_MIN: libc::rlim_t = 16_384;
+    let mut files = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointer is to a live value of the type that the call fills.
+    unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut files) };
+    if files.rlim_cur >= MULTISHOT_FILES_MIN {
+        return opcode::AcceptMulti::new(fd).flags(libc::SOCK_CLOEXEC).build();
+    }
+    opcode::Accept::new(fd, ptr::null_mut(), ptr::null_mut()).flags(libc::SOCK_CLOEXEC).build()
+}
+
 /// Pushes all that `socket` wants. May be called again after [`Full`].
 fn arm(socket: &mut Socket, limits: &SocketLimits, q: &mut Queue<'_, '_>) -> Result<(), Full> {
     socket.heed_end_of_stream();
@@ -117,8 +130,7 @@ fn arm(socket: &mut Socket, limits: &SocketLimits, q: &mut Queue<'_, '_>) -> Res
                 q.start(in_flight, Op::Wait, || opcode::Timeout::new(backoff).build())?;
             }
             Role::Listener { stalled: false, .. } => {
-                let accept = opcode::AcceptMulti::new(fd).flags(libc::SOCK_CLOEXEC);
-                q.start(in_flight, Op::Accept, || accept.build())?;
+                q.start(in_flight, Op::Accept, || accept(fd))?;
             }
             Role::Connecting { addr } => {
                 let connect = opcode::Connect::new(fd, addr.as_ptr().cast(), addr.len());
