@@ -10,9 +10,6 @@ pub fn check(data: &Path) -> Result<(), &'static str> {
     if data.as_os_str().as_encoded_bytes().trim_ascii().is_empty() {
         return Err("`data` is empty; set it to the absolute path of a directory");
     }
-    if data.ancestors().any(|path| path.metadata().is_ok_and(|found| !found.is_dir())) {
-        return Err("`data` or one of its parents is a file; set it to a directory");
-    }
     Ok(())
 }
 

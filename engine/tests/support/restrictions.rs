@@ -41,8 +41,8 @@ pub(crate) fn with_file_limit(program: &str, soft: usize, hard: usize) -> Comman
     command
 }
 
-/// Returns a command that runs `program` in a mount namespace of its own. There, `dir/data` is a new
-/// ext4 with this feature option, and the kernel looks like Debian's with this package version.
+/// Returns a command that runs `program` in a mount namespace of its own. There, `dir/data` is a
+/// new ext4 with this feature option, and the kernel looks like Debian's with this package version.
 /// Returns `None` without the privilege to mount.
 pub(crate) fn on_ext4(program: &str, dir: &Path, feature: &str, debian: &str) -> Option<Command> {
     let image = dir.join("image");

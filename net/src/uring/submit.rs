@@ -106,8 +106,8 @@ impl Sockets {
     }
 }
 
-/// Builds the accept of a listener. A multishot accept takes the whole backlog before the caller can
-/// refuse anyone, which under a low limit would leave no descriptor for the WAL.
+/// Builds the accept of a listener. A multishot accept takes the whole backlog before the caller
+/// can refuse anyone, which under a low limit would leave no descriptor for the WAL.
 fn accept(fd: Fd) -> squeue::Entry {
     const MULTISHOT_FILES_MIN: libc::rlim_t = 16_384;
     let mut files = libc::rlimit { rlim_cur: 0, rlim_max: 0 };

@@ -75,7 +75,6 @@ fn check_refuses_what_cannot_start() {
     let twins = [node(1, peer, client), node(2, peer, ports::address())].join(",");
     for (settings, cause) in [
         ("data = ''".to_owned(), "`data` is empty"),
-        (format!("data = {:?}", site.path("node.toml")), "is a file"),
         (format!("nodes = [{}]", node(1, peer, peer)), "the peer port is also a client port"),
         (format!("nodes = [{twins}]"), "two nodes use this address"),
         (format!("http = '0.0.0.0:{}'", client.port()), "this is a client port"),
