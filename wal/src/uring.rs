@@ -31,6 +31,7 @@ mod newest;
 mod open;
 mod queue;
 mod resize;
+mod support;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -40,6 +41,7 @@ pub use driver::{Driver, DriverError};
 pub(crate) use fill::{Filler, rest_after};
 pub use fixed::Registered;
 pub(crate) use queue::{Queue, Write};
+pub use support::{REQUIREMENTS, check_support};
 
 /// Idle time after which a BEACON proves the last batch.
 pub const BEACON_AFTER: Duration = Duration::from_millis(10);

@@ -69,6 +69,7 @@ mod connections;
 mod etcd_snapshot;
 #[cfg(feature = "server")]
 mod etcd_variables;
+mod environment;
 #[cfg(feature = "server")]
 mod grpc;
 #[cfg(feature = "server")]
@@ -84,6 +85,8 @@ mod peer_queries;
 mod server;
 #[cfg(feature = "server")]
 pub mod store;
+#[cfg(feature = "server")]
+mod values;
 #[cfg(feature = "server")]
 mod watches;
 

@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 
 use self::ready::Probes;
 use crate::server::health;
+use crate::server::http_listener::LimitedListener;
 use crate::state::Server;
 
 const PAGE: &str = include_str!("page.html");
@@ -63,7 +64,7 @@ impl Http {
         let (stop, stopped) = oneshot::channel::<()>();
         let serve = async move {
             let listener = tokio::net::TcpListener::from_std(listener)?;
-            let service = axum::serve(listener, routes(source));
+            let service = axum::serve(LimitedListener::new(listener), routes(source));
             // An error means that the node let go of its end: it stops as well.
             tokio::select! {
                 served = service => served,
