@@ -23,24 +23,30 @@
 //! | `cli` | the command line and the operator tools |
 //! | `server` | node startup, client connections, the HTTP port |
 //! | `command` | the command table, command handlers, per-client session state |
+//! | `autopilot` | automatic repair, balancing, splits and merges, without I/O |
+//! | `placement` | the steps that change a group's members, without I/O |
 //! | `state` | state shared by all connections: client list, statistics, topology |
 //! | `config` | the configuration file and runtime parameters |
 //! | `resp` | the RESP2 and RESP3 codec |
 //! | `kv` | the replicated state machine |
+//! | `register` | the autopilot's replicated register and its heartbeats |
 //! | `rdb` | the RDB file format |
 //! | `slots` | hash slots and their assignment to groups |
 //! | `plant` | planted bugs for the simulator |
 
+pub mod autopilot;
 pub mod cli;
 mod command;
 pub mod config;
 pub mod kv;
+mod placement;
 #[cfg(feature = "planted-bugs")]
 pub mod plant;
 #[cfg(not(feature = "planted-bugs"))]
 #[expect(unreachable_pub, reason = "public with the feature")]
 mod plant;
 pub mod rdb;
+mod register;
 pub mod resp;
 pub mod server;
 pub mod slots;

@@ -90,3 +90,45 @@ impl Plant {
         false
     }
 }
+
+/// A deliberate bug in the autopilot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum AutopilotPlant {
+    /// A move removes the old voter before it adds the new one.
+    RemoveBeforeAdd,
+    /// The record accepts a write that was planned for an earlier version.
+    StalePlannerUnfenced,
+    /// A split does not record that its group number is taken.
+    GroupNumberIssuedTwice,
+    /// Balancing also makes moves that do not narrow the gap between two nodes.
+    EndlessRebalancing,
+    /// A node counts as dead as soon as it is absent.
+    GraceIgnored,
+    /// A replacement is chosen without regard to zones.
+    ZonesIgnored,
+}
+
+#[cfg(feature = "planted-bugs")]
+thread_local! {
+    static IN_AUTOPILOT: std::cell::Cell<Option<AutopilotPlant>> =
+        const { std::cell::Cell::new(None) };
+}
+
+/// Enables one bug in the autopilot, or none, on the calling thread.
+#[cfg(feature = "planted-bugs")]
+pub fn set_autopilot(plant: Option<AutopilotPlant>) {
+    IN_AUTOPILOT.set(plant);
+}
+
+impl AutopilotPlant {
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) fn is_enabled(self) -> bool {
+        IN_AUTOPILOT.get() == Some(self)
+    }
+
+    #[cfg(not(feature = "planted-bugs"))]
+    pub(crate) fn is_enabled(self) -> bool {
+        false
+    }
+}

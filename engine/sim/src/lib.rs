@@ -63,12 +63,12 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 pub use faults::{FAULTS, Fault};
-pub use flaredb::plant::Plant as ReshardPlant;
+pub use flaredb::plant::{AutopilotPlant, Plant as ReshardPlant};
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use plant::Plant;
 pub use reshard::{
-    CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, TRANSACTION_PLANT_SEEDS, TransactionCounts,
-    TransactionPlant,
+    AUTOPILOT_PLANT_SEEDS, CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, TRANSACTION_PLANT_SEEDS,
+    TransactionCounts, TransactionPlant,
 };
 pub use scenario::{Scenario, ScenarioReport};
 

@@ -26,6 +26,7 @@ use crate::cli::Bug;
   sim swarm --seeds 0..100 --reshard     split, merge and move slots under Redis clients
   sim swarm --seeds 0..100 --transactions
                                          run transactions across groups while slots move
+  sim swarm --seeds 0..100 --autopilot   let the autopilot repair, balance, split and merge
   sim beyond --seeds 0..100              lose more disks than Raft tolerates
   sim deaths --seeds 0..4                crash a node at every WAL operation
   sim plants                             check that every planted bug is detected
@@ -83,6 +84,9 @@ struct One {
     /// Run transactions across groups while slots move and cuts are taken.
     #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
     transactions: bool,
+    /// Run the autopilot under Redis clients, with one node down for a long time.
+    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at", "transactions"])]
+    autopilot: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -92,8 +96,10 @@ impl One {
     fn scenario(&self) -> Scenario {
         let Self { plant, members, beyond, leases, messaging, reshard, dies_at, .. } = *self;
         let options = Options { members, beyond, leases, dies_at, ..Options::default() };
+        let mut scenario = Scenario::from(options);
+        scenario.autopilot = self.autopilot;
         cli::planted(
-            Scenario::from(options)
+            scenario
                 .with_messaging(messaging)
                 .with_reshard(reshard)
                 .with_cuts(self.cuts)
@@ -133,6 +139,9 @@ struct Many {
     /// Run transactions across groups while slots move and cuts are taken.
     #[arg(long, conflicts_with_all = ["messaging"])]
     transactions: bool,
+    /// Run the autopilot under Redis clients, with one node down for a long time.
+    #[arg(long, conflicts_with_all = ["messaging", "transactions"])]
+    autopilot: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

@@ -6,6 +6,7 @@
 //! observe them, and `crashes` interrupts them. Without the flag, nothing here draws a random
 //! number or adds an event. `transactions` replaces the clients with others.
 
+mod autopilot;
 mod clients;
 mod clocks;
 mod connection;
@@ -31,6 +32,7 @@ use bytes::Bytes;
 use engine::{EngineConfig, GroupId, Op, Outcome, Ticket};
 use flaredb::kv::COMMAND_VERSION;
 
+pub use self::autopilot::AUTOPILOT_PLANT_SEEDS;
 use self::clients::DataClient;
 use self::clocks::Clocks;
 use self::connection::{Connections, Peer};
@@ -151,6 +153,8 @@ pub(crate) enum ReshardEvent {
     Timeout { connection: u64, pipeline: u64 },
     /// A node polls its maintenance task.
     Maintain { node: usize, process: u64 },
+    /// A node polls its autopilot.
+    PollAutopilot { node: usize, process: u64 },
     /// The operator reverses the last handoff.
     MoveBack,
     /// A fault hits a node shortly after a protocol step.
@@ -177,6 +181,7 @@ pub(crate) struct Reshard {
     keyspace: KeyspaceClient,
     transactions: Transactions,
     operator: SlotOperator,
+    autopilot: Option<autopilot::Workload>,
     crashes: Crashes,
     clocks: Clocks,
     history: History,
@@ -195,6 +200,11 @@ impl Reshard {
 
     pub(crate) fn transaction_counts(&self) -> TransactionCounts {
         self.transactions.counts()
+    }
+
+    /// Whether a node is down for good, so that it must not start.
+    pub(crate) fn keeps_down(&self, node: usize) -> bool {
+        self.autopilot.as_ref().is_some_and(|workload| workload.keeps_down(node))
     }
 
     /// Returns a number that is unique within the run.
@@ -257,6 +267,7 @@ impl Cluster {
             ReshardEvent::Output { connection, bytes } => self.receive_output(connection, &bytes),
             ReshardEvent::Timeout { connection, pipeline } => self.time_out(connection, pipeline),
             ReshardEvent::Maintain { node, process } => self.maintain(node, process),
+            ReshardEvent::PollAutopilot { node, process } => self.poll_autopilot(node, process),
             ReshardEvent::MoveBack => self.move_back(),
             ReshardEvent::Crash { fault, node } => self.crash(fault, node),
             ReshardEvent::TakeCut => self.take_cut(),

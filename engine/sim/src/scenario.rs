@@ -32,6 +32,10 @@ pub struct Scenario {
     pub transactions: bool,
     /// The bug to plant in the simulated state machine, if any. Implies `transactions`.
     pub transaction_plant: Option<TransactionPlant>,
+    /// Run the resharding workload with the autopilot in place of the operator.
+    pub autopilot: bool,
+    /// The bug to plant in the autopilot, if any. Implies `autopilot`.
+    pub autopilot_plant: Option<crate::AutopilotPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -87,7 +91,12 @@ impl Scenario {
     #[must_use]
     pub fn run(self, seed: u64) -> ScenarioReport {
         let cuts = self.cuts || self.cut_plant.is_some();
-        let mut cluster = Cluster::new(seed, self.with_reshard(self.reshard || cuts));
+        let autopilot = self.autopilot || self.autopilot_plant.is_some();
+        let mut cluster = Cluster::new(seed, self.with_reshard(self.reshard || cuts || autopilot));
+        if autopilot {
+            cluster.enable_autopilot();
+        }
+        flaredb::plant::set_autopilot(self.autopilot_plant);
         if cuts {
             cluster.reshard.enable_cuts(self.cut_plant);
         }
@@ -95,6 +104,7 @@ impl Scenario {
         flaredb::plant::set(self.reshard_plant);
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         flaredb::plant::set(None);
+        flaredb::plant::set_autopilot(None);
         if let Err(panic) = ended {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));

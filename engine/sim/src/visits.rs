@@ -60,6 +60,7 @@ impl Cluster {
             Event::Lag => self.fall_behind(),
             Event::NewDisk { node } => self.replace_disk(node),
             Event::Mend(ending) => self.mend(ending),
+            Event::Start { node } if self.reshard.keeps_down(node) => {}
             Event::Start { node } => self.start(node),
             Event::Heal => self.heal(),
             Event::Quiet => self.quiet = true,

@@ -12,7 +12,21 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("engine/src/", &["node", "host", "transport", "io", "shard", "api", "telemetry", "plant"]),
     (
         "engine/flaredb/src/",
-        &["cli", "server", "command", "state", "config", "resp", "kv", "rdb", "slots", "plant"],
+        &[
+            "cli",
+            "server",
+            "command",
+            "autopilot",
+            "placement",
+            "state",
+            "config",
+            "resp",
+            "kv",
+            "register",
+            "rdb",
+            "slots",
+            "plant",
+        ],
     ),
 ];
 

@@ -89,6 +89,10 @@ pub(super) struct StartOptions {
     /// server [default: none] [env: FLAREDB_STANDALONE]
     #[arg(long, value_name = "ADDR")]
     standalone: Option<SocketAddr>,
+    /// Failure domain of this node, such as a rack; the autopilot spreads voters over zones
+    /// [default: none] [env: FLAREDB_ZONE]
+    #[arg(long, value_name = "NAME")]
+    zone: Option<String>,
     /// IP:port for health checks, metrics and the status page, which have no authentication
     /// [default: none] [env: FLAREDB_HTTP]
     #[arg(long, value_name = "ADDR")]
@@ -137,7 +141,7 @@ impl StartOptions {
             limits: None,
             tuning: None,
         };
-        let flags = Source { partial, standalone: self.standalone };
+        let flags = Source { partial, standalone: self.standalone, zone: self.zone.clone() };
         Config::merge_for_start(&file, &environment, &flags)
     }
 }

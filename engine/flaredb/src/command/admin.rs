@@ -8,10 +8,10 @@ use engine::{
     Op,
 };
 
-use super::{Action, Call, CommandError, CommandResult, Merge, Sub, Target, handoffs};
+use super::{Action, Call, CommandError, CommandResult, Merge, Sub, Target, autopilot, handoffs};
 use crate::kv::COMMAND_VERSION;
 
-pub(super) static ADMIN: [Sub; 25] = [
+pub(super) static ADMIN: [Sub; 26] = [
     Sub { name: "me", arity: 2, run: me },
     Sub { name: "groups", arity: 2, run: groups },
     Sub { name: "nodes", arity: 2, run: nodes },
@@ -37,6 +37,7 @@ pub(super) static ADMIN: [Sub; 25] = [
     Sub { name: "handoff", arity: -6, run: handoffs::handoff },
     Sub { name: "cancel", arity: 3, run: handoffs::cancel },
     Sub { name: "adopt", arity: 6, run: handoffs::adopt },
+    Sub { name: "autopilot", arity: -3, run: autopilot::autopilot },
 ];
 
 /// Who answers here, for programs that must not mistake one cluster for another.

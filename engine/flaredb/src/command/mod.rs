@@ -2,6 +2,7 @@
 //! or more Raft groups.
 
 mod admin;
+mod autopilot;
 mod clients;
 mod cluster;
 mod config;

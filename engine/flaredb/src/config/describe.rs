@@ -60,6 +60,7 @@ impl Config {
             ("password", password.to_owned()),
             ("client_endpoint", if self.port_per_core { "core" } else { "node" }.to_owned()),
             ("standalone", address(self.standalone)),
+            ("zone", self.zone.clone().unwrap_or_else(|| "(none)".to_owned())),
             ("http", address(self.http)),
             ("log", self.log.clone()),
             ("log_json", self.log_json.to_string()),

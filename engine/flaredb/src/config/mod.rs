@@ -129,6 +129,8 @@ pub struct Config {
     /// Listen address of the standalone port, where the whole cluster looks like one Redis server.
     /// Port 0 picks a free port; `None` disables it.
     pub standalone: Option<SocketAddr>,
+    /// The node's failure domain, such as a rack. The autopilot spreads voters over zones.
+    pub zone: Option<String>,
     /// HTTP listen address; `None` disables HTTP.
     pub http: Option<SocketAddr>,
     /// Log level or filter, such as `info,engine=debug`.
@@ -258,6 +260,7 @@ impl Config {
                 merge.take("client_endpoint", |p| p.client_endpoint.as_ref()),
             )?,
             standalone: merge.take_from_source("standalone", |s| s.standalone.as_ref()),
+            zone: merge.take_from_source("zone", |s| s.zone.as_ref()),
             http: merge.take("http", |p| p.http.as_ref()),
             log: merge.take("log", |p| p.log.as_ref()).unwrap_or_else(|| "info".into()),
             log_json: merge.take("log_json", |p| p.log_json.as_ref()).unwrap_or(false),
@@ -324,6 +327,12 @@ impl Config {
                 "",
                 "must not be empty; omit it to run without a password",
             ));
+        }
+        let is_name = |zone: &&String| {
+            (1..=64).contains(&zone.len()) && zone.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+        if let Some(zone) = self.zone.as_ref().filter(|zone| !is_name(zone)) {
+            return Err(invalid("zone", zone, "expected 1 to 64 ASCII characters without spaces"));
         }
         check_tuning(&self.tuning)?;
         Ok(self.engine().validate()?)

@@ -80,11 +80,13 @@ pub(crate) struct Source {
     pub(crate) partial: Partial,
     /// Listen address of the standalone port.
     pub(crate) standalone: Option<SocketAddr>,
+    /// The node's failure domain.
+    pub(crate) zone: Option<String>,
 }
 
 impl From<Partial> for Source {
     fn from(partial: Partial) -> Self {
-        Self { partial, standalone: None }
+        Self { partial, ..Self::default() }
     }
 }
 
@@ -95,7 +97,9 @@ impl Source {
             let mut table = DeTable::parse(text)?;
             let standalone = table.get_mut().remove("standalone").map(ValueDeserializer::from);
             let standalone = standalone.map(SocketAddr::deserialize).transpose()?;
-            Ok(Self { partial: Partial::deserialize(Deserializer::from(table))?, standalone })
+            let zone = table.get_mut().remove("zone").map(ValueDeserializer::from);
+            let zone = zone.map(String::deserialize).transpose()?;
+            Ok(Self { partial: Partial::deserialize(Deserializer::from(table))?, standalone, zone })
         })
     }
 
@@ -107,8 +111,11 @@ impl Source {
             variables.partition(|(name, _)| name == "FLAREDB_STANDALONE");
         let standalone =
             own.last().map(|(_, value)| address("standalone", &value.to_string_lossy()));
+        let (zone, others): (Vec<_>, Vec<_>) =
+            others.into_iter().partition(|(name, _)| name == "FLAREDB_ZONE");
+        let zone = zone.last().map(|(_, value)| value.to_string_lossy().into_owned());
         let partial = Partial::from_environment(others.into_iter())?;
-        Ok(Self { partial, standalone: standalone.transpose()? })
+        Ok(Self { partial, standalone: standalone.transpose()?, zone })
     }
 }
 

@@ -82,6 +82,7 @@ pub use versions::COMMAND_VERSION;
 pub(crate) use versions::{HANDOFF_VERSION, TRANSACTION_VERSION};
 
 use crate::plant::Plant;
+use crate::register::{self, Register};
 use crate::slots::{SlotMap, SlotRange, SlotSet};
 use apply::{LOOK_AHEAD, key_to_prefetch};
 use distributed::WriteIndex;
@@ -156,6 +157,10 @@ pub struct Kv {
     report_due: bool,
     /// The slots that this replica has marked as throttled in the node's slot table.
     throttled: Option<SlotSet>,
+    /// The autopilot's record. Only group 1 has one.
+    register: Register,
+    /// Tells the node that it has a replica of group 1.
+    _presence: Option<Arc<()>>,
 }
 
 impl Kv {
@@ -188,6 +193,8 @@ impl Kv {
         let planted = Plant::NewGroupOwnsAllSlots.is_enabled().then_some(SlotRange::ALL);
         let seed = hash(group.0, &cluster_id.to_le_bytes());
         let mut kv = Self::create(group, initial.range_of(group).or(planted), seed, gauges);
+        let home = node.as_ref().filter(|_| group.number() == register::HOME.number());
+        kv._presence = home.map(|node| node.exchange.presence());
         kv.node = node;
         kv
     }
@@ -222,6 +229,8 @@ impl Kv {
             report: None,
             report_due: false,
             throttled: None,
+            register: Register::default(),
+            _presence: None,
         }
     }
 
@@ -368,6 +377,7 @@ impl StateMachine for Kv {
 
     fn digest(&self) -> u64 {
         let state = self.encode_handoff_state().map_or(0, |state| hash(3, &state));
+        let state = state ^ self.register.digest();
         self.partitions.iter().fold(state, |sum, p| sum.rotate_left(1).wrapping_add(p.digest()))
     }
 
@@ -386,6 +396,7 @@ impl StateMachine for Kv {
 
     fn installed(&mut self) {
         self.publish_assignments();
+        self.publish_register();
         self.report_due = true;
         self.publish();
     }

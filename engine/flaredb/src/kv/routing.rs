@@ -152,6 +152,7 @@ impl Kv {
         }
         match header(data)? {
             (entry::CONTROL, _, operands) => self.apply_control(take_value(operands)?.0, reply),
+            (entry::REGISTER, _, operands) => self.apply_register(take_value(operands)?.0, reply),
             (entry::CLEAR_SLOTS, stamp, operands) => {
                 let slots = take_value::<SlotSet>(operands)?.0.intersection(&self.slots());
                 if slots.is_empty() {
@@ -274,6 +275,7 @@ impl Kv {
     fn answer_for_group(&self, data: &[u8], stamp: Option<u64>, reply: &mut Vec<u8>) -> Option<()> {
         match header(data)? {
             (query::INSPECT, _, operands) => self.inspect(take_value(operands)?.0, reply),
+            (query::HEARTBEAT, _, operands) => self.answer_heartbeat(operands, reply)?,
             (query::READ_SLOTS, _, operands) => {
                 let (slots, inner) = take_value::<SlotSet>(operands)?;
                 let (_, query) = Query::decode(inner)?;

@@ -11,7 +11,7 @@ use super::entry::{self, Step};
 use super::query;
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 3;
+pub const COMMAND_VERSION: u8 = 4;
 
 /// The command version that introduced slot handoffs.
 pub(crate) const HANDOFF_VERSION: u8 = 2;
@@ -28,6 +28,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::HASH_SET_FOR, query::DUMP),
     (entry::MAIL, query::DUMP),
     (entry::TIMER, query::READ_KEYS),
+    (entry::REGISTER, query::HEARTBEAT),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -113,7 +114,7 @@ mod tests {
     #[test]
     fn what_a_later_program_wrote_is_known_as_such() {
         let mut later = Write::Take(b"k").encode(1).to_vec();
-        later[1] = entry::TIMER + 1;
+        later[1] = LAST[usize::from(COMMAND_VERSION)].0 + 1;
         assert_eq!(of_entry(&later), LATER);
         (later[0], later[1]) = (VERSION + 1, 0);
         assert_eq!(of_entry(&later), LATER);

@@ -9,9 +9,9 @@ use engine::{Client, Engine, Metrics, NodeView, Op, Pending, StartError};
 use crate::config::Config;
 use crate::server::connection::Connection;
 use crate::server::http::{Http, Source};
-use crate::server::idle;
 use crate::server::maintenance::Maintenance;
 use crate::server::periodic::Periodic;
+use crate::server::{autopilot, idle};
 use crate::state::Server;
 
 /// A running node. Dropping it shuts it down.
@@ -20,6 +20,7 @@ pub struct Node {
     /// Before the engine, which it asks.
     http: Option<Http>,
     maintenance: Periodic,
+    autopilot: Periodic,
     engine: Engine,
     server: Arc<Server>,
     _idle: Periodic,
@@ -35,6 +36,7 @@ impl Node {
         let listener = config.http.map(engine::bind_listener).transpose()?;
         let standalone = config.standalone.map(engine::bind_listener).transpose()?;
         let server = Server::new(config.settings());
+        config.zone.iter().for_each(|zone| server.set_zone(zone));
         let cluster_id = config.cluster_id();
         let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
         let mut builder = Engine::builder(config.engine())
@@ -60,8 +62,10 @@ impl Node {
         let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
         let idle = idle::start(Arc::clone(&server)).map_err(no_thread)?;
         let maintenance = maintain(Arc::clone(&server), &engine.client()).map_err(no_thread)?;
+        let autopilot = autopilot::start(&server, &engine.client()).map_err(no_thread)?;
         let http = listener.map(|listener| Http::start(listener, source)).transpose();
-        Ok(Self { http: http.map_err(no_thread)?, maintenance, engine, server, _idle: idle })
+        let http = http.map_err(no_thread)?;
+        Ok(Self { http, maintenance, autopilot, engine, server, _idle: idle })
     }
 
     /// Returns the address of the HTTP listener, if one is configured.
@@ -110,7 +114,7 @@ impl Node {
 
     /// Stops the node, blocking until requests in flight have completed or received an error.
     pub fn shutdown(self) {
-        drop((self.http, self.maintenance));
+        drop((self.http, self.maintenance, self.autopilot));
         self.engine.shutdown();
     }
 }

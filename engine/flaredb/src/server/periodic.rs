@@ -19,10 +19,22 @@ impl Periodic {
         interval: Duration,
         mut task: impl FnMut() + Send + 'static,
     ) -> std::io::Result<Self> {
+        Self::start_paced(name, interval, move || {
+            task();
+            interval
+        })
+    }
+
+    /// Like [`Periodic::start`], for a task that returns the time until its next run.
+    pub(crate) fn start_paced(
+        name: &str,
+        mut interval: Duration,
+        mut task: impl FnMut() -> Duration + Send + 'static,
+    ) -> std::io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
         let run = move || {
             while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                task();
+                interval = task();
             }
         };
         let thread = std::thread::Builder::new().name(name.into()).spawn(run)?;

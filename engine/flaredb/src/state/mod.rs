@@ -176,6 +176,16 @@ impl Server {
         self.ownership.active()
     }
 
+    /// Sets the node's failure domain, which it reports to the autopilot. Only the first call has an
+    /// effect.
+    pub fn set_zone(&self, zone: &str) {
+        let _ = self.exchange().zone.set(zone.to_owned());
+    }
+
+    pub(crate) fn exchange(&self) -> &crate::register::Exchange {
+        &self.ownership.exchange
+    }
+
     /// Returns the sums of the transactions and locks of all local replicas.
     #[must_use]
     pub fn transaction_stats(&self) -> TransactionStats {

@@ -9,7 +9,9 @@ use std::sync::LazyLock;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use sim::{CutPlant, MessagingPlant, Plant, ReshardPlant, Scenario, TransactionPlant};
+use sim::{
+    AutopilotPlant, CutPlant, MessagingPlant, Plant, ReshardPlant, Scenario, TransactionPlant,
+};
 
 /// A value of `--plant`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +21,7 @@ pub(crate) enum Bug {
     Reshard(ReshardPlant),
     Cut(CutPlant),
     Transaction(TransactionPlant),
+    Autopilot(AutopilotPlant),
 }
 
 impl Bug {
@@ -26,6 +29,7 @@ impl Bug {
         match self {
             Self::Base(plant) => plant.seeds(),
             Self::Messaging(plant) => plant.seeds(),
+            Self::Autopilot(_) => sim::AUTOPILOT_PLANT_SEEDS,
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,
         }
@@ -36,7 +40,7 @@ impl Bug {
             // The bugs in transactions follow those in handoffs.
             Self::Reshard(plant) => plant > ReshardPlant::NewGroupOwnsAllSlots,
             Self::Transaction(_) => true,
-            Self::Base(_) | Self::Messaging(_) | Self::Cut(_) => false,
+            Self::Base(_) | Self::Messaging(_) | Self::Cut(_) | Self::Autopilot(_) => false,
         }
     }
 }
@@ -49,7 +53,9 @@ impl ValueEnum for Bug {
             let base = Plant::value_variants().iter().copied().map(Bug::Base);
             let cuts = CutPlant::value_variants().iter().copied().map(Bug::Cut);
             let stamps = TransactionPlant::value_variants().iter().copied().map(Bug::Transaction);
-            base.chain(messaging).chain(reshard).chain(cuts).chain(stamps).collect()
+            let autopilot = AutopilotPlant::value_variants().iter().copied().map(Bug::Autopilot);
+            let all = base.chain(messaging).chain(reshard).chain(cuts).chain(stamps);
+            all.chain(autopilot).collect()
         });
         &ALL
     }
@@ -58,6 +64,7 @@ impl ValueEnum for Bug {
         match self {
             Self::Base(plant) => plant.to_possible_value(),
             Self::Messaging(plant) => plant.to_possible_value(),
+            Self::Autopilot(plant) => plant.to_possible_value(),
             Self::Cut(plant) => plant.to_possible_value(),
             Self::Transaction(plant) => plant.to_possible_value(),
             Self::Reshard(plant) => plant.to_possible_value(),
@@ -77,6 +84,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
         Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),
+        Some(Bug::Autopilot(plant)) => scenario.autopilot_plant = Some(plant),
         None => {}
     }
     scenario.transactions |= bug.is_some_and(Bug::needs_transactions);

@@ -44,11 +44,12 @@ pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
 /// What a seed finds with a fault planted. One that fails anyway finds nothing.
 fn finds(plant: Bug, seed: u64) -> Option<Failure> {
     let leases = plant == Bug::Base(Plant::LeaseOutlivesStall);
-    let sound = Scenario::from(Options { leases, ..Options::default() })
+    let mut sound = Scenario::from(Options { leases, ..Options::default() })
         .with_messaging(matches!(plant, Bug::Messaging(_)))
         .with_reshard(matches!(plant, Bug::Reshard(_)))
         .with_cuts(matches!(plant, Bug::Cut(_)))
         .with_transactions(plant.needs_transactions());
+    sound.autopilot = matches!(plant, Bug::Autopilot(_));
     let faulty = planted(sound, Some(plant));
     let found = faulty.run(seed).report;
     let failure = match found.failure {

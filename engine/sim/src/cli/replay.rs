@@ -36,10 +36,12 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     let given = scenario.options;
     let plant = given.plant.map(name).or(scenario.messaging_plant.map(name));
     let plant = plant.or(scenario.reshard_plant.map(name)).or(scenario.cut_plant.map(name));
+    let plant = plant.or(scenario.autopilot_plant.map(name));
     let plant = plant.or(scenario.transaction_plant.map(name));
     let mut how = plant.map(|name| format!(" --plant {name}")).unwrap_or_default();
     how += if scenario.messaging { " --messaging" } else { "" };
     how += if scenario.reshard { " --reshard" } else { "" };
+    how += if scenario.autopilot { " --autopilot" } else { "" };
     how += if scenario.cuts { " --cuts" } else { "" };
     how += if scenario.transactions { " --transactions" } else { "" };
     how += if given.members { " --members" } else { "" };

@@ -30,14 +30,15 @@ pub(crate) fn one(one: &One) -> ExitCode {
 pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     let implies_reshard =
         many.plant.is_some_and(|bug| !matches!(bug, Bug::Base(_) | Bug::Messaging(_)));
-    if beyond && (many.reshard || many.transactions || implies_reshard) {
+    if beyond && (many.reshard || many.transactions || many.autopilot || implies_reshard) {
         eprintln!("error: `sim beyond` does not support the resharding workload; use `sim swarm`");
         return ExitCode::from(2);
     }
     let Many { members, leases, .. } = *many;
     let options = Options { beyond, members, leases, ..Options::default() };
-    let scenario =
+    let mut scenario =
         Scenario::from(options).with_messaging(many.messaging).with_transactions(many.transactions);
+    scenario.autopilot = many.autopilot;
     let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();
     all(&wanted, many.jobs, many.once)

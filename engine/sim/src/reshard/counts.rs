@@ -61,6 +61,18 @@ counts! {
         Cuts "taken",
         FailedCuts "failed attempts",
     }
+    "autopilot" {
+        NodesReplaced "nodes replaced",
+        DeadNodeMoves "moves off dead nodes",
+        Rebuilds "rebuilds",
+        Cleanups "cleanups",
+        ZoneMoves "moves for zones",
+        BalanceMoves "moves for balance",
+        Redirects "redirected moves",
+        AutoSplits "splits",
+        FailedSplits "failed splits",
+        AutoMerges "merges",
+    }
     "keyspace" {
         Scans "scans",
         ScansAcrossRelease "across a release",

@@ -38,6 +38,7 @@ impl Cluster {
             return;
         }
         self.note_clocks();
+        self.check_autopilot();
         let findings = self.reshard.ownership.borrow_mut().take_findings();
         self.reshard.counts.merge(&findings.counts);
         for transition in findings.transitions {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use engine::bare::{MailPacket, RequestOptions};
 use engine::{GroupId, NodeId, NodeView, Op, Outcome, Ticket};
+use flaredb::autopilot::Autopilot;
 use flaredb::server::maintenance::Maintenance;
 use flaredb::{Server, Settings};
 use raft_core::Role;
@@ -42,6 +43,7 @@ pub(crate) struct NodeContext {
     pub(super) server: Arc<Server>,
     pub(super) view: Arc<NodeView>,
     maintenance: Maintenance,
+    pub(super) autopilot: Autopilot,
     ownership: Rc<RefCell<OwnershipCheck>>,
 }
 
@@ -66,6 +68,7 @@ pub(super) enum Caller {
     Connection { connection: u64, group: GroupId, ticket: Ticket },
     Mail { place: usize, ticket: u64 },
     Maintenance { node: usize, ticket: u64 },
+    Autopilot { node: usize, ticket: u64, reported_at: Option<Nanos> },
     Cut { node: usize, requested: u64, started: Nanos },
     Operator,
 }
@@ -80,6 +83,10 @@ pub(super) struct Servers {
 impl Reshard {
     pub(crate) fn context(&self, node: usize) -> Option<&NodeContext> {
         self.servers.running.get(&node)
+    }
+
+    pub(super) fn context_mut(&mut self, node: usize) -> Option<&mut NodeContext> {
+        self.servers.running.get_mut(&node)
     }
 
     /// Registers a request, so that its outcome reaches `caller`.
@@ -112,7 +119,13 @@ impl Cluster {
         });
         let (process, view) = (self.reshard.next_id(), new_view(self.nodes[node].id(), &self.plan));
         let (maintenance, ownership) = (Maintenance::default(), Rc::clone(&self.reshard.ownership));
-        let context = NodeContext { process, server, view, maintenance, ownership };
+        if let Some(workload) = &self.reshard.autopilot {
+            workload.zone(node).iter().for_each(|zone| server.set_zone(zone));
+            let poll = ReshardEvent::PollAutopilot { node, process };
+            self.schedule(self.now + MAINTENANCE_INTERVAL, poll);
+        }
+        let autopilot = Autopilot::new(process);
+        let context = NodeContext { process, server, view, maintenance, autopilot, ownership };
         self.reshard.servers.running.insert(node, context);
         self.schedule(self.now + MAINTENANCE_INTERVAL, ReshardEvent::Maintain { node, process });
     }
@@ -198,6 +211,9 @@ impl Cluster {
                 if let Some(context) = self.reshard.servers.running.get_mut(&node) {
                     context.maintenance.outcome(&context.server, ticket, outcome);
                 }
+            }
+            Caller::Autopilot { node, ticket, reported_at } => {
+                self.autopilot_outcome(node, ticket, reported_at, outcome);
             }
             Caller::Cut { node, requested, started } => {
                 self.cut_taken(node, requested, started, outcome)

@@ -30,6 +30,11 @@ impl Cluster {
         self.healed.is_none_or(|at| self.now < at + TRAFFIC)
     }
 
+    /// The autopilot has three stages to settle.
+    fn settling_max(&self) -> Nanos {
+        SETTLING_MAX * if self.reshard.autopilot.is_some() { 3 } else { 1 }
+    }
+
     /// Runs periodically after healing, until it schedules the end of the run.
     pub(crate) fn await_settled(&mut self) {
         if self.quiet {
@@ -40,7 +45,9 @@ impl Cluster {
             && self.reshard.clients.iter().all(|client| client.is_idle())
             && self.reshard.transactions.is_idle();
         let busy = || "Recovery: a client is still waiting".to_owned();
-        match self.settled().and_then(|()| is_idle.then_some(()).ok_or_else(busy)) {
+        let settling_max = self.settling_max();
+        let settled = self.advance_autopilot().and_then(|()| self.settled());
+        match settled.and_then(|()| is_idle.then_some(()).ok_or_else(busy)) {
             Ok(()) if self.reshard.phase == Phase::Running => {
                 self.reshard.phase = Phase::Verifying;
                 if self.has_transactions() {
@@ -50,7 +57,7 @@ impl Cluster {
                 }
             }
             Ok(()) => self.quiet = true,
-            Err(what) if self.healed.is_some_and(|at| self.now > at + SETTLING_MAX) => {
+            Err(what) if self.healed.is_some_and(|at| self.now > at + settling_max) => {
                 return self.fail(what);
             }
             Err(_) => {}
@@ -61,7 +68,7 @@ impl Cluster {
     /// A request that is forwarded to a destroyed group takes many election timeouts to fail.
     fn await_outcomes(&mut self) {
         let mut hosts = self.nodes.iter().filter_map(|node| node.host.as_ref());
-        let is_overdue = self.healed.is_some_and(|at| self.now > at + 2 * SETTLING_MAX);
+        let is_overdue = self.healed.is_some_and(|at| self.now > at + 2 * self.settling_max());
         if is_overdue || hosts.all(|host| host.asked.is_empty()) {
             self.queue.push(self.now + SETTLE_MS * NANOS_PER_MS, Event::Judge);
         } else {

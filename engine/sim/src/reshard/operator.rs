@@ -44,7 +44,7 @@ impl Cluster {
         match (step, peer, slots.ranges().first()) {
             (Count::Owned, Some(from), Some(range)) => {
                 self.reshard.operator.reverse = Some((group, *range, from));
-                if self.rng.one_in(4) {
+                if self.reshard.autopilot.is_none() && self.rng.one_in(4) {
                     // Early enough to meet the sweep.
                     let at = self.now + self.rng.below(8 * self.commit_time());
                     self.schedule(at, ReshardEvent::MoveBack);
@@ -71,7 +71,23 @@ impl Cluster {
         all.get(self.rng.place(all.len())).copied()
     }
 
+    /// Changes the autopilot's settings through any node, until it is on after healing.
+    fn operate_autopilot(&mut self) {
+        let command = self.next_autopilot_command();
+        // A command in flight may still turn it off.
+        if command.is_some() || self.healed.is_none() || self.reshard.operator.awaits_reply {
+            let at = self.within_ms(self.reshard_plan().operator_ms);
+            self.schedule(at, ReshardEvent::Send(Peer::Operator));
+        }
+        let Some(command) = command.filter(|_| !self.reshard.operator.awaits_reply) else { return };
+        let node = self.rng.place(self.plan.nodes);
+        self.send_admin_command(node, &command);
+    }
+
     pub(super) fn operate_slots(&mut self) {
+        if self.reshard.autopilot.is_some() {
+            return self.operate_autopilot();
+        }
         if self.healed.is_some() {
             return;
         }
@@ -176,7 +192,13 @@ impl Cluster {
         });
         if self.reshard.operator.awaits_reply || !self.rng.one_in(5) {
             self.forward_from(node, group, Op::Write(control.encode()), Caller::Operator);
-        } else if let Some(connection) = self.connect(Peer::Operator, node) {
+        } else {
+            self.send_admin_command(node, command);
+        }
+    }
+
+    fn send_admin_command(&mut self, node: usize, command: &str) {
+        if let Some(connection) = self.connect(Peer::Operator, node) {
             self.reshard.operator.awaits_reply = true;
             self.send_pipeline(connection, &[vec![words(&format!("FLARE.ADMIN {command}"))]]);
         }

@@ -58,6 +58,8 @@ struct Group {
 pub(super) struct OwnershipCheck {
     pub(super) cuts: CutCheck,
     pub(super) locks: LockCheck,
+    /// The autopilot's record and its version, after each entry that is not checked yet.
+    pub(super) records: Vec<(u64, String)>,
     groups: BTreeMap<GroupId, Group>,
     in_transit: Vec<InTransit>,
     releases: u64,
@@ -154,6 +156,7 @@ impl OwnershipCheck {
     pub(super) fn applied(&mut self, id: GroupId, entry: &Entry, kv: &Kv) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         group.log.push(entry.clone());
+        self.records.extend(kv.autopilot_record().map(|(version, text)| (version, text.into())));
         // A transaction that waits for incoming slots can commit in the entry that installs them.
         // Their contents at the moment of the handoff are then not observable.
         let installed = (!self.locks.coordinates(id)).then_some(kv);

@@ -9,11 +9,11 @@ use engine::{AdminStep, GroupId, NodeId, NodeRecord, NodeSpec};
 use super::error::AdminError;
 use super::goals::{GoalError, Goals, changed, chosen, drained};
 use super::plan::Seen;
-use super::remote::{AskError, Cluster, Me, decode};
+use super::remote::{AskError, Cluster, Me, Remote, decode};
 use super::reshard::{ReshardError, Resharder};
 use super::run::reach;
 use super::status::{self, name};
-use super::{GroupCommand, NodeCommand, SlotsCommand};
+use super::{GroupCommand, NodeCommand, SlotsCommand, autopilot};
 use crate::cli::dial::Dialer;
 use crate::kv::HANDOFF_VERSION;
 
@@ -27,6 +27,8 @@ pub(super) struct AdminSession {
     cluster: Cluster,
     me: Me,
     timeout: Duration,
+    at: SocketAddr,
+    dialer: Dialer,
 }
 
 impl AdminSession {
@@ -35,9 +37,22 @@ impl AdminSession {
         dialer: Dialer,
         timeout: Duration,
     ) -> Result<Self, AdminError> {
-        let cluster = Cluster::find(at, dialer)?;
+        let cluster = Cluster::find(at, dialer.clone())?;
         let me = cluster.who(at)?;
-        Ok(Self { cluster, me, timeout })
+        Ok(Self { cluster, me, timeout, at, dialer })
+    }
+
+    fn autopilot_session(&self) -> autopilot::Session {
+        autopilot::Session::new(Remote::new(self.at, self.dialer.clone()), self.timeout)
+    }
+
+    pub(super) fn autopilot(&mut self, command: &autopilot::AutopilotCommand) -> AdminResult {
+        Ok(self.autopilot_session().run(&mut self.cluster, self.me.groups as usize, command)?)
+    }
+
+    /// Keeps the autopilot from starting anything until the result is dropped.
+    pub(super) fn hold_autopilot(&self) -> Result<Option<autopilot::Hold>, AdminError> {
+        Ok(self.autopilot_session().hold()?)
     }
 
     fn resharder(&mut self) -> Resharder<'_> {
@@ -148,6 +163,10 @@ impl AdminSession {
             NodeCommand::Replace { old, new, shrink } => {
                 let new = self.known(*new)?;
                 let goals = self.drained(NodeId(*old), Some(new), *shrink)?;
+                if self.autopilot_session().is_on() {
+                    // Otherwise the autopilot would fill the node again. It may be down.
+                    let _ = self.draining(NodeId(*old), "ON");
+                }
                 self.leave(NodeId(*old), goals)
             }
             NodeCommand::Remove { node, lost } => self.remove(NodeId(*node), *lost),

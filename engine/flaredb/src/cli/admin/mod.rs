@@ -5,11 +5,9 @@
 //! from the observed state, so repeating an interrupted command resumes it. The private
 //! `reshard` module moves slots between groups.
 
+mod autopilot;
 mod commands;
-pub mod conductor;
 mod error;
-pub mod goals;
-pub mod plan;
 pub mod remote;
 mod reshard;
 pub mod run;
@@ -22,6 +20,7 @@ use clap::{Args, Subcommand};
 
 use crate::cli::dial::DialOptions;
 use crate::cli::load;
+pub use crate::placement::{conductor, goals, plan};
 use crate::slots::SlotRange;
 pub use error::AdminError;
 
@@ -85,6 +84,19 @@ Interrupting a move, split or merge does not stop it. Repeat the command to foll
 stop it with `slots cancel`."
     )]
     Slots(SlotsCommand),
+    /// Let the cluster replace dead nodes, balance replicas, and split and merge groups by itself
+    #[command(
+        subcommand,
+        after_help = "Examples:
+  flaredb admin autopilot plan
+  flaredb admin autopilot on --grace 5m
+  flaredb admin autopilot status
+  flaredb admin autopilot off
+
+The autopilot runs in the servers, and stays on across restarts. Settings that are not given keep
+their previous values."
+    )]
+    Autopilot(autopilot::AutopilotCommand),
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -232,6 +244,22 @@ enum NodeCommand {
     },
 }
 
+impl AdminCommand {
+    /// Whether the command moves replicas or slots, so that the autopilot must stand back.
+    fn changes_placement(&self) -> bool {
+        use {GroupCommand as Group, NodeCommand as Node, SlotsCommand as Slots};
+        match self {
+            Self::Group(Group::Split { dry_run, .. } | Group::Merge { dry_run, .. })
+            | Self::Slots(Slots::Move { dry_run, .. }) => !dry_run,
+            Self::Node(Node::Drain { leaders_only, undo, .. }) => !leaders_only && !undo,
+            Self::Group(Group::AddReplica { .. } | Group::RemoveReplica { .. })
+            | Self::Group(Group::Create { .. })
+            | Self::Node(Node::Replace { .. }) => true,
+            _ => false,
+        }
+    }
+}
+
 /// Runs an admin command and prints its progress.
 ///
 /// # Errors
@@ -239,7 +267,9 @@ enum NodeCommand {
 pub fn run(options: &AdminOptions) -> Result<(), AdminError> {
     let dialer = options.dial.dialer().map_err(remote::AskError::from)?;
     let mut work = commands::AdminSession::connect(options.at, dialer, options.timeout)?;
+    let _hold = options.command.changes_placement().then(|| work.hold_autopilot()).transpose()?;
     match &options.command {
+        AdminCommand::Autopilot(command) => work.autopilot(command),
         AdminCommand::Status => work.status(),
         AdminCommand::Group(command) => work.group(command),
         AdminCommand::Node(command) => work.node(command),

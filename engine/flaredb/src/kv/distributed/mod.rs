@@ -45,7 +45,7 @@ const TIMER: &[u8] = &[VERSION, entry::TIMER, 0, 0, 0, 0, 0, 0, 0, 0];
 /// Whether an entry is one of those above.
 #[inline]
 pub(super) fn is_distributed(data: &[u8]) -> bool {
-    data.get(1).is_some_and(|operation| *operation >= entry::BEGIN)
+    data.get(1).is_some_and(|operation| (entry::BEGIN..=entry::TIMER).contains(operation))
 }
 
 fn wrap(operation: u8, stamp: u64, inner: &[u8]) -> Bytes {

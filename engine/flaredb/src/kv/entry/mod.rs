@@ -45,6 +45,7 @@ pub(super) const BEGIN: u8 = 28;
 pub(super) const STAMPED_MAIL: u8 = 29;
 pub(super) const LOGGED_READ: u8 = 30;
 pub(super) const TIMER: u8 = 31;
+pub(super) const REGISTER: u8 = 32;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,13 +1,14 @@
 //! The entries with which an operator or a node controls the handoffs of a group.
 
 use bytes::Bytes;
-use engine::GroupId;
+use engine::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::message::Failure;
-use crate::kv::answer::{error, status};
-use crate::kv::codec::{put_value, start};
-use crate::kv::{Kv, entry};
+use crate::kv::answer::{bulk, error, status};
+use crate::kv::codec::{Reader, put_value, put_varint, start};
+use crate::kv::{Kv, entry, hash, query};
+use crate::register::Register;
 use crate::slots::{SlotRange, SlotSet};
 
 /// A write that controls the handoffs of a group. Its reply is an [`Answer`](crate::kv::Answer):
@@ -115,5 +116,60 @@ impl Kv {
         self.end_job_for(peer, Failure::TargetDestroyed);
         self.mailbox.close(peer);
         self.forget_transactions_with(peer);
+    }
+}
+
+impl Register {
+    /// Encodes an entry that stores this value if the register still has this version.
+    pub(crate) fn compare_and_set(&self) -> Bytes {
+        let mut out = start(entry::REGISTER, 0, self.value.len() + 16);
+        put_value(&mut out, self);
+        out.into()
+    }
+
+    /// Encodes a query that delivers the report of `node` and returns a `HeartbeatReply`. With an
+    /// empty report it only reads the register.
+    pub(crate) fn heartbeat(node: NodeId, report: &[u8]) -> Bytes {
+        let mut out = start(query::HEARTBEAT, 0, report.len() + 10);
+        put_varint(&mut out, node.0);
+        out.extend_from_slice(report);
+        out.into()
+    }
+
+    pub(in crate::kv) fn digest(&self) -> u64 {
+        if self.is_set() { hash(self.version, self.value.as_bytes()) } else { 0 }
+    }
+}
+
+impl Kv {
+    pub(in crate::kv) fn apply_register(&mut self, write: Register, reply: &mut Vec<u8>) {
+        if self.ownership().retiring {
+            return error(reply, "ERR group 1 is being merged into another group");
+        }
+        if !self.register.apply(write) {
+            return error(reply, "CONFLICT the autopilot's record has changed; retry");
+        }
+        self.publish_register();
+        status(reply, "OK");
+    }
+
+    pub(in crate::kv) fn publish_register(&self) {
+        if let Some(node) = self.node.as_ref().filter(|_| self.register.is_set()) {
+            node.exchange.publish(&self.register);
+        }
+    }
+
+    pub(in crate::kv) fn answer_heartbeat(&self, operands: &[u8], out: &mut Vec<u8>) -> Option<()> {
+        let mut reader = Reader(operands);
+        let (from, exchange) = (NodeId(reader.varint()?), &self.node.as_ref()?.exchange);
+        let reply = exchange.heartbeat(&self.register, from, reader.rest());
+        bulk(out, &serde_json::to_vec(&reply).ok()?);
+        Some(())
+    }
+
+    /// Returns the version and the JSON text of the autopilot's record, if this group holds it.
+    #[must_use]
+    pub fn autopilot_record(&self) -> Option<(u64, &str)> {
+        self.register.is_set().then_some((self.register.version, &self.register.value))
     }
 }

@@ -143,6 +143,7 @@ pub(crate) struct NodeOwnership {
     /// The replicas that are busy with a handoff or retired, by group number.
     active: Mutex<BTreeMap<u64, Weak<Ownership>>>,
     transactions: TransactionTotals,
+    pub(crate) exchange: crate::register::Exchange,
 }
 
 impl NodeOwnership {
@@ -151,6 +152,7 @@ impl NodeOwnership {
             table: SlotTable::new(initial),
             active: Mutex::default(),
             transactions: TransactionTotals::default(),
+            exchange: Default::default(),
         }
     }
 

@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | 8 | handoff state | a part of the state; more follows |
 //! | 9 | end of the handoff state | its last part |
+//! | 10 | register | the autopilot's record, if it was ever written; precedes all other chunks |
 //!
 //! The state is `Handoffs` and the list of partition descriptors, in the postcard format, followed
 //! by the mailbox, and by the transaction state once the group has had a transaction across slots.
@@ -25,10 +26,13 @@ use crate::kv::snapshot::RestoreState;
 
 const STATE: u8 = 8;
 const STATE_END: u8 = 9;
+const REGISTER: u8 = 10;
 
 /// The progress of writing or restoring a group's snapshot.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct GroupSnapshot {
+    /// The register, until it is written.
+    register: Option<crate::register::Register>,
     /// The part of the handoff state that is not written yet.
     unwritten: Bytes,
     /// The IDs of the partitions that are not written completely.
@@ -66,6 +70,7 @@ impl Kv {
     pub(in crate::kv) fn start_snapshot(&mut self) {
         self.partitions.iter_mut().for_each(Partition::start_snapshot);
         self.snapshot = GroupSnapshot {
+            register: self.register.is_set().then(|| self.register.clone()),
             unwritten: self.encode_handoff_state().unwrap_or_default().into(),
             partitions: self.partitions.iter().map(|p| p.descriptor.id).collect(),
             ..GroupSnapshot::default()
@@ -74,6 +79,11 @@ impl Kv {
 
     /// Appends the next chunk. Returns whether more follow.
     pub(in crate::kv) fn write_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+        if let Some(register) = self.snapshot.register.take() {
+            chunk.push(REGISTER);
+            put_value(chunk, &register);
+            return true;
+        }
         let GroupSnapshot { unwritten, partitions, .. } = &mut self.snapshot;
         if !unwritten.is_empty() {
             let length = unwritten.len().min(bytes.max(1));
@@ -97,6 +107,10 @@ impl Kv {
     pub(in crate::kv) fn load_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         let is_fresh =
             self.handoffs.is_none() && self.partitions[0].restoring == RestoreState::Head;
+        if let ([REGISTER, register @ ..], true) = (chunk, is_fresh) {
+            self.register = take_value(register).ok_or(RestoreError("malformed register"))?.0;
+            return Ok(());
+        }
         if let ([tag @ (STATE | STATE_END), part @ ..], true) = (chunk, is_fresh) {
             self.snapshot.received.extend_from_slice(part);
             return if *tag == STATE { Ok(()) } else { self.load_handoff_state() };

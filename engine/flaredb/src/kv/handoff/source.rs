@@ -107,6 +107,8 @@ impl Kv {
             return Err(Failure::TargetDestroyed.to_string());
         } else if !job.retire && slots.is_empty() {
             return Err(format!("it owns none of the slots {range}"));
+        } else if job.retire && self.register.is_set() {
+            return Err("it holds the autopilot's record; merge the other group into it".to_owned());
         } else if job.retire && slots != self.slots() {
             return Err(format!("it cannot retire, because it owns slots outside {range}"));
         } else if job.retire && self.handoffs.as_ref().is_some_and(|h| !h.incoming.is_empty()) {

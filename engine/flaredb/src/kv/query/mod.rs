@@ -36,6 +36,7 @@ pub(super) const DUMP: u8 = 23;
 pub(super) const READ_SLOTS: u8 = 24;
 pub(super) const INSPECT: u8 = 25;
 pub(super) const READ_KEYS: u8 = 26;
+pub(super) const HEARTBEAT: u8 = 27;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use engine::{AdminStep, GroupId, NodeId};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::error::ReshardError;
@@ -13,6 +12,7 @@ use crate::cli::admin::goals::{GoalError, chosen};
 use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{AskError, Cluster, decode};
 use crate::kv::handoff::Ownership;
+use crate::placement::split::SlotBytesPage;
 use crate::slots::{Assignment, SlotMap, SlotTable};
 
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
@@ -40,13 +40,6 @@ impl Poller {
         std::thread::sleep(interval.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
         true
     }
-}
-
-/// The reply to `FLARE.ADMIN SLOTBYTES`.
-#[derive(Deserialize)]
-struct SlotBytesPage {
-    next: u64,
-    bytes: Vec<(u16, u64)>,
 }
 
 /// The cluster as the resharding commands see it.

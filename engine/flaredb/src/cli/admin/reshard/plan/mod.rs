@@ -8,10 +8,9 @@ use engine::{GROUP_NUMBER_MAX, GroupId, NodeId, shard_of};
 use super::error::ReshardError;
 use crate::cli::admin::plan::Seen;
 use crate::kv::handoff::{OutgoingInfo, Ownership};
+use crate::placement::split::each_slot;
+pub(super) use crate::placement::split::{SlotBytes, bytes_in, split_point};
 use crate::slots::{Assignment, SLOTS, SlotRange, SlotSet};
-
-/// Bytes of keys and values by slot. Empty slots may be absent.
-pub(super) type SlotBytes = BTreeMap<u16, u64>;
 
 /// Parses `FIRST-LAST` or a single slot.
 pub(in crate::cli::admin) fn parse_range(text: &str) -> Result<SlotRange, String> {
@@ -45,28 +44,6 @@ pub(super) fn check_split(
         }
         _ => Ok(()),
     }
-}
-
-/// Returns the first slot of the upper half: the slot that divides the bytes most evenly and, among
-/// equally good ones, the slot count. `None` if the group has fewer than two slots.
-pub(super) fn split_point(owned: &SlotSet, bytes: &SlotBytes) -> Option<u16> {
-    let (total, count) = (bytes_in(bytes, owned), owned.len());
-    let mut below = 0;
-    let candidates = each_slot(owned).enumerate().map(|(index, slot)| {
-        let imbalance = (total.abs_diff(2 * below), count.abs_diff(2 * index));
-        below += bytes.get(&slot).copied().unwrap_or(0);
-        (imbalance, slot)
-    });
-    candidates.skip(1).min().map(|(_, slot)| slot)
-}
-
-/// Returns the bytes stored in `slots`.
-pub(super) fn bytes_in(bytes: &SlotBytes, slots: &SlotSet) -> u64 {
-    bytes.iter().filter(|(slot, _)| slots.contains(**slot)).map(|(_, bytes)| bytes).sum()
-}
-
-fn each_slot(slots: &SlotSet) -> impl Iterator<Item = u16> + '_ {
-    slots.ranges().iter().flat_map(|range| range.first..=range.last)
 }
 
 /// Returns the slots of `range` by owning group number.

@@ -113,7 +113,7 @@ fn begun_by(step: &Step, seen: &Seen) -> Vec<(NodeId, NodeId)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::admin::goals::Goal;
+    use crate::placement::goals::Goal;
     use engine::{ConfState, GroupReport, Index, PeerReport};
 
     /// A group led by one of three voters, with a learner that lags if one is given.

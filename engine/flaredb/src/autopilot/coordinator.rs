@@ -1,0 +1,285 @@
+//! Runs on the node that leads group 1: records the planner's changes and orders their steps.
+//!
+//! Each round derives the orders from the record and the reports alone. What else it keeps are
+//! timers, so a successor loses only time.
+
+use std::collections::BTreeMap;
+
+use engine::{GroupId, NodeId, NodeView, Op};
+
+use super::message::{Command, Orders, Report};
+use super::observer::{ABSENT_MS, Observer};
+use super::planner::{self, Observation, SETTLE_MS, Status};
+use super::record::{Move, Record};
+use super::reshard::Resharder;
+use crate::placement::conductor::Conductor;
+use crate::placement::goals::Goals;
+use crate::placement::plan::{Seen, Step};
+use crate::placement::split::SlotBytesPage;
+use crate::plant::AutopilotPlant;
+use crate::register::AUTOPILOT_VERSION;
+
+/// The most moves that run at once. The conductor limits how many of them transfer state.
+const MOVES_MAX: usize = 16;
+/// The shortest interval between two plans.
+const PLAN_INTERVAL_MS: u64 = 400;
+/// A move ends when it has looked finished for this long, so that no report predates that.
+const CONFIRM_MS: u64 = 200;
+/// A hold ends when no admin command has renewed it for this long.
+const HOLD_MS: u64 = 5000;
+
+/// A state that must last before the coordinator acts on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Condition {
+    Held(u64),
+    MoveDone(u64),
+    MoveObsolete(u64),
+    ReshardIdle(u64, u64),
+    NeverCreated(u64),
+}
+
+/// Measures for how long a condition has been true in every round.
+#[derive(Debug, Default)]
+struct Timers {
+    earlier: BTreeMap<Condition, u64>,
+    current: BTreeMap<Condition, u64>,
+}
+
+/// The inputs and outputs of one round.
+pub(super) struct Context<'a> {
+    pub(super) observer: &'a Observer,
+    /// The record with this round's changes.
+    pub(super) next: Record,
+    /// Log messages, for when `next` has been stored.
+    pub(super) events: Vec<String>,
+    orders: BTreeMap<NodeId, Orders>,
+    timers: &'a mut Timers,
+    now_ms: u64,
+}
+
+impl Context<'_> {
+    /// Notes that `condition` is true. Returns whether it has been for `duration_ms`.
+    pub(super) fn has_lasted(&mut self, condition: Condition, duration_ms: u64) -> bool {
+        let since = self.timers.earlier.get(&condition).copied().unwrap_or(self.now_ms);
+        self.timers.current.insert(condition, since);
+        self.now_ms - since >= duration_ms
+    }
+
+    /// Returns the orders for `node`, which makes it report more often. `None` if it is absent.
+    pub(super) fn orders(&mut self, node: NodeId) -> Option<&mut Orders> {
+        let basis = self.observer.stamp(node)?;
+        Some(self.orders.entry(node).or_insert_with(|| Orders { basis, ..Orders::default() }))
+    }
+
+    pub(super) fn order(&mut self, node: NodeId, group: GroupId, command: Command) {
+        if let Some(orders) = self.orders(node) {
+            orders.commands.push((group.0, command));
+        }
+    }
+
+    /// Asks for frequent reports from the nodes that host a group.
+    pub(super) fn watch(&mut self, seen: &Seen) {
+        for node in seen.reports.keys() {
+            self.orders(*node);
+        }
+    }
+
+    /// Orders the next step of each move, and ends the finished and the obsolete ones. Returns the
+    /// number of moves that can make progress.
+    fn conduct_moves(&mut self, all_accounted_for: bool) -> usize {
+        let (mut goals, mut all) = (Goals::new(), BTreeMap::new());
+        for (id, change) in self.next.moves.clone() {
+            let (group, mut goal) = (GroupId(id), change.goal());
+            let seen = self.observer.seen(group);
+            let voters = seen.leader().map(|(_, report)| report.conf.voters.clone());
+            // The group was destroyed, or its members are not those that the move was planned for.
+            let is_obsolete = match &voters {
+                Some(voters) => goal.voters(voters).len() != change.voters,
+                None => seen.reports.is_empty() && all_accounted_for,
+            };
+            if is_obsolete && self.has_lasted(Condition::MoveObsolete(id), SETTLE_MS) {
+                self.end_move(id, "dropped, because the group has changed");
+            }
+            let Some(voters) = voters.filter(|_| !is_obsolete) else { continue };
+            self.watch(&seen);
+            if AutopilotPlant::RemoveBeforeAdd.is_enabled()
+                && voters.iter().any(|node| goal.without.contains(node))
+            {
+                goal.with.clear();
+            }
+            let works = |node| seen.reports.get(node).is_some_and(|report| !report.stopped);
+            if seen.towards(&goal) != Step::Done || !goal.with.iter().all(works) {
+                goals.insert(group, goal);
+                all.insert(group, seen);
+            } else if self.has_lasted(Condition::MoveDone(id), CONFIRM_MS) {
+                self.next.moves_done += 1;
+                self.end_move(id, "finished");
+            }
+        }
+        for (group, step) in Conductor::new(goals).round(&all).steps {
+            if let Some((node, command)) = Command::of(step) {
+                self.order(node, group, command);
+            }
+        }
+        all.len()
+    }
+
+    fn start_move(&mut self, id: u64, change: Move) {
+        self.events.push(format!("group {}: {change}: started", GroupId(id).number()));
+        self.next.moves.insert(id, change);
+    }
+
+    fn end_move(&mut self, id: u64, how: &str) {
+        if let Some(change) = self.next.moves.remove(&id) {
+            self.events.push(format!("group {}: {change}: {how}", GroupId(id).number()));
+        }
+    }
+}
+
+/// The result of one round.
+pub(super) struct Round {
+    pub(super) orders: BTreeMap<NodeId, Orders>,
+    /// The record to store, if it has changed.
+    pub(super) record: Option<Record>,
+}
+
+/// The state of one period in which this node leads group 1.
+#[derive(Debug, Default)]
+pub(super) struct Coordinator {
+    observer: Observer,
+    resharder: Resharder,
+    timers: Timers,
+    started: u64,
+    last_round: u64,
+    next_plan: u64,
+    /// When each node reported last, or was first known.
+    last_seen: BTreeMap<u64, u64>,
+    /// The log messages of the record that is being stored.
+    events: Vec<String>,
+    /// The problems that the last plan reported.
+    warnings: Vec<String>,
+}
+
+impl Coordinator {
+    pub(super) fn new(now_ms: u64) -> Self {
+        Self { started: now_ms, last_round: now_ms, ..Self::default() }
+    }
+
+    pub(super) fn last_round(&self) -> u64 {
+        self.last_round
+    }
+
+    pub(super) fn receive(&mut self, node: NodeId, report: Report, now_ms: u64) {
+        self.last_seen.insert(node.0, now_ms);
+        self.observer.receive(node, report, now_ms);
+    }
+
+    /// Reports whether the record of the last [`Round`] is known to be stored.
+    pub(super) fn stored(&mut self, is_stored: bool) {
+        for event in self.events.drain(..).filter(|_| is_stored) {
+            tracing::info!("autopilot: {event}");
+        }
+    }
+
+    /// Returns the read whose reply [`Coordinator::read`] expects.
+    pub(super) fn next_read(&self) -> Option<(GroupId, Op)> {
+        self.resharder.next_read()
+    }
+
+    pub(super) fn read(&mut self, page: Option<SlotBytesPage>) {
+        self.resharder.read(page);
+    }
+
+    /// Returns the orders for `record`, and its successor if `can_store` is set.
+    pub(super) fn round(
+        &mut self,
+        record: &Record,
+        view: &NodeView,
+        initial_groups: usize,
+        can_store: bool,
+        now_ms: u64,
+    ) -> Round {
+        self.last_round = now_ms;
+        self.observer.expire(now_ms);
+        self.timers.earlier = std::mem::take(&mut self.timers.current);
+        let members = Vec::from_iter(view.nodes().iter().map(|node| node.id));
+        let all_accounted_for = members
+            .iter()
+            .all(|id| self.observer.stamp(*id).is_some() || record.dead.contains(&id.0));
+        let has_waited = all_accounted_for || now_ms >= self.started + ABSENT_MS;
+        let observation = (can_store && has_waited && now_ms >= self.next_plan).then(|| {
+            self.next_plan = now_ms + PLAN_INTERVAL_MS;
+            self.observer.observe(members.iter().copied(), record, initial_groups, now_ms)
+        });
+        let mut context = Context {
+            observer: &self.observer,
+            next: record.clone(),
+            events: Vec::new(),
+            orders: BTreeMap::new(),
+            timers: &mut self.timers,
+            now_ms,
+        };
+        if record.holds > 0 && context.has_lasted(Condition::Held(record.holds), HOLD_MS) {
+            context.next.holds = 0;
+        }
+        let running = context.conduct_moves(all_accounted_for);
+        self.resharder.conduct(&mut context, all_accounted_for);
+        if let Some(observation) = observation {
+            note_nodes(&mut context, &observation, &mut self.last_seen);
+            let mut warnings = Vec::from_iter(outdated_node(view));
+            if warnings.is_empty() {
+                let plan = planner::plan(&observation, record, MOVES_MAX.saturating_sub(running));
+                // A move that has ended in this round needs no revision.
+                for (id, change) in plan.moves {
+                    if context.next.moves.contains_key(&id) == record.moves.contains_key(&id) {
+                        context.start_move(id, change);
+                    }
+                }
+                context.next.is_balancing = plan.is_balancing;
+                self.resharder.propose(&mut context, plan.reshard, &observation);
+                warnings = plan.warnings;
+            }
+            for warning in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
+                tracing::warn!("autopilot: {warning}");
+            }
+            self.warnings = warnings;
+        }
+        let Context { next, events, orders, .. } = context;
+        let record = Some(next).filter(|next| can_store && next != record);
+        if record.is_some() {
+            self.events = events;
+        }
+        Round { orders, record }
+    }
+}
+
+/// Updates the zones and the dead nodes of the record.
+fn note_nodes(
+    context: &mut Context<'_>,
+    observation: &Observation,
+    last_seen: &mut BTreeMap<u64, u64>,
+) {
+    let Context { next, events, now_ms, .. } = context;
+    let was_dead = std::mem::take(&mut next.dead);
+    next.zones.clear();
+    for node in &observation.nodes {
+        next.zones.extend(node.zone.clone().map(|zone| (node.id, zone)));
+        let absent_ms = *now_ms - *last_seen.entry(node.id).or_insert(*now_ms);
+        let is_overdue = absent_ms >= next.policy.grace_ms.max(ABSENT_MS)
+            || AutopilotPlant::GraceIgnored.is_enabled();
+        let is_dead = node.status == Status::Dead || node.status == Status::Absent && is_overdue;
+        next.dead.extend(is_dead.then_some(node.id));
+        if is_dead != was_dead.contains(&node.id) {
+            let state = if is_dead { "dead: its grace period has expired" } else { "back" };
+            events.push(format!("node {} is {state}", node.id));
+        }
+    }
+}
+
+/// A running node of an older version sends no heartbeats, and must not be taken for dead.
+fn outdated_node(view: &NodeView) -> Option<String> {
+    let is_old = |id| view.command_version(id).is_some_and(|version| version < AUTOPILOT_VERSION);
+    let node =
+        view.nodes().iter().map(|n| n.id).find(|id| view.is_connected(*id) && is_old(*id))?;
+    Some(format!("paused: node {node} runs an older version; upgrade it"))
+}

@@ -1,0 +1,220 @@
+//! The autopilot's replicated record: its settings, and every change that it has begun.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use engine::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::placement::goals::Goal;
+
+/// The settings of the autopilot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Policy {
+    /// How long a node may be absent before its replicas are replaced, in milliseconds.
+    pub grace_ms: u64,
+    /// How long a group must be unchanged before it is split or merged, in milliseconds.
+    pub cooldown_ms: u64,
+    /// Balancing starts when a node holds this much more than another, and stops at half of it.
+    pub tolerance_percent: u64,
+    /// A larger group is split. Zero for no limit.
+    pub split_bytes: u64,
+    /// A group with more operations per second is split. Zero for no limit.
+    pub split_ops: u64,
+    /// A smaller group is merged. Zero disables merges.
+    pub merge_bytes: u64,
+    /// Merges leave at least this many groups. Zero stands for two per core of the cluster.
+    pub min_groups: u64,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            grace_ms: 600_000,
+            cooldown_ms: 600_000,
+            tolerance_percent: 20,
+            split_bytes: 1 << 30,
+            split_ops: 200_000,
+            merge_bytes: 64 << 20,
+            min_groups: 0,
+        }
+    }
+}
+
+impl Policy {
+    /// Rejects settings under which the autopilot would undo its own changes.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if !(2..=1000).contains(&self.tolerance_percent) {
+            return Err(format!("--tolerance is {}; expected 2 to 1000", self.tolerance_percent));
+        }
+        if self.split_bytes > 0 && self.merge_bytes > self.split_bytes / 4 {
+            return Err(format!(
+                "--merge-bytes ({}) must be at most a quarter of --split-bytes ({}), or the halves \
+                 of a split could be merged again",
+                self.merge_bytes, self.split_bytes
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Why the members of a group are changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Reason {
+    /// A voter's node has been absent for the grace period.
+    DeadNode,
+    /// A voter's replica has stopped or is missing.
+    Repair,
+    /// An interrupted change has left a learner, or a replica that is not a member.
+    Cleanup,
+    /// Too many voters share a zone.
+    Zones,
+    /// The nodes hold unequal numbers of bytes.
+    Balance,
+}
+
+/// A change of one group's members. It keeps the number of voters.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Move {
+    /// The node that must end up with a working voter.
+    pub add: Option<u64>,
+    /// The nodes that must end up without a replica.
+    pub remove: BTreeSet<u64>,
+    /// The number of voters before and after.
+    pub voters: usize,
+    /// The cause.
+    pub reason: Reason,
+}
+
+impl Move {
+    pub(crate) fn goal(&self) -> Goal {
+        let without = self.remove.iter().copied().map(NodeId).collect();
+        Goal { with: self.add.into_iter().map(NodeId).collect(), without }
+    }
+}
+
+/// A split or merge. Group IDs include the generation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Reshard {
+    /// The group that gives slots away.
+    pub from: u64,
+    /// The group that receives them.
+    pub to: u64,
+    /// For a split, the first slot that moves and the voters of the new group `to`.
+    pub split: Option<(u16, Vec<u64>)>,
+}
+
+/// The value of the register in group 1, stored as JSON.
+///
+/// A change is recorded before its first step, so a new leader of group 1 continues it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Record {
+    /// Whether new changes may start.
+    pub enabled: bool,
+    /// The settings.
+    pub policy: Policy,
+    /// Nonzero while an admin command runs, which increments it. No new change starts meanwhile.
+    pub holds: u64,
+    /// The zone that each node reported last.
+    pub zones: BTreeMap<u64, String>,
+    /// The nodes that have been absent for the grace period.
+    pub dead: BTreeSet<u64>,
+    /// The running moves, by group ID.
+    pub moves: BTreeMap<u64, Move>,
+    /// The running split or merge.
+    pub reshard: Option<Reshard>,
+    /// The highest group number that a split has taken.
+    pub last_number: u64,
+    /// The new groups of failed splits, until they are removed.
+    pub abandoned: BTreeSet<u64>,
+    /// Whether balancing has started and not yet reached half the tolerance.
+    pub is_balancing: bool,
+    /// The number of finished moves.
+    pub moves_done: u64,
+    /// The number of finished splits.
+    pub splits_done: u64,
+    /// The number of finished merges.
+    pub merges_done: u64,
+}
+
+impl Record {
+    /// Parses the JSON form. The empty text is the record of a cluster that never had one.
+    ///
+    /// # Errors
+    /// The reason that the text is malformed.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        if text.is_empty() {
+            return Ok(Self::default());
+        }
+        serde_json::from_str(text).map_err(|error| error.to_string())
+    }
+
+    /// Returns the JSON form.
+    #[must_use]
+    pub fn encode(&self) -> String {
+        super::to_json(self)
+    }
+
+    /// Returns the number of running moves, splits and merges.
+    #[must_use]
+    pub fn running(&self) -> usize {
+        self.moves.len() + usize::from(self.reshard.is_some())
+    }
+
+    /// Whether the nodes send heartbeats.
+    pub(crate) fn is_active(&self) -> bool {
+        self.enabled || self.running() > 0
+    }
+}
+
+impl fmt::Display for Move {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let old = Vec::from_iter(self.remove.iter().map(u64::to_string)).join(",");
+        match self.add {
+            Some(new) if old.is_empty() => write!(f, "rebuild the replica on node {new}")?,
+            Some(new) => write!(f, "move the replica from node {old} to node {new}")?,
+            None => write!(f, "remove the replica on node {old}")?,
+        }
+        f.write_str(match self.reason {
+            Reason::DeadNode => " (dead node)",
+            Reason::Repair => " (stopped or missing replica)",
+            Reason::Cleanup => " (left by an interrupted change)",
+            Reason::Zones => " (zones)",
+            Reason::Balance => " (balance)",
+        })
+    }
+}
+
+impl fmt::Display for Reshard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [from, to] = [self.from, self.to].map(|id| GroupId(id).number());
+        match &self.split {
+            Some((slot, _)) => write!(f, "group {from}: split at slot {slot} into group {to}"),
+            None => write!(f, "group {from}: merge into group {to}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_record_keeps_parsing() {
+        let text = r#"{"enabled":true,"policy":{"grace_ms":5000},"dead":[1],"later":0,
+            "moves":{"7":{"add":4,"remove":[1],"voters":3,"reason":"DeadNode"}},
+            "reshard":{"from":2,"to":9,"split":[100,[2,3,4]]}}"#;
+        let record = Record::parse(text).unwrap();
+        assert_eq!(record.policy, Policy { grace_ms: 5000, ..Policy::default() });
+        let change = record.moves[&7].to_string();
+        assert_eq!(change, "move the replica from node 1 to node 4 (dead node)");
+        assert_eq!((record.running(), Record::parse(&record.encode())), (2, Ok(record)));
+    }
+}

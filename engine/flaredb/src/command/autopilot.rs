@@ -1,0 +1,63 @@
+//! FLARE.ADMIN AUTOPILOT: reads and writes the autopilot's record. Any node accepts it.
+
+use engine::Op;
+
+use super::admin::number;
+use super::{Action, Call, CommandError, CommandResult, Merge, Target};
+use crate::autopilot::{Record, Usage};
+use crate::register::{AUTOPILOT_VERSION, HOME, Register};
+
+/// AUTOPILOT GET | SET version record | LOCAL | USAGE
+pub(super) fn autopilot(call: &mut Call<'_>) -> CommandResult {
+    let text = match call.args.len() {
+        3 if call.is(2, "get") => {
+            return ask_home(call, Op::Read(Register::heartbeat(call.view.node(), &[])));
+        }
+        5 if call.is(2, "set") => return set(call),
+        3 if call.is(2, "local") => call.server().exchange().lock().register.value.clone(),
+        3 if call.is(2, "usage") => serde_json::to_string(&Usage::of(call.server(), call.view))
+            .map_err(|error| CommandError::formatted(format!("ERR {error}")))?,
+        _ => return Err(CommandError::SYNTAX),
+    };
+    call.writer().bulk(text.as_bytes());
+    Ok(Action::Replied)
+}
+
+fn set(call: &Call<'_>) -> CommandResult {
+    let version = number(call, 3)?;
+    let invalid = |why| CommandError::formatted(format!("ERR invalid autopilot record: {why}"));
+    let record = Record::parse(&String::from_utf8_lossy(call.args.at(4))).map_err(invalid)?;
+    record.policy.check().map_err(invalid)?;
+    if version == 0 {
+        check_versions(call)?;
+    }
+    ask_home(call, Op::Write(Register { version, value: record.encode() }.compare_and_set()))
+}
+
+fn ask_home(call: &Call<'_>, op: Op) -> CommandResult {
+    if call.view.with_group(HOME, |_| ()).is_none() {
+        let text = "ERR the autopilot keeps its record in group 1, which does not exist";
+        return Err(CommandError::formatted(text.to_owned()));
+    }
+    Ok(Action::FanOut(Target::Leader(HOME), Merge::One, op))
+}
+
+/// A node of an older version could not apply the record, and would send no heartbeats.
+fn check_versions(call: &Call<'_>) -> Result<(), CommandError> {
+    let view = call.view;
+    for node in view.nodes().iter().map(|node| node.id).filter(|node| *node != view.node()) {
+        let text = match view.command_version(node) {
+            Some(version) if version >= AUTOPILOT_VERSION => continue,
+            Some(_) => format!(
+                "ERR node {node} runs an older version that does not support the autopilot; \
+                 upgrade it first"
+            ),
+            None => format!(
+                "ERR node {node} is down and its version is unknown; start it or remove it before \
+                 the autopilot is first turned on"
+            ),
+        };
+        return Err(CommandError::formatted(text));
+    }
+    Ok(())
+}
