@@ -1,0 +1,38 @@
+//! The autopilot under faults. `sim swarm --autopilot` runs more seeds, and `sim plants` more bugs.
+
+use sim::{AUTOPILOT_PLANT_SEEDS, AutopilotPlant, Scenario};
+
+#[test]
+fn the_autopilot_replaces_a_node_and_settles() {
+    let mut scenario = Scenario::default();
+    scenario.autopilot = true;
+    let ran = scenario.run(0);
+    assert_eq!(ran.report.failure, None);
+    println!("{}", ran.reshard);
+    for wanted in ["nodes replaced", "moves for balance", "rebuilds", "splits"] {
+        let mut counts = ran.reshard.iter().filter(|(area, ..)| *area == "autopilot");
+        assert!(counts.any(|(_, label, count)| label == wanted && count > 0), "no {wanted}");
+    }
+}
+
+/// The first seed detects the bug quickly. The others allow for changes to the traces.
+fn assert_found(plant: AutopilotPlant, first: u64, invariant: &str) {
+    let mut scenario = Scenario::default();
+    scenario.autopilot_plant = Some(plant);
+    let seeds = [first].into_iter().chain(0..AUTOPILOT_PLANT_SEEDS);
+    let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
+    assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+}
+
+#[test]
+fn unsafe_changes_are_found() {
+    assert_found(AutopilotPlant::RemoveBeforeAdd, 0, "Voters Kept");
+    assert_found(AutopilotPlant::StalePlannerUnfenced, 0, "Record Fenced");
+    assert_found(AutopilotPlant::GroupNumberIssuedTwice, 0, "Numbers Unique");
+    assert_found(AutopilotPlant::GraceIgnored, 0, "Grace Period");
+}
+
+#[test]
+fn endless_rebalancing_is_found() {
+    assert_found(AutopilotPlant::EndlessRebalancing, 0, "Autopilot Settles");
+}
