@@ -89,7 +89,8 @@ fn healthy_groups(cluster: &Cluster, nodes: &[usize]) -> Result<usize, String> {
     let mut groups: BTreeMap<u64, BTreeMap<u64, GroupReport>> = BTreeMap::new();
     for node in nodes {
         let reply = ask(cluster.client(*node), &["FLARE.ADMIN", "GROUPS"]);
-        for report in reply.map_err(|e| e.to_string())?.text().lines().filter_map(GroupReport::parse)
+        for report in
+            reply.map_err(|e| e.to_string())?.text().lines().filter_map(GroupReport::parse)
         {
             groups.entry(report.group.0).or_default().insert(*node as u64, report);
         }
@@ -213,7 +214,10 @@ fn groups_are_split_and_merged_across_a_restart() {
     let last = record(&cluster, 1).last_number;
     let error = (2..=last).map(|to| cluster.admin(1, &format!("group merge 1 {to}")).unwrap_err());
     let errors = Vec::from_iter(error);
-    assert!(errors.iter().any(|error| error.contains("holds the autopilot's record")), "{errors:?}");
+    assert!(
+        errors.iter().any(|error| error.contains("holds the autopilot's record")),
+        "{errors:?}"
+    );
     assert_eq!(cluster.admin(3, "autopilot off").unwrap(), "autopilot: off\n");
     println!("2 splits and 1 merge; all {} keys are intact", keys.len());
 }

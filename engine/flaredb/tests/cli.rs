@@ -165,7 +165,7 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
         let actual = effective(check(dir.path(), "").env(tag("[env: ").unwrap(), value), &key);
         assert_eq!(actual, format!("environment {value}"), "{key}");
     }
-    assert_eq!(settings, 22, "{help}");
+    assert_eq!(settings, 23, "{help}");
 }
 
 const KEYS: [&str; 2] = ["on_wal_corruption", "on_log_damage"];

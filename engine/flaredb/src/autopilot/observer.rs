@@ -27,8 +27,8 @@ struct Received {
 /// What is remembered of a group between observations.
 #[derive(Debug, Default)]
 struct History {
-    /// The configuration index, the slots, and the broken and stray replicas.
-    shape: (u64, SlotSet, Vec<u64>, Vec<u64>),
+    /// The configuration index, whether it is busy, the slots, and the broken and stray replicas.
+    shape: (u64, bool, SlotSet, [Vec<u64>; 2]),
     changed_at: u64,
     /// The leader, its operation count and the time, at the start of the current rate interval.
     sample: Option<(NodeId, u64, u64)>,
@@ -181,7 +181,8 @@ struct Progress {
 impl History {
     /// Notes `state`, and fills in the fields that depend on earlier observations.
     fn update(&mut self, state: &mut GroupState, now: Progress, interval_ms: u64, now_ms: u64) {
-        let shape = (now.epoch, state.slots.clone(), state.broken.clone(), state.strays.clone());
+        let replicas = [state.broken.clone(), state.strays.clone()];
+        let shape = (now.epoch, state.is_busy, state.slots.clone(), replicas);
         if shape != self.shape {
             *self = Self { shape, changed_at: now_ms, ..Self::default() };
         }

@@ -149,7 +149,7 @@ fn the_standalone_address_comes_from_any_source() {
 fn the_standalone_port_differs_from_the_other_ports_of_the_node() {
     let partial = parse("cores = 2\nclient_endpoint = 'core'").unwrap();
     let error = |addr: &str| {
-        let flags = Source { partial: partial.clone(), standalone: addr.parse().ok() };
+        let flags = Source { standalone: addr.parse().ok(), ..partial.clone().into() };
         let merged = Config::merge_for_start(&file().into(), &Source::default(), &flags);
         merged.err().map(|error| error.to_string())
     };

@@ -78,7 +78,7 @@ fn groups_on_core(layout: &Layout<'_>, node: usize, id: u64) -> usize {
 fn new_number(layout: &Layout<'_>, group: usize) -> Option<u64> {
     let (observation, voters) = (layout.observation, layout.voters(group));
     let used: BTreeSet<u64> = observation.groups.iter().map(|g| GroupId(g.id).number()).collect();
-    let first = layout.record.last_number.max(observation.initial_groups) + 1;
+    let first = layout.record.last_number.max(observation.initial_groups).saturating_add(1);
     let cores = voters.iter().map(|node| observation.nodes[*node].cores).max()?;
     let sharing = |id: &u64| voters.iter().map(|n| groups_on_core(layout, *n, *id)).sum::<usize>();
     let free = (first..=GROUP_NUMBER_MAX).filter(|number| !used.contains(number));

@@ -54,7 +54,9 @@ fn settle(observation: &mut Observation, record: &mut Record, limit: usize) -> V
         }
         for (id, change) in plan.moves {
             let group = &mut observation.groups[id as usize - 1];
-            let voters = change.goal().voters(&Vec::from_iter(group.voters.iter().copied().map(engine::NodeId)));
+            let voters = change
+                .goal()
+                .voters(&Vec::from_iter(group.voters.iter().copied().map(engine::NodeId)));
             assert_eq!(voters.len(), group.voters.len(), "group {id}: {change}");
             group.voters = voters.into_iter().map(|node| node.0).collect();
             done.push((change, group.bytes));
@@ -134,7 +136,10 @@ fn a_move_whose_target_fails_is_reversed_even_while_it_is_off() {
     observation.nodes[3].status = Status::Absent;
     let change = Move { add: Some(4), remove: [1].into(), voters: 3, reason: Reason::Balance };
     let record = Record { moves: [(1, change)].into(), ..Record::default() };
-    assert_eq!(moves(&observation, &record), ["1: move the replica from node 4 to node 1 (balance)"]);
+    assert_eq!(
+        moves(&observation, &record),
+        ["1: move the replica from node 4 to node 1 (balance)"]
+    );
 }
 
 #[test]
