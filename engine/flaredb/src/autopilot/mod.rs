@@ -269,8 +269,9 @@ fn must_ask_for_record(server: &Server, view: &NodeView) -> bool {
     let votes = view.with_group(HOME, |group| group.replicas.contains(&view.node()));
     let may_have_stopped = view.shards().iter().any(|shard| shard.groups_faulted.read() > 0);
     let applies = votes == Some(true) && server.exchange().has_replica() && !may_have_stopped;
-    let is_recent = |node| view.command_version(node) >= Some(AUTOPILOT_VERSION);
-    !applies && votes.is_some() && view.leader(HOME).is_some_and(is_recent)
+    // A node without a replica may not know the leader. Forwarding then searches for it.
+    let leader_version = view.leader(HOME).and_then(|leader| view.command_version(leader));
+    !applies && votes.is_some() && leader_version.is_none_or(|known| known >= AUTOPILOT_VERSION)
 }
 
 fn to_json(value: &impl Serialize) -> String {

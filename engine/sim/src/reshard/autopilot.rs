@@ -74,7 +74,7 @@ impl Cluster {
         let outage = (self.rng.place(self.plan.nodes), self.rng.between(8, 20) * SECOND);
         self.reshard.autopilot = Some(Workload {
             has_zones: self.rng.one_in(2),
-            outage: (self.plan.nodes > 3).then_some(outage),
+            outage: (self.plan.nodes > 3 && !self.plan.faults.is_empty()).then_some(outage),
             is_down: false,
             stage: Stage::Outage,
             record: Record::default(),
