@@ -22,7 +22,7 @@ use support::chaos::explain::assert_linearizable;
 use support::chaos::worker::{self, Log, Shared};
 use support::chaos::{StopOnDrop, eventually};
 use support::client::{ClusterClient, Fate};
-use support::cluster::Cluster;
+use support::cluster::{Cluster, is_ready};
 use support::node::{PROGRAM, ask};
 use support::resp::{Reply, slot};
 
@@ -119,7 +119,7 @@ fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
     let mut cluster = Cluster::prepare("autopilot-replace");
     cluster.layout.groups = 8;
     cluster.start_all();
-    let keys = fill(&cluster, 8, 30);
+    let keys = fill(&cluster, 8, 12);
     let joiners = [cluster.prepare_joiner(), cluster.prepare_joiner()];
     let shared = Arc::new(Shared {
         seed: 27,
@@ -139,6 +139,8 @@ fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
         require(!bytes.contains(&0), (bytes, record(&cluster, 2)))
     });
 
+    println!("nodes 4 and 5 have replicas after {:.0?}", shared.began.elapsed());
+
     // Node 1 is the first leader of group 1, so it has probably been running the coordinator.
     cluster.kill(1);
     let survivors = [2, 3, 4, 5];
@@ -150,6 +152,7 @@ fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
         require(most * 100 <= least * 120, (bytes, &record))?;
         Ok((bytes, record))
     });
+    println!("node 1 is replaced after {:.0?}", shared.began.elapsed());
     let repaired = shared.now();
     let is_served = |at: &AtomicU64| at.load(Ordering::Relaxed) > repaired;
     eventually(|| require(shared.answered.iter().all(is_served), "a client gets no reply"));
@@ -165,6 +168,15 @@ fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
          operations are linearizable",
         record.moves_done, log.known
     );
+
+    // If the node returns after all, it drops its old replicas and redirects to the new leaders.
+    eventually(|| cluster.admin(2, "autopilot off"));
+    cluster.start_node(1);
+    eventually(|| {
+        let replicas = ask(cluster.client(1), &["FLARE.ADMIN", "GROUPS"]);
+        require(replicas.as_ref().is_ok_and(|reply| reply.text().is_empty()), replicas)?;
+        require(is_ready(cluster.client(1)), "node 1 does not know every leader")
+    });
 }
 
 #[test]

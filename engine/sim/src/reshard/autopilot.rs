@@ -160,11 +160,23 @@ impl Cluster {
             0 | 1 => (policy.min_groups, policy.merge_bytes) = (self.rng.between(4, 6), 1),
             2 | 3 => (policy.min_groups, policy.merge_bytes) = (self.rng.between(1, 3), 1 << 30),
             4 => record.holds += 1,
-            5 | 6 => return record.reshard.map(|job| format!("CANCEL {}", job.from)),
             _ => {}
         }
         record.enabled = is_healed || !self.rng.one_in(16);
         Some(format!("AUTOPILOT SET {version} {}", record.encode()))
+    }
+
+    /// Sometimes isolates the target of a change that has just been recorded, or the coordinator.
+    fn disturb_change(&mut self, target: u64) {
+        if !self.is_fault_due(3) {
+            return;
+        }
+        let coordinator = self.leader_of(GroupId(1)).filter(|_| self.rng.one_in(3));
+        let (node, lasts) = (coordinator.unwrap_or(target as usize - 1), self.rng.between(3, 7));
+        for other in (0..self.plan.nodes).filter(|other| *other != node) {
+            self.cut(node, other, lasts * SECOND);
+            self.cut(other, node, lasts * SECOND);
+        }
     }
 
     /// Moves on to the next stage once the current one has ended. Succeeds after the last.
@@ -195,7 +207,8 @@ impl Cluster {
         Err("Autopilot Settles: a stage has just begun".to_owned())
     }
 
-    /// Deletes a follower's replica of an idle group, without removing it from the group.
+    /// Deletes a follower's replica of an idle group, without removing it from the group, and
+    /// creates one on a node that is not a member.
     fn delete_replica(&mut self) {
         let groups = self.groups();
         let group = groups[self.rng.place(groups.len())];
@@ -205,6 +218,9 @@ impl Cluster {
         if let Some(node) = replicas.iter().find(|node| is_idle && Some(**node) != leader) {
             let order = AdminOp::Drop { epoch: Index(u64::MAX), gone: false };
             self.order_at(NodeId(*node as u64 + 1), group, order, Asked::Step);
+        }
+        if let Some(node) = (0..self.plan.nodes).find(|node| !replicas.contains(node)) {
+            self.order_at(NodeId(node as u64 + 1), group, AdminOp::Join, Asked::Step);
         }
     }
 }

@@ -193,6 +193,9 @@ impl<S: Storage> Shard<S> {
             // Any of its entries up to the commit index that this log lacks were never committed.
             let epoch = core.commit().next();
             self.membership.send(from, ControlMessage::Gone { group, epoch, gone: false });
+            // A node that was down during its removal ignored the last announcement, because it
+            // still counted itself as a voter. It could then neither redirect nor learn of slots.
+            self.announce_leader(group, Some(from));
         }
     }
 

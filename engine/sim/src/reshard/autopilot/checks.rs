@@ -77,6 +77,11 @@ impl Cluster {
         counts.add_if(new.splits_done > old.splits_done, Count::AutoSplits);
         counts.add_if(new.merges_done > old.merges_done, Count::AutoMerges);
         counts.add_if(new.abandoned.len() > old.abandoned.len(), Count::FailedSplits);
+        let added = new.moves.iter().find(|(id, _)| !old.moves.contains_key(id));
+        let voter = started.and_then(|job| job.split.as_ref()?.1.last().copied());
+        if let Some(target) = added.and_then(|(_, change)| change.add).or(voter) {
+            self.disturb_change(target);
+        }
         Ok(())
     }
 
