@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use engine::{GroupId, NodeId, NodeView, Op};
 
+use super::backoff::Backoffs;
 use super::message::{Command, Orders, Report};
 use super::observer::{ABSENT_MS, Observer};
 use super::planner::{self, Observation, SETTLE_MS, Status};
@@ -116,12 +117,15 @@ impl Context<'_> {
                 self.end_move(id, "finished");
             }
         }
+        // Leaves out the moves that wait for an absent target, so that they hold up no others.
+        goals.retain(|group, goal| goal.with.is_subset(&all[group].reachable));
+        let running = goals.len();
         for (group, step) in Conductor::new(goals).round(&all).steps {
             if let Some((node, command)) = Command::of(step) {
                 self.order(node, group, command);
             }
         }
-        all.len()
+        running
     }
 
     fn start_move(&mut self, id: u64, change: Move) {
@@ -148,6 +152,7 @@ pub(super) struct Round {
 pub(super) struct Coordinator {
     observer: Observer,
     resharder: Resharder,
+    backoffs: Backoffs,
     timers: Timers,
     started: u64,
     last_round: u64,
@@ -224,8 +229,9 @@ impl Coordinator {
         }
         let running = context.conduct_moves(all_accounted_for);
         self.resharder.conduct(&mut context, all_accounted_for);
-        if let Some(observation) = observation {
+        if let Some(mut observation) = observation {
             note_nodes(&mut context, &observation, &mut self.last_seen);
+            self.backoffs.apply(&mut observation, record, now_ms);
             let mut warnings = Vec::from_iter(outdated_node(view));
             if warnings.is_empty() {
                 let plan = planner::plan(&observation, record, MOVES_MAX.saturating_sub(running));

@@ -11,6 +11,7 @@
 //! - Orders leave a node only in a linearizable read of the record version they were planned for.
 //! - Orders are executed only by the process whose report they were planned from, and only soon.
 
+mod backoff;
 mod coordinator;
 mod message;
 pub(crate) mod observer;
@@ -37,6 +38,8 @@ use crate::state::Server;
 const HEARTBEAT_MS: u64 = 500;
 /// The interval between the heartbeats of a node that takes part in a change.
 const BUSY_HEARTBEAT_MS: u64 = 50;
+/// A node with large reports sends those heartbeats less often, to stay below this rate.
+const REPORT_BYTES_PER_MS: u64 = 1000;
 /// While the autopilot is off, a node checks the record this often.
 const OFF_INTERVAL_MS: u64 = 2000;
 /// Orders that were planned from an older report of this node are dropped.
@@ -72,6 +75,8 @@ pub struct Autopilot {
     reply: Option<HeartbeatReply>,
     /// When the last heartbeat began.
     heartbeat_at: Option<u64>,
+    /// The size of the last report.
+    report_bytes: u64,
     busy_until: u64,
     probe: Option<u64>,
     /// The last command for each group, and when it was submitted.
@@ -153,7 +158,9 @@ impl Autopilot {
     fn due_at(&self, now_ms: u64) -> u64 {
         let interval = match self.record.1.is_active() {
             false => OFF_INTERVAL_MS,
-            true if now_ms < self.busy_until => BUSY_HEARTBEAT_MS,
+            true if now_ms < self.busy_until => {
+                (self.report_bytes / REPORT_BYTES_PER_MS).clamp(BUSY_HEARTBEAT_MS, HEARTBEAT_MS)
+            }
             true => HEARTBEAT_MS,
         };
         self.heartbeat_at.map_or(0, |at| at + interval)
@@ -188,6 +195,7 @@ impl Autopilot {
         }
         if let Some(report) = self.report.take() {
             let report = to_json(&Report { usage: Usage::of(server, view), ..report });
+            self.report_bytes = report.len() as u64;
             let query = Register::heartbeat(view.node(), report.as_bytes());
             return self.request(Purpose::Heartbeat, HOME, Op::Read(query));
         }

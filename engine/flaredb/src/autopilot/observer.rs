@@ -89,7 +89,7 @@ impl Observer {
         self.present.get(&leader)?.usage.groups.get(&group.number())
     }
 
-    /// Describes the cluster, whose nodes are `members` and any others that a group names.
+    /// Describes the cluster, whose nodes are `members` and any others that a group or a move names.
     pub(crate) fn observe(
         &mut self,
         members: impl Iterator<Item = NodeId>,
@@ -98,6 +98,8 @@ impl Observer {
         now_ms: u64,
     ) -> Observation {
         let mut ids: BTreeSet<u64> = members.map(|node| node.0).collect();
+        // The target of a move may have been removed from the cluster since.
+        ids.extend(record.moves.values().filter_map(|change| change.add));
         let mut by_group: BTreeMap<GroupId, Vec<(NodeId, &GroupReport)>> = BTreeMap::new();
         for (node, received) in &self.present {
             for (group, report) in &received.replicas {

@@ -167,7 +167,10 @@ fn create(context: &mut Context<'_>, group: GroupId, seen: &Seen, voters: &[u64]
     // A replica that has acknowledged an entry and is missing now must not be created in place.
     let is_new = |node: NodeId| match seen.leader() {
         Some((_, leader)) => leader.peer(node).is_some_and(|peer| peer.matched.0 == 0),
-        None => seen.reports.values().all(|report| report.last.0 == 0),
+        None => {
+            voters.iter().all(|id| seen.reachable.contains(&NodeId(*id)))
+                && seen.reports.values().all(|report| report.last.0 == 0)
+        }
     };
     let missing = voters.iter().map(|id| NodeId(*id)).filter(|id| !seen.reports.contains_key(id));
     let missing = Vec::from_iter(missing);

@@ -1,6 +1,8 @@
 mod scale;
 
 use super::*;
+use crate::autopilot::backoff::Backoffs;
+use crate::autopilot::observer::Observer;
 use crate::autopilot::record::{Policy, Reason, Reshard};
 use crate::slots::SlotRange;
 
@@ -140,6 +142,33 @@ fn a_move_whose_target_fails_is_reversed_even_while_it_is_off() {
         moves(&observation, &record),
         ["1: move the replica from node 4 to node 1 (balance)"]
     );
+}
+
+#[test]
+fn a_target_that_has_left_the_cluster_is_observed_as_absent() {
+    let change = Move { add: Some(4), remove: [1].into(), voters: 3, reason: Reason::DeadNode };
+    let record = Record { moves: [(1, change)].into(), ..enabled() };
+    let nodes = Observer::default().observe(std::iter::empty(), &record, 1, 0).nodes;
+    assert!(matches!(nodes[..], [NodeState { id: 4, status: Status::Absent, .. }]), "{nodes:?}");
+}
+
+#[test]
+fn a_target_that_keeps_failing_waits_longer_each_time() {
+    let change = Move { add: Some(4), remove: [1].into(), voters: 3, reason: Reason::Balance };
+    let moving = Record { moves: [(1, change)].into(), ..enabled() };
+    let (mut backoffs, mut now_ms) = (Backoffs::default(), 0);
+    for wait_ms in [5000, 10_000, 20_000] {
+        let mut is_filled = |status, record: &Record, now_ms| {
+            let mut observation = cluster(4, 8);
+            observation.nodes[3].status = status;
+            backoffs.apply(&mut observation, record, now_ms);
+            !moves(&observation, &enabled()).is_empty()
+        };
+        assert!(!is_filled(Status::Draining, &moving, now_ms));
+        now_ms += wait_ms;
+        assert!(!is_filled(Status::Up, &enabled(), now_ms - 1));
+        assert!(is_filled(Status::Up, &enabled(), now_ms));
+    }
 }
 
 #[test]
