@@ -105,8 +105,6 @@ pub enum AutopilotPlant {
     EndlessRebalancing,
     /// A node counts as dead as soon as it is absent.
     GraceIgnored,
-    /// A replacement is chosen without regard to zones.
-    ZonesIgnored,
 }
 
 #[cfg(feature = "planted-bugs")]

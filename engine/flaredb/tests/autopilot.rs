@@ -222,14 +222,16 @@ fn groups_are_split_and_merged_across_a_restart() {
     settle(&cluster, 3, 2, 1);
     assert_values(&cluster, &keys);
 
-    // An operator's command pauses it, and group 1 stays.
-    let last = record(&cluster, 1).last_number;
-    let error = (2..=last).map(|to| cluster.admin(1, &format!("group merge 1 {to}")).unwrap_err());
-    let errors = Vec::from_iter(error);
-    assert!(
-        errors.iter().any(|error| error.contains("holds the autopilot's record")),
-        "{errors:?}"
-    );
+    // Group 1 stays. Only one group was merged away, so one of these two exists.
+    let exists = |id: &&str| {
+        matches!(ask(cluster.client(1), &["FLARE.ADMIN", "STATUS", id]), Ok(Reply::Text(_)))
+    };
+    let other = ["2", "3"].into_iter().find(exists).unwrap();
+    let merge = ["FLARE.ADMIN", "HANDOFF", "1", "0", "16383", other, "RETIRE"];
+    eventually(|| {
+        let reply = ask(cluster.client(1), &merge).unwrap();
+        require(format!("{reply:?}").contains("holds the autopilot's record"), reply)
+    });
     assert_eq!(cluster.admin(3, "autopilot off").unwrap(), "autopilot: off\n");
     println!("2 splits and 1 merge; all {} keys are intact", keys.len());
 }

@@ -8,6 +8,7 @@ mod checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engine::bare::RequestOptions;
 use engine::{AdminOp, GroupId, Index, NodeId, Op, Outcome};
 use flaredb::autopilot::Record;
 
@@ -46,6 +47,8 @@ pub(super) struct Workload {
     outage: Option<(usize, Nanos)>,
     is_down: bool,
     stage: Stage,
+    /// The moves for balance that have begun since healing.
+    late_moves: usize,
     /// The latest record, its version, and when it was written or the stage began.
     record: Record,
     version: u64,
@@ -77,6 +80,7 @@ impl Cluster {
             outage: (self.plan.nodes > 3 && !self.plan.faults.is_empty()).then_some(outage),
             is_down: false,
             stage: Stage::Outage,
+            late_moves: 0,
             record: Record::default(),
             version: 0,
             changed_at: 0,
@@ -111,7 +115,15 @@ impl Cluster {
             });
             let has_report = matches!(&op, Op::Read(query) if query.len() > REPORT_BYTES_MIN);
             let reported_at = has_report.then_some(self.now);
-            self.forward_from(node, group, op, Caller::Autopilot { node, ticket, reported_at });
+            // A write or a step may take effect long after it was planned.
+            let is_read = matches!(&op, Op::Read(_)) || op == Op::Admin(AdminOp::Groups.into());
+            let is_late = !is_read && self.is_fault_due(6);
+            let at = if is_late { self.within_ms(2000) } else { self.now };
+            let caller = Caller::Autopilot { node, ticket, reported_at };
+            let options = RequestOptions::default().forward(true);
+            let submission = self.reshard.submission(group, op, options, caller);
+            let place = self.plan.place_of(node, group);
+            self.schedule(at, ReshardEvent::Submit { place, process, submission });
         }
     }
 
@@ -156,10 +168,10 @@ impl Cluster {
         }
         // Marks this write. No group is that hot.
         policy.split_ops += 1;
-        match if version == 0 { 0 } else { self.rng.below(40) } {
+        match if version == 0 { 0 } else { self.rng.below(24) } {
             0 | 1 => (policy.min_groups, policy.merge_bytes) = (self.rng.between(4, 6), 1),
             2 | 3 => (policy.min_groups, policy.merge_bytes) = (self.rng.between(1, 3), 1 << 30),
-            4 => record.holds += 1,
+            4 if self.rng.one_in(2) => record.holds += 1,
             _ => {}
         }
         record.enabled = is_healed || !self.rng.one_in(16);

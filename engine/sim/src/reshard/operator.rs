@@ -50,11 +50,9 @@ impl Cluster {
                     self.schedule(at, ReshardEvent::MoveBack);
                 }
             }
-            (Count::Start, ..) if self.reshard.autopilot.is_some() => {
-                if self.is_fault_due(4) {
-                    self.reshard.counts.add(Count::Cancels);
-                    self.control(group, &Control::Cancel, &format!("CANCEL {}", group.0));
-                }
+            (Count::Start, ..) if self.reshard.autopilot.is_some() && self.is_fault_due(4) => {
+                self.reshard.counts.add(Count::Cancels);
+                self.control(group, &Control::Cancel, &format!("CANCEL {}", group.0));
             }
             (Count::Retire, ..) if self.lives.has(group) => {
                 self.lives.living.remove(&group.number());

@@ -144,9 +144,7 @@ impl<'a> Layout<'a> {
     fn replacement(&self, group: usize, from: usize) -> Option<usize> {
         let bytes = self.observation.groups[group].bytes;
         let fits = |node: &usize| !self.voters[group].contains(node) && self.accepts(*node, bytes);
-        let counts_zones = usize::from(!AutopilotPlant::ZonesIgnored.is_enabled());
-        let rank =
-            |to: &usize| (counts_zones * self.neighbours(group, *to, from), self.nodes[*to].load);
+        let rank = |to: &usize| (self.neighbours(group, *to, from), self.nodes[*to].load);
         (0..self.nodes.len()).filter(fits).min_by_key(rank)
     }
 

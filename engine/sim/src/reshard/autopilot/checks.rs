@@ -62,6 +62,12 @@ impl Cluster {
                 return Err(format!("Grace Period: node {node} is declared dead too early"));
             }
         }
+        let begun = new.moves.iter().filter(|(id, _)| !old.moves.contains_key(id));
+        let balancing = begun.filter(|(_, change)| change.reason == Reason::Balance).count();
+        workload.late_moves += balancing * usize::from(self.healed.is_some());
+        if workload.late_moves > self.plan.replicas * workload.groups.len() + 2 {
+            return Err("Autopilot Settles: it has made more moves than there are replicas".into());
+        }
         let counts = &mut self.reshard.counts;
         for (_, change) in new.moves.iter().filter(|(id, _)| !old.moves.contains_key(id)) {
             counts.add(match change.reason {
