@@ -82,18 +82,17 @@ impl Seen {
         if conf.is_joint() {
             return Step::Leave(leader);
         }
+        // A member without a working replica is removed, and then added like any other node.
+        let is_broken = |node: &&NodeId| {
+            **node != leader && conf.contains(**node) && self.lacks_working_replica(**node)
+        };
+        if let Some(node) = wanted.iter().filter(|node| goal.with.contains(node)).find(is_broken) {
+            return Step::Change(leader, report.epoch, vec![ConfStep::Remove(*node)]);
+        }
         let missing: Vec<NodeId> =
             wanted.iter().copied().filter(|node| !conf.voters.contains(node)).collect();
         if let Some(step) = self.prepare_learners(leader, report, &missing) {
             return step;
-        }
-        // It votes by name alone: its disk was lost. It comes back as one that never was there.
-        let empty = |node: &&NodeId| {
-            let votes = conf.voters.contains(node) && **node != leader;
-            votes && self.reachable.contains(node) && !self.reports.contains_key(node)
-        };
-        if let Some(node) = goal.with.iter().find(empty).filter(|_| conf.voters.len() > 1) {
-            return Step::Change(leader, report.epoch, vec![ConfStep::Remove(*node)]);
         }
         let members = conf.voters.iter().chain(&conf.learners).copied();
         let mut leaving: Vec<NodeId> = members.filter(|id| goal.without.contains(id)).collect();
@@ -127,6 +126,11 @@ impl Seen {
             Some(node) => self.end(leader, report, *node),
             None => Step::Done,
         }
+    }
+
+    /// Whether the node is reachable and its replica is missing or stopped.
+    fn lacks_working_replica(&self, node: NodeId) -> bool {
+        self.reachable.contains(&node) && self.reports.get(&node).is_none_or(|r| r.stopped)
     }
 
     /// Ends a replica that is no member. One of a later term than the leader's may have been added
@@ -186,12 +190,6 @@ impl Seen {
         }
         if !learners.is_empty() {
             return Some(Step::Change(leader, report.epoch, learners));
-        }
-        // Its replica was dropped after all: it learns nothing until it is made anew.
-        let lost =
-            |node: &&NodeId| self.reachable.contains(node) && !self.reports.contains_key(node);
-        if let Some(node) = missing.iter().find(lost) {
-            return Some(Step::Change(leader, report.epoch, vec![ConfStep::Remove(*node)]));
         }
         missing.iter().find_map(|node| lag(report, *node)).map(Step::Wait)
     }

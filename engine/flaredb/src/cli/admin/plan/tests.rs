@@ -20,6 +20,7 @@ struct Model {
     has: BTreeMap<NodeId, u64>,
     /// The terms in which replicas were destroyed.
     tombstones: BTreeMap<NodeId, u64>,
+    stopped: BTreeSet<NodeId>,
 }
 
 const LAST: u64 = 1000;
@@ -35,6 +36,7 @@ impl Model {
             term: 5,
             has: voters.iter().map(|id| (NodeId(*id), LAST)).collect(),
             tombstones: BTreeMap::new(),
+            stopped: BTreeSet::new(),
         };
         model.look();
         model
@@ -58,7 +60,7 @@ impl Model {
             leads,
             leader: Some(self.leader),
             established: true,
-            stopped: false,
+            stopped: self.stopped.contains(&node),
             term: Term(self.term),
             commit: Index(LAST),
             applied: Index(LAST),
@@ -84,6 +86,9 @@ impl Model {
             Step::Drop(node, epoch) => {
                 assert!(!self.conf.contains(*node) && epoch.0 == LAST + 1);
                 self.has.remove(node);
+                if self.stopped.remove(node) {
+                    self.tombstones.insert(*node, self.term);
+                }
             }
             Step::Transfer(from, to) => {
                 assert!(*from == self.leader && self.conf.voters.contains(to));
@@ -314,6 +319,24 @@ fn a_voter_that_lost_its_disk_comes_back_as_a_newcomer() {
     let lost = Step::Change(NodeId(1), Index(1), vec![ConfStep::Remove(NodeId(3))]);
     assert_eq!(steps[..2], [lost, Step::Join(NodeId(3))]);
     assert_eq!((steps.last(), model.conf.voters.len()), (Some(&Step::Done), 3));
+}
+
+#[test]
+fn a_stopped_member_is_removed_dropped_and_added_again() {
+    for is_learner in [false, true] {
+        let mut model = Model::new(&[1, 2, 3], &[1, 2, 3]);
+        if is_learner {
+            model.conf.learners.extend(model.conf.voters.pop());
+        }
+        model.stopped.insert(NodeId(3));
+        model.look();
+        let steps = model.play(&[1, 2, 3], false);
+        let remove = Step::Change(NodeId(1), Index(1), vec![ConfStep::Remove(NodeId(3))]);
+        let drop = Step::Drop(NodeId(3), Index(LAST + 1));
+        assert_eq!(steps[..3], [remove, drop, Step::Join(NodeId(3))]);
+        assert_eq!((steps.last(), model.conf.voters.len()), (Some(&Step::Done), 3));
+        assert!(model.stopped.is_empty());
+    }
 }
 
 #[test]
