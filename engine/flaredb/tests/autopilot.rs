@@ -9,7 +9,7 @@ mod support;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -299,6 +299,46 @@ fn voters_are_spread_over_zones_with_a_password_and_tls() {
         let is_done = status.contains("running: 0") && !status.contains("warning");
         require(is_done && voters == ["a=1", "a=1", "b=2", "c=2"], status)
     });
+}
+
+/// Flips a bit in each file under `directory` that contains `text`. Returns the number of files.
+fn corrupt(directory: &Path, text: &[u8]) -> usize {
+    let one = |path: PathBuf| {
+        if path.is_dir() {
+            return corrupt(&path, text);
+        }
+        let mut bytes = fs::read(&path).unwrap();
+        let Some(at) = bytes.windows(text.len()).position(|part| part == text) else { return 0 };
+        bytes[at] ^= 1;
+        fs::write(path, bytes).unwrap();
+        1
+    };
+    fs::read_dir(directory).unwrap().map(|entry| one(entry.unwrap().path())).sum()
+}
+
+#[test]
+fn a_stopped_replica_of_group_1_is_rebuilt() {
+    let mut cluster = Cluster::prepare("autopilot-stopped");
+    (cluster.layout.groups, cluster.layout.segment_bytes) = (1, Some(4 << 20));
+    cluster.layout.snapshot_log_bytes = 1 << 20;
+    cluster.start_all();
+    let keys = fill(&cluster, 1, 4);
+    eventually(|| cluster.admin(1, "autopilot on"));
+    eventually(|| require(record(&cluster, 3).enabled, "node 3 lags"));
+    // Only a later write proves that the corrupt one was durable.
+    eventually(|| cluster.admin(1, "autopilot on --tolerance 30"));
+    eventually(|| require(record(&cluster, 3).policy.tolerance_percent == 30, "node 3 lags"));
+    cluster.kill(3);
+    assert_eq!(corrupt(&cluster.data(3), b"key-0...."), 1);
+    let mut command = cluster.command(3);
+    command.args(["--on-wal-corruption", "isolate"]);
+    cluster.run(3, command);
+    finally(|| {
+        let record = record(&cluster, 1);
+        require(record.moves_done == 1 && healthy_groups(&cluster, &[1, 2, 3])? == 1, record)
+    });
+    cluster.kill(1);
+    assert_values(&cluster, &keys);
 }
 
 #[test]
