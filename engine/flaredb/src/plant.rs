@@ -99,7 +99,7 @@ pub enum AutopilotPlant {
     RemoveBeforeAdd,
     /// The record accepts a write that was planned for an earlier version.
     StalePlannerUnfenced,
-    /// A split does not record that its group number is taken.
+    /// A split takes a group number without regard to the earlier splits.
     GroupNumberIssuedTwice,
     /// Balancing also makes moves that do not narrow the gap between two nodes.
     EndlessRebalancing,

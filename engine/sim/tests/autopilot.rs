@@ -19,17 +19,22 @@ fn the_autopilot_replaces_a_node_and_settles() {
 fn assert_found(plant: AutopilotPlant, first: u64, invariant: &str) {
     let mut scenario = Scenario::default();
     scenario.autopilot_plant = Some(plant);
-    let seeds = [first].into_iter().chain(0..AUTOPILOT_PLANT_SEEDS);
-    let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
-    assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+    let mut seeds = [first].into_iter().chain(0..AUTOPILOT_PLANT_SEEDS);
+    let detects = |seed: &u64| {
+        scenario.run(*seed).report.failure.is_some_and(|failure| failure.law() == invariant)
+    };
+    match seeds.find(detects) {
+        Some(seed) => println!("{plant:?} violates {invariant} with seed {seed}"),
+        None => panic!("{plant:?} never violates {invariant}"),
+    }
 }
 
 #[test]
 fn unsafe_changes_are_found() {
     assert_found(AutopilotPlant::RemoveBeforeAdd, 0, "Voters Kept");
-    assert_found(AutopilotPlant::StalePlannerUnfenced, 0, "Record Fenced");
+    assert_found(AutopilotPlant::StalePlannerUnfenced, 2, "Record Fenced");
     assert_found(AutopilotPlant::GroupNumberIssuedTwice, 0, "Numbers Unique");
-    assert_found(AutopilotPlant::GraceIgnored, 0, "Grace Period");
+    assert_found(AutopilotPlant::GraceIgnored, 1, "Grace Period");
 }
 
 #[test]

@@ -9,7 +9,6 @@ use super::record::Reshard;
 use crate::kv::handoff::Inspect;
 use crate::placement::plan::Seen;
 use crate::placement::split::{SlotBytes, SlotBytesPage, split_point};
-use crate::plant::AutopilotPlant;
 use crate::slots::{SLOTS, SlotRange};
 
 /// A split or merge fails if its handoff does not run for this long.
@@ -68,9 +67,7 @@ impl Resharder {
                 let preparation = self.preparation.insert(same.unwrap_or(new));
                 let Some(split) = prepared(preparation, context, observation) else { return };
                 self.preparation = None;
-                if !AutopilotPlant::GroupNumberIssuedTwice.is_enabled() {
-                    context.next.last_number = number;
-                }
+                context.next.last_number = number;
                 split
             }
         };

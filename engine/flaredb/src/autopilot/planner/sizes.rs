@@ -9,6 +9,7 @@ use engine::{GROUP_NUMBER_MAX, GroupId, shard_of};
 
 use super::layout::Layout;
 use super::{GroupState, Proposal, SETTLE_MS, Status};
+use crate::plant::AutopilotPlant;
 use crate::register::HOME;
 
 pub(super) fn propose(layout: &Layout<'_>) -> Option<Proposal> {
@@ -77,6 +78,9 @@ fn groups_on_core(layout: &Layout<'_>, node: usize, id: u64) -> usize {
 /// One of the next unused numbers: the one on the least used cores of the voters of `group`.
 fn new_number(layout: &Layout<'_>, group: usize) -> Option<u64> {
     let (observation, voters) = (layout.observation, layout.voters(group));
+    if AutopilotPlant::GroupNumberIssuedTwice.is_enabled() {
+        return Some(observation.initial_groups + 1);
+    }
     let used: BTreeSet<u64> = observation.groups.iter().map(|g| GroupId(g.id).number()).collect();
     let first = layout.record.last_number.max(observation.initial_groups).saturating_add(1);
     let cores = voters.iter().map(|node| observation.nodes[*node].cores).max()?;
