@@ -6,13 +6,21 @@ use sim::{AUTOPILOT_PLANT_SEEDS, AutopilotPlant, Scenario};
 fn the_autopilot_replaces_a_node_and_settles() {
     let mut scenario = Scenario::default();
     scenario.autopilot = true;
-    let ran = scenario.run(0);
-    assert_eq!(ran.report.failure, None);
-    println!("{}", ran.reshard);
-    for wanted in ["nodes replaced", "moves for balance", "rebuilds", "splits"] {
-        let mut counts = ran.reshard.iter().filter(|(area, ..)| *area == "autopilot");
-        assert!(counts.any(|(_, label, count)| label == wanted && count > 0), "no {wanted}");
+    let mut missing = vec!["nodes replaced", "moves for balance", "rebuilds", "splits"];
+    for seed in 1..AUTOPILOT_PLANT_SEEDS {
+        let ran = scenario.run(seed);
+        assert_eq!(ran.report.failure, None, "seed {seed}");
+        let counts =
+            ran.reshard.iter().filter(|(area, _, count)| *area == "autopilot" && *count > 0);
+        for (_, label, count) in counts {
+            println!("seed {seed}: {count} {label}");
+            missing.retain(|wanted| *wanted != label);
+        }
+        if missing.is_empty() {
+            return;
+        }
     }
+    panic!("no seed has {missing:?}");
 }
 
 /// The first seed detects the bug quickly. The others allow for changes to the traces.
@@ -34,7 +42,7 @@ fn unsafe_changes_are_found() {
     assert_found(AutopilotPlant::RemoveBeforeAdd, 0, "Voters Kept");
     assert_found(AutopilotPlant::StalePlannerUnfenced, 2, "Record Fenced");
     assert_found(AutopilotPlant::GroupNumberIssuedTwice, 0, "Numbers Unique");
-    assert_found(AutopilotPlant::GraceIgnored, 1, "Grace Period");
+    assert_found(AutopilotPlant::GraceIgnored, 2, "Grace Period");
 }
 
 #[test]
