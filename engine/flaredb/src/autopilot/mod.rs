@@ -1,6 +1,6 @@
-//! The autopilot: replaces the replicas of dead nodes, balances nodes, and splits and merges groups.
+//! The autopilot: replaces dead replicas, balances nodes, and splits and merges groups.
 //!
-//! Every node runs an [`Autopilot`]. While the [`Record`] in group 1 is active, it sends a heartbeat
+//! Every node runs an [`Autopilot`]. While the [`Record`] in group 1 is active, it sends a report
 //! to that group's leader and executes the orders in the reply. The leader's node also runs the
 //! `coordinator`: `observer` turns the reports into an observation, `planner` chooses changes, and
 //! the coordinator records them and orders their steps. Nothing here performs I/O, so the simulator
@@ -241,7 +241,7 @@ impl Autopilot {
     fn coordinate(&mut self, server: &Server, view: &NodeView, now_ms: u64) {
         let reports = std::mem::take(&mut server.exchange().lock().reports);
         let is_leader = reports.contains_key(&view.node()) && self.record.1.is_active();
-        // Nodes cannot report while group 1 has no leader, so that time must not count against them.
+        // Nodes cannot report while group 1 has no leader, so that time does not count as absence.
         let is_current = |running: &Coordinator| now_ms <= running.last_round() + ABSENT_MS;
         let Some(mut coordinator) = self.coordinator.take().filter(|c| is_leader && is_current(c))
         else {

@@ -89,7 +89,7 @@ impl Observer {
         self.present.get(&leader)?.usage.groups.get(&group.number())
     }
 
-    /// Describes the cluster, whose nodes are `members` and any others that a group or a move names.
+    /// Describes the cluster, whose nodes are `members` and any that a group or a move names.
     pub(crate) fn observe(
         &mut self,
         members: impl Iterator<Item = NodeId>,

@@ -176,8 +176,8 @@ impl Server {
         self.ownership.active()
     }
 
-    /// Sets the node's failure domain, which it reports to the autopilot. Only the first call has an
-    /// effect.
+    /// Sets the node's failure domain, which it reports to the autopilot. Only the first call has
+    /// an effect.
     pub fn set_zone(&self, zone: &str) {
         let _ = self.exchange().zone.set(zone.to_owned());
     }

@@ -1,8 +1,8 @@
 //! The `--autopilot` workload: every node runs the real autopilot, in place of the slot operator.
 //!
-//! During the faults, an operator changes the settings, and one node goes down and stays down. After
+//! During the faults, an operator changes the settings, and one node goes down for long. After
 //! healing, its replicas must be replaced, it must be refilled when it returns, a deleted replica
-//! must be rebuilt, and then the autopilot must stop changing anything. `checks` has the invariants.
+//! must be rebuilt, and then the autopilot must stop. `checks` has the invariants.
 
 mod checks;
 

@@ -26,8 +26,8 @@ fn loads(observation: &Observation) -> [Vec<u64>; 3] {
 /// A lower bound on the moves of any planner that ends with the same zones and within 20%.
 ///
 /// A replica on a dead node must move, and so must one of two in a zone if a live zone has none.
-/// Otherwise every node must end between `mean / 1.2` and `mean * 1.2` of its zone: the bound is the
-/// number of largest groups that add up to the excess or to the deficit.
+/// Otherwise every node must end between `mean / 1.2` and `mean * 1.2` of its zone, which takes the
+/// largest groups that add up to the excess or to the deficit.
 fn minimum(observation: &Observation) -> usize {
     let is_dead = |node: &&u64| observation.nodes[**node as usize - 1].status == Status::Dead;
     let loads = loads(observation);
