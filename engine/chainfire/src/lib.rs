@@ -66,10 +66,11 @@ mod config;
 #[cfg(feature = "server")]
 mod connections;
 #[cfg(feature = "server")]
+mod environment;
+#[cfg(feature = "server")]
 mod etcd_snapshot;
 #[cfg(feature = "server")]
 mod etcd_variables;
-mod environment;
 #[cfg(feature = "server")]
 mod grpc;
 #[cfg(feature = "server")]

@@ -66,13 +66,13 @@ use std::collections::BTreeMap;
 
 pub use cores::{CORES_PLANT_SEEDS, CoresCounts, CoresPlant};
 pub use faults::{FAULTS, Fault};
-pub use flaredb::plant::Plant as ReshardPlant;
+pub use flaredb::plant::{AutopilotPlant, Plant as ReshardPlant};
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use plant::Plant;
 pub use repair::{RepairCounts, RepairPlant};
 pub use reshard::{
-    CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, TRANSACTION_PLANT_SEEDS, TransactionCounts,
-    TransactionPlant,
+    AUTOPILOT_PLANT_SEEDS, CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, TRANSACTION_PLANT_SEEDS,
+    TransactionCounts, TransactionPlant,
 };
 pub use scenario::{Scenario, ScenarioReport};
 

@@ -27,6 +27,7 @@ use crate::cli::Bug;
   sim swarm --seeds 0..100 --transactions
                                          run transactions across groups while slots move
   sim swarm --seeds 0..100 --repair      corrupt, empty and roll back disks, and repair them
+  sim swarm --seeds 0..100 --autopilot   let the autopilot repair, balance, split and merge
   sim beyond --seeds 0..100              lose more disks than Raft tolerates
   sim deaths --seeds 0..4                crash a node at every WAL operation
   sim plants                             check that every planted bug is detected
@@ -90,6 +91,9 @@ struct One {
     /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
     #[arg(long, conflicts_with_all = ["messaging", "reshard", "transactions", "beyond", "dies_at"])]
     repair: bool,
+    /// Run the autopilot under Redis clients, with one node down for a long time.
+    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at", "transactions"])]
+    autopilot: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -99,8 +103,10 @@ impl One {
     fn scenario(&self) -> Scenario {
         let Self { plant, members, beyond, leases, messaging, reshard, dies_at, .. } = *self;
         let options = Options { members, beyond, leases, dies_at, ..Options::default() };
+        let mut scenario = Scenario::from(options);
+        scenario.autopilot = self.autopilot;
         cli::planted(
-            Scenario::from(options)
+            scenario
                 .with_repair(self.repair)
                 .with_messaging(messaging)
                 .with_reshard(reshard)
@@ -148,6 +154,9 @@ struct Many {
     /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
     #[arg(long, conflicts_with_all = ["messaging", "reshard", "transactions"])]
     repair: bool,
+    /// Run the autopilot under Redis clients, with one node down for a long time.
+    #[arg(long, conflicts_with_all = ["messaging", "transactions"])]
+    autopilot: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

@@ -41,6 +41,10 @@ pub struct Scenario {
     pub repair: bool,
     /// The bug to plant in repair, if any. Implies `repair`.
     pub repair_plant: Option<crate::RepairPlant>,
+    /// Run the resharding workload with the autopilot in place of the operator.
+    pub autopilot: bool,
+    /// The bug to plant in the autopilot, if any. Implies `autopilot`.
+    pub autopilot_plant: Option<crate::AutopilotPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -112,7 +116,12 @@ impl Scenario {
     #[must_use]
     pub fn run(self, seed: u64) -> ScenarioReport {
         let cuts = self.cuts || self.cut_plant.is_some();
-        let mut cluster = Cluster::new(seed, self.with_reshard(self.reshard || cuts));
+        let autopilot = self.autopilot || self.autopilot_plant.is_some();
+        let mut cluster = Cluster::new(seed, self.with_reshard(self.reshard || cuts || autopilot));
+        if autopilot {
+            cluster.enable_autopilot();
+        }
+        flaredb::plant::set_autopilot(self.autopilot_plant);
         if cuts {
             cluster.reshard.enable_cuts(self.cut_plant);
         }
@@ -123,6 +132,7 @@ impl Scenario {
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         flaredb::plant::set(None);
+        flaredb::plant::set_autopilot(None);
         if let Err(panic) = ended {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));

@@ -62,6 +62,7 @@ impl Cluster {
             Event::NewDisk { node } => self.replace_disk(node),
             Event::Repair(event) => self.repair_event(event),
             Event::Mend(ending) => self.mend(ending),
+            Event::Start { node } if self.reshard.keeps_down(node) => {}
             Event::Start { node } => self.start(node),
             Event::Heal => self.heal(),
             Event::Quiet => self.quiet = true,

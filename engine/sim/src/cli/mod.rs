@@ -9,7 +9,10 @@ use std::sync::LazyLock;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use sim::{CutPlant, MessagingPlant, Plant, RepairPlant, ReshardPlant, Scenario, TransactionPlant};
+use sim::{
+    AutopilotPlant, CutPlant, MessagingPlant, Plant, RepairPlant, ReshardPlant, Scenario,
+    TransactionPlant,
+};
 
 /// A value of `--plant`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +24,7 @@ pub(crate) enum Bug {
     Reshard(ReshardPlant),
     Cut(CutPlant),
     Transaction(TransactionPlant),
+    Autopilot(AutopilotPlant),
 }
 
 impl Bug {
@@ -30,6 +34,7 @@ impl Bug {
             Self::Cores(_) => sim::CORES_PLANT_SEEDS,
             Self::Messaging(plant) => plant.seeds(),
             Self::Repair(_) => RepairPlant::SEEDS,
+            Self::Autopilot(_) => sim::AUTOPILOT_PLANT_SEEDS,
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,
         }
@@ -44,7 +49,8 @@ impl Bug {
             | Self::Cores(_)
             | Self::Messaging(_)
             | Self::Repair(_)
-            | Self::Cut(_) => false,
+            | Self::Cut(_)
+            | Self::Autopilot(_) => false,
         }
     }
 }
@@ -60,7 +66,9 @@ impl ValueEnum for Bug {
             let base = base.chain(RepairPlant::value_variants().iter().copied().map(Bug::Repair));
             let cuts = CutPlant::value_variants().iter().copied().map(Bug::Cut);
             let stamps = TransactionPlant::value_variants().iter().copied().map(Bug::Transaction);
-            base.chain(messaging).chain(reshard).chain(cuts).chain(stamps).collect()
+            let autopilot = AutopilotPlant::value_variants().iter().copied().map(Bug::Autopilot);
+            let all = base.chain(messaging).chain(reshard).chain(cuts).chain(stamps);
+            all.chain(autopilot).collect()
         });
         &ALL
     }
@@ -71,6 +79,7 @@ impl ValueEnum for Bug {
             Self::Cores(plant) => plant.to_possible_value(),
             Self::Messaging(plant) => plant.to_possible_value(),
             Self::Repair(plant) => plant.to_possible_value(),
+            Self::Autopilot(plant) => plant.to_possible_value(),
             Self::Cut(plant) => plant.to_possible_value(),
             Self::Transaction(plant) => plant.to_possible_value(),
             Self::Reshard(plant) => plant.to_possible_value(),
@@ -92,6 +101,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
         Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),
+        Some(Bug::Autopilot(plant)) => scenario.autopilot_plant = Some(plant),
         None => {}
     }
     scenario.transactions |= bug.is_some_and(Bug::needs_transactions);

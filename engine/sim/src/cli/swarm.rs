@@ -34,7 +34,7 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     }
     let implies_reshard =
         many.plant.is_some_and(|bug| !matches!(bug, Bug::Base(_) | Bug::Messaging(_)));
-    if beyond && (many.reshard || many.transactions || implies_reshard) {
+    if beyond && (many.reshard || many.transactions || many.autopilot || implies_reshard) {
         eprintln!("error: `sim beyond` does not support the resharding workload; use `sim swarm`");
         return ExitCode::from(2);
     }
@@ -43,7 +43,8 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     let scenario =
         Scenario::from(options).with_messaging(many.messaging).with_transactions(many.transactions);
     let scenario = scenario.with_cores(many.cores && !beyond);
-    let scenario = scenario.with_repair(many.repair);
+    let mut scenario = scenario.with_repair(many.repair);
+    scenario.autopilot = many.autopilot;
     let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();
     all(&wanted, many.jobs, many.once)

@@ -48,7 +48,7 @@ impl<S: Storage> Shard<S> {
     ) {
         let (id, deadline) =
             (self.forwarding.relays.last_id + 1, self.after_timeouts(REPLY_TIMEOUTS));
-        if matches!(self.forwarding.links.get(&node), Some(None)) {
+        if self.forwarding.peers_for(address).any(|peer| peer == (node, false)) {
             // Its version has no forwarding stream, and so no shard addresses.
             return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
         }

@@ -85,7 +85,9 @@ impl Balance {
 
     /// The peers whose last report said that they are draining.
     pub(in crate::shard) fn draining_peers(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.peers.keys().copied().filter(|node| self.is_draining(*node))
+        let draining = self.peers.iter().filter(|(_, load)| load.draining);
+        let mut previous = None;
+        draining.map(|(peer, _)| peer.node()).filter(move |n| previous.replace(*n) != Some(*n))
     }
 
     /// Forgets the load of a disconnected peer.
