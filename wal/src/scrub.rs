@@ -195,7 +195,14 @@ impl<R: FnMut(ScrubEvent)> Scrub<R> {
     }
 
     fn check_snapshot(&mut self, path: PathBuf) -> Option<ScrubEvent> {
-        let mut file = PacedFile::open(&path, u64::MAX, &mut self.pacer).ok()?;
+        let mut file = match PacedFile::open(&path, u64::MAX, &mut self.pacer) {
+            Ok(file) => file,
+            // A snapshot that is not found has become obsolete since it was listed.
+            Err(error) if error.kind() != io::ErrorKind::NotFound && is_file_fault(&error) => {
+                return Some(ScrubEvent::CorruptSnapshot { path, cause: error.to_string() });
+            }
+            Err(_) => return None,
+        };
         let cause = verify_snapshot(&mut file).err()?.to_string();
         // An obsolete snapshot loses its name before it is truncated.
         let in_use = fs::metadata(&path).ok()?.ino() == file.inode().ok()?;

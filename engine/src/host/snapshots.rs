@@ -21,9 +21,6 @@ impl Host {
             SnapshotEvent::ToSend { to, group, index, file_bytes, offset, data }
                 if to != OPERATOR =>
             {
-                if data.is_none() {
-                    self.shard.snapshot_unreadable(group, index);
-                }
                 self.transfers.read(to, (group, index), file_bytes, offset, data, now);
             }
             SnapshotEvent::Kept { from, group, last, next } => {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
 use net::Piece;
 use raft_core::{GroupId, Index, LogId, NodeId, SnapshotMeta};
+use rustix::io::Errno;
 use wal::snapshot::{FileError, FileReader, FileWriter};
 
 use super::dir::{SnapshotDir, Unfinished};
@@ -217,15 +218,19 @@ impl Files {
             }
             SnapshotJob::Load { group, index, first, .. } => vec![self.load(group, index, first)],
             SnapshotJob::Read { to, group, index, offset } => {
-                let read = self.read(to, group, index, offset);
-                let (file_bytes, data) = match read {
+                let mut events = Vec::new();
+                let (file_bytes, data) = match self.read(to, group, index, offset) {
                     Ok((file_bytes, data)) => (file_bytes, Some(data.into())),
                     Err(error) => {
                         warn(group, &error);
+                        if !is_process_limit(&error) {
+                            events.push(SnapshotEvent::NotLoaded { group, index });
+                        }
                         (0, None)
                     }
                 };
-                vec![SnapshotEvent::ToSend { to, group, index, file_bytes, offset, data }]
+                events.push(SnapshotEvent::ToSend { to, group, index, file_bytes, offset, data });
+                events
             }
             SnapshotJob::Forget { group } => {
                 self.forget(group);
@@ -406,6 +411,12 @@ impl Files {
             self.dir.discard(group, receiving.last.index, Unfinished::Receiving);
         }
     }
+}
+
+/// Whether the process is short of descriptors or memory, which says nothing about the file.
+fn is_process_limit(error: &FileError) -> bool {
+    let FileError::Io(error) = error else { return false };
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
 }
 
 fn warn(group: GroupId, error: &dyn std::fmt::Display) {

@@ -66,18 +66,15 @@ impl<S: Storage> Shard<S> {
             SnapshotEvent::NotLoaded { group, index } => {
                 if self.snapshots.staging.as_ref().is_some_and(|s| s.waits_for(group, index)) {
                     self.unstage(io);
+                } else {
+                    self.snapshot_unreadable(group, index);
                 }
             }
             SnapshotEvent::Arrived(arrived) => {
                 self.snapshots.arrived.push_back(arrived);
                 self.stage_next(io);
             }
-            SnapshotEvent::ToSend { to: OPERATOR, group, index, data, .. } => {
-                if data.is_none() {
-                    self.snapshot_unreadable(group, index);
-                }
-                self.give_part(data, io);
-            }
+            SnapshotEvent::ToSend { to: OPERATOR, data, .. } => self.give_part(data, io),
             // The host handles these.
             SnapshotEvent::ToSend { .. } | SnapshotEvent::Kept { .. } => {}
         }
