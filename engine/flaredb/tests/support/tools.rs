@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Write;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::thread;
@@ -54,6 +55,14 @@ pub(crate) fn text(output: &Output) -> String {
     String::from_utf8_lossy(&all).into_owned()
 }
 
+/// Waits until no other test, in any process, installs into `folder`.
+fn lock(folder: &Path) -> fs::File {
+    let file = fs::File::create(folder.with_extension("lock")).unwrap();
+    // SAFETY: the descriptor is open, and no memory is passed.
+    assert_eq!(unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX) }, 0);
+    file
+}
+
 /// A Python with redis-py, made once per build folder; says so if it cannot be had.
 pub(crate) fn python_with_redis() -> Option<PathBuf> {
     python_with("redis-py", &["redis"])
@@ -64,7 +73,7 @@ pub(crate) fn python_with(name: &str, packages: &[&str]) -> Option<PathBuf> {
     let python = find("python3")?;
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let inside = folder.join("bin/python");
-    let done = folder.join("installed");
+    let (done, _lock) = (folder.join("installed"), lock(&folder));
     if done.exists() {
         return Some(inside);
     }
@@ -94,7 +103,7 @@ pub(crate) fn node_with(name: &str, packages: &[&str]) -> Option<(PathBuf, PathB
     let (node, npm) = (find("node")?, find("npm")?);
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let modules = folder.join("node_modules");
-    let done = folder.join("installed");
+    let (done, _lock) = (folder.join("installed"), lock(&folder));
     if done.exists() {
         return Some((node, modules));
     }
