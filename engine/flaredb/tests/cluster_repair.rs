@@ -234,6 +234,24 @@ fn an_emptied_directory_is_repaired() {
 }
 
 #[test]
+fn a_node_without_its_newest_segment_is_repaired() {
+    let mut cluster = prepare("newest-segment");
+    start_all(&mut cluster, "repair");
+    write_keys(&cluster, "key", 30, 40);
+    wait_until_redundant(&cluster);
+    cluster.kill(3);
+    // Preallocated segments follow the newest one, so delete them all but keep the other files.
+    let wal = files(&cluster.data(3).join("core-000/wal"));
+    let segments = wal.iter().filter(|path| path.extension().is_some_and(|end| end == "seg"));
+    segments.for_each(|path| fs::remove_file(path).unwrap());
+    start(&mut cluster, 3, "repair");
+    wait_until_redundant(&cluster);
+    assert!(cluster.data(3).join("quarantine").exists());
+    cluster.kill(1);
+    assert_keys(&cluster, "key", 30, 40);
+}
+
+#[test]
 fn two_corrupt_nodes_of_three_elect_no_leader() {
     let mut cluster = prepare("corrupt-majority");
     start_all(&mut cluster, "repair");

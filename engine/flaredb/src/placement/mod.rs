@@ -5,6 +5,5 @@
 
 pub mod conductor;
 pub mod goals;
-#[path = "../cli/admin/plan/mod.rs"]
 pub mod plan;
 pub(crate) mod split;

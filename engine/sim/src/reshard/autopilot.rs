@@ -109,7 +109,7 @@ impl Cluster {
         let pause = context.autopilot.pause_ms(now_ms) * NANOS_PER_MS;
         self.schedule(self.now + pause, next);
         for (ticket, group, op) in requests {
-            self.trace.note(self.now, &[70, node as u64, ticket, group.0], || match &op {
+            self.trace.note(self.now, &[90, node as u64, ticket, group.0], || match &op {
                 Op::Read(_) => format!("node {} autopilot {ticket}: read group {group}", node + 1),
                 op => format!("node {} autopilot {ticket}: group {group} {op:?}", node + 1),
             });
@@ -154,7 +154,7 @@ impl Cluster {
         let is_due = |(_, at): &(usize, Nanos)| *at <= now && workload.version > 0 && !is_healed;
         if let Some((node, _)) = workload.outage.filter(is_due).filter(|_| !workload.is_down) {
             workload.is_down = true;
-            self.trace.note(now, &[71, node as u64], || format!("OUTAGE of node {}", node + 1));
+            self.trace.note(now, &[91, node as u64], || format!("OUTAGE of node {}", node + 1));
             self.kill(node, true);
         }
         let (version, mut record) = (self.workload().version, self.workload().record.clone());

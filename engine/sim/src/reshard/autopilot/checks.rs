@@ -31,7 +31,7 @@ impl Cluster {
         drop(check);
         for (version, text) in records {
             if version > self.workload().version {
-                self.trace.note(self.now, &[72, version], || format!("RECORD {version}: {text}"));
+                self.trace.note(self.now, &[92, version], || format!("RECORD {version}: {text}"));
                 let law = Record::parse(&text).and_then(|new| self.check_record(version, new));
                 self.hold(law);
             }
