@@ -63,8 +63,8 @@ pub use pairing::{
     FEATURE_UNEQUAL_SHARDS, PEER_CONNECTIONS_MAX, connection_count, shard_counts_fit,
 };
 pub use session::{
-    HANDSHAKE_TIMEOUT, HELLO_BYTES, Hello, PROTOCOL_VERSION, Peers, Session, SessionEvent,
-    encode_hello, in_time, read_hello, validate,
+    FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, HELLO_BYTES, Hello, PROTOCOL_VERSION, Peers,
+    REVERSE_DIAL_WAIT, Session, SessionEvent, encode_hello, in_time, read_hello, validate,
 };
 pub use tls::{ClientTls, ClientTlsFiles, NodeTls, Secure, Tls, TlsError, TlsFiles};
 pub use uring::{

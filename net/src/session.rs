@@ -27,6 +27,12 @@ pub const HELLO_BYTES: usize = 64;
 /// The time limit for the handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Set in the hello of a node that dials a peer with a lower ID. It does so when it has not been
+/// dialed for [`REVERSE_DIAL_WAIT`], because the peer may know only a former address.
+pub const FEATURE_REVERSE_DIAL: u32 = 1 << 11;
+/// How long the node with the higher ID waits to be dialed before each attempt of its own.
+pub const REVERSE_DIAL_WAIT: Duration = Duration::from_secs(3);
+
 /// Bits that are features, and their mask.
 const FEATURE_BITS: u32 = 24;
 const FEATURES: u32 = (1 << FEATURE_BITS) - 1;
@@ -191,7 +197,7 @@ pub fn validate(theirs: &Hello, own: &Hello, peers: &Peers) -> Result<(), Refusa
     agree(theirs, own)?;
     let node = theirs.node;
     let known = peers.incarnation(node).ok_or(Refusal::UnknownNode { node })?;
-    if node > own.node {
+    if node > own.node && theirs.features & FEATURE_REVERSE_DIAL == 0 {
         return Err(Refusal::Direction { node });
     }
     not_before(theirs, known)

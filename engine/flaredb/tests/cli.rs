@@ -44,7 +44,7 @@ fn mistakes_get_one_sentence() {
     assert!(said.contains("line 2: unknown field `noode`"), "{said}");
     std::fs::write(path, "node = \n").unwrap();
     assert!(refused(&flaredb(&["start", "--config", path])).contains("line 1"));
-    let name = "nodes = [{ id = 1, peer = \"127.0.0.1:1\", client = \"localhost:2\" }]\n";
+    let name = "nodes = [{ id = 1, peer = \"127.0.0.1:1\", client = \"localhost\" }]\n";
     std::fs::write(path, name).unwrap();
     let said = refused(&flaredb(&["check-config", path]));
     assert!(said.contains("line 1: expected IP:port"), "{said}");
@@ -158,14 +158,14 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
         }
         let value = match key.as_str() {
             "nodes" => "1=[::1]:1/[::1]:2",
-            "http" | "standalone" => "[::1]:3",
+            "http" | "standalone" | "listen_peer" | "listen_client" => "[::1]:3",
             "cores" | "groups" | "log_bytes_max" | "memory_bytes_max" => "1",
             _ => default.unwrap_or("1"),
         };
         let actual = effective(check(dir.path(), "").env(tag("[env: ").unwrap(), value), &key);
         assert_eq!(actual, format!("environment {value}"), "{key}");
     }
-    assert_eq!(settings, 23, "{help}");
+    assert_eq!(settings, 25, "{help}");
 }
 
 const KEYS: [&str; 2] = ["on_wal_corruption", "on_log_damage"];

@@ -9,6 +9,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod address;
 pub mod data_dir;
 pub mod files;
 pub mod log;

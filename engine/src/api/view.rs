@@ -55,6 +55,8 @@ struct Nodes {
     command_versions: BTreeMap<NodeId, u8>,
     /// The shard count of each peer, from its last handshake.
     shards: BTreeMap<NodeId, usize>,
+    /// The addresses from [`NodeView::set_peer_addrs`].
+    peer_addrs: BTreeMap<NodeId, Vec<SocketAddr>>,
 }
 
 /// A node's view of the cluster, and its metrics. Readable from any thread.
@@ -96,6 +98,7 @@ impl NodeView {
                 connected: vec![node],
                 command_versions: BTreeMap::new(),
                 shards: BTreeMap::new(),
+                peer_addrs: BTreeMap::new(),
             }),
             groups: RwLock::new(Arc::new(groups)),
             leaders: (0..CHUNKS).map(|_| OnceLock::new()).collect(),
@@ -136,11 +139,35 @@ impl NodeView {
         self.cluster_id
     }
 
-    /// Returns the address on which this node listens for peers. The node table may still hold an
-    /// older one.
+    /// Returns the peer address with which this node was started. The node table may hold another.
     #[must_use]
     pub fn peer_addr(&self) -> Option<SocketAddr> {
         self.peer_addr
+    }
+
+    /// Sets addresses at which a peer is dialed, in turn with the one in the node table: for
+    /// example, those of its host name. They are not stored, and do not close a connection.
+    ///
+    /// Normally only the node with the lower ID dials. After this call, even with no addresses,
+    /// this node also dials `node` if it is not dialed by it, as happens after its address changed.
+    pub fn set_peer_addrs(&self, node: NodeId, addrs: Vec<SocketAddr>) {
+        write(&self.nodes).peer_addrs.insert(node, addrs);
+    }
+
+    /// Returns the addresses to try for `node`, which the node table lists at `listed`. Returns
+    /// none if it is up to `node` to dial.
+    pub(crate) fn dial_addrs(&self, node: NodeId, listed: SocketAddr) -> Vec<SocketAddr> {
+        let all = &read(&self.nodes).peer_addrs;
+        if node < self.node && !all.contains_key(&node) {
+            return Vec::new();
+        }
+        let mut addrs = all.get(&node).cloned().unwrap_or_default();
+        // A listed address that is now another node's would displace the connection to that node.
+        let is_known = all.values().flatten().any(|addr| *addr == listed);
+        if listed.port() != 0 && (addrs.is_empty() || !is_known) {
+            addrs.push(listed);
+        }
+        addrs
     }
 
     /// Returns the current nodes, in ascending order of ID.

@@ -25,7 +25,7 @@ impl Host {
             self.work.ticked + self.tick * u32::try_from(step).unwrap_or(u32::MAX)
         };
         self.shard.advance_to(Tick(self.shard.now().0 + step));
-        self.peers.advance_to(now, &mut self.sockets);
+        self.peers.advance_to(now, &self.view, &mut self.sockets);
         while let Some(peer) = self.peers.take_lost() {
             self.peer_disconnected(peer);
         }

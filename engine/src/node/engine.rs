@@ -1,7 +1,7 @@
 //! Node startup and shutdown.
 
 use std::future::Future;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -41,6 +41,8 @@ pub struct EngineBuilder {
     machines: Option<Arc<MachineFactory>>,
     protocol: Option<Arc<ProtocolFactory>>,
     listeners: Vec<ClientListener>,
+    /// The peer and client addresses to bind.
+    listen: Option<(SocketAddr, SocketAddr)>,
     placed_by_shards: bool,
     auto_repair: bool,
 }
@@ -85,6 +87,13 @@ impl EngineBuilder {
         self
     }
 
+    /// Binds these addresses instead of this node's in [`EngineConfig::nodes`], which are then only
+    /// advertised.
+    #[must_use]
+    pub fn listen_on(self, peer: SocketAddr, client: SocketAddr) -> Self {
+        Self { listen: Some((peer, client)), ..self }
+    }
+
     /// Declares that the voters in [`EngineConfig::groups`] are derived from
     /// [`EngineConfig::shards`]. Nodes that were created with different counts would then disagree
     /// about them, so they refuse to connect. That does not apply if every node has every group, to
@@ -113,13 +122,14 @@ impl EngineBuilder {
     /// # Errors
     /// A [`StartError`] with the cause. No shard is left running.
     pub fn start(self) -> Result<Engine, StartError> {
-        let Self { config, machines, protocol, listeners, placed_by_shards, auto_repair } = self;
+        let Self { config, machines, protocol, listeners, listen, placed_by_shards, auto_repair } =
+            self;
         config.validate()?;
         let machines = machines.ok_or(StartError::Config("a state machine is required"))?;
         check_memlock(config.shards)?;
         ring::probe().map_err(StartError::Uring)?;
         // Bind first, so that a port conflict leaves the data directory untouched.
-        let listeners = Listeners::bind(&config, protocol, listeners)?;
+        let listeners = Listeners::bind(&config, listen, protocol, listeners)?;
         let _lock = identity::StartLock::acquire(&config.data);
         if placed_by_shards {
             identity::record_bootstrap(&config)?;
@@ -163,6 +173,7 @@ impl Engine {
             machines: None,
             protocol: None,
             listeners: Vec::new(),
+            listen: None,
             placed_by_shards: false,
             auto_repair: false,
         }

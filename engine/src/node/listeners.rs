@@ -22,15 +22,18 @@ impl Listeners {
     /// binds nothing.
     pub(super) fn bind(
         config: &EngineConfig,
+        listen: Option<(SocketAddr, SocketAddr)>,
         protocol: Option<Arc<ProtocolFactory>>,
         extra: Vec<ClientListener>,
     ) -> Result<Self, StartError> {
         let Some(own) = config.nodes.iter().find(|n| n.id == config.node) else {
             return Err(StartError::Config("the node ID must be listed among the cluster's nodes"));
         };
+        let (peer_addr, client_addr) =
+            listen.map_or((own.peer_addr, own.client_addr), |(peer, client)| (peer, Some(client)));
         let ports = if config.client_port_per_shard { config.shards as u16 } else { 1 };
         let mut clients = VecDeque::new();
-        if let Some((first, protocol)) = own.client_addr.zip(protocol) {
+        if let Some((first, protocol)) = client_addr.zip(protocol) {
             let service = Service { protocol, stays_on_shard: config.client_port_per_shard };
             for place in 0..ports {
                 let port = first.port().checked_add(place);
@@ -40,7 +43,7 @@ impl Listeners {
             }
         }
         let alone = config.nodes.len() == 1 && clients.is_empty() && extra.is_empty();
-        let peers = if alone { None } else { Some(net::bind_listener(own.peer_addr)?) };
+        let peers = if alone { None } else { Some(net::bind_listener(peer_addr)?) };
         Ok(Self { peers, clients, extra })
     }
 

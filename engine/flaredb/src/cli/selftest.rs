@@ -39,8 +39,9 @@ enum Test {
     #[command(after_help = "Environment:
   FLAREDB_PASSWORD  Client password, if the nodes require one")]
     Net {
-        /// Client addresses (IP:port) of the nodes
+        /// Client addresses (HOST:PORT) of the nodes
         #[arg(required = true, value_name = "ADDR")]
+        #[arg(value_parser = server_common::address::parse_server)]
         nodes: Vec<SocketAddr>,
         #[command(flatten)]
         dial: DialOptions,

@@ -7,9 +7,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use server_common::address::parse_listen;
 use server_common::values::{parse_bool, parse_size};
 
-use crate::config::{Config, ConfigError, Partial, Source, nodes, number_or_word};
+use crate::config::{Config, ConfigError, Partial, Source, number_or_word};
 
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
@@ -26,9 +27,17 @@ pub(super) struct StartOptions {
     /// Cluster name, the same on every node (required) [env: FLAREDB_CLUSTER]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// All nodes, as ID=PEER_IP:PORT/CLIENT_IP:PORT,... (required) [env: FLAREDB_NODES]
+    /// All nodes, as ID=PEER_HOST:PORT/CLIENT_HOST:PORT,... (required) [env: FLAREDB_NODES]
     #[arg(long, value_name = "LIST")]
     nodes: Option<String>,
+    /// HOST:PORT to bind for peers instead of this node's address in `nodes`, which is then only
+    /// advertised [default: none] [env: FLAREDB_LISTEN_PEER]
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
+    listen_peer: Option<SocketAddr>,
+    /// HOST:PORT to bind for clients instead of this node's address in `nodes`, which is then only
+    /// advertised [default: none] [env: FLAREDB_LISTEN_CLIENT]
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
+    listen_client: Option<SocketAddr>,
     /// Join a running cluster, with no replicas until `flaredb admin` assigns them
     /// [default: false] [env: FLAREDB_JOIN]
     #[arg(long)]
@@ -87,17 +96,17 @@ pub(super) struct StartOptions {
     /// [env: FLAREDB_CLIENT_ENDPOINT]
     #[arg(long, value_name = "MODE")]
     client_endpoint: Option<String>,
-    /// IP:port for clients without cluster support, where the whole cluster looks like one Redis
+    /// HOST:PORT for clients without cluster support, where the whole cluster looks like one Redis
     /// server [default: none] [env: FLAREDB_STANDALONE]
-    #[arg(long, value_name = "ADDR")]
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     standalone: Option<SocketAddr>,
     /// Failure domain of this node, such as a rack; the autopilot spreads voters over zones
     /// [default: none] [env: FLAREDB_ZONE]
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
-    /// IP:port for health checks, metrics and the status page, which have no authentication
+    /// HOST:PORT for health checks, metrics and the status page, which have no authentication
     /// [default: none] [env: FLAREDB_HTTP]
-    #[arg(long, value_name = "ADDR")]
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     http: Option<SocketAddr>,
     /// Log level (error, warn, info, debug, trace) or a filter such as info,engine=debug
     /// [default: info] [env: FLAREDB_LOG]
@@ -116,7 +125,7 @@ impl StartOptions {
         let partial = Partial {
             node: self.node,
             cluster: self.cluster.clone(),
-            nodes: self.nodes.as_deref().map(nodes).transpose()?,
+            nodes: None,
             join: self.join.then_some(true),
             data: self.data.clone(),
             cores: self.cores.as_deref().map(number_or_word),
@@ -143,7 +152,14 @@ impl StartOptions {
             limits: None,
             tuning: None,
         };
-        let flags = Source { partial, standalone: self.standalone, zone: self.zone.clone() };
+        let flags = Source {
+            standalone: self.standalone,
+            zone: self.zone.clone(),
+            listen_peer: self.listen_peer,
+            listen_client: self.listen_client,
+            ..partial.into()
+        };
+        let flags = flags.with_node_list(self.nodes.as_deref())?;
         Config::merge_for_start(&file, &environment, &flags)
     }
 }

@@ -4,15 +4,16 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use engine::OnDamage;
+use server_common::address::NodeAddresses;
 
-use super::{Config, NodeEntry, Origin};
+use super::{Config, Origin};
 
 impl Config {
     /// Returns one line per setting with its name, source and value. The password is redacted.
     #[must_use]
     pub fn describe(&self) -> String {
-        let one = |n: &NodeEntry| format!("{}={}/{}", n.id, n.peer, n.client);
-        let nodes: Vec<String> = self.nodes.iter().map(one).collect();
+        let one = |n: &NodeAddresses| format!("{}={}/{}", n.id, n.peer, n.client);
+        let nodes: Vec<String> = self.node_addresses().iter().map(one).collect();
         let on_corruption = match self.on_log_damage {
             _ if self.auto_repair => "repair",
             OnDamage::Fail => "fail",
@@ -44,6 +45,8 @@ impl Config {
             ("node", self.node.to_string()),
             ("cluster", self.cluster.clone()),
             ("nodes", nodes.join(",")),
+            ("listen_peer", address(self.listen_peer)),
+            ("listen_client", address(self.listen_client)),
             ("join", self.join.to_string()),
             ("data", self.data.display().to_string()),
             ("cores", self.cores.to_string()),

@@ -14,7 +14,14 @@ impl Config {
     /// Sets `groups` to the value that another node reports. The data directory stores it when the
     /// node starts.
     pub(crate) fn learn_groups(&mut self) -> io::Result<()> {
-        let groups = engine::ask_key_groups(&self.engine())?;
+        let (mut config, addresses) = (self.engine(), self.node_addresses());
+        // One entry per address, so that all addresses of a name are tried.
+        let others = addresses.iter().filter(|node| node.id != self.node);
+        config.nodes = others.flat_map(super::addresses::peer_specs).collect();
+        if config.nodes.is_empty() && addresses.len() > 1 {
+            return Err(io::Error::other("no other node's host name resolves"));
+        }
+        let groups = engine::ask_key_groups(&config)?;
         self.groups = groups as usize;
         self.origins.remove("groups");
         self.check().map_err(io::Error::other)

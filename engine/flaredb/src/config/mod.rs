@@ -2,6 +2,7 @@
 //!
 //! Each source is parsed into a [`Partial`]; [`Config::merge`] combines and validates them.
 
+pub(crate) mod addresses;
 mod aliases;
 mod describe;
 mod error;
@@ -21,6 +22,7 @@ use std::path::PathBuf;
 
 use engine::{EngineConfig, LogSync, NodeId, NodeSpec, OnDamage};
 use serde::Deserialize;
+use server_common::address::NodeAddresses;
 
 pub use self::error::ConfigError;
 pub use self::limits::LimitsEntry;
@@ -97,6 +99,10 @@ pub struct Config {
     pub cluster: String,
     /// All nodes, sorted by ID.
     pub nodes: Vec<NodeEntry>,
+    /// Address to bind for peers instead of this node's `peer`, which is then only advertised.
+    pub listen_peer: Option<SocketAddr>,
+    /// Address to bind for clients instead of this node's `client`, which is then only advertised.
+    pub listen_client: Option<SocketAddr>,
     /// Whether the node joins a running cluster, starting without replicas.
     pub join: bool,
     /// Data directory.
@@ -150,6 +156,8 @@ pub struct Config {
     pub limits: LimitsEntry,
     /// Initial values of `CONFIG SET` parameters, by name.
     pub tuning: BTreeMap<String, i64>,
+    /// The host names for which `nodes` has placeholders.
+    named_nodes: Vec<NodeAddresses>,
     origins: BTreeMap<&'static str, Origin>,
 }
 
@@ -213,6 +221,7 @@ impl Config {
         let missing = ConfigError::Missing;
         let node = merge.take("node", |p| p.node.as_ref()).ok_or(missing("node"))?;
         let cluster = merge.take("cluster", |p| p.cluster.as_ref()).ok_or(missing("cluster"))?;
+        let named_nodes = merge.take_from_source("nodes", |s| s.named_nodes.as_ref());
         let mut nodes = merge.take("nodes", |p| p.nodes.as_ref()).ok_or(missing("nodes"))?;
         nodes.sort_by_key(|node| node.id);
         let data = merge.take("data", |p| p.data.as_ref()).ok_or(missing("data"))?;
@@ -274,6 +283,9 @@ impl Config {
             limits: merge.take("limits", |p| p.limits.as_ref()).unwrap_or_default(),
             tuning: merge.take("tuning", |p| p.tuning.as_ref()).unwrap_or_default(),
             nodes,
+            named_nodes: named_nodes.unwrap_or_default(),
+            listen_peer: merge.take_from_source("listen_peer", |s| s.listen_peer.as_ref()),
+            listen_client: merge.take_from_source("listen_client", |s| s.listen_client.as_ref()),
             origins: merge.origins,
         };
         config.check()?;
@@ -299,7 +311,10 @@ impl Config {
         let ports = if self.port_per_core { self.cores } else { 1 };
         let near = |a: &NodeEntry, b: &NodeEntry| {
             let gap = usize::from(a.client.port().abs_diff(b.client.port()));
-            a.id < b.id && a.client.ip() == b.client.ip() && gap < ports
+            // A wildcard is an address of the host that `peer` names.
+            let host =
+                |n: &NodeEntry| if n.client.ip().is_unspecified() { n.peer } else { n.client }.ip();
+            a.id < b.id && !a.has_name() && host(a) == host(b) && gap < ports
         };
         if let Some(one) = self.nodes.iter().find(|a| self.nodes.iter().any(|b| near(a, b))) {
             let why = "this node shares a client port with another node (with \

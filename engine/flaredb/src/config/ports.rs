@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use server_common::address::duplicate_name;
 use server_common::ports::conflict;
 
 use super::values::invalid;
@@ -17,6 +18,9 @@ impl Config {
                 .filter(move |_| first.port() != 0)
                 .map(move |port| SocketAddr::new(first.ip(), port))
         };
+        if let Some(name) = duplicate_name(&self.node_addresses()) {
+            return Err(invalid("nodes", name, "this address is listed twice; use another port"));
+        }
         for node in &self.nodes {
             if clients(node.client).any(|client| conflict(client, node.peer)) {
                 let why = "the peer port is also a client port of that node; choose another port";
@@ -30,11 +34,17 @@ impl Config {
             }
         }
         let Some(own) = self.nodes.iter().find(|node| node.id == self.node) else { return Ok(()) };
+        let (peer, client) =
+            (self.listen_peer.unwrap_or(own.peer), self.listen_client.unwrap_or(own.client));
+        if clients(client).any(|client| conflict(client, peer)) {
+            let key = if self.listen_peer.is_some() { "listen_peer" } else { "listen_client" };
+            return Err(invalid(key, peer, "the peer port is also a client port; choose another"));
+        }
         for (key, addr) in [("http", self.http), ("standalone", self.standalone)] {
             let Some(addr) = addr else { continue };
-            let why = if clients(own.client).any(|client| conflict(client, addr)) {
+            let why = if clients(client).any(|client| conflict(client, addr)) {
                 "this is a client port of the node; choose another port"
-            } else if conflict(own.peer, addr) {
+            } else if conflict(peer, addr) {
                 "this is the peer port of the node; choose another port"
             } else if key != "http" && self.http.is_some_and(|http| conflict(http, addr)) {
                 "this is the HTTP port of the node; choose another port"

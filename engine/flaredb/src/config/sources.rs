@@ -6,19 +6,22 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use server_common::address::{NodeAddresses, optional_listen};
 use server_common::values::{optional_boolean, optional_number, optional_size};
 use toml::de::{DeTable, Deserializer, ValueDeserializer};
 
 use super::aliases::explain_conflict;
 use super::service_links::is_service_link;
 use super::values::{
-    address, boolean, explained, invalid, nodes, number, number_or_word, secret, size, tuning,
+    address, boolean, explained, invalid, named_nodes, nodes, number, number_or_word, secret, size,
+    tuning,
 };
 use super::{ClientTlsEntry, ConfigError, LimitsEntry, NodeEntry, NumberOrWord, TlsEntry};
 
 /// Unvalidated settings from one source. `None` defers to a lower-precedence source or the default.
 ///
-/// It has no `standalone` setting: set [`Config::standalone`](super::Config::standalone) instead.
+/// It has no `standalone`, `listen_peer` or `listen_client` setting: set the field of
+/// [`Config`](super::Config) instead. Its `nodes` cannot hold host names.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct Partial {
@@ -74,6 +77,7 @@ pub struct Partial {
     /// Whether to advertise one endpoint per `node` or per `core`.
     pub client_endpoint: Option<String>,
     /// HTTP listen address.
+    #[serde(default, deserialize_with = "optional_listen")]
     pub http: Option<SocketAddr>,
     /// Log level or filter, such as `info,engine=debug`.
     pub log: Option<String>,
@@ -99,6 +103,10 @@ pub(crate) struct Source {
     pub(crate) standalone: Option<SocketAddr>,
     /// The node's failure domain.
     pub(crate) zone: Option<String>,
+    /// The `nodes` setting with its host names.
+    pub(crate) named_nodes: Option<Vec<NodeAddresses>>,
+    pub(crate) listen_peer: Option<SocketAddr>,
+    pub(crate) listen_client: Option<SocketAddr>,
 }
 
 impl From<Partial> for Source {
@@ -112,29 +120,62 @@ impl Source {
     pub(crate) fn from_file(path: &Path) -> Result<Self, ConfigError> {
         read_toml(path, |text| {
             let mut table = DeTable::parse(text)?;
-            let standalone = table.get_mut().remove("standalone").map(ValueDeserializer::from);
-            let standalone = standalone.map(SocketAddr::deserialize).transpose()?;
-            let zone = table.get_mut().remove("zone").map(ValueDeserializer::from);
-            let zone = zone.map(String::deserialize).transpose()?;
-            Ok(Self { partial: Partial::deserialize(Deserializer::from(table))?, standalone, zone })
+            let mut take = |key: &str| table.get_mut().remove(key).map(ValueDeserializer::from);
+            let [standalone, listen_peer, listen_client] =
+                ["standalone", "listen_peer", "listen_client"]
+                    .map(|key| take(key).map(Listen::deserialize).transpose());
+            let zone = take("zone").map(String::deserialize).transpose()?;
+            let nodes = take("nodes").map(Vec::deserialize).transpose()?;
+            let source = Self {
+                partial: Partial::deserialize(Deserializer::from(table))?,
+                standalone: standalone?.and_then(|listen| listen.0),
+                listen_peer: listen_peer?.and_then(|listen| listen.0),
+                listen_client: listen_client?.and_then(|listen| listen.0),
+                zone,
+                named_nodes: None,
+            };
+            Ok(source.with_nodes(nodes))
         })
+    }
+
+    /// Sets `nodes` from the text of a flag or variable, if there is one.
+    pub(crate) fn with_node_list(self, list: Option<&str>) -> Result<Self, ConfigError> {
+        Ok(self.with_nodes(list.map(named_nodes).transpose()?))
+    }
+
+    fn with_nodes(mut self, nodes: Option<Vec<NodeAddresses>>) -> Self {
+        self.partial.nodes = nodes.as_ref().map(|nodes| nodes.iter().map(NodeEntry::of).collect());
+        Self { named_nodes: nodes, ..self }
     }
 
     /// Like [`Partial::from_environment`].
     pub(crate) fn from_environment(
         variables: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<Self, ConfigError> {
-        let (own, others): (Vec<_>, Vec<_>) =
-            variables.partition(|(name, _)| name == "FLAREDB_STANDALONE");
-        let standalone =
-            own.last().map(|(_, value)| address("standalone", &value.to_string_lossy()));
-        let (zone, others): (Vec<_>, Vec<_>) =
-            others.into_iter().partition(|(name, _)| name == "FLAREDB_ZONE");
-        let zone = zone.last().map(|(_, value)| value.to_string_lossy().into_owned());
-        let partial = Partial::from_environment(others.into_iter())?;
-        Ok(Self { partial, standalone: standalone.transpose()?, zone })
+        let mut others: BTreeMap<_, _> = variables.collect();
+        let mut take = |key: &str| {
+            let name = OsString::from(format!("FLAREDB_{}", key.to_ascii_uppercase()));
+            others.remove(&name).map(|value| value.to_string_lossy().into_owned())
+        };
+        let [standalone, listen_peer, listen_client] =
+            ["standalone", "listen_peer", "listen_client"]
+                .map(|key| take(key).map(|value| address(key, &value)).transpose());
+        let (zone, nodes) = (take("zone"), take("nodes"));
+        let source = Self {
+            partial: Partial::from_environment(others.into_iter())?,
+            standalone: standalone?,
+            listen_peer: listen_peer?,
+            listen_client: listen_client?,
+            zone,
+            named_nodes: None,
+        };
+        source.with_node_list(nodes.as_deref())
     }
 }
+
+/// A listen address in the file. As a type of its own, it gives an error the line of the value.
+#[derive(Deserialize)]
+struct Listen(#[serde(deserialize_with = "optional_listen")] Option<SocketAddr>);
 
 fn read_toml<T>(
     path: &Path,

@@ -6,12 +6,13 @@ use std::net::SocketAddr;
 use engine::{LogSync, OnDamage};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
+use server_common::address::{NodeAddresses, parse_listen};
 use server_common::values::{parse_bool, parse_number, parse_size};
 
 use super::{ConfigError, NodeEntry, NumberOrWord};
 use crate::config::tuning::{Tunable, Tuning};
 
-const EXPECTED_ADDRESS: &str = "expected IP:port (host names are not resolved)";
+const EXPECTED_ADDRESS: &str = "expected IP:port";
 
 pub(super) fn number<T: std::str::FromStr>(
     key: &'static str,
@@ -29,7 +30,7 @@ pub(super) fn boolean(key: &'static str, value: &str) -> Result<bool, ConfigErro
 }
 
 pub(super) fn address(key: &'static str, value: &str) -> Result<SocketAddr, ConfigError> {
-    value.parse().map_err(|_| invalid(key, value, EXPECTED_ADDRESS))
+    parse_listen(value).map_err(|why| invalid(key, value, why))
 }
 
 /// Puts a TOML error on one line, and adds the expected format to address errors.
@@ -73,10 +74,19 @@ pub fn number_or_word(value: &str) -> NumberOrWord {
 /// # Errors
 /// Fails if an entry is malformed or an address is not `IP:port`.
 pub fn nodes(line: &str) -> Result<Vec<NodeEntry>, ConfigError> {
+    let entries: Vec<_> = named_nodes(line)?.iter().map(NodeEntry::of).collect();
+    if entries.iter().any(NodeEntry::has_name) {
+        return Err(invalid("nodes", line, EXPECTED_ADDRESS));
+    }
+    Ok(entries)
+}
+
+/// Like [`nodes`], but also accepts host names.
+pub(super) fn named_nodes(line: &str) -> Result<Vec<NodeAddresses>, ConfigError> {
     let one = |word: &str| {
         let (id, addrs) = word.split_once('=')?;
         let (peer, client) = addrs.split_once('/')?;
-        Some(NodeEntry {
+        Some(NodeAddresses {
             id: id.trim().parse().ok()?,
             peer: peer.trim().parse().ok()?,
             client: client.trim().parse().ok()?,
@@ -84,7 +94,7 @@ pub fn nodes(line: &str) -> Result<Vec<NodeEntry>, ConfigError> {
     };
     let all: Option<Vec<_>> = line.split(',').map(one).collect();
     all.ok_or_else(|| {
-        invalid("nodes", line, "expected ID=PEER_IP:PORT/CLIENT_IP:PORT, separated by commas")
+        invalid("nodes", line, "expected ID=PEER_HOST:PORT/CLIENT_HOST:PORT, separated by commas")
     })
 }
 

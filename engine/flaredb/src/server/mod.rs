@@ -2,6 +2,7 @@
 //!
 //! [`Server`] is the state that all connections of a node share, created from [`Settings`].
 
+mod addresses;
 mod autopilot;
 pub(crate) mod connection;
 mod fan_out;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use engine::{Client, Engine, Metrics, NodeView, Op, Pending, StartError};
 
 use crate::config::Config;
+use crate::server::addresses::Addresses;
 use crate::server::connection::Connection;
 use crate::server::health::warnings;
 use crate::server::http::{Http, Source};
@@ -22,6 +23,7 @@ pub struct Node {
     http: Option<Http>,
     maintenance: Periodic,
     autopilot: Periodic,
+    addresses: Periodic,
     engine: Engine,
     server: Arc<Server>,
     _idle: Periodic,
@@ -41,7 +43,11 @@ impl Node {
         config.zone.iter().for_each(|zone| server.set_zone(zone));
         let cluster_id = config.cluster_id();
         let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
-        let mut builder = Engine::builder(config.engine())
+        let mut engine_config = config.engine();
+        let addresses = Addresses::resolve(config, &mut engine_config.nodes)?;
+        let (listen_peer, listen_client) = addresses.listen();
+        let mut builder = Engine::builder(engine_config)
+            .listen_on(listen_peer, listen_client)
             .groups_placed_by_shard_count()
             .auto_repair(config.auto_repair)
             .state_machine(move |group| Box::new(machines.state_machine(group, cluster_id)))
@@ -64,13 +70,14 @@ impl Node {
             client: engine.client(),
         };
         let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
+        let addresses = addresses.start(engine.client()).map_err(no_thread)?;
         let idle = idle::start(Arc::clone(&server)).map_err(no_thread)?;
         let maintenance = maintain(Arc::clone(&server), &engine.client()).map_err(no_thread)?;
         let autopilot = autopilot::start(&server, &engine.client()).map_err(no_thread)?;
         let http = listener.map(|listener| Http::start(listener, source)).transpose();
         let http = http.map_err(no_thread)?;
         let _warnings = warnings::start(engine.client()).map_err(no_thread)?;
-        Ok(Self { http, maintenance, autopilot, engine, server, _idle: idle, _warnings })
+        Ok(Self { http, maintenance, autopilot, addresses, engine, server, _idle: idle, _warnings })
     }
 
     /// Returns the address of the HTTP listener, if one is configured.
@@ -119,7 +126,7 @@ impl Node {
 
     /// Stops the node, blocking until requests in flight have completed or received an error.
     pub fn shutdown(self) {
-        drop((self.http, self.maintenance, self._warnings, self.autopilot));
+        drop((self.http, self.maintenance, self._warnings, self.autopilot, self.addresses));
         self.engine.shutdown();
     }
 }

@@ -30,7 +30,12 @@ impl Endpoint {
 
     /// Where it is; none if the node serves no clients.
     pub(crate) fn addr(self, view: &NodeView) -> Option<SocketAddr> {
-        let first = view.node_spec(self.node)?.client_addr?;
+        let spec = view.node_spec(self.node)?;
+        let mut first = spec.client_addr?;
+        if first.ip().is_unspecified() {
+            // Only records that an earlier version stored have a wildcard.
+            first.set_ip(Some(spec.peer_addr.ip()).filter(|ip| !ip.is_unspecified())?);
+        }
         let port = first.port().checked_add(u16::try_from(self.core).ok()?)?;
         Some(SocketAddr::new(first.ip(), port))
     }

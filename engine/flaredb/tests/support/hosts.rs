@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// In the environment of whoever runs inside: how the hosts are called.
 const INSIDE: &str = "FLAREDB_TEST_HOSTS";
@@ -86,6 +87,20 @@ impl Hosts {
         );
     }
 
+    /// Replaces the addresses of a node's host with `network`, such as `198.18.0.9/24`.
+    pub(crate) fn set_address(&self, host: usize, network: &str) {
+        ip(&["-n", &self.name(host), "addr", "flush", "dev", "up0", "scope", "global"]).unwrap();
+        self.add_address(host, network).unwrap();
+    }
+
+    /// Adds an address to a host. Fails for IPv6 if the kernel lacks it.
+    pub(crate) fn add_address(&self, host: usize, network: &str) -> Result<(), String> {
+        let (name, device) = (self.name(host), if host == 0 { "switch" } else { "up0" });
+        let mut arguments = vec!["-n", &name, "addr", "add", network, "dev", device];
+        arguments.extend(network.contains(':').then_some("nodad"));
+        ip(&arguments)
+    }
+
     /// Everybody hears everybody again.
     pub(crate) fn heal(&self) {
         for host in 1..=3 {
@@ -140,7 +155,9 @@ struct Made(Hosts);
 impl Made {
     fn new() -> Option<Self> {
         remove_leftovers();
-        let made = Self(Hosts { prefix: format!("{FAMILY}{}", std::process::id()) });
+        static NETWORKS: AtomicUsize = AtomicUsize::new(0);
+        let network = NETWORKS.fetch_add(1, Ordering::Relaxed);
+        let made = Self(Hosts { prefix: format!("{FAMILY}{}-{network}", std::process::id()) });
         match made.0.make() {
             Ok(()) => Some(made),
             Err(why) => {

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use multi_raft::PeerShard;
 use net::{
-    Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, Hello, Inbox, Outbox, OutboxLimits, Session,
-    SocketId,
+    Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, Hello, Inbox, Outbox, OutboxLimits,
+    REVERSE_DIAL_WAIT, Session, SocketId,
 };
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
@@ -39,7 +39,10 @@ pub(super) struct PeerConnection {
     pub(super) peer: PeerShard,
     /// The number in the hellos of this connection.
     pub(super) number: u32,
+    /// The peer's address in the node table.
     pub(super) addr: SocketAddr,
+    /// The number of failed dials, which selects the next of the peer's addresses.
+    pub(super) failed_dials: usize,
     pub(super) state: State,
     pub(super) backoff: Backoff,
     pub(super) outbox: Outbox,
@@ -79,7 +82,8 @@ impl PeerConnection {
         now: Instant,
     ) -> Self {
         let peer = PeerShard::new(node.id, own.shard, own.shards);
-        let state = State::Down { again: (own.node < node.id).then_some(now) };
+        let reverse = (own.shard == 0).then(|| now + REVERSE_DIAL_WAIT);
+        let state = State::Down { again: if own.node < node.id { Some(now) } else { reverse } };
         let metrics = metrics.lanes.of(node.id);
         Self { state, ..Self::idle(own.node, peer, own.shard, node.peer_addr, outbox, metrics) }
     }
@@ -97,6 +101,7 @@ impl PeerConnection {
             peer,
             number,
             addr,
+            failed_dials: 0,
             state: State::Down { again: None },
             backoff: Backoff::new(own.0 << 32 | peer.node().0 << 16 | u64::from(number)),
             outbox: Outbox::new(outbox),
@@ -185,11 +190,15 @@ impl PeerConnection {
     pub(super) fn down(&mut self, own: NodeId, now: Instant) {
         if matches!(self.state, State::Up { .. }) {
             tracing::info!(peer = %self.peer.node(), connection = self.number, "peer disconnected");
+        } else {
+            self.failed_dials += 1;
         }
         self.metrics.up.set(0);
         self.outbox.clear();
         self.bulk.clear();
-        let again = (own < self.peer.node()).then(|| now + self.backoff.next_wait());
+        // Connection 0 carries the node table, from which the peer learns where to dial the others.
+        let reverse = (self.number == 0).then(|| now + REVERSE_DIAL_WAIT);
+        let again = (own < self.peer.node()).then(|| now + self.backoff.next_wait()).or(reverse);
         self.state = State::Down { again };
     }
 }

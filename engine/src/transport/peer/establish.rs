@@ -5,11 +5,15 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use multi_raft::PeerShard;
-use net::{HANDSHAKE_TIMEOUT, Hello, Refusal, Session, SessionEvent, SocketId, Sockets};
+use net::{
+    FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, Hello, Refusal, Session, SessionEvent, SocketId,
+    Sockets,
+};
 use raft_core::NodeId;
 
 use super::connection::{PeerConnection, SILENCE_MAX, State};
 use super::{PeerConnections, PeerEvent};
+use crate::api::view::NodeView;
 use crate::telemetry::metrics::ShardMetrics;
 
 /// The connect timeout.
@@ -36,7 +40,7 @@ fn check_bootstrap(theirs: &Hello, own: &Hello) -> Result<(), HelloError> {
 
 impl PeerConnections {
     /// Dials the peers that are due, and closes connections that have timed out.
-    pub(crate) fn advance_to(&mut self, now: Instant, sockets: &mut Sockets) {
+    pub(crate) fn advance_to(&mut self, now: Instant, view: &NodeView, sockets: &mut Sockets) {
         // The connections to a node are adjacent, in ascending order of number.
         let mut is_first_up = false;
         for connection in &mut self.connections {
@@ -51,7 +55,12 @@ impl PeerConnections {
                     connection.state = State::Down { again: None };
                 }
                 State::Down { again: Some(at) } if *at <= now => {
-                    let socket = sockets.connect(connection.addr);
+                    let addrs = view.dial_addrs(connection.peer.node(), connection.addr);
+                    if addrs.is_empty() {
+                        connection.down(self.own.node, now);
+                        continue;
+                    }
+                    let socket = sockets.connect(addrs[connection.failed_dials % addrs.len()]);
                     connection.state = State::Dialing { socket, until: now + DIAL_WAIT };
                 }
                 State::Dialing { socket, until } | State::Handshaking { socket, until, .. }
@@ -101,7 +110,9 @@ impl PeerConnections {
             }
         }
         let known = self.peers.incarnation(peer).unwrap_or(0);
-        let hello = Hello { shard: connection.number, ..self.own };
+        let reverse = if peer < self.own.node { FEATURE_REVERSE_DIAL } else { 0 };
+        let features = self.own.features | reverse;
+        let hello = Hello { shard: connection.number, features, ..self.own };
         let mut session = Session::dial(hello, peer).not_before(known);
         self.hello.clear();
         // Cannot fail without input: the session only writes its hello.
@@ -128,6 +139,12 @@ impl PeerConnections {
             return Err(Refusal::NotOurs.into());
         }
         net::validate(hello, &self.own, &self.peers)?;
+        let node = hello.node;
+        let is_same_process = self.peers.incarnation(node) == Some(hello.incarnation);
+        if hello.features & FEATURE_REVERSE_DIAL != 0 && is_same_process && self.is_up(node) {
+            // A reverse dial that crossed this node's own, or was meant for another node.
+            return Err(Refusal::Direction { node }.into());
+        }
         // Reply even if the next check fails, so that both nodes log the cause.
         if let Some(output) = sockets.output(socket) {
             net::encode_hello(&self.own.answer_to(hello), output);

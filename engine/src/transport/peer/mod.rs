@@ -3,6 +3,7 @@
 //!
 //! The node with the lower ID dials. The messages of a turn are sent as one frame per peer. While a
 //! connection is down, its messages are dropped (Raft retransmits) and it is redialed with backoff.
+//! See [`NodeView::set_peer_addrs`](crate::NodeView::set_peer_addrs) for peers that have moved.
 
 mod connection;
 mod establish;

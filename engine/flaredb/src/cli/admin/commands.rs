@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use engine::{AdminStep, GroupId, NodeId, NodeRecord, NodeSpec};
+use server_common::address::Address;
 
 use super::error::AdminError;
 use super::goals::{GoalError, Goals, changed, chosen, drained};
@@ -164,7 +165,7 @@ impl AdminSession {
                 self.list(&seen);
                 Ok(())
             }
-            NodeCommand::Add { node, peer, client } => self.add(NodeId(*node), *peer, *client),
+            NodeCommand::Add { node, peer, client } => self.add(NodeId(*node), peer, *client),
             NodeCommand::Drain { node, undo: true, .. } => self.draining(self.known(*node)?, "OFF"),
             NodeCommand::Drain { node, leaders_only, shrink, .. } => {
                 self.drain(self.known(*node)?, *leaders_only, *shrink)
@@ -312,7 +313,7 @@ impl AdminSession {
         }
     }
 
-    fn add(&mut self, node: NodeId, peer: SocketAddr, client: SocketAddr) -> AdminResult {
+    fn add(&mut self, node: NodeId, peer: &Address, client: SocketAddr) -> AdminResult {
         let found = self.cluster.who(client)?;
         // Versions without handoffs also need equal core counts.
         let cores_fit = found.cores == self.me.cores
@@ -332,6 +333,10 @@ impl AdminSession {
         {
             return Err(ReshardError::OldNode(node).into());
         }
+        let addrs = peer.resolve();
+        let chosen = found.peer.filter(|found| addrs.contains(found)).or(addrs.first().copied());
+        let unresolved = || super::remote::AskError::Refused(format!("{peer} does not resolve"));
+        let peer = chosen.ok_or_else(unresolved)?;
         // One that listens everywhere does not know where others reach it.
         let elsewhere = |found: &SocketAddr| !found.ip().is_unspecified() && *found != peer;
         if let Some(found) = found.peer.filter(elsewhere) {

@@ -30,8 +30,9 @@ pub use error::AdminError;
 /// Arguments of `flaredb admin`.
 #[derive(Clone, Debug, Args)]
 pub struct AdminOptions {
-    /// Client address (IP:port) of any node; the other nodes are discovered from it
+    /// Client address (HOST:PORT) of any node; the other nodes are discovered from it
     #[arg(long, default_value = "127.0.0.1:7001", global = true, value_name = "ADDR")]
+    #[arg(value_parser = server_common::address::parse_server)]
     at: SocketAddr,
     /// Fail after this long without progress (ms, s or m)
     #[arg(long, alias = "patience", value_name = "DURATION", global = true)]
@@ -207,11 +208,11 @@ enum NodeCommand {
     Add {
         /// Node ID
         node: u64,
-        /// Peer address (IP:port) of the new node
+        /// Peer address (HOST:PORT) of the new node
         #[arg(long, value_name = "ADDR")]
-        peer: SocketAddr,
-        /// Client address (IP:port) of the new node
-        #[arg(long, value_name = "ADDR")]
+        peer: server_common::address::Address,
+        /// Client address (HOST:PORT) of the new node
+        #[arg(long, value_name = "ADDR", value_parser = server_common::address::parse_server)]
         client: SocketAddr,
     },
     /// Exit with 0 only if every group keeps a working, caught-up quorum without a node

@@ -64,8 +64,9 @@ impl Progress {
 /// Connection options shared by `backup` and `restore`.
 #[derive(Clone, Debug, Args)]
 struct ConnectOptions {
-    /// Client address (IP:port) of any node; the other nodes are discovered from it
+    /// Client address (HOST:PORT) of any node; the other nodes are discovered from it
     #[arg(long, default_value = "127.0.0.1:7001", value_name = "ADDR")]
+    #[arg(value_parser = server_common::address::parse_server)]
     at: SocketAddr,
     /// Time limit for backing up one group, or for a restore to make progress (ms, s or m)
     #[arg(long, alias = "patience", value_name = "DURATION")]

@@ -30,6 +30,7 @@ struct CommonOptions {
     /// has the same offset between its client and HTTP ports
     /// [default: 127.0.0.1:8001 to 8003, as in `flaredb dev`]
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
+    #[arg(value_parser = server_common::address::parse_server)]
     at: Vec<SocketAddr>,
     /// Print one report as JSON and exit
     #[arg(long)]
