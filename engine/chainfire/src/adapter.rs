@@ -32,7 +32,8 @@ pub trait EngineMachine: StateMachine {
 ///
 /// - [`StateMachine::replaces`] is never called. Keep node-local state outside the instance, and
 ///   give the constructor a handle to it.
-/// - [`StateMachine::address`] is never called. The engine has its own node table.
+/// - [`StateMachine::address`] and [`StateMachine::host_names`] are never called. The engine has
+///   its own node table.
 /// - [`StateMachine::end_snapshot`] is called for an incomplete snapshot when the next one begins.
 /// - An empty instance gets its initial [`StateMachine::settled`] just before its first use.
 ///

@@ -32,7 +32,8 @@ pub enum ConfigError {
     },
 }
 
-/// A `[[nodes]]` entry. Each address is both bound and advertised.
+/// A `[[nodes]]` entry. For a host name in the file it holds a placeholder, and the name is in
+/// [`ServerOptions`](crate::ServerOptions).
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct NodeEntry {
@@ -40,8 +41,10 @@ pub struct NodeEntry {
     #[serde(deserialize_with = "number")]
     pub id: u64,
     /// IP address and port for peer connections.
+    #[serde(deserialize_with = "server_common::address::literal")]
     pub peer: SocketAddr,
     /// IP address and port for client connections.
+    #[serde(deserialize_with = "server_common::address::literal")]
     pub client: SocketAddr,
 }
 

@@ -52,6 +52,8 @@
 #[cfg(feature = "engine")]
 mod adapter;
 #[cfg(feature = "server")]
+mod addresses;
+#[cfg(feature = "server")]
 pub mod api;
 #[cfg(feature = "server")]
 mod authority;

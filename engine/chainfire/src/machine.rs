@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{LogId, NodeId, Term};
+use server_common::address::Address;
 
 use crate::lease_timers::LeaseTimers;
 use crate::node::{RestoreError, StateMachine};
@@ -105,8 +106,8 @@ impl Machine {
     }
 }
 
-/// Parses a peer URL such as `http://10.0.0.1:2380`.
-pub(crate) fn address_of(url: &str) -> Option<SocketAddr> {
+/// Parses a peer URL such as `http://10.0.0.1:2380` or `http://db-1:2380`.
+pub(crate) fn address_of(url: &str) -> Option<Address> {
     let place = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"))?;
     place.trim_end_matches('/').parse().ok()
 }
@@ -130,7 +131,14 @@ impl StateMachine for Machine {
 
     fn address(&self, member: NodeId) -> Option<SocketAddr> {
         let urls = &self.store.members().get(&member.0)?.peer_urls;
-        urls.iter().find_map(|url| address_of(url))
+        let mut addresses = urls.iter().filter_map(|url| address_of(url));
+        addresses.find(|address| matches!(address, Address::Ip(_))).map(|ip| ip.literal())
+    }
+
+    fn host_names(&self, member: NodeId) -> Vec<String> {
+        let urls = self.store.members().get(&member.0).into_iter().flat_map(|m| &m.peer_urls);
+        let addresses = urls.filter_map(|url| address_of(url));
+        addresses.filter(|a| matches!(a, Address::Name(..))).map(|a| a.to_string()).collect()
     }
 
     fn begin_snapshot(&mut self) -> bool {

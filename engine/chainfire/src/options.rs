@@ -1,10 +1,12 @@
 //! Server settings beyond [`Config`], read from the same file.
 
+use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::Duration;
 
 use serde::Deserialize;
+use server_common::address::{NodeAddresses, optional_listen};
 use toml::Spanned;
 use toml::de::{DeTable, Deserializer, Error};
 use wal::scrub::ScrubConfig;
@@ -13,7 +15,9 @@ use crate::config::{Config, ConfigError};
 use crate::node::{NodeOptions, OnLogDamage};
 
 /// The keys of [`ServerOptions`].
-const KEYS: [&str; 5] = [
+const KEYS: [&str; 7] = [
+    "listen_peer",
+    "listen_client",
     "on_log_damage",
     "auto_compaction_seconds",
     "auto_compaction_revisions",
@@ -37,6 +41,14 @@ pub struct ServerOptions {
     pub scrub_bytes_per_second: Option<u64>,
     /// Pause before each scrub pass. Default: six hours.
     pub scrub_interval_seconds: Option<NonZeroU64>,
+    /// The address to bind for peers instead of this node's `peer`, which is then only advertised.
+    #[serde(deserialize_with = "optional_listen")]
+    pub listen_peer: Option<SocketAddr>,
+    /// The address to bind for clients instead of this node's `client`, likewise.
+    #[serde(deserialize_with = "optional_listen")]
+    pub listen_client: Option<SocketAddr>,
+    /// The `[[nodes]]` entries with their host names.
+    pub(crate) nodes: Vec<NodeAddresses>,
 }
 
 impl ServerOptions {
@@ -57,7 +69,7 @@ impl ServerOptions {
             self.scrub_interval_seconds.map(|seconds| Duration::from_secs(seconds.get()));
         let rate = self.scrub_bytes_per_second.unwrap_or(default.bytes_per_second);
         let scrub = ScrubConfig::new(rate, interval.unwrap_or(default.interval));
-        NodeOptions { on_log_damage: self.on_log_damage, scrub }
+        NodeOptions { on_log_damage: self.on_log_damage, scrub, ..NodeOptions::default() }
     }
 }
 

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, Role};
 use tokio::sync::{oneshot, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 
+use crate::addresses::Addresses;
 use crate::api::Member;
 use crate::config::Config;
 use crate::grpc::{Availability, Router, Shared};
 use crate::machine::Machine;
-use crate::node::{NodeStatus, RaftNode, StartError};
+use crate::node::{NodeOptions, NodeStatus, RaftNode, StartError};
 use crate::options::ServerOptions;
 use crate::store::Command;
 use crate::store::command::What;
@@ -26,8 +27,6 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 const REGISTER_INTERVAL: Duration = Duration::from_millis(500);
 /// Time allowed for requests in flight to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-
-const NODE_NOT_LISTED: &str = "set `node` or --node to one of the IDs listed in [[nodes]]";
 
 /// A running etcd-compatible server. Stop it with [`Server::shutdown`]: dropping it closes the
 /// client listener, but leaves the Raft node running until the runtime shuts down.
@@ -57,17 +56,23 @@ impl Server {
     /// [`StartError`] if the server could not start. Nothing is left running.
     pub async fn start_with(config: &Config, options: &ServerOptions) -> Result<Self, StartError> {
         crate::values::check(config)?;
-        let entry = config.own().ok_or(StartError::Config(NODE_NOT_LISTED))?;
-        let (client, tls) = (entry.client, config.client_tls()?);
-        let bound = |error| StartError::Bind { address: client, error };
+        let settings = (config.clone(), options.clone());
+        let resolved = spawn_blocking(move || Addresses::resolve(&settings.0, &settings.1)).await;
+        let addresses = resolved.map_err(|error| StartError::Thread(error.into()))??;
+        let (client, tls) = (addresses.client, config.client_tls()?);
+        let bound = |error| StartError::Bind { address: addresses.listen_client, error };
         // Bind first, to detect a port conflict before anything starts.
-        let listener = connections::listen(client).map_err(bound)?;
+        let listener = connections::listen(addresses.listen_client).map_err(bound)?;
         let bytes = Arc::new(AtomicUsize::new(0));
         let shared_bytes = Arc::clone(&bytes);
         let machine = move || Machine::new(Arc::clone(&shared_bytes));
         let node = RaftNode::start_answering(
             config.node()?,
-            options.node(),
+            NodeOptions {
+                listen: Some(addresses.listen_peer),
+                host_names: addresses.host_names(),
+                ..options.node()
+            },
             machine,
             peer_queries::answer,
         )
@@ -86,11 +91,7 @@ impl Server {
             leader_changes: Arc::clone(&leader_changes),
             proposals_failed: AtomicU64::new(0),
             diverged: Arc::clone(&diverged),
-            peers: config
-                .nodes
-                .iter()
-                .map(|node| (node.id, format!("http://{}", node.peer)))
-                .collect(),
+            peers: addresses.peer_urls().collect(),
         };
         let (stop, stopped) = oneshot::channel();
         let (router, stopped) = (Router(Arc::new(shared)), async move { drop(stopped.await) });
@@ -99,8 +100,8 @@ impl Server {
         let me = Member {
             id: config.node,
             name: config.name(),
-            peer_urls: vec![format!("http://{}", entry.peer)],
-            client_urls: vec![format!("{scheme}://{client}")],
+            peer_urls: vec![format!("http://{}", addresses.own.peer)],
+            client_urls: vec![format!("{scheme}://{}", addresses.own.client)],
             is_learner: false,
         };
         let maintenance = run_maintenance(node.clone(), availability.clone(), leader_changes);
@@ -120,7 +121,7 @@ impl Server {
         self.node.status()
     }
 
-    /// Returns the configured client address.
+    /// Returns the advertised client address, with a host name resolved as at startup.
     #[must_use]
     pub const fn client_address(&self) -> SocketAddr {
         self.client

@@ -57,7 +57,8 @@ fn describe(
 }
 
 fn check_urls(urls: &[String]) -> Result<(), GrpcError> {
-    let valid = !urls.is_empty() && urls.iter().all(|url| address_of(url).is_some());
+    let valid = !urls.is_empty()
+        && urls.iter().all(|url| address_of(url).is_some_and(|address| !address.is_wildcard()));
     let text = "etcdserver: given member URLs are invalid";
     if valid { Ok(()) } else { Err(GrpcError::new(Code::InvalidArgument, text)) }
 }

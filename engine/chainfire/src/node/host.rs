@@ -95,6 +95,8 @@ impl<M: StateMachine> ReplicaIo for HostIo<M> {
 
 pub(crate) struct Host<M: StateMachine> {
     config: NodeConfig,
+    /// The configured `host:port` names of members.
+    host_names: std::collections::BTreeMap<NodeId, String>,
     identity: Identity,
     incarnations: Incarnations,
     /// Peers whose greeting has arrived since startup.
@@ -142,7 +144,7 @@ impl<M: StateMachine> Host<M> {
         requests: mpsc::Receiver<Request<M>>,
     ) -> Result<(Self, watch::Receiver<NodeStatus>, watch::Receiver<NodeHealth>), StartError> {
         // Validate before writing: the first start binds the directory to this node permanently.
-        let (address, _) = (config.address()?, config.core()?);
+        let (address, _) = (options.listen.unwrap_or(config.address()?), config.core()?);
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|error| StartError::Bind { address, error })?;
         let previous = identity::read(&config.data).ok().flatten().map(|found| found.incarnation);
@@ -164,6 +166,8 @@ impl<M: StateMachine> Host<M> {
             Transport::open(&identity, config.group, config.tls.clone(), listener);
         for (member, address) in &config.members {
             transport.set_peer_address(*member, *address);
+            let name = options.host_names.get(member).cloned();
+            transport.set_peer_names(*member, name.into_iter().collect());
         }
         let (snapshots, snapshot_events) = Snapshots::new(snapshot_dir, make);
         let mut replica = Replica::new(core, machine);
@@ -191,6 +195,7 @@ impl<M: StateMachine> Host<M> {
             queries: Queries::new(answer, identity.incarnation),
             identity,
             incarnations,
+            host_names: options.host_names,
             greeted: BTreeSet::new(),
             health,
             scrub,
@@ -415,6 +420,10 @@ impl<M: StateMachine> Host<M> {
         let all = voters.into_iter().chain(voters_outgoing).chain(learners);
         let machine = self.replica.machine();
         for id in all {
+            let mut names = Vec::from_iter(self.host_names.get(&id).cloned());
+            names.extend(machine.host_names(id));
+            names.dedup();
+            self.io.transport.set_peer_names(id, names);
             // Either address may be stale, so both are tried.
             let known = [self.config.members.get(&id).copied(), machine.address(id)];
             known

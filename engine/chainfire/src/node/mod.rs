@@ -11,6 +11,7 @@ mod joining;
 mod leader;
 mod log;
 mod options;
+mod peer_addresses;
 mod pending_proposals;
 mod pending_reads;
 mod quorum_check;

@@ -35,6 +35,13 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
+    /// Like [`StateMachine::address`], for peer addresses of the form `host:port`. They are resolved
+    /// at each reconnect.
+    fn host_names(&self, member: NodeId) -> Vec<String> {
+        let _ = member;
+        Vec::new()
+    }
+
     /// Begins a snapshot of the current state. Commands applied later must not appear in it.
     ///
     /// Returns `false`, the default, if snapshots are unsupported. The whole log is then retained

@@ -1,17 +1,19 @@
 //! Peer connections: one per peer, dialled and redialled by the node with the lower ID. The wire
-//! protocol is the engine's (see PROTOCOL.md in `net`), with this node as shard 0 of 1.
+//! protocol is the engine's (see PROTOCOL.md in `net`), with this node as shard 0 of 1. A node that
+//! is not dialled for a while dials too, because its address may have changed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use net::{
-    Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, HANDSHAKE_TIMEOUT, Hello, Inbox,
-    NOTE_BYTES_MAX, Outbox, OutboxLimits, PROTOCOL_VERSION, Peers, Refusal, Session, SessionEvent,
-    Tls, encode_hello, read_hello, validate,
+    Backoff, Bulk, FEATURE_NOTES, FEATURE_REVERSE_DIAL, FEATURE_SNAPSHOTS, HANDSHAKE_TIMEOUT,
+    Hello, Inbox, NOTE_BYTES_MAX, Outbox, OutboxLimits, PROTOCOL_VERSION, Peers, REVERSE_DIAL_WAIT,
+    Refusal, Session, SessionEvent, Tls, encode_hello, read_hello, validate,
 };
 use raft_core::{ConfState, Entry, GroupId, Message, NodeId};
 use tokio::net::{TcpListener, TcpStream};
@@ -20,6 +22,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use super::identity::Identity;
+use super::peer_addresses::PeerAddresses;
 use super::rpc::{Rpc, VERSION};
 use super::stream::{PeerStream, tls_error};
 
@@ -30,8 +33,8 @@ const RPC_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum pending inbound handshakes. Each holds a file descriptor that the WAL may need.
 const HANDSHAKES_MAX: usize = 16;
-/// Maximum addresses remembered per peer.
-const ADDRESSES_MAX: usize = 4;
+/// The time after which the next address of a peer is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An event from a peer connection.
 #[derive(Debug)]
@@ -46,8 +49,7 @@ pub(crate) enum Inbound {
 /// Connection state and output queues for one peer.
 struct PeerConnection {
     peer: NodeId,
-    /// Candidate addresses, most likely first. Some may be stale.
-    addresses: RefCell<VecDeque<SocketAddr>>,
+    addresses: PeerAddresses,
     outbox: RefCell<Outbox>,
     rpc: RefCell<Vec<u8>>,
     bulk: RefCell<Vec<u8>>,
@@ -129,22 +131,27 @@ impl Transport {
 
     /// Admits `peer` and adds a candidate address for it.
     pub(crate) fn set_peer_address(&self, peer: NodeId, address: SocketAddr) {
+        self.admit(peer).inspect(|conn| conn.addresses.add(address));
+    }
+
+    /// Admits `peer` and replaces its `host:port` names.
+    pub(crate) fn set_peer_names(&self, peer: NodeId, names: Vec<String>) {
+        self.admit(peer).inspect(|conn| conn.addresses.set_names(names));
+    }
+
+    /// Returns the connection to `peer`, creating it if needed. Returns `None` for this node.
+    fn admit(&self, peer: NodeId) -> Option<Rc<PeerConnection>> {
         let shared = &self.0;
         if peer == shared.own.node {
-            return;
+            return None;
         }
         if let Some(conn) = shared.connections.borrow().get(&peer) {
-            let mut addresses = conn.addresses.borrow_mut();
-            if !addresses.contains(&address) {
-                addresses.push_front(address);
-                addresses.truncate(ADDRESSES_MAX);
-            }
-            return;
+            return Some(Rc::clone(conn));
         }
         shared.peers.borrow_mut().admit(peer);
         let conn = Rc::new(PeerConnection {
             peer,
-            addresses: RefCell::new(VecDeque::from([address])),
+            addresses: PeerAddresses::default(),
             outbox: RefCell::new(Outbox::new(OutboxLimits::default())),
             rpc: RefCell::default(),
             bulk: RefCell::default(),
@@ -154,9 +161,8 @@ impl Transport {
             version: Cell::new(0),
         });
         shared.connections.borrow_mut().insert(peer, Rc::clone(&conn));
-        if shared.own.node < peer {
-            spawn_local(dial(Rc::clone(shared), conn));
-        }
+        spawn_local(dial(Rc::clone(shared), Rc::clone(&conn)));
+        Some(conn)
     }
 
     /// Calls `put` if the peer is connected, and returns whether it is.
@@ -217,30 +223,48 @@ impl Transport {
 async fn dial(shared: Rc<Shared>, conn: Rc<PeerConnection>) {
     let mut backoff = Backoff::new(shared.own.incarnation ^ conn.peer.0);
     loop {
-        let connected = timeout(HANDSHAKE_TIMEOUT, connect(&shared, &conn)).await;
-        match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            Ok((stream, rest)) => {
-                backoff.reset();
-                run_connection(&shared, &conn, stream, rest).await;
+        let generation = conn.generation.get();
+        if conn.peer < shared.own.node || conn.up.get() {
+            sleep(REVERSE_DIAL_WAIT).await;
+        }
+        // The peer may have dialled in the meantime.
+        let is_wanted = || !conn.up.get() && conn.generation.get() == generation;
+        if !is_wanted() {
+            continue;
+        }
+        for address in conn.addresses.resolve().await {
+            if !is_wanted() {
+                break;
             }
-            Err(error) => {
-                tracing::debug!(peer = %conn.peer, %error, "failed to connect to peer");
-                conn.addresses.borrow_mut().rotate_left(1);
+            let connected = timeout(HANDSHAKE_TIMEOUT, connect(&shared, &conn, address)).await;
+            match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                Ok((stream, rest)) => {
+                    backoff.reset();
+                    conn.addresses.prefer(address);
+                    run_connection(&shared, &conn, stream, rest).await;
+                }
+                Err(error) => {
+                    tracing::debug!(peer = %conn.peer, %address, %error, "failed to connect to peer");
+                }
             }
         }
         sleep(backoff.next_wait()).await;
     }
 }
 
-async fn connect(shared: &Shared, conn: &PeerConnection) -> io::Result<(PeerStream, BytesMut)> {
-    let address = conn.addresses.borrow().front().copied();
-    let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let stream = TcpStream::connect(address).await?;
+async fn connect(
+    shared: &Shared,
+    conn: &PeerConnection,
+    address: SocketAddr,
+) -> io::Result<(PeerStream, BytesMut)> {
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
     let secure =
         shared.tls.as_ref().map(|tls| tls.dial(conn.peer)).transpose().map_err(tls_error)?;
     let mut stream = PeerStream::new(stream, secure)?;
     let known = shared.peers.borrow().incarnation(conn.peer).unwrap_or(0);
-    let mut session = Session::dial(shared.own, conn.peer).not_before(known);
+    let reverse = if conn.peer < shared.own.node { FEATURE_REVERSE_DIAL } else { 0 };
+    let own = Hello { features: shared.own.features | reverse, ..shared.own };
+    let mut session = Session::dial(own, conn.peer).not_before(known);
     let (mut input, mut output) = (BytesMut::new(), Vec::new());
     loop {
         match session.on_bytes(&mut input, &mut output).map_err(handshake_error)? {
@@ -315,6 +339,11 @@ async fn accept_handshake(
     validate(&theirs, &shared.own, &shared.peers.borrow()).map_err(handshake_error)?;
     let conn = shared.connections.borrow().get(&node).cloned();
     let conn = conn.ok_or_else(|| handshake_error(Refusal::UnknownNode { node }))?;
+    let is_same_process = shared.peers.borrow().incarnation(node) == Some(theirs.incarnation);
+    if theirs.features & FEATURE_REVERSE_DIAL != 0 && is_same_process && conn.up.get() {
+        // A reverse dial that crossed this node's own, or was meant for another node.
+        return Err(handshake_error(Refusal::Direction { node }));
+    }
     shared.peers.borrow_mut().observe(&theirs);
     conn.version.set(theirs.command_version);
     let mut output = Vec::new();
