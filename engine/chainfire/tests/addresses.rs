@@ -50,7 +50,8 @@ fn add_third(site: &Site, host: &str) -> [u64; 3] {
 fn start(site: &mut Site, host: usize, ids: &[u64], hosts: &[String], client: Option<&str>) {
     let (id, join) = (ids[host - 1], host == 3);
     let nodes = nodes(&ids[..host.max(2)], hosts, client);
-    site.start(host, &format!("node = '{id}'\njoin = {join}\n{nodes}"));
+    let listen = if client.is_some() { "listen_peer = '0.0.0.0:2380'" } else { "" };
+    site.start(host, &format!("node = '{id}'\njoin = {join}\n{listen}\n{nodes}"));
 }
 
 #[test]
@@ -68,10 +69,13 @@ fn members_known_by_name_survive_new_addresses() {
     start(&mut site, 3, &ids, &names, None);
     check(&site, &names, "member added by name");
     for host in 1..=3 {
-        site.kill(host);
         site.renumber(host, 1);
         site.publish_names();
-        start(&mut site, host, &ids, &names, None);
+        // Member 2 keeps running: it started before its name resolved, and listens on the wildcard.
+        if host != 2 {
+            site.kill(host);
+            start(&mut site, host, &ids, &names, None);
+        }
         check(&site, &names, &format!("member {host} moved"));
     }
     (1..=3).for_each(|host| site.kill(host));

@@ -157,7 +157,7 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
             assert_eq!(actual, format!("default {expected}"), "{key}");
         }
         let value = match key.as_str() {
-            "nodes" => "1=[::1]:1/[::1]:2",
+            "nodes" => "1=[::1]:1/db-1.test:2",
             "http" | "standalone" | "listen_peer" | "listen_client" => "[::1]:3",
             "cores" | "groups" | "log_bytes_max" | "memory_bytes_max" => "1",
             _ => default.unwrap_or("1"),

@@ -59,10 +59,13 @@ fn nodes_known_by_name_survive_new_addresses() {
     redis(&site, 1, "SET first kept", |text| text.trim() == "OK");
     check(&site, "names resolve late");
     for node in 1..=3 {
-        site.kill(node);
         site.renumber(node, 1);
         site.publish_names();
-        start(&mut site, node, &names, None, "");
+        // Node 2 keeps running: it started before its name resolved, and listens on the wildcard.
+        if node != 2 {
+            site.kill(node);
+            start(&mut site, node, &names, None, "");
+        }
         check(&site, &format!("node {node} moved"));
     }
     (1..=3).for_each(|node| site.kill(node));
