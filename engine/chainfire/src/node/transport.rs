@@ -244,7 +244,7 @@ async fn dial(shared: Rc<Shared>, conn: Rc<PeerConnection>) {
                     run_connection(&shared, &conn, stream, rest).await;
                 }
                 Err(error) => {
-                    tracing::debug!(peer = %conn.peer, %address, %error, "failed to connect to peer");
+                    tracing::debug!(peer = %conn.peer, %address, %error, "failed to dial peer");
                 }
             }
         }
