@@ -139,6 +139,12 @@ impl NodeView {
         self.cluster_id
     }
 
+    /// Reports a wildcard that the node listens on as its peer address.
+    pub(crate) fn with_listen_peer(self, listen: Option<SocketAddr>) -> Self {
+        let wildcard = listen.filter(|addr| addr.ip().is_unspecified());
+        Self { peer_addr: wildcard.or(self.peer_addr), ..self }
+    }
+
     /// Returns the peer address with which this node was started. The node table may hold another.
     #[must_use]
     pub fn peer_addr(&self) -> Option<SocketAddr> {
@@ -157,7 +163,8 @@ impl NodeView {
     /// Returns the addresses to try for `node`, which the node table lists at `listed`. Returns
     /// none if it is up to `node` to dial.
     pub(crate) fn dial_addrs(&self, node: NodeId, listed: SocketAddr) -> Vec<SocketAddr> {
-        let all = &read(&self.nodes).peer_addrs;
+        let nodes = read(&self.nodes);
+        let all = &nodes.peer_addrs;
         if node < self.node && !all.contains_key(&node) {
             return Vec::new();
         }
@@ -166,6 +173,10 @@ impl NodeView {
         let is_known = all.values().flatten().any(|addr| *addr == listed);
         if listed.port() != 0 && (addrs.is_empty() || !is_known) {
             addrs.push(listed);
+        }
+        let connected = nodes.specs.iter().filter(|n| nodes.connected.contains(&n.id));
+        for other in connected.filter(|other| other.id != node && other.id != self.node) {
+            addrs.retain(|addr| *addr != other.peer_addr);
         }
         addrs
     }

@@ -155,6 +155,7 @@ impl EngineBuilder {
             config.shards,
             fsync,
         );
+        let view = view.with_listen_peer(listen.map(|(peer, _)| peer));
         let view = Arc::new(view.with_port_per_shard(config.client_port_per_shard));
         let (mesh, receivers) =
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;

@@ -35,6 +35,10 @@ impl PeerAddresses {
         self.preferred.set(Some(address));
     }
 
+    pub(super) fn is_preferred(&self, address: SocketAddr) -> bool {
+        self.preferred.get() == Some(address)
+    }
+
     /// Resolves the names on a blocking thread, and returns the addresses in the order to try them.
     pub(super) async fn resolve(&self) -> Vec<SocketAddr> {
         let (names, mut all) = (self.names.borrow().clone(), Vec::new());

@@ -236,6 +236,13 @@ async fn dial(shared: Rc<Shared>, conn: Rc<PeerConnection>) {
             if !is_wanted() {
                 break;
             }
+            // If another peer has taken over the address, a dial would displace its connection.
+            let is_taken = |other: &Rc<PeerConnection>| {
+                other.up.get() && other.addresses.is_preferred(address)
+            };
+            if shared.connections.borrow().values().any(is_taken) {
+                continue;
+            }
             let connected = timeout(HANDSHAKE_TIMEOUT, connect(&shared, &conn, address)).await;
             match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok((stream, rest)) => {

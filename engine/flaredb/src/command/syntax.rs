@@ -129,7 +129,7 @@ pub(super) static COMMANDS: [(&str, &str); 109] = [
 ];
 
 /// The name, syntax and summary of each subcommand.
-pub(super) static SUBCOMMANDS: [(&str, &str, &str); 68] = [
+pub(super) static SUBCOMMANDS: [(&str, &str, &str); 69] = [
     ("client|getname", "", "Returns this connection's name."),
     ("client|id", "", "Returns this connection's ID."),
     ("client|info", "", "Describes this connection."),
@@ -176,6 +176,7 @@ pub(super) static SUBCOMMANDS: [(&str, &str, &str); 68] = [
     ("config|resetstat", "", "Resets the command, error and traffic statistics in INFO."),
     ("config|set", "{setting value} ...", "Changes parameters on this node until it restarts."),
     ("flare.admin|adopt", "group first last epoch", "Makes a group serve slots without an owner."),
+    ("flare.admin|autopilot", "operation [argument ...]", "Reads or writes the autopilot record."),
     ("flare.admin|campaign", "group", "Starts an election with this node as the candidate."),
     (
         "flare.admin|cancel",

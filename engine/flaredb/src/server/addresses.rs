@@ -16,6 +16,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const OWN_LOOKUP_ROUNDS: u64 = 5;
 /// The time to wait for shard 0. The next round repeats a step that took longer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The command version of the first nodes that dial configured addresses besides the stored one.
+const FIRST_VERSION: u8 = 4;
 /// Steps on the node table ignore their group.
 const TABLE_GROUP: GroupId = GroupId(0);
 
@@ -35,6 +37,8 @@ pub(super) struct Addresses {
     peers: Vec<Peer>,
     /// Whether the node table was seen to hold `advertised` in a version that peers receive.
     published: bool,
+    /// A joined node with a wildcard `peer` could only guess, so the operator's record stands.
+    keeps_stored: bool,
 }
 
 impl Addresses {
@@ -67,7 +71,8 @@ impl Addresses {
         }
         let advertised = NodeSpec { id: NodeId(own.id), peer_addr, client_addr: Some(client_addr) };
         replace(&advertised);
-        Ok(Self { own, listen, advertised, peers, published: false })
+        let keeps_stored = config.join && own.peer.is_wildcard();
+        Ok(Self { own, listen, advertised, peers, published: false, keeps_stored })
     }
 
     /// Returns the peer and client addresses to bind.
@@ -87,7 +92,11 @@ impl Addresses {
                     peer.resolve();
                 }
             }
-            if round % OWN_LOOKUP_ROUNDS == 0 {
+            // A failed lookup must not replace the address with a guess.
+            let resolves = |own: &NodeAddresses| {
+                !own.peer.resolve().is_empty() && !own.client.resolve().is_empty()
+            };
+            if round % OWN_LOOKUP_ROUNDS == 0 && !self.keeps_stored && resolves(&self.own) {
                 let (peer, client) = self.own.advertised(self.listen, &peer_addrs(&self.peers));
                 (self.advertised.peer_addr, self.advertised.client_addr) = (peer, Some(client));
             }
@@ -103,18 +112,36 @@ impl Addresses {
             view.set_peer_addrs(node.id, peer.map_or_else(Vec::new, |peer| peer.resolved.clone()));
         }
         let is_listed = nodes.contains(&self.advertised);
-        if !is_listed || !self.published && nodes.len() > 1 {
+        // An older peer would dial only the published address, which may be wrong behind NAT. A
+        // node without peers may have been removed, and must not outrun the record that says so.
+        let peers = || nodes.iter().map(|node| node.id).filter(|peer| *peer != id);
+        let is_old = |peer| view.command_version(peer).is_some_and(|v| v < FIRST_VERSION);
+        let may_publish =
+            nodes.len() == 1 || peers().any(|peer| view.is_connected(peer)) && !peers().any(is_old);
+        if may_publish && (!is_listed || !self.published && nodes.len() > 1) {
             self.published = self.publish(client).is_some();
         }
     }
 
     /// Supersedes this node's record unless it is current or removed. Returns `None` on failure.
-    fn publish(&self, client: &Client) -> Option<()> {
+    fn publish(&mut self, client: &Client) -> Option<()> {
         let table = client.admin_step(TABLE_GROUP, AdminStep::nodes());
         let table = table.wait_timeout(STEP_TIMEOUT)?.ok()?;
         let known = table.into_iter().find(|record| record.spec.id == self.advertised.id)?;
+        if known.version == 0 && self.keeps_stored {
+            // The operator has yet to add this node.
+            return None;
+        }
         // Records of version 0 come from the configuration, and are not sent to peers.
         if known.removed || known.version > 0 && known.spec == self.advertised {
+            return Some(());
+        }
+        if self.keeps_stored {
+            self.advertised.clone_from(&known.spec);
+            tracing::warn!(
+                stored = ?known.spec,
+                "`peer` is a wildcard, so this node keeps the addresses given to `node add`"
+            );
             return Some(());
         }
         if known.spec != self.advertised {

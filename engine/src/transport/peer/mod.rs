@@ -105,7 +105,10 @@ impl PeerConnections {
                     "peer connection removed"
                 );
                 connection.socket().into_iter().for_each(|socket| sockets.close(socket, false));
-                self.peers.expel(connection.peer.node());
+                // A node that has only moved keeps its incarnation, which fences its old process.
+                if nodes.iter().all(|node| node.id != connection.peer.node()) {
+                    self.peers.expel(connection.peer.node());
+                }
             }
             kept
         });
