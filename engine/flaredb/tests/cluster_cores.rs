@@ -126,6 +126,8 @@ fn unequal_nodes_forward_balance_quiesce_back_up_and_grow() {
     let (peer, client) = (cluster.peer(node), cluster.client(node));
     cluster.admin(1, &format!("node add 4 --peer {peer} --client {client}")).unwrap();
     cluster.admin(2, "group add-replica all 4").unwrap();
+    cluster.admin(3, "check").unwrap();
+    wait_for("node 1 is safe to stop", TIMEOUT, || cluster.admin(4, "node safe-to-stop 1").is_ok());
     assert_eq!(per_core(&cluster, node, "groups"), [3, 3, 3, 3]);
 
     let directory = fresh_folder();

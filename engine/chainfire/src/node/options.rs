@@ -28,7 +28,7 @@ pub struct NodeOptions {
     /// The address to bind for peers. Default: this node's in
     /// [`NodeConfig::members`](crate::NodeConfig::members).
     pub listen: Option<std::net::SocketAddr>,
-    /// Members' peer addresses as `host:port`. They are resolved at each reconnect, and tried before
-    /// the address in `members`, which may then have port 0. Default: none.
+    /// Members' peer addresses as `host:port`. They are resolved at each reconnect, and tried
+    /// before the address in `members`, which may then have port 0. Default: none.
     pub host_names: std::collections::BTreeMap<raft_core::NodeId, String>,
 }

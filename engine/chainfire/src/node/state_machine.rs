@@ -35,8 +35,8 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Like [`StateMachine::address`], for peer addresses of the form `host:port`. They are resolved
-    /// at each reconnect.
+    /// Like [`StateMachine::address`], for peer addresses of the form `host:port`. They are
+    /// resolved at each reconnect.
     fn host_names(&self, member: NodeId) -> Vec<String> {
         let _ = member;
         Vec::new()
