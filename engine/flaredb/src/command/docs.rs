@@ -1,9 +1,8 @@
 //! COMMAND DOCS and HELP, generated from the syntax strings.
 
-use super::lookup::{find, find_sub};
+use super::lookup::{SPECS, find, find_sub};
 use super::spec::{Category, Spec};
 use super::syntax::{COMMANDS, SUBCOMMANDS};
-use super::table::SPECS;
 use super::{Action, Call, CommandResult};
 use crate::resp::Writer;
 
@@ -187,8 +186,9 @@ fn take_word<'s>(text: &mut &'s str) -> &'s str {
     word
 }
 
-fn syntax_of(name: &str) -> &'static str {
-    COMMANDS.iter().find(|(command, _)| *command == name).map_or("", |(_, syntax)| syntax)
+fn syntax_of(spec: &Spec) -> Option<&'static str> {
+    let listed = COMMANDS.iter().find(|(name, _)| *name == spec.name).map(|(_, syntax)| *syntax);
+    listed.or(spec.collection.map(|id| id.command().syntax))
 }
 
 /// The name of a subcommand, without its command's, its syntax, and what it does.
@@ -206,6 +206,12 @@ impl Category {
         match self {
             Self::String => "string",
             Self::Hash => "hash",
+            Self::List => "list",
+            Self::Set => "set",
+            Self::SortedSet => "sorted-set",
+            Self::Stream => "stream",
+            Self::Scripting => "scripting",
+            Self::PubSub => "pubsub",
             Self::Transactions => "transactions",
             Self::Generic => "generic",
             Self::Connection => "connection",
@@ -236,7 +242,7 @@ fn explain(
 fn explain_command(spec: &Spec, writer: &mut Writer<'_>) {
     let subs = subcommands(spec.name).count();
     writer.bulk(spec.name.as_bytes());
-    explain(spec.summary, spec.category, syntax_of(spec.name), subs > 0, writer);
+    explain(spec.summary, spec.category, syntax_of(spec).unwrap_or_default(), subs > 0, writer);
     if subs > 0 {
         writer.bulk(b"subcommands");
         writer.map(subs);
@@ -320,8 +326,7 @@ mod tests {
     #[test]
     fn every_command_is_explained_and_its_arity_agrees() {
         for spec in &SPECS {
-            let listed = COMMANDS.iter().any(|(name, _)| *name == spec.name);
-            assert!(listed, "{} has no syntax", spec.name);
+            let mut syntax = syntax_of(spec).unwrap_or_else(|| panic!("{spec:?} has no syntax"));
             let doc: Vec<_> = subcommands(spec.name).map(|(sub, ..)| sub).collect();
             let mut known: Vec<_> = spec.subs.iter().map(|sub| sub.name).collect();
             known.sort_unstable();
@@ -329,7 +334,7 @@ mod tests {
             if !known.is_empty() {
                 continue;
             }
-            let (least, open) = words(&parse(&mut syntax_of(spec.name)));
+            let (least, open) = words(&parse(&mut syntax));
             let least = i8::try_from(least + 1).unwrap();
             assert_eq!(spec.arity.abs(), least, "{}", spec.name);
             assert!(open == (spec.arity < 0) || spec.name == "quit", "{}", spec.name);

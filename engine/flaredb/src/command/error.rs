@@ -220,12 +220,17 @@ impl CommandError {
 
     /// Keys are in several slots, but `node` may not support that.
     pub(crate) fn cross_slot(node: NodeId, is_version_known: bool) -> Self {
-        let why = match is_version_known {
-            true => "runs an older version; upgrade it first",
-            false => "is down and its version is unknown; start it or remove it first",
-        };
+        let why = version_problem(is_version_known);
         Self::formatted(format!(
             "CROSSSLOT Keys in request don't hash to the same slot, and node {node} {why}"
+        ))
+    }
+
+    /// A collection would be created before every node supports them.
+    pub(crate) fn no_collections(node: NodeId, is_version_known: bool) -> Self {
+        let why = version_problem(is_version_known);
+        Self::formatted(format!(
+            "ERR every node must support lists, sets, sorted sets and streams, and node {node} {why}"
         ))
     }
 
@@ -247,4 +252,11 @@ impl CommandError {
 fn cut(word: &[u8], length: usize) -> &[u8] {
     let end = word.iter().take(length).position(|b| *b == 0);
     &word[..end.unwrap_or(word.len().min(length))]
+}
+
+fn version_problem(is_version_known: bool) -> &'static str {
+    match is_version_known {
+        true => "runs an older version; upgrade it first",
+        false => "is down and its version is unknown; start it or remove it first",
+    }
 }

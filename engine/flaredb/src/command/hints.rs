@@ -2,11 +2,14 @@
 //! proxies that do their own routing.
 
 use super::spec::{READ, Spec};
+use crate::kv::types::Keys;
 use crate::resp::{Args, Writer};
 
 /// How a command uses its keys; one that uses its first key in another way than the next has two.
 fn uses(spec: &Spec) -> &'static [&'static str] {
+    let own = spec.collection.map_or(&[][..], |id| id.command().key_use);
     match spec.name {
+        _ if !own.is_empty() => own,
         "exists" | "touch" | "watch" | "type" | "strlen" | "hlen" | "hexists" | "hstrlen"
         | "object" | "memory" => &["RO"],
         "set" | "flare.once" => &["RW access update variable_flags"],
@@ -93,23 +96,57 @@ pub(super) fn describe(spec: &Spec, name: &str, writer: &mut Writer<'_>) {
     writer.set(tips.len());
     tips.iter().for_each(|tip| writer.bulk(tip.as_bytes()));
     let is_family = name == spec.name && !spec.subs.is_empty();
-    if spec.first_key == 0 || is_family {
+    if let Some(keys) = spec.movable_keys {
+        return describe_movable(keys, uses(spec), writer);
+    } else if spec.first_key == 0 || is_family {
         return writer.set(0);
     }
     let uses = uses(spec);
     writer.set(uses.len());
     for (place, flags) in uses.iter().enumerate() {
         // The last key from the first one on, or from the end.
-        let last = if spec.last_key < 0 { spec.last_key as i64 } else { 0 };
-        writer.map(3);
-        writer.bulk(b"flags");
-        words(flags, writer);
-        writer.bulk(b"begin_search");
+        let last = match spec.last_key as i64 {
+            _ if place + 1 < uses.len() => 0,
+            last @ ..0 => last,
+            last => last - (spec.first_key + place) as i64,
+        };
+        begin_key_spec(flags, writer);
         found_by(writer, "index", &[("index", (spec.first_key + place) as i64)]);
         let range = [("lastkey", last), ("keystep", spec.key_step as i64), ("limit", 0)];
         writer.bulk(b"find_keys");
         found_by(writer, "range", &range);
     }
+}
+
+/// Writes the key specifications of a command whose keys depend on its arguments.
+fn describe_movable(keys: Keys, uses: &[&str], writer: &mut Writer<'_>) {
+    let has_destination = matches!(keys, Keys::Counted { destination: true, .. });
+    writer.set(1 + usize::from(has_destination));
+    if has_destination {
+        begin_key_spec(uses[0], writer);
+        found_by(writer, "index", &[("index", 1)]);
+        writer.bulk(b"find_keys");
+        found_by(writer, "range", &[("lastkey", 0), ("keystep", 1), ("limit", 0)]);
+    }
+    begin_key_spec(uses[uses.len() - 1], writer);
+    if let Keys::Counted { count_at, .. } = keys {
+        found_by(writer, "index", &[("index", count_at as i64)]);
+        writer.bulk(b"find_keys");
+        found_by(writer, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
+    } else {
+        begin_search_spec(writer, "keyword", 2);
+        ["keyword", "STREAMS", "startfrom"].iter().for_each(|word| writer.bulk(word.as_bytes()));
+        writer.integer(1);
+        writer.bulk(b"find_keys");
+        found_by(writer, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]);
+    }
+}
+
+fn begin_key_spec(flags: &str, writer: &mut Writer<'_>) {
+    writer.map(3);
+    writer.bulk(b"flags");
+    words(flags, writer);
+    writer.bulk(b"begin_search");
 }
 
 /// Writes these words as a set.
@@ -118,12 +155,16 @@ pub(super) fn words(text: &str, writer: &mut Writer<'_>) {
     text.split(' ').for_each(|word| writer.status(word));
 }
 
-fn found_by(writer: &mut Writer<'_>, kind: &str, numbers: &[(&str, i64)]) {
+fn begin_search_spec(writer: &mut Writer<'_>, kind: &str, fields: usize) {
     writer.map(2);
     writer.bulk(b"type");
     writer.bulk(kind.as_bytes());
     writer.bulk(b"spec");
-    writer.map(numbers.len());
+    writer.map(fields);
+}
+
+fn found_by(writer: &mut Writer<'_>, kind: &str, numbers: &[(&str, i64)]) {
+    begin_search_spec(writer, kind, numbers.len());
     for (name, number) in numbers {
         writer.bulk(name.as_bytes());
         writer.integer(*number);

@@ -1,8 +1,7 @@
 //! COMMAND: exposes the command table to clients.
 
-use super::lookup::{find, find_sub};
-use super::spec::{FLAG_NAMES, Spec, arity_allows};
-use super::table::SPECS;
+use super::lookup::{SPECS, find, find_sub};
+use super::spec::{Category, FLAG_NAMES, Spec, arity_allows};
 use super::{Action, Call, CommandError, CommandResult, Sub, dispatch, docs, hints};
 use crate::kv::glob::matches;
 use crate::resp::{Args, Writer};
@@ -90,12 +89,16 @@ fn keys_of<'c>(args: &Args<'c>) -> Result<(&'static Spec, Vec<&'c [u8]>), Comman
     if !spec.subs.is_empty() && args.len() > 1 {
         arity = spec.sub_named(args.at(1)).ok_or(CommandError::BAD_COMMAND)?.arity;
     }
-    if spec.first_key == 0 {
+    if spec.first_key == 0 && spec.movable_keys.is_none() {
         return Err(CommandError::NO_KEYS);
     }
-    let range = spec.key_range(args.len()).filter(|_| arity_allows(arity, args.len()));
-    let (first, last) = range.ok_or(CommandError::BAD_KEYS)?;
-    Ok((spec, (first..=last).step_by(spec.key_step).map(|at| args.at(at)).collect()))
+    let keys: Vec<_> = spec.key_positions(args).map(|at| args.at(at)).collect();
+    // A script may have no keys.
+    let is_missing = keys.is_empty() && spec.category != Category::Scripting;
+    if is_missing || !arity_allows(arity, args.len()) {
+        return Err(CommandError::BAD_KEYS);
+    }
+    Ok((spec, keys))
 }
 
 fn getkeys(call: &mut Call<'_>) -> CommandResult {

@@ -6,6 +6,7 @@ use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge, Target};
 use crate::kv::entry::{ExpireIf, Life, delete};
 use crate::kv::number::parse_u64;
 use crate::kv::query::{KeyKind, LifeUnit, Only, count};
+use crate::kv::types::Kind;
 use crate::kv::{Query, Write, hash};
 use crate::state::scans::ScanPage;
 use crate::state::topology::local_slots;
@@ -208,7 +209,8 @@ pub(super) fn scan_options<'c>(
             options.pattern = call.args.at(value);
         } else if keys && call.is(number, "type") {
             let known = KeyKind::ALL.into_iter().find(|kind| call.is(value, kind.name()));
-            options.only = known.map(Only::Kind);
+            let collection = Kind::ALL.into_iter().find(|kind| call.is(value, kind.name()));
+            options.only = known.map(Only::Kind).or(collection.map(Only::collections));
         } else {
             return Err(CommandError::SYNTAX);
         }

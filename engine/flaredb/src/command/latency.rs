@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use engine::Durations;
 
+use super::lookup::SPECS;
 use super::lookup::find;
-use super::table::SPECS;
 use super::{Action, Call, CommandError, CommandResult, Sub};
 
 /// Slow commands given if no number is.

@@ -1,8 +1,46 @@
-//! Command lookup by name.
+//! The table of all commands, and lookup by name.
 
-use super::Sub;
 use super::spec::Spec;
-use super::table::SPECS;
+use super::{Sub, collections, table};
+use crate::kv::types::{CommandId, Kind};
+use crate::state::command_stats::COMMANDS_MAX;
+
+/// The tables of all commands but those of collections.
+const FAMILIES: &[&[Spec]] = &[table::BASIC];
+
+const COUNT: usize = all_specs().1;
+
+/// All commands, by their number.
+pub(crate) static SPECS: [Spec; COUNT] = match all_specs().0.first_chunk() {
+    Some(specs) => *specs,
+    None => unreachable!(),
+};
+
+/// Concatenates and numbers the tables. Also returns the number of commands.
+const fn all_specs() -> ([Spec; COMMANDS_MAX], usize) {
+    let (mut all, mut count) = ([table::BASIC[0]; COMMANDS_MAX], 0);
+    let (mut family, mut at) = (0, 0);
+    while family < FAMILIES.len() + Kind::ALL.len() {
+        if let Some(spec) = spec_at(family, at) {
+            all[count] = Spec { number: count as u8, ..spec };
+            (count, at) = (count + 1, at + 1);
+        } else {
+            (family, at) = (family + 1, 0);
+        }
+    }
+    (all, count)
+}
+
+/// The collection types count as further families.
+const fn spec_at(family: usize, at: usize) -> Option<Spec> {
+    if family < FAMILIES.len() {
+        return if at < FAMILIES[family].len() { Some(FAMILIES[family][at]) } else { None };
+    }
+    match CommandId::new(Kind::ALL[family - FAMILIES.len()], at as u8) {
+        Some(id) => Some(collections::spec_of(id)),
+        None => None,
+    }
+}
 
 /// The command of this name, whatever its case.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {

@@ -5,6 +5,7 @@ mod admin;
 mod autopilot;
 mod clients;
 mod cluster;
+mod collections;
 mod config;
 mod connection;
 mod docs;
@@ -42,10 +43,9 @@ use crate::state::Server;
 use crate::state::scans::ScanPage;
 
 pub(crate) use error::CommandError;
-pub(crate) use lookup::find;
+pub(crate) use lookup::{SPECS, find};
 pub(crate) use once::Once;
 pub(crate) use spec::{Category, MEMORY, NO_AUTH, NO_QUEUE, READ, Spec};
-pub(crate) use table::SPECS;
 
 /// Keys that a group looks at before others on its core have their turn.
 const SCAN_PAGE_KEYS: u64 = 2000;
@@ -217,12 +217,17 @@ impl Call<'_> {
 
 /// The slots of a command's keys.
 pub(crate) fn slots(spec: &Spec, args: &Args<'_>) -> Span {
-    let Some((first, last)) = spec.key_range(args.len()) else {
-        return Span::None;
-    };
-    let slot = slot_of(args.at(first));
-    let mut others = (first..=last).step_by(spec.key_step).skip(1);
-    if others.all(|number| slot_of(args.at(number)) == slot) { Span::One(slot) } else { Span::Many }
+    fn span(mut slots: impl Iterator<Item = u16>) -> Span {
+        let Some(first) = slots.next() else { return Span::None };
+        if slots.all(|slot| slot == first) { Span::One(first) } else { Span::Many }
+    }
+    let slot = |position| slot_of(args.at(position));
+    match spec.key_range(args.len()) {
+        _ if spec.movable_keys.is_some() => span(spec.key_positions(args).map(slot)),
+        Some((first, last)) if first == last => Span::One(slot(first)),
+        Some((first, last)) => span((first..=last).step_by(spec.key_step).map(slot)),
+        None => Span::None,
+    }
 }
 
 /// The name and arity of a subcommand, and what it does.

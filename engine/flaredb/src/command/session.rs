@@ -34,6 +34,8 @@ pub(crate) struct Session {
     pub(crate) transaction: Option<Transaction>,
     /// Keys that the next transaction depends on, and their versions.
     pub(crate) watched: Watched,
+    /// The last result of [`Session::next_seed`].
+    seed: u64,
     server: Arc<Server>,
 }
 
@@ -143,11 +145,18 @@ impl Session {
             standalone: false,
             transaction: None,
             watched: Watched::default(),
+            seed: info.id,
             server,
         }
     }
 
     /// What the connections of this node share.
+    /// A seed for a random command. Commands that arrive together get different ones.
+    pub(crate) fn next_seed(&mut self, micros: u64) -> u64 {
+        self.seed = crate::kv::hash(self.seed, &micros.to_le_bytes());
+        self.seed
+    }
+
     pub(crate) fn server(&self) -> &Server {
         &self.server
     }

@@ -3,8 +3,8 @@
 //! Lower-case words are placeholders and upper-case words are literals. `[]` marks optional
 //! arguments, `{}` groups, `|` separates alternatives, and `...` follows a repeatable argument.
 
-/// The name and syntax of each command.
-pub(super) static COMMANDS: [(&str, &str); 109] = [
+/// The name and syntax of each command, except those of collections.
+pub(super) static COMMANDS: &[(&str, &str)] = &[
     ("get", "key"),
     (
         "set",
@@ -129,7 +129,7 @@ pub(super) static COMMANDS: [(&str, &str); 109] = [
 ];
 
 /// The name, syntax and summary of each subcommand.
-pub(super) static SUBCOMMANDS: [(&str, &str, &str); 69] = [
+pub(super) static SUBCOMMANDS: &[(&str, &str, &str)] = &[
     ("client|getname", "", "Returns this connection's name."),
     ("client|id", "", "Returns this connection's ID."),
     ("client|info", "", "Describes this connection."),

@@ -1,6 +1,7 @@
-//! The command table: name, arity, flags, key positions, summary and handler.
+//! The commands for strings, hashes, keys, connections and the server: name, arity, flags, key
+//! positions, summary and handler.
 //!
-//! Clients read it through COMMAND, and some refuse to send commands that it does not list.
+//! Clients read these through COMMAND, and some refuse to send commands that it does not list.
 
 use super::spec::{
     BUSY, Category, DANGEROUS, FAST, LOADING, MEMORY, NO_AUTH, NO_QUEUE, NO_SCRIPT, READ, RETURNS,
@@ -10,7 +11,6 @@ use super::{
     Call, CommandResult, Sub, admin, clients, cluster, config, connection, dispatch, dumps, fields,
     hashes, introspection, keys, latency, objects, once, server, strings, transactions,
 };
-use crate::state::command_stats::COMMAND_COUNT;
 
 /// Where the keys are: first, last, step.
 type Keys = (usize, isize, usize);
@@ -35,19 +35,7 @@ const fn spec(
     run: Run,
 ) -> Spec {
     let (first_key, last_key, key_step) = keys;
-    Spec {
-        number: 0,
-        name,
-        arity,
-        flags,
-        first_key,
-        last_key,
-        key_step,
-        category,
-        summary,
-        subs: &[],
-        run,
-    }
+    Spec { first_key, last_key, key_step, ..Spec::new(category, name, arity, flags, summary, run) }
 }
 
 const fn string(
@@ -99,19 +87,9 @@ const fn family(
     Spec { subs, ..spec(category, name, -2, flags, keys, summary, dispatch) }
 }
 
-/// Gives each command its place.
-const fn numbered<const N: usize>(mut specs: [Spec; N]) -> [Spec; N] {
-    let mut place = 0;
-    while place < N {
-        specs[place].number = place as u8;
-        place += 1;
-    }
-    specs
-}
-
 use Category::{Cluster, Connection, Server, Transactions};
 
-pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
+pub(super) const BASIC: &[Spec] = &[
     string("get", 2, READ | FAST, ONE, "Returns the string stored at a key.", strings::get),
     string(
         "set",
@@ -486,4 +464,4 @@ pub(crate) static SPECS: [Spec; COMMAND_COUNT] = numbered([
         "Runs the low-level cluster operations used by flaredb admin.",
         &admin::ADMIN,
     ),
-]);
+];

@@ -5,7 +5,9 @@ use engine::Prefetcher;
 use super::answer::{bulk_or_nil, error, integer, nil, status};
 use super::entry::{ExpireIf, Life, Presence, SetAnswer, Write};
 use super::handoff::Tracker;
+use super::mutation::Mutation;
 use super::record::Record;
+use super::types::Operation;
 use super::{List, Partition, WRONG_TYPE};
 
 /// Places in the indexes of cleared tables freed with each entry.
@@ -21,7 +23,7 @@ pub(super) const LOOK_AHEAD: usize = 32;
 #[derive(Clone, Copy)]
 pub(super) struct Found {
     pub(super) deadline: Option<u64>,
-    pub(super) is_hash: bool,
+    pub(super) has_head: bool,
 }
 
 /// When what was found dies, if anything was found and it ever does.
@@ -29,15 +31,16 @@ pub(super) fn deadline_of(found: Option<Found>) -> Option<u64> {
     found.and_then(|found| found.deadline)
 }
 
-pub(super) fn is_hash(found: Option<Found>) -> bool {
-    found.is_some_and(|found| found.is_hash)
+pub(super) fn has_head(found: Option<Found>) -> bool {
+    found.is_some_and(|found| found.has_head)
 }
 
 /// The key of the most common writes.
 pub(super) fn key_to_prefetch(command: &[u8]) -> Option<&[u8]> {
     match Write::decode(command) {
         Some((_, Write::Set { key, .. } | Write::Add { key, .. })) => Some(key),
-        _ => None,
+        Some(_) => None,
+        None => Operation::of_entry(command)?.1.only_key(),
     }
 }
 
@@ -78,7 +81,7 @@ impl Partition {
     pub(super) fn apply(
         &mut self,
         stamp: u64,
-        write: Write<'_>,
+        mutation: Mutation<'_>,
         expired: usize,
         reply: &mut Vec<u8>,
     ) {
@@ -88,7 +91,7 @@ impl Partition {
         let records = |kv: &Self| kv.table.len() + kv.fields.table.len();
         let (before, fields) = (records(self), self.fields.table.len());
         self.copied = 0;
-        self.write(write, reply);
+        self.mutate(mutation, reply);
         // One entry may bring many: what was cleared goes as fast, and so do fields that died.
         let added = records(self).saturating_sub(before);
         (0..added / INDEX_FREED_PER_ENTRY).for_each(|_| self.free_cleared());
@@ -102,8 +105,16 @@ impl Partition {
         self.free_garbage();
     }
 
-    /// Does what one write says, at the present time of the group clock.
-    pub(super) fn write(&mut self, write: Write<'_>, reply: &mut Vec<u8>) {
+    /// Applies one mutation at the group clock.
+    #[inline]
+    pub(super) fn mutate(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
+        match mutation {
+            Mutation::Write(write) => self.write(write, reply),
+            Mutation::Collection(operation) => operation.apply(self, reply),
+        }
+    }
+
+    fn write(&mut self, write: Write<'_>, reply: &mut Vec<u8>) {
         match write {
             Write::AdvanceClock => status(reply, "OK"),
             Write::Set { key, value, life, presence, answer } => {
@@ -159,16 +170,16 @@ impl Partition {
     /// Removes the key if it is dead; says what is there and alive.
     pub(super) fn live(&mut self, place: u64, key: &[u8]) -> Option<Found> {
         let record = self.table.find(place, key)?;
-        let (deadline, is_hash) = (record.deadline(), record.is_hash());
+        let (deadline, has_head) = (record.deadline(), record.has_head());
         if !self.is_live(record, self.clock.now) {
             self.take(place, key);
             self.expired += 1;
             return None;
         }
-        Some(Found { deadline, is_hash })
+        Some(Found { deadline, has_head })
     }
 
-    fn remove_live(&mut self, key: &[u8]) -> Option<Record> {
+    pub(super) fn remove_live(&mut self, key: &[u8]) -> Option<Record> {
         let place = self.table.place(key);
         self.live(place, key)?;
         self.take(place, key)
@@ -179,7 +190,7 @@ impl Partition {
         let Some(found) = self.live(place, key) else {
             return integer(reply, 0);
         };
-        if found.is_hash {
+        if found.has_head {
             return error(reply, WRONG_TYPE);
         }
         let same = self.table.find(place, key).is_some_and(|record| record.value() == value);
@@ -191,7 +202,7 @@ impl Partition {
 
     fn get_delete(&mut self, key: &[u8], reply: &mut Vec<u8>) {
         let place = self.table.place(key);
-        if is_hash(self.live(place, key)) {
+        if has_head(self.live(place, key)) {
             return error(reply, WRONG_TYPE);
         }
         let record = self.take(place, key);
@@ -220,7 +231,7 @@ impl Partition {
         let place = self.table.place(key);
         let found = self.live(place, key);
         let looks = answer == SetAnswer::Old || matches!(presence, Presence::Equal(_));
-        if looks && is_hash(found) {
+        if looks && has_head(found) {
             return error(reply, WRONG_TYPE);
         }
         if answer == SetAnswer::Old {
@@ -250,7 +261,7 @@ impl Partition {
     fn append(&mut self, key: &[u8], tail: &[u8], bytes_max: u64, reply: &mut Vec<u8>) {
         let place = self.table.place(key);
         let found = self.live(place, key);
-        if is_hash(found) {
+        if has_head(found) {
             return error(reply, WRONG_TYPE);
         }
         let deadline = deadline_of(found);
@@ -274,7 +285,7 @@ impl Partition {
     ) {
         let place = self.table.place(key);
         let found = self.live(place, key);
-        if is_hash(found) {
+        if has_head(found) {
             return error(reply, WRONG_TYPE);
         }
         let deadline = deadline_of(found);
@@ -327,10 +338,10 @@ impl Partition {
 
     fn get_expire(&mut self, key: &[u8], life: Life, reply: &mut Vec<u8>) {
         let place = self.table.place(key);
-        let Some(Found { deadline: before, is_hash }) = self.live(place, key) else {
+        let Some(Found { deadline: before, has_head }) = self.live(place, key) else {
             return nil(reply);
         };
-        if is_hash {
+        if has_head {
             return error(reply, WRONG_TYPE);
         }
         bulk_or_nil(reply, self.table.find(place, key).map(Record::value));

@@ -1,4 +1,4 @@
-//! Storage for the fields of all hashes in a group.
+//! Storage for the fields of all hashes in a partition, and for the pages of its collections.
 //!
 //! A hash's key holds a header with a unique hash ID. Each field is a record in one shared table,
 //! keyed by that ID and the field name. Deleting or renaming a hash therefore takes constant time,
@@ -43,6 +43,11 @@ fn name(hash: u64, field: &[u8]) -> Vec<u8> {
     [&hash.to_le_bytes()[..], field].concat()
 }
 
+/// Like [`name`], for the page of a collection.
+fn page_name(id: u64, number: u64) -> [u8; 16] {
+    (u128::from(number) << 64 | u128::from(id)).to_le_bytes()
+}
+
 /// The hash whose field a record is; none if it is no field.
 fn hash_of(record: &Record) -> Option<u64> {
     record.key().first_chunk::<NUMBER_BYTES>().map(|number| u64::from_le_bytes(*number))
@@ -75,6 +80,22 @@ impl Fields {
     pub(super) fn get(&self, hash: u64, field: &[u8]) -> Option<&Record> {
         let name = name(hash, field);
         self.table.find(self.table.place(&name), &name)
+    }
+
+    /// A page of a collection.
+    #[inline]
+    pub(super) fn page_of(&self, id: u64, number: u64) -> Option<&Record> {
+        let name = page_name(id, number);
+        self.table.find(self.table.place(&name), &name)
+    }
+
+    /// Resizes an existing page and returns it.
+    pub(super) fn resize_page(&mut self, id: u64, number: u64, len: usize) -> &mut [u8] {
+        let name = page_name(id, number);
+        let record = self.table.find_mut(self.table.place(&name), &name);
+        let record = record.unwrap_or_else(|| unreachable!("the page exists"));
+        self.bytes = self.bytes - record.value().len() + len;
+        record.resize_value(len)
     }
 
     /// Sets a field; whether it is a new one.

@@ -1,7 +1,6 @@
 //! Applies hash writes. Removing the last field deletes the key.
 
 use super::answer::{ArrayWriter, error, integer, status};
-use super::apply::Found;
 use super::entry::{ExpireIf, FieldAnswer, HashSet, Life};
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::record::{Head, Record};
@@ -21,13 +20,12 @@ impl Partition {
         key: &[u8],
         names: impl Iterator<Item = &'n [u8]>,
     ) -> Result<Option<Head>, &'static str> {
-        match self.live(place, key) {
-            None => return Ok(None),
-            Some(Found { is_hash: false, .. }) => return Err(WRONG_TYPE),
-            Some(_) => {}
-        }
-        let Some(mut head) = self.table.find(place, key).and_then(Record::head) else {
+        if self.live(place, key).is_none() {
             return Ok(None);
+        }
+        let hash = self.table.find(place, key).filter(|record| record.kind().is_none());
+        let Some(mut head) = hash.and_then(Record::head) else {
+            return Err(WRONG_TYPE);
         };
         let before = head.fields;
         if head.has_ttl {

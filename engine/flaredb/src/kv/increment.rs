@@ -1,7 +1,7 @@
 //! Integer and float increments of strings and hash fields.
 
 use super::answer::{bulk, error, integer};
-use super::apply::{deadline_of, is_hash};
+use super::apply::{deadline_of, has_head};
 use super::float::Float;
 use super::number::{Decimal, parse_i64};
 use super::record::Record;
@@ -33,7 +33,7 @@ impl Partition {
     pub(super) fn add_to(&mut self, key: &[u8], delta: i64, reply: &mut Vec<u8>) {
         let place = self.table.place(key);
         let found = self.live(place, key);
-        if is_hash(found) {
+        if has_head(found) {
             return error(reply, WRONG_TYPE);
         }
         let present = self.table.find(place, key).map(Record::value);
@@ -49,7 +49,7 @@ impl Partition {
     pub(super) fn add_float(&mut self, key: &[u8], delta: &[u8], reply: &mut Vec<u8>) {
         let place = self.table.place(key);
         let found = self.live(place, key);
-        if is_hash(found) {
+        if has_head(found) {
             return error(reply, WRONG_TYPE);
         }
         let present = self.table.find(place, key).map(Record::value);

@@ -4,20 +4,10 @@ use engine::Scope;
 
 use super::codec::{header, take_value};
 use super::entry::{self, Step};
+use super::mutation::Mutation;
+use super::types::Operation;
 use super::{Query, Write, query};
-use crate::slots::{SlotSet, slot_of};
-
-/// The slot of a write's first key. Outside a distributed transaction, all its keys share it.
-pub(super) fn slot_of_write(write: Write<'_>) -> Option<u16> {
-    Keys::of_write(write).first().map(slot_of)
-}
-
-pub(super) fn slot_of_query(query: Query<'_>) -> Option<u16> {
-    match query {
-        Query::SlotSize(slot) => Some(slot),
-        _ => Keys::of_query(query).first().map(slot_of),
-    }
-}
+use crate::slots::SlotSet;
 
 /// The keys of a request, in the order of its arguments.
 #[derive(Clone, Copy, Debug)]
@@ -31,19 +21,42 @@ pub(super) enum Keys<'a> {
         watched: super::List<'a>,
         steps: super::List<'a>,
     },
+    /// A collection command that may name several.
+    Operation(Operation<'a>),
     /// It reads all keys of the group, or of a slot.
     ReadsAll,
     WritesAll,
 }
 
 impl<'a> Keys<'a> {
+    #[inline]
+    pub(super) fn of_mutation(mutation: Mutation<'a>) -> Self {
+        match mutation {
+            Mutation::Write(write) => Self::of_write(write),
+            Mutation::Collection(operation) => Self::of_operation(operation),
+        }
+    }
+
+    pub(super) fn of_operation(operation: Operation<'a>) -> Self {
+        operation.only_key().map_or(Self::Operation(operation), Self::One)
+    }
+
+    fn of_encoded_mutation(entry: &'a [u8]) -> Self {
+        Mutation::decode(entry).map_or(Self::None, |(_, mutation)| Self::of_mutation(mutation))
+    }
+
+    fn of_encoded_query(data: &'a [u8]) -> Self {
+        match Query::decode(data) {
+            Some((_, query)) => Self::of_query(query),
+            None => Operation::of_query(data).map_or(Self::None, |(_, it)| Self::of_operation(it)),
+        }
+    }
+
     pub(super) fn of_write(write: Write<'a>) -> Self {
         match write {
             Write::AdvanceClock | Write::Forget(_) => Self::None,
             Write::Clear => Self::WritesAll,
-            Write::Once { entry, .. } => {
-                Write::decode(entry).map_or(Self::None, |(_, inner)| Self::of_write(inner))
-            }
+            Write::Once { entry, .. } => Self::of_encoded_mutation(entry),
             Write::Transaction { watched, steps } => Self::Transaction { watched, steps },
             Write::Delete(keys) => Self::Listed(keys, 1),
             Write::SetMany { pairs, .. } => Self::Listed(pairs, 2),
@@ -96,12 +109,11 @@ impl<'a> Keys<'a> {
     }
 
     pub(super) fn of_request(request: Step<'a>) -> Self {
-        let keys = match request {
-            Step::Write(entry) => Write::decode(entry).map(|(_, write)| Self::of_write(write)),
-            Step::Read(query) => Query::decode(query).map(|(_, query)| Self::of_query(query)),
-            Step::Known(_) => None,
-        };
-        keys.unwrap_or(Self::None)
+        match request {
+            Step::Write(entry) => Self::of_encoded_mutation(entry),
+            Step::Read(query) => Self::of_encoded_query(query),
+            Step::Known(_) => Self::None,
+        }
     }
 
     /// The keys of any entry that takes effect in one group.
@@ -109,7 +121,7 @@ impl<'a> Keys<'a> {
         match header(data) {
             Some((entry::CLEAR_SLOTS, ..)) => Self::WritesAll,
             Some((entry::LOGGED_READ, _, query)) => Self::of_read(query),
-            _ => Write::decode(data).map_or(Self::None, |(_, write)| Self::of_write(write)),
+            _ => Self::of_encoded_mutation(data),
         }
     }
 
@@ -120,7 +132,7 @@ impl<'a> Keys<'a> {
             Some((query::READ_SLOTS, _, operands)) => take_value::<SlotSet>(operands).map(|t| t.1),
             _ => Some(data),
         };
-        inner.and_then(Query::decode).map_or(Self::None, |(_, query)| Self::of_query(query))
+        inner.map_or(Self::None, Self::of_encoded_query)
     }
 
     #[inline]
@@ -129,6 +141,7 @@ impl<'a> Keys<'a> {
             Self::None | Self::ReadsAll | Self::WritesAll => None,
             Self::One(key) | Self::Two(key, _) => Some(key),
             Self::Listed(list, _) => list.iter().next(),
+            Self::Operation(operation) => operation.keys().next(),
             Self::Transaction { watched, steps } => watched
                 .iter()
                 .next()
@@ -142,6 +155,7 @@ impl<'a> Keys<'a> {
             Self::One(key) => visit(key),
             Self::Two(key, other) => [key, other].into_iter().for_each(visit),
             Self::Listed(list, step) => list.iter().step_by(step).for_each(visit),
+            Self::Operation(operation) => operation.keys().for_each(visit),
             Self::Transaction { watched, steps } => {
                 watched.iter().step_by(2).for_each(&mut *visit);
                 steps.iter().for_each(|step| Self::of_step(step).for_each(visit));

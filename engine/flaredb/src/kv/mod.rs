@@ -1,4 +1,5 @@
-//! The key-value state machine of a Raft group: strings and hashes with optional expiry.
+//! The key-value state machine of a Raft group: strings, hashes and collections, with optional
+//! expiry.
 //!
 //! The keys are held in partitions. A group starts with one, and gains or loses slots by a
 //! [`handoff`].
@@ -36,6 +37,7 @@ mod hash;
 mod hashes;
 mod increment;
 mod keys;
+mod mutation;
 pub mod number;
 mod object_info;
 mod partition;
@@ -56,6 +58,7 @@ mod tests;
 mod time;
 mod transaction;
 mod ttl_index;
+pub(crate) mod types;
 mod versions;
 
 use std::sync::Arc;
@@ -81,7 +84,7 @@ pub use sessions::session_number;
 pub(crate) use time::later;
 pub(crate) use transaction::{ABSENT, restored};
 pub use versions::COMMAND_VERSION;
-pub(crate) use versions::{HANDOFF_VERSION, TRANSACTION_VERSION};
+pub(crate) use versions::{COLLECTION_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION};
 
 use crate::plant::Plant;
 use crate::register::{self, Register};
@@ -262,6 +265,11 @@ impl Kv {
         self.gauges.keys_expired.set(earlier + sum(|p| p.expired as usize));
         let dates = self.serving().map(|p| p.clock.date_of(p.clock.now));
         self.gauges.clock.set(dates.min().unwrap_or(0));
+        if let Some(node) = self.node.as_ref().filter(|node| !node.has_collections()) {
+            if self.partitions.iter().any(|partition| partition.had_collections) {
+                node.note_collections();
+            }
+        }
         if self.has_transacted {
             self.publish_transactions(self.transaction_stats());
         }

@@ -44,6 +44,9 @@ impl Partition {
 
     /// How Redis would keep a value that was set as it is now: tools ask.
     fn encoding(&self, record: &Record) -> &'static str {
+        if let Some(collection) = self.collection(record) {
+            return collection.encoding();
+        }
         let short = |r: &Record| field(r).len().max(r.value().len()) <= LISTED_BYTES_MAX;
         match (record.head(), record.value()) {
             (Some(head), _) if head.fields > FIELDS_AT_ONCE => "hashtable",

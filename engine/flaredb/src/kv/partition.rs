@@ -67,6 +67,8 @@ pub(super) struct Partition {
     /// Hash fields that the current entry has copied.
     pub(super) copied: u64,
     pub(super) expired: u64,
+    /// It has held a collection, so every node of the cluster supports them.
+    pub(super) had_collections: bool,
     /// Cleared segments, freed one per entry so that no entry takes long.
     pub(super) garbage: Vec<Segment>,
     pub(super) old_indexes: Vec<BTreeSet<(u64, u64)>>,
@@ -90,6 +92,7 @@ impl Partition {
             record_bytes: 0,
             copied: 0,
             expired: 0,
+            had_collections: false,
             garbage: Vec::new(),
             old_indexes: Vec::new(),
             old_ttl_indexes: Vec::new(),
@@ -150,6 +153,11 @@ impl Partition {
         snapshot::digest(self.clock.now, records.wrapping_add(others))
     }
 
+    /// The record of a key that has not expired at `time`.
+    pub(super) fn record_at(&self, key: &[u8], time: u64) -> Option<&Record> {
+        self.table.find(self.table.place(key), key).filter(|record| self.is_live(record, time))
+    }
+
     /// Reports a change to the handoff of this partition, if there is one.
     #[inline]
     pub(super) fn track(&mut self, report: impl FnOnce(&mut Tracker)) {
@@ -176,8 +184,12 @@ impl Partition {
         self.fields.remove(hash, field)
     }
 
-    /// Schedules the fields of a deleted hash to be freed.
-    fn abandon(&mut self, key: &[u8], hash: u64) {
+    /// Schedules the fields of a deleted hash, or the pages of a collection, to be freed.
+    fn abandon(&mut self, key: &[u8], head: Head, is_collection: bool) {
+        if is_collection && head.fields == 0 {
+            return;
+        }
+        let hash = head.hash;
         self.track(|tracker| tracker.hash_deleted(key, hash));
         self.fields.abandon(hash);
     }
@@ -189,14 +201,14 @@ impl Partition {
             self.add(place, Record::new(key, value, b"", deadline));
             return;
         };
-        let (head, before) = (record.head(), record.deadline());
+        let (head, kind, before) = (record.head(), record.kind(), record.deadline());
         let size = record.packed().len();
         if !record.overwrite(value, deadline) {
             *record = Record::new(key, value, b"", deadline);
         }
         self.record_bytes = self.record_bytes - size + record.packed().len();
         if let Some(head) = head {
-            self.abandon(key, head.hash);
+            self.abandon(key, head, kind.is_some());
         }
         self.index_deadline(place, before, deadline);
     }
@@ -210,6 +222,7 @@ impl Partition {
         if let Some(head) = record.head().filter(|head| head.has_ttl) {
             self.fields.ttl_index.note_key(head.hash, place);
         }
+        self.had_collections |= record.kind().is_some();
         self.record_bytes += record.packed().len();
         self.count_in_slot(record.key(), true);
         self.table.insert(place, record);
@@ -219,7 +232,7 @@ impl Partition {
     pub(super) fn take(&mut self, place: u64, key: &[u8]) -> Option<Record> {
         let record = self.detach(place, key)?;
         if let Some(head) = record.head() {
-            self.abandon(key, head.hash);
+            self.abandon(key, head, record.kind().is_some());
         }
         Some(record)
     }

@@ -2,12 +2,15 @@
 //!
 //! Layout: a header byte (bit 0: has a deadline; bits 1..8: key length, or 127 if a 4-byte length
 //! follows), the optional deadline, the key, the value. The top bit of the 4-byte length marks the
-//! value as a hash header, whose fields are stored separately.
+//! value as starting with a [`Head`]. A hash has only that, and its fields are stored separately.
+//! For a collection, see `types/pages.rs`.
 //!
 //! Large records are shared with replies without copying. Later writes do not affect those replies.
 
 use bytes::Bytes;
 use engine::Prefetcher;
+
+use super::types::{Kind, PREFIX_BYTES};
 
 const LONG_KEY: usize = 127;
 const HASH: u32 = 1 << 31;
@@ -47,7 +50,7 @@ impl PartialEq for Record {
 
 impl Eq for Record {}
 
-/// The header stored at a hash's key.
+/// The header stored at the key of a hash or a collection. A collection's fields are its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     /// The hash's own number, under which its fields are.
@@ -61,7 +64,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    const BYTES: usize = 24;
+    pub(super) const BYTES: usize = 24;
     /// Above the number of fields.
     const HAS_TTL: u64 = 1 << 63;
 
@@ -95,9 +98,14 @@ impl Record {
         Self::pack(key, &head.to_bytes(), b"", deadline, true)
     }
 
+    /// A collection. `inline` is the rest of the value.
+    pub(crate) fn collection(key: &[u8], head: Head, inline: &[u8], deadline: Option<u64>) -> Self {
+        Self::pack(key, &head.to_bytes(), inline, deadline, true)
+    }
+
     /// The same value at another key, or with another deadline.
     pub(crate) fn moved(&self, key: &[u8], deadline: Option<u64>) -> Self {
-        Self::pack(key, self.value(), b"", deadline, self.is_hash())
+        Self::pack(key, self.value(), b"", deadline, self.has_head())
     }
 
     fn pack(key: &[u8], value: &[u8], tail: &[u8], deadline: Option<u64>, hash: bool) -> Self {
@@ -140,10 +148,10 @@ impl Record {
         if packed.len() < fixed {
             return None;
         }
-        let (hash, (_, key, value)) = (is_hash(packed), places(packed));
+        let (hash, (_, key, value)) = (has_head(packed), places(packed));
         let long = header == 5 && value - key < LONG_KEY && !hash;
         let sound = value <= packed.len() && !long;
-        if !sound || hash && packed.len() - value != Head::BYTES {
+        if !sound || hash && !is_hash_or_collection(&packed[value..]) {
             return None;
         }
         let shared = is_shared(packed.len(), hash);
@@ -191,21 +199,43 @@ impl Record {
         &packed[places(packed).2..]
     }
 
-    /// Whether the value is a hash, not a string.
-    pub(crate) fn is_hash(&self) -> bool {
-        is_hash(self.packed())
+    /// The type of the collection, unless the value is a string or a hash.
+    #[inline]
+    pub(crate) fn kind(&self) -> Option<Kind> {
+        self.has_head().then(|| Kind::from_number(*self.value().get(Head::BYTES)?)).flatten()
     }
 
-    /// The head of the hash; none if the value is a string.
+    /// Resizes the value and returns it. The prefix is kept, and new bytes are zero.
+    pub(crate) fn resize_value(&mut self, len: usize) -> &mut [u8] {
+        if let Memory::Shared(_) = self.0 {
+            self.0 = Memory::Own(self.packed().into());
+        }
+        let Memory::Own(bytes) = &mut self.0 else { unreachable!("just copied") };
+        let start = places(bytes).2;
+        if bytes.len() != start + len {
+            let mut resized = std::mem::take(bytes).into_vec();
+            resized.reserve_exact((start + len).saturating_sub(resized.len()));
+            resized.resize(start + len, 0);
+            *bytes = resized.into_boxed_slice();
+        }
+        &mut bytes[start..]
+    }
+
+    /// Whether the value is a hash or a collection, not a string.
+    pub(crate) fn has_head(&self) -> bool {
+        has_head(self.packed())
+    }
+
+    /// The header of the hash or collection; none if the value is a string.
     pub(crate) fn head(&self) -> Option<Head> {
-        self.is_hash().then(|| Head::from_bytes(self.value())).flatten()
+        self.has_head().then(|| Head::from_bytes(self.value())).flatten()
     }
 
     /// Puts another head in place of the present one, if there is one.
     pub(crate) fn set_head(&mut self, head: Head) {
-        if let (true, Memory::Own(bytes)) = (self.is_hash(), &mut self.0) {
+        if let (true, Memory::Own(bytes)) = (self.has_head(), &mut self.0) {
             let start = places(bytes).2;
-            bytes[start..].copy_from_slice(&head.to_bytes());
+            bytes[start..start + Head::BYTES].copy_from_slice(&head.to_bytes());
         }
     }
 
@@ -230,7 +260,7 @@ impl Record {
         let Memory::Own(bytes) = &mut self.0 else { return false };
         let (at, _, start) = places(bytes);
         let fits = bytes.len() - start == value.len() && deadline.is_some() == (bytes[0] & 1 == 1);
-        if !fits || is_hash(bytes) {
+        if !fits || has_head(bytes) {
             return false;
         }
         bytes[start..].copy_from_slice(value);
@@ -254,12 +284,21 @@ const fn is_shared(length: usize, hash: bool) -> bool {
     length >= SHARED_BYTES_MIN && !hash
 }
 
+fn is_hash_or_collection(value: &[u8]) -> bool {
+    match value.get(Head::BYTES..) {
+        Some(inline @ [kind, ..]) => {
+            inline.len() >= PREFIX_BYTES && Kind::from_number(*kind).is_some()
+        }
+        rest => rest.is_some(),
+    }
+}
+
 /// The four bytes of a long key's length, and what they say of the value.
 fn word(packed: &[u8]) -> u32 {
     u32::from_le_bytes([packed[1], packed[2], packed[3], packed[4]])
 }
 
-fn is_hash(packed: &[u8]) -> bool {
+fn has_head(packed: &[u8]) -> bool {
     usize::from(packed[0] >> 1) == LONG_KEY && word(packed) & HASH != 0
 }
 

@@ -8,6 +8,10 @@ use super::record::{Head, Record};
 /// More fields are not copied with one entry: everybody else on the core would wait for it.
 const COPIED_FIELDS_MAX: u64 = 65_536;
 
+/// Copying a page of a collection counts as this many fields.
+const FIELDS_PER_PAGE: u64 = 8;
+
+const TOO_MANY_PAGES: &str = "ERR COPY is limited to 8192 pages of a collection, about 16 MiB";
 const NO_SUCH_KEY: &str = "ERR no such key";
 const TOO_MANY_FIELDS: &str = "ERR more than 65536 fields of hashes are not copied at once";
 
@@ -47,10 +51,13 @@ impl Partition {
         if self.live(place, key).is_none() || taken && !replace || key == to {
             return integer(reply, 0);
         }
-        let head = self.table.find(place, key).and_then(Record::head);
-        let copied = self.copied + head.map_or(0, |head| head.fields);
+        let source = self.table.find(place, key);
+        let (head, kind) = (source.and_then(Record::head), source.and_then(Record::kind));
+        let (weight, too_many) =
+            if kind.is_some() { (FIELDS_PER_PAGE, TOO_MANY_PAGES) } else { (1, TOO_MANY_FIELDS) };
+        let copied = self.copied + head.map_or(0, |head| head.fields * weight);
         if copied > COPIED_FIELDS_MAX {
-            return error(reply, TOO_MANY_FIELDS);
+            return error(reply, too_many);
         }
         self.copied = copied;
         self.take(target, to);
@@ -59,7 +66,8 @@ impl Partition {
             for record in self.fields.of(head.hash).cloned().collect::<Vec<_>>() {
                 self.put_field(hash, field(&record), record.value(), record.deadline());
             }
-            Head { hash, version: 0, ..head }
+            // The version of a collection is also its page counter.
+            Head { hash, version: kind.map_or(0, |_| head.version), ..head }
         });
         if let Some(record) = self.table.find(place, key) {
             let mut record = record.moved(to, record.deadline());

@@ -13,10 +13,12 @@ use super::apply::{LOOK_AHEAD, UNKNOWN_ENTRY};
 use super::codec::{header, put_value, start, take_value};
 use super::distributed::is_distributed;
 use super::entry;
-use super::keys::{slot_of_query, slot_of_write};
+use super::keys::Keys;
+use super::mutation::Mutation;
 use super::partition::Partition;
 use super::read::UNKNOWN_QUERY;
 use super::record::Record;
+use super::types::Operation;
 use super::{EXPIRED_PER_ADVANCE, EXPIRED_PER_ENTRY, Kv, Query, Write, query};
 use crate::plant::Plant;
 use crate::slots::{SlotSet, slot_of};
@@ -66,8 +68,11 @@ fn put_covered(reply: &mut Vec<u8>, slots: &SlotSet) {
 }
 
 /// How many expired keys an entry removes.
-fn expiry_budget(write: Write<'_>) -> usize {
-    if matches!(write, Write::AdvanceClock) { EXPIRED_PER_ADVANCE } else { EXPIRED_PER_ENTRY }
+fn expiry_budget(write: Mutation<'_>) -> usize {
+    match write {
+        Mutation::Write(Write::AdvanceClock) => EXPIRED_PER_ADVANCE,
+        _ => EXPIRED_PER_ENTRY,
+    }
 }
 
 impl Kv {
@@ -125,9 +130,9 @@ impl Kv {
     /// Applies an entry that need not wait for locks.
     #[inline]
     pub(super) fn execute(&mut self, data: &[u8], reply: &mut Vec<u8>) {
-        let decoded = Write::decode(data);
+        let decoded = Mutation::decode(data);
         if let (Some(index), Some((_, write))) = (&mut self.write_index, decoded) {
-            index.note_write(write);
+            index.note_write(Keys::of_mutation(write));
         }
         match decoded {
             Some((stamp, write)) if self.is_unchanged() => {
@@ -168,20 +173,21 @@ impl Kv {
         Some(())
     }
 
-    fn route_write(&mut self, stamp: u64, write: Write<'_>, data: &[u8], reply: &mut Vec<u8>) {
+    fn route_write(&mut self, stamp: u64, write: Mutation<'_>, data: &[u8], reply: &mut Vec<u8>) {
         match write {
             // The sender takes the reply to cover the initial slots.
-            Write::Clear
+            Mutation::Write(Write::Clear)
                 if !SlotSet::from_iter(self.initial).difference(&self.slots()).is_empty() =>
             {
                 put_moved(reply, data);
             }
-            Write::Clear | Write::AdvanceClock | Write::Forget(_) => {
+            Mutation::Write(write @ (Write::Clear | Write::AdvanceClock | Write::Forget(_))) => {
                 self.apply_to_slots(&self.slots(), stamp, write, reply);
             }
             _ => {
                 // Connections send a transaction without keys to the owner of slot 0.
-                let slot = slot_of_write(write).unwrap_or(0);
+                // Outside a distributed transaction, all keys share a slot.
+                let slot = Keys::of_mutation(write).first().map_or(0, slot_of);
                 self.advance_clocks(stamp);
                 let Some(index) = self.owner(slot) else { return put_moved(reply, data) };
                 let partition = &mut self.partitions[index];
@@ -194,6 +200,7 @@ impl Kv {
     /// Applies a write without keys to every partition that serves one of `slots`.
     fn apply_to_slots(&mut self, slots: &SlotSet, stamp: u64, write: Write<'_>, out: &mut Vec<u8>) {
         self.advance_clocks(stamp);
+        let write = Mutation::Write(write);
         let budget = (expiry_budget(write) / self.partitions.len().max(1)).max(EXPIRED_PER_ENTRY);
         let start = out.len();
         for partition in &mut self.partitions {
@@ -242,28 +249,34 @@ impl Kv {
             Some((query::RECENT, _, inner)) => (inner, None),
             other => (data, other.map(|(_, stamp, _)| stamp)),
         };
-        let Some((_, query)) = Query::decode(inner) else {
-            if self.answer_for_group(inner, stamp, reply).is_none() {
-                error(reply, UNKNOWN_QUERY);
+        let query = Query::decode(inner).map(|(_, query)| query);
+        let keys = match (query, Operation::of_query(inner)) {
+            (Some(query), _) => Keys::of_query(query),
+            (None, Some((_, operation))) => Keys::of_operation(operation),
+            (None, None) => {
+                if self.answer_for_group(inner, stamp, reply).is_none() {
+                    error(reply, UNKNOWN_QUERY);
+                }
+                return None;
             }
-            return None;
         };
         // A follower read has a staleness bound, which a locked key may exceed.
         let is_follower_read = stamp.is_none() && query::stamp(data) != Some(0);
-        if is_follower_read && self.has_locked_key(query) {
+        if is_follower_read && self.has_locked_key(keys) {
             old(reply);
             return None;
         }
         let owner = match query {
             _ if self.is_unchanged() => Some(0),
-            Query::Size | Query::Random(_) => {
+            Some(query @ (Query::Size | Query::Random(_))) => {
                 self.answer_for_slots(None, query, inner, stamp, reply);
                 return None;
             }
             // A cursor is valid in one partition only.
-            Query::Scan { .. } if self.serving().count() > 1 => None,
-            Query::Scan { .. } => self.owners.first().map(|(_, index)| *index),
-            _ => self.owner(slot_of_query(query).unwrap_or(0)),
+            Some(Query::Scan { .. }) if self.serving().count() > 1 => None,
+            Some(Query::Scan { .. }) => self.owners.first().map(|(_, index)| *index),
+            Some(Query::SlotSize(slot)) => self.owner(slot),
+            _ => self.owner(keys.first().map_or(0, slot_of)),
         };
         match owner {
             Some(index) => return self.partitions[index].answer(data, reply),

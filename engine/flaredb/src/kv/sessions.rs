@@ -12,6 +12,7 @@ use super::answer::error;
 use super::apply::UNKNOWN_ENTRY;
 use super::codec::{Reader, put_bytes, put_varint};
 use super::hash::hash;
+use super::mutation::Mutation;
 use super::{Partition, Write};
 
 /// A session that was not used for so long, by the group's clock, is forgotten.
@@ -230,15 +231,15 @@ impl Partition {
         entry: &[u8],
         reply: &mut Vec<u8>,
     ) {
-        let inner = match Write::decode(entry) {
-            Some((_, Write::Once { .. } | Write::Forget(_))) | None => {
+        let inner = match Mutation::decode(entry) {
+            Some((_, Mutation::Write(Write::Once { .. } | Write::Forget(_)))) | None => {
                 return error(reply, UNKNOWN_ENTRY);
             }
             Some((_, inner)) => inner,
         };
         if let Some(session) = self.open_session(number, write, first, reply) {
             let start = reply.len();
-            self.write(inner, reply);
+            self.mutate(inner, reply);
             self.cache_reply(number, session, write, &reply[start..]);
         }
     }

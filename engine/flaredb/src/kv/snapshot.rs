@@ -5,13 +5,14 @@
 //! | 1 | header | group clock (8), expired keys (8), first slot (2), last slot (2), hash IDs |
 //! | 6 | times | group clock offset (8), highest expired session ID (8) |
 //! | 7 | field TTL marker | empty; makes versions without field TTLs reject the snapshot |
+//! | 11 | collection marker | empty; the partition holds or has held a collection |
 //! | 2 | keys | per record: length (4), the record in its in-memory layout |
 //! | 4 | hash fields | records, as for keys |
 //! | 5 | session | ID, last use, first unacknowledged write, cached replies |
 //! | 3 | end | record count (8), digest (8) |
 //!
-//! The header comes first and the end chunk last. The marker is written only if field TTLs are in
-//! use. Integers are little-endian. The hash IDs (8 bytes each) are the next ID to assign, then
+//! The header comes first and the end chunk last. The markers are written only if they
+//! apply. Integers are little-endian. The hash IDs (8 bytes each) are the next ID to assign, then
 //! those of deleted hashes whose fields have not been freed yet.
 //!
 //! This is the whole snapshot of a group that has not taken part in a handoff. See
@@ -34,6 +35,7 @@ const FIELDS: u8 = 4;
 const SESSION: u8 = 5;
 const TIMES: u8 = 6;
 const FIELD_TTLS: u8 = 7;
+const COLLECTIONS: u8 = 11;
 
 /// Bytes of a head that all have.
 const HEAD_BYTES: usize = 28;
@@ -94,6 +96,9 @@ impl Partition {
         let mut first = vec![head, [&[TIMES][..], &times].concat()];
         if !self.fields.ttl_index.is_empty() {
             first.push(vec![FIELD_TTLS]);
+        }
+        if self.had_collections {
+            first.push(vec![COLLECTIONS]);
         }
         let next = Part::First(first.into_iter());
         self.snapshot_writer =
@@ -184,6 +189,9 @@ impl Partition {
                 self.sessions.forgotten = rest.get_u64_le();
             }
             (FIELD_TTLS, RestoreState::Records { .. }) if rest.is_empty() => {}
+            (COLLECTIONS, RestoreState::Records { .. }) if rest.is_empty() => {
+                self.had_collections = true;
+            }
             (KEYS | FIELDS, RestoreState::Records { mut sum }) => {
                 while !rest.is_empty() {
                     let Some((record, next)) = next_record(rest) else {

@@ -6,6 +6,7 @@ use super::answer::{Answer, ArrayWriter, changed, error, status, written};
 use super::apply::UNKNOWN_ENTRY;
 use super::entry::Step;
 use super::hash::hash;
+use super::mutation::Mutation;
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::record::{Head, Record};
 use super::sessions;
@@ -106,14 +107,19 @@ impl Partition {
         match Step::decode(step) {
             Some(Step::Known(bytes)) => written(answer, bytes),
             Some(Step::Read(query)) => self.answer_now(query, answer),
-            Some(Step::Write(entry)) => match Write::decode(entry) {
-                Some((_, Write::Transaction { .. } | Write::Once { .. } | Write::Forget(_)))
+            Some(Step::Write(entry)) => match Mutation::decode(entry) {
+                Some((
+                    _,
+                    Mutation::Write(
+                        Write::Transaction { .. } | Write::Once { .. } | Write::Forget(_),
+                    ),
+                ))
                 | None => {
                     error(answer, UNKNOWN_ENTRY);
                 }
-                Some((_, write)) => {
+                Some((_, mutation)) => {
                     self.collect_garbage(EXPIRED_PER_ENTRY);
-                    self.write(write, answer);
+                    self.mutate(mutation, answer);
                 }
             },
             None => error(answer, UNKNOWN_ENTRY),

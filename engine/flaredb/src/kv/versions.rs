@@ -9,15 +9,19 @@ use std::cmp::Ordering;
 use super::codec::{Reader, VERSION, header};
 use super::entry::{self, Step};
 use super::query;
+use super::types::Operation;
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 4;
+pub const COMMAND_VERSION: u8 = 5;
 
 /// The command version that introduced slot handoffs.
 pub(crate) const HANDOFF_VERSION: u8 = 2;
 
 /// The command version that introduced transactions across slots.
 pub(crate) const TRANSACTION_VERSION: u8 = 3;
+
+/// The command version that introduced lists, sets, sorted sets and streams.
+pub(crate) const COLLECTION_VERSION: u8 = 5;
 
 /// The version of what a later program has written.
 const LATER: u8 = u8::MAX;
@@ -29,6 +33,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::MAIL, query::DUMP),
     (entry::TIMER, query::READ_KEYS),
     (entry::REGISTER, query::HEARTBEAT),
+    (entry::COLLECTION, query::COLLECTION),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -52,6 +57,7 @@ pub(super) fn of_entry(bytes: &[u8]) -> u8 {
         entry::ONCE => of_once(rest),
         entry::BEGIN => header(bytes).and_then(|(.., plan)| Reader(plan).bytes()).map(of_step),
         entry::LOGGED_READ => header(bytes).map(|(.., query)| of_query(query)),
+        entry::COLLECTION if Operation::is_unknown(bytes) => return LATER,
         _ => return own,
     };
     own.max(inner.unwrap_or(0))
@@ -80,6 +86,9 @@ fn of_once(bytes: &[u8]) -> Option<u8> {
 
 fn of_query(bytes: &[u8]) -> u8 {
     let [version, operation, ..] = bytes else { return 0 };
+    if *operation == query::COLLECTION && Operation::is_unknown(bytes) {
+        return LATER;
+    }
     since(*version, *operation, |last| last.1)
 }
 

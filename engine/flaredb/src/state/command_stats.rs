@@ -4,8 +4,8 @@ use std::sync::OnceLock;
 
 use engine::{Durations, Histogram};
 
-/// Number of commands. It is the array length of the command table, so the compiler checks it.
-pub(crate) const COMMAND_COUNT: usize = 109;
+/// The most commands that the command table may have. The compiler checks it.
+pub(crate) const COMMANDS_MAX: usize = 255;
 
 /// Per-command latency histograms of one shard. Written only by the shard's thread.
 #[derive(Debug)]
@@ -13,7 +13,7 @@ pub struct CommandTimes(Box<[OnceLock<Histogram>]>);
 
 impl Default for CommandTimes {
     fn default() -> Self {
-        Self((0..COMMAND_COUNT).map(|_| OnceLock::new()).collect())
+        Self((0..COMMANDS_MAX).map(|_| OnceLock::new()).collect())
     }
 }
 
@@ -37,7 +37,7 @@ impl CommandTimes {
 
 /// The times of all commands, by their numbers in the table, of all these shards together.
 pub(crate) fn of_all<'t>(shards: impl Iterator<Item = &'t CommandTimes>) -> Vec<Durations> {
-    let mut sums = vec![Durations::default(); COMMAND_COUNT];
+    let mut sums = vec![Durations::default(); COMMANDS_MAX];
     shards.for_each(|times| times.add_to(&mut sums));
     sums
 }

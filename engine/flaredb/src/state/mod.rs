@@ -27,7 +27,7 @@ use self::totals::{Rates, Totals};
 use crate::config::settings::Settings;
 use crate::config::tuning::{Tunable, Tuning};
 use crate::kv::handoff::{NodeOwnership, Ownership};
-use crate::kv::{Kv, KvGauges, TRANSACTION_VERSION, session_number};
+use crate::kv::{COLLECTION_VERSION, Kv, KvGauges, TRANSACTION_VERSION, session_number};
 use crate::resp::Limits;
 use crate::slots::{SlotMap, SlotTable};
 
@@ -196,11 +196,18 @@ impl Server {
     /// known. Once a local replica has had one, that has been established for unseen nodes.
     pub(crate) fn node_without_transactions(&self, view: &NodeView) -> Option<(NodeId, bool)> {
         let unseen = self.ownership.transactions().is_used().then_some(TRANSACTION_VERSION);
-        let nodes = view.nodes();
-        let others = nodes.iter().map(|node| node.id).filter(|node| *node != view.node());
-        let mut versions = others.map(|node| (node, view.command_version(node).or(unseen)));
-        let (node, version) = versions.find(|(_, version)| *version < Some(TRANSACTION_VERSION))?;
-        Some((node, version.is_some()))
+        node_below(view, TRANSACTION_VERSION, unseen)
+    }
+
+    /// Like [`Server::node_without_transactions`], for collections. Once one has existed, every
+    /// node has passed this check.
+    #[inline]
+    pub(crate) fn node_without_collections(&self, view: &NodeView) -> Option<(NodeId, bool)> {
+        if self.ownership.has_collections() {
+            None
+        } else {
+            node_below(view, COLLECTION_VERSION, None)
+        }
     }
 
     pub(crate) fn is_starting(&self) -> bool {
@@ -429,4 +436,14 @@ fn is_due(last_ms: &AtomicU64, unix_ms: u64, every_ms: u64) -> bool {
 /// What a thread held that panicked is still whole: each change of it is a single step.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A node whose command version is below `wanted`, and whether its version is known. A node that
+/// has not connected yet counts as having version `unseen`.
+fn node_below(view: &NodeView, wanted: u8, unseen: Option<u8>) -> Option<(NodeId, bool)> {
+    let nodes = view.nodes();
+    let others = nodes.iter().map(|node| node.id).filter(|node| *node != view.node());
+    let mut versions = others.map(|node| (node, view.command_version(node).or(unseen)));
+    let (node, version) = versions.find(|(_, version)| *version < Some(wanted))?;
+    Some((node, version.is_some()))
 }

@@ -1,7 +1,9 @@
 //! Images: the value and deadlines of a key, in a form that another partition can store.
 //!
 //! An absent key has an empty image. Any other starts with the key's deadline. A string follows as
-//! `0` and the value. A hash follows as `1` and the deadline, name and value of each field.
+//! `0` and the value. A hash follows as `1` and the deadline, name and value of each field. A
+//! collection follows as `2`, its version as a varint, the length-prefixed rest of its key's value,
+//! and its pages in the form of fields.
 //! Deadlines are varints: Unix milliseconds plus one, or 0 for none.
 
 use std::sync::Arc;
@@ -9,17 +11,18 @@ use std::sync::Arc;
 use crate::kv::codec::{Reader, put_bytes, put_varint};
 use crate::kv::fields::field;
 use crate::kv::partition::{Descriptor, Partition};
-use crate::kv::record::Record;
+use crate::kv::record::{Head, Record};
 use crate::slots::{SlotRange, SlotSet};
 
 const STRING: u8 = 0;
 const HASH: u8 = 1;
+const COLLECTION: u8 = 2;
 /// Later than any deadline that a command can set.
 const PLACEHOLDER_DEADLINE: u64 = u64::MAX - (1 << 60);
 
 impl Partition {
     /// Creates a partition that belongs to no group, with its clock at a date.
-    pub(super) fn scratch(seed: u64, date: u64) -> Self {
+    pub(in crate::kv) fn scratch(seed: u64, date: u64) -> Self {
         let range = SlotRange { first: 0, last: 0 };
         let descriptor = Descriptor::new(0, seed, range, SlotSet::from(range), 0);
         let mut partition = Self::new(descriptor, Arc::default());
@@ -33,10 +36,6 @@ impl Partition {
 
     pub(super) fn live_record(&self, key: &[u8]) -> Option<&Record> {
         self.record_at(key, self.clock.now)
-    }
-
-    fn record_at(&self, key: &[u8], time: u64) -> Option<&Record> {
-        self.table.find(self.table.place(key), key).filter(|record| self.is_live(record, time))
     }
 
     /// Returns the image of a key at a time, with its deadlines moved by `shift` milliseconds.
@@ -63,7 +62,16 @@ impl Partition {
             out.extend_from_slice(record.value());
             return (out.len() <= bytes_max).then_some(out);
         };
-        out.push(HASH);
+        if record.kind().is_some() {
+            out.push(COLLECTION);
+            put_varint(&mut out, head.version);
+            put_bytes(&mut out, &record.value()[Head::BYTES..]);
+            if out.len() > bytes_max {
+                return None;
+            }
+        } else {
+            out.push(HASH);
+        }
         let (mut fields, mut bytes) = (Vec::new(), out.len());
         for record in self.fields.of(head.hash).filter(|record| record.lives_at(time)) {
             bytes += field(record).len() + record.value().len() + 3;
@@ -100,18 +108,24 @@ impl Partition {
             |date: u64| Some(clock.time_of(date.checked_sub(1)?.saturating_add_signed(shift)));
         let mut reader = Reader(image);
         let deadline = time(reader.varint()?);
-        if reader.u8()? == STRING {
+        let kind = reader.u8()?;
+        if kind == STRING {
             self.put(place, key, reader.rest(), deadline);
             return Some(());
         }
-        let mut head = self.new_hash();
+        let (mut head, mut inline) = (self.new_hash(), None);
+        if kind == COLLECTION {
+            (head.version, inline) = (reader.varint()?, Some(reader.bytes()?));
+        }
         while !reader.is_empty() {
             let (deadline, name, value) =
                 (time(reader.varint()?), reader.bytes()?, reader.bytes()?);
             head.fields += u64::from(self.put_field(head.hash, name, value, deadline));
             head.has_ttl |= deadline.is_some();
         }
-        if head.fields > 0 {
+        if let Some(inline) = inline {
+            self.add(place, Record::collection(key, head, inline, deadline));
+        } else if head.fields > 0 {
             self.add(place, Record::hash(key, head, deadline));
         }
         Some(())

@@ -90,9 +90,9 @@ impl Kv {
         self.transactions.as_ref().is_some_and(|all| all.is_locked(key))
     }
 
-    pub(super) fn has_locked_key(&self, query: Query<'_>) -> bool {
+    pub(super) fn has_locked_key(&self, keys: Keys<'_>) -> bool {
         let mut found = false;
-        Keys::of_query(query).for_each(&mut |key| found |= self.is_locked(key));
+        keys.for_each(&mut |key| found |= self.is_locked(key));
         found
     }
 

@@ -1,8 +1,8 @@
 //! Divides a request into steps for the groups that own its keys, and merges their replies.
 //!
 //! MSET, DEL, MGET and EXISTS become one step per key. Each step runs where its key lives. Only if
-//! a RENAME, COPY or MSETNX spans slots are keys *fetched*: the coordinator then runs all steps on
-//! those keys, and the owners store the results.
+//! a RENAME, COPY, MSETNX or collection command spans slots are keys *fetched*: the coordinator
+//! then runs all steps on those keys, and the owners store the results.
 
 use std::collections::BTreeMap;
 use std::iter::once;
@@ -17,6 +17,7 @@ use crate::kv::keys::Keys;
 use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use crate::kv::sessions::Numbered;
 use crate::kv::transaction::TAKEN;
+use crate::kv::types::{Operation, RETURNS};
 use crate::kv::{ABSENT, Answer, List, Query, Write, query};
 use crate::plant::Plant;
 use crate::slots::slot_of;
@@ -121,6 +122,9 @@ impl<'a> Plan<'a> {
             keys => matches!(keys, Keys::One(_)),
         };
         let Op::Write(entry) = op else { return has_one_key };
+        if let Some((_, operation)) = Operation::of_entry(entry) {
+            return has_one_key && !operation.command().has(RETURNS);
+        }
         has_one_key
             && !matches!(
                 Write::decode(entry).map(|(_, write)| write),
@@ -183,6 +187,9 @@ impl<'a> Plan<'a> {
             // A destination, or a key of MSETNX, is only tested and replaced.
             for step in plan.steps.iter().filter(|s| !matches!(s.several, Some(Keys::Listed(..)))) {
                 plan.fetched.entry(step.key).and_modify(|wanted| *wanted = FETCH_VALUE);
+                if let Some(Keys::Operation(operation)) = step.several {
+                    plan.fetched.extend(operation.keys().map(|key| (key, FETCH_VALUE)));
+                }
             }
         }
         plan.for_each_key(&mut |key| is_routed &= plan.routes.contains_key(&slot_of(key)));
@@ -191,7 +198,8 @@ impl<'a> Plan<'a> {
 
     fn add_request(&mut self, request: Step<'a>) -> Option<()> {
         let Step::Write(entry) = request else { return self.add_command(request) };
-        match Write::decode(entry)?.1 {
+        let Some((_, write)) = Write::decode(entry) else { return self.add_command(request) };
+        match write {
             Write::Once { session, write, first, entry } if self.once.is_none() => {
                 self.once = Some(Numbered { session, write, first });
                 self.add_request(Step::Write(entry))
@@ -217,6 +225,12 @@ impl<'a> Plan<'a> {
             Step::Known(reply) => {
                 self.commands.push((Merge::Known(reply), 0));
                 return Some(());
+            }
+            Step::Write(entry) if Operation::of_entry(entry).is_some() => {
+                (Keys::of_request(command), false)
+            }
+            Step::Read(query) if Operation::of_query(query).is_some() => {
+                (Keys::of_request(command), false)
             }
             Step::Write(entry) => match Write::decode(entry)?.1 {
                 Write::SetMany { pairs, only_if_none: false } => {
@@ -302,7 +316,9 @@ impl<'a> Plan<'a> {
     pub(crate) fn is_read_only(&self) -> bool {
         let is_read =
             |step: &KeyStep<'_>| matches!(Step::decode(&step.encoded), Some(Step::Read(_)));
-        self.watched.is_empty() && self.once.is_none() && self.steps.iter().all(is_read)
+        // A step with several keys needs them all under locks.
+        let is_simple = |step: &KeyStep<'_>| step.several.is_none() && is_read(step);
+        self.watched.is_empty() && self.once.is_none() && self.steps.iter().all(is_simple)
     }
 
     fn for_each_key(&self, visit: &mut dyn FnMut(&'a [u8])) {

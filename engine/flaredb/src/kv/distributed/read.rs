@@ -17,7 +17,7 @@ use crate::kv::answer::{ArrayWriter, VERSIONED, changed, error};
 use crate::kv::codec::{Reader, listing, with_stamp};
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
-use crate::kv::{Answer, Kv, Write, query};
+use crate::kv::{Answer, Kv, query};
 use crate::plant::Plant;
 use crate::slots::slot_of;
 
@@ -41,8 +41,8 @@ impl WriteIndex {
         self.applied = index;
     }
 
-    pub(in crate::kv) fn note_write(&mut self, write: Write<'_>) {
-        match Keys::of_write(write) {
+    pub(in crate::kv) fn note_write(&mut self, keys: Keys<'_>) {
+        match keys {
             Keys::WritesAll => self.versions.fill(self.applied),
             keys => keys.first().into_iter().for_each(|key| self.note_slot(slot_of(key))),
         }

@@ -46,6 +46,8 @@ pub(super) const STAMPED_MAIL: u8 = 29;
 pub(super) const LOGGED_READ: u8 = 30;
 pub(super) const TIMER: u8 = 31;
 pub(super) const REGISTER: u8 = 32;
+// A command of a collection. It is an `Operation`, not a `Write`.
+pub(super) const COLLECTION: u8 = 33;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
@@ -143,6 +144,8 @@ pub(crate) struct NodeOwnership {
     /// The replicas that are busy with a handoff or retired, by group number.
     active: Mutex<BTreeMap<u64, Weak<Ownership>>>,
     transactions: TransactionTotals,
+    /// A local replica holds or has held a collection.
+    has_collections: AtomicBool,
     pub(crate) exchange: crate::register::Exchange,
 }
 
@@ -152,6 +155,7 @@ impl NodeOwnership {
             table: SlotTable::new(initial),
             active: Mutex::default(),
             transactions: TransactionTotals::default(),
+            has_collections: AtomicBool::new(false),
             exchange: Default::default(),
         }
     }
@@ -162,6 +166,14 @@ impl NodeOwnership {
 
     pub(crate) fn transactions(&self) -> &TransactionTotals {
         &self.transactions
+    }
+
+    pub(crate) fn has_collections(&self) -> bool {
+        self.has_collections.load(Relaxed)
+    }
+
+    pub(in crate::kv) fn note_collections(&self) {
+        self.has_collections.store(true, Relaxed);
     }
 
     pub(crate) fn active(&self) -> Vec<Ownership> {

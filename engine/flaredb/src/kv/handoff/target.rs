@@ -105,7 +105,7 @@ impl Kv {
     /// The planted bug [`Plant::LeftoversRevive`].
     fn revive_leftovers(&mut self, incoming: &Incoming) {
         let records = self.partitions.iter().flat_map(|partition| partition.table.iter());
-        let is_wanted = |r: &&Record| !r.is_hash() && incoming.slots.contains(slot_of(r.key()));
+        let is_wanted = |r: &&Record| !r.has_head() && incoming.slots.contains(slot_of(r.key()));
         let leftovers: Vec<Record> = records.filter(is_wanted).cloned().collect();
         let partition = self.partition(incoming.partition);
         for record in leftovers {

@@ -37,6 +37,8 @@ pub(super) const READ_SLOTS: u8 = 24;
 pub(super) const INSPECT: u8 = 25;
 pub(super) const READ_KEYS: u8 = 26;
 pub(super) const HEARTBEAT: u8 = 27;
+// A command of a collection. It is an `Operation`, not a `Query`.
+pub(super) const COLLECTION: u8 = 28;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

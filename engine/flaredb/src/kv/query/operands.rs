@@ -1,5 +1,7 @@
 //! Operands of queries: units, filters and selectors.
 
+use crate::kv::types::Kind;
+
 /// The unit in which an expiry is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LifeUnit {
@@ -19,7 +21,7 @@ impl LifeUnit {
     }
 }
 
-/// The types of values.
+/// The types of values other than collections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyKind {
     /// A byte string.
@@ -29,7 +31,7 @@ pub enum KeyKind {
 }
 
 impl KeyKind {
-    /// All value types.
+    /// Both types.
     pub const ALL: [Self; 2] = [Self::String, Self::Hash];
 
     /// Returns the name that TYPE reports.
@@ -56,6 +58,11 @@ pub enum Only {
 impl Only {
     /// The first number that means a slot.
     const SLOTS: u64 = 1 << 8;
+
+    /// Collections of one type. This enum cannot grow, so the filter is a slot that does not exist.
+    pub(crate) fn collections(kind: Kind) -> Self {
+        Self::Slot(u16::MAX - kind as u16)
+    }
 
     pub(super) fn number(self) -> u64 {
         match self {

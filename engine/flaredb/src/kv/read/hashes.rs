@@ -134,7 +134,7 @@ impl Partition {
     /// The head of the hash at a key.
     pub(super) fn head_at(&self, times: Times, key: &[u8]) -> Result<Option<Head>, Stop> {
         match self.live_at(times, key)? {
-            Some(record) if !record.is_hash() => Err(Stop::WrongType),
+            Some(record) if !record.has_head() || record.kind().is_some() => Err(Stop::WrongType),
             found => Ok(found.and_then(Record::head)),
         }
     }

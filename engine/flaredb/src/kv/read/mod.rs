@@ -10,6 +10,7 @@ use super::answer::{ArrayWriter, behind, bulk, bulk_or_nil, error, integer, nil,
 use super::query::{KeyKind, LifeUnit, Only, Query};
 use super::record::{Head, Record};
 use super::search::Search;
+use super::types::{Kind, Operation};
 use super::{PLACE_BITS, Partition, WRONG_TYPE};
 use crate::slots::{SlotSet, slot_of};
 
@@ -84,7 +85,7 @@ impl Partition {
     /// Appends the answer to a query. A long value is not copied but handed out as it lies here.
     pub(super) fn answer(&self, data: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
         let Some((stamp, query)) = Query::decode(data) else {
-            error(reply, UNKNOWN_QUERY);
+            self.answer_collection(data, None, reply);
             return None;
         };
         let stamp = self.clock.at(stamp);
@@ -125,7 +126,7 @@ impl Partition {
     /// Answers at the present time of the group clock: for what is read in an entry.
     pub(super) fn answer_now(&self, data: &[u8], reply: &mut Vec<u8>) {
         let Some((_, query)) = Query::decode(data) else {
-            return error(reply, UNKNOWN_QUERY);
+            return self.answer_collection(data, Some(self.clock.now), reply);
         };
         let start = reply.len();
         let now = Times { clock: self.clock.now, stamp: self.clock.now };
@@ -133,6 +134,20 @@ impl Partition {
             reply.truncate(start);
             error(reply, stop.text());
         }
+    }
+
+    /// Answers a collection command at a time of the group clock, or else at its own timestamp.
+    fn answer_collection(&self, data: &[u8], time: Option<u64>, reply: &mut Vec<u8>) {
+        let Some((stamp, operation)) = Operation::of_query(data) else {
+            return error(reply, UNKNOWN_QUERY);
+        };
+        let stamp = time.unwrap_or_else(|| self.clock.at(stamp));
+        let times = Times { clock: self.clock.now, stamp };
+        let is_behind = operation.keys().any(|key| self.live_at(times, key).is_err());
+        if is_behind {
+            behind(reply, data);
+        }
+        operation.answer(self, if is_behind { stamp } else { times.clock }, reply);
     }
 
     fn answer_at(&self, times: Times, query: Query<'_>, reply: &mut Vec<u8>) -> Result<(), Stop> {
@@ -143,7 +158,7 @@ impl Partition {
             Query::Many(keys) => {
                 let mut array = ArrayWriter::array(reply);
                 for key in keys.iter() {
-                    let string = self.live_at(times, key)?.filter(|record| !record.is_hash());
+                    let string = self.live_at(times, key)?.filter(|record| !record.has_head());
                     array.item(string.map(Record::value));
                     check_length(&array)?;
                 }
@@ -166,7 +181,7 @@ impl Partition {
             }
             Query::Kind(key) => {
                 let record = self.live_at(times, key)?;
-                status(reply, record.map_or("none", |r| kind_of(r).name()));
+                status(reply, record.map_or("none", type_name));
             }
             Query::Range { key, start, end } => {
                 let value = self.string_at(times, key)?.map_or(&[][..], Record::value);
@@ -262,7 +277,7 @@ impl Partition {
     /// The string at a key.
     fn string_at(&self, times: Times, key: &[u8]) -> Result<Option<&Record>, Stop> {
         match self.live_at(times, key)? {
-            Some(record) if record.is_hash() => Err(Stop::WrongType),
+            Some(record) if record.has_head() => Err(Stop::WrongType),
             found => Ok(found),
         }
     }
@@ -381,13 +396,15 @@ impl Partition {
 fn passes(record: &Record, only: Only) -> bool {
     match only {
         Only::All => true,
-        Only::Kind(kind) => kind == kind_of(record),
+        Only::Kind(kind) => kind.name() == type_name(record),
+        _ if record.kind().map(Only::collections) == Some(only) => true,
         Only::Slot(slot) => slot == slot_of(record.key()),
     }
 }
 
-fn kind_of(record: &Record) -> KeyKind {
-    if record.is_hash() { KeyKind::Hash } else { KeyKind::String }
+fn type_name(record: &Record) -> &'static str {
+    let other = if record.has_head() { KeyKind::Hash } else { KeyKind::String };
+    record.kind().map_or(other.name(), Kind::name)
 }
 
 fn check_length(array: &ArrayWriter<'_>) -> Result<(), Stop> {

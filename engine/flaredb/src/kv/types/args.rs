@@ -1,0 +1,60 @@
+//! The arguments of a collection command.
+
+use smallvec::SmallVec;
+
+use super::{Error, Result, double};
+use crate::kv::number::parse_i64;
+
+/// Longer timeouts would overflow a deadline in Unix milliseconds.
+const TIMEOUT_MS_MAX: f64 = 9e18;
+
+/// The words of a command. Position 0 is its name in lower case.
+#[derive(Debug)]
+pub(crate) struct Args<'a> {
+    words: SmallVec<[&'a [u8]; 16]>,
+    seed: u64,
+}
+
+impl<'a> Args<'a> {
+    pub(crate) fn new(words: impl IntoIterator<Item = &'a [u8]>, seed: u64) -> Self {
+        Self { words: words.into_iter().collect(), seed }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.words.len()
+    }
+
+    /// The word at a position. Empty past the end.
+    pub(crate) fn at(&self, position: usize) -> &'a [u8] {
+        self.words.get(position).copied().unwrap_or_default()
+    }
+
+    /// The words from a position on.
+    pub(crate) fn from(&self, position: usize) -> &[&'a [u8]] {
+        self.words.get(position..).unwrap_or_default()
+    }
+
+    /// Whether the word at a position is `word`, ignoring case.
+    pub(crate) fn is(&self, position: usize, word: &str) -> bool {
+        self.at(position).eq_ignore_ascii_case(word.as_bytes())
+    }
+
+    pub(crate) fn integer(&self, position: usize) -> Result<i64> {
+        parse_i64(self.at(position)).ok_or(Error::NOT_AN_INTEGER)
+    }
+
+    /// Parses a timeout in seconds, and returns it in milliseconds. Zero means no timeout.
+    pub(crate) fn timeout(&self, position: usize) -> Result<u64> {
+        match double::parse(self.at(position)).map(|seconds| (seconds * 1000.0).ceil()) {
+            None => Err(Error::new("ERR timeout is not a float or out of range")),
+            Some(ms) if ms < 0.0 => Err(Error::new("ERR timeout is negative")),
+            Some(ms) if ms > TIMEOUT_MS_MAX => Err(Error::new("ERR timeout is out of range")),
+            Some(ms) => Ok(ms as u64),
+        }
+    }
+
+    /// The only source of randomness, equal on all replicas. Zero without the `RANDOM` flag.
+    pub(crate) fn seed(&self) -> u64 {
+        self.seed
+    }
+}

@@ -1,0 +1,105 @@
+//! The keys that a collection command sees.
+
+use super::{Collection, CollectionMut, Error, Kind, Result};
+use crate::kv::Partition;
+use crate::kv::record::Record;
+
+/// Read access to a partition at one time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Db<'a> {
+    partition: &'a Partition,
+    time: u64,
+}
+
+impl<'a> Db<'a> {
+    pub(in crate::kv) fn new(partition: &'a Partition, time: u64) -> Self {
+        Self { partition, time }
+    }
+
+    /// The collection at a key. Fails if the key has another type.
+    pub(crate) fn get(&self, key: &[u8], kind: Kind) -> Result<Option<Collection<'a>>> {
+        match self.get_any(key)? {
+            Some(found) if found.kind() != kind => Err(Error::WRONG_TYPE),
+            found => Ok(found),
+        }
+    }
+
+    /// The type of the collection at a key. Fails if the key is a string or a hash.
+    pub(crate) fn kind(&self, key: &[u8]) -> Result<Option<Kind>> {
+        Ok(self.get_any(key)?.map(Collection::kind))
+    }
+
+    fn get_any(&self, key: &[u8]) -> Result<Option<Collection<'a>>> {
+        let record = self.partition.record_at(key, self.time);
+        record.map(|record| self.partition.collection(record).ok_or(Error::WRONG_TYPE)).transpose()
+    }
+
+    /// The group clock in Unix milliseconds.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.partition.clock.date_of(self.time)
+    }
+}
+
+/// Write access to a partition at its clock.
+#[derive(Debug)]
+pub(crate) struct DbMut<'a>(&'a mut Partition);
+
+impl<'a> DbMut<'a> {
+    pub(in crate::kv) fn new(partition: &'a mut Partition) -> Self {
+        Self(partition)
+    }
+
+    pub(crate) fn view(&self) -> Db<'_> {
+        Db::new(self.0, self.0.clock.now)
+    }
+
+    /// The group clock in Unix milliseconds.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.view().now_ms()
+    }
+
+    /// The collection at a key. Fails if the key has another type.
+    pub(crate) fn open<'s>(
+        &'s mut self,
+        key: &'s [u8],
+        kind: Kind,
+    ) -> Result<Option<CollectionMut<'s>>> {
+        let place = self.0.table.place(key);
+        Ok(self.exists(place, key, kind)?.then(|| CollectionMut::new(self.0, place, key)))
+    }
+
+    /// Like [`DbMut::open`], but creates an empty collection if the key does not exist.
+    pub(crate) fn open_or_create<'s>(
+        &'s mut self,
+        key: &'s [u8],
+        kind: Kind,
+    ) -> Result<CollectionMut<'s>> {
+        let place = self.0.table.place(key);
+        Ok(match self.exists(place, key, kind)? {
+            true => CollectionMut::new(self.0, place, key),
+            false => CollectionMut::create(self.0, place, key, kind),
+        })
+    }
+
+    /// Replaces the key's value and expiry with an empty collection.
+    pub(crate) fn replace<'s>(&'s mut self, key: &'s [u8], kind: Kind) -> CollectionMut<'s> {
+        self.delete(key);
+        let place = self.0.table.place(key);
+        CollectionMut::create(self.0, place, key, kind)
+    }
+
+    /// Deletes a key of any type. Returns whether it existed.
+    pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
+        self.0.remove_live(key).is_some()
+    }
+
+    fn exists(&mut self, place: u64, key: &[u8], kind: Kind) -> Result<bool> {
+        if self.0.live(place, key).is_none() {
+            return Ok(false);
+        }
+        match self.0.table.find(place, key).and_then(Record::kind) {
+            Some(found) if found == kind => Ok(true),
+            _ => Err(Error::WRONG_TYPE),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Collections: lists, sets, sorted sets and streams.
+//!
+//! A collection is a set of numbered byte pages (`pages`). Snapshots, the digest, handoffs, memory
+//! accounting, expiry and deletion work on pages, so a type supplies only its commands and a way to
+//! list its contents. A command is replicated as its arguments (`operation`).
+//!
+//! Page contents and replies are replicated state. Changing what a command stores or replies
+//! requires a new command number and a new command version.
+
+mod args;
+mod command;
+mod contents;
+mod db;
+pub(crate) mod double;
+mod error;
+mod list;
+mod operation;
+mod pages;
+mod reply;
+mod set;
+mod stream;
+mod tree;
+mod zset;
+
+pub(crate) use args::Args;
+pub(crate) use command::{BLOCKS, Command, CommandId, FAST, GROWS, Keys, RANDOM, RETURNS};
+pub(crate) use contents::Contents;
+pub(crate) use db::{Db, DbMut};
+pub(crate) use error::{Error, Result};
+pub(crate) use operation::Operation;
+pub(super) use pages::PREFIX_BYTES;
+pub(crate) use pages::{Collection, CollectionMut, Pages, PagesMut};
+pub(crate) use reply::Reply;
+
+/// The type of a collection. The numbers are part of the log and snapshot formats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    List = 0,
+    Set = 1,
+    SortedSet = 2,
+    Stream = 3,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 4] = [Self::List, Self::Set, Self::SortedSet, Self::Stream];
+
+    pub(crate) fn from_number(number: u8) -> Option<Self> {
+        Self::ALL.get(usize::from(number)).copied()
+    }
+
+    /// The name that TYPE reports.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::List => "list",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::Stream => "stream",
+        }
+    }
+
+    /// The type's commands. The log refers to them by position, so only append.
+    pub(crate) const fn commands(self) -> &'static [Command] {
+        match self {
+            Self::List => list::COMMANDS,
+            Self::Set => set::COMMANDS,
+            Self::SortedSet => zset::COMMANDS,
+            Self::Stream => stream::COMMANDS,
+        }
+    }
+}
+
+impl<'a> Collection<'a> {
+    /// The name that OBJECT ENCODING reports.
+    pub(crate) fn encoding(self) -> &'static str {
+        match self.kind() {
+            Kind::List => list::encoding(self),
+            Kind::Set => set::encoding(self),
+            Kind::SortedSet => zset::encoding(self),
+            Kind::Stream => stream::encoding(self),
+        }
+    }
+
+    /// The elements, for DUMP and backups.
+    pub(crate) fn contents(self) -> Contents<'a> {
+        match self.kind() {
+            Kind::List => list::contents(self),
+            Kind::Set => set::contents(self),
+            Kind::SortedSet => zset::contents(self),
+            Kind::Stream => stream::contents(self),
+        }
+    }
+}

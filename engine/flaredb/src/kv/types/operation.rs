@@ -1,0 +1,127 @@
+//! A collection command as a log entry or a query.
+//!
+//! Operands, with sizes in bytes: type (1), command number (1), RESP version (1), random seed
+//! (varint), then the length-prefixed arguments without the command's name.
+
+use std::iter::once;
+
+use bytes::Bytes;
+
+use super::command::Run;
+use super::{Args, Command, CommandId, Db, DbMut, Error, Keys, Kind, RANDOM, Reply};
+use crate::kv::codec::{Reader, bytes_size, header, put_bytes, put_varint, start};
+use crate::kv::{List, Partition, entry, query};
+
+/// A decoded collection command.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Operation<'a> {
+    id: CommandId,
+    is_resp3: bool,
+    seed: u64,
+    args: List<'a>,
+}
+
+impl<'a> Operation<'a> {
+    /// Encodes a log entry if the command writes, and otherwise a query. `args` exclude the name.
+    pub(crate) fn encode<'w>(
+        id: CommandId,
+        is_resp3: bool,
+        seed: impl FnOnce() -> u64,
+        stamp: u64,
+        args: impl Iterator<Item = &'w [u8]> + Clone,
+    ) -> Bytes {
+        let command = id.command();
+        let operation = if command.writes() { entry::COLLECTION } else { query::COLLECTION };
+        let (seed, seed_bytes) = if command.has(RANDOM) { (seed(), 10) } else { (0, 1) };
+        let size = 3 + seed_bytes + args.clone().map(bytes_size).sum::<usize>();
+        let mut out = start(operation, stamp, size);
+        out.extend_from_slice(&[id.kind() as u8, id.number(), 2 + u8::from(is_resp3)]);
+        put_varint(&mut out, seed);
+        args.for_each(|arg| put_bytes(&mut out, arg));
+        out.into()
+    }
+
+    /// Decodes a log entry into its timestamp and command.
+    pub(crate) fn of_entry(data: &'a [u8]) -> Option<(u64, Self)> {
+        Self::decode(data, entry::COLLECTION).filter(|(_, it)| it.command().writes())
+    }
+
+    /// Decodes a query into its timestamp and command.
+    pub(crate) fn of_query(data: &'a [u8]) -> Option<(u64, Self)> {
+        Self::decode(data, query::COLLECTION).filter(|(_, it)| !it.command().writes())
+    }
+
+    /// Whether the operands name a type or command that this version does not have.
+    pub(in crate::kv) fn is_unknown(data: &[u8]) -> bool {
+        matches!(header(data), Some((_, _, [kind, number, ..])) if id_of(*kind, *number).is_none())
+    }
+
+    fn decode(data: &'a [u8], expected: u8) -> Option<(u64, Self)> {
+        let (_, stamp, operands) = header(data).filter(|(operation, ..)| *operation == expected)?;
+        let mut reader = Reader(operands);
+        let id = id_of(reader.u8()?, reader.u8()?)?;
+        let is_resp3 = reader.u8().filter(|version| matches!(version, 2 | 3))? == 3;
+        let (seed, args) = (reader.varint()?, reader.list()?);
+        let (arity, words) = (id.command().arity, args.len() + 1);
+        let least = usize::from(arity.unsigned_abs());
+        let is_valid = words == least || arity < 0 && words > least;
+        is_valid.then_some((stamp, Self { id, is_resp3, seed, args }))
+    }
+
+    pub(crate) fn id(&self) -> CommandId {
+        self.id
+    }
+
+    pub(crate) fn command(&self) -> &'static Command {
+        self.id.command()
+    }
+
+    pub(crate) fn is_resp3(&self) -> bool {
+        self.is_resp3
+    }
+
+    pub(crate) fn args(&self) -> Args<'a> {
+        Args::new(once(self.command().name.as_bytes()).chain(self.args.iter()), self.seed)
+    }
+
+    /// The key of a command that always has exactly one.
+    #[inline]
+    pub(crate) fn only_key(&self) -> Option<&'a [u8]> {
+        self.args.iter().next().filter(|_| self.command().keys == Keys::FIRST)
+    }
+
+    /// The keys, in the order of the arguments.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let args = self.args();
+        let positions = self.command().keys.positions(args.len(), &|at| args.at(at));
+        positions.map(move |at| args.at(at))
+    }
+
+    /// Returns the reply to a command whose key arguments are malformed.
+    pub(crate) fn reply_without_keys(&self) -> Vec<u8> {
+        let mut reply = Vec::new();
+        self.apply(&mut Partition::scratch(0, 0), &mut reply);
+        reply
+    }
+
+    /// Runs the command at the partition's clock.
+    pub(in crate::kv) fn apply(&self, partition: &mut Partition, out: &mut Vec<u8>) {
+        let Run::Write(run) = self.command().run else {
+            return self.answer(partition, partition.clock.now, out);
+        };
+        let (mut db, args) = (DbMut::new(partition), self.args());
+        Reply::build(out, self.is_resp3, |reply| run(&mut db, &args, reply));
+    }
+
+    /// Runs a read at a time of the partition's clock.
+    pub(in crate::kv) fn answer(&self, partition: &Partition, time: u64, out: &mut Vec<u8>) {
+        Reply::build(out, self.is_resp3, |reply| match self.command().run {
+            Run::Read(run) => run(&Db::new(partition, time), &self.args(), reply),
+            Run::Write(_) => Err(Error::new("ERR a query cannot write")),
+        });
+    }
+}
+
+fn id_of(kind: u8, number: u8) -> Option<CommandId> {
+    CommandId::new(Kind::from_number(kind)?, number)
+}

@@ -1,0 +1,126 @@
+//! Writes the reply of a collection command as RESP, in the client's protocol version.
+
+use super::{Error, Result, double};
+use crate::kv::answer::{error, written};
+use crate::kv::number::Decimal;
+use crate::kv::read::ANSWER_BYTES_MAX;
+
+/// One [`Answer::Written`](crate::kv::Answer::Written) under construction.
+#[derive(Debug)]
+pub(crate) struct Reply<'a> {
+    out: &'a mut Vec<u8>,
+    start: usize,
+    is_resp3: bool,
+}
+
+/// The position of a header whose length is not known yet. End the innermost one first.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct Deferred(usize);
+
+impl<'a> Reply<'a> {
+    /// Appends what `write` replies, or only its error.
+    pub(crate) fn build(
+        out: &'a mut Vec<u8>,
+        is_resp3: bool,
+        write: impl FnOnce(&mut Reply<'_>) -> Result<()>,
+    ) {
+        let start = out.len();
+        written(out, b"");
+        if let Err(failure) = write(&mut Reply { out, start, is_resp3 }) {
+            out.truncate(start);
+            error(out, failure.text());
+        }
+    }
+
+    pub(crate) fn is_resp3(&self) -> bool {
+        self.is_resp3
+    }
+
+    pub(crate) fn ok(&mut self) {
+        self.line(b'+', b"OK");
+    }
+
+    pub(crate) fn integer(&mut self, n: i64) {
+        self.line(b':', Decimal::new(n).as_bytes());
+    }
+
+    pub(crate) fn nil(&mut self) {
+        self.null(b'$');
+    }
+
+    pub(crate) fn nil_array(&mut self) {
+        self.null(b'*');
+    }
+
+    pub(crate) fn array(&mut self, len: usize) {
+        self.header(b'*', len);
+    }
+
+    pub(crate) fn set(&mut self, len: usize) {
+        self.header(if self.is_resp3 { b'~' } else { b'*' }, len);
+    }
+
+    pub(crate) fn map(&mut self, pairs: usize) {
+        if self.is_resp3 { self.header(b'%', pairs) } else { self.header(b'*', 2 * pairs) }
+    }
+
+    /// Fails if the whole reply would exceed 32 MiB.
+    pub(crate) fn bulk(&mut self, bytes: &[u8]) -> Result<()> {
+        if self.out.len() - self.start + bytes.len() > ANSWER_BYTES_MAX {
+            return Err(Error::TOO_LONG);
+        }
+        self.header(b'$', bytes.len());
+        self.out.extend_from_slice(bytes);
+        self.out.extend_from_slice(b"\r\n");
+        Ok(())
+    }
+
+    /// Writes a double, or a bulk string in RESP2.
+    pub(crate) fn double(&mut self, value: f64) {
+        if self.is_resp3 {
+            self.out.push(b',');
+            double::format(value, self.out);
+        } else {
+            let start = self.out.len();
+            double::format(value, self.out);
+            let len = self.out.len() - start;
+            self.insert_header(Deferred(start), |reply| reply.header(b'$', len));
+        }
+        self.out.extend_from_slice(b"\r\n");
+    }
+
+    /// Begins an array or a set of unknown length.
+    pub(crate) fn begin_array(&mut self) -> Deferred {
+        Deferred(self.out.len())
+    }
+
+    pub(crate) fn end_array(&mut self, at: Deferred, len: usize) {
+        self.insert_header(at, |reply| reply.array(len));
+    }
+
+    pub(crate) fn end_set(&mut self, at: Deferred, len: usize) {
+        self.insert_header(at, |reply| reply.set(len));
+    }
+
+    fn insert_header(&mut self, at: Deferred, write: impl FnOnce(&mut Self)) {
+        let end = self.out.len();
+        write(self);
+        let bytes = self.out.len() - end;
+        self.out[at.0..].rotate_right(bytes);
+    }
+
+    fn null(&mut self, resp2_kind: u8) {
+        if self.is_resp3 { self.line(b'_', b"") } else { self.line(resp2_kind, b"-1") }
+    }
+
+    fn header(&mut self, kind: u8, len: usize) {
+        self.line(kind, Decimal::unsigned(len as u64).as_bytes());
+    }
+
+    fn line(&mut self, kind: u8, text: &[u8]) {
+        self.out.push(kind);
+        self.out.extend_from_slice(text);
+        self.out.extend_from_slice(b"\r\n");
+    }
+}

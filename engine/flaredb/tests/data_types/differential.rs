@@ -1,0 +1,1 @@
+//! Compares random commands with Redis.

@@ -1,0 +1,1 @@
+//! Collections in RDB files and DUMP payloads.
