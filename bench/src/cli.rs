@@ -14,6 +14,7 @@ use crate::suites::reshard::ReshardArgs;
 use crate::suites::scale::{FailoverArgs, IdleArgs, NodeArgs, ScaleArgs};
 use crate::suites::shards::ShardsArgs;
 use crate::suites::txn::TxnArgs;
+use crate::suites::types::TypesArgs;
 use crate::suites::wal::{OpenArgs, WalArgs};
 
 const EXAMPLES: &str = "Examples:
@@ -57,6 +58,8 @@ pub(crate) enum Suite {
     Reshard(ReshardArgs),
     /// Measure cross-group transactions, forwarding, consistent cuts and single-key CPU cost.
     Txn(TxnArgs),
+    /// Measure the write rate, memory and stalls of lists, sets and sorted sets, against Redis.
+    Types(TypesArgs),
     /// Measure single-node throughput through the library API, by shard count.
     Shards(ShardsArgs),
     /// Measure the consensus core in one thread, without I/O.

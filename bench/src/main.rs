@@ -74,6 +74,11 @@ fn run(cli: Cli) -> Result<bool, BenchError> {
             write_json(args.json, &found)?;
             found.is_valid()
         }
+        Suite::Types(args) => {
+            let found = suites::types::run(&args)?;
+            write_json(args.json, &found)?;
+            true
+        }
         Suite::Shards(args) => {
             let found = suites::shards::run(&args)?;
             write_json(args.json, &found)?;

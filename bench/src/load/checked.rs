@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::elements::Elements;
 use super::resp::{Reply, command, header, parse};
 use super::wire::{Decoded, Op, Wire};
 use crate::error::BenchError;
@@ -15,17 +16,19 @@ pub(super) struct Resp {
     mget_reply: Vec<u8>,
     /// Whether a GET may find no value.
     may_miss: bool,
+    elements: Elements,
     in_flight: VecDeque<Op>,
 }
 
 impl Resp {
     /// `value` is written by every write, and expected from every read.
-    pub(super) fn new(value: &[u8], may_miss: bool) -> Self {
+    pub(super) fn new(value: &[u8], may_miss: bool, client: usize) -> Self {
         let mut get_reply = Vec::new();
         header(b'$', value.len(), &mut get_reply);
         get_reply.extend([value, b"\r\n"].concat());
         let mget_reply = [b"*2\r\n", &get_reply[..], &get_reply].concat();
-        Self { value: value.to_vec(), get_reply, mget_reply, may_miss, in_flight: VecDeque::new() }
+        let (elements, in_flight) = (Elements::new(value.len(), client), VecDeque::new());
+        Self { value: value.to_vec(), get_reply, mget_reply, may_miss, elements, in_flight }
     }
 
     /// Returns whether every operation has its reply.
@@ -54,6 +57,11 @@ impl Resp {
             Op::Get => (Some(&self.get_reply), 1),
             Op::GetPair => (Some(&self.mget_reply), 1),
             Op::IncrementPair => (None, 4),
+            Op::Sadd | Op::Zadd => (Some(b":1\r\n"), 1),
+            Op::Lpush => match length_reply(input) {
+                Some(length) => return Ok(Some((length, None))),
+                None => (None, 1),
+            },
         };
         if let Some(expected) = expected.filter(|expected| input.starts_with(expected)) {
             return Ok(Some((expected.len(), None)));
@@ -67,7 +75,9 @@ impl Resp {
         let is_right = match op {
             Op::Get => self.may_miss && replies == [Reply::Nil],
             Op::IncrementPair => is_atomic_increment(&replies),
-            Op::Set | Op::SetPair | Op::GetPair => false,
+            // A member may repeat, if it is short or the measurement is repeated.
+            Op::Sadd | Op::Zadd => replies == [Reply::Integer(0)],
+            Op::Set | Op::SetPair | Op::GetPair | Op::Lpush => false,
         };
         let error = replies.into_iter().find_map(|reply| match reply {
             Reply::Error(text) => Some(text),
@@ -79,6 +89,13 @@ impl Resp {
             error => Ok(Some((length, error.or_else(|| (!is_right).then(wrong))))),
         }
     }
+}
+
+/// Returns the size of a positive integer reply at the front, without allocating as `parse` does.
+fn length_reply(input: &[u8]) -> Option<usize> {
+    let [b':', b'1'..=b'9', rest @ ..] = input else { return None };
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    rest[digits..].starts_with(b"\r\n").then_some(digits + 4)
 }
 
 /// The two counters of a pair are only incremented together, so they must be equal.
@@ -101,6 +118,12 @@ impl Wire for Resp {
             Op::Get => command(&[b"GET", keys[0]], out),
             Op::SetPair => command(&[b"MSET", keys[0], value, keys[1], value], out),
             Op::GetPair => command(&[b"MGET", keys[0], keys[1]], out),
+            Op::Lpush => command(&[b"LPUSH", keys[0], value], out),
+            Op::Sadd => command(&[b"SADD", keys[0], self.elements.next().1], out),
+            Op::Zadd => {
+                let (score, member) = self.elements.next();
+                command(&[b"ZADD", keys[0], score, member], out);
+            }
             Op::IncrementPair => {
                 command(&[b"MULTI"], out);
                 keys.iter().for_each(|key| command(&[b"INCR", key], out));
@@ -124,7 +147,7 @@ mod tests {
     use super::*;
 
     fn decode(ops: &[Op], input: &str) -> Result<Decoded, BenchError> {
-        let mut resp = Resp::new(b"abc", false);
+        let mut resp = Resp::new(b"abc", false, 0);
         ops.iter().for_each(|op| resp.encode(*op, &[b"a", b"b"], &mut Vec::new()));
         resp.decode(input.as_bytes(), &mut Vec::new())
     }
@@ -132,7 +155,7 @@ mod tests {
     #[test]
     fn a_command_is_framed() {
         let mut out = Vec::new();
-        Resp::new(b"0123456789", false).encode(Op::Set, &[b"k"], &mut out);
+        Resp::new(b"0123456789", false, 0).encode(Op::Set, &[b"k"], &mut out);
         assert_eq!(out, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$10\r\n0123456789\r\n");
     }
 
@@ -141,6 +164,8 @@ mod tests {
         for (op, reply) in [
             (Op::SetPair, "+OK\r\n"),
             (Op::Get, "$3\r\nabc\r\n"),
+            (Op::Lpush, ":120\r\n"),
+            (Op::Zadd, ":1\r\n"),
             (Op::GetPair, "*2\r\n$3\r\nabc\r\n$3\r\nabc\r\n"),
             (Op::IncrementPair, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:7\r\n:7\r\n"),
         ] {
@@ -156,6 +181,8 @@ mod tests {
         for (op, reply) in [
             (Op::SetPair, "-CROSSSLOT keys\r\n"),
             (Op::Get, "$-1\r\n"),
+            (Op::Lpush, ":0\r\n"),
+            (Op::Sadd, "-WRONGTYPE\r\n"),
             (Op::Get, "$3\r\nabd\r\n"),
             (Op::GetPair, "*2\r\n$3\r\nabc\r\n$-1\r\n"),
             (Op::IncrementPair, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:7\r\n:6\r\n"),

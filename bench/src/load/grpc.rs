@@ -67,7 +67,7 @@ impl Wire for Grpc {
                 self.transactions.push((stream, Vec::new()));
                 "/etcdserverpb.KV/Txn"
             }
-            Op::GetPair | Op::IncrementPair => unreachable!("no suite sends {op:?} to etcd"),
+            _ => unreachable!("no suite sends {op:?} to etcd"),
         };
         frame(HEADERS, FLAG_END_HEADERS, stream, &request_headers(method), out);
         let mut body = vec![0];

@@ -21,6 +21,12 @@ pub(crate) enum Op {
     GetPair,
     /// Increment two counters atomically. RESP only.
     IncrementPair,
+    /// Prepend an element to a list. RESP only.
+    Lpush,
+    /// Add a new member to a set. RESP only.
+    Sadd,
+    /// Add a new member with a random score to a sorted set. RESP only.
+    Zadd,
 }
 
 /// The protocols the load can speak.
@@ -66,7 +72,7 @@ pub(crate) trait Wire {
 pub(crate) fn wire(dialect: Dialect, plan: &Plan, client: usize) -> Box<dyn Wire> {
     let value = vec![b'x'; plan.value_bytes];
     // YCSB D may read a key before its insert has been applied.
-    let resp = || Resp::new(&value, plan.workload == Workload::YcsbD);
+    let resp = || Resp::new(&value, plan.workload == Workload::YcsbD, client);
     match dialect {
         Dialect::Resp => Box::new(resp()),
         // In a closed loop, the requests of one client keep the offsets current for all.

@@ -67,6 +67,15 @@ pub(crate) enum Workload {
     /// MULTI, an INCR of each of two keys, and EXEC.
     #[value(skip)]
     Exec,
+    /// LPUSH of one element.
+    #[value(skip)]
+    Lpush,
+    /// SADD of one new member.
+    #[value(skip)]
+    Sadd,
+    /// ZADD of one new member.
+    #[value(skip)]
+    Zadd,
 }
 
 /// Which keys are popular.
@@ -100,12 +109,16 @@ impl Workload {
             Self::Mset => "MSET",
             Self::Mget => "MGET",
             Self::Exec => "MULTI/EXEC",
+            Self::Lpush => "LPUSH",
+            Self::Sadd => "SADD",
+            Self::Zadd => "ZADD",
         }
     }
 
     /// Whether it reads: the keys must be there then.
     pub(crate) fn reads(self) -> bool {
-        !matches!(self, Self::Set | Self::Fill | Self::Mset | Self::Exec)
+        let adds = matches!(self, Self::Lpush | Self::Sadd | Self::Zadd);
+        !adds && !matches!(self, Self::Set | Self::Fill | Self::Mset | Self::Exec)
     }
 
     /// Whether operations follow from the answers to earlier ones: then one is under way at a time.
@@ -177,6 +190,9 @@ impl Chooser {
             Workload::Mset => (Op::SetPair, self.key()),
             Workload::Mget => (Op::GetPair, self.key()),
             Workload::Exec => (Op::IncrementPair, self.key()),
+            Workload::Lpush => (Op::Lpush, self.key()),
+            Workload::Sadd => (Op::Sadd, self.key()),
+            Workload::Zadd => (Op::Zadd, self.key()),
             Workload::Get | Workload::YcsbC => (Op::Get, self.key()),
             Workload::YcsbA if percent < 50 => (Op::Set, self.key()),
             Workload::YcsbB if percent < 5 => (Op::Set, self.key()),

@@ -10,4 +10,5 @@ pub(crate) mod reshard;
 pub(crate) mod scale;
 pub(crate) mod shards;
 pub(crate) mod txn;
+pub(crate) mod types;
 pub(crate) mod wal;
