@@ -37,7 +37,7 @@ impl PagesMut for Store {
     fn edit(&mut self, number: u64, len: usize) -> &mut [u8] {
         self.edited_bytes += len;
         let page = self.pages.entry(number).or_default();
-        page.extend(vec![0xAA; len.saturating_sub(page.len())]);
+        page.extend(vec![0; len.saturating_sub(page.len())]);
         page.truncate(len);
         page
     }

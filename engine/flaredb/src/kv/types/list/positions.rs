@@ -1,0 +1,173 @@
+//! Commands that address the elements of a list by index or by value.
+
+use std::ops::Range;
+
+use smallvec::SmallVec;
+
+use super::{TREE, at_least, remove_ranges};
+use crate::kv::types::{Args, Collection, Db, DbMut, Error, Kind, PagesMut, Reply, Result};
+
+/// The rank for an index, which counts from the right if it is negative.
+fn rank(index: i64, len: u64) -> Option<u64> {
+    let rank = if index < 0 { len.checked_add_signed(index)? } else { index as u64 };
+    (rank < len).then_some(rank)
+}
+
+/// The existing ranks between two indexes, both included.
+fn ranks(start: i64, stop: i64, len: u64) -> Range<u64> {
+    let absolute = |index: i64| if index < 0 { index + len as i64 } else { index };
+    let start = absolute(start).max(0) as u64;
+    let end = (absolute(stop).saturating_add(1).max(0) as u64).min(len);
+    start.min(end)..end
+}
+
+/// An integer that can be negated.
+fn signed_count(args: &Args<'_>, index: usize) -> Result<i64> {
+    match args.integer(index)? {
+        i64::MIN => Err(Error::new(
+            "ERR value is out of range, value must between -9223372036854775807 and \
+             9223372036854775807",
+        )),
+        count => Ok(count),
+    }
+}
+
+/// The ranks of the elements equal to `wanted`, among the first `limit` from one end.
+fn matches<'a>(
+    list: Collection<'a>,
+    wanted: &'a [u8],
+    from_right: bool,
+    limit: u64,
+) -> impl Iterator<Item = u64> {
+    let len = TREE.len(list);
+    let mut elements = TREE.range(list, 0..len);
+    (0..len.min(limit)).filter_map(move |step| match from_right {
+        false => (elements.next()? == wanted).then_some(step),
+        true => (elements.next_back()? == wanted).then_some(len - 1 - step),
+    })
+}
+
+pub(super) fn llen(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
+    reply.integer(db.get(args.at(1), Kind::List)?.map_or(0, |list| TREE.len(list)) as i64);
+    Ok(())
+}
+
+pub(super) fn lindex(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
+    if let Some(list) = db.get(args.at(1), Kind::List)? {
+        let rank = rank(args.integer(2)?, TREE.len(list));
+        if let Some(element) = rank.and_then(|rank| TREE.get(list, rank)) {
+            return reply.bulk(element);
+        }
+    }
+    reply.nil();
+    Ok(())
+}
+
+pub(super) fn lrange(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
+    let (start, stop) = (args.integer(2)?, args.integer(3)?);
+    let Some(list) = db.get(args.at(1), Kind::List)? else {
+        reply.array(0);
+        return Ok(());
+    };
+    let ranks = ranks(start, stop, TREE.len(list));
+    reply.array((ranks.end - ranks.start) as usize);
+    TREE.range(list, ranks).try_for_each(|element| reply.bulk(element))
+}
+
+pub(super) fn lpos(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
+    let unlimited_if_zero = |limit| if limit == 0 { u64::MAX } else { limit };
+    let (mut nth, mut count, mut limit) = (1, None, u64::MAX);
+    for option in (3..args.len()).step_by(2) {
+        let value = option + 1;
+        if value == args.len() {
+            return Err(Error::SYNTAX);
+        } else if args.is(option, "rank") {
+            nth = signed_count(args, value)?;
+            if nth == 0 {
+                return Err(Error::new(
+                    "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
+                     second ... or use negative to start from the end of the list",
+                ));
+            }
+        } else if args.is(option, "count") {
+            count = Some(at_least(args, value, 0, "ERR COUNT can't be negative")?);
+        } else if args.is(option, "maxlen") {
+            limit = unlimited_if_zero(at_least(args, value, 0, "ERR MAXLEN can't be negative")?);
+        } else {
+            return Err(Error::SYNTAX);
+        }
+    }
+    let list = db.get(args.at(1), Kind::List)?;
+    let all = list.into_iter().flat_map(|list| matches(list, args.at(2), nth < 0, limit));
+    let mut found = all.skip(nth.unsigned_abs() as usize - 1);
+    let Some(count) = count else {
+        match found.next() {
+            Some(rank) => reply.integer(rank as i64),
+            None => reply.nil(),
+        }
+        return Ok(());
+    };
+    let found: Vec<u64> = found.take(unlimited_if_zero(count) as usize).collect();
+    reply.array(found.len());
+    found.into_iter().for_each(|rank| reply.integer(rank as i64));
+    Ok(())
+}
+
+pub(super) fn lset(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
+    let mut list = db.open(args.at(1), Kind::List)?.ok_or(Error::NO_SUCH_KEY)?;
+    let rank = rank(args.integer(2)?, TREE.len(list.view()));
+    TREE.replace_at(&mut list, rank.ok_or(Error::new("ERR index out of range"))?, args.at(3));
+    reply.ok();
+    Ok(())
+}
+
+pub(super) fn linsert(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
+    let after = args.is(2, "after");
+    if !after && !args.is(2, "before") {
+        return Err(Error::SYNTAX);
+    }
+    let Some(mut list) = db.open(args.at(1), Kind::List)? else {
+        reply.integer(0);
+        return Ok(());
+    };
+    let Some(pivot) = matches(list.view(), args.at(3), false, u64::MAX).next() else {
+        reply.integer(-1);
+        return Ok(());
+    };
+    TREE.insert_at(&mut list, pivot + u64::from(after), args.at(4));
+    reply.integer(TREE.len(list.view()) as i64);
+    Ok(())
+}
+
+pub(super) fn ltrim(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
+    let (start, stop) = (args.integer(2)?, args.integer(3)?);
+    let len = db.view().get(args.at(1), Kind::List)?.map_or(0, |list| TREE.len(list));
+    let kept = ranks(start, stop, len);
+    reply.ok();
+    if kept.is_empty() {
+        // Unlike a removal, this frees the pages gradually.
+        db.delete(args.at(1));
+        return Ok(());
+    }
+    remove_ranges(db, args.at(1), [kept.end..len, 0..kept.start])
+}
+
+pub(super) fn lrem(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
+    let count = signed_count(args, 2)?;
+    let limit = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
+    let mut runs = SmallVec::<[Range<u64>; 2]>::new();
+    if let Some(list) = db.view().get(args.at(1), Kind::List)? {
+        for rank in matches(list, args.at(3), count < 0, u64::MAX).take(limit) {
+            match runs.last_mut() {
+                Some(run) if run.end == rank => run.end += 1,
+                Some(run) if run.start == rank + 1 => run.start -= 1,
+                _ => runs.push(rank..rank + 1),
+            }
+        }
+    }
+    if count >= 0 {
+        runs.reverse();
+    }
+    reply.integer(runs.iter().map(|run| run.end - run.start).sum::<u64>() as i64);
+    remove_ranges(db, args.at(1), runs)
+}
