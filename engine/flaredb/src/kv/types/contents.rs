@@ -3,7 +3,8 @@
 /// Each variant has the number of elements and an iterator over them.
 pub(crate) enum Contents<'a> {
     List(u64, Box<dyn Iterator<Item = &'a [u8]> + 'a>),
-    Set(u64, Box<dyn Iterator<Item = &'a [u8]> + 'a>),
+    /// Small sets store integers in binary, so their members cannot be borrowed.
+    Set(u64, Box<dyn Iterator<Item = std::borrow::Cow<'a, [u8]>> + 'a>),
     /// Members and scores, in ascending order.
     SortedSet(u64, Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a>),
 }

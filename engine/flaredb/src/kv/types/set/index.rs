@@ -1,0 +1,87 @@
+//! The member index of large sets and sorted sets.
+//!
+//! A sorted tree with its root in page 1. An entry is the top 4 bytes of the member's seeded hash
+//! (big-endian), the member, and a value of fixed size: nothing in a set, the score in a sorted
+//! set. The hash prefix is the member's scan position, which other members cannot change.
+
+use std::ops::Range;
+
+use smallvec::SmallVec;
+
+use crate::kv::hash::hash;
+use crate::kv::types::tree::Tree;
+use crate::kv::types::{Collection, CollectionMut};
+
+const TREE: Tree = Tree::at(1);
+const PREFIX_BYTES: usize = 4;
+
+/// A tree entry under construction. It is on the stack unless the member is long.
+pub(crate) type Entry = SmallVec<[u8; 192]>;
+
+/// The index of a collection whose members have values of `VALUE` bytes.
+pub(crate) struct Index<const VALUE: usize>;
+
+impl<const VALUE: usize> Index<VALUE> {
+    pub(crate) fn len(pages: Collection<'_>) -> u64 {
+        TREE.len(pages)
+    }
+
+    /// Returns the value of `member`.
+    pub(crate) fn find(pages: Collection<'_>, member: &[u8]) -> Option<[u8; VALUE]> {
+        let key = entry(pages.seed(), member, &[]);
+        if let Ok(value) = TREE.seek(pages, &key)?.strip_prefix(&key[..])?.try_into() {
+            return Some(value);
+        }
+        // A longer member with the same hash prefix can sort before this member's value.
+        TREE.range(pages, TREE.lower_bound(pages, &key).0..TREE.len(pages))
+            .map_while(|entry| entry.strip_prefix(&key[..]))
+            .find_map(|rest| rest.try_into().ok())
+    }
+
+    /// Returns the member with this rank in scan order.
+    pub(crate) fn get(pages: Collection<'_>, rank: u64) -> Option<&[u8]> {
+        TREE.get(pages, rank).map(|entry| Self::split(entry).1)
+    }
+
+    /// Returns the position, member and value of each entry from position `cursor` on.
+    pub(crate) fn scan(
+        pages: Collection<'_>,
+        cursor: u64,
+    ) -> impl Iterator<Item = (u64, &[u8], [u8; VALUE])> {
+        let len = TREE.len(pages);
+        let start = u32::try_from(cursor)
+            .map_or(len, |prefix| TREE.lower_bound(pages, &prefix.to_be_bytes()).0);
+        TREE.range(pages, start..len).map(Self::split)
+    }
+
+    /// Adds an entry and returns whether it is new. The member must not have another value.
+    pub(crate) fn insert(pages: &mut CollectionMut<'_>, member: &[u8], value: [u8; VALUE]) -> bool {
+        let entry = entry(pages.seed(), member, &value);
+        TREE.insert(pages, &entry)
+    }
+
+    /// Removes the entry with this member and value, and returns whether it existed.
+    pub(crate) fn remove(pages: &mut CollectionMut<'_>, member: &[u8], value: [u8; VALUE]) -> bool {
+        let entry = entry(pages.seed(), member, &value);
+        TREE.remove(pages, &entry)
+    }
+
+    /// Removes the entries with these ranks in scan order.
+    pub(crate) fn remove_range(pages: &mut CollectionMut<'_>, ranks: Range<u64>) {
+        TREE.remove_range(pages, ranks);
+    }
+
+    fn split(entry: &[u8]) -> (u64, &[u8], [u8; VALUE]) {
+        let prefix = u32::from_be_bytes([entry[0], entry[1], entry[2], entry[3]]);
+        let end = entry.len() - VALUE;
+        (prefix.into(), &entry[PREFIX_BYTES..end], std::array::from_fn(|at| entry[end + at]))
+    }
+}
+
+fn entry(seed: u64, member: &[u8], value: &[u8]) -> Entry {
+    let mut entry = Entry::with_capacity(PREFIX_BYTES + member.len() + value.len());
+    entry.extend_from_slice(&hash(seed, member).to_be_bytes()[..PREFIX_BYTES]);
+    entry.extend_from_slice(member);
+    entry.extend_from_slice(value);
+    entry
+}

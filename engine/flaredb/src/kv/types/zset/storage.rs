@@ -1,0 +1,281 @@
+//! The two encodings of a sorted set, and the conversion between them.
+//!
+//! A small sorted set is [`packed`], in the order of (score, member). An entry is the
+//! member's length, the score's length, the member, and the score in its [short form](score).
+//!
+//! A large one has two trees. The [index](Index) maps each member to its ordered score. The order
+//! tree has its root in page 2, and its entries are the ordered score followed by the member.
+
+use std::ops::Range;
+
+use super::score;
+use crate::kv::types::set::index::{Entry, Index};
+use crate::kv::types::set::limits::Batch;
+use crate::kv::types::set::member::{Iter, Member, Members, Ranked, Scored};
+use crate::kv::types::set::packed::{self, INDEXED};
+use crate::kv::types::tree::Tree;
+use crate::kv::types::{Collection, CollectionMut, Pages, PagesMut, Result};
+
+const SCORE_BYTES: usize = 8;
+const ORDER: Tree = Tree::at(2);
+
+type ScoreIndex = Index<SCORE_BYTES>;
+
+/// A view of a sorted set.
+#[derive(Clone, Copy)]
+pub(super) enum SortedSet<'a> {
+    Packed(&'a [u8]),
+    Indexed(Collection<'a>),
+}
+
+impl<'a> SortedSet<'a> {
+    pub(super) fn new(pages: Collection<'a>) -> Self {
+        match pages.page(0) {
+            [INDEXED] => Self::Indexed(pages),
+            page => Self::Packed(page),
+        }
+    }
+
+    /// Returns the rank and score of `member`.
+    pub(super) fn rank(self, member: &[u8]) -> Option<(u64, f64)> {
+        match self {
+            Self::Packed(page) => {
+                let (rank, entry) = (0..).zip(entries(page)).find(|(_, e)| e.member == member)?;
+                Some((rank, entry.score()))
+            }
+            Self::Indexed(pages) => {
+                let score = self.score(member)?;
+                Some((ORDER.lower_bound(pages, &order_entry(member, score)).0, score))
+            }
+        }
+    }
+
+    /// Returns the number of members with a score below `limit`, or also equal to it.
+    pub(super) fn count_below_score(self, limit: f64, or_equal: bool) -> u64 {
+        let limit = score::to_ordered(limit) + u64::from(or_equal);
+        match self {
+            Self::Packed(page) => {
+                entries(page).take_while(|e| score::to_ordered(e.score()) < limit).count() as u64
+            }
+            Self::Indexed(pages) => ORDER.lower_bound(pages, &limit.to_be_bytes()).0,
+        }
+    }
+
+    /// Returns the number of members that sort before `limit`, or also equal to it.
+    ///
+    /// As in Redis, the result is unspecified if the scores put members out of byte order.
+    pub(super) fn count_below_member(self, limit: &[u8], or_equal: bool) -> u64 {
+        let is_below = |member: &[u8]| member < limit || (or_equal && member == limit);
+        match self {
+            Self::Packed(page) => entries(page).take_while(|e| is_below(e.member)).count() as u64,
+            Self::Indexed(pages) => {
+                let (mut low, mut high) = (0, self.len());
+                let score_at = |rank| self.get(rank).map(|(_, score)| score);
+                let common = score_at(0).filter(|&first| score_at(high - 1) == Some(first));
+                if let Some(score) = common {
+                    let key = order_entry(limit, score);
+                    let (rank, found) = ORDER.lower_bound(pages, &key);
+                    return rank + u64::from(or_equal && found == Some(&key[..]));
+                }
+                while low < high {
+                    let middle = low.midpoint(high);
+                    if self.get(middle).is_some_and(|(member, _)| is_below(&member)) {
+                        low = middle + 1;
+                    } else {
+                        high = middle;
+                    }
+                }
+                low
+            }
+        }
+    }
+
+    /// Returns the members with these ranks, the last one first if `reverse`.
+    pub(super) fn range(
+        self,
+        ranks: Range<u64>,
+        reverse: bool,
+    ) -> impl Iterator<Item = Scored<'a>> {
+        self.stored(ranks, reverse).map(scored)
+    }
+
+    /// Like [`SortedSet::range`], with each member as its stored bytes.
+    pub(super) fn stored(self, ranks: Range<u64>, reverse: bool) -> Iter<'a, (&'a [u8], f64)> {
+        match self {
+            Self::Packed(page) => {
+                let range = entries(page).take(ranks.end as usize).skip(ranks.start as usize);
+                let range = range.map(|entry| (entry.member, entry.score()));
+                match reverse {
+                    true => Box::new(range.collect::<Vec<_>>().into_iter().rev()),
+                    false => Box::new(range),
+                }
+            }
+            Self::Indexed(pages) if reverse => Box::new(ORDER.range_rev(pages, ranks).map(split)),
+            Self::Indexed(pages) => Box::new(ORDER.range(pages, ranks).map(split)),
+        }
+    }
+}
+
+impl<'a> Members<'a> for SortedSet<'a> {
+    fn len(self) -> u64 {
+        match self {
+            Self::Packed(page) => packed::len(page),
+            Self::Indexed(pages) => ORDER.len(pages),
+        }
+    }
+
+    fn score(self, member: &[u8]) -> Option<f64> {
+        match self {
+            Self::Packed(page) => entries(page).find(|e| e.member == member).map(|e| e.score()),
+            Self::Indexed(pages) => ScoreIndex::find(pages, member).map(decode),
+        }
+    }
+
+    fn iter(self) -> Iter<'a, Scored<'a>> {
+        Box::new(self.range(0..self.len(), false))
+    }
+}
+
+impl<'a> Ranked<'a> for SortedSet<'a> {
+    fn get(self, rank: u64) -> Option<Scored<'a>> {
+        match self {
+            Self::Packed(page) => entries(page).nth(rank as usize).map(|entry| entry.scored()),
+            Self::Indexed(pages) => ORDER.get(pages, rank).map(split).map(scored),
+        }
+    }
+
+    fn scan(self, cursor: u64) -> Iter<'a, (u64, Scored<'a>)> {
+        match self {
+            Self::Packed(page) => Box::new(entries(page).map(|entry| (0, entry.scored()))),
+            Self::Indexed(pages) => Box::new(
+                ScoreIndex::scan(pages, cursor)
+                    .map(|(at, member, score)| (at, (Member::Bytes(member), decode(score)))),
+            ),
+        }
+    }
+}
+
+/// Adds a member that the sorted set does not have.
+pub(super) fn insert(pages: &mut CollectionMut<'_>, member: &[u8], score: f64) {
+    debug_assert!(!score.is_nan());
+    match SortedSet::new(pages.view()) {
+        SortedSet::Packed(page) if packed::has_room(packed::len(page), member) => {
+            let before = entries(page).take_while(|e| (e.score(), e.member) < (score, member));
+            let offset = before.last().map_or(0, |entry| entry.offsets.end);
+            let mut entry = Entry::from_slice(&[member.len() as u8, 0]);
+            entry.extend_from_slice(member);
+            score::append_short(score, &mut entry);
+            entry[1] = (entry.len() - 2 - member.len()) as u8;
+            packed::insert(pages, offset, &entry);
+        }
+        SortedSet::Packed(page) => {
+            let old = page.to_vec();
+            packed::reset(pages, &[INDEXED]);
+            entries(&old).for_each(|entry| insert_indexed(pages, entry.member, entry.score()));
+            insert_indexed(pages, member, score);
+        }
+        SortedSet::Indexed(_) => insert_indexed(pages, member, score),
+    }
+}
+
+fn insert_indexed(pages: &mut CollectionMut<'_>, member: &[u8], score: f64) {
+    let indexed = ScoreIndex::insert(pages, member, encode(score));
+    let ordered = ORDER.insert(pages, &order_entry(member, score));
+    debug_assert!(indexed && ordered);
+}
+
+/// Removes a member that the sorted set has with this score.
+pub(super) fn remove(pages: &mut CollectionMut<'_>, member: &[u8], score: f64) {
+    match SortedSet::new(pages.view()) {
+        SortedSet::Packed(page) => {
+            let offsets = entries(page).find(|e| e.member == member).map(|entry| entry.offsets);
+            offsets.into_iter().for_each(|offsets| packed::remove(pages, offsets, 1));
+        }
+        SortedSet::Indexed(_) => {
+            let indexed = ScoreIndex::remove(pages, member, encode(score));
+            let ordered = ORDER.remove(pages, &order_entry(member, score));
+            debug_assert!(indexed && ordered);
+        }
+    }
+}
+
+/// Removes the members with these ranks. Fails without a change if that is too much work.
+///
+/// The work is proportional to the removed or the remaining members, whichever are fewer.
+pub(super) fn remove_range(pages: &mut CollectionMut<'_>, ranks: Range<u64>) -> Result<()> {
+    let set = SortedSet::new(pages.view());
+    let (len, count) = (set.len(), ranks.end - ranks.start);
+    if let SortedSet::Packed(page) = set {
+        let offset = |rank| entries(page).take(rank as usize).last().map_or(0, |e| e.offsets.end);
+        let offsets = offset(ranks.start)..offset(ranks.end);
+        packed::remove(pages, offsets, count);
+        return Ok(());
+    }
+    if count <= len - count {
+        for (member, score) in Batch::copy(count, set.range(ranks.clone(), false))?.iter() {
+            ScoreIndex::remove(pages, member, encode(score));
+        }
+    } else {
+        let kept = set.range(0..ranks.start, false).chain(set.range(ranks.end..len, false));
+        let kept = Batch::copy(len - count, kept)?;
+        ScoreIndex::remove_range(pages, 0..len);
+        for (member, score) in kept.iter() {
+            ScoreIndex::insert(pages, member, encode(score));
+        }
+    }
+    ORDER.remove_range(pages, ranks);
+    debug_assert_eq!(ScoreIndex::len(pages.view()), len - count);
+    Ok(())
+}
+
+fn encode(score: f64) -> [u8; SCORE_BYTES] {
+    score::to_ordered(score).to_be_bytes()
+}
+
+const fn decode(bytes: [u8; SCORE_BYTES]) -> f64 {
+    score::from_ordered(u64::from_be_bytes(bytes))
+}
+
+fn order_entry(member: &[u8], score: f64) -> Entry {
+    let mut entry = Entry::from_slice(&encode(score));
+    entry.extend_from_slice(member);
+    entry
+}
+
+/// Splits an entry of the order tree.
+fn split(entry: &[u8]) -> (&[u8], f64) {
+    let (score, member) = entry.split_at(SCORE_BYTES);
+    (member, decode(std::array::from_fn(|at| score[at])))
+}
+
+const fn scored((member, score): (&[u8], f64)) -> Scored<'_> {
+    (Member::Bytes(member), score)
+}
+
+struct PackedEntry<'a> {
+    offsets: Range<usize>,
+    member: &'a [u8],
+    score: &'a [u8],
+}
+
+impl<'a> PackedEntry<'a> {
+    fn score(&self) -> f64 {
+        score::from_short(self.score)
+    }
+
+    fn scored(&self) -> Scored<'a> {
+        (Member::Bytes(self.member), self.score())
+    }
+}
+
+fn entries(page: &[u8]) -> impl Iterator<Item = PackedEntry<'_>> {
+    let (entries, mut end) = (packed::entries(page), 0);
+    std::iter::from_fn(move || {
+        let start = end;
+        let (&[member_len, score_len], rest) = entries[start..].split_first_chunk()?;
+        let (member, rest) = rest.split_at(member_len.into());
+        let score = &rest[..score_len.into()];
+        end += 2 + member.len() + score.len();
+        Some(PackedEntry { offsets: start..end, member, score })
+    })
+}
