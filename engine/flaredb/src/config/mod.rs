@@ -36,7 +36,7 @@ use crate::kv::{COMMAND_VERSION, hash};
 use crate::slots::{SLOTS, placement};
 
 /// Room for a key and an entry's header beside the largest value.
-const ENTRY_ROOM_BYTES: usize = 1 << 20;
+pub(crate) const ENTRY_ROOM_BYTES: usize = 1 << 20;
 /// The longest value that can be allowed: an entry of the log has at most 4 MiB.
 const VALUE_BYTES_MAX: usize = (4 << 20) - ENTRY_ROOM_BYTES;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 
 use super::input::Input;
+use super::packed::Items;
 use super::{Field, RdbError, opcode, packed};
 
 /// Names that many hashes share, by the number that the file gives them: Redis 8.10 writes them
@@ -22,8 +23,8 @@ pub(super) fn read<R: Read>(
     let fields = match (code, is_valkey) {
         (opcode::HASH, _) => Some(plain(input)?),
         (9, _) => pairs(packed::zipmap(&input.string()?)),
-        (13, _) => pairs(packed::ziplist(&input.string()?)),
-        (16, _) => pairs(packed::listpack(&input.string()?)),
+        (13, _) => pairs(packed::ziplist(&input.string()?).and_then(Items::into_strings)),
+        (16, _) => pairs(listpack(&input.string()?)),
         (opcode::VALKEY_TTL_HASH, true) => Some(with_deadlines_last(input)?),
         // Release candidates of Redis 7.4 wrote 22 and 23. Since then the earliest deadline stands
         // before the fields, and in the first form theirs count from it; 1 is the earliest of all.
@@ -32,13 +33,13 @@ pub(super) fn read<R: Read>(
             let earliest = u64::from_le_bytes(input.array()?);
             Some(with_deadlines_first(input, earliest)?)
         }
-        (23, false) => triples(packed::listpack(&input.string()?)),
+        (23, false) => triples(listpack(&input.string()?)),
         (25, false) => {
             input.skip(8)?;
-            triples(packed::listpack(&input.string()?))
+            triples(listpack(&input.string()?))
         }
         (30, false) => {
-            let mut items = packed::listpack(&input.string()?).unwrap_or_default().into_iter();
+            let mut items = listpack(&input.string()?).unwrap_or_default().into_iter();
             let number = items.next().and_then(|number| number_in(&number));
             number.and_then(|number| templates.get(&number)).and_then(|names| named(names, items))
         }
@@ -62,6 +63,10 @@ pub(super) fn read_template<R: Read>(
     let names: Result<_, _> = (0..count).map(|_| input.string()).collect();
     templates.insert(number, names?);
     Ok(())
+}
+
+fn listpack(data: &[u8]) -> Option<Vec<Vec<u8>>> {
+    packed::listpack(data)?.into_strings()
 }
 
 fn field(name: Vec<u8>, value: Vec<u8>) -> Field {

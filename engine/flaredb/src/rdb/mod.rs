@@ -8,32 +8,44 @@
 //! checksum   CRC-64 of all preceding bytes, little-endian; zero if disabled; since version 5
 //! ```
 //!
-//! [`Writer`] uses the plain string and hash encodings, which all versions read. [`Reader`] reads
-//! files from Redis up to 8.8 and Valkey up to 9.1. It reports values of unsupported types as
-//! [`Value::Other`] instead of dropping them silently.
+//! [`Writer`] uses the plain encodings, which all versions read, and the stream encoding of Redis
+//! 7.0. [`Reader`] reads files from Redis up to 8.8 and Valkey up to 9.1. It reports values of
+//! unsupported types as [`Value::Other`] instead of dropping them silently.
+//!
+//! [`Entry`] and [`Value`] cover strings and hashes. [`ObjectEntry`] and [`Object`] also cover
+//! lists, sets, sorted sets and streams.
 //!
 //! Both stream one key at a time. The reader does not trust declared lengths: it allocates memory
 //! as the data arrives.
 
 mod checksum;
+#[cfg(test)]
+mod collection_tests;
+mod collections;
+mod commands;
 mod error;
 mod extensions;
 mod hashes;
 mod input;
+mod listpack;
 mod lzf;
+mod object;
 mod opcode;
 mod packed;
 mod payload;
 mod reader;
 mod skip;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod writer;
 
 pub use error::RdbError;
 pub(crate) use extensions::Extensions;
-pub use payload::{parse_payload, payload};
+pub use object::{Object, ObjectEntry, Strings};
+pub use payload::{parse_object, parse_payload, payload};
 pub use reader::Reader;
+pub use stream::{Stream, StreamId, StreamMetadata};
 pub(crate) use writer::FieldTtl;
 pub use writer::Writer;
 
@@ -63,7 +75,7 @@ pub enum Value {
     String(Vec<u8>),
     /// A hash, which has at least one field.
     Hash(Vec<Field>),
-    /// The type name of an unsupported value, whose contents were skipped.
+    /// The type name of any other value, whose contents were skipped.
     Other(&'static str),
 }
 

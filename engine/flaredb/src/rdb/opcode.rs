@@ -43,5 +43,34 @@ pub(super) const VALKEY_TTL_HASH: u8 = 22;
 /// A hash whose fields have deadlines: the earliest in eight bytes, how many fields, then for each
 /// by how much it dies later and one more, or zero if it does not, its name and its value.
 pub(super) const FADING_HASH: u8 = 24;
+/// A list: the element count, then the elements.
+pub(super) const LIST: u8 = 1;
+/// A set: the member count, then the members.
+pub(super) const SET: u8 = 2;
+/// A sorted set up to Redis 3.2: the member count, then each member and its score as text.
+pub(super) const ZSET: u8 = 3;
+/// A sorted set with 8-byte scores.
+pub(super) const ZSET_2: u8 = 5;
+pub(super) const LIST_ZIPLIST: u8 = 10;
+pub(super) const SET_INTSET: u8 = 11;
+pub(super) const ZSET_ZIPLIST: u8 = 12;
+/// A list: the node count, then a ziplist for each node.
+pub(super) const LIST_QUICKLIST: u8 = 14;
+/// A stream of Redis 5 and 6.
+pub(super) const STREAM: u8 = 15;
+pub(super) const ZSET_LISTPACK: u8 = 17;
+/// A list: the node count, then each node's container type and a listpack or a single element.
+pub(super) const LIST_QUICKLIST_2: u8 = 18;
+/// Adds the first ID, the highest deleted ID and the number of entries ever added (Redis 7.0).
+pub(super) const STREAM_2: u8 = 19;
+pub(super) const SET_LISTPACK: u8 = 20;
+/// Adds the time at which each consumer was active (Redis 7.2).
+pub(super) const STREAM_3: u8 = 21;
+/// Adds idempotent producers. Only in files of Redis.
+pub(super) const STREAM_4: u8 = 26;
+/// Adds entries that consumers returned with XNACK. Only in files of Redis.
+pub(super) const STREAM_5: u8 = 27;
+/// A sparse array. Only in files of Redis.
+pub(super) const ARRAY: u8 = 28;
 /// The largest type of a value: what is larger has no key after it.
 pub(super) const TYPE_MAX: u8 = 32;

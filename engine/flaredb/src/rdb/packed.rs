@@ -1,11 +1,61 @@
-//! Compact encodings of small hashes: zipmap (up to Redis 2.4), ziplist (up to 6) and listpack.
-//! Each decodes to a flat list of items: name, value, ...
+//! Compact encodings, each stored as one string: zipmap (up to Redis 2.4), ziplist (up to 6),
+//! listpack and intset. Each decodes to a flat sequence of items.
 
-/// The most items that are read: only small hashes are packed. A compressed string of a few
-/// megabytes can expand to hundreds of millions of items, each of which would take memory.
+/// The most items that are read of a hash: only small hashes are packed. A compressed string of a
+/// few megabytes can expand to hundreds of millions of items, each of which would be an allocation.
 const ITEMS_MAX: usize = 1 << 20;
 
+/// A string, which is stored as an integer if it is the decimal form of one.
+#[derive(Clone, Copy)]
+pub(super) enum Item<'a> {
+    Integer(i64),
+    String(&'a [u8]),
+}
+
+impl Item<'_> {
+    pub(super) fn integer(self) -> Option<i64> {
+        match self {
+            Self::Integer(number) => Some(number),
+            Self::String(text) => std::str::from_utf8(text).ok()?.parse().ok(),
+        }
+    }
+
+    fn to_vec(self) -> Vec<u8> {
+        match self {
+            Self::Integer(number) => number.to_string().into_bytes(),
+            Self::String(text) => text.to_vec(),
+        }
+    }
+}
+
+/// Decodes the next item. Returns `None` if it is malformed or missing.
+type Decode = for<'a> fn(&mut Rest<'a>) -> Option<Item<'a>>;
+
+/// The items of a string that has been validated.
+#[derive(Clone)]
+pub(super) struct Items<'a> {
+    rest: Rest<'a>,
+    decode: Decode,
+}
+
+impl<'a> Iterator for Items<'a> {
+    type Item = Item<'a>;
+
+    fn next(&mut self) -> Option<Item<'a>> {
+        (self.decode)(&mut self.rest)
+    }
+}
+
+impl Items<'_> {
+    /// Copies the items. Returns `None` if there are more than [`ITEMS_MAX`].
+    pub(super) fn into_strings(mut self) -> Option<Vec<Vec<u8>>> {
+        let strings = self.by_ref().take(ITEMS_MAX).map(Item::to_vec).collect();
+        self.next().is_none().then_some(strings)
+    }
+}
+
 /// What is left of such a string.
+#[derive(Clone)]
 struct Rest<'a>(&'a [u8]);
 
 impl<'a> Rest<'a> {
@@ -26,21 +76,21 @@ impl<'a> Rest<'a> {
         usize::try_from(length).ok()
     }
 
-    /// A number of so many bytes, as the text that it stands for.
-    fn number(&mut self, bytes: usize) -> Option<Vec<u8>> {
+    /// A little-endian signed integer of `bytes` bytes.
+    fn number(&mut self, bytes: usize) -> Option<Item<'a>> {
         let mut wide = [0; 8];
         wide[8 - bytes..].copy_from_slice(self.take(bytes)?);
         // The bytes are the upper ones: moved down, the sign stays.
-        text(i64::from_le_bytes(wide) >> (64 - 8 * bytes))
+        integer(i64::from_le_bytes(wide) >> (64 - 8 * bytes))
     }
 
-    fn string(&mut self, length: usize) -> Option<Vec<u8>> {
-        self.take(length).map(<[u8]>::to_vec)
+    fn string(&mut self, length: usize) -> Option<Item<'a>> {
+        self.take(length).map(Item::String)
     }
 }
 
-fn text(number: i64) -> Option<Vec<u8>> {
-    Some(number.to_string().into_bytes())
+fn integer<'a>(number: i64) -> Option<Item<'a>> {
+    Some(Item::Integer(number))
 }
 
 /// A length of 12 to 14 bits: the lower bits of the first byte, and all of the second.
@@ -48,37 +98,44 @@ fn joined(first: u8, mask: u8, second: u8) -> usize {
     usize::from(first & mask) << 8 | usize::from(second)
 }
 
-/// Reads all items of a string that begins with its length and, at this place, the number of items,
-/// and ends with 255; none if it is damaged.
-fn items(
-    data: &[u8],
-    count_at: usize,
-    next: impl Fn(&mut Rest<'_>) -> Option<Vec<u8>>,
-) -> Option<Vec<Vec<u8>>> {
+/// Validates a string that begins with its length, has its item count at `count_at`, and ends with
+/// 255. Returns `None` if it is malformed.
+fn items(data: &[u8], count_at: usize, decode: Decode) -> Option<Items<'_>> {
     let mut head = Rest(data);
     let whole = head.length(false)? == data.len();
     let count = u16::from_le_bytes(data.get(count_at..count_at + 2)?.try_into().ok()?);
     let (&end, inner) = data.get(count_at + 2..)?.split_last()?;
-    let mut rest = Rest(inner);
-    let mut items = Vec::new();
-    while !rest.0.is_empty() && items.len() < ITEMS_MAX {
-        items.push(next(&mut rest)?);
+    let (mut rest, mut found) = (Rest(inner), 0);
+    while !rest.0.is_empty() {
+        decode(&mut rest)?;
+        found += 1;
     }
     // The largest count means that there are too many to say.
-    let counted = count == u16::MAX || usize::from(count) == items.len();
-    (whole && end == 255 && counted && rest.0.is_empty()).then_some(items)
+    let counted = count == u16::MAX || usize::from(count) == found;
+    (whole && end == 255 && counted).then_some(Items { rest: Rest(inner), decode })
+}
+
+/// Returns the size of the back length that follows a listpack item of `length` bytes.
+pub(super) const fn back_length_bytes(length: usize) -> usize {
+    match length {
+        ..128 => 1,
+        128..16_383 => 2,
+        16_383..2_097_151 => 3,
+        2_097_151..268_435_455 => 4,
+        _ => 5,
+    }
 }
 
 /// The items of a listpack. Each is followed by its own length, for reading backwards.
-pub(super) fn listpack(data: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub(super) fn listpack(data: &[u8]) -> Option<Items<'_>> {
     items(data, 4, |rest| {
         let before = rest.0.len();
         let item = match rest.byte()? {
-            small @ ..=0x7f => text(small.into()),
+            small @ ..=0x7f => integer(small.into()),
             first @ 0x80..=0xbf => rest.string(usize::from(first & 0x3f)),
             first @ 0xc0..=0xdf => {
                 let unsigned = joined(first, 0x1f, rest.byte()?) as i64;
-                text(if unsigned < 1 << 12 { unsigned } else { unsigned - (1 << 13) })
+                integer(if unsigned < 1 << 12 { unsigned } else { unsigned - (1 << 13) })
             }
             first @ 0xe0..=0xef => {
                 let length = joined(first, 0x0f, rest.byte()?);
@@ -94,19 +151,13 @@ pub(super) fn listpack(data: &[u8]) -> Option<Vec<Vec<u8>>> {
             0xf4 => rest.number(8),
             _ => None,
         }?;
-        rest.take(match before - rest.0.len() {
-            ..128 => 1,
-            128..16_383 => 2,
-            16_383..2_097_151 => 3,
-            2_097_151..268_435_455 => 4,
-            _ => 5,
-        })?;
+        rest.take(back_length_bytes(before - rest.0.len()))?;
         Some(item)
     })
 }
 
 /// The items of a ziplist. Each begins with the length of the one before it.
-pub(super) fn ziplist(data: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub(super) fn ziplist(data: &[u8]) -> Option<Items<'_>> {
     items(data, 8, |rest| {
         if rest.byte()? == 254 {
             rest.take(4)?;
@@ -126,10 +177,23 @@ pub(super) fn ziplist(data: &[u8]) -> Option<Vec<Vec<u8>>> {
             0xe0 => rest.number(8),
             0xf0 => rest.number(3),
             0xfe => rest.number(1),
-            first @ 0xf1..=0xfd => text(i64::from(first) - 0xf1),
+            first @ 0xf1..=0xfd => integer(i64::from(first) - 0xf1),
             _ => None,
         }
     })
+}
+
+/// The items of an intset: the width of an integer, the count, and the integers.
+pub(super) fn intset(data: &[u8]) -> Option<Items<'_>> {
+    let mut rest = Rest(data);
+    let (width, count) = (rest.length(false)?, rest.length(false)?);
+    let decode: Decode = match width {
+        2 => |rest| rest.number(2),
+        4 => |rest| rest.number(4),
+        8 => |rest| rest.number(8),
+        _ => return None,
+    };
+    (count.checked_mul(width)? == rest.0.len()).then_some(Items { rest, decode })
 }
 
 /// The items of a zipmap. After the length of a value stands how many unused bytes follow it.
@@ -145,13 +209,13 @@ pub(super) fn zipmap(data: &[u8]) -> Option<Vec<Vec<u8>>> {
             255 => break,
             first => {
                 let name = length(&mut rest, first)?;
-                items.push(rest.string(name)?);
+                items.push(rest.take(name)?.to_vec());
             }
         }
         let first = rest.byte().filter(|first| *first != 255)?;
         let value = length(&mut rest, first)?;
         let unused = rest.byte()?;
-        items.push(rest.string(value)?);
+        items.push(rest.take(value)?.to_vec());
         rest.take(unused.into())?;
     }
     // From 254 on, the count is not kept.

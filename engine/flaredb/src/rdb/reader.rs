@@ -4,7 +4,7 @@ use std::io::Read;
 
 use super::hashes::{self, Templates};
 use super::input::Input;
-use super::{Entry, Extensions, RdbError, Value, opcode, skip};
+use super::{Entry, Extensions, Object, ObjectEntry, RdbError, Value, collections, opcode, skip};
 
 /// The first version whose files end with a checksum.
 const CHECKSUM_VERSION: u32 = 5;
@@ -12,7 +12,11 @@ const CHECKSUM_VERSION: u32 = 5;
 /// A streaming RDB reader that holds one key in memory at a time.
 ///
 /// The iterator yields entries in file order and verifies the checksum at the end. It stops after
-/// the first [`RdbError`]. Empty hashes, left behind by an old Redis bug, are skipped.
+/// the first [`RdbError`]. Empty hashes, lists, sets and sorted sets, left behind by old Redis
+/// bugs, are skipped.
+///
+/// The iterator reports a list, set, sorted set or stream as [`Value::Other`], without its
+/// contents. Use [`Reader::objects`] to read those too.
 pub struct Reader<R> {
     input: Input<R>,
     version: u32,
@@ -46,6 +50,18 @@ impl<R: Read> Reader<R> {
         Self { input, version, is_valkey, db: 0, templates, extensions, over: false }
     }
 
+    /// Iterates over the remaining keys, with the contents of every supported type.
+    pub fn objects(&mut self) -> impl Iterator<Item = Result<ObjectEntry, RdbError>> {
+        std::iter::from_fn(|| {
+            if self.over {
+                return None;
+            }
+            let entry = self.entry();
+            self.over = !matches!(entry, Ok(Some(_)));
+            entry.transpose()
+        })
+    }
+
     /// Returns the number of Redis function libraries skipped so far.
     #[must_use]
     pub const fn functions(&self) -> u64 {
@@ -66,7 +82,7 @@ impl<R: Read> Reader<R> {
         matches!(self.input.peek(), Ok(None))
     }
 
-    fn entry(&mut self) -> Result<Option<Entry>, RdbError> {
+    fn entry(&mut self) -> Result<Option<ObjectEntry>, RdbError> {
         let mut deadline = None;
         loop {
             let at = self.input.position();
@@ -86,10 +102,10 @@ impl<R: Read> Reader<R> {
                 code => {
                     let surplus = self.input.surplus;
                     let key = self.input.string()?;
-                    let value = self.value(at, code)?;
+                    let object = self.object(at, code)?;
                     self.input.surplus = surplus;
-                    if value != Value::Hash(Vec::new()) {
-                        return Ok(Some(Entry { db: self.db, key, deadline, value }));
+                    if !object.is_empty() {
+                        return Ok(Some(ObjectEntry { db: self.db, key, deadline, object }));
                     }
                     deadline = None;
                 }
@@ -97,7 +113,14 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    pub(super) fn value(&mut self, at: u64, code: u8) -> Result<Value, RdbError> {
+    pub(super) fn object(&mut self, at: u64, code: u8) -> Result<Object, RdbError> {
+        match collections::read(&mut self.input, code, self.is_valkey)? {
+            Some(collection) => Ok(collection),
+            None => self.value(at, code).map(Object::Basic),
+        }
+    }
+
+    fn value(&mut self, at: u64, code: u8) -> Result<Value, RdbError> {
         let (input, is_valkey) = (&mut self.input, self.is_valkey);
         if code == opcode::STRING {
             return input.string().map(Value::String);
@@ -108,8 +131,10 @@ impl<R: Read> Reader<R> {
         if let Some(fields) = hashes::read(input, code, is_valkey, &self.templates)? {
             return Ok(Value::Hash(fields));
         }
-        let name = skip::skip(input, code, is_valkey)?;
-        name.map(Value::Other).ok_or(RdbError::Unknown { at, code, version: self.version })
+        if code == opcode::ARRAY && !is_valkey {
+            return skip::skip_array(input).map(|()| Value::Other("array"));
+        }
+        Err(RdbError::Unknown { at, code, version: self.version })
     }
 
     /// A record that is neither a key nor about one that FlareDB could use.
@@ -158,11 +183,12 @@ impl<R: Read> Iterator for Reader<R> {
     type Item = Result<Entry, RdbError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.over {
-            return None;
-        }
-        let entry = self.entry();
-        self.over = !matches!(entry, Ok(Some(_)));
-        entry.transpose()
+        let basic = |ObjectEntry { db, key, deadline, object }| Entry {
+            db,
+            key,
+            deadline,
+            value: object.into_value(),
+        };
+        Some(self.objects().next()?.map(basic))
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind, Write};
 
 use super::checksum::{self, Checksum};
-use super::opcode;
+use super::{StreamId, StreamMetadata, opcode, stream};
 use crate::rdb::REDIS_VERSION;
 
 /// That of Redis 5. Strings and plain hashes never changed, but before this version deadlines were
@@ -25,7 +25,8 @@ pub(crate) enum FieldTtl {
     Drop,
 }
 
-/// A streaming RDB writer whose output loads into Valkey and Redis 5 or later.
+/// A streaming RDB writer whose output loads into Valkey and Redis 5 or later, unless a method
+/// names a later version.
 ///
 /// The file is complete only after [`Writer::finish`]. Discard it after any error.
 pub struct Writer<W> {
@@ -35,13 +36,15 @@ pub struct Writer<W> {
     checksum: Checksum,
     field_ttl: FieldTtl,
     hashes_with_field_ttls: u64,
+    streams: u64,
 }
 
 impl<W: Write> Writer<W> {
     /// Writes keys without the beginning of a dump.
     pub(super) fn bare(out: W) -> Self {
         let (buffer, checksum) = (Vec::new(), checksum::start());
-        Self { out, buffer, checksum, field_ttl: FieldTtl::Redis, hashes_with_field_ttls: 0 }
+        let field_ttl = FieldTtl::Redis;
+        Self { out, buffer, checksum, field_ttl, hashes_with_field_ttls: 0, streams: 0 }
     }
 
     /// Gives back what was written to, without the end of a dump.
@@ -99,19 +102,98 @@ impl<W: Write> Writer<W> {
         pairs: impl IntoIterator<Item = (N, V)>,
         deadline: Option<u64>,
     ) -> io::Result<()> {
-        if fields > 0 {
-            self.put_key(opcode::HASH, key, deadline)?;
-            self.put_length(fields)?;
+        self.put_elements(opcode::HASH, key, fields, pairs, deadline, |writer, (name, value)| {
+            writer.put_string(name.as_ref())?;
+            writer.put_string(value.as_ref())
+        })
+    }
+
+    /// Writes a list key of `len` elements, or nothing if the list is empty.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, or if the number of elements differs from `len`.
+    pub fn list(
+        &mut self,
+        key: &[u8],
+        len: u64,
+        elements: impl IntoIterator<Item: AsRef<[u8]>>,
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
+        self.put_elements(opcode::LIST, key, len, elements, deadline, |writer, element| {
+            writer.put_string(element.as_ref())
+        })
+    }
+
+    /// Writes a set key of `len` distinct members, or nothing if the set is empty.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, or if the number of members differs from `len`.
+    pub fn set(
+        &mut self,
+        key: &[u8],
+        len: u64,
+        members: impl IntoIterator<Item: AsRef<[u8]>>,
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
+        self.put_elements(opcode::SET, key, len, members, deadline, |writer, member| {
+            writer.put_string(member.as_ref())
+        })
+    }
+
+    /// Writes a sorted set key of `len` distinct members with their scores, in any order, or
+    /// nothing if the set is empty.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, or if the number of members differs from `len`.
+    pub fn sorted_set<M: AsRef<[u8]>>(
+        &mut self,
+        key: &[u8],
+        len: u64,
+        members: impl IntoIterator<Item = (M, f64)>,
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
+        self.put_elements(opcode::ZSET_2, key, len, members, deadline, |writer, (member, score)| {
+            writer.put_string(member.as_ref())?;
+            writer.put(&score.to_le_bytes())
+        })
+    }
+
+    /// Writes a stream key of `len` entries in ID order, each with its field names and values.
+    /// Loading the file needs Redis 7.0 or later, or Valkey.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, or if the number of entries differs from `len`.
+    pub fn stream<'a, F: IntoIterator<Item = (&'a [u8], &'a [u8])>>(
+        &mut self,
+        key: &[u8],
+        len: u64,
+        entries: impl IntoIterator<Item = (StreamId, F)>,
+        metadata: StreamMetadata,
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
+        self.streams += 1;
+        self.put_key(opcode::STREAM_2, key, deadline)?;
+        self.put_length(len.div_ceil(stream::NODE_ENTRIES))?;
+        let (mut entries, mut left) = (entries.into_iter().peekable(), len);
+        let first_id = entries.peek().map_or(StreamId::MIN, |(id, _)| *id);
+        while left > 0 {
+            let count = left.min(stream::NODE_ENTRIES);
+            let (id, node) = stream::encode_node(&mut entries, count).ok_or_else(miscounted)?;
+            self.put_string(&id.to_be_bytes())?;
+            self.put_string(&node.finish()?)?;
+            left -= count;
         }
-        let what = "hash field count differs from the declared count";
-        let miscounted = || io::Error::new(ErrorKind::InvalidInput, what);
-        let mut left = fields;
-        for (name, value) in pairs {
-            left = left.checked_sub(1).ok_or_else(miscounted)?;
-            self.put_string(name.as_ref())?;
-            self.put_string(value.as_ref())?;
+        if entries.next().is_some() {
+            return Err(miscounted());
         }
-        if left == 0 { Ok(()) } else { Err(miscounted()) }
+        self.put_length(len)?;
+        for id in [metadata.last_id, first_id, metadata.max_deleted_id] {
+            self.put_length(id.ms())?;
+            self.put_length(id.sequence())?;
+        }
+        self.put_length(metadata.entries_added)?;
+        // The number of consumer groups.
+        self.put_length(0)
     }
 
     /// Writes a hash whose fields are (name, value, expiry in Unix milliseconds). If any field has
@@ -157,6 +239,11 @@ impl<W: Write> Writer<W> {
         self.hashes_with_field_ttls
     }
 
+    /// Returns the number of streams so far.
+    pub(crate) fn streams(&self) -> u64 {
+        self.streams
+    }
+
     /// Writes the end marker and checksum, and returns the underlying writer.
     ///
     /// # Errors
@@ -166,6 +253,28 @@ impl<W: Write> Writer<W> {
         self.flush()?;
         self.out.write_all(&self.checksum.finalize().to_le_bytes())?;
         Ok(self.out)
+    }
+
+    /// Writes a key whose value is a count and that many elements, or nothing if `count` is zero.
+    fn put_elements<T>(
+        &mut self,
+        code: u8,
+        key: &[u8],
+        count: u64,
+        elements: impl IntoIterator<Item = T>,
+        deadline: Option<u64>,
+        put: impl Fn(&mut Self, T) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if count > 0 {
+            self.put_key(code, key, deadline)?;
+            self.put_length(count)?;
+        }
+        let mut left = count;
+        for element in elements {
+            left = left.checked_sub(1).ok_or_else(miscounted)?;
+            put(self, element)?;
+        }
+        if left == 0 { Ok(()) } else { Err(miscounted()) }
     }
 
     fn put_key(&mut self, code: u8, key: &[u8], deadline: Option<u64>) -> io::Result<()> {
@@ -216,4 +325,8 @@ impl<W: Write> Writer<W> {
         self.buffer.clear();
         Ok(())
     }
+}
+
+fn miscounted() -> io::Error {
+    io::Error::new(ErrorKind::InvalidInput, "element count differs from the declared count")
 }

@@ -14,11 +14,11 @@ pub(super) struct FormatOptions {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Encoding {
-    /// Loads in Redis 7.4 or later; without field TTLs, in Redis 5 or later and in Valkey
+    /// Loads in Redis 7.4 or later; without field TTLs, in older versions too, and in Valkey
     Redis,
     /// Loads in Valkey 9 or later
     Valkey,
-    /// Keep the fields without their TTLs; loads in Redis 5 or later and in Valkey
+    /// Keep the fields without their TTLs; loads in Redis 5 or later (7 with streams) and in Valkey
     Drop,
 }
 
@@ -27,6 +27,7 @@ enum Encoding {
 pub(super) struct Saved {
     pub(super) keys: u64,
     pub(super) hashes_with_field_ttls: u64,
+    pub(super) streams: u64,
 }
 
 impl FormatOptions {
@@ -40,10 +41,11 @@ impl FormatOptions {
 
     /// Says which servers load the file.
     pub(super) fn compatibility(self, saved: Saved) -> String {
-        let everywhere = "the file loads in FlareDB, Redis 5 or later, and Valkey";
+        let redis = if saved.streams > 0 { 7 } else { 5 };
+        let everywhere = format!("the file loads in FlareDB, Redis {redis} or later, and Valkey");
         match (self.field_ttl, saved.hashes_with_field_ttls) {
             (Encoding::Valkey, _) => "the file loads in FlareDB and Valkey 9 or later".to_owned(),
-            (_, 0) => everywhere.to_owned(),
+            (_, 0) => everywhere,
             (Encoding::Drop, hashes) => {
                 format!("dropped the field TTLs of {hashes} hashes; {everywhere}")
             }

@@ -4,6 +4,7 @@
 //! consistent cut, a restore writes keys as an ordinary client, and a salvage reads the data
 //! directories of stopped nodes.
 
+mod chunk;
 mod cut;
 mod format;
 mod input;
@@ -104,7 +105,7 @@ pub struct RestoreOptions {
     #[arg(long, value_name = "N")]
     database: Option<u64>,
     /// Restore what is supported instead of failing on other types, oversized values, other
-    /// databases, functions or module data
+    /// databases, consumer groups, functions or module data
     #[arg(long)]
     skip_unsupported: bool,
     /// Validate the file and the cluster and report the outcome, without writing
@@ -321,7 +322,7 @@ fn report_skipped(contents: &Contents, options: &RestoreOptions) -> Result<(), B
     if !unsupported.is_empty() && !options.skip_unsupported {
         return Err(failed(format!(
             "the file has data that cannot be restored:\n  {}\nno keys were written; pass \
-             --skip-unsupported to restore the other {} keys",
+             --skip-unsupported to restore {} keys without that data",
             unsupported.join("\n  "),
             contents.keys()
         )));

@@ -1,7 +1,8 @@
 //! Restores an RDB file by writing its keys as a client, in pipelined batches.
 //!
 //! The command sequence of each key is idempotent, so it is resent after a node failure, leader
-//! change or handoff until it succeeds.
+//! change or handoff until it succeeds. A collection that is too large for one log entry is written
+//! in chunks instead, each under `FLARE.ONCE` and after the previous one has been acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
@@ -11,11 +12,12 @@ use std::time::{Duration, Instant};
 
 use engine::GroupId;
 
+use super::chunk::{Chunk, Session};
 use super::validate::Filter;
 use super::{BackupError, Progress, RestoreStats, owners};
 use crate::cli::admin::remote::Cluster;
 use crate::cli::dial::{Dialed, Dialer};
-use crate::rdb::{Field, Reader, Value};
+use crate::rdb::{Field, Object, Reader, Value};
 use crate::resp::reply::{Reply, put_command};
 use crate::slots::{SlotMap, SlotTable, slot_of};
 
@@ -32,7 +34,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const RETRYABLE: [&[u8]; 6] =
     [b"MOVED ", b"CLUSTERDOWN ", b"TRYAGAIN ", b"LOADING ", b"OVERLOADED ", b"UNCERTAIN "];
 
-/// The commands that restore one key.
+/// A key that was rejected, and the error reply.
+type Rejection = (Vec<u8>, String);
+
+/// Why the chunks of a key were not all written.
+enum Stop {
+    /// The cluster rejected a chunk with this error. Other keys can still be restored.
+    Rejected(String),
+    Failed(BackupError),
+}
+
+/// The commands that restore one key, or one chunk of it.
 struct KeyCommands {
     key: Vec<u8>,
     commands: Vec<u8>,
@@ -47,6 +59,11 @@ impl KeyCommands {
     fn add(&mut self, words: &[&[u8]]) {
         put_command(&mut self.commands, words);
         self.count += 1;
+    }
+
+    fn chunk(key: &[u8], chunk: Chunk, session: Option<&mut Session>) -> Self {
+        let (commands, count) = chunk.finish(session);
+        Self { key: key.to_vec(), commands, count }
     }
 
     fn string(key: &[u8], value: &[u8], deadline: Option<&[u8]>) -> Self {
@@ -104,6 +121,9 @@ pub(super) struct Loader {
     timeout: Duration,
     replace: bool,
     restored: RestoreStats,
+    /// The keys that were rejected since the start of the current [`Loader::write`].
+    rejected: Vec<Rejection>,
+    session: Option<Session>,
 }
 
 impl Loader {
@@ -119,7 +139,20 @@ impl Loader {
         let restored = RestoreStats::default();
         let slots = SlotTable::new(initial);
         owners::refresh(&mut cluster, &slots);
-        Self { dialer, cluster, slots, nodes, leaders, connections, timeout, replace, restored }
+        let (rejected, session) = (Vec::new(), None);
+        Self {
+            dialer,
+            cluster,
+            slots,
+            nodes,
+            leaders,
+            connections,
+            timeout,
+            replace,
+            restored,
+            rejected,
+            session,
+        }
     }
 
     /// Writes the keys of the file that pass `filter`.
@@ -130,33 +163,117 @@ impl Loader {
     ) -> Result<RestoreStats, BackupError> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         let mut progress = Progress::new();
-        for entry in Reader::new(input)? {
+        for entry in Reader::new(input)?.objects() {
             let mut entry = entry?;
-            let skip = filter.apply(&mut entry);
-            let deadline = entry.deadline.map(|at| at.to_string().into_bytes());
-            let unit = match (skip, entry.value) {
-                (None, Value::String(value)) => {
-                    KeyCommands::string(&entry.key, &value, deadline.as_deref())
-                }
-                (None, Value::Hash(fields)) => {
-                    KeyCommands::hash(&entry.key, &fields, deadline.as_deref(), self.replace)
-                }
-                _ => continue,
-            };
-            bytes += unit.commands.len();
-            batch.push(unit);
-            if bytes >= BATCH_BYTES {
-                self.write(std::mem::take(&mut batch))?;
-                bytes = 0;
-                progress.print(|| format!("restored {} keys so far", self.restored.keys));
+            if filter.apply(&mut entry).is_some() {
+                continue;
             }
+            let deadline = entry.deadline.map(|at| at.to_string().into_bytes());
+            let (key, deadline) = (&entry.key, deadline.as_deref());
+            let unit = match &entry.object {
+                Object::Basic(Value::String(value)) => {
+                    Some(KeyCommands::string(key, value, deadline))
+                }
+                Object::Basic(Value::Hash(fields)) => {
+                    Some(KeyCommands::hash(key, fields, deadline, self.replace))
+                }
+                Object::Basic(Value::Other(_)) => None,
+                collection => self.collection(key, collection, deadline, &mut progress)?,
+            };
+            bytes += unit.as_ref().map_or(0, |unit| unit.commands.len());
+            batch.extend(unit);
+            if bytes >= BATCH_BYTES {
+                self.write_batch(std::mem::take(&mut batch))?;
+                bytes = 0;
+            }
+            progress.print(|| format!("restored {} keys so far", self.restored.keys));
         }
-        self.write(batch)?;
+        self.write_batch(batch)?;
         Ok(self.restored)
     }
 
-    /// Writes these keys, however often nodes have to be asked.
-    fn write(&mut self, mut units: Vec<KeyCommands>) -> Result<(), BackupError> {
+    /// Returns the commands of a collection that fits in one chunk. Writes a larger one at once.
+    fn collection(
+        &mut self,
+        key: &[u8],
+        object: &Object,
+        deadline: Option<&[u8]>,
+        progress: &mut Progress,
+    ) -> Result<Option<KeyCommands>, BackupError> {
+        // A session must not expire between two attempts at a chunk, so it is renewed only here.
+        self.session.take_if(|session| session.is_old());
+        let delete: [&[u8]; 2] = [b"DEL", key];
+        let (mut chunk, mut written) = (Chunk::default(), 0);
+        let mut add = |words: &[&[u8]]| -> Result<(), Stop> {
+            if !chunk.has_room_for(words) {
+                self.write_chunk(key, std::mem::take(&mut chunk))?;
+                written += 1;
+                progress.print(|| format!("restored {written} chunks of a large key so far"));
+            }
+            chunk.add(words);
+            Ok(())
+        };
+        // The TTL comes last: if the key expired earlier, later chunks would create it again.
+        let added = add(&delete)
+            .and_then(|()| object.for_each_command(key, &mut add))
+            .and_then(|()| deadline.map_or(Ok(()), |at| add(&[b"PEXPIREAT", key, at])));
+        if added.is_ok() && written == 0 {
+            return Ok(Some(KeyCommands::chunk(key, chunk, None)));
+        }
+        match added.and_then(|()| self.write_chunk(key, chunk)) {
+            Ok(()) => self.restored.keys += 1,
+            Err(Stop::Failed(error)) => return Err(error),
+            Err(Stop::Rejected(why)) => {
+                self.restored.refuse(key, &why);
+                if written > 0 {
+                    let mut incomplete = KeyCommands::new(key);
+                    incomplete.add(&delete);
+                    self.write(vec![incomplete])?;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Applies a chunk exactly once.
+    fn write_chunk(&mut self, key: &[u8], chunk: Chunk) -> Result<(), Stop> {
+        if self.session.is_none() {
+            self.session = Some(self.open_session().map_err(Stop::Failed)?);
+        }
+        let unit = KeyCommands::chunk(key, chunk, self.session.as_mut());
+        let rejection = self.write(vec![unit]).map_err(Stop::Failed)?.pop();
+        rejection.map_or(Ok(()), |(_, why)| Err(Stop::Rejected(why)))
+    }
+
+    fn open_session(&mut self) -> Result<Session, BackupError> {
+        let until = Instant::now() + self.timeout;
+        loop {
+            let dialed = self.dialer.dial(self.nodes[0]);
+            let why = match dialed.and_then(|mut node| node.ask(&[b"FLARE.SESSION", b"OPEN"])) {
+                Ok(Reply::Integer(id)) => return Ok(Session::new(id)),
+                Ok(Reply::Error(text)) => String::from_utf8_lossy(&text).into_owned(),
+                Ok(_) => "unexpected reply to FLARE.SESSION OPEN".to_owned(),
+                Err(error) => format!("node {} is unreachable: {error}", self.nodes[0]),
+            };
+            if Instant::now() > until {
+                return Err(BackupError::Stuck { patience: self.timeout, why });
+            }
+            self.nodes.rotate_left(1);
+            thread::sleep(RETRY_DELAY);
+        }
+    }
+
+    /// Writes whole keys, and counts them.
+    fn write_batch(&mut self, units: Vec<KeyCommands>) -> Result<(), BackupError> {
+        let count = units.len();
+        let rejected = self.write(units)?;
+        self.restored.keys += (count - rejected.len()) as u64;
+        rejected.iter().for_each(|(key, why)| self.restored.refuse(key, why));
+        Ok(())
+    }
+
+    /// Sends each unit until it is applied or rejected. Returns the rejected ones.
+    fn write(&mut self, mut units: Vec<KeyCommands>) -> Result<Vec<Rejection>, BackupError> {
         let mut until = Instant::now() + self.timeout;
         let mut progress = Progress::new();
         while !units.is_empty() {
@@ -174,7 +291,7 @@ impl Loader {
                 owners::refresh(&mut self.cluster, &self.slots);
             }
         }
-        Ok(())
+        Ok(std::mem::take(&mut self.rejected))
     }
 
     /// Sends everybody what is theirs, then hears what they say. Gives the keys that were not
@@ -228,13 +345,11 @@ impl Loader {
         while let Some(unit) = units.front() {
             let mut refusal = None;
             for _ in 0..unit.count {
-                if let Reply::Error(text) = dialed.hear()? {
-                    refusal = refusal.or(Some(text));
-                }
+                refusal = refusal.or(first_error(dialed.hear()?));
             }
             let Some(unit) = units.pop_front() else { break };
             match refusal {
-                None => self.restored.keys += 1,
+                None => {}
                 Some(text) if RETRYABLE.iter().any(|prefix| text.starts_with(prefix)) => {
                     let text = String::from_utf8_lossy(&text).into_owned();
                     match leader_in(&text) {
@@ -245,11 +360,20 @@ impl Loader {
                     left.push(unit);
                 }
                 Some(text) => {
-                    self.restored.refuse(&unit.key, &String::from_utf8_lossy(&text));
+                    self.rejected.push((unit.key, String::from_utf8_lossy(&text).into_owned()));
                 }
             }
         }
         Ok(dialed)
+    }
+}
+
+/// Returns the text of an error reply, or of the first error in the reply to EXEC.
+fn first_error(reply: Reply) -> Option<Vec<u8>> {
+    match reply {
+        Reply::Error(text) => Some(text),
+        Reply::Array(replies) => replies.into_iter().find_map(first_error),
+        _ => None,
     }
 }
 

@@ -81,8 +81,9 @@ impl<'o> SlotWriter<'o> {
         let completed = std::mem::take(&mut self.transactions).finish();
         self.write_unlocked(&completed, &SlotSet::all())?;
         let hashes_with_field_ttls = self.writer.hashes_with_field_ttls();
+        let streams = self.writer.streams();
         self.writer.finish()?;
-        Ok(Saved { keys: self.keys, hashes_with_field_ttls })
+        Ok(Saved { keys: self.keys, hashes_with_field_ttls, streams })
     }
 }
 

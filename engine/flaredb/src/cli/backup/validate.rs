@@ -5,17 +5,21 @@ use std::io::Read;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::Progress;
-use crate::rdb::{Entry, Extensions, RdbError, Reader, Value};
+use crate::config::ENTRY_ROOM_BYTES;
+use crate::rdb::{Extensions, Object, ObjectEntry, RdbError, Reader, Stream, Value};
 
 /// The most bytes of a key that a report shows.
 const KEY_BYTES_SHOWN: usize = 64;
 
-/// Why a key is not restored.
+/// Why a key, or a part of it, is not restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Skip {
     Expired,
     Type(&'static str),
     TooLarge,
+    StreamEntry,
+    /// The stream is restored without this state.
+    StreamState(&'static str),
     Database(u64),
 }
 
@@ -35,22 +39,34 @@ impl Filter {
     }
 
     /// Removes the expired fields of `entry`, and returns why it is not restored, if it is not.
-    pub(super) fn apply(&self, entry: &mut Entry) -> Option<Skip> {
+    pub(super) fn apply(&self, entry: &mut ObjectEntry) -> Option<Skip> {
         let expired =
             |deadline: Option<u64>| deadline.is_some_and(|at| u128::from(at) < self.now_ms);
-        if let Value::Hash(fields) = &mut entry.value {
+        if let Object::Basic(Value::Hash(fields)) = &mut entry.object {
             fields.retain(|field| !expired(field.deadline));
         }
-        match &entry.value {
+        match &entry.object {
             _ if expired(entry.deadline) => Some(Skip::Expired),
-            Value::Hash(fields) if fields.is_empty() => Some(Skip::Expired),
+            object if object.is_empty() => Some(Skip::Expired),
             _ if entry.db != self.database.unwrap_or(0) => Some(Skip::Database(entry.db)),
-            Value::Other(kind) => Some(Skip::Type(kind)),
-            value => {
-                let longest = value.longest().max(entry.key.len());
+            Object::Basic(Value::Other(kind)) => Some(Skip::Type(kind)),
+            Object::Stream(stream) if self.has_oversized_entry(&entry.key, stream) => {
+                Some(Skip::StreamEntry)
+            }
+            object => {
+                let longest = object.longest().max(entry.key.len());
                 (longest > self.value_bytes_max).then_some(Skip::TooLarge)
             }
         }
+    }
+
+    /// Returns whether an entry does not fit in a log entry, although each of its strings might.
+    fn has_oversized_entry(&self, key: &[u8], stream: &Stream) -> bool {
+        let bytes_max = self.value_bytes_max.saturating_add(ENTRY_ROOM_BYTES);
+        stream.entries().any(|(_, fields)| {
+            let bytes = fields.map(|(name, value)| name.len() + value.len() + 2).sum::<usize>();
+            key.len() + bytes > bytes_max
+        })
     }
 }
 
@@ -68,15 +84,17 @@ impl Contents {
     pub(super) fn read(input: impl Read, filter: Filter) -> Result<Self, RdbError> {
         let (mut reader, mut progress) = (Reader::new(input)?, Progress::new());
         let (mut keys, mut skipped) = (0, BTreeMap::new());
-        for (count, entry) in reader.by_ref().enumerate() {
+        for (count, entry) in reader.objects().enumerate() {
             let mut entry = entry?;
-            match filter.apply(&mut entry) {
-                None => keys += 1,
-                Some(skip) => {
-                    entry.key.truncate(KEY_BYTES_SHOWN);
-                    let first = || (0, entry.key.escape_ascii().to_string());
-                    skipped.entry(skip).or_insert_with(first).0 += 1;
-                }
+            let mut skip = filter.apply(&mut entry);
+            keys += u64::from(skip.is_none());
+            if let Object::Stream(stream) = &entry.object {
+                skip = skip.or(stream.omitted().map(Skip::StreamState));
+            }
+            if let Some(skip) = skip {
+                entry.key.truncate(KEY_BYTES_SHOWN);
+                let first = || (0, entry.key.escape_ascii().to_string());
+                skipped.entry(skip).or_insert_with(first).0 += 1;
             }
             progress.print(|| format!("validated {count} keys so far"));
         }
@@ -113,7 +131,7 @@ impl Contents {
         match skip {
             Skip::Expired => true,
             Skip::Database(_) => self.filter.database.is_some(),
-            Skip::Type(_) | Skip::TooLarge => false,
+            Skip::Type(_) | Skip::TooLarge | Skip::StreamEntry | Skip::StreamState(_) => false,
         }
     }
 
@@ -131,6 +149,14 @@ impl Contents {
                 "{count} keys with a name, field or value above the nodes' value_bytes_max of {} \
                  (first: `{first}`)",
                 self.filter.value_bytes_max
+            ),
+            Skip::StreamEntry => {
+                format!(
+                    "{count} streams with an entry above the log entry limit (first: `{first}`)"
+                )
+            }
+            Skip::StreamState(state) => format!(
+                "the {state} of {count} streams (first: `{first}`); their entries can be restored"
             ),
             Skip::Database(number) => {
                 format!("{count} keys in database {number}; select one database with --database")
