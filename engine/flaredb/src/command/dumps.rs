@@ -1,15 +1,17 @@
 //! DUMP and RESTORE: single values in the Redis serialization format.
 
+use bytes::Bytes;
 use engine::Op;
 
-use super::{Action, Call, CommandError, CommandResult, Transform};
+use super::{Action, Call, CommandError, CommandResult, Transform, collections};
 use crate::command::session::Transaction;
 use crate::kv::entry::{
     ExpireIf, FieldAnswer, HashSet, Life, Presence, SetAnswer, Step, delete, hash_expire, hash_set,
     transaction,
 };
+use crate::kv::types::{CommandId, Operation};
 use crate::kv::{ABSENT, Query, Write};
-use crate::rdb::{Value, parse_payload};
+use crate::rdb::{Object, Value, parse_object};
 
 pub(super) fn dump(call: &mut Call<'_>) -> CommandResult {
     call.read(&Query::Dump(call.args.at(1)))
@@ -47,19 +49,19 @@ pub(super) fn restore(call: &mut Call<'_>) -> CommandResult {
     };
     let (key, now) = (call.args.at(1), call.now);
     let mut steps = vec![delete(now, [key].into_iter())];
-    let value = parse_payload(call.args.at(3)).ok_or(CommandError::BAD_PAYLOAD)?;
+    let value = parse_object(call.args.at(3)).filter(|value| !value.is_empty());
+    let value = value.ok_or(CommandError::BAD_PAYLOAD)?;
     if value.longest() > call.server().settings().value_bytes_max {
         return Err(CommandError::LONG_VALUE);
     }
     match value {
-        Value::String(value) => {
+        Object::Basic(Value::String(value)) => {
             let (presence, answer) = (Presence::Any, SetAnswer::Status);
             let value = &value[..];
             steps
                 .push(Write::Set { key, value, life: Life::Forever, presence, answer }.encode(now));
         }
-        Value::Hash(fields) if fields.is_empty() => return Err(CommandError::BAD_PAYLOAD),
-        Value::Hash(fields) => {
+        Object::Basic(Value::Hash(fields)) => {
             // Each deadline is a step that names the key: known before they take the memory.
             let expiring = fields.iter().filter(|field| field.deadline.is_some()).count();
             if expiring * key.len() > Transaction::BYTES_MAX {
@@ -74,7 +76,11 @@ pub(super) fn restore(call: &mut Call<'_>) -> CommandResult {
                 steps.push(hash_expire(now, key, name, at, when, FieldAnswer::Fate));
             }
         }
-        Value::Other(kind) => return Err(CommandError::other_type(kind)),
+        Object::Basic(Value::Other(kind)) => return Err(CommandError::other_type(kind)),
+        collection => {
+            collections::check_versions(call)?;
+            add_collection(&mut steps, key, &collection, now)?;
+        }
     }
     if life != Life::Forever {
         steps.push(Write::Expire { key, life, when: ExpireIf::default() }.encode(now));
@@ -84,4 +90,24 @@ pub(super) fn restore(call: &mut Call<'_>) -> CommandResult {
     let watched = if replace { &absent[..0] } else { &absent };
     let entry = transaction(now, watched.iter().copied(), steps.iter().map(Vec::as_slice));
     Ok(Action::Transform(Op::Write(entry), Transform::Restored))
+}
+
+/// Appends the steps that create a list, set, sorted set or stream.
+fn add_collection(
+    steps: &mut Vec<Bytes>,
+    key: &[u8],
+    collection: &Object,
+    now: u64,
+) -> Result<(), CommandError> {
+    if let Object::Stream(stream) = collection {
+        stream.omitted().map_or(Ok(()), |state| Err(CommandError::stream_state(state)))?;
+    }
+    let mut bytes = 0;
+    collection.for_each_command(key, |name, args| {
+        let id = CommandId::named(name).unwrap_or_else(|| unreachable!("{name} is a command"));
+        let step = Operation::encode(id, false, || 0, now, args.iter().copied());
+        bytes += step.len();
+        steps.push(step);
+        if bytes > Transaction::BYTES_MAX { Err(CommandError::LONG_RESTORE) } else { Ok(()) }
+    })
 }

@@ -100,6 +100,8 @@ impl CommandError {
         BAD_FREQUENCY = "ERR Invalid FREQ value, must be >= 0 and <= 255";
         LONG_VALUE = LONG_STRING;
         BAD_PAYLOAD = "ERR DUMP payload version or checksum are wrong";
+        LONG_RESTORE = "ERR RESTORE of this value exceeds the 4 MiB log entry limit; load it from \
+            an RDB file with flaredb restore";
         SELECT = "ERR SELECT is not allowed in cluster mode";
         MOVE = "ERR MOVE is not allowed in cluster mode";
         CLUSTER_DISABLED = "ERR This instance has cluster support disabled";
@@ -149,9 +151,13 @@ impl CommandError {
     }
 
     pub(crate) fn other_type(kind: &str) -> Self {
+        Self::formatted(format!("ERR unsupported value type in RESTORE payload: {kind}"))
+    }
+
+    pub(crate) fn stream_state(state: &str) -> Self {
         Self::formatted(format!(
-            "ERR unsupported value type in RESTORE payload: {kind}; only strings \
-            and hashes are supported"
+            "ERR the stream in the RESTORE payload has {state}, which are not supported; flaredb \
+            restore --skip-unsupported loads a stream from an RDB file without them"
         ))
     }
 

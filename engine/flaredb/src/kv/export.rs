@@ -7,10 +7,11 @@ use super::fields::field;
 use super::partition::{Descriptor, Partition};
 use super::read::ANSWER_BYTES_MAX;
 use super::record::Record;
+use super::types::Contents;
 use crate::rdb::{Writer, payload};
 use crate::slots::{SlotSet, slot_of};
 
-/// A value borrowed from the state machine for export.
+/// A string or a hash, borrowed from the state machine for export. [`Contents`] covers all types.
 pub enum Held<'a> {
     /// A string.
     String(&'a [u8]),
@@ -42,16 +43,16 @@ impl Held<'_> {
 impl Kv {
     /// Iterates over the unexpired keys of the group's slots, with their expiry, in Unix
     /// milliseconds, and value.
-    pub fn contents(&self) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> {
+    pub fn export(&self) -> impl Iterator<Item = (&[u8], Option<u64>, Contents<'_>)> {
         self.serving().flat_map(|partition| partition.contents(|record| partition.owns(record)))
     }
 
-    /// Like [`Kv::contents`], for some slots. Also covers the slots of a handoff that is released
+    /// Like [`Kv::export`], for some slots. Also covers the slots of a handoff that is released
     /// but not confirmed by its target, unless they have returned to this group since.
-    pub fn contents_in(
+    pub fn export_in(
         &self,
         slots: &SlotSet,
-    ) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> + use<'_> {
+    ) -> impl Iterator<Item = (&[u8], Option<u64>, Contents<'_>)> + use<'_> {
         let owned = self.slots();
         let wanted = self.partitions.iter().map(|partition| {
             let Descriptor { slots: served, retained, .. } = &partition.descriptor;
@@ -62,26 +63,53 @@ impl Kv {
             partition.contents(move |record| slots.contains(slot_of(record.key())))
         })
     }
+
+    /// Like [`Kv::export`], but **leaves out lists, sets, sorted sets and streams**.
+    pub fn contents(&self) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> {
+        self.export().filter_map(basic)
+    }
+
+    /// Like [`Kv::export_in`], but **leaves out lists, sets, sorted sets and streams**.
+    pub fn contents_in(
+        &self,
+        slots: &SlotSet,
+    ) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> + use<'_> {
+        self.export_in(slots).filter_map(basic)
+    }
+}
+
+fn basic<'a>(
+    (key, deadline, contents): (&'a [u8], Option<u64>, Contents<'a>),
+) -> Option<(&'a [u8], Option<u64>, Held<'a>)> {
+    let Contents::Basic(held) = contents else { return None };
+    Some((key, deadline, held))
 }
 
 impl Partition {
     fn contents(
         &self,
         wanted: impl Fn(&Record) -> bool,
-    ) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> {
+    ) -> impl Iterator<Item = (&[u8], Option<u64>, Contents<'_>)> {
         let now = self.clock.now;
         self.table
             .iter()
             .filter(move |record| wanted(record) && self.is_live(record, now))
-            .map(move |record| (record.key(), self.date(record), self.held(record, now)))
+            .map(move |record| (record.key(), self.date(record), self.value_of(record, now)))
     }
 
     fn date(&self, record: &Record) -> Option<u64> {
         record.deadline().map(|at| self.clock.date_of(at))
     }
 
-    /// What a key holds at this time.
-    pub(super) fn held<'a>(&'a self, record: &'a Record, now: u64) -> Held<'a> {
+    fn value_of<'a>(&'a self, record: &'a Record, now: u64) -> Contents<'a> {
+        match self.collection(record) {
+            Some(collection) => collection.contents(),
+            None => Contents::Basic(self.held(record, now)),
+        }
+    }
+
+    /// The string or hash that a key holds at this time.
+    fn held<'a>(&'a self, record: &'a Record, now: u64) -> Held<'a> {
         let Some(head) = record.head() else {
             return Held::String(record.value());
         };
@@ -98,7 +126,10 @@ impl Partition {
         let fields = record.head().into_iter().flat_map(|head| self.fields.of(head.hash));
         let fits = |sum, size| Some(sum + size).filter(|sum| *sum <= ANSWER_BYTES_MAX);
         fields.map(|field| field.packed().len()).try_fold(0, fits)?;
+        if self.collection(record).is_some_and(|it| !it.contents().fits_in(ANSWER_BYTES_MAX)) {
+            return None;
+        }
         // To write to memory does not fail.
-        payload(|writer| self.held(record, now).write(writer, b"", None)).ok()
+        payload(|writer| self.value_of(record, now).write(writer, b"", None)).ok()
     }
 }

@@ -83,6 +83,7 @@ pub(crate) use read::{ANSWER_BYTES_MAX, too_long};
 pub use sessions::session_number;
 pub(crate) use time::later;
 pub(crate) use transaction::{ABSENT, restored};
+pub use types::{Contents, StreamFields};
 pub use versions::COMMAND_VERSION;
 pub(crate) use versions::{COLLECTION_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION};
 

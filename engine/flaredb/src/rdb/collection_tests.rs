@@ -82,8 +82,8 @@ fn samples() -> Vec<(Vec<u8>, String)> {
 
 fn commands(object: &Object) -> Vec<String> {
     let mut commands = Vec::new();
-    let Ok(()) = object.for_each_command(b"k", |words| {
-        commands.push(words.join(&b' ').escape_ascii().to_string());
+    let Ok(()) = object.for_each_command(b"k", |name, args| {
+        commands.push(format!("{} {}", name.to_uppercase(), args.join(&b' ').escape_ascii()));
         Ok::<_, Infallible>(())
     });
     commands

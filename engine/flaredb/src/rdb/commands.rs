@@ -8,19 +8,20 @@ const ELEMENTS_MAX: usize = 512;
 const BYTES_MAX: usize = 64 << 10;
 
 impl Object {
-    /// Calls `emit` with each of the commands that create this list, set, sorted set or stream
-    /// under `key`, which must not exist. Stops at the first error. Emits nothing for other types.
+    /// Calls `emit` with the name and arguments of each command that creates this list, set,
+    /// sorted set or stream under `key`, which must not exist. Stops at the first error. Emits
+    /// nothing for other types.
     pub(crate) fn for_each_command<E>(
         &self,
         key: &[u8],
-        mut emit: impl FnMut(&[&[u8]]) -> Result<(), E>,
+        mut emit: impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
     ) -> Result<(), E> {
         match self {
             Self::Basic(_) => Ok(()),
-            Self::List(elements) => add_elements(b"RPUSH", key, elements, &[], &mut emit),
-            Self::Set(members) => add_elements(b"SADD", key, members, &[], &mut emit),
+            Self::List(elements) => add_elements("rpush", key, elements, &[], &mut emit),
+            Self::Set(members) => add_elements("sadd", key, members, &[], &mut emit),
             Self::SortedSet(members, scores) => {
-                add_elements(b"ZADD", key, members, scores, &mut emit)
+                add_elements("zadd", key, members, scores, &mut emit)
             }
             Self::Stream(stream) => add_entries(key, stream, &mut emit),
         }
@@ -29,11 +30,11 @@ impl Object {
 
 /// `scores` is empty, or has the score that precedes each element.
 fn add_elements<E>(
-    name: &[u8],
+    name: &'static str,
     key: &[u8],
     elements: &Strings,
     scores: &[f64],
-    emit: &mut impl FnMut(&[&[u8]]) -> Result<(), E>,
+    emit: &mut impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut start = 0;
     while start < elements.len() {
@@ -47,12 +48,12 @@ fn add_elements<E>(
         // This format is the shortest that parses to the same number.
         let texts = scores.get(start..end).unwrap_or_default().iter().map(|s| format!("{s:?}"));
         let texts: Vec<String> = texts.collect();
-        let mut words = vec![name, key];
+        let mut words = vec![key];
         for (index, element) in elements.range(start..end).enumerate() {
             words.extend(texts.get(index).map(String::as_bytes));
             words.push(element);
         }
-        emit(&words)?;
+        emit(name, &words)?;
         start = end;
     }
     Ok(())
@@ -61,20 +62,20 @@ fn add_elements<E>(
 fn add_entries<E>(
     key: &[u8],
     stream: &Stream,
-    emit: &mut impl FnMut(&[&[u8]]) -> Result<(), E>,
+    emit: &mut impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
 ) -> Result<(), E> {
     if stream.entries().len() == 0 {
-        emit(&[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"", b""])?;
+        emit("xadd", &[key, b"MAXLEN", b"0", b"0-1", b"", b""])?;
     }
     for (id, fields) in stream.entries() {
         let id = id.to_string();
-        let mut words = vec![b"XADD", key, id.as_bytes()];
+        let mut words = vec![key, id.as_bytes()];
         words.extend(fields.flat_map(|(name, value)| [name, value]));
-        emit(&words)?;
+        emit("xadd", &words)?;
     }
     let metadata = stream.metadata();
     let (last, deleted) = (metadata.last_id.to_string(), metadata.max_deleted_id.to_string());
     let added = metadata.entries_added.to_string();
     let [last, added, deleted] = [&last, &added, &deleted].map(String::as_bytes);
-    emit(&[b"XSETID", key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])
+    emit("xsetid", &[key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])
 }

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use engine::{Entry, GroupId, LogId};
 use flaredb::kv::handoff::Ownership;
-use flaredb::kv::{Held, Kv, Write};
+use flaredb::kv::{Contents as Value, Held, Kv, Write};
+use flaredb::rdb::payload;
 use flaredb::slots::SlotSet;
 
 use super::cuts::CutCheck;
@@ -70,16 +71,25 @@ pub(super) struct OwnershipCheck {
 
 pub(super) fn contents(kv: &Kv, slots: &SlotSet) -> Contents {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let record = |(key, deadline, held)| {
-        let mut fields: Vec<_> = match held {
-            Held::String(value) => vec![(String::new(), text(value), None)],
-            Held::Hash(_, fields) => fields.map(|(n, v)| (text(n), text(v), None)).collect(),
-            Held::Fading(all) => all.iter().map(|(n, v, at)| (text(n), text(v), *at)).collect(),
+    let record = |(key, deadline, value)| {
+        let mut fields: Vec<_> = match value {
+            Value::Basic(Held::String(value)) => vec![(String::new(), text(value), None)],
+            Value::Basic(Held::Hash(_, all)) => {
+                all.map(|(n, v)| (text(n), text(v), None)).collect()
+            }
+            Value::Basic(Held::Fading(all)) => {
+                all.iter().map(|(n, v, at)| (text(n), text(v), *at)).collect()
+            }
+            // A collection has the same order on all replicas, so its payload can be compared.
+            collection => {
+                let dump = payload(|writer| collection.write(writer, b"", None));
+                vec![(String::new(), dump.unwrap_or_default().escape_ascii().to_string(), None)]
+            }
         };
         fields.sort();
         (text(key), (deadline, fields))
     };
-    kv.contents_in(slots).map(record).collect()
+    kv.export_in(slots).map(record).collect()
 }
 
 impl OwnershipCheck {

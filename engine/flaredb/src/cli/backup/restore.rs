@@ -215,7 +215,9 @@ impl Loader {
         };
         // The TTL comes last: if the key expired earlier, later chunks would create it again.
         let added = add(&delete)
-            .and_then(|()| object.for_each_command(key, &mut add))
+            .and_then(|()| {
+                object.for_each_command(key, |name, args| add(&[&[name.as_bytes()], args].concat()))
+            })
             .and_then(|()| deadline.map_or(Ok(()), |at| add(&[b"PEXPIREAT", key, at])));
         if added.is_ok() && written == 0 {
             return Ok(Some(KeyCommands::chunk(key, chunk, None)));

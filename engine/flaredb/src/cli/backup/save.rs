@@ -64,8 +64,8 @@ impl<'o> SlotWriter<'o> {
     }
 
     fn write_unlocked(&mut self, kv: &Kv, slots: &SlotSet) -> io::Result<()> {
-        for (key, deadline, held) in kv.contents_in(slots).filter(|(key, ..)| !kv.is_locked(key)) {
-            held.write(&mut self.writer, key, deadline)?;
+        for (key, deadline, value) in kv.export_in(slots).filter(|(key, ..)| !kv.is_locked(key)) {
+            value.write(&mut self.writer, key, deadline)?;
             self.keys += 1;
         }
         Ok(())

@@ -1,9 +1,69 @@
-//! The elements of a collection, borrowed for export.
+//! A value of any type, borrowed for export.
 
-/// Each variant has the number of elements and an iterator over them.
-pub(crate) enum Contents<'a> {
+use std::io::{self, Write};
+
+use super::stream::StreamFields;
+use crate::kv::Held;
+use crate::rdb::{StreamId, StreamMetadata, Writer};
+
+/// An upper bound of the bytes that RDB needs for a string, besides its contents.
+const STRING_OVERHEAD: usize = 10;
+/// The same for the ID and flags of a stream entry.
+const ENTRY_OVERHEAD: usize = 32;
+
+/// A value borrowed from the state machine. A collection has its length and an iterator.
+#[non_exhaustive]
+pub enum Contents<'a> {
+    /// A string or a hash.
+    Basic(Held<'a>),
+    /// The elements of a list.
     List(u64, Box<dyn Iterator<Item = &'a [u8]> + 'a>),
+    /// The members of a set.
     Set(u64, Box<dyn Iterator<Item = &'a [u8]> + 'a>),
-    /// Members and scores, in ascending order.
+    /// The members and scores of a sorted set, in ascending order.
     SortedSet(u64, Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a>),
+    /// The entries of a stream, in ID order.
+    Stream(u64, Box<dyn Iterator<Item = (StreamId, StreamFields<'a>)> + 'a>, StreamMetadata),
+}
+
+impl Contents<'_> {
+    /// Writes the value to an RDB file under `key`.
+    ///
+    /// # Errors
+    /// Returns any I/O error from the underlying writer.
+    pub fn write<W: Write>(
+        self,
+        writer: &mut Writer<W>,
+        key: &[u8],
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
+        match self {
+            Self::Basic(held) => held.write(writer, key, deadline),
+            Self::List(len, elements) => writer.list(key, len, elements, deadline),
+            Self::Set(len, members) => writer.set(key, len, members, deadline),
+            Self::SortedSet(len, members) => writer.sorted_set(key, len, members, deadline),
+            Self::Stream(len, entries, metadata) => {
+                writer.stream(key, len, entries, metadata, deadline)
+            }
+        }
+    }
+
+    /// Returns whether a collection takes at most about `bytes_max` in RDB. Its pages can be far
+    /// smaller than that. Stops reading at the limit.
+    pub(in crate::kv) fn fits_in(self, bytes_max: usize) -> bool {
+        let size = |string: &[u8]| string.len() + STRING_OVERHEAD;
+        let mut total = 0;
+        let mut fits = |bytes: usize| {
+            total += bytes;
+            total <= bytes_max
+        };
+        match self {
+            Self::Basic(_) => true,
+            Self::List(_, mut all) | Self::Set(_, mut all) => all.all(|string| fits(size(string))),
+            Self::SortedSet(_, mut all) => all.all(|(member, _)| fits(size(member))),
+            Self::Stream(_, mut all, _) => all.all(|(_, fields)| {
+                fits(ENTRY_OVERHEAD + fields.map(|(n, v)| size(n) + size(v)).sum::<usize>())
+            }),
+        }
+    }
 }

@@ -24,13 +24,14 @@ mod zset;
 
 pub(crate) use args::Args;
 pub(crate) use command::{BLOCKS, Command, CommandId, FAST, GROWS, Keys, RANDOM, RETURNS};
-pub(crate) use contents::Contents;
+pub use contents::Contents;
 pub(crate) use db::{Db, DbMut};
 pub(crate) use error::{Error, Result};
 pub(crate) use operation::Operation;
 pub(super) use pages::PREFIX_BYTES;
 pub(crate) use pages::{Collection, CollectionMut, Pages, PagesMut};
 pub(crate) use reply::Reply;
+pub use stream::StreamFields;
 
 /// The type of a collection. The numbers are part of the log and snapshot formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,13 +1,76 @@
-//! Streams.
+//! Streams, without consumer groups. Unlike other collections, an empty stream keeps its key.
 
-use super::{Collection, Command, Contents};
+mod ids;
+mod info;
+mod read;
+mod store;
+#[cfg(test)]
+mod tests;
+mod trim;
+mod write;
 
-pub(super) const COMMANDS: &[Command] = &[];
+pub use store::StreamFields;
+
+use super::{BLOCKS, Collection, Command, Contents, FAST, GROWS, Keys};
+use crate::rdb::StreamId;
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::write("xadd", -5, Keys::FIRST, write::add)
+        .flags(GROWS | FAST)
+        .syntax(
+            "key [NOMKSTREAM] [MAXLEN count | MINID threshold] [LIMIT count] id {field value} ...",
+        )
+        .summary("Appends an entry to a stream, and optionally trims the stream.")
+        .key_use(&["RW update"]),
+    Command::write("xtrim", -4, Keys::FIRST, write::trim)
+        .syntax("key {MAXLEN count | MINID threshold} [LIMIT count]")
+        .summary("Removes the oldest entries of a stream.")
+        .key_use(&["RW delete"]),
+    Command::write("xdel", -3, Keys::FIRST, write::delete)
+        .flags(FAST)
+        .syntax("key id ...")
+        .summary("Removes stream entries by ID.")
+        .key_use(&["RW delete"]),
+    Command::write("xsetid", -3, Keys::FIRST, write::set_id)
+        .flags(GROWS | FAST)
+        .syntax("key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]")
+        .summary("Sets the last ID and the counters of a stream.")
+        .key_use(&["RW update"]),
+    Command::read("xlen", 2, Keys::FIRST, read::len)
+        .flags(FAST)
+        .syntax("key")
+        .summary("Returns the number of entries in a stream.")
+        .key_use(&["RO"]),
+    Command::read("xrange", -4, Keys::FIRST, read::range)
+        .syntax("key start end [COUNT count]")
+        .summary("Returns the stream entries in a range of IDs.")
+        .key_use(&["RO access"]),
+    Command::read("xrevrange", -4, Keys::FIRST, read::range_rev)
+        .syntax("key end start [COUNT count]")
+        .summary("Returns the stream entries in a range of IDs, newest first.")
+        .key_use(&["RO access"]),
+    Command::read("xread", -4, Keys::Streams, read::read)
+        .flags(BLOCKS)
+        .syntax("[COUNT count] [BLOCK milliseconds] STREAMS key ... id ...")
+        .summary("Returns the entries after an ID in each stream, and optionally waits for one.")
+        .key_use(&["RO access"]),
+    Command::read("xinfo", -2, Keys::Range { first: 2, last: 2 }, info::info)
+        .syntax("subcommand [key] [argument ...]")
+        .summary("Describes a stream.")
+        .key_use(&["RO access"]),
+];
 
 pub(super) fn encoding(_: Collection<'_>) -> &'static str {
-    unreachable!("no command creates this type")
+    "stream"
 }
 
-pub(super) fn contents(_: Collection<'_>) -> Contents<'_> {
-    unreachable!("no command creates this type")
+pub(super) fn contents(stream: Collection<'_>) -> Contents<'_> {
+    let len = store::len(stream);
+    let entries = store::range(stream, 0..len).map(|entry| (entry.id(), entry.fields()));
+    Contents::Stream(len, Box::new(entries), store::metadata(stream))
+}
+
+/// Returns the ID that `$` stands for. The entry with that ID may have been deleted.
+pub(crate) fn last_id(stream: Collection<'_>) -> StreamId {
+    store::metadata(stream).last_id
 }
