@@ -8,9 +8,10 @@
 #[path = "support/redis_server.rs"]
 mod redis_server;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 
-use flaredb::rdb::{Entry, RdbError, Reader, Value, Writer, parse_payload, payload};
+use flaredb::rdb::{Entry, Object, RdbError, Reader, Value, Writer, parse_payload, payload};
 use flaredb::resp::reply::Reply;
 use redis_server::Redis;
 
@@ -110,6 +111,43 @@ fn read(dump: &[u8]) -> Result<usize, RdbError> {
 fn dumps_of_many_versions_are_read() {
     for (dump, missing) in DUMPS {
         check(dump, missing);
+    }
+}
+
+#[test]
+fn collections_of_many_versions_are_read() {
+    let describe = |object| match object {
+        Object::List(elements) => Some(Vec::from_iter(elements.iter().map(text))),
+        Object::Set(members) => Some(Vec::from_iter(BTreeSet::from_iter(members.iter().map(text)))),
+        Object::SortedSet(members, scores) => {
+            let pairs = members.iter().zip(scores).map(|(m, score)| format!("{}={score}", text(m)));
+            Some(Vec::from_iter(BTreeSet::from_iter(pairs)))
+        }
+        Object::Stream(stream) => {
+            assert!(stream.omitted().unwrap().starts_with("consumer groups"));
+            // Redis 8.8 has a third entry, with a generated ID.
+            let entries = stream.entries().take(2).flat_map(|(id, fields)| {
+                fields.map(move |(name, value)| format!("{id}:{}={}", text(name), text(value)))
+            });
+            Some(entries.collect())
+        }
+        _ => None,
+    };
+    for (dump, _) in DUMPS {
+        let mut reader = Reader::new(dump).unwrap();
+        let lines = reader.objects().map(Result::unwrap).filter_map(|entry| {
+            Some(format!("{}: {}", text(&entry.key), describe(entry.object)?.join(" ")))
+        });
+        let expected = [
+            "list: one 2 25*aaaa",
+            "longscores: 25*aaaa=1 b=inf",
+            "longwords: 25*aaaa b",
+            "numbers: 1 2 3",
+            "scores: one=1 two=2.5",
+            "stream: 1-1:field=value 1-3:field=value",
+            "words: one two",
+        ];
+        assert_eq!(Vec::from_iter(BTreeSet::from_iter(lines)), expected);
     }
 }
 

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use super::support::resp::command;
 use super::*;
 
-/// Has every type, another database, a function library and a module's value.
+/// Has every type, a consumer group, another database, a function library and a module's value.
 const MIXED: &[u8] = include_bytes!("../rdb/redis-8.8.rdb");
 
 /// Restores `dump` from a file (`dump.rdb`), standard input (`-`) or a pipe (`/dev/stdin`).
@@ -29,19 +29,22 @@ fn restore_writes_nothing_unless_unsupported_data_may_be_skipped() {
     for flags in [&[][..], &["--dry-run"]] {
         let (code, output) = restore(&site, "dump.rdb", MIXED, flags);
         assert_eq!(code, 1, "{output}");
-        shows(&output, "1 keys of unsupported type list (first: `list`)");
+        shows(&output, "1 keys of unsupported type array (first: `array`)");
+        shows(&output, "the consumer groups and IDMP records of 1 streams (first: `stream`)");
         shows(&output, "module types vectorset");
         shows(&output, "function libraries: library");
         shows(&output, "1 keys in database 3");
         shows(&output, "no keys were written; pass --skip-unsupported");
     }
     let (code, output) = restore(&site, "-", MIXED, &["--dry-run", "--skip-unsupported"]);
-    shows(&output, "would restore 15 keys");
+    shows(&output, "would restore 22 keys");
     assert_eq!((code, site.call("DBSIZE")), (0, Reply::Integer(0)));
 
     let (code, output) = restore(&site, "-", MIXED, &["--skip-unsupported"]);
     shows(&output, "skipping function libraries: library");
-    assert_eq!((code, site.call("DBSIZE")), (0, Reply::Integer(15)));
+    assert_eq!((code, site.call("DBSIZE")), (0, Reply::Integer(22)));
+    shows(&output, "skipping the consumer groups");
+    assert_eq!(site.call("XLEN stream"), Reply::Integer(3));
     assert_eq!(site.call("GET text"), text("hello"));
     let (code, output) = restore(&site, "-", MIXED, &["--dry-run", "--skip-unsupported"]);
     assert!(code == 1 && output.contains("--replace"), "{output}");
