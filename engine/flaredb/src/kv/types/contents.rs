@@ -1,5 +1,6 @@
 //! A value of any type, borrowed for export.
 
+use std::borrow::Cow;
 use std::io::{self, Write};
 
 use super::stream::StreamFields;
@@ -18,8 +19,8 @@ pub enum Contents<'a> {
     Basic(Held<'a>),
     /// The elements of a list.
     List(u64, Box<dyn Iterator<Item = &'a [u8]> + 'a>),
-    /// The members of a set.
-    Set(u64, Box<dyn Iterator<Item = &'a [u8]> + 'a>),
+    /// The members of a set. Small sets store integers in binary, so those cannot be borrowed.
+    Set(u64, Box<dyn Iterator<Item = Cow<'a, [u8]>> + 'a>),
     /// The members and scores of a sorted set, in ascending order.
     SortedSet(u64, Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a>),
     /// The entries of a stream, in ID order.
@@ -59,7 +60,8 @@ impl Contents<'_> {
         };
         match self {
             Self::Basic(_) => true,
-            Self::List(_, mut all) | Self::Set(_, mut all) => all.all(|string| fits(size(string))),
+            Self::List(_, mut all) => all.all(|element| fits(size(element))),
+            Self::Set(_, mut all) => all.all(|member| fits(size(&member))),
             Self::SortedSet(_, mut all) => all.all(|(member, _)| fits(size(member))),
             Self::Stream(_, mut all, _) => all.all(|(_, fields)| {
                 fits(ENTRY_OVERHEAD + fields.map(|(n, v)| size(n) + size(v)).sum::<usize>())
