@@ -15,6 +15,7 @@ use crate::slots::slot_of;
 
 mod bounds;
 mod clocks;
+pub(super) mod collections;
 mod expiry;
 mod hashes;
 mod sessions;
