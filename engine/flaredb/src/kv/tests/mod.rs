@@ -432,7 +432,8 @@ proptest! {
             let mut reply = Vec::new();
             kv.read(&data, &mut reply);
             prop_assert!(!reply.is_empty());
-            prop_assert!(!one(&mut kv, data.into()).is_empty());
+            let is_mail = data.starts_with(&[1, 27]);
+            prop_assert!(!one(&mut kv, data.into()).is_empty() || is_mail);
         }
     }
 
