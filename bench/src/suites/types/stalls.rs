@@ -9,14 +9,15 @@ use serde_json::Value;
 use super::fill::{TIMEOUT, TYPES, Type};
 use super::{Size, TypesArgs, goal};
 use crate::error::BenchError;
-use crate::load::{Conversation, Reply, key};
+use crate::load::{Conversation, Reply, command, key};
 use crate::peers::Peer;
 use crate::report::{Asked, Better, Figures, Goal, Role, median};
 
 const PING_INTERVAL: Duration = Duration::from_micros(200);
 const POLL: Duration = Duration::from_millis(10);
-/// Entries after a deletion, each of which frees some pages.
-const LATER_WRITES: usize = 1000;
+/// The writes after a deletion, each of which frees some pages.
+const LATER_PIPELINES: usize = 100;
+const PIPELINE: usize = 200;
 const PHASES: [&str; 4] = ["idle", "snapshot", "move", "delete"];
 
 pub(super) fn run(args: &TypesArgs, figures: &mut Figures) -> Result<Vec<Goal>, BenchError> {
@@ -86,7 +87,16 @@ fn hand_off(control: &mut Conversation) -> Result<(), BenchError> {
 }
 
 fn write_some(control: &mut Conversation) -> Result<(), BenchError> {
-    (0..LATER_WRITES).try_for_each(|_| call(control, "SET other value").map(drop))
+    let mut set = Vec::new();
+    command(&[b"SET", b"other", b"value"], &mut set);
+    let pipeline = set.repeat(PIPELINE);
+    for _ in 0..LATER_PIPELINES {
+        let replies = control.ask_all(&pipeline, PIPELINE)?;
+        if let Some(wrong) = replies.iter().find(|reply| !matches!(reply, Reply::Text(_))) {
+            return Err(BenchError::Answer(format!("SET: {wrong:?}")));
+        }
+    }
+    Ok(())
 }
 
 fn ownership(control: &mut Conversation, group: u64) -> Result<Value, BenchError> {

@@ -102,6 +102,7 @@ impl Partition {
     pub(super) fn collect_garbage(&mut self, dead: usize) {
         self.remove_expired(dead);
         self.remove_expired_fields(dead);
+        self.fields.free_pages(dead / 4);
         self.free_garbage();
     }
 

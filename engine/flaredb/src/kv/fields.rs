@@ -6,7 +6,7 @@
 //! applied entry.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeBounds};
 
 use super::record::Record;
 use super::table::Table;
@@ -21,6 +21,9 @@ const FREED_PER_ENTRY: usize = 256;
 /// Those freed for each new field: one entry may bring many, and a hash that is replaced again and
 /// again must not pile up.
 const FREED_PER_FIELD: usize = 2;
+/// Set in the IDs of collections. A batch of entries would free a whole large collection at the
+/// rate of hash fields, so pages have their own rate.
+const COLLECTION_BIT: u64 = 1 << 63;
 
 /// The fields of all hashes of a group.
 #[derive(Debug)]
@@ -74,6 +77,11 @@ impl Fields {
     pub(super) fn number(&mut self) -> u64 {
         self.next += 1;
         self.next - 1
+    }
+
+    /// An ID for a new collection.
+    pub(super) fn collection_number(&mut self) -> u64 {
+        self.number() | COLLECTION_BIT
     }
 
     /// A field.
@@ -276,13 +284,22 @@ impl Fields {
 
     /// Frees some fields of hashes that are gone.
     pub(super) fn free_some(&mut self) {
-        self.free(FREED_PER_ENTRY);
+        self.free_of(..COLLECTION_BIT, FREED_PER_ENTRY);
     }
 
-    /// Frees up to `fields` fields of deleted hashes.
-    pub(super) fn free(&mut self, fields: usize) {
-        for _ in 0..fields {
-            let Some(&hash) = self.gone.first() else {
+    /// Frees up to `pages` pages of deleted collections.
+    pub(super) fn free_pages(&mut self, pages: usize) {
+        self.free_of(COLLECTION_BIT.., pages);
+    }
+
+    /// Frees up to `records` fields and pages of deleted keys.
+    pub(super) fn free(&mut self, records: usize) {
+        self.free_of(.., records);
+    }
+
+    fn free_of(&mut self, ids: impl RangeBounds<u64> + Clone, records: usize) {
+        for _ in 0..if self.gone.is_empty() { 0 } else { records } {
+            let Some(&hash) = self.gone.range(ids.clone()).next() else {
                 return;
             };
             let first = self.of(hash).next().map(|record| record.key().to_vec());

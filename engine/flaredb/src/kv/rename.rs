@@ -62,7 +62,10 @@ impl Partition {
         self.copied = copied;
         self.take(target, to);
         let copied = head.map(|head| {
-            let hash = self.fields.number();
+            let hash = match kind {
+                Some(_) => self.fields.collection_number(),
+                None => self.fields.number(),
+            };
             for record in self.fields.of(head.hash).cloned().collect::<Vec<_>>() {
                 self.put_field(hash, field(&record), record.value(), record.deadline());
             }

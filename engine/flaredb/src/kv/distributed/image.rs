@@ -113,7 +113,8 @@ impl Partition {
             self.put(place, key, reader.rest(), deadline);
             return Some(());
         }
-        let (mut head, mut inline) = (self.new_hash(), None);
+        let mut head = if kind == COLLECTION { self.new_collection() } else { self.new_hash() };
+        let mut inline = None;
         if kind == COLLECTION {
             (head.version, inline) = (reader.varint()?, Some(reader.bytes()?));
         }

@@ -70,6 +70,10 @@ impl<'a> Pages<'a> for Collection<'a> {
 }
 
 impl Partition {
+    pub(in crate::kv) fn new_collection(&mut self) -> Head {
+        Head { hash: self.fields.collection_number(), fields: 0, version: 0, has_ttl: false }
+    }
+
     /// The collection in a key's record, unless that holds a string or a hash.
     #[inline]
     pub(in crate::kv) fn collection<'a>(&'a self, record: &'a Record) -> Option<Collection<'a>> {
@@ -101,7 +105,7 @@ impl<'a> CollectionMut<'a> {
         key: &'a [u8],
         kind: Kind,
     ) -> Self {
-        let head = partition.new_hash();
+        let head = partition.new_collection();
         let [a, b, c, d, ..] = hash(!partition.descriptor.seed, key).to_le_bytes();
         partition.add(place, Record::collection(key, head, &[kind as u8, a, b, c, d], None));
         Self::new(partition, place, key)

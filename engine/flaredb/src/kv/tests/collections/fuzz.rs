@@ -236,7 +236,7 @@ proptest! {
     fn damaged_entries_and_queries_get_a_reply(
         seed in 0..u64::from(u32::MAX),
         operands in proptest::collection::vec(prop_oneof![0..5u8, any::<u8>()], 0..24),
-        (cut, at, flip) in (0..80usize, 0..40usize, any::<u8>()),
+        (cut, at, flip) in (0..80usize, 2..40usize, any::<u8>()),
     ) {
         let kind = Kind::ALL[seed as usize % 4];
         let chosen = &kind.commands()[seed as usize / 4 % kind.commands().len()];

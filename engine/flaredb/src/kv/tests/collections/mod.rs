@@ -188,3 +188,21 @@ fn snapshots_and_deletions_of_large_collections_proceed_in_small_steps() {
         assert_eq!(restored(&chunks).unwrap().digest(), digest);
     }
 }
+
+/// A shard applies a whole pipeline without a pause, so its entries must each free little.
+#[test]
+fn a_pipeline_after_a_deletion_frees_few_pages_and_the_timer_frees_the_rest() {
+    let mut kv = kv();
+    workload::large(Kind::List, b"k").for_each(|entry| drop(one(&mut kv, entry)));
+    one(&mut kv, Write::Copy { key: b"k", to: b"copy", replace: false }.encode(1));
+    let before = pages(&kv);
+    one(&mut kv, delete(1, [&b"k"[..], b"copy"].into_iter()));
+    apply(&mut kv, &vec![set(b"other", b"v", Life::Forever, 1); 100], &[100]);
+    assert_eq!(before - pages(&kv), 400);
+    for _ in 0..8 {
+        assert_eq!(kv.next_deadline(), Some(0));
+        let entry = kv.deadline_command(1).unwrap();
+        one(&mut kv, entry);
+    }
+    assert_eq!((pages(&kv), kv.next_deadline()), (0, None));
+}
