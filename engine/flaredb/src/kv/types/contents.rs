@@ -6,5 +6,5 @@ pub(crate) enum Contents<'a> {
     /// Small sets store integers in binary, so their members cannot be borrowed.
     Set(u64, Box<dyn Iterator<Item = std::borrow::Cow<'a, [u8]>> + 'a>),
     /// Members and scores, in ascending order.
-    SortedSet(u64, Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a>),
+    SortedSet(u64, Box<dyn Iterator<Item = (std::borrow::Cow<'a, [u8]>, f64)> + 'a>),
 }

@@ -11,7 +11,7 @@ const VISITS_MAX: u64 = 1_000_000;
 const VISITED_BYTES_MAX: u64 = 256 << 20;
 
 /// The most members that a command stores, or removes one by one, without naming them.
-const CHANGES_MAX: u64 = 250_000;
+const CHANGES_MAX: u64 = 100_000;
 /// The most bytes of these members.
 const CHANGED_BYTES_MAX: usize = 64 << 20;
 
@@ -19,7 +19,7 @@ const TOO_MANY_VISITS: Error = Error::new(
     "ERR the command would read more than 1000000 members or 256 MiB; combine smaller keys",
 );
 const TOO_MANY_CHANGES: Error = Error::new(
-    "ERR the command would store or remove more than 250000 members or 64 MiB; nothing was \
+    "ERR the command would store or remove more than 100000 members or 64 MiB; nothing was \
      changed; use several smaller commands",
 );
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use crate::kv::hash::hash;
-use crate::kv::types::{CommandId, Db, Kind, Operation};
+use crate::kv::types::{CommandId, Db, DbMut, Kind, Operation};
 use crate::kv::{Answer, Partition};
 
 /// A partition that runs commands.
@@ -48,6 +48,10 @@ impl Store {
 
     pub(crate) fn encoding(&self, key: &str, kind: Kind) -> Option<&'static str> {
         Db::new(&self.partition, 0).get(key.as_bytes(), kind).unwrap().map(|it| it.encoding())
+    }
+
+    pub(crate) fn db(&mut self) -> DbMut<'_> {
+        DbMut::new(&mut self.partition)
     }
 
     pub(crate) fn digest(&self) -> u64 {
@@ -264,7 +268,7 @@ fn too_much_work_is_refused_without_a_change() {
     let (member, copy) = (vec![0; 1 << 20], super::limits::Batch::copy);
     let members = |count| vec![(super::member::Member::Bytes(&member), 1.0); count];
     assert!(copy(64, members(64)).is_ok() && copy(65, members(65)).is_err());
-    assert!(copy(250_001, members(0)).is_err());
+    assert!(copy(100_001, members(0)).is_err());
 }
 
 #[test]

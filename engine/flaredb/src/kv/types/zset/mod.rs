@@ -9,6 +9,7 @@ mod members;
 mod pop;
 mod ranges;
 mod score;
+mod small;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -228,5 +229,6 @@ pub(super) fn encoding(pages: Collection<'_>) -> &'static str {
 
 pub(super) fn contents(pages: Collection<'_>) -> Contents<'_> {
     let set = SortedSet::new(pages);
-    Contents::SortedSet(set.len(), set.stored(0..set.len(), false))
+    let members = set.iter().map(|(member, score)| (member.into(), score));
+    Contents::SortedSet(set.len(), Box::new(members))
 }

@@ -1,7 +1,6 @@
 //! The two encodings of a sorted set, and the conversion between them.
 //!
-//! A small sorted set is [`packed`], in the order of (score, member). An entry is the
-//! member's length, the score's length, the member, and the score in its [short form](score).
+//! A small sorted set is [`packed`], with its [entries](small) in the order of (score, member).
 //!
 //! A large one has two trees. The [index](Index) maps each member to its ordered score. The order
 //! tree has its root in page 2, and its entries are the ordered score followed by the member.
@@ -9,6 +8,7 @@
 use std::ops::Range;
 
 use super::score;
+use super::small::{self, entries};
 use crate::kv::types::set::index::{Entry, Index};
 use crate::kv::types::set::limits::Batch;
 use crate::kv::types::set::member::{Iter, Member, Members, Ranked, Scored};
@@ -40,7 +40,7 @@ impl<'a> SortedSet<'a> {
     pub(super) fn rank(self, member: &[u8]) -> Option<(u64, f64)> {
         match self {
             Self::Packed(page) => {
-                let (rank, entry) = (0..).zip(entries(page)).find(|(_, e)| e.member == member)?;
+                let (rank, entry) = small::find(page, member)?;
                 Some((rank, entry.score()))
             }
             Self::Indexed(pages) => {
@@ -67,7 +67,9 @@ impl<'a> SortedSet<'a> {
     pub(super) fn count_below_member(self, limit: &[u8], or_equal: bool) -> u64 {
         let is_below = |member: &[u8]| member < limit || (or_equal && member == limit);
         match self {
-            Self::Packed(page) => entries(page).take_while(|e| is_below(e.member)).count() as u64,
+            Self::Packed(page) => {
+                entries(page).take_while(|e| is_below(&e.member())).count() as u64
+            }
             Self::Indexed(pages) => {
                 let (mut low, mut high) = (0, self.len());
                 let score_at = |rank| self.get(rank).map(|(_, score)| score);
@@ -91,20 +93,11 @@ impl<'a> SortedSet<'a> {
     }
 
     /// Returns the members with these ranks, the last one first if `reverse`.
-    pub(super) fn range(
-        self,
-        ranks: Range<u64>,
-        reverse: bool,
-    ) -> impl Iterator<Item = Scored<'a>> {
-        self.stored(ranks, reverse).map(scored)
-    }
-
-    /// Like [`SortedSet::range`], with each member as its stored bytes.
-    pub(super) fn stored(self, ranks: Range<u64>, reverse: bool) -> Iter<'a, (&'a [u8], f64)> {
+    pub(super) fn range(self, ranks: Range<u64>, reverse: bool) -> Iter<'a, Scored<'a>> {
         match self {
             Self::Packed(page) => {
                 let range = entries(page).take(ranks.end as usize).skip(ranks.start as usize);
-                let range = range.map(|entry| (entry.member, entry.score()));
+                let range = range.map(|entry| entry.scored());
                 match reverse {
                     true => Box::new(range.collect::<Vec<_>>().into_iter().rev()),
                     false => Box::new(range),
@@ -126,13 +119,13 @@ impl<'a> Members<'a> for SortedSet<'a> {
 
     fn score(self, member: &[u8]) -> Option<f64> {
         match self {
-            Self::Packed(page) => entries(page).find(|e| e.member == member).map(|e| e.score()),
+            Self::Packed(page) => small::find(page, member).map(|(_, entry)| entry.score()),
             Self::Indexed(pages) => ScoreIndex::find(pages, member).map(decode),
         }
     }
 
     fn iter(self) -> Iter<'a, Scored<'a>> {
-        Box::new(self.range(0..self.len(), false))
+        self.range(0..self.len(), false)
     }
 }
 
@@ -140,7 +133,7 @@ impl<'a> Ranked<'a> for SortedSet<'a> {
     fn get(self, rank: u64) -> Option<Scored<'a>> {
         match self {
             Self::Packed(page) => entries(page).nth(rank as usize).map(|entry| entry.scored()),
-            Self::Indexed(pages) => ORDER.get(pages, rank).map(split).map(scored),
+            Self::Indexed(pages) => ORDER.get(pages, rank).map(split),
         }
     }
 
@@ -160,18 +153,14 @@ pub(super) fn insert(pages: &mut CollectionMut<'_>, member: &[u8], score: f64) {
     debug_assert!(!score.is_nan());
     match SortedSet::new(pages.view()) {
         SortedSet::Packed(page) if packed::has_room(packed::len(page), member) => {
-            let before = entries(page).take_while(|e| (e.score(), e.member) < (score, member));
+            let before = entries(page).take_while(|entry| entry.is_before(member, score));
             let offset = before.last().map_or(0, |entry| entry.offsets.end);
-            let mut entry = Entry::from_slice(&[member.len() as u8, 0]);
-            entry.extend_from_slice(member);
-            score::append_short(score, &mut entry);
-            entry[1] = (entry.len() - 2 - member.len()) as u8;
-            packed::insert(pages, offset, &entry);
+            packed::insert(pages, offset, &small::encode(member, score));
         }
         SortedSet::Packed(page) => {
             let old = page.to_vec();
             packed::reset(pages, &[INDEXED]);
-            entries(&old).for_each(|entry| insert_indexed(pages, entry.member, entry.score()));
+            entries(&old).for_each(|entry| insert_indexed(pages, &entry.member(), entry.score()));
             insert_indexed(pages, member, score);
         }
         SortedSet::Indexed(_) => insert_indexed(pages, member, score),
@@ -188,7 +177,7 @@ fn insert_indexed(pages: &mut CollectionMut<'_>, member: &[u8], score: f64) {
 pub(super) fn remove(pages: &mut CollectionMut<'_>, member: &[u8], score: f64) {
     match SortedSet::new(pages.view()) {
         SortedSet::Packed(page) => {
-            let offsets = entries(page).find(|e| e.member == member).map(|entry| entry.offsets);
+            let offsets = small::find(page, member).map(|(_, entry)| entry.offsets);
             offsets.into_iter().for_each(|offsets| packed::remove(pages, offsets, 1));
         }
         SortedSet::Indexed(_) => {
@@ -243,39 +232,7 @@ fn order_entry(member: &[u8], score: f64) -> Entry {
 }
 
 /// Splits an entry of the order tree.
-fn split(entry: &[u8]) -> (&[u8], f64) {
+fn split(entry: &[u8]) -> Scored<'_> {
     let (score, member) = entry.split_at(SCORE_BYTES);
-    (member, decode(std::array::from_fn(|at| score[at])))
-}
-
-const fn scored((member, score): (&[u8], f64)) -> Scored<'_> {
-    (Member::Bytes(member), score)
-}
-
-struct PackedEntry<'a> {
-    offsets: Range<usize>,
-    member: &'a [u8],
-    score: &'a [u8],
-}
-
-impl<'a> PackedEntry<'a> {
-    fn score(&self) -> f64 {
-        score::from_short(self.score)
-    }
-
-    fn scored(&self) -> Scored<'a> {
-        (Member::Bytes(self.member), self.score())
-    }
-}
-
-fn entries(page: &[u8]) -> impl Iterator<Item = PackedEntry<'_>> {
-    let (entries, mut end) = (packed::entries(page), 0);
-    std::iter::from_fn(move || {
-        let start = end;
-        let (&[member_len, score_len], rest) = entries[start..].split_first_chunk()?;
-        let (member, rest) = rest.split_at(member_len.into());
-        let score = &rest[..score_len.into()];
-        end += 2 + member.len() + score.len();
-        Some(PackedEntry { offsets: start..end, member, score })
-    })
+    (Member::Bytes(member), decode(std::array::from_fn(|at| score[at])))
 }

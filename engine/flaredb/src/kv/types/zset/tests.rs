@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::score;
-use crate::kv::types::set::index::Entry;
+use super::{score, small};
+use crate::kv::hash::hash;
 use crate::kv::types::set::tests::{Store, words};
+use crate::kv::types::tree::Tree;
 use crate::kv::types::{Kind, double};
 
 type Model = BTreeMap<String, f64>;
@@ -30,7 +31,11 @@ fn scores() -> impl Strategy<Value = f64> {
 }
 
 fn pairs() -> impl Strategy<Value = Ordered> {
-    let member = (0..400u32).prop_map(|n| if n == 0 { "m".repeat(65) } else { n.to_string() });
+    let member = (0..400u32).prop_map(|n| match n {
+        0 => "m".repeat(65),
+        1..100 => format!("m{n}"),
+        _ => (i64::from(n) - 200).to_string(),
+    });
     let len = prop_oneof![1..5usize, 50..200usize];
     len.prop_flat_map(move |len| prop::collection::vec((member.clone(), scores()), len))
 }
@@ -178,15 +183,18 @@ proptest! {
 
 proptest! {
     #[test]
-    fn stored_scores_keep_their_value_and_order(
+    fn stored_entries_keep_their_value_and_order(
         a in prop_oneof![any::<f64>(), (any::<i64>(), 0..64).prop_map(|(n, s)| (n >> s) as f64)],
         b in scores(),
+        number in prop_oneof![Just(i64::MIN), Just(i64::MAX), any::<i64>(), -200..200i64],
     ) {
         prop_assert_eq!(score::to_ordered(a).partial_cmp(&score::to_ordered(b)), a.partial_cmp(&b));
         prop_assert_eq!(score::from_ordered(score::to_ordered(a)), a);
-        let mut short = Entry::new();
-        score::append_short(a, &mut short);
-        prop_assert_eq!(score::from_short(&short), a);
+        for member in [number.to_string(), format!("0{number}")] {
+            let page = [&[0, 1], &small::encode(member.as_bytes(), a)[..]].concat();
+            let (_, entry) = small::find(&page, member.as_bytes()).unwrap();
+            prop_assert_eq!((&entry.member()[..], entry.score()), (member.as_bytes(), a));
+        }
     }
 }
 
@@ -200,6 +208,19 @@ fn members_with_the_same_scan_position_keep_their_own_scores() {
     assert_eq!(store.run(&format!("zmscore k {a} {b} zero")), ["1", "2", "0"]);
     assert_eq!(store.count(&format!("zrem k {a}")), 1);
     assert_eq!(store.run(&format!("zmscore k {a} {b}")), ["nil", "2"]);
+}
+
+#[test]
+fn a_longer_member_with_the_same_scan_position_does_not_hide_a_member() {
+    let mut store = Store::new();
+    store.run(&format!("zadd k 0 {} 1 a", "x".repeat(65)));
+    // Finding such a pair takes 2^32 hashes, so this forges the entry of the member "a\0".
+    let mut db = store.db();
+    let mut pages = db.open(b"k", Kind::SortedSet).unwrap().unwrap();
+    let prefix = hash(pages.seed(), b"a").to_be_bytes();
+    assert!(Tree::at(1).insert(&mut pages, &[&prefix[..4], b"a\0", &[0; 8]].concat()));
+    assert_eq!(store.run("zscore k a"), ["1"]);
+    assert_eq!(store.run("zrem k a a"), ["1"]);
 }
 
 #[test]
