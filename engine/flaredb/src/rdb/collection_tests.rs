@@ -127,6 +127,19 @@ fn invalid_contents_are_rejected() {
 }
 
 #[test]
+fn both_back_lengths_of_an_item_of_16383_bytes_are_read() {
+    let long = [b'x'; 16_378];
+    for back_length in [&b"\x7f\xff"[..], b"\0\xff\xff"] {
+        let body = [b"\x02\0\xf0\xfa\x3f\0\0", &long[..], back_length, b"\x81v\x02\xff"].concat();
+        let packed = string(&[&(body.len() as u32 + 4).to_le_bytes(), &body[..]].concat());
+        let Some(Object::Set(members)) = parse_object(&unchecked(20, &[&packed])) else { panic!() };
+        assert!(members.iter().eq([&long[..], b"v"]));
+        let hash = parse_payload(&unchecked(16, &[&packed]));
+        assert!(matches!(hash, Some(Value::Hash(fields)) if fields[0].value == b"v"));
+    }
+}
+
+#[test]
 fn shared_field_names_are_stored_once() {
     let node = format!("1000 0 1 {} 0", "n".repeat(100_000));
     let node = (0..1000).fold(node, |node, n| node + &format!(" 2 0 {n} v 4"));

@@ -117,13 +117,7 @@ fn items(data: &[u8], count_at: usize, decode: Decode) -> Option<Items<'_>> {
 
 /// Returns the size of the back length that follows a listpack item of `length` bytes.
 pub(super) const fn back_length_bytes(length: usize) -> usize {
-    match length {
-        ..128 => 1,
-        128..16_383 => 2,
-        16_383..2_097_151 => 3,
-        2_097_151..268_435_455 => 4,
-        _ => 5,
-    }
+    (length | 1).ilog2() as usize / 7 + 1
 }
 
 /// The items of a listpack. Each is followed by its own length, for reading backwards.
@@ -151,7 +145,12 @@ pub(super) fn listpack(data: &[u8]) -> Option<Items<'_>> {
             0xf4 => rest.number(8),
             _ => None,
         }?;
-        rest.take(back_length_bytes(before - rest.0.len()))?;
+        let length = before - rest.0.len();
+        // Redis 7.0 writes a leading zero for exactly these lengths. Later servers do not.
+        if matches!(length, 0x3fff | 0x1f_ffff | 0xfff_ffff) && rest.0.first() == Some(&0) {
+            rest.byte()?;
+        }
+        rest.take(back_length_bytes(length))?;
         Some(item)
     })
 }

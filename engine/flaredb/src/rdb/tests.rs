@@ -150,10 +150,10 @@ fn packed_items_of_every_length_are_read() {
         packed.extend(&long);
         let back = match packed.len() {
             ..128 => 1,
-            128..16_383 => 2,
+            128..16_384 => 2,
             _ => 3,
         };
-        packed.extend(vec![0; back]);
+        packed.extend(vec![1; back]);
         packed.extend(b"\x81v\x02");
         assert_eq!(hash(16, &string(&listpack(&packed, 2))), [field(&long, b"v", None)]);
 

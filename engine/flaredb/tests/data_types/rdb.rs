@@ -60,6 +60,17 @@ fn start_server(program: &Path, dir: &Path) -> (Process, Connection) {
     (process, connect(address))
 }
 
+/// Returns whether the server has the old listpack encoding of a string of 16,378 bytes. No stream
+/// with such a value loads both there and in current servers.
+fn pads_back_length(server: &mut Connection) -> bool {
+    call::<()>(server, "CONFIG SET rdbcompression no");
+    call::<()>(server, &format!("XADD probe 1 f {}", "y".repeat(16_378)));
+    let payload: Vec<u8> = call(server, "DUMP probe");
+    call::<()>(server, "CONFIG SET rdbcompression yes");
+    call::<()>(server, "DEL probe");
+    payload.windows(4).any(|part| part == b"y\0\xff\xff")
+}
+
 /// Creates every type in its small and its large encodings.
 fn fill(server: &mut Connection) {
     let each = |count, word: fn(u32) -> String| Vec::from_iter((0..count).map(word)).join(" ");
@@ -88,7 +99,9 @@ fn fill(server: &mut Connection) {
     }
     // Around the sizes at which the encoding of a listpack item changes.
     for len in [63, 64, 125, 126, 4095, 4096, 16_377, 16_378, 16_379] {
-        commands.push(format!("XADD stream:long {len} f {}", &longer[..len]));
+        if len != 16_378 || !pads_back_length(server) {
+            commands.push(format!("XADD stream:long {len} f {}", &longer[..len]));
+        }
         commands.push(format!("RPUSH list:long {}", &longer[..len]));
     }
     commands.push("XDEL stream:nodes 50000-1 1000000-0".to_owned());
