@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
@@ -210,39 +210,87 @@ fn all_types_move_between_flaredb_and_other_servers() {
     }
 }
 
-/// Relays connections to `node`. Closes one instead of passing on the reply to its third chunk, so
-/// that the chunk is applied but not acknowledged. Counts those in `dropped`.
-fn relay(listener: &TcpListener, node: SocketAddr, dropped: &'static AtomicUsize) {
-    for mut client in listener.incoming().flatten() {
-        let Ok(mut server) = TcpStream::connect(node) else { continue };
-        let (mut from, mut to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
-        thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Both)));
-        thread::spawn(move || {
-            let (mut buffer, mut replies) = (vec![0; 64 << 10], 0);
-            while let Ok(length @ 1..) = server.read(&mut buffer) {
-                // The reply to an EXEC of two RPUSH commands.
-                replies += buffer[..length].windows(5).filter(|part| part == b"*2\r\n:").count();
-                if replies == 3 {
-                    dropped.fetch_add(1, Ordering::Relaxed);
-                }
-                if replies == 3 || client.write_all(&buffer[..length]).is_err() {
-                    break;
-                }
-            }
-            client.shutdown(Shutdown::Both)
-        });
-    }
+/// What a relay does to the reply to the third chunk of a list.
+#[derive(Clone, Copy, PartialEq)]
+enum Fault {
+    /// Closes the connection, so that the chunk is applied but not acknowledged.
+    Lose,
+    /// Turns the reply into an error.
+    Reject,
 }
 
-/// Returns the expiry and value of every key in a file. Set members are in sorted order.
-fn read_file(path: &str) -> BTreeMap<Vec<u8>, (Option<u64>, Result<Object, Vec<Vec<u8>>>)> {
+/// Relays connections to `node`. Returns its address, and a channel that reports each fault.
+fn start_relay(node: SocketAddr, fault: Fault) -> (String, Receiver<()>) {
+    let (listener, (report, faults)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
+    let address = listener.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let Ok(server) = TcpStream::connect(node) else { continue };
+            let (mut from, mut to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Both)));
+            let report = report.clone();
+            thread::spawn(move || {
+                let _ = relay_replies(server, &client, fault, &report);
+                client.shutdown(Shutdown::Both)
+            });
+        }
+    });
+    (address, faults)
+}
+
+fn relay_replies(
+    mut server: TcpStream,
+    mut client: &TcpStream,
+    fault: Fault,
+    report: &Sender<()>,
+) -> io::Result<()> {
+    let (mut buffer, mut chunks) = (vec![0; 64 << 10], 0);
+    while let length @ 1.. = server.read(&mut buffer)? {
+        // The reply to an EXEC of two RPUSH commands.
+        let found = buffer[..length].windows(5).position(|part| part == b"*2\r\n:");
+        chunks += usize::from(found.is_some());
+        if let Some(at) = found.filter(|_| chunks == 3) {
+            report.send(()).unwrap();
+            if fault == Fault::Lose {
+                break;
+            }
+            buffer[at + 4] = b'-';
+        }
+        client.write_all(&buffer[..length])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_collection_with_a_rejected_chunk_is_removed_and_reported() {
+    let (cluster, dir) = (start_cluster("rdb-rejected"), fresh_folder());
+    let file = dir.path().join("dump.rdb").display().to_string();
+    let mut writer = Writer::new(File::create(&file).unwrap(), 0).unwrap();
+    writer.list(b"large", 6000, vec!["element"; 6000], Some(EXPIRY)).unwrap();
+    writer.list(b"small", 1, ["element"], None).unwrap();
+    writer.finish().unwrap();
+    let (at, _faults) = start_relay(cluster.standalone_addr(1), Fault::Reject);
+    let error = flaredb(&["restore", "--at", &at, &file]).unwrap_err();
+    assert!(error.contains("1 keys were not restored; the first was `large`"), "{error}");
+    assert_eq!(call::<Vec<String>>(&mut connect(cluster.standalone_addr(2)), "KEYS *"), ["small"]);
+}
+
+#[derive(PartialEq)]
+enum Comparable {
+    /// The order of a set in a file is arbitrary.
+    SortedMembers(Vec<Vec<u8>>),
+    Other(Object),
+}
+
+/// Returns the expiry and value of every key in a file.
+fn read_file(path: &str) -> BTreeMap<Vec<u8>, (Option<u64>, Comparable)> {
     let sorted = |object| match object {
         Object::Set(members) => {
             let mut members = Vec::from_iter(members.iter().map(Vec::from));
             members.sort();
-            Err(members)
+            Comparable::SortedMembers(members)
         }
-        other => Ok(other),
+        other => Comparable::Other(other),
     };
     let mut reader = Reader::new(File::open(path).unwrap()).unwrap();
     let entries = reader.objects().map(Result::unwrap);
@@ -252,7 +300,6 @@ fn read_file(path: &str) -> BTreeMap<Vec<u8>, (Option<u64>, Result<Object, Vec<V
 /// `RDB_ELEMENTS` sets the size of each collection.
 #[test]
 fn large_collections_are_restored_exactly_once_despite_failures() {
-    static DROPPED: AtomicUsize = AtomicUsize::new(0);
     let len = std::env::var("RDB_ELEMENTS").map_or(6000, |text| text.parse().unwrap());
     let dir = fresh_folder();
     let [file, salvaged] = ["in", "out"].map(|name| dir.path().join(name).display().to_string());
@@ -268,9 +315,8 @@ fn large_collections_are_restored_exactly_once_despite_failures() {
     writer.finish().unwrap();
 
     let mut cluster = start_cluster("rdb-large");
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (at, node) = (listener.local_addr().unwrap().to_string(), cluster.standalone_addr(1));
-    thread::spawn(move || relay(&listener, node, &DROPPED));
+    let node = cluster.standalone_addr(1);
+    let (at, faults) = start_relay(node, Fault::Lose);
     let victim = thread::scope(|scope| {
         let restore = scope.spawn(|| flaredb(&["restore", "--at", &at, &file]));
         let exists = || ask(node, &["EXISTS", "set"]).is_ok_and(|reply| reply == Reply::Integer(1));
@@ -281,7 +327,7 @@ fn large_collections_are_restored_exactly_once_despite_failures() {
         restore.join().unwrap().unwrap();
         victim
     });
-    assert_eq!(DROPPED.load(Ordering::Relaxed), 1);
+    assert_eq!(faults.try_iter().count(), 1);
 
     let survivors = Vec::from_iter((1..=3).filter(|node| *node != victim));
     survivors.iter().for_each(|node| cluster.kill(*node));
