@@ -29,6 +29,7 @@
 //! | `config` | the configuration file and runtime parameters |
 //! | `resp` | the RESP2 and RESP3 codec |
 //! | `kv` | the replicated state machine |
+//! | `lua` | the sandbox that runs scripts |
 //! | `register` | the autopilot's replicated register and its heartbeats |
 //! | `rdb` | the RDB file format |
 //! | `slots` | hash slots and their assignment to groups |
@@ -39,6 +40,7 @@ pub mod cli;
 mod command;
 pub mod config;
 pub mod kv;
+mod lua;
 mod placement;
 #[cfg(feature = "planted-bugs")]
 pub mod plant;

@@ -22,6 +22,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "config",
             "resp",
             "kv",
+            "lua",
             "register",
             "rdb",
             "slots",

@@ -1,0 +1,28 @@
+//! The Lua 5.1 sandbox that runs scripts. It knows nothing about keys, groups or connections:
+//! commands leave through [`Host`], and replies are RESP bytes.
+//!
+//! Each thread has one interpreter, created on first use. A script can neither leave state in it
+//! nor exceed its [`Limits`]. See `engine/docs/LUA.md` and decision 0118.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `interpreter` | the environment, the cache of compiled scripts, and one run |
+//! | `extensions` | `redis`, `cjson`, `cmsgpack`, `struct` and `bit` |
+//! | `stdlib` | replacements for the standard functions that could crash, hang or leak state |
+//! | `from_resp`, `to_resp`, `number` | conversions between Lua values and RESP |
+//! | `vm` | the Lua C API and the enforcement of limits |
+//! | `api` | the types that callers use |
+
+mod api;
+mod extensions;
+mod from_resp;
+mod interpreter;
+mod number;
+mod stdlib;
+#[cfg(test)]
+mod tests;
+mod to_resp;
+mod vm;
+
+pub(crate) use api::{Flags, Host, Limits, Outcome, Script};
+pub(crate) use interpreter::{check, run};

@@ -1,0 +1,41 @@
+//! The `math` library. Random numbers come from `lrand48`'s generator, as in Redis.
+
+use std::ffi::c_int;
+
+use super::{Library, variadic};
+use crate::lua::vm::Lua;
+
+pub(super) const LIBRARY: Library = Library {
+    name: "math",
+    stock: "abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log log10 \
+            mod modf pi pow rad sin sinh sqrt tan tanh",
+    wrapped: &[("max", variadic), ("min", variadic)],
+    replaced: &[("random", random), ("randomseed", random_seed)],
+};
+
+extern "C-unwind" fn random(lua: Lua) -> c_int {
+    const MAX: u64 = i32::MAX as u64;
+    let state = &lua.session().random;
+    state.set(state.get().wrapping_mul(0x5_DEEC_E66D).wrapping_add(11) & ((1 << 48) - 1));
+    let fraction = ((state.get() >> 17) % MAX) as f64 / MAX as f64;
+    let (low, high) = match lua.top() {
+        0 => {
+            lua.push_number(fraction);
+            return 1;
+        }
+        1 => (1, lua.check_integer(1)),
+        2 => (lua.check_integer(1), lua.check_integer(2)),
+        _ => lua.fail("wrong number of arguments"),
+    };
+    if low > high {
+        lua.fail_argument(lua.top(), "interval is empty");
+    }
+    lua.push_number((fraction * (high - low + 1) as f64).floor() + low as f64);
+    1
+}
+
+extern "C-unwind" fn random_seed(lua: Lua) -> c_int {
+    let seed = lua.check_integer(1) as u32;
+    lua.session().random.set((u64::from(seed) << 16) | 0x330E);
+    0
+}

@@ -1,0 +1,130 @@
+//! Random input for the decoders and the pattern matcher.
+
+use proptest::collection::{btree_map, vec};
+use proptest::prelude::*;
+use proptest::sample::select;
+use serde_json::Value;
+
+use super::*;
+use crate::lua::number::Text;
+
+/// Returns the reply of a script that must stay within the limits.
+fn reply(source: &str, args: &[&[u8]]) -> Vec<u8> {
+    let (outcome, reply) = run_raw(source, args, false, &relaxed());
+    assert_eq!(outcome, Outcome::Finished);
+    reply
+}
+
+/// Concatenates up to `most` of the words in `words`, which are separated by spaces.
+fn text_of(words: &'static str, most: usize) -> impl Strategy<Value = String> {
+    vec(select(words.split(' ').collect::<Vec<_>>()), 0..=most).prop_map(|words| words.concat())
+}
+
+/// JSON values that Lua represents exactly: no empty array, and numbers of at most 14 digits.
+fn json() -> impl Strategy<Value = Value> {
+    let leaf = prop_oneof![
+        any::<bool>().prop_map(Value::from),
+        (-99_999_999_999_999i64..=99_999_999_999_999).prop_map(Value::from),
+        any::<i16>().prop_map(|n| Value::from(f64::from(n) + 0.25)),
+        vec(any::<char>(), 0..40).prop_map(|text| Value::String(text.into_iter().collect())),
+    ];
+    leaf.prop_recursive(4, 32, 5, |inner| {
+        prop_oneof![
+            vec(inner.clone(), 1..5).prop_map(Value::Array),
+            btree_map(text_of("a b \" \0", 3), inner, 0..5)
+                .prop_map(|map| Value::Object(map.into_iter().collect())),
+        ]
+    })
+}
+
+const PATTERN_WORDS: &str = "a a b . %a %d %S %z %% [ab] [^a] [a-c] []] [%d-] [ ] * * + - ? ( ( ) \
+                             ) () ^ $ %1 %2 %b() %f[a] %f %b %";
+
+/// Applies each pattern function, and returns all results and errors.
+const PATTERN_SCRIPT: &str = r"
+    local s, p, out = ARGV[1], ARGV[2], {}
+    local function note(...)
+        for i = 1, select('#', ...) do out[#out + 1] = tostring((select(i, ...))) end
+    end
+    note(pcall(string.find, s, p))
+    note(pcall(string.match, s, p, 2))
+    note(pcall(string.gsub, s, p, '<%1>'))
+    note(pcall(string.gsub, s, p, note, 2))
+    local iterator = string.gmatch(s, p)
+    for i = 1, 3 do note(pcall(iterator)) end
+    return table.concat(out, '|')";
+
+thread_local! {
+    static STOCK: mlua::Lua = mlua::Lua::new();
+}
+
+proptest! {
+    #[test]
+    fn patterns_match_as_in_stock_lua(
+        subject in text_of("a a b c 1 ( ) ] \0", 10),
+        pattern in text_of(PATTERN_WORDS, 6),
+    ) {
+        let expected = STOCK.with(|lua| {
+            lua.globals().set("ARGV", [subject.as_str(), pattern.as_str()]).unwrap();
+            bulk(&lua.load(PATTERN_SCRIPT).eval::<mlua::String>().unwrap().as_bytes())
+        });
+        let actual = reply(PATTERN_SCRIPT, &[subject.as_bytes(), pattern.as_bytes()]);
+        prop_assert_eq!(str_of(&actual), str_of(&expected));
+    }
+
+    #[test]
+    fn json_survives_cjson_and_cmsgpack(value in json()) {
+        let source = "return cjson.encode(cmsgpack.unpack(cmsgpack.pack(cjson.decode(ARGV[1]))))";
+        let reply = reply(source, &[value.to_string().as_bytes()]);
+        let (_, text) = str_of(&reply).split_once('\n').unwrap();
+        prop_assert_eq!(serde_json::from_str::<Value>(text).unwrap(), value);
+    }
+
+    #[test]
+    fn cjson_accepts_all_valid_json_and_explains_the_rest(
+        text in text_of(r#"[ ] { } " "a" : , \ \u d83d \ude00 1 - . e 0x null true nan é"#, 8),
+    ) {
+        let reply = reply("cjson.decode(ARGV[1]) return 1", &[text.as_bytes()]);
+        if reply != b":1\r\n" {
+            prop_assert!(str_of(&reply).contains("Expected"));
+            prop_assert!(serde_json::from_str::<Value>(&text).is_err());
+        }
+    }
+
+    #[test]
+    fn cmsgpack_decodes_or_rejects_any_bytes(
+        bytes in vec(prop_oneof![any::<u8>(), 0..4u8, 0x80..0x84u8, 0x90..0x94u8], 0..24),
+    ) {
+        let reply = reply("cmsgpack.pack(0, cmsgpack.unpack(ARGV[1])) return 1", &[&bytes]);
+        let known = [":1\r\n", "Missing bytes", "Bad data format", "table index is"];
+        prop_assert!(known.iter().any(|text| str_of(&reply).contains(text)));
+    }
+
+    #[test]
+    fn struct_stays_inside_its_input(
+        format in text_of("< > ! !2 b H i3 I0 i16 l f d x c c0 c3 s 9 z", 6),
+        data in vec(prop_oneof![any::<u8>(), 0..3u8], 0..40),
+        start in -2..8i32,
+    ) {
+        let source = r"
+            local values = {pcall(struct.unpack, ARGV[1], ARGV[2], ARGV[3])}
+            pcall(struct.size, ARGV[1])
+            pcall(struct.pack, ARGV[1], unpack(values, 2))
+            return not values[1] or #values == 2 or values[#values] <= #ARGV[2] + 1";
+        let start = start.to_string();
+        prop_assert_eq!(reply(source, &[format.as_bytes(), &data, start.as_bytes()]), b":1\r\n");
+    }
+
+    #[test]
+    fn struct_integers_round_trip(value: i64, size in 1..=6u32, order in select(vec!["<", ">"])) {
+        let (format, value) = (format!("{order}i{size}"), (value >> (64 - 8 * size)).to_string());
+        let source = "return (struct.unpack(ARGV[1], struct.pack(ARGV[1], ARGV[2])))";
+        let reply = reply(source, &[format.as_bytes(), value.as_bytes()]);
+        prop_assert_eq!(str_of(&reply), format!(":{value}\r\n"));
+    }
+
+    #[test]
+    fn number_arguments_keep_their_value(value: f64) {
+        prop_assert_eq!(str_of(Text::shortest(value).as_bytes()).parse::<f64>().unwrap(), value);
+    }
+}
