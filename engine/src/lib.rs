@@ -59,6 +59,7 @@ pub use api::health::{ClusterHealth, GroupHealth, ReplicaFault};
 pub use api::limits::Limits;
 pub use api::log_sync::LogSync;
 pub use api::mailbox::{MailError, Mailbox, Messages};
+pub use api::messenger::Messenger;
 pub use api::nodes::NodeRecord;
 pub use api::protocol::{
     ConnectionInfo, PipelineId, Protocol, ProtocolContext, ProtocolFactory, Ticket,
@@ -70,6 +71,7 @@ pub use api::transactions::{
     Decision, Part, Participant, Scope, TransactionId, TransactionStats, Transactions,
 };
 pub use api::view::{GROUP_NUMBER_MAX, GroupSpec, NodeSpec, NodeView, shard_of};
+pub use api::waker::ConnectionWaker;
 /// The version of glommio that runs on the shards. Tasks use its timers, sockets and files.
 pub use glommio;
 pub use host::handle::{LocalPending, ShardHandle};

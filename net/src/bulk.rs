@@ -20,6 +20,10 @@ pub const FEATURE_FORWARDING: u32 = 8;
 pub const FEATURE_REPAIR: u32 = 1 << 6;
 /// The first byte of a [`Bulk::Note`] whose other bytes continue the forwarding stream.
 pub const FORWARDING_TAG: u8 = 0x80;
+/// Handshake feature bit: this node accepts an embedder's node messages.
+pub const FEATURE_NODE_MESSAGES: u32 = 1 << 5;
+/// The first byte of a [`Bulk::Note`] whose other bytes continue the stream of node messages.
+pub const NODE_MESSAGES_TAG: u8 = 0x81;
 /// A note at most, in bytes.
 pub const NOTE_BYTES_MAX: usize = 256 << 10;
 /// The data of a piece at most, in bytes.

@@ -4,12 +4,15 @@
 //! input, submits requests to groups on any shard, and writes replies.
 
 use std::num::NonZeroU16;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use raft_core::GroupId;
 
 use super::request::{Op, Outcome};
 use super::view::NodeView;
+use super::waker::{ConnectionWaker, WakeQueue};
 
 /// A request for this ID, which no group can have, is completed at its shard's next tick.
 pub(crate) const TIMER: GroupId = GroupId(GroupId::NUMBER_MAX);
@@ -67,6 +70,11 @@ pub trait Protocol: 'static {
     /// the connection is open, in any order.
     fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>);
 
+    /// Called after [`ConnectionWaker::wake`], or when the delay of
+    /// [`ProtocolContext::wake_after`] has passed. Buffered input is then passed to
+    /// [`Protocol::on_bytes`] again. The default does nothing.
+    fn on_wake(&mut self, _context: &mut ProtocolContext<'_>) {}
+
     /// The pipeline of the requests submitted in the call that has just returned, or `None` (the
     /// default) if they may be refused independently.
     ///
@@ -123,6 +131,11 @@ pub struct ProtocolContext<'a> {
     pub(crate) held: bool,
     pub(crate) view: &'a NodeView,
     pub(crate) unix_micros: u64,
+    /// The connection's waker, once the protocol has asked for it.
+    pub(crate) waker: Option<ConnectionWaker>,
+    /// The shard's queue of woken connections, and the key of this one.
+    pub(crate) wake_queue: Option<(&'a Arc<dyn WakeQueue>, u64)>,
+    pub(crate) wake_delay: Option<Duration>,
 }
 
 impl<'a> ProtocolContext<'a> {
@@ -148,6 +161,9 @@ impl<'a> ProtocolContext<'a> {
             held: false,
             view,
             unix_micros: unix_ms * 1000,
+            waker: None,
+            wake_queue: None,
+            wake_delay: None,
         }
     }
 
@@ -156,6 +172,31 @@ impl<'a> ProtocolContext<'a> {
     #[must_use]
     pub fn with_request_limit(self, requests: usize) -> Self {
         Self { outstanding_max: requests, ..self }
+    }
+
+    /// For tests: sets the result of [`ProtocolContext::waker`]. Give every context of a connection
+    /// a clone of the same waker.
+    #[must_use]
+    pub fn with_waker(self, waker: ConnectionWaker) -> Self {
+        Self { waker: Some(waker), ..self }
+    }
+
+    /// Returns the waker of this connection.
+    pub fn waker(&mut self) -> ConnectionWaker {
+        let create = |(queue, key)| ConnectionWaker::new(Arc::clone(queue), key);
+        self.waker.get_or_insert_with(|| self.wake_queue.map(create).unwrap_or_default()).clone()
+    }
+
+    /// Schedules a call of [`Protocol::on_wake`] after `delay`. A connection has one timer, so this
+    /// replaces an earlier delay; [`Duration::MAX`] cancels it. A wake-up does not.
+    pub fn wake_after(&mut self, delay: Duration) {
+        self.wake_delay = Some(delay);
+    }
+
+    /// For tests: the last delay given to [`ProtocolContext::wake_after`] on this context.
+    #[must_use]
+    pub fn wake_delay(&self) -> Option<Duration> {
+        self.wake_delay
     }
 
     /// Sends a request to a group. Its outcome comes through [`Protocol::on_outcome`], never from
@@ -190,9 +231,13 @@ impl<'a> ProtocolContext<'a> {
         self.output
     }
 
-    /// Pauses input from the client. [`Protocol::on_bytes`] is called again after an outcome or a
-    /// send, or in the next loop iteration if it consumed input and no request is in flight. Repeat
-    /// this call in every `on_bytes` that should stay paused.
+    /// Pauses input from the client. [`Protocol::on_bytes`] is called again after an outcome, a
+    /// send or a wake-up, or in the next loop iteration if it consumed input and no request is in
+    /// flight. Repeat this call in every `on_bytes` that should stay paused.
+    ///
+    /// A paused connection without requests in flight, output or [`Protocol::kept_bytes`] waits for
+    /// a wake-up. Its socket is still read, up to the input limits, and it is dropped as soon as
+    /// the client closes or half-closes it.
     pub fn hold(&mut self) {
         self.held = true;
     }

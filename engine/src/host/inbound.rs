@@ -12,6 +12,7 @@ use super::Host;
 use super::listener::AcceptedClient;
 use super::mesh::ShardMessage;
 use crate::telemetry::events::Event;
+use crate::transport::client::WAKES_PER_TURN;
 use crate::transport::peer::PeerEvent;
 use crate::transport::peer::handshake::HandshakeEvent;
 
@@ -62,6 +63,14 @@ impl Host {
             self.place_client(client);
         }
         !self.work.arrived.is_empty()
+    }
+
+    /// Runs the connections whose wakers were called. The shard does not sleep while more wait.
+    pub(super) fn wake_connections(&mut self) {
+        for _ in 0..WAKES_PER_TURN {
+            let Some(key) = self.receiver.take_woken_connection() else { return };
+            self.with_connections(|c, io| c.wake(key, io));
+        }
     }
 
     pub(super) fn received(&mut self, id: SocketId) {
@@ -144,7 +153,7 @@ impl Host {
         }
     }
 
-    fn refuse(&mut self, id: SocketId) {
+    pub(super) fn refuse(&mut self, id: SocketId) {
         self.metrics.peers_refused.add(1);
         self.sockets.close(id, false);
     }
@@ -173,6 +182,7 @@ impl Host {
         self.shard.open_forwarding(peer, self.peers.supports(node, net::FEATURE_FORWARDING));
         self.view.note_command_version(node, self.peers.command_version(peer));
         if self.represents_node(peer) {
+            self.open_node_messages(peer);
             self.view.note_connected(node, true);
             self.view.events().publish(Event::PeerUp { node });
         }
@@ -189,6 +199,7 @@ impl Host {
     /// Handles the loss of an established peer connection.
     pub(super) fn peer_disconnected(&mut self, peer: PeerShard) {
         if self.represents_node(peer) {
+            self.close_node_messages(peer.node());
             self.view.note_connected(peer.node(), false);
             self.view.events().publish(Event::PeerDown { node: peer.node() });
         }

@@ -5,8 +5,8 @@
 //! shard sets the flag, fences, then checks its queue again. At least one of them sees the other's
 //! write, so no wakeup is lost.
 //!
-//! Wake-ups of async tasks use the same protocol with a second queue, because they must not be
-//! refused. A task is in it at most once.
+//! Wake-ups of async tasks and of connections use the same protocol with their own queues, because
+//! they must not be refused. A task or connection is queued at most once.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -29,6 +29,7 @@ use crate::api::limits::Limits;
 use crate::api::reply::{Caller, Request};
 use crate::api::request::Outcome;
 use crate::api::view::NodeSpec;
+use crate::api::waker::WakeQueue;
 use crate::shard::SnapshotEvent;
 
 /// A message to a shard.
@@ -115,6 +116,7 @@ struct QueuedBytes {
 pub(crate) struct MeshReceiver {
     queue: Receiver<ShardMessage>,
     woken_tasks: Receiver<usize>,
+    woken_connections: Receiver<u64>,
     waker: Arc<Waker>,
     queued: Arc<QueuedBytes>,
 }
@@ -138,6 +140,7 @@ pub(crate) struct Waker {
     /// Read by glommio.
     doorbell: File,
     woken_tasks: Sender<usize>,
+    woken_connections: Sender<u64>,
 }
 
 impl Mesh {
@@ -148,13 +151,20 @@ impl Mesh {
         for _ in 0..shards {
             let (sender, receiver) = bounded(limits.mesh_parcels);
             let (wake_task, woken_tasks) = unbounded();
-            let waker = Arc::new(Waker::new(wake_task)?);
+            let (wake_connection, woken_connections) = unbounded();
+            let waker = Arc::new(Waker::new(wake_task, wake_connection)?);
             let bytes_max = limits.mesh_bytes;
             let queued = Arc::new(QueuedBytes { bytes: AtomicUsize::new(0), bytes_max });
             let endpoint =
                 Endpoint { queue: sender, waker: Arc::clone(&waker), queued: queued.clone() };
             endpoints.push(endpoint);
-            receivers.push(MeshReceiver { queue: receiver, woken_tasks, waker, queued });
+            receivers.push(MeshReceiver {
+                queue: receiver,
+                woken_tasks,
+                woken_connections,
+                waker,
+                queued,
+            });
         }
         Ok((
             Self {
@@ -240,6 +250,16 @@ impl MeshReceiver {
         self.woken_tasks.try_iter()
     }
 
+    /// Takes the key of a connection whose waker was called.
+    pub(super) fn take_woken_connection(&self) -> Option<u64> {
+        // Unlike `try_recv`, this check needs no fence.
+        if self.woken_connections.is_empty() {
+            None
+        } else {
+            self.woken_connections.try_recv().ok()
+        }
+    }
+
     /// Returns the eventfd that wakes the shard while it sleeps in glommio.
     pub(crate) fn doorbell(&self) -> BorrowedFd<'_> {
         self.waker.doorbell.as_fd()
@@ -254,7 +274,8 @@ impl MeshReceiver {
     pub(super) fn prepare_sleep(&self, place: Sleep) -> bool {
         self.waker.sleeping.store(place as u8, Ordering::Relaxed);
         fence(Ordering::SeqCst);
-        if self.queue.is_empty() && self.woken_tasks.is_empty() {
+        if self.queue.is_empty() && self.woken_tasks.is_empty() && self.woken_connections.is_empty()
+        {
             return true;
         }
         self.woke();
@@ -284,10 +305,17 @@ impl AsRawFd for MeshReceiver {
 }
 
 impl Waker {
-    fn new(woken_tasks: Sender<usize>) -> io::Result<Self> {
+    fn new(woken_tasks: Sender<usize>, woken_connections: Sender<u64>) -> io::Result<Self> {
         let create = || eventfd(0, EventfdFlags::CLOEXEC).map(File::from);
         let (eventfd, doorbell) = (create()?, create()?);
-        Ok(Self { sleeping: AWAKE.into(), has_ended: false.into(), eventfd, doorbell, woken_tasks })
+        Ok(Self {
+            sleeping: AWAKE.into(),
+            has_ended: false.into(),
+            eventfd,
+            doorbell,
+            woken_tasks,
+            woken_connections,
+        })
     }
 
     /// Whether the shard has stopped. If this is false after [`Mesh::send`], the shard handles or
@@ -318,6 +346,15 @@ impl Waker {
         // This never blocks: the counter is read long before it could overflow. After an error, the
         // shard still wakes at its next deadline.
         let _ = eventfd.write(&1u64.to_ne_bytes());
+    }
+}
+
+impl WakeQueue for Waker {
+    fn push(&self, key: u64) {
+        // Fails only if the shard has stopped.
+        let _ = self.woken_connections.send(key);
+        fence(Ordering::SeqCst);
+        self.wake();
     }
 }
 

@@ -11,6 +11,7 @@ mod inbound;
 pub(crate) mod listener;
 mod membership;
 pub(crate) mod mesh;
+mod node_messages;
 pub(crate) mod open;
 mod recovery;
 pub(crate) mod repair;
@@ -76,6 +77,7 @@ pub(crate) struct Host {
     catchup: CatchUp,
     snapshots: SnapshotTable,
     connections: Connections,
+    node_messages: Option<node_messages::NodeMessages>,
     handle: ShardHandle,
     mesh: Mesh,
     receiver: MeshReceiver,
@@ -230,6 +232,7 @@ impl Host {
         // Read the clock after the input, so that a lease never serves a read that arrived after it
         // expired.
         self.move_time(Instant::now());
+        self.wake_connections();
         self.with_connections(Connections::resume);
         let mut more = false;
         for _ in 0..ROUNDS_PER_TURN {
@@ -350,6 +353,7 @@ impl Host {
 
     fn flush_peers(&mut self, now: Instant) {
         self.flush_repair();
+        self.flush_node_messages();
         self.shard.flush_forwarding(|peer, bytes| self.peers.push_forwarding(peer, bytes));
         self.peers.flush(now, &mut self.sockets, &self.metrics);
     }

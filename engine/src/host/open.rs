@@ -12,6 +12,7 @@ use wal::{SnapshotTable, WalConfig, WalStorage};
 use super::handle::ShardHandle;
 use super::listener::ClientListener;
 use super::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
+use super::node_messages::NodeMessages;
 use super::recovery::{delete_destroyed, load_catalogue, replica_factory};
 use super::repair::NodeRepair;
 use super::shutdown::{EndGuard, Shutdown};
@@ -21,6 +22,7 @@ use super::yielding::YieldPolicy;
 use super::{Host, Work};
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
+use crate::api::messenger::{MessageHandler, Messenger};
 use crate::api::state_machine::MachineFactory;
 use crate::api::view::NodeView;
 use crate::io::catchup::CatchUp;
@@ -53,6 +55,7 @@ pub(crate) struct ShardInit {
     pub(crate) listeners: (Option<TcpListener>, Vec<ClientListener>),
     pub(crate) tls: Option<Tls>,
     pub(crate) client_tls: Option<ClientTls>,
+    pub(crate) node_messages: Option<(Messenger, Arc<MessageHandler>)>,
 }
 
 /// Recovers the WAL and replicas of a shard, and builds its host.
@@ -69,6 +72,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         listeners,
         tls,
         client_tls,
+        node_messages,
     } = seed;
     let end = EndGuard::new(Arc::clone(&view.shards()[index]));
     let now = Instant::now();
@@ -169,7 +173,10 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
     delete_destroyed(index, &catalogue, &mut wal, &recovered, &dir, &found)?;
     shard.set_replica_factory(replica_factory(&config, &wal, &snapshots));
     let worker = start_worker(index, &config, mesh.clone(), dir)?;
-    let own = own_hello(index, &config, identity);
+    let mut own = own_hello(index, &config, identity);
+    if node_messages.is_some() {
+        own.features |= net::FEATURE_NODE_MESSAGES;
+    }
     let peers = PeerConnections::new(
         own,
         &view.nodes(),
@@ -196,7 +203,11 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
             config.limits.clone(),
             Arc::clone(&view.shards()[index]),
             client_tls,
+            receiver.waker().clone(),
         ),
+        node_messages: node_messages
+            .filter(|_| index == 0)
+            .map(|parts| NodeMessages::new(config.node, parts, receiver.waker().clone())),
         handle: ShardHandle::new(index, Arc::clone(&view), tasks),
         pacing: Pacing::default(),
         end,

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use multi_raft::PeerShard;
-use net::{Answer, Bulk, FORWARDING_TAG, SocketId};
+use net::{Answer, Bulk, FORWARDING_TAG, NODE_MESSAGES_TAG, SocketId};
 
 use super::Host;
 use crate::shard::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
@@ -53,6 +53,9 @@ impl Host {
             match bulk {
                 Bulk::Note(bytes) => match &bytes[..] {
                     [FORWARDING_TAG, rest @ ..] => self.receive_forwarding(socket, peer, rest),
+                    [NODE_MESSAGES_TAG, rest @ ..] => {
+                        self.receive_node_messages(socket, peer, rest)
+                    }
                     message => self.receive_control(peer, message),
                 },
                 Bulk::Answer(answer) => self.transfers.answered(from, &answer, self.work.now),

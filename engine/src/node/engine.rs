@@ -6,13 +6,14 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use net::{ClientTlsFiles, TlsFiles};
-use raft_core::GroupId;
+use raft_core::{GroupId, NodeId};
 
 use super::client::Client;
 use super::listeners::Listeners;
 use super::prometheus::Metrics;
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
+use crate::api::messenger::{MessageHandler, Messenger};
 use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory};
 use crate::api::state_machine::{MachineFactory, StateMachine};
 use crate::api::view::{GroupSpec, NodeView};
@@ -45,6 +46,7 @@ pub struct EngineBuilder {
     listen: Option<(SocketAddr, SocketAddr)>,
     placed_by_shards: bool,
     auto_repair: bool,
+    node_messages: Option<(Messenger, Arc<MessageHandler>)>,
 }
 
 impl EngineBuilder {
@@ -87,6 +89,19 @@ impl EngineBuilder {
         self
     }
 
+    /// Carries the messages of `messenger`, and passes those for this node to `handler` with their
+    /// sender. Only nodes that call this exchange messages.
+    ///
+    /// The handler runs on shard 0 and must not block. A panic in it stops the shard.
+    #[must_use]
+    pub fn node_messages<F>(mut self, messenger: Messenger, handler: F) -> Self
+    where
+        F: Fn(NodeId, &[u8]) + Send + Sync + 'static,
+    {
+        self.node_messages = Some((messenger, Arc::new(handler)));
+        self
+    }
+
     /// Binds these addresses instead of this node's in [`EngineConfig::nodes`], which are then only
     /// advertised.
     #[must_use]
@@ -122,8 +137,16 @@ impl EngineBuilder {
     /// # Errors
     /// A [`StartError`] with the cause. No shard is left running.
     pub fn start(self) -> Result<Engine, StartError> {
-        let Self { config, machines, protocol, listeners, listen, placed_by_shards, auto_repair } =
-            self;
+        let Self {
+            config,
+            machines,
+            protocol,
+            listeners,
+            listen,
+            placed_by_shards,
+            auto_repair,
+            node_messages,
+        } = self;
         config.validate()?;
         let machines = machines.ok_or(StartError::Config("a state machine is required"))?;
         check_memlock(config.shards)?;
@@ -160,7 +183,7 @@ impl EngineBuilder {
         let (mesh, receivers) =
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine { view, mesh, threads: Vec::new() };
-        engine.spawn(config, (identity, repair), receivers, machines, listeners)?;
+        engine.spawn(config, (identity, repair), receivers, machines, listeners, node_messages)?;
         Ok(engine)
     }
 }
@@ -177,6 +200,7 @@ impl Engine {
             listen: None,
             placed_by_shards: false,
             auto_repair: false,
+            node_messages: None,
         }
     }
 
@@ -316,6 +340,7 @@ impl Engine {
         receivers: Vec<MeshReceiver>,
         machines: Arc<MachineFactory>,
         mut listeners: Listeners,
+        node_messages: Option<(Messenger, Arc<MessageHandler>)>,
     ) -> Result<(), StartError> {
         let tls = config.tls.as_ref().map(TlsFiles::load).transpose()?;
         let client_tls = config.client_tls.as_ref().map(ClientTlsFiles::load).transpose()?;
@@ -336,6 +361,7 @@ impl Engine {
                 listeners: listeners.of_next_shard(),
                 tls: tls.clone(),
                 client_tls: client_tls.clone(),
+                node_messages: node_messages.clone(),
             };
             let report = started.clone();
             let name = format!("n{}-shard-{index}", config.node);

@@ -13,6 +13,7 @@ use super::{ClientIo, Done, slow_sender, throttle};
 use crate::api::protocol::{Protocol, ProtocolContext, Ticket};
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::Op;
+use crate::api::waker::ConnectionWaker;
 
 /// A client is disconnected when an incomplete command reaches this many bytes.
 const INPUT_BYTES_MAX: usize = 8 << 20;
@@ -55,6 +56,17 @@ pub(super) struct Connection {
     closing: bool,
     slow_sender: SlowSenderGuard,
     demand: Demand,
+    waker: Option<ConnectionWaker>,
+    /// The deadline in `Shared::timers`.
+    timer: Option<Instant>,
+}
+
+/// The protocol method to call.
+pub(super) enum Callback<'a> {
+    Input,
+    /// Drains the list.
+    Outcomes(&'a mut Vec<Done>),
+    Wake,
 }
 
 /// The result of a protocol callback.
@@ -62,6 +74,8 @@ pub(super) struct Connection {
 struct Call {
     /// The callback received input rather than outcomes.
     feeding: bool,
+    /// It consumed some of the input.
+    consumed: bool,
     /// The connection may submit no more requests.
     full: bool,
     /// The shard's shared capacity is exhausted.
@@ -97,6 +111,8 @@ impl Connection {
             closing: false,
             slow_sender: SlowSenderGuard::default(),
             demand: Demand::default(),
+            waker: None,
+            timer: None,
         }
     }
 
@@ -105,11 +121,23 @@ impl Connection {
     }
 
     /// Returns the connection's share of the shard's budgets.
-    pub(super) fn release(self, shared: &mut Shared) {
+    pub(super) fn release(mut self, shared: &mut Shared) {
+        self.set_timer(None, shared);
         shared.outstanding -= self.outstanding;
         shared.bytes -= self.bytes;
         shared.unread -= self.unread;
         shared.output_bytes -= self.output_bytes;
+    }
+
+    pub(super) fn take_wakeup(&self) -> bool {
+        self.waker.as_ref().is_some_and(ConnectionWaker::take_wakeup)
+    }
+
+    pub(super) fn set_timer(&mut self, deadline: Option<Instant>, shared: &mut Shared) {
+        if let Some(earlier) = std::mem::replace(&mut self.timer, deadline) {
+            shared.timers.remove(&(earlier, self.key));
+        }
+        shared.timers.extend(deadline.map(|deadline| (deadline, self.key)));
     }
 
     pub(super) fn disconnect(&mut self, sockets: &mut Sockets) {
@@ -165,17 +193,21 @@ impl Connection {
             io.sockets.pause(self.socket, false);
             return io.sockets.hold(self.socket, true);
         }
-        self.call(&mut Vec::new(), shared, io);
+        self.call(Callback::Input, shared, io);
     }
 
-    /// Passes `outcomes` to the protocol, or buffered input if there are none.
+    /// Calls the protocol, and carries out its requests.
     pub(super) fn call(
         &mut self,
-        outcomes: &mut Vec<Done>,
+        callback: Callback<'_>,
         shared: &mut Shared,
         io: &mut ClientIo<'_>,
     ) {
-        let feeding = outcomes.is_empty();
+        let (feeding, is_woken, outcomes) = match callback {
+            Callback::Input => (true, false, &mut Vec::new()),
+            Callback::Outcomes(outcomes) => (false, false, outcomes),
+            Callback::Wake => (false, true, &mut Vec::new()),
+        };
         let bytes: usize = outcomes.iter().map(|(_, bytes, _)| bytes).sum();
         self.outstanding -= outcomes.len();
         self.bytes -= bytes;
@@ -203,7 +235,13 @@ impl Connection {
             held: false,
             view: io.view,
             unix_micros: io.unix_micros,
+            waker: self.waker.take(),
+            wake_queue: Some((&shared.wake_queue, self.key)),
+            wake_delay: None,
         };
+        if is_woken && !self.closing {
+            self.protocol.on_wake(&mut context);
+        }
         for (ticket, _, outcome) in outcomes.drain(..) {
             self.protocol.on_outcome(ticket, outcome, &mut context);
         }
@@ -217,9 +255,14 @@ impl Connection {
         let bytes_in = input_before.saturating_sub(input.len());
         let bytes_out = context.output.len() - output_before;
         let (full, shard_full) = (context.is_full(), !context.has_room());
-        let forwarded = context.forwarded;
-        if context.dismissed {
+        let ProtocolContext { forwarded, dismissed, waker, wake_delay, .. } = context;
+        self.waker = waker;
+        if dismissed {
             self.pause_until(io.now + LINGER, shared);
+        }
+        if let Some(delay) = wake_delay {
+            // Even a timer without delay waits for the next turn.
+            self.set_timer(io.now.checked_add(delay.max(Duration::from_nanos(1))), shared);
         }
         shared.metrics.client_bytes_out.add(bytes_out as u64);
         let weight =
@@ -233,7 +276,7 @@ impl Connection {
         };
         self.reads_ahead = self.throttle(weight, backlog, shared, io);
         self.submit_requests(&forwarded, shared, io);
-        let call = Call { feeding, full, shard_full, closing };
+        let call = Call { feeding, consumed: bytes_in > 0, full, shard_full, closing };
         self.settle(call, input, shared, io.sockets);
         if self.asked_hold && bytes_in > 0 && self.outstanding == 0 {
             // The protocol yielded for this turn, and no outcome will wake it.
@@ -298,13 +341,18 @@ impl Connection {
         shared: &mut Shared,
         sockets: &mut Sockets,
     ) {
-        let Call { feeding, full, shard_full, closing } = call;
+        let Call { feeding, consumed, full, shard_full, closing } = call;
         self.note_output(sockets.pending_output(self.socket), shared);
         let limits = &shared.limits;
         let behind = self.output_bytes > limits.connection_output_bytes;
-        // Unconsumed input is then an incomplete command. One that exceeds the socket's input
-        // buffer can never complete.
-        let partial = feeding && !full && !behind && !self.asked_hold;
+        // Only a wake-up can end such a pause, so keep reading to notice a client that closes.
+        let awaits_wakeup = self.asked_hold
+            && !(consumed || full || self.paused)
+            && self.outstanding == 0
+            && self.output_bytes == 0;
+        // Unconsumed input is then an incomplete command, or the commands behind such a pause. What
+        // exceeds the socket's input buffer can never complete.
+        let partial = feeding && !full && !behind && (!self.asked_hold || awaits_wakeup);
         let too_long = partial && input.len() >= INPUT_BYTES_MAX;
         let unread = shared.unread - self.unread + input.len();
         let input_exceeded =
@@ -337,10 +385,12 @@ impl Connection {
         if !feeding && self.unread > 0 && !full {
             self.feed_soon(shared);
         }
-        sockets.pause(self.socket, self.held && !self.reads_ahead);
+        sockets.pause(self.socket, self.held && !self.reads_ahead && !awaits_wakeup);
         // A client that half-closes its connection still receives all its replies.
-        let owed =
-            self.held || self.resuming || self.outstanding > 0 || self.has_buffered_replies();
+        let owed = self.held && !awaits_wakeup
+            || self.resuming
+            || self.outstanding > 0
+            || self.has_buffered_replies();
         sockets.hold(self.socket, owed && !closing);
         self.closing = closing;
         if output_exceeded || closing && !self.paused {

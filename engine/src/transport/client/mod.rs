@@ -16,19 +16,24 @@ use std::time::{Duration, Instant};
 
 use net::{ClientTls, Secure, SocketId, Sockets, TlsError};
 
-use self::connection::Connection;
+use self::connection::{Callback, Connection};
 use self::shared::Shared;
 use crate::api::limits::Limits;
 use crate::api::protocol::{ConnectionInfo, ProtocolFactory, Ticket};
 use crate::api::reply::Request;
 use crate::api::request::Outcome;
 use crate::api::view::NodeView;
+use crate::api::waker::WakeQueue;
 use crate::telemetry::metrics::ShardMetrics;
 
 /// Shutdown does not wait for a client that has read nothing for this long.
 const STALLED_AFTER: Duration = Duration::from_millis(200);
 /// Maximum paused connections to resume per turn.
 const UNPAUSES_PER_TURN: usize = 16;
+/// Maximum connections to wake per turn, by their wakers and again by their timers.
+pub(crate) const WAKES_PER_TURN: usize = 256;
+/// A key that no connection has. Waking it only wakes the shard.
+pub(crate) const NO_CONNECTION: u64 = 0;
 
 /// The number of low bits in a connection ID that hold the shard index.
 const SHARD_BITS: u32 = 10;
@@ -69,8 +74,9 @@ impl Connections {
         limits: Limits,
         metrics: Arc<ShardMetrics>,
         tls: Option<ClientTls>,
+        wake_queue: Arc<dyn WakeQueue>,
     ) -> Self {
-        let shared = Shared::new(shard, limits, metrics);
+        let shared = Shared::new(shard, limits, metrics, wake_queue);
         Self { tls, next: 0, by_key: BTreeMap::new(), keys: BTreeMap::new(), shared }
     }
 
@@ -139,9 +145,16 @@ impl Connections {
     /// Delivers the outcomes in `done` to a connection and clears the list.
     pub(crate) fn complete(&mut self, key: u64, done: &mut Vec<Done>, io: &mut ClientIo<'_>) {
         if let Some(connection) = self.by_key.get_mut(&key) {
-            connection.call(done, &mut self.shared, io);
+            connection.call(Callback::Outcomes(done), &mut self.shared, io);
         }
         done.clear();
+    }
+
+    /// Handles a wake-up by the connection's waker.
+    pub(crate) fn wake(&mut self, key: u64, io: &mut ClientIo<'_>) {
+        if let Some(connection) = self.by_key.get_mut(&key).filter(|c| c.take_wakeup()) {
+            connection.call(Callback::Wake, &mut self.shared, io);
+        }
     }
 
     /// Handles a completed send with `left` bytes remaining, which may unblock the connection.
@@ -151,9 +164,19 @@ impl Connections {
         }
     }
 
-    /// Feeds the connections that have capacity again or whose pause has ended.
+    /// Feeds the connections that have capacity again or whose pause has ended, and wakes those
+    /// whose timer has expired.
     pub(crate) fn resume(&mut self, io: &mut ClientIo<'_>) {
         let shared = &mut self.shared;
+        for _ in 0..WAKES_PER_TURN {
+            let Some(&(_, key)) = shared.timers.first().filter(|(at, _)| *at <= io.now) else {
+                break;
+            };
+            if let Some(connection) = self.by_key.get_mut(&key) {
+                connection.set_timer(None, shared);
+                connection.call(Callback::Wake, shared, io);
+            }
+        }
         for _ in 0..UNPAUSES_PER_TURN {
             let Some(key) = shared.take_due(io.now) else { break };
             if let Some(connection) = self.by_key.get_mut(&key) {
@@ -188,8 +211,9 @@ impl Connections {
         !shared.resume.is_empty() || !shared.waiting.is_empty() && shared.has_room()
     }
 
-    /// Returns the time at which the next pause ends.
+    /// Returns the time at which the next pause ends or timer expires.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.shared.paused.first().map(|(until, _)| *until)
+        let deadlines = [self.shared.paused.first(), self.shared.timers.first()];
+        deadlines.into_iter().flatten().map(|(at, _)| *at).min()
     }
 }

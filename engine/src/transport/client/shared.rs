@@ -12,6 +12,7 @@ use super::throttle::{AHEAD_BYTES_MAX, RateLimiter};
 use crate::api::limits::Limits;
 use crate::api::protocol::Ticket;
 use crate::api::request::Op;
+use crate::api::waker::WakeQueue;
 use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::metrics::ShardMetrics;
 
@@ -45,12 +46,20 @@ pub(super) struct Shared {
     pub(super) resume: VecDeque<u64>,
     /// Paused connections, by deadline.
     pub(super) paused: BTreeSet<(Instant, u64)>,
+    /// The timers that protocols have set, by deadline.
+    pub(super) timers: BTreeSet<(Instant, u64)>,
+    pub(super) wake_queue: Arc<dyn WakeQueue>,
     /// The requests submitted by the current callback.
     pub(super) submitted: Vec<(GroupId, Op, Ticket)>,
 }
 
 impl Shared {
-    pub(super) fn new(shard: usize, limits: Limits, metrics: Arc<ShardMetrics>) -> Self {
+    pub(super) fn new(
+        shard: usize,
+        limits: Limits,
+        metrics: Arc<ShardMetrics>,
+        wake_queue: Arc<dyn WakeQueue>,
+    ) -> Self {
         Self {
             shard,
             limits,
@@ -67,6 +76,8 @@ impl Shared {
             serving: false,
             resume: VecDeque::new(),
             paused: BTreeSet::new(),
+            timers: BTreeSet::new(),
+            wake_queue,
             submitted: Vec::new(),
         }
     }

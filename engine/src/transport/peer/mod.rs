@@ -251,6 +251,13 @@ impl PeerConnections {
         })
     }
 
+    /// Returns the bytes that a new bulk frame would wait behind, or `None` if the connection is
+    /// not established.
+    pub(crate) fn unsent_bytes(&self, to: PeerShard, sockets: &Sockets) -> Option<usize> {
+        let connection = self.connections.iter().find(|c| c.peer == to && c.is_up())?;
+        Some(connection.bulk.len() + sockets.pending_output(connection.socket()?))
+    }
+
     /// Takes the next bulk frame. Call it after draining the Raft messages.
     pub(crate) fn next_bulk(&mut self, from: PeerShard) -> Option<Bulk> {
         self.connections.iter_mut().find(|c| c.peer == from)?.inbox.take_bulk()
