@@ -8,7 +8,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 
 /// As [`matches`], in no more than so many steps, which are taken from them. None if they do not
 /// suffice.
-pub(super) fn matches_within(pattern: &[u8], text: &[u8], steps: &mut u64) -> Option<bool> {
+pub(crate) fn matches_within(pattern: &[u8], text: &[u8], steps: &mut u64) -> Option<bool> {
     let (mut p, mut t) = (0, 0);
     // The latest star: where the pattern goes on after it, and how far it has swallowed the text.
     let mut star: Option<(usize, usize)> = None;

@@ -43,6 +43,7 @@ impl Node {
         config.zone.iter().for_each(|zone| server.set_zone(zone));
         let cluster_id = config.cluster_id();
         let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
+        let receiver = Arc::clone(&server);
         let mut engine_config = config.engine();
         let addresses = Addresses::resolve(config, &mut engine_config.nodes)?;
         let (listen_peer, listen_client) = addresses.listen();
@@ -50,6 +51,9 @@ impl Node {
             .listen_on(listen_peer, listen_client)
             .groups_placed_by_shard_count()
             .auto_repair(config.auto_repair)
+            .node_messages(server.messenger().clone(), move |from, message| {
+                receiver.receive_from_node(from, message);
+            })
             .state_machine(move |group| Box::new(machines.state_machine(group, cluster_id)))
             .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))));
         if let Some(socket) = standalone {

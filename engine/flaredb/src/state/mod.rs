@@ -4,7 +4,9 @@ pub(crate) mod command_stats;
 pub(crate) mod error_stats;
 mod groups;
 pub(crate) mod loading;
+mod node_messages;
 pub(crate) mod process;
+pub(crate) mod pubsub;
 pub(crate) mod scans;
 pub(crate) mod slowlog;
 pub(crate) mod topology;
@@ -109,6 +111,8 @@ pub struct Server {
     baseline: Mutex<Baseline>,
     /// Reaches the shards that hold connections, once they run.
     client: OnceLock<Client>,
+    messenger: engine::Messenger,
+    pubsub: pubsub::PubSub,
     standalone_addr: OnceLock<SocketAddr>,
     /// When totals were noted last, in milliseconds since 1970.
     sampled: AtomicU64,
@@ -127,6 +131,7 @@ impl Server {
     #[must_use]
     pub fn new(settings: Settings) -> Arc<Self> {
         let slots = SlotMap::new(settings.groups);
+        let messenger = engine::Messenger::default();
         Arc::new(Self {
             slots,
             limits: Limits::for_values(settings.value_bytes_max),
@@ -140,6 +145,8 @@ impl Server {
             slow: Mutex::default(),
             baseline: Mutex::default(),
             client: OnceLock::new(),
+            pubsub: pubsub::PubSub::new(messenger.clone()),
+            messenger,
             standalone_addr: OnceLock::new(),
             sampled: AtomicU64::new(0),
             memory_checked_ms: AtomicU64::new(0),

@@ -1,0 +1,30 @@
+//! Best-effort messages between the nodes. The first byte of a message selects its receiver.
+
+use bytes::Bytes;
+use engine::{Messenger, NodeId};
+
+use super::{Server, pubsub};
+
+impl Server {
+    /// Returns the queues of outgoing node messages. Pass a clone to the engine builder's
+    /// `node_messages`, with [`Server::receive_from_node`] as the handler.
+    #[must_use]
+    pub fn messenger(&self) -> &Messenger {
+        &self.messenger
+    }
+
+    /// Sends a message to [`Server::receive_from_node`] of a node, which may be this one. It
+    /// arrives at most once, and never during this call. Returns `false` if it was dropped.
+    pub fn send_to_node(&self, node: NodeId, message: impl Into<Bytes>) -> bool {
+        self.messenger.send(node, message.into())
+    }
+
+    /// Processes a node message. Unknown and malformed ones are ignored, because a later version
+    /// may add kinds.
+    pub fn receive_from_node(&self, from: NodeId, message: &[u8]) {
+        match message.first() {
+            Some(&pubsub::TAG) => self.pubsub.receive(from, message),
+            kind => tracing::debug!(%from, ?kind, "unknown node message ignored"),
+        }
+    }
+}

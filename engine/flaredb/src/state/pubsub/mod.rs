@@ -1,0 +1,153 @@
+//! Pub/sub across the cluster. Performs no I/O and reads no clock.
+//!
+//! A node knows only its own subscribers, and sends every published message to all its peers. So
+//! there is no subscription state to replicate or repair, and sharded channels do not depend on
+//! leaders or slots. See `docs/PUBSUB.md`.
+
+mod inbox;
+mod plant;
+mod registry;
+mod subscriber;
+mod survey;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use engine::{ConnectionWaker, Messenger, NodeId};
+
+pub(crate) use self::plant::Plant;
+use self::registry::Registry;
+pub(crate) use self::subscriber::{LONG_PATTERN, Subscriber};
+use self::survey::Surveys;
+pub(crate) use self::survey::Tally;
+pub(crate) use self::wire::{Kind, Message, Operation, TAG};
+use super::{Server, lock};
+
+/// The maximum length of a pattern, which bounds the cost of one step of a match.
+pub(crate) const PATTERN_BYTES_MAX: usize = 1024;
+
+/// The pub/sub state of a node.
+#[derive(Debug)]
+pub(crate) struct PubSub {
+    messenger: Messenger,
+    registry: Mutex<Registry>,
+    surveys: Mutex<Surveys>,
+    evictions: AtomicU64,
+}
+
+/// The pub/sub statistics of a node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stats {
+    /// Connections with a subscription.
+    pub(crate) clients: usize,
+    /// Names with a subscriber, indexed by [`Kind`].
+    pub(crate) names: [usize; 3],
+    /// The memory of the messages that wait for subscribers.
+    pub(crate) waiting_bytes: usize,
+    /// Subscribers that were disconnected at a limit.
+    pub(crate) evictions: u64,
+}
+
+impl Server {
+    pub(crate) fn pubsub(&self) -> &PubSub {
+        &self.pubsub
+    }
+
+    /// Publishes a message to the subscribers on all nodes, like `PUBLISH` or, if `sharded`,
+    /// `SPUBLISH`. Returns the number of receivers on this node. Never blocks.
+    pub fn publish(&self, channel: &[u8], payload: &[u8], sharded: bool) -> u64 {
+        let message = Message::new(Operation::Publish, channel_kind(sharded), [channel, payload]);
+        let tally = self.pubsub.answer(&message);
+        self.pubsub.broadcast(&message);
+        tally.counts.iter().sum()
+    }
+
+    /// Returns the number of receivers that [`Server::publish`] would report now.
+    #[must_use]
+    pub fn receivers(&self, channel: &[u8], sharded: bool) -> u64 {
+        lock(&self.pubsub.registry).receivers(channel_kind(sharded), channel)
+    }
+}
+
+pub(crate) fn channel_kind(sharded: bool) -> Kind {
+    if sharded { Kind::Shard } else { Kind::Channel }
+}
+
+impl PubSub {
+    pub(super) fn new(messenger: Messenger) -> Self {
+        let (registry, surveys, evictions) = Default::default();
+        Self { messenger, registry, surveys, evictions }
+    }
+
+    /// Carries out a request on this node only.
+    pub(crate) fn answer(&self, request: &Message<'_>) -> Tally {
+        lock(&self.registry).answer(request)
+    }
+
+    /// Carries out a request on all nodes, and returns the ID of the survey. `waker` is called
+    /// when the last reply arrives.
+    pub(crate) fn survey(&self, request: Message<'_>, waker: ConnectionWaker) -> u64 {
+        let (tally, peers) = (self.answer(&request), self.messenger.peers());
+        let survey = lock(&self.surveys).open(peers, tally, waker);
+        self.broadcast(&Message { survey, ..request });
+        survey
+    }
+
+    /// Returns the result of a survey if it is complete, or `is_overdue`. That closes it.
+    pub(crate) fn poll_survey(&self, id: u64, is_overdue: bool) -> Option<Tally> {
+        let peers = self.messenger.peers();
+        lock(&self.surveys).poll(id, &peers, is_overdue)
+    }
+
+    pub(crate) fn cancel_survey(&self, id: u64) {
+        lock(&self.surveys).close(id);
+    }
+
+    fn broadcast(&self, request: &Message<'_>) {
+        let bytes = request.encode().into();
+        self.messenger.broadcast(&bytes);
+        if Plant::SentTwice.is_enabled() {
+            self.messenger.broadcast(&bytes);
+        }
+    }
+
+    /// Processes a message from another node.
+    pub(super) fn receive(&self, from: NodeId, bytes: &[u8]) {
+        let Some(message) = Message::decode(bytes) else {
+            return tracing::debug!(%from, "malformed pub/sub message ignored");
+        };
+        if matches!(message.operation, Operation::Counts | Operation::Names) {
+            return lock(&self.surveys).receive(from, &message);
+        }
+        let tally = self.answer(&message);
+        if message.survey != 0 {
+            self.messenger.send(from, tally.encode(message.survey).into());
+        }
+    }
+
+    /// Returns the number of a connection's subscriptions, indexed by [`Kind`].
+    pub(crate) fn subscriptions(&self, client: u64) -> [usize; 3] {
+        lock(&self.registry).subscriptions(client)
+    }
+
+    pub(crate) fn is_subscriber(&self, client: u64) -> bool {
+        self.subscriptions(client) != [0; 3]
+    }
+
+    pub(crate) fn count_eviction(&self) {
+        self.evictions.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn stats(&self) -> Stats {
+        let registry = lock(&self.registry);
+        Stats {
+            clients: registry.clients(),
+            names: Kind::ALL.map(|kind| registry.names(kind)),
+            waiting_bytes: registry.waiting_bytes(),
+            evictions: self.evictions.load(Ordering::Relaxed),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The subscriptions of one node, and delivery to them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::inbox::{Frame, Inbox};
+use super::survey::Tally;
+use super::wire::{Kind, Message, Operation};
+use crate::kv::glob::matches_within;
+
+/// The inboxes of a name's subscribers, by connection ID.
+type Inboxes = BTreeMap<u64, Arc<Inbox>>;
+
+/// Matches in time proportional to the channel name. `None` if the pattern needs more.
+fn matches(pattern: &[u8], channel: &[u8]) -> Option<bool> {
+    matches_within(pattern, channel, &mut (4096 + 16 * channel.len() as u64))
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Registry {
+    /// Indexed by [`Kind`]. A name is present only while it has subscribers.
+    names: [BTreeMap<Vec<u8>, Inboxes>; 3],
+    /// The number of subscriptions of each kind, for each connection that has any.
+    clients: BTreeMap<u64, [usize; 3]>,
+    /// The memory of the messages in all inboxes.
+    waiting_bytes: Arc<AtomicUsize>,
+}
+
+impl Registry {
+    /// Adds a subscription that the client does not have.
+    pub(super) fn add(&mut self, kind: Kind, name: &[u8], client: u64, inbox: &Arc<Inbox>) {
+        let inboxes = self.names[kind as usize].entry(name.to_vec()).or_default();
+        inboxes.insert(client, Arc::clone(inbox));
+        self.clients.entry(client).or_default()[kind as usize] += 1;
+    }
+
+    /// Removes a subscription that the client has.
+    pub(super) fn remove(&mut self, kind: Kind, name: &[u8], client: u64) {
+        let names = &mut self.names[kind as usize];
+        let (Some(inboxes), Some(counts)) = (names.get_mut(name), self.clients.get_mut(&client))
+        else {
+            return;
+        };
+        inboxes.remove(&client);
+        if inboxes.is_empty() {
+            names.remove(name);
+        }
+        counts[kind as usize] -= 1;
+        if *counts == [0; 3] {
+            self.clients.remove(&client);
+        }
+    }
+
+    pub(super) fn subscriptions(&self, client: u64) -> [usize; 3] {
+        self.clients.get(&client).copied().unwrap_or_default()
+    }
+
+    pub(super) fn clients(&self) -> usize {
+        self.clients.len()
+    }
+
+    pub(super) fn names(&self, kind: Kind) -> usize {
+        self.names[kind as usize].len()
+    }
+
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Carries out a request on this node.
+    pub(super) fn answer(&self, request: &Message<'_>) -> Tally {
+        let names = &self.names[request.kind as usize];
+        let mut tally = Tally::default();
+        match (request.operation, &request.items[..]) {
+            (Operation::Publish, [channel, payload]) => {
+                tally.counts.push(self.deliver(request.kind, channel, payload));
+            }
+            (Operation::Count, items) => {
+                let count = |name: &&[u8]| names.get(*name).map_or(0, Inboxes::len) as u64;
+                tally.counts.extend(items.iter().map(count));
+            }
+            (Operation::List, patterns) => {
+                let is_wanted =
+                    |name: &&Vec<u8>| patterns.iter().all(|p| matches(p, name) == Some(true));
+                tally.names.extend(names.keys().filter(is_wanted).cloned());
+            }
+            _ => {}
+        }
+        tally
+    }
+
+    /// Returns the number of subscriptions that a message on this channel would reach.
+    pub(super) fn receivers(&self, kind: Kind, channel: &[u8]) -> u64 {
+        let matching = self.patterns(kind).filter(|(p, _)| matches(p, channel) == Some(true));
+        let all = matching.map(|(_, inboxes)| inboxes).chain(self.names[kind as usize].get(channel));
+        all.map(|inboxes| inboxes.len() as u64).sum()
+    }
+
+    /// The patterns that apply to channels of this kind.
+    fn patterns(&self, kind: Kind) -> impl Iterator<Item = (&Vec<u8>, &Inboxes)> {
+        (kind == Kind::Channel).then_some(&self.names[Kind::Pattern as usize]).into_iter().flatten()
+    }
+
+    fn deliver(&self, kind: Kind, channel: &[u8], payload: &[u8]) -> u64 {
+        let mut receivers = 0;
+        let mut push = |inboxes: &Inboxes, words: &[&[u8]]| {
+            // An evicted subscriber may have many more matching patterns.
+            if inboxes.values().any(|inbox| inbox.eviction().is_none()) {
+                let frame = Frame::new(words, &self.waiting_bytes);
+                receivers += inboxes.values().filter(|inbox| inbox.push(&frame)).count() as u64;
+            }
+        };
+        if let Some(inboxes) = self.names[kind as usize].get(channel) {
+            let word: &[u8] = if kind == Kind::Shard { b"smessage" } else { b"message" };
+            push(inboxes, &[word, channel, payload]);
+        }
+        for (pattern, inboxes) in self.patterns(kind) {
+            match matches(pattern, channel) {
+                Some(true) => push(inboxes, &[b"pmessage", pattern, channel, payload]),
+                Some(false) => {}
+                None => inboxes.values().for_each(|inbox| inbox.evict("pattern too expensive")),
+            }
+        }
+        receivers
+    }
+}
