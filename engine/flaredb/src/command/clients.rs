@@ -3,7 +3,7 @@
 use super::connection::checked_name;
 use super::{Action, Call, CommandError, CommandResult, Sub};
 use crate::kv::number::parse_i64;
-use crate::state::ClientEntry;
+use crate::state::{ClientEntry, Server};
 
 pub(super) fn rename(call: &mut Call<'_>, name: &[u8]) {
     call.session.name = name.to_vec();
@@ -54,27 +54,29 @@ fn client_setinfo(call: &mut Call<'_>) -> CommandResult {
     call.status("OK")
 }
 
-/// What Redis says of buffers, subscriptions and open transactions, as nobody counts them here:
-/// there are clients that fail if one of these numbers is missing.
-const UNCOUNTED: &str = "sub=0 psub=0 ssub=0 multi=-1 watch=0 qbuf=0 qbuf-free=0 argv-mem=0 \
-                         multi-mem=0 obl=0 oll=0 omem=0 tot-mem=0";
+/// What Redis says of buffers and open transactions, as nobody counts them here: there are clients
+/// that fail if one of these numbers is missing.
+const UNCOUNTED: &str =
+    "multi=-1 watch=0 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 obl=0 oll=0 omem=0 tot-mem=0";
 
-fn line(id: u64, entry: &ClientEntry, now: u64) -> String {
+fn line(server: &Server, id: u64, entry: &ClientEntry, now: u64) -> String {
     let ClientEntry { addr, name, lib_name, lib_ver, resp, since, .. } = entry;
     let age = since.elapsed().as_secs();
     let idle = entry.idle(now);
+    let [sub, psub, ssub] = server.pubsub().subscriptions(id);
+    let flags = if sub + psub + ssub > 0 { 'P' } else { 'N' };
     format!(
-        "id={id} addr={addr} name={name} age={age} idle={idle} flags=N db=0 {UNCOUNTED} \
-         user=default lib-name={lib_name} lib-ver={lib_ver} resp={resp}\n"
+        "id={id} addr={addr} name={name} age={age} idle={idle} flags={flags} db=0 sub={sub} \
+         psub={psub} ssub={ssub} {UNCOUNTED} user=default lib-name={lib_name} lib-ver={lib_ver} \
+         resp={resp}\n"
     )
 }
 
 fn client_list(call: &mut Call<'_>) -> CommandResult {
     let mut only: Option<Vec<i64>> = None;
+    let mut client_type = None;
     if call.args.len() == 4 && call.is(2, "type") {
-        if !is_normal(call, 3)? {
-            only = Some(Vec::new());
-        }
+        client_type = Some(ClientType::parse(call, 3)?);
     } else if call.args.len() >= 4 && call.is(2, "id") {
         let ids = call.args.from(3).map(parse_i64);
         only = Some(ids.collect::<Option<_>>().ok_or(CommandError::BAD_CLIENT_ID)?);
@@ -85,8 +87,9 @@ fn client_list(call: &mut Call<'_>) -> CommandResult {
     let text: String = {
         let clients = call.server().clients();
         let wanted = |id: &u64| only.as_ref().is_none_or(|ids| ids.contains(&(*id as i64)));
-        let shown = clients.iter().filter(|(id, _)| wanted(id));
-        shown.map(|(id, entry)| line(*id, entry, now)).collect()
+        let shown =
+            clients.iter().filter(|(id, _)| wanted(id) && has_type(call, **id, client_type));
+        shown.map(|(id, entry)| line(call.server(), *id, entry, now)).collect()
     };
     call.writer().verbatim(&text);
     Ok(Action::Replied)
@@ -94,21 +97,37 @@ fn client_list(call: &mut Call<'_>) -> CommandResult {
 
 fn client_info(call: &mut Call<'_>) -> CommandResult {
     let (id, now) = (call.session.id, call.now / 1000);
-    let text = call.server().clients().get(&id).map(|entry| line(id, entry, now));
+    let text = call.server().clients().get(&id).map(|entry| line(call.server(), id, entry, now));
     let text = text.unwrap_or_default();
     call.writer().verbatim(&text);
     Ok(Action::Replied)
 }
 
-/// Whether clients of this type are the normal ones: there are no others here.
-fn is_normal(call: &Call<'_>, word: usize) -> Result<bool, CommandError> {
-    let others = ["master", "replica", "slave", "pubsub"];
-    match call.is(word, "normal") {
-        false if others.iter().all(|kind| !call.is(word, kind)) => {
-            Err(CommandError::unknown_client_type(call.args.at(word)))
+/// The value of a TYPE filter.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClientType {
+    Normal,
+    PubSub,
+    /// No client has this type.
+    Replication,
+}
+
+impl ClientType {
+    fn parse(call: &Call<'_>, word: usize) -> Result<Self, CommandError> {
+        match &call.args.at(word).to_ascii_lowercase()[..] {
+            b"normal" => Ok(Self::Normal),
+            b"pubsub" => Ok(Self::PubSub),
+            b"master" | b"replica" | b"slave" => Ok(Self::Replication),
+            _ => Err(CommandError::unknown_client_type(call.args.at(word))),
         }
-        normal => Ok(normal),
     }
+}
+
+fn has_type(call: &Call<'_>, id: u64, wanted: Option<ClientType>) -> bool {
+    wanted.is_none_or(|wanted| match call.server().pubsub().is_subscriber(id) {
+        true => wanted == ClientType::PubSub,
+        false => wanted == ClientType::Normal,
+    })
 }
 
 /// The filters of CLIENT KILL.
@@ -119,8 +138,7 @@ struct KillFilter {
     local_addr: Option<String>,
     /// For so many seconds they have been connected at least.
     age: u64,
-    /// A filter that nobody passes was given.
-    matches_none: bool,
+    client_type: Option<ClientType>,
     skip_me: bool,
 }
 
@@ -139,7 +157,7 @@ fn kill_filter(call: &Call<'_>) -> Result<KillFilter, CommandError> {
             let id = call.integer(value).ok().and_then(|id| u64::try_from(id).ok());
             filter.id = Some(id.filter(|id| *id > 0).ok_or(CommandError::BAD_KILL_ID)?);
         } else if call.is(place, "type") {
-            filter.matches_none |= !is_normal(call, value)?;
+            filter.client_type = Some(ClientType::parse(call, value)?);
         } else if call.is(place, "addr") {
             filter.addr = Some(text(value));
         } else if call.is(place, "laddr") {
@@ -162,7 +180,7 @@ fn kill_filter(call: &Call<'_>) -> Result<KillFilter, CommandError> {
 }
 
 fn client_kill(call: &mut Call<'_>) -> CommandResult {
-    let KillFilter { id, addr, local_addr, age, matches_none, skip_me } = kill_filter(call)?;
+    let KillFilter { id, addr, local_addr, age, client_type, skip_me } = kill_filter(call)?;
     let me = call.session.id;
     let port_of = |entry: &ClientEntry| {
         call.server().listen_addr(call.view, entry.standalone).map(|addr| addr.to_string())
@@ -170,7 +188,7 @@ fn client_kill(call: &mut Call<'_>) -> CommandResult {
     let found: Vec<u64> = {
         let clients = call.server().clients();
         let matching = clients.iter().filter(|(other, entry)| {
-            !matches_none
+            has_type(call, **other, client_type)
                 && id.is_none_or(|id| id == **other)
                 && addr.as_ref().is_none_or(|addr| *addr == entry.addr.to_string())
                 && (local_addr.is_none() || local_addr == port_of(entry))

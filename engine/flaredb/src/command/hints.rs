@@ -13,6 +13,7 @@ fn uses(spec: &Spec) -> &'static [&'static str] {
         "exists" | "touch" | "watch" | "type" | "strlen" | "hlen" | "hexists" | "hstrlen"
         | "object" | "memory" => &["RO"],
         "set" | "flare.once" => &["RW access update variable_flags"],
+        "ssubscribe" | "sunsubscribe" | "spublish" => &["not_key"],
         "setnx" | "msetnx" => &["OW insert"],
         "setex" | "psetex" | "mset" | "restore" => &["OW update"],
         "append" | "hsetnx" => &["RW insert"],

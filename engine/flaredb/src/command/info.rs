@@ -151,6 +151,7 @@ impl Page<'_> {
         let connected = self.server.clients().len();
         self.line("connected_clients", connected);
         self.line("cluster_connections", 0);
+        self.line("pubsub_clients", self.server.pubsub().stats().clients);
         self.line("maxclients", self.server.settings().clients_max);
         self.line("blocked_clients", 0);
     }
@@ -232,6 +233,14 @@ impl Page<'_> {
         self.line("evicted_keys", 0);
         self.line("keyspace_hits", totals.hits);
         self.line("keyspace_misses", totals.misses);
+        let pubsub = self.server.pubsub().stats();
+        let [channels, patterns, shard_channels] = pubsub.names;
+        self.line("pubsub_channels", channels);
+        self.line("pubsub_patterns", patterns);
+        self.line("pubsubshard_channels", shard_channels);
+        self.line("pubsub_waiting_bytes", pubsub.waiting_bytes);
+        self.line("pubsub_clients_evicted", pubsub.evictions);
+        self.line("node_messages_dropped", self.server.messenger().dropped());
         self.line("wal_writes", totals.wal_writes);
         self.line("wal_writes_per_sec", rates.wal_writes);
         self.line("wal_entries", totals.wal_entries);

@@ -22,6 +22,7 @@ mod latency;
 mod lookup;
 mod objects;
 mod once;
+pub(crate) mod pubsub;
 mod server;
 pub(crate) mod session;
 mod spec;

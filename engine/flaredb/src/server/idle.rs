@@ -23,12 +23,12 @@ pub(crate) fn start(server: Arc<Server>) -> std::io::Result<Periodic> {
 /// The clients to be cut off at this second since 1970.
 fn idle(server: &Server, now: u64) -> Vec<u64> {
     let limit = server.tuning().get(Tunable::IdleSeconds).unsigned_abs();
-    let timed_out = |entry: &ClientEntry| {
-        limit > 0 && entry.idle(now) > limit
+    let timed_out = |id: u64, entry: &ClientEntry| {
+        limit > 0 && entry.idle(now) > limit && !server.pubsub().is_subscriber(id)
             || !entry.known && entry.since.elapsed().as_secs() > LOGIN_SECONDS
     };
     let clients = server.clients();
-    clients.iter().filter(|(_, entry)| timed_out(entry)).map(|(id, _)| *id).collect()
+    clients.iter().filter(|(id, entry)| timed_out(**id, entry)).map(|(id, _)| *id).collect()
 }
 
 #[cfg(test)]

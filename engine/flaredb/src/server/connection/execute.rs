@@ -42,6 +42,14 @@ impl Connection {
         if !self.session.authenticated && spec.flags & command::NO_AUTH == 0 {
             return self.reject(&CommandError::NO_AUTH, context);
         }
+        if self.pubsub.concerns(spec) {
+            let words = args.len();
+            if self.execute_pubsub(spec, input, context) {
+                return;
+            }
+            args = self.parser.args(input);
+            args = args.after(args.len() - words);
+        }
         let own = command::slots(spec, &args);
         let span = self.span_of(spec, own);
         let forwards = span == Span::Many || self.session.standalone;
@@ -174,6 +182,7 @@ impl Connection {
             }
             Ok(Action::Replied) => {
                 self.server.door(self.shard).times.record(spec.number, 0);
+                self.publish_executed();
                 self.queue_scratch(direct);
             }
             Ok(Action::Close) => {

@@ -32,6 +32,7 @@ mod forward;
 mod keyspace;
 mod order;
 mod oversized;
+mod pubsub;
 mod render;
 mod reply_queue;
 mod routing;
@@ -62,6 +63,7 @@ pub struct Connection {
     /// The number of the request at the front of the queue.
     front: u64,
     order: Order,
+    pubsub: pubsub::PubSub,
     routing: Routing,
     forwarded: Forwarded,
     /// The input bytes that the last call of `on_bytes` left.
@@ -132,6 +134,7 @@ impl Connection {
             queue: VecDeque::new(),
             front: 0,
             order: Order::default(),
+            pubsub: pubsub::PubSub::default(),
             routing: Routing::default(),
             forwarded: Forwarded::default(),
             unparsed: 0,
@@ -275,6 +278,7 @@ impl Connection {
             Some(transform) => outcome.map(|answer| transform.apply(answer)),
             None => outcome,
         };
+        self.pubsub.settle(ticket, pending.writes, &outcome);
         let length = outcome.as_ref().map_or(0, Bytes::len);
         self.budget.done(pending.keys, length);
         if place == 0 && length <= LONG_BYTES_MIN && !is_behind(context) {
@@ -304,6 +308,7 @@ impl Protocol for Connection {
             self.refuse(&CommandError::DENIED, context);
             self.closing = true;
         }
+        self.resume_pubsub(context);
         self.order.end_fences(self.front, self.unparsed);
         self.advance(context);
         self.finish_draining();
@@ -363,6 +368,10 @@ impl Protocol for Connection {
         self.advance(context);
     }
 
+    fn on_wake(&mut self, context: &mut ProtocolContext<'_>) {
+        self.wake_pubsub(context);
+    }
+
     fn pipeline(&self) -> Option<PipelineId> {
         // These run alone and need no fence, which would refuse the requests that they forward.
         let is_alone =
@@ -371,6 +380,6 @@ impl Protocol for Connection {
     }
 
     fn kept_bytes(&self) -> usize {
-        self.held_back_bytes()
+        self.held_back_bytes() + self.pubsub.kept_bytes()
     }
 }

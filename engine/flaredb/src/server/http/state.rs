@@ -212,6 +212,18 @@ pub(super) fn server_metrics(
             let _ = writeln!(text, "flaredb_{name}_total{{core=\"{core}\"}} {}", read(door));
         }
     }
+    let pubsub = server.pubsub().stats();
+    for (name, help, value) in [
+        ("pubsub_clients_evicted", "Subscribers disconnected at a limit.", pubsub.evictions),
+        (
+            "node_messages_dropped",
+            "Pub/sub messages and wake-ups dropped because a peer was unreachable or too slow.",
+            server.messenger().dropped(),
+        ),
+    ] {
+        let name = format!("flaredb_{name}_total");
+        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}\n");
+    }
     let served = Health::of(view, server.slot_table()).reachable;
     // Only the source's leader reports a handoff, so that a sum over nodes counts it once.
     let mut handoffs = ownership::handoffs(server);
@@ -275,6 +287,12 @@ pub(super) fn server_metrics(
             "memory_bytes",
             "Memory used by keys and values on this node, in bytes.",
             server.memory(view),
+        ),
+        ("pubsub_clients", "Client connections with a subscription.", pubsub.clients as u64),
+        (
+            "pubsub_waiting_bytes",
+            "Memory of the messages that wait for subscribers, in bytes.",
+            pubsub.waiting_bytes as u64,
         ),
         ("resident_bytes", "Resident set size of the process, in bytes.", resident_bytes()),
     ] {

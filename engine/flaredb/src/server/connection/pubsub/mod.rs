@@ -1,0 +1,232 @@
+//! The pub/sub side of a connection: subscriber mode and delivery here, publishing in `publish`,
+//! and replies that wait for other nodes in `surveys`.
+
+mod publish;
+#[cfg(test)]
+mod simulation;
+mod surveys;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use engine::ProtocolContext;
+
+use self::publish::PendingExec;
+use self::surveys::PendingSurvey;
+use super::Connection;
+use super::timing::CommandTrace;
+use crate::command::{Category, CommandError, Once, Spec};
+use crate::resp::{Args, Version, Writer};
+use crate::state::Server;
+use crate::state::pubsub::{Kind, Subscriber};
+
+/// Messages stay in the inbox while this many bytes wait to be sent.
+const OUTPUT_BYTES_MAX: usize = 256 << 10;
+
+/// The pub/sub state of a connection.
+#[derive(Debug, Default)]
+pub(super) struct PubSub {
+    /// Created by the first pub/sub command.
+    active: Option<Box<Active>>,
+    /// A write of the current pipeline was refused, or its outcome is unknown.
+    has_failed_write: bool,
+}
+
+#[derive(Debug)]
+struct Active {
+    server: Arc<Server>,
+    subscriber: Subscriber,
+    /// Messages wait in the inbox until the output has been sent.
+    has_backlog: bool,
+    is_evicted: bool,
+    /// Oldest first.
+    surveys: VecDeque<PendingSurvey>,
+    exec: Option<PendingExec>,
+    /// Since when each PUBLISH has found the queue to some peer congested, in Unix milliseconds.
+    congested_since: Option<u64>,
+    /// A PUBLISH waits for that queue.
+    is_paused: bool,
+}
+
+impl Drop for Active {
+    fn drop(&mut self) {
+        let pubsub = self.server.pubsub();
+        self.subscriber.clear(pubsub);
+        self.surveys.iter().for_each(|survey| survey.cancel(pubsub));
+    }
+}
+
+impl PubSub {
+    /// Whether [`Connection::execute_pubsub`] must see a command.
+    #[inline]
+    pub(super) fn concerns(&self, spec: &Spec) -> bool {
+        self.active.is_some() || spec.category == Category::PubSub
+    }
+
+    /// Nonzero while the connection owes output that no request accounts for. The engine then calls
+    /// it after each send, and keeps a half-closed socket open.
+    #[inline]
+    pub(super) fn kept_bytes(&self) -> usize {
+        let owes = |a: &Active| a.has_backlog || a.is_paused || !a.surveys.is_empty();
+        self.active.as_deref().is_some_and(owes).into()
+    }
+}
+
+impl Connection {
+    /// Runs the pub/sub part of the parsed command. Returns whether nothing else is to be done.
+    pub(super) fn execute_pubsub(
+        &mut self,
+        spec: &'static Spec,
+        input: &[u8],
+        context: &mut ProtocolContext<'_>,
+    ) -> bool {
+        let mut active = self.pubsub.active.take().unwrap_or_else(|| {
+            Box::new(Active {
+                server: Arc::clone(&self.server),
+                subscriber: Subscriber::new(self.session.id, context.waker()),
+                has_backlog: false,
+                is_evicted: false,
+                surveys: VecDeque::new(),
+                exec: None,
+                congested_since: None,
+                is_paused: false,
+            })
+        });
+        // The arguments borrow the parser.
+        let parser = std::mem::take(&mut self.parser);
+        let mut args = parser.args(input);
+        let is_once = matches!(Once::strip(&mut args), Ok(Some(_)));
+        self.trace = CommandTrace::new(spec, &args, context.unix_micros());
+        let is_done =
+            self.run_pubsub(&mut active, spec, &args, is_once, context).unwrap_or_else(|error| {
+                self.reject(&error, context);
+                true
+            });
+        (self.parser, self.pubsub.active) = (parser, Some(active));
+        is_done
+    }
+
+    fn run_pubsub(
+        &mut self,
+        active: &mut Active,
+        spec: &'static Spec,
+        args: &Args<'_>,
+        is_once: bool,
+        context: &mut ProtocolContext<'_>,
+    ) -> Result<bool, CommandError> {
+        self.forget_unsubmitted_exec(active);
+        let is_restricted =
+            self.session.version == Version::Two && active.subscriber.is_subscribed();
+        let (subscriber, pubsub) = (&mut active.subscriber, active.server.pubsub());
+        let in_transaction = self.session.transaction.is_some();
+        match spec.name {
+            _ if is_once && spec.category == Category::PubSub => {
+                return Err(CommandError::NOT_ONCE);
+            }
+            name if name.ends_with("subscribe") => {
+                if in_transaction {
+                    return Err(CommandError::NOT_IN_MULTI);
+                }
+                let kind = match name {
+                    "subscribe" | "unsubscribe" => Kind::Channel,
+                    "psubscribe" | "punsubscribe" => Kind::Pattern,
+                    _ => Kind::Shard,
+                };
+                let (names, mut result) = (Vec::from_iter(args.from(1)), Ok(()));
+                self.reply_to(spec, context, |writer| match name.ends_with("unsubscribe") {
+                    true => subscriber.unsubscribe(pubsub, kind, &names, writer),
+                    false => result = subscriber.subscribe(pubsub, kind, &names, writer),
+                });
+                result.map_err(|text| CommandError::formatted(text.to_owned()))?;
+            }
+            "reset" => {
+                subscriber.clear(pubsub);
+                self.reply(context, |writer, _| {
+                    subscriber.write_messages(writer, usize::MAX);
+                });
+                return Ok(false);
+            }
+            "quit" => return Ok(false),
+            "ping" if is_restricted && args.len() > 2 => return Err(CommandError::arity("ping")),
+            "ping" if is_restricted => self.reply_to(spec, context, |writer| {
+                writer.array(2);
+                writer.bulk(b"pong");
+                writer.bulk(args.at(1));
+            }),
+            _ if is_restricted => return Err(restricted(spec, args)?),
+            "exec" => return self.prepare_exec(active, is_once, context),
+            _ if spec.category != Category::PubSub => return Ok(false),
+            _ if in_transaction => self.defer_until_exec(spec, args.keep(), context),
+            _ => return self.publish_or_inspect(active, spec, args, context),
+        }
+        Ok(true)
+    }
+
+    /// Replies to a command that did not wait, and counts it.
+    fn reply_to(
+        &mut self,
+        spec: &Spec,
+        context: &mut ProtocolContext<'_>,
+        write: impl FnOnce(&mut Writer<'_>),
+    ) {
+        self.reply(context, |writer, counters| {
+            counters.times.record(spec.number, 0);
+            write(writer);
+        });
+    }
+
+    /// Prepares for new input. Call it before the known replies are flushed.
+    #[inline]
+    pub(super) fn resume_pubsub(&mut self, context: &mut ProtocolContext<'_>) {
+        if self.pubsub.has_failed_write && self.unparsed == 0 && self.queue.is_empty() {
+            // The pipeline has ended, as in `Order::end_fences`.
+            self.pubsub.has_failed_write = false;
+        }
+        if self.pubsub.active.as_ref().is_some_and(|active| active.has_backlog) {
+            self.wake_pubsub(context);
+        }
+    }
+
+    /// Writes the replies of completed surveys, and the messages that have arrived.
+    pub(super) fn wake_pubsub(&mut self, context: &mut ProtocolContext<'_>) {
+        let Some(mut active) = self.pubsub.active.take() else { return };
+        self.poll_surveys(&mut active, context);
+        self.flush(context);
+        self.deliver(&mut active, context);
+        self.pubsub.active = Some(active);
+    }
+
+    fn deliver(&mut self, active: &mut Active, context: &mut ProtocolContext<'_>) {
+        active.has_backlog = false;
+        if let Some(reason) = active.subscriber.eviction().filter(|_| !active.is_evicted) {
+            tracing::warn!(peer = %self.session.addr, reason, "subscriber evicted");
+            active.subscriber.clear(self.server.pubsub());
+            self.server.pubsub().count_eviction();
+            // Closing alone would wait until the client has read the output.
+            self.server.disconnect(self.session.id);
+            context.close();
+            (active.is_evicted, self.closing) = (true, true);
+        }
+        if self.closing {
+            return;
+        }
+        // An exclusive command must stay last in the queue.
+        let room = match self.runs_exclusive_command() {
+            true => 0,
+            false => OUTPUT_BYTES_MAX.saturating_sub(context.output().len() + self.waiting_bytes),
+        };
+        self.reply(context, |writer, _| {
+            active.has_backlog = active.subscriber.write_messages(writer, room);
+        });
+    }
+}
+
+/// The error for a command that a RESP2 subscriber may not send.
+fn restricted(spec: &Spec, args: &Args<'_>) -> Result<CommandError, CommandError> {
+    let sub = spec.sub(args)?.map(|sub| format!("|{}", sub.name)).unwrap_or_default();
+    Ok(CommandError::formatted(format!(
+        "ERR Can't execute '{}{sub}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
+         are allowed in this context",
+        spec.name
+    )))
+}
