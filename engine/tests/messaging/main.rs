@@ -1,4 +1,5 @@
-//! Request forwarding, mailboxes and cuts, through the public API and over real sockets.
+//! Request forwarding, mailboxes, cuts, wake-ups and node messages, through the public API and over
+//! real sockets.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 
@@ -10,6 +11,7 @@ mod mock_peer;
 mod protocol;
 #[path = "../support/mod.rs"]
 mod support;
+mod wakeups;
 
 use std::path::Path;
 use std::time::Duration;

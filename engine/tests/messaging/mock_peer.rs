@@ -41,7 +41,7 @@ fn record(header: [u8; 4], group: GroupId, id: u64, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_le_bytes(), &header, &encode([group.0, id])[..], payload].concat()
 }
 
-struct Peer {
+pub(crate) struct Peer {
     socket: TcpStream,
     inbox: Inbox,
     stream: Vec<u8>,
@@ -52,7 +52,7 @@ impl Peer {
         Self::with_features(engine, net::FEATURE_NOTES | net::FEATURE_FORWARDING)
     }
 
-    fn with_features(engine: &Engine, features: u32) -> Self {
+    pub(crate) fn with_features(engine: &Engine, features: u32) -> Self {
         let mut socket = TcpStream::connect(engine.view().peer_addr().unwrap()).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let hello = Hello {

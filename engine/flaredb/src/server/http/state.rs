@@ -217,7 +217,7 @@ pub(super) fn server_metrics(
         ("pubsub_clients_evicted", "Subscribers disconnected at a limit.", pubsub.evictions),
         (
             "node_messages_dropped",
-            "Pub/sub messages and wake-ups dropped because a peer was unreachable or too slow.",
+            "Pub/sub messages and wake-ups that the queue to a peer refused or discarded.",
             server.messenger().dropped(),
         ),
     ] {
