@@ -55,6 +55,7 @@ pub use api::cut::{Cut, CutError, CutGroup};
 pub use api::error::ForeignDirectory;
 pub use api::error::RestoreError;
 pub use api::error::StartError;
+pub use api::evaluation::EvaluationBatch;
 pub use api::health::{ClusterHealth, GroupHealth, ReplicaFault};
 pub use api::limits::Limits;
 pub use api::log_sync::LogSync;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use raft_core::{Entry, GroupId, LogId, Prefetcher};
 
 use super::error::RestoreError;
+use super::evaluation::EvaluationBatch;
 use super::mailbox::Mailbox;
 use super::request::Op;
 
@@ -117,6 +118,19 @@ pub trait StateMachine: 'static {
         Admission::default()
     }
 
+    /// On the leader: computes the commands for the writes that [`Admission::evaluate`] has marked.
+    /// All proposed entries are applied. The batch has the waiting writes, marked or not.
+    ///
+    /// Take writes in order, and [replace](EvaluationBatch::replace) the marked ones. A replacement
+    /// is applied, if at all, directly after the writes that were taken before it. Stop at a write
+    /// whose effect cannot be predicted; marked writes that were not taken arrive in a later batch.
+    ///
+    /// This may use clocks and random numbers, but must leave the replicated state unchanged. The
+    /// same write may be evaluated more than once.
+    fn evaluate(&mut self, batch: &mut EvaluationBatch<'_>) {
+        let _ = batch;
+    }
+
     /// On the leader: `command` was appended to the log. It may never be applied, so this must not
     /// change the replicated state.
     fn proposed(&mut self, id: LogId, command: &Bytes) {
@@ -188,6 +202,7 @@ pub trait StateMachine: 'static {
 #[non_exhaustive]
 pub struct Admission {
     pub(crate) may_wait: bool,
+    pub(crate) evaluates: bool,
     pub(crate) command: Option<Bytes>,
 }
 
@@ -198,6 +213,13 @@ impl Admission {
     #[must_use]
     pub fn may_wait(self) -> Self {
         Self { may_wait: true, ..self }
+    }
+
+    /// Never proposes this write, but its replacement from [`StateMachine::evaluate`]. Until then,
+    /// the leader holds back the group's later writes, and the reads that must follow them.
+    #[must_use]
+    pub fn evaluate(self) -> Self {
+        Self { evaluates: true, ..self }
     }
 
     /// Proposes `command` in place of the write or read.

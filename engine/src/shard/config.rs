@@ -30,6 +30,8 @@ pub(crate) struct ShardLimits {
     pub(super) answer_bytes_max: usize,
     /// The size of one atomic WAL unit, in bytes.
     pub(super) unit_bytes_max: usize,
+    /// The largest command, in bytes.
+    pub(super) entry_bytes_max: usize,
     /// The largest mailbox packet, in bytes.
     pub(super) packet_bytes_max: usize,
     /// Bytes of applied log that trigger a snapshot.
@@ -54,6 +56,7 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         snapshot_log_bytes: config.snapshot_log_bytes,
         has_log_budget: config.log_space_bytes_max != u64::MAX,
         command_version: config.command_version,
+        entry_bytes_max: core_config(config, GroupId(0)).entry_bytes_max,
         packet_bytes_max: packet_bytes_max(core_config(config, GroupId(0)).entry_bytes_max),
     }
 }

@@ -13,6 +13,7 @@ mod cut;
 mod deadlines;
 mod deferred;
 mod effects;
+mod evaluation;
 mod forward;
 mod health;
 pub(crate) mod layout;
@@ -109,6 +110,7 @@ pub(crate) struct Shard<S: Storage> {
     pipelines: Pipelines,
     deferred: Deferred,
     deadlines: deadlines::Deadlines,
+    evaluations: evaluation::Evaluations,
     stalls: stalls::Stalls,
     forwarding: Forwarding,
     mail: Mail,
@@ -157,6 +159,7 @@ impl<S: Storage> Shard<S> {
             pipelines: Pipelines::default(),
             deferred: Deferred::default(),
             deadlines: deadlines::Deadlines::default(),
+            evaluations: evaluation::Evaluations::default(),
             stalls: stalls::Stalls::default(),
             forwarding: Forwarding::default(),
             mail: Mail::default(),
@@ -373,6 +376,7 @@ impl<S: Storage> Shard<S> {
         }
         self.advance_repair(io);
         self.advance_forwarding(io);
+        self.evaluate(io);
         self.request_read_indexes(io);
         let mut ready = std::mem::take(&mut self.ready);
         let mut more = true;
@@ -408,6 +412,7 @@ impl<S: Storage> Shard<S> {
         self.balance_leaders();
         self.flush_control(io);
         more || !self.reads_open.is_empty()
+            || self.has_evaluation_ready()
             || self.next_forwarding().is_some_and(|at| at <= self.now)
     }
 

@@ -34,6 +34,7 @@ impl<S: Storage> Shard<S> {
         let Some((op, to)) = self.deferred.pass(group, op, to) else { return };
         let node = self.node;
         let full = self.answer_bytes > self.limits.answer_bytes_max;
+        let is_held = self.evaluations.holds_back(group, &op);
         let Some(replica) = self.replica(group) else {
             return self.reject(group, to, RequestError::UnknownGroup(group), io);
         };
@@ -57,10 +58,10 @@ impl<S: Storage> Shard<S> {
         match (leading, leader) {
             (true, _) if replica.is_catching_up() => self.park(group, op, to, until, io),
             // Preserve order: an earlier write of this caller may be parked.
-            (true, _) if !replica.parked.is_empty() && to.follows_writes() => {
+            (true, _) if !replica.parked.is_empty() && (is_held || to.follows_writes()) => {
                 self.park(group, op, to, until, io);
             }
-            (true, _) => self.submit(group, op, to, until, io),
+            (true, _) => self.submit(group, op, None, to, until, io),
             // An unreachable leader is about to be replaced, so park the request rather than
             // redirect the client to it.
             (false, Some(leader)) if leader != node && self.view.is_connected(leader) => {
@@ -70,10 +71,13 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    fn submit(
+    /// Submits a request on the leader. `evaluated` replaces a write that has been evaluated.
+    #[inline]
+    pub(super) fn submit(
         &mut self,
         group: GroupId,
         op: Op,
+        evaluated: Option<Bytes>,
         to: ReplyTo,
         until: Option<Tick>,
         io: &mut impl Effects,
@@ -83,7 +87,16 @@ impl<S: Storage> Shard<S> {
         }
         let unix_ms = self.unix_ms;
         let Some(replica) = self.replica(group) else { return };
-        let Admission { may_wait, command } = replica.machine.admit(&op, unix_ms);
+        let Admission { may_wait, evaluates, command } = match evaluated {
+            None => replica.machine.admit(&op, unix_ms),
+            Some(command) => {
+                let admission = replica.machine.admit(&Op::Write(command.clone()), unix_ms);
+                Admission { command: admission.command.or(Some(command)), ..admission }
+            }
+        };
+        if evaluates {
+            return self.await_evaluation(group, op, to, until, io);
+        }
         if may_wait {
             self.deferred.hold(group, &to);
         }

@@ -75,7 +75,7 @@ impl Cuts {
 
 impl Replica {
     /// Whether this leader has committed an entry of its term and applied all that it has proposed.
-    fn is_drained(&self) -> bool {
+    pub(super) fn is_drained(&self) -> bool {
         self.applied.term == self.newest.term && self.applied.index >= self.newest.index
     }
 }

@@ -6,9 +6,10 @@ use std::rc::Rc;
 
 use super::super::*;
 use crate::api::error::RestoreError;
+use crate::api::evaluation::EvaluationBatch;
 use crate::api::protocol::Ticket;
 use crate::api::reply::Caller;
-use crate::api::state_machine::ApplyBatch;
+use crate::api::state_machine::{Admission, ApplyBatch};
 use crate::api::view::{GroupSpec, NodeSpec};
 use crate::shard::effects::Persisted;
 use crate::shard::membership::catalogue::{CATALOGUE, Catalogue};
@@ -21,6 +22,8 @@ use raft_core::{
 };
 
 pub(super) const GROUP: GroupId = GroupId(1);
+/// The leader replaces this command with the number of commands before it.
+pub(super) const EVALUATED: u8 = 199;
 
 #[derive(Clone, Default)]
 pub(super) struct MemLog {
@@ -110,6 +113,19 @@ impl StateMachine for Journal {
     fn command_version(&self, command: &[u8]) -> u8 {
         u8::from(command[0] >= 200)
     }
+    fn admit(&self, op: &Op, _: u64) -> Admission {
+        let is_marked = matches!(op, Op::Write(command) if command[..] == [EVALUATED]);
+        if is_marked { Admission::default().evaluate() } else { Admission::default() }
+    }
+    fn evaluate(&mut self, batch: &mut EvaluationBatch<'_>) {
+        for before in self.0.borrow().len().. {
+            match batch.next_write() {
+                Some(write) if write[..] == [EVALUATED] => batch.replace(vec![before as u8].into()),
+                Some(_) => {}
+                None => break,
+            }
+        }
+    }
     fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
         reply.push(self.0.borrow().len() as u8);
     }
@@ -154,9 +170,16 @@ pub(super) struct World {
     pub(super) notes: Vec<(NodeId, ControlMessage)>,
     /// There is no room for notes.
     pub(super) lanes_are_full: bool,
+    /// The clock advances by this much whenever it is read.
+    pub(super) clock_step: Duration,
+    pub(super) clock: Duration,
 }
 
 impl Effects for World {
+    fn clock(&mut self) -> Duration {
+        self.clock += self.clock_step;
+        self.clock
+    }
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message) {
         self.sent.push((to, group, message.clone()));
     }
@@ -261,6 +284,7 @@ impl Member {
             log_fill_bytes_max: 1 << 20,
             answer_bytes_max: 50,
             unit_bytes_max: 1 << 20,
+            entry_bytes_max: 1 << 20,
             packet_bytes_max: 1 << 10,
             snapshot_log_bytes: 1 << 20,
             command_version: 0,

@@ -1,0 +1,138 @@
+//! Leader-side evaluation: the state machine replaces a request with a command that it computes
+//! from the state in which that command will be applied.
+//!
+//! Such a request is parked, and so are the group's later writes, until the leader has applied all
+//! that it has proposed. Parked requests already have a byte limit, a deadline and a place in their
+//! pipelines, and are redirected when leadership is lost.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::{GroupId, Storage, Tick};
+
+use super::replica::Parked;
+use super::{Effects, Shard};
+use crate::api::busy::BusyCause;
+use crate::api::evaluation::EvaluationBatch;
+use crate::api::reply::ReplyTo;
+use crate::api::request::Op;
+
+/// No further write is evaluated in a turn after this time, so that heartbeats are not delayed.
+const TURN_TIME: Duration = Duration::from_millis(2);
+/// How long a request may wait for its evaluation, in election timeouts.
+const WAIT_TIMEOUTS: u64 = 4;
+
+/// The groups whose parked requests wait for an evaluation.
+#[derive(Debug, Default)]
+pub(super) struct Evaluations {
+    groups: BTreeSet<GroupId>,
+    /// Groups take turns, starting after this one.
+    last: GroupId,
+}
+
+impl Evaluations {
+    /// Whether `op` must wait because it would delay an evaluation in its group.
+    #[inline]
+    pub(super) fn holds_back(&self, group: GroupId, op: &Op) -> bool {
+        !self.groups.is_empty() && matches!(op, Op::Write(_)) && self.groups.contains(&group)
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// Parks a request until its group can evaluate it.
+    pub(super) fn await_evaluation(
+        &mut self,
+        group: GroupId,
+        op: Op,
+        to: ReplyTo,
+        until: Option<Tick>,
+        io: &mut impl Effects,
+    ) {
+        if self.persistence.is_stuck() || self.waits_for_full_disks(group) {
+            return self.refuse(group, to, BusyCause::DiskFull.retry_after(), io);
+        }
+        self.evaluations.groups.insert(group);
+        self.park(group, op, to, until.or(Some(self.after_timeouts(WAIT_TIMEOUTS))), io);
+    }
+
+    /// Whether some group can evaluate its requests now.
+    pub(super) fn has_evaluation_ready(&self) -> bool {
+        self.evaluations.groups.iter().any(|group| self.is_evaluation_ready(*group))
+    }
+
+    /// Also true if nothing is left to wait for, so that the group is forgotten.
+    fn is_evaluation_ready(&self, group: GroupId) -> bool {
+        let replica = self.replica_of_number(group).filter(|replica| replica.id == group);
+        let waits = replica.is_some_and(|r| r.leading && !r.parked.is_empty() && !r.is_drained());
+        !waits && !self.cuts.is_paused()
+    }
+
+    /// Evaluates and proposes the requests of the groups that are ready, within the turn's time.
+    pub(super) fn evaluate(&mut self, io: &mut impl Effects) {
+        let Evaluations { groups, last } = &self.evaluations;
+        if groups.is_empty() {
+            return;
+        }
+        let in_turn = groups.range(last..).filter(|group| *group != last);
+        let in_turn = in_turn.chain(groups.range(..=last)).copied();
+        let end = io.clock() + TURN_TIME;
+        for group in Vec::from_iter(in_turn.filter(|group| self.is_evaluation_ready(*group))) {
+            self.evaluations.last = group;
+            self.evaluations.groups.remove(&group);
+            self.evaluate_group(group, end, io);
+            if io.clock() > end {
+                return;
+            }
+        }
+    }
+
+    fn evaluate_group(&mut self, group: GroupId, end: Duration, io: &mut impl Effects) {
+        let (view, unix_ms) = (Arc::clone(&self.view), self.unix_ms);
+        let bytes_max = self.limits.entry_bytes_max;
+        let Some(replica) = self.replica(group).filter(|r| r.leading && r.is_drained()) else {
+            return;
+        };
+        let parked = Vec::from_iter(std::mem::take(&mut replica.parked));
+        let writes = parked.iter().filter_map(|parked| match &parked.op {
+            Op::Write(command) => Some(command),
+            _ => None,
+        });
+        let in_time = writes.enumerate().take_while(|(place, _)| *place == 0 || io.clock() <= end);
+        let mut writes = in_time.map(|(_, command)| command);
+        let mut batch = EvaluationBatch::new(&mut writes, &view, unix_ms, bytes_max);
+        replica.machine.evaluate(&mut batch);
+        let mut replacements = batch.into_replacements().into_iter();
+        let (count, mut newest) = (parked.len(), replica.newest.index);
+        for request in parked {
+            self.parked_bytes -= request.op.bytes();
+            let is_write = matches!(request.op, Op::Write(_));
+            let replacement = if is_write { replacements.next().flatten() } else { None };
+            self.resubmit(group, request, replacement, io);
+            // The remaining replacements assume that exactly the writes before them are proposed.
+            newest.0 += u64::from(is_write);
+            if self.replica(group).is_none_or(|replica| replica.newest.index != newest) {
+                replacements = Vec::new().into_iter();
+            }
+        }
+        // Nothing can be proposed during a leadership transfer. Its end unparks the requests.
+        if self.replica(group).is_some_and(|replica| replica.parked.len() == count) {
+            self.evaluations.groups.remove(&group);
+        }
+    }
+
+    fn resubmit(
+        &mut self,
+        group: GroupId,
+        Parked { until, op, reply_to }: Parked,
+        replacement: Option<Bytes>,
+        io: &mut impl Effects,
+    ) {
+        if replacement.is_none() {
+            self.route(group, op, reply_to, Some(until), io);
+        } else if let Some((op, to)) = self.deferred.pass(group, op, reply_to) {
+            self.submit(group, op, replacement, to, Some(until), io);
+        }
+    }
+}
