@@ -67,6 +67,8 @@ fn tips(name: &str) -> &'static [&'static str] {
         "mset" => &[BY_SLOT, ALL_SUCCEEDED],
         "del" | "unlink" | "exists" | "touch" => &[BY_SLOT, SUM],
         "dbsize" => &[ALL_SHARDS, SUM],
+        "script|load" | "script|flush" => &[ALL_NODES, ALL_SUCCEEDED],
+        "script|exists" => &[ALL_SHARDS, "response_policy:agg_logical_and"],
         "flushall" | "flushdb" | "ping" => &[ALL_SHARDS, ALL_SUCCEEDED],
         "wait" | "waitaof" => &[ALL_SHARDS, LEAST],
         "keys" => &[ALL_SHARDS, SHUFFLED],

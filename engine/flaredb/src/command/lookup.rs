@@ -6,7 +6,7 @@ use crate::kv::types::{CommandId, Kind};
 use crate::state::command_stats::COMMANDS_MAX;
 
 /// The tables of all commands but those of collections.
-const FAMILIES: &[&[Spec]] = &[table::BASIC, super::pubsub::COMMANDS];
+const FAMILIES: &[&[Spec]] = &[table::BASIC, super::pubsub::COMMANDS, super::scripts::COMMANDS];
 
 const COUNT: usize = all_specs().1;
 

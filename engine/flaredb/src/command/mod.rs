@@ -23,6 +23,7 @@ mod lookup;
 mod objects;
 mod once;
 pub(crate) mod pubsub;
+mod scripts;
 mod server;
 pub(crate) mod session;
 mod spec;
@@ -47,6 +48,7 @@ pub(crate) use error::CommandError;
 pub(crate) use lookup::{SPECS, find};
 pub(crate) use once::Once;
 pub(crate) use spec::{Category, MEMORY, NO_AUTH, NO_QUEUE, READ, Spec};
+pub(crate) use spec::{NO_SCRIPT, WRITE};
 
 /// Keys that a group looks at before others on its core have their turn.
 const SCAN_PAGE_KEYS: u64 = 2000;

@@ -14,6 +14,9 @@ use crate::resp::{KeptArgs, Version};
 use crate::slots::slot_of;
 use crate::state::{ClientEntry, Server};
 
+/// The ID of the sessions of scripts, which are not in the list of clients.
+const SCRIPT_ID: u64 = u64::MAX;
+
 /// A client's state.
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -133,6 +136,24 @@ impl Session {
             known: server.settings().password.is_none() && is_local(addr),
         };
         server.clients().insert(id, entry);
+        Self::unlisted(id, addr, shard, active, server)
+    }
+
+    /// The session in which a script's commands run.
+    pub(crate) fn for_script(server: Arc<Server>, seed: u64) -> Self {
+        let addr = SocketAddr::from(([0, 0, 0, 0], 0));
+        let mut session = Self::unlisted(SCRIPT_ID, addr, 0, Arc::default(), server);
+        session.seed = seed;
+        session
+    }
+
+    fn unlisted(
+        id: u64,
+        addr: SocketAddr,
+        shard: usize,
+        active: Arc<AtomicU64>,
+        server: Arc<Server>,
+    ) -> Self {
         Self {
             id,
             addr,
@@ -145,18 +166,18 @@ impl Session {
             standalone: false,
             transaction: None,
             watched: Watched::default(),
-            seed: info.id,
+            seed: id,
             server,
         }
     }
 
-    /// What the connections of this node share.
     /// A seed for a random command. Commands that arrive together get different ones.
     pub(crate) fn next_seed(&mut self, micros: u64) -> u64 {
         self.seed = crate::kv::hash(self.seed, &micros.to_le_bytes());
         self.seed
     }
 
+    /// What the connections of this node share.
     pub(crate) fn server(&self) -> &Server {
         &self.server
     }
@@ -211,7 +232,9 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.server.clients().remove(&self.id);
+        if self.id != SCRIPT_ID {
+            self.server.clients().remove(&self.id);
+        }
     }
 }
 

@@ -48,6 +48,7 @@ mod read;
 mod record;
 mod rename;
 pub(crate) mod routing;
+pub(crate) mod script;
 mod search;
 mod segment;
 mod sessions;
@@ -162,6 +163,8 @@ pub struct Kv {
     report_due: bool,
     /// The slots that this replica has marked as throttled in the node's slot table.
     throttled: Option<SlotSet>,
+    /// Without it, scripts fail.
+    script_runner: Option<Box<dyn script::Runner>>,
     /// The autopilot's record. Only group 1 has one.
     register: Register,
     /// Tells the node that it has a replica of group 1.
@@ -234,6 +237,7 @@ impl Kv {
             report: None,
             report_due: false,
             throttled: None,
+            script_runner: None,
             register: Register::default(),
             _presence: None,
         }
@@ -369,7 +373,14 @@ impl StateMachine for Kv {
     }
 
     fn admit(&self, op: &Op, unix_ms: u64) -> Admission {
-        self.admission(op, unix_ms)
+        match op {
+            Op::Write(entry) if script::is_evaluated(entry) => Admission::default().evaluate(),
+            _ => self.admission(op, unix_ms),
+        }
+    }
+
+    fn evaluate(&mut self, batch: &mut engine::EvaluationBatch<'_>) {
+        self.evaluate_scripts(batch);
     }
 
     fn proposed(&mut self, id: LogId, command: &Bytes) {

@@ -146,6 +146,17 @@ impl Sessions {
         }
     }
 
+    /// Whether a write will certainly be applied at this time, after earlier writes have cached
+    /// replies of `bytes` bytes in total.
+    pub(super) fn will_apply(&self, once: Numbered, clock: u64, bytes: usize) -> bool {
+        let is_new = match self.known.get(&once.session) {
+            Some(known) => known.first <= once.write && !known.answers.contains_key(&once.write),
+            None => once.session > self.forgotten,
+        };
+        let none_expires = self.first_deadline().is_none_or(|deadline| deadline >= clock);
+        is_new && once.first <= once.write && none_expires && self.bytes + bytes < BYTES_MAX / 2
+    }
+
     /// The group time after which the least recently used session expires.
     pub(super) fn first_deadline(&self) -> Option<u64> {
         self.by_use.first().map(|(used, _)| used.saturating_add(IDLE_MS))
@@ -240,6 +251,9 @@ impl Partition {
         if let Some(session) = self.open_session(number, write, first, reply) {
             let start = reply.len();
             self.mutate(inner, reply);
+            if super::script::is_conflict(entry, &reply[start..]) {
+                return self.sessions.put(number, session);
+            }
             self.cache_reply(number, session, write, &reply[start..]);
         }
     }

@@ -12,6 +12,7 @@ use super::apply::LOOK_AHEAD;
 use super::cursor::Cursor;
 use super::hash::{PLACE_BITS, SCAN_BUCKET_BITS, place};
 use super::record::Record;
+use super::script::Journal;
 use super::segment::Segment;
 
 /// The directory may have this many words per segment; beyond, a full segment grows instead of
@@ -33,13 +34,16 @@ pub(crate) struct Table {
     snapshot: u16,
     /// What it has still to draw of the table as it was.
     cursor: Option<Box<Cursor>>,
+    /// Set while the changes are speculative.
+    journal: Option<Box<Journal>>,
 }
 
 impl Table {
     /// An empty table whose places are keyed by `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         let segments = vec![Segment::new(0)];
-        Self { seed, depth: 0, directory: vec![0], segments, len: 0, snapshot: 0, cursor: None }
+        let (cursor, journal) = (None, None);
+        Self { seed, depth: 0, directory: vec![0], segments, len: 0, snapshot: 0, cursor, journal }
     }
 
     /// How many records there are.
@@ -90,6 +94,9 @@ impl Table {
 
     /// Adds a record whose key is not in the table.
     pub(crate) fn insert(&mut self, place: u64, record: Record) {
+        if let Some(journal) = &mut self.journal {
+            journal.save(record.key(), None);
+        }
         let mut segment = self.segment_of(place);
         while self.segments[segment].is_full() {
             if self.may_split(segment) {
@@ -193,6 +200,7 @@ impl Table {
 
     /// Takes all segments, for the caller to free at leisure, and leaves the table empty.
     pub(crate) fn take(&mut self) -> Vec<Segment> {
+        assert!(self.journal.is_none(), "clearing a table cannot be undone");
         let mut cursor = self.cursor.take();
         let empty = Self { snapshot: self.snapshot, ..Self::new(self.seed) };
         let segments = std::mem::replace(self, empty).segments;
@@ -237,12 +245,25 @@ impl Table {
         self.cursor.take().map_or(0, |cursor| cursor.sum())
     }
 
+    /// Starts saving each record before its first change.
+    pub(crate) fn begin_journal(&mut self) {
+        self.journal = Some(Box::default());
+    }
+
+    /// Stops saving records, and returns those saved.
+    pub(crate) fn end_journal(&mut self) -> Journal {
+        *self.journal.take().unwrap_or_default()
+    }
+
     /// Where the record of this key is, which is about to change.
     fn change(&mut self, place: u64, key: &[u8]) -> Option<(usize, usize)> {
         let segment = self.segment_of(place);
         let slot = self.segments[segment].locate(place, key)?;
         if let Some(cursor) = &mut self.cursor {
             cursor.before_change(&mut self.segments[segment], slot);
+        }
+        if let Some(journal) = &mut self.journal {
+            journal.save(key, self.segments[segment].find(place, key));
         }
         Some((segment, slot))
     }

@@ -20,7 +20,7 @@ pub(crate) const HANDOFF_VERSION: u8 = 2;
 /// The command version that introduced transactions across slots.
 pub(crate) const TRANSACTION_VERSION: u8 = 3;
 
-/// The command version that introduced lists, sets, sorted sets and streams.
+/// The command version that introduced lists, sets, sorted sets, streams and scripts.
 pub(crate) const COLLECTION_VERSION: u8 = 5;
 
 /// The version of what a later program has written.
@@ -73,6 +73,8 @@ fn of_step(step: &[u8]) -> u8 {
     match Step::decode(step) {
         Some(Step::Write(entry)) => of_entry(entry),
         Some(Step::Read(query)) => of_query(query),
+        // Older versions would cache a script's conflict in its session.
+        Some(Step::Known(reply)) if super::script::is_verdict(reply) => COLLECTION_VERSION,
         Some(Step::Known(_)) | None => 0,
     }
 }

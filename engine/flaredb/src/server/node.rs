@@ -54,7 +54,7 @@ impl Node {
             .node_messages(server.messenger().clone(), move |from, message| {
                 receiver.receive_from_node(from, message);
             })
-            .state_machine(move |group| Box::new(machines.state_machine(group, cluster_id)))
+            .state_machine(move |id| Box::new(machines.state_machine_with_scripts(id, cluster_id)))
             .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))));
         if let Some(socket) = standalone {
             if let Some(addr) = socket.local_addr().ok().or(config.standalone) {

@@ -8,6 +8,7 @@ mod node_messages;
 pub(crate) mod process;
 pub(crate) mod pubsub;
 pub(crate) mod scans;
+mod scripts;
 pub(crate) mod slowlog;
 pub(crate) mod topology;
 pub(crate) mod totals;
@@ -105,6 +106,7 @@ pub struct Server {
     ownership: Arc<NodeOwnership>,
     clients: Mutex<BTreeMap<u64, ClientEntry>>,
     scans: Mutex<Scans>,
+    scripts: scripts::ScriptCache,
     rates: Mutex<Rates>,
     tuning: Tuning,
     slow: Mutex<SlowLog>,
@@ -140,6 +142,7 @@ impl Server {
             ownership: Arc::new(NodeOwnership::new(slots)),
             clients: Mutex::default(),
             scans: Mutex::default(),
+            scripts: scripts::ScriptCache::default(),
             rates: Mutex::new(Rates::new(Instant::now())),
             tuning: Tuning::new(settings.memory_bytes_max, &settings.tuning),
             slow: Mutex::default(),

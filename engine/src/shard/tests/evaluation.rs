@@ -65,7 +65,7 @@ fn a_deposed_leader_refuses_waiting_requests_as_not_applied() {
     cluster.write(0, 50);
     cluster.ask(0, 1, write(EVALUATED));
     cluster.write(0, 51);
-    let Member { shard, world, .. } = &mut cluster.members[0];
+    let shard = &mut cluster.members[0].shard;
     let vote = RequestVote { term: Term(2), last: Default::default(), transfer: true };
     shard.step(GROUP, NodeId(2), Message::RequestVote(vote));
     cluster.pass(450);

@@ -242,6 +242,9 @@ impl Participant for Data<'_> {
             }
         }
         if votes.contains(&Some(&[CHANGED])) {
+            if plan.is_script() {
+                return Decision::abort(plan.changed_reply().into());
+            }
             return Decision::abort(self.conclude(&plan, plan.changed_reply()));
         }
         match self.divide(&plan, votes) {

@@ -15,6 +15,7 @@ use crate::kv::codec::{Reader, put_bytes, put_varint, start};
 use crate::kv::entry::{self, FieldAnswer, Life, Presence, SetAnswer, Step};
 use crate::kv::keys::Keys;
 use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
+use crate::kv::script::is_verdict;
 use crate::kv::sessions::Numbered;
 use crate::kv::transaction::TAKEN;
 use crate::kv::types::{Operation, RETURNS};
@@ -311,6 +312,12 @@ impl<'a> Plan<'a> {
     /// The index of a key's group.
     pub(super) fn part_of(&self, key: &[u8]) -> usize {
         self.routes[&slot_of(key)]
+    }
+
+    /// Whether the request has the effects of a script, which is run again after a conflict.
+    pub(super) fn is_script(&self) -> bool {
+        matches!(self.commands[..], [(Merge::Known(reply), _), ..] if is_verdict(reply))
+            && !crate::plant::ScriptPlant::ConflictCached.is_enabled()
     }
 
     pub(crate) fn is_read_only(&self) -> bool {

@@ -134,13 +134,7 @@ impl<'a> Args<'a> {
     /// Copies the arguments so that they outlive the input buffer.
     #[must_use]
     pub fn keep(&self) -> KeptArgs {
-        let (mut bytes, mut places) = (Vec::new(), Vec::with_capacity(self.len()));
-        for word in self.from(0) {
-            let start = bytes.len() as u32;
-            bytes.extend_from_slice(word);
-            places.push((start, bytes.len() as u32));
-        }
-        KeptArgs { bytes, places }
+        KeptArgs::from_words(self.from(0))
     }
 }
 
@@ -152,6 +146,17 @@ pub struct KeptArgs {
 }
 
 impl KeptArgs {
+    /// Copies words whose total size is below 4 GiB.
+    pub(crate) fn from_words<'w>(words: impl Iterator<Item = &'w [u8]>) -> Self {
+        let (mut bytes, mut places) = (Vec::new(), Vec::with_capacity(words.size_hint().0));
+        for word in words {
+            let start = bytes.len() as u32;
+            bytes.extend_from_slice(word);
+            places.push((start, bytes.len() as u32));
+        }
+        Self { bytes, places }
+    }
+
     /// Borrows the arguments.
     #[must_use]
     pub fn args(&self) -> Args<'_> {

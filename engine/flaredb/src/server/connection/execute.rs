@@ -67,10 +67,12 @@ impl Connection {
                 return self.reject(&CommandError::cross_slot(node, is_known), context);
             }
         }
+        // A script is redirected like other commands, and then takes the forwarding path.
+        let (is_redirected, forwards) = (!forwards, forwards || self.submits_script(spec));
         if self.must_change_path(forwards) {
             return self.order.drain();
         }
-        if let Some(slot) = slot.filter(|_| !forwards) {
+        if let Some(slot) = slot.filter(|_| is_redirected) {
             let mut unreachable = None;
             if !self.routing.is_settled(route) {
                 let (words, writes) = (args.len(), spec.flags & command::READ == 0);
@@ -112,7 +114,7 @@ impl Connection {
             if once.is_some() {
                 return self.reject(&CommandError::NOT_ONCE, context);
             }
-            if own == Span::None && spec.category != Category::Generic {
+            if own == Span::None && spec.category != Category::Generic && !spec.runs_script() {
                 return self.defer_until_exec(spec, args.keep(), context);
             }
             let mut out = Vec::new();

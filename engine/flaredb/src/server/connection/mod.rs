@@ -36,6 +36,7 @@ mod pubsub;
 mod render;
 mod reply_queue;
 mod routing;
+mod script;
 mod stale;
 mod timing;
 mod transaction;

@@ -32,7 +32,12 @@ pub(super) fn outcome(
     }
 }
 
-fn answer(answered: Option<Answer<'_>>, writer: &mut Writer<'_>, counters: &DoorCounters) {
+/// Writes an answer of the state machine.
+pub(super) fn answer(
+    answered: Option<Answer<'_>>,
+    writer: &mut Writer<'_>,
+    counters: &DoorCounters,
+) {
     match answered {
         Some(Answer::Bulk(bytes)) => writer.bulk(bytes),
         Some(Answer::Status(word)) => writer.status_bytes(word),

@@ -2,9 +2,11 @@
 //!
 //! They take effect in send order because only one [`Job`] runs at a time, and never together with
 //! a request that is not forwarded. To keep pipelines fast, a run of simple writes or of reads
-//! becomes one job: a transaction with one step per command.
+//! becomes one job: a transaction with one step per command. Scripts take this path on both ports,
+//! because they may have to be run again.
 
 mod job;
+mod script;
 
 use std::collections::VecDeque;
 
@@ -12,12 +14,14 @@ use bytes::Bytes;
 use engine::{Op, Outcome, ProtocolContext, RequestError, Ticket};
 
 use self::job::{Cluster, Job, Next};
+use self::script::ScriptJob;
 use super::{Connection, State};
 use crate::command::CommandError;
 use crate::kv::distributed::{KEYS_MAX, Plan, is_over_limit, step_of};
-use crate::kv::{Answer, entry};
+use crate::kv::script::{Request, has_script, is_call};
+use crate::kv::{Answer, entry, hash};
 use crate::server::fan_out::without_redirect;
-use crate::slots::Route;
+use crate::slots::{Route, slot_of};
 
 /// The ticket of the first request of a round. No command number is this high.
 const FIRST_TICKET: u64 = u64::MAX - (1 << 16);
@@ -32,6 +36,15 @@ pub(super) fn is_forwarded(ticket: Ticket) -> bool {
     (FIRST_TICKET..Ticket::NOBODY.0).contains(&ticket.0)
 }
 
+/// Like [`Plan::slots_of`], for the declared keys of a request with scripts.
+fn slots_of_script(entry: &[u8]) -> (usize, Vec<u16>) {
+    let mut slots = Vec::from_iter(Request::keys_of(entry).into_iter().map(slot_of));
+    let count = slots.len();
+    slots.sort_unstable();
+    slots.dedup();
+    (count, slots)
+}
+
 /// A command that has no outcome yet.
 #[derive(Debug)]
 struct Command {
@@ -40,6 +53,7 @@ struct Command {
     /// In ascending order, and not empty.
     slots: Vec<u16>,
     is_batchable: bool,
+    has_script: bool,
 }
 
 impl Command {
@@ -48,10 +62,16 @@ impl Command {
     }
 }
 
+#[derive(Debug)]
+enum Work {
+    Plain(Job),
+    Script(Box<ScriptJob>),
+}
+
 /// The job for the first commands of the queue.
 #[derive(Debug)]
 struct Running {
-    job: Job,
+    job: Work,
     commands: usize,
     outcomes: Vec<Outcome>,
     awaited: usize,
@@ -91,7 +111,16 @@ impl Connection {
 
     /// Queues the current command. Its reply may have up to `values` values.
     pub(super) fn forward(&mut self, op: Op, values: usize, context: &mut ProtocolContext<'_>) {
-        let (keys, mut slots) = Plan::slots_of(&op);
+        let script = match &op {
+            Op::Write(entry) if has_script(entry) => Some(entry),
+            _ => None,
+        };
+        let (keys, mut slots) = script.map_or_else(|| Plan::slots_of(&op), |s| slots_of_script(s));
+        let is_batchable = match script {
+            Some(entry) => is_call(entry) && slots.len() == 1,
+            None => self.session.standalone && Plan::is_batchable(&op),
+        };
+        let has_script = script.is_some();
         if slots.len() > 1 && keys > KEYS_MAX {
             self.watching = None;
             return self.refuse(&CommandError::MANY_KEYS, context);
@@ -109,8 +138,7 @@ impl Connection {
                 return self.refuse_and_fence(0, &groups, error, context);
             }
         }
-        let is_batchable = self.session.standalone && Plan::is_batchable(&op);
-        let command = Command { ticket: self.ticket(), op, slots, is_batchable };
+        let command = Command { ticket: self.ticket(), op, slots, is_batchable, has_script };
         self.push(0, Route::default(), values, command.writes(), State::Outstanding);
         self.forwarded.bytes += command.op.bytes();
         self.forwarded.commands.push_back(command);
@@ -128,7 +156,10 @@ impl Connection {
     pub(super) fn start_forwarded(&mut self, context: &mut ProtocolContext<'_>) {
         while self.forwarded.is_busy() && self.forwarded.running.is_none() {
             let mut running = self.next_job(context);
-            let next = running.job.start(self.cluster(context));
+            let next = match &mut running.job {
+                Work::Plain(job) => job.start(self.cluster(context)),
+                Work::Script(job) => job.start(self.cluster(context)),
+            };
             self.take_step(running, next, context);
         }
     }
@@ -143,8 +174,11 @@ impl Connection {
 
     fn next_job(&self, context: &ProtocolContext<'_>) -> Box<Running> {
         let (all, first) = (&self.forwarded.commands, &self.forwarded.commands[0]);
-        let run =
-            all.iter().take_while(|next| next.is_batchable && next.writes() == first.writes());
+        if first.has_script {
+            return self.next_script_job(context);
+        }
+        let joins = |next: &&Command| !next.has_script && next.writes() == first.writes();
+        let run = all.iter().take_while(|next| next.is_batchable && joins(next));
         let mut slots = Vec::from_iter(run.clone().map(|command| command.slots[0]));
         let commands = slots.len();
         slots.sort_unstable();
@@ -159,7 +193,27 @@ impl Connection {
         } else {
             (first.op.clone(), first.slots.clone(), 1)
         };
-        let job = Job::new(op, slots, first.writes(), context.unix_ms());
+        let job = Work::Plain(Job::new(op, slots, first.writes(), context.unix_ms()));
+        Box::new(Running { job, commands, outcomes: Vec::new(), awaited: 0 })
+    }
+
+    /// A run of scripts in one slot becomes one request.
+    fn next_script_job(&self, context: &ProtocolContext<'_>) -> Box<Running> {
+        let (all, first) = (&self.forwarded.commands, &self.forwarded.commands[0]);
+        let joins = |next: &&Command| next.has_script && next.slots == first.slots;
+        let run = all.iter().take_while(|next| next.is_batchable && joins(next));
+        let commands = run.clone().count().max(1);
+        let entry = match &first.op {
+            Op::Write(entry) if commands == 1 => entry.clone(),
+            _ => {
+                let steps = Vec::from_iter(run.map(|command| step_of(&command.op).encode()));
+                entry::transaction(self.now, std::iter::empty(), steps.iter().map(Vec::as_slice))
+            }
+        };
+        let origin = [context.view().node().0, self.session.id, first.ticket.0];
+        let id = hash(context.unix_micros(), origin.map(u64::to_le_bytes).as_flattened());
+        let job = ScriptJob::new(entry, id, commands > 1, &self.server, context.unix_ms());
+        let job = Work::Script(Box::new(job));
         Box::new(Running { job, commands, outcomes: Vec::new(), awaited: 0 })
     }
 
@@ -174,7 +228,11 @@ impl Connection {
         running.outcomes[(ticket.0 - FIRST_TICKET) as usize] = outcome;
         running.awaited -= 1;
         let Some(mut running) = self.forwarded.running.take_if(|r| r.awaited == 0) else { return };
-        let next = running.job.resume(std::mem::take(&mut running.outcomes), self.cluster(context));
+        let outcomes = std::mem::take(&mut running.outcomes);
+        let next = match &mut running.job {
+            Work::Plain(job) => job.resume(outcomes, self.cluster(context)),
+            Work::Script(job) => job.resume(outcomes, self.cluster(context)),
+        };
         self.take_step(running, next, context);
         self.start_forwarded(context);
     }

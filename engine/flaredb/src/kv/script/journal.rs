@@ -1,0 +1,89 @@
+//! The undo journal: lets the leader change a partition speculatively and restore it.
+//!
+//! A table saves each record before its first change. Rolling back goes through the functions that
+//! maintain the indexes, so only the counters need to be saved besides. A snapshot in progress is
+//! unaffected, because it copies a record before the first change and ignores it afterwards.
+
+use std::collections::BTreeMap;
+
+use crate::kv::Write;
+use crate::kv::answer::error;
+use crate::kv::apply::UNKNOWN_ENTRY;
+use crate::kv::handoff::Tracker;
+use crate::kv::mutation::Mutation;
+use crate::kv::partition::Partition;
+use crate::kv::record::Record;
+use crate::kv::time::GroupClock;
+
+/// The original record, if there was one, of each key that has changed.
+#[derive(Debug, Default)]
+pub(crate) struct Journal(BTreeMap<Box<[u8]>, Option<Record>>);
+
+impl Journal {
+    /// Notes that the record of `key` is about to change.
+    #[cold]
+    pub(in crate::kv) fn save(&mut self, key: &[u8], record: Option<&Record>) {
+        if !self.0.contains_key(key) {
+            self.0.insert(key.into(), record.cloned());
+        }
+    }
+}
+
+/// The state of a partition that is not in its tables.
+#[derive(Debug)]
+pub(super) struct Savepoint {
+    clock: GroupClock,
+    hash_numbers: Vec<u64>,
+    expired: u64,
+    had_collections: bool,
+    /// A handoff must not see speculative changes.
+    tracker: Option<Box<Tracker>>,
+}
+
+impl Partition {
+    /// Starts journaling. Until the rollback, only keys of owned slots may be written, and neither
+    /// sessions nor the partition as a whole.
+    pub(super) fn begin_speculation(&mut self) -> Savepoint {
+        self.table.begin_journal();
+        self.fields.table.begin_journal();
+        Savepoint {
+            clock: self.clock,
+            hash_numbers: self.fields.numbers(),
+            expired: self.expired,
+            had_collections: self.had_collections,
+            tracker: self.descriptor.tracker.take(),
+        }
+    }
+
+    /// Applies an encoded write to keys, without collecting garbage.
+    pub(super) fn write_speculatively(&mut self, entry: &[u8], reply: &mut Vec<u8>) {
+        match Mutation::decode(entry) {
+            Some((_, Mutation::Write(Write::Clear | Write::Once { .. } | Write::Forget(_))))
+            | None => error(reply, UNKNOWN_ENTRY),
+            Some((_, mutation)) => self.mutate(mutation, reply),
+        }
+    }
+
+    /// Restores the state of `savepoint`.
+    pub(super) fn roll_back(&mut self, savepoint: Savepoint) {
+        let (Journal(keys), Journal(fields)) =
+            (self.table.end_journal(), self.fields.table.end_journal());
+        for (name, original) in fields {
+            self.fields.remove_by_name(&name);
+            if let Some(record) = original {
+                assert!(self.fields.restore(record), "the journal holds a valid field");
+            }
+        }
+        // A renamed hash must leave its new key before it returns to the old one.
+        for key in keys.keys() {
+            self.detach(self.table.place(key), key);
+        }
+        for record in keys.into_values().flatten() {
+            self.add(self.table.place(record.key()), record);
+        }
+        self.fields.resume(savepoint.hash_numbers.into_iter());
+        (self.clock, self.expired) = (savepoint.clock, savepoint.expired);
+        self.had_collections = savepoint.had_collections;
+        self.descriptor.tracker = savepoint.tracker;
+    }
+}

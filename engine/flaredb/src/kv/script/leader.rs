@@ -1,0 +1,152 @@
+//! Evaluates the requests whose keys are in one slot, on the leader's own data.
+//!
+//! The writes of a batch are applied speculatively in the order in which they will be proposed, so
+//! each script sees the state in which its effects entry is applied. A write whose effect is not
+//! certain ends the batch.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use engine::{Admission, EvaluationBatch, Op};
+
+use super::Runner;
+use super::journal::Savepoint;
+use super::request::{Body, Request, is_evaluated};
+use super::store::{Scope, Store};
+use super::verdict::Verdict;
+use crate::kv::codec::header;
+use crate::kv::keys::Keys;
+use crate::kv::partition::Partition;
+use crate::kv::sessions::Numbered;
+use crate::kv::{Kv, entry};
+use crate::plant::ScriptPlant;
+use crate::slots::slot_of;
+
+const NO_RUNNER: &str = "ERR this server was built without a script runner";
+
+/// What a batch has changed.
+#[derive(Debug, Default)]
+struct Speculation {
+    /// By the index of the partition.
+    savepoints: BTreeMap<usize, Savepoint>,
+    /// The highest write number of each session.
+    sessions: BTreeMap<u64, u64>,
+    /// The timestamps of the entries so far, each of which advances the clocks of all partitions.
+    stamps: Vec<u64>,
+    /// An upper bound on the replies that the sessions cache.
+    cached_bytes: usize,
+}
+
+impl Speculation {
+    /// Returns a partition at the time of the next entry.
+    fn enter<'p>(
+        &mut self,
+        all: &'p mut [Partition],
+        index: usize,
+        stamp: u64,
+    ) -> &'p mut Partition {
+        self.savepoints.entry(index).or_insert_with(|| {
+            let savepoint = all[index].begin_speculation();
+            self.stamps.iter().for_each(|stamp| all[index].clock.advance(*stamp));
+            savepoint
+        });
+        if self.stamps.last() != Some(&stamp) {
+            self.stamps.push(stamp);
+            self.savepoints.keys().for_each(|index| all[*index].clock.advance(stamp));
+        }
+        &mut all[index]
+    }
+
+    /// Whether the sessions certainly let a write through, whose reply has up to `bytes` bytes.
+    fn is_first_attempt(&mut self, of: &Partition, once: Option<Numbered>, bytes: usize) -> bool {
+        let Some(once) = once else { return true };
+        let is_latest = self.sessions.insert(once.session, once.write) < Some(once.write);
+        self.cached_bytes += bytes;
+        is_latest && of.sessions.will_apply(once, of.clock.now, self.cached_bytes)
+    }
+}
+
+impl Kv {
+    /// Lets this replica evaluate scripts while it leads.
+    pub(crate) fn set_script_runner(&mut self, runner: Box<dyn Runner>) {
+        self.script_runner = Some(runner);
+    }
+
+    /// Replaces the script requests of a batch with their effects entries.
+    pub(in crate::kv) fn evaluate_scripts(&mut self, batch: &mut EvaluationBatch<'_>) {
+        let mut speculation = Speculation::default();
+        while let Some(write) = batch.next_write() {
+            let is_certain = match is_evaluated(write) {
+                true => self.evaluate_request(write, &mut speculation, batch),
+                false => self.speculate(write, &mut speculation),
+            };
+            if is_certain.is_none() {
+                break;
+            }
+        }
+        for (index, savepoint) in speculation.savepoints {
+            if !ScriptPlant::RollbackSkipped.is_enabled() {
+                self.partitions[index].roll_back(savepoint);
+            }
+        }
+    }
+
+    /// Returns `None` if the batch must end.
+    fn evaluate_request(
+        &mut self,
+        write: &[u8],
+        speculation: &mut Speculation,
+        batch: &mut EvaluationBatch<'_>,
+    ) -> Option<()> {
+        let stamp = batch.unix_ms();
+        let decoded = Request::decode(write);
+        let first_key = decoded.map_or(&[][..], |(_, key)| key);
+        let (Some((request, _)), Some(index)) = (decoded, self.owner(slot_of(first_key))) else {
+            // No version is empty, so the reply is a conflict unless the slot has moved.
+            let watched = [first_key, b""].into_iter();
+            batch.replace(entry::transaction(stamp, watched, std::iter::empty()));
+            return None;
+        };
+        let partition = speculation.enter(&mut self.partitions, index, stamp);
+        let scope = Scope::Slot(slot_of(first_key));
+        let mut store = Store::new(partition, scope, batch.command_bytes_max());
+        store.use_key(first_key);
+        let verdict = match &self.script_runner {
+            Some(runner) => store.evaluate(request, &**runner, batch.view()),
+            None => Verdict::aborted(NO_RUNNER),
+        };
+        let once = Body::of(request.entry).once;
+        let effects = store.effects_entry(&verdict, once, stamp);
+        let effects = effects.unwrap_or_else(|| unreachable!("the store has a first key"));
+        let reply_bytes = effects.len() + store.answer_bytes();
+        let is_certain = matches!(verdict, Verdict::Done { .. })
+            && speculation.is_first_attempt(&self.partitions[index], once, reply_bytes)
+            && !self.may_wait(&effects);
+        batch.replace(effects);
+        is_certain.then_some(())
+    }
+
+    /// Applies a write that is not a script. Returns `None` if the batch must end.
+    fn speculate(&mut self, write: &Bytes, speculation: &mut Speculation) -> Option<()> {
+        let (_, stamp, _) = header(write)?;
+        let body = Body::of(write);
+        let slot = slot_of(Keys::of_entry(write).first()?);
+        let is_in_slot = |keys: Keys<'_>| {
+            let mut all = !matches!(keys, Keys::WritesAll);
+            keys.for_each(&mut |key| all &= slot_of(key) == slot);
+            all
+        };
+        let is_local = body.steps().all(|step| is_in_slot(Keys::of_request(step)));
+        let index = self.owner(slot).filter(|_| is_local && !self.may_wait(write))?;
+        let partition = speculation.enter(&mut self.partitions, index, stamp);
+        let mut reply = Vec::new();
+        partition.copied = 0;
+        partition.write_speculatively(body.inner, &mut reply);
+        speculation.is_first_attempt(partition, body.once, reply.len()).then_some(())
+    }
+
+    /// Whether an entry may have to wait for the locks of a distributed transaction.
+    fn may_wait(&self, entry: &Bytes) -> bool {
+        self.admission(&Op::Write(entry.clone()), 0) != Admission::default()
+    }
+}

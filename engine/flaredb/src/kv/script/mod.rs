@@ -1,0 +1,54 @@
+//! Scripts: they run on one node, and only their effects are replicated.
+//!
+//! A [`Request`] is a script call, or a transaction that contains one. It never enters the log. It
+//! is evaluated against a [`Store`]: on the leader's data under an undo journal if its keys are in
+//! one slot (`leader`), and otherwise on a copy of them (`scratch`).
+//!
+//! The result is an ordinary transaction, the *effects entry*. It watches every key that the
+//! request has used. Its first step is the [`Verdict`] with the client's reply, and the other steps
+//! are the writes. If a watched key has changed, it has no effect and the request is run again.
+
+mod journal;
+mod leader;
+mod replay;
+mod request;
+mod scratch;
+mod store;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+use std::time::Duration;
+
+use engine::NodeView;
+
+pub(super) use self::journal::Journal;
+pub(super) use self::request::is_evaluated;
+pub(crate) use self::request::{Request, ScriptCall, has_script, is_call};
+pub(crate) use self::scratch::{Evaluated, KEYS_MAX, Scratch};
+pub(crate) use self::store::Store;
+pub(crate) use self::verdict::{Message, Verdict};
+pub(super) use self::verdict::{is_conflict, is_verdict};
+
+/// Runs scripts. The interpreter and the command handlers belong to higher layers.
+pub(crate) trait Runner: std::fmt::Debug {
+    /// Runs a script and appends its RESP reply. Returns `false` if it has exceeded a limit, so
+    /// that its effects must be discarded.
+    fn run(
+        &self,
+        call: &ScriptCall<'_>,
+        context: &mut Context<'_>,
+        store: &mut Store<'_>,
+        reply: &mut Vec<u8>,
+    ) -> bool;
+}
+
+/// The inputs that the scripts of one request share.
+#[derive(Debug)]
+pub(crate) struct Context<'a> {
+    pub(crate) view: &'a NodeView,
+    /// Differs for each script.
+    pub(crate) seed: u64,
+    /// How long the earlier scripts of the request have run. Maintained by the runner.
+    pub(crate) spent: Duration,
+}

@@ -1,0 +1,76 @@
+//! Makes writes independent of when and where they are replayed.
+//!
+//! An effects entry may be applied later than it was evaluated, for example after waiting for a
+//! lock. Its keys are then unchanged, but the clock is not.
+
+use bytes::Bytes;
+
+use crate::kv::entry::{ExpireIf, Life};
+use crate::kv::partition::Partition;
+use crate::kv::types::{CommandId, Operation};
+use crate::kv::{Answer, Write};
+
+/// Returns the write that has exactly the effect which `entry` had with this answer, if `entry`
+/// might not. `is_copy` says that it ran on a copy, whose set members are in another order.
+pub(super) fn exact_form(entry: &[u8], answer: &[u8], is_copy: bool) -> Option<Bytes> {
+    let (stamp, operation) = Operation::of_entry(entry)?;
+    let name = match operation.command().name {
+        "xadd" => "xadd",
+        "spop" if is_copy => "srem",
+        _ => return None,
+    };
+    let Answer::Written(reply) = Answer::decode(answer)? else { return None };
+    let (args, returned) = (operation.args(), strings(reply));
+    let mut words = args.from(1).to_vec();
+    if name == "xadd" {
+        let at = id_position(&words);
+        *words.get_mut(at)? = returned.first()?;
+    } else {
+        words.truncate(1);
+        words.extend(Some(returned).filter(|members| !members.is_empty())?);
+    }
+    Some(Operation::encode(CommandId::named(name)?, false, || 0, stamp, words.into_iter()))
+}
+
+/// The position of the entry ID among the arguments of a valid XADD. No option looks like an ID.
+fn id_position(args: &[&[u8]]) -> usize {
+    let mut at = 1;
+    while let Some(word) = args.get(at).filter(|word| word.iter().all(u8::is_ascii_alphabetic)) {
+        let has_value = [&b"maxlen"[..], b"minid", b"limit"].map(|o| word.eq_ignore_ascii_case(o));
+        let has_sign = matches!(args.get(at + 1), Some(&(b"~" | b"=")));
+        at += 1 + usize::from(has_value.contains(&true)) + usize::from(has_sign);
+    }
+    at
+}
+
+/// The bulk strings of a RESP reply that is one, or a list of them.
+fn strings(mut reply: &[u8]) -> Vec<&[u8]> {
+    let mut all = Vec::new();
+    while let Some(end) = reply.iter().position(|byte| *byte == b'\n') {
+        let (line, rest) = reply.split_at(end + 1);
+        let digits = line.strip_prefix(b"$").map(<[u8]>::trim_ascii_end);
+        let length = digits.and_then(crate::kv::number::parse_u64).map(|length| length as usize);
+        all.extend(length.and_then(|length| rest.get(..length)));
+        reply = rest.get(length.map_or(0, |length| length + 2)..).unwrap_or_default();
+    }
+    all
+}
+
+/// The key to which a write gives an absolute expiry time.
+pub(super) fn dated_key(entry: &[u8]) -> Option<&[u8]> {
+    match Write::decode(entry)?.1 {
+        Write::Set { key, life: Life::At(_), .. }
+        | Write::Expire { key, life: Life::At(_), .. }
+        | Write::GetExpire { key, life: Life::At(_) } => Some(key),
+        _ => None,
+    }
+}
+
+/// The write that repeats the expiry time of such a key. If that time has passed at the replay, a
+/// later write of the same script would otherwise recreate the key without one.
+pub(super) fn final_expiry(partition: &Partition, key: &[u8]) -> Option<Bytes> {
+    let clock = partition.clock;
+    let deadline = partition.record_at(key, clock.now)?.deadline().filter(|at| *at > clock.now)?;
+    let life = Life::At(i64::try_from(clock.date_of(deadline)).ok()?);
+    Some(Write::Expire { key, life, when: ExpireIf::default() }.encode(0))
+}

@@ -1,0 +1,306 @@
+//! The data that a request sees while it is evaluated, and the record of its effects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use engine::NodeView;
+
+use super::request::{Body, Request, ScriptCall};
+use super::verdict::{Message, Verdict};
+use super::{Context, Runner, replay};
+use crate::kv::answer::{ArrayWriter, changed, error, written};
+use crate::kv::entry::{self, Step};
+use crate::kv::keys::Keys;
+use crate::kv::partition::Partition;
+use crate::kv::sessions::Numbered;
+use crate::kv::transaction::GROWTH_MAX;
+use crate::kv::{ABSENT, Write, hash, query};
+use crate::plant::ScriptPlant;
+use crate::slots::slot_of;
+
+/// The versions of keys, as WATCH compares them.
+pub(super) type Versions = BTreeMap<Vec<u8>, [u8; 8]>;
+
+/// The bytes that a watched key or a step takes in an entry besides its own.
+const ITEM_BYTES: usize = 16;
+
+const TOO_LARGE: &str = "ERR the script's writes and reply exceed the maximum log entry size; \
+                         nothing was changed";
+const GROWS_TOO_MUCH: &str = "ERR the script adds more than 32 MiB of data; nothing was changed";
+const WHOLE_KEYSPACE: &str = "ERR This Redis command is not allowed from script";
+const OTHER_SLOT: &str = "ERR the key is in another slot";
+const MALFORMED: &str = "ERR internal error: malformed script request";
+
+/// The keys that a store has.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Scope<'a> {
+    /// All keys of a slot.
+    Slot(u16),
+    /// Copies of these keys, with the versions of the originals.
+    Copies(&'a Versions),
+}
+
+/// A partition whose changes are discarded afterwards.
+#[derive(Debug)]
+pub(crate) struct Store<'a> {
+    partition: &'a mut Partition,
+    scope: Scope<'a>,
+    /// The keys used, with their versions before the request.
+    used: Versions,
+    first_key: Option<Vec<u8>>,
+    /// Some key is not in the scope.
+    lacks_keys: bool,
+    /// The encoded steps.
+    writes: Vec<Vec<u8>>,
+    /// The keys that were given an absolute expiry time.
+    dated: BTreeSet<Vec<u8>>,
+    messages: Vec<Message>,
+    /// An upper bound on the size of the effects entry so far.
+    entry_bytes: usize,
+    entry_bytes_max: usize,
+    grown_bytes: usize,
+    /// The size of the answers to the writes.
+    answer_bytes: usize,
+    /// The limit that the request has exceeded.
+    failure: Option<&'static str>,
+}
+
+impl<'a> Store<'a> {
+    pub(super) fn new(partition: &'a mut Partition, scope: Scope<'a>, bytes_max: usize) -> Self {
+        partition.copied = 0;
+        Self {
+            partition,
+            scope,
+            used: Versions::new(),
+            first_key: None,
+            lacks_keys: false,
+            writes: Vec::new(),
+            dated: BTreeSet::new(),
+            messages: Vec::new(),
+            entry_bytes: 8 * ITEM_BYTES,
+            entry_bytes_max: bytes_max,
+            grown_bytes: 0,
+            answer_bytes: 0,
+            failure: None,
+        }
+    }
+
+    /// Returns the time, in Unix milliseconds. It stands still during a request.
+    pub(crate) fn unix_ms(&self) -> u64 {
+        self.partition.clock.date_of(self.partition.clock.now)
+    }
+
+    /// Returns whether the request has written.
+    pub(crate) fn has_written(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    pub(super) fn answer_bytes(&self) -> usize {
+        self.answer_bytes
+    }
+
+    /// Runs a query or a write, and appends its answer.
+    pub(crate) fn execute(&mut self, step: Step<'_>, answer: &mut Vec<u8>) {
+        let keys = Keys::of_request(step);
+        if matches!(keys, Keys::ReadsAll | Keys::WritesAll) {
+            return error(answer, WHOLE_KEYSPACE);
+        }
+        keys.for_each(&mut |key| self.use_key(key));
+        // On copies the script goes on, so that one run finds many of the keys that it lacks.
+        let is_outside = self.lacks_keys && matches!(self.scope, Scope::Slot(_));
+        if let Some(text) = self.failure.or(is_outside.then_some(OTHER_SLOT)) {
+            return error(answer, text);
+        }
+        match step {
+            Step::Known(reply) => written(answer, reply),
+            Step::Read(query) => self.partition.answer_now(query, answer),
+            Step::Write(entry) => match Body::of(entry) {
+                body @ Body { transaction: Some(_), .. } => {
+                    self.run_steps(body, answer, |store, step, out| store.execute(step, out));
+                }
+                _ => self.write(entry, answer),
+            },
+        }
+    }
+
+    /// Queues a message for delivery after the commit.
+    pub(crate) fn publish(&mut self, message: Message) {
+        if self.reserve(message.channel.len() + message.payload.len()) {
+            self.messages.push(message);
+        }
+    }
+
+    fn write(&mut self, entry: &[u8], answer: &mut Vec<u8>) {
+        let (start, before) = (answer.len(), self.partition.bytes());
+        self.partition.write_speculatively(entry, answer);
+        self.grown_bytes += self.partition.bytes().saturating_sub(before);
+        self.answer_bytes += answer.len() - start;
+        // The effects entry must stay clear of the limit at which a transaction skips writes.
+        if self.grown_bytes > GROWTH_MAX / 2 {
+            self.failure = Some(GROWS_TOO_MUCH);
+        }
+        self.dated.extend(replay::dated_key(entry).map(<[u8]>::to_vec));
+        let is_copy = matches!(self.scope, Scope::Copies(_));
+        let exact = replay::exact_form(entry, &answer[start..], is_copy);
+        self.record(exact.as_deref().unwrap_or(entry));
+    }
+
+    fn record(&mut self, entry: &[u8]) {
+        if self.reserve(entry.len()) {
+            self.writes.push(Step::Write(entry).encode());
+        }
+    }
+
+    /// Counts one item of the effects entry. Returns whether the request is within its limits.
+    fn reserve(&mut self, bytes: usize) -> bool {
+        self.entry_bytes = self.entry_bytes.saturating_add(bytes + ITEM_BYTES);
+        if self.entry_bytes > self.entry_bytes_max {
+            self.failure.get_or_insert(TOO_LARGE);
+        }
+        self.failure.is_none()
+    }
+
+    /// Notes the version of a key at its first use.
+    pub(super) fn use_key(&mut self, key: &[u8]) {
+        if self.first_key.is_none() {
+            self.first_key = Some(key.to_vec());
+            self.reserve(key.len());
+        }
+        if self.used.contains_key(key) || !self.reserve(key.len()) {
+            return;
+        }
+        let version = match self.scope {
+            Scope::Slot(slot) => (slot == slot_of(key)).then(|| {
+                let (partition, now) = (&*self.partition, self.partition.clock.now);
+                partition.version_of(partition.record_at(key, now), now)
+            }),
+            Scope::Copies(versions) => versions.get(key).copied(),
+        };
+        self.lacks_keys |= version.is_none();
+        self.used.insert(key.to_vec(), version.unwrap_or(ABSENT));
+    }
+
+    /// Runs the steps of a transaction, unless one of its watched keys has changed.
+    fn run_steps(
+        &mut self,
+        body: Body<'_>,
+        reply: &mut Vec<u8>,
+        mut run: impl FnMut(&mut Self, Step<'_>, &mut Vec<u8>),
+    ) {
+        for (key, version) in body.watched() {
+            if !self.has_version(key, version) {
+                return changed(reply);
+            }
+        }
+        let (mut answers, mut answer) = (ArrayWriter::answers(reply), Vec::new());
+        for step in body.steps() {
+            answer.clear();
+            run(self, step, &mut answer);
+            answers.item(Some(&answer));
+            if answers.bytes() > self.entry_bytes_max {
+                self.failure.get_or_insert(TOO_LARGE);
+            }
+        }
+        answers.finish_array();
+    }
+
+    /// A client watches before any step, but RESTORE tests for absence after earlier writes.
+    fn has_version(&mut self, key: &[u8], version: &[u8]) -> bool {
+        self.use_key(key);
+        if version != ABSENT {
+            return self.used.get(key).is_some_and(|own| own == version);
+        }
+        self.partition.record_at(key, self.partition.clock.now).is_none()
+    }
+
+    /// Runs a request.
+    pub(super) fn evaluate(
+        &mut self,
+        request: Request<'_>,
+        runner: &dyn Runner,
+        view: &NodeView,
+    ) -> Verdict {
+        let mut context = Context { view, seed: request.id, spent: Duration::ZERO };
+        let mut aborted = None;
+        let mut run = |store: &mut Self, step: Step<'_>, answer: &mut Vec<u8>| match step {
+            _ if aborted.is_some() || store.failure.is_some() => {}
+            Step::Write(call) if super::is_call(call) => {
+                context.seed = hash(context.seed, b"script");
+                if !store.call(call, runner, &mut context, answer) {
+                    aborted = Some(answer.clone());
+                }
+            }
+            _ => store.execute(step, answer),
+        };
+        let (body, mut answer) = (Body::of(request.entry), Vec::new());
+        match body.transaction {
+            Some(_) => self.run_steps(body, &mut answer, run),
+            None => run(self, Step::Write(body.inner), &mut answer),
+        }
+        for key in std::mem::take(&mut self.dated) {
+            replay::final_expiry(self.partition, &key).iter().for_each(|entry| self.record(entry));
+        }
+        self.reserve(answer.len());
+        if self.lacks_keys && self.failure.is_none() {
+            let others = self.used.keys().filter(|key| Some(*key) != self.first_key.as_ref());
+            return Verdict::NeedsKeys(self.first_key.iter().chain(others).cloned().collect());
+        }
+        match (aborted, self.failure) {
+            (_, Some(text)) => Verdict::aborted(text),
+            (Some(answer), None) => Verdict::Aborted { answer },
+            (None, None) => {
+                let messages = std::mem::take(&mut self.messages);
+                Verdict::Done { id: request.id, answer, messages }
+            }
+        }
+    }
+
+    /// Runs one script and appends its answer. Returns whether it has stayed within its limits.
+    fn call(
+        &mut self,
+        call: &[u8],
+        runner: &dyn Runner,
+        context: &mut Context<'_>,
+        answer: &mut Vec<u8>,
+    ) -> bool {
+        let Some(call) = ScriptCall::decode(call) else {
+            error(answer, MALFORMED);
+            return false;
+        };
+        let mut reply = Vec::new();
+        let is_finished = runner.run(&call, context, self, &mut reply);
+        match &reply[..] {
+            // An error answer has the same marker, and is counted in the error statistics.
+            [b'-', .., b'\r', b'\n'] => answer.extend_from_slice(&reply[..reply.len() - 2]),
+            _ => written(answer, &reply),
+        }
+        is_finished
+    }
+
+    /// Encodes the effects entry. Returns `None` if the request has no keys.
+    pub(super) fn effects_entry(
+        &self,
+        verdict: &Verdict,
+        once: Option<Numbered>,
+        stamp: u64,
+    ) -> Option<Bytes> {
+        let first_key = self.first_key.as_deref()?;
+        let is_done = matches!(verdict, Verdict::Done { .. });
+        let keeps_writes = is_done || ScriptPlant::AbortKeepsWrites.is_enabled();
+        // The key of the first step locates the session, and routes an entry without writes.
+        let locator = Step::Read(&query::count(0, [first_key].into_iter())).encode();
+        let head = [verdict.encode(), locator];
+        let steps = head.iter().chain(self.writes.iter().filter(|_| keeps_writes));
+        let is_watched = is_done && !ScriptPlant::KeysNotWatched.is_enabled();
+        let watched = self.used.iter().filter(|_| is_watched);
+        let watched = watched.flat_map(|(key, version)| [&key[..], version]);
+        let entry = entry::transaction(stamp, watched, steps.map(Vec::as_slice));
+        Some(match once.filter(|_| !matches!(verdict, Verdict::NeedsKeys(_))) {
+            Some(Numbered { session, write, first }) => {
+                Write::Once { session, write, first, entry: &entry }.encode(stamp)
+            }
+            None => entry,
+        })
+    }
+}

@@ -1,0 +1,213 @@
+//! Runs one request with scripts until its effects have committed.
+//!
+//! While all known keys are in one slot, its leader evaluates the request. Otherwise this node
+//! copies the keys, evaluates it and commits the effects. The request is run again if it has used
+//! keys that were not known, or if a key has changed before the commit.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use engine::{Op, Outcome, RequestError};
+
+use super::job::{Cluster, Job, Next};
+use crate::command::CommandError;
+use crate::kv::distributed::{self, Plan};
+use crate::kv::script::{Evaluated, KEYS_MAX, Message, Request, Scratch, Verdict};
+use crate::kv::{Answer, hash};
+use crate::server::connection::script::ScriptRunner;
+use crate::slots::slot_of;
+use crate::state::Server;
+
+/// How long a request is run again, in milliseconds.
+const RETRY_MS_MAX: u64 = 20_000;
+/// The longest pause after a conflict, in ticks.
+const BACKOFF_TICKS_MAX: u64 = 8;
+/// A shard may spend this long on scripts before it must attend to other work.
+const BURST: Duration = Duration::from_millis(20);
+
+const CONTENDED: &str = "TRYAGAIN the script's keys were contended for 20 s; nothing was changed";
+const MANY_KEYS: &str = "ERR a script across slots may use at most 2500 keys, and its writes may \
+                         name at most 7500; nothing was changed. Give the keys one hash tag";
+const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB; nothing \
+                            was changed. Give the keys one hash tag";
+
+thread_local! {
+    /// When this shard will have spent as much time on other work as on evaluating copies.
+    static RESTED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// Pauses for this many more ticks, then begins an attempt.
+    Backoff(u64),
+    /// Reads the keys since this Unix time in milliseconds.
+    Read(Job, u64),
+    /// Has the reply to that read, and pauses until this shard may run a script.
+    Throttled(Bytes, u64),
+    /// The leader evaluates the request, or its effects entry commits.
+    Commit(Job),
+}
+
+#[derive(Debug)]
+pub(super) struct ScriptJob {
+    entry: Bytes,
+    id: u64,
+    /// It has several commands that the client sent separately.
+    is_batch: bool,
+    /// The distinct keys known so far. The first one locates the session.
+    keys: Vec<Vec<u8>>,
+    runner: ScriptRunner,
+    phase: Phase,
+    conflicts: u64,
+    since_ms: u64,
+}
+
+impl ScriptJob {
+    pub(super) fn new(
+        entry: Bytes,
+        id: u64,
+        is_batch: bool,
+        server: &Arc<Server>,
+        unix_ms: u64,
+    ) -> Self {
+        let keys = distinct(Request::keys_of(&entry));
+        let (runner, phase) = (ScriptRunner::new(server), Phase::Backoff(0));
+        Self { entry, id, is_batch, keys, runner, phase, conflicts: 0, since_ms: unix_ms }
+    }
+
+    fn request(&self) -> Request<'_> {
+        Request { id: self.id, entry: &self.entry }
+    }
+
+    /// Begins an attempt. No earlier one has had any effect.
+    pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
+        let now = cluster.unix_ms;
+        if now.abs_diff(self.since_ms) > RETRY_MS_MAX {
+            return self.conclude(Verdict::aborted(CONTENDED), cluster);
+        }
+        let slots = Vec::from_iter(BTreeSet::from_iter(self.keys.iter().map(|key| slot_of(key))));
+        match slots.len() {
+            0 => self.evaluate(Bytes::new(), now, cluster),
+            1 => self.commit(Op::Write(self.request().encode(&self.keys[0])), slots, cluster),
+            _ if self.keys.len() > KEYS_MAX => self.conclude(Verdict::aborted(MANY_KEYS), cluster),
+            _ => {
+                let server = self.runner.server();
+                if let Some((node, is_known)) = server.node_without_transactions(cluster.view) {
+                    let error = CommandError::cross_slot(node, is_known);
+                    let verdict = Verdict::aborted(&String::from_utf8_lossy(error.text()));
+                    return self.conclude(verdict, cluster);
+                }
+                let mut job =
+                    Job::new(Op::Write(Scratch::read(&self.keys, now)), slots, false, now);
+                let next = job.start(cluster);
+                self.follow(Phase::Read(job, now), next, cluster)
+            }
+        }
+    }
+
+    /// Continues with the outcomes of the last round.
+    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+        let mut phase = std::mem::replace(&mut self.phase, Phase::Backoff(0));
+        let next = match &mut phase {
+            Phase::Backoff(ticks) => return self.back_off(*ticks, cluster),
+            Phase::Throttled(reply, at) => return self.evaluate(reply.clone(), *at, cluster),
+            Phase::Read(job, _) | Phase::Commit(job) => job.resume(outcomes, cluster),
+        };
+        self.follow(phase, next, cluster)
+    }
+
+    /// Takes the next step of the job of `phase`.
+    fn follow(&mut self, phase: Phase, next: Next, cluster: Cluster<'_>) -> Next {
+        match (next, phase) {
+            (Next::Finish(Ok(reply)), Phase::Read(_, at)) => self.evaluate(reply, at, cluster),
+            (Next::Finish(Ok(reply)), _) => self.after_commit(reply, cluster),
+            (next, phase) => {
+                self.phase = phase;
+                next
+            }
+        }
+    }
+
+    fn back_off(&mut self, ticks: u64, cluster: Cluster<'_>) -> Next {
+        let Some(left) = ticks.checked_sub(1) else { return self.start(cluster) };
+        self.phase = Phase::Backoff(left);
+        Next::Pause
+    }
+
+    fn commit(&mut self, op: Op, slots: Vec<u16>, cluster: Cluster<'_>) -> Next {
+        let mut job = Job::new(op, slots, true, cluster.unix_ms);
+        let next = job.start(cluster);
+        self.follow(Phase::Commit(job), next, cluster)
+    }
+
+    /// Evaluates the request on the copies in `reply`, which were requested at `read_ms`.
+    fn evaluate(&mut self, reply: Bytes, read_ms: u64, cluster: Cluster<'_>) -> Next {
+        let begun = Instant::now();
+        let rested_at = RESTED_AT.get().map_or(begun, |at| at.max(begun));
+        if rested_at > begun + BURST && self.runner.server().scripts().is_timed() {
+            self.phase = Phase::Throttled(reply, read_ms);
+            return Next::Pause;
+        }
+        let scratch = Scratch::load(&self.keys, &reply, read_ms, |store, key, expiry, payload| {
+            self.runner.restore(store, key, expiry, payload, cluster.view)
+        });
+        let first_key = self.keys.first().map(Vec::as_slice);
+        let evaluated = match scratch {
+            Some(scratch) => {
+                scratch.evaluate(self.request(), first_key, &self.runner, cluster.view)
+            }
+            None => Evaluated::Final(Verdict::aborted(LARGE_VALUES)),
+        };
+        RESTED_AT.set(Some(rested_at + 2 * begun.elapsed()));
+        let op = match evaluated {
+            Evaluated::Final(verdict) => return self.conclude(verdict, cluster),
+            Evaluated::Commit(entry) => Op::Write(entry),
+        };
+        match Plan::slots_of(&op) {
+            (keys, slots) if keys <= distributed::KEYS_MAX => self.commit(op, slots, cluster),
+            _ => self.conclude(Verdict::aborted(MANY_KEYS), cluster),
+        }
+    }
+
+    fn after_commit(&mut self, reply: Bytes, cluster: Cluster<'_>) -> Next {
+        if Answer::decode(&reply) == Some(Answer::Changed) {
+            self.conflicts += 1;
+            let random = hash(self.id, &self.conflicts.to_le_bytes());
+            return self.back_off(random % self.conflicts.min(BACKOFF_TICKS_MAX), cluster);
+        }
+        match Verdict::of_reply(&reply) {
+            Some(verdict) => self.conclude(verdict, cluster),
+            // An error of the session or of the transaction.
+            None => Next::Finish(Ok(reply)),
+        }
+    }
+
+    fn conclude(&mut self, verdict: Verdict, cluster: Cluster<'_>) -> Next {
+        match verdict {
+            Verdict::Done { id, answer, messages } => {
+                // Otherwise the reply is from a session, and an earlier attempt has published.
+                if id == self.id {
+                    for Message { is_sharded, channel, payload } in messages {
+                        self.runner.server().publish(&channel, &payload, is_sharded);
+                    }
+                }
+                Next::Finish(Ok(answer.into()))
+            }
+            // The connection then runs the commands one at a time.
+            _ if self.is_batch => Next::Finish(Err(RequestError::TooLarge)),
+            Verdict::Aborted { answer } => Next::Finish(Ok(answer.into())),
+            Verdict::NeedsKeys(more) => {
+                self.keys = distinct(self.keys.iter().chain(&more).map(Vec::as_slice));
+                self.start(cluster)
+            }
+        }
+    }
+}
+
+fn distinct<'k>(keys: impl IntoIterator<Item = &'k [u8]>) -> Vec<Vec<u8>> {
+    let mut seen = BTreeSet::new();
+    keys.into_iter().filter(|key| seen.insert(*key)).map(<[u8]>::to_vec).collect()
+}

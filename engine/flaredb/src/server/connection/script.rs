@@ -1,0 +1,233 @@
+//! Runs Lua scripts against a store. `redis.call` uses the ordinary command handlers.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use engine::{GroupId, NodeView, Op};
+
+use super::{Connection, render};
+use crate::command::session::{Queued, Session, Span};
+use crate::command::{self, Action, Call, CommandError, Spec};
+use crate::kv::distributed::step_of;
+use crate::kv::entry::Step;
+use crate::kv::script::{Context, Message, Runner, ScriptCall, Store, is_call};
+use crate::kv::{Answer, Kv};
+use crate::lua::{self, Outcome, Script};
+use crate::resp::{KeptArgs, Version, Writer};
+use crate::state::{DoorCounters, Server};
+
+/// No further script of a transaction starts once its scripts have run for this long.
+const REQUEST_TIME: Duration = Duration::from_millis(50);
+const UNTIMED: Duration = Duration::from_secs(24 * 3600);
+/// The commands without keys that a script may call. They have no side effects.
+const LOCAL_COMMANDS: [&str; 8] =
+    ["ping", "echo", "time", "select", "info", "command", "wait", "waitaof"];
+
+const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
+const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+const LONG_COMMAND: &str = "ERR the command called from the script is too long";
+const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
+const WRITE_FLAG: &str = "ERR Can not execute a script with write flag using *_ro command.";
+const SLOW_REQUEST: &str =
+    "ERR the scripts of the transaction exceeded their time limit; nothing was changed";
+
+thread_local! {
+    /// The errors of a script's commands are not replies to a client.
+    static UNREPORTED: DoorCounters = DoorCounters::default();
+}
+
+impl Server {
+    /// Like [`Server::state_machine`], for a group whose leader can run scripts.
+    #[must_use]
+    pub fn state_machine_with_scripts(self: &Arc<Self>, group: GroupId, cluster_id: u128) -> Kv {
+        let mut kv = self.state_machine(group, cluster_id);
+        kv.set_script_runner(Box::new(ScriptRunner::new(self)));
+        kv
+    }
+}
+
+impl Connection {
+    /// Whether a command submits a script: EVAL, or the EXEC of a transaction that has one.
+    #[inline]
+    pub(super) fn submits_script(&self, spec: &Spec) -> bool {
+        let is_script = |queued: &Queued| match queued {
+            Queued::Step(step) => matches!(Step::decode(step), Some(Step::Write(e)) if is_call(e)),
+            Queued::Command(..) => false,
+        };
+        match &self.session.transaction {
+            None => spec.runs_script(),
+            Some(open) => spec.name == "exec" && open.steps.iter().any(is_script),
+        }
+    }
+}
+
+/// The [`Runner`] of a node.
+#[derive(Debug)]
+pub(super) struct ScriptRunner(Arc<Server>);
+
+impl ScriptRunner {
+    pub(super) fn new(server: &Arc<Server>) -> Self {
+        Self(Arc::clone(server))
+    }
+
+    pub(super) fn server(&self) -> &Server {
+        &self.0
+    }
+
+    /// Creates a key from its DUMP payload. Returns whether that succeeded.
+    pub(super) fn restore(
+        &self,
+        store: &mut Store<'_>,
+        key: &[u8],
+        expiry_ms: i64,
+        payload: &[u8],
+        view: &NodeView,
+    ) -> bool {
+        let (expiry, mut reply) = (expiry_ms.to_string(), Vec::new());
+        let args = [b"restore", key, expiry.as_bytes(), payload, b"absttl"];
+        let args = KeptArgs::from_words(args.into_iter());
+        self.host(store, view, 0).dispatch(&args, &mut reply).is_ok() && reply.starts_with(b"+")
+    }
+
+    /// Returns a host that may write, whatever the memory use.
+    fn host<'h, 's>(
+        &self,
+        store: &'h mut Store<'s>,
+        view: &'h NodeView,
+        seed: u64,
+    ) -> Host<'h, 's> {
+        let session = Session::for_script(Arc::clone(&self.0), seed);
+        Host { store, view, session, is_read_only: false, is_full: false }
+    }
+
+    fn script(&self, call: &ScriptCall<'_>) -> Script {
+        self.0.scripts().get(call.sha).unwrap_or_else(|| {
+            // The node of the client's connection has compiled it.
+            let script = Script::new(Bytes::copy_from_slice(call.source));
+            self.0.scripts().insert(&script, false);
+            script
+        })
+    }
+}
+
+impl Runner for ScriptRunner {
+    fn run(
+        &self,
+        call: &ScriptCall<'_>,
+        context: &mut Context<'_>,
+        store: &mut Store<'_>,
+        reply: &mut Vec<u8>,
+    ) -> bool {
+        let (begun, script, is_timed) =
+            (Instant::now(), self.script(call), self.0.scripts().is_timed());
+        let mut refuse = |text: &[u8]| Writer::new(reply, Version::Two).error_bytes(text);
+        if is_timed && context.spent > REQUEST_TIME {
+            refuse(SLOW_REQUEST.as_bytes());
+            return false;
+        }
+        let flags = script.flags().unwrap_or_default();
+        let is_full = !flags.allow_oom && self.0.is_full(context.view, store.unix_ms());
+        // A script with a shebang declares whether it writes.
+        if flags.declared && !flags.no_writes && (call.is_read_only || is_full) {
+            let full = CommandError::FULL;
+            refuse(if call.is_read_only { WRITE_FLAG.as_bytes() } else { full.text() });
+            return true;
+        }
+        let is_read_only = call.is_read_only || flags.no_writes;
+        let mut host =
+            Host { is_read_only, is_full, ..self.host(store, context.view, context.seed) };
+        let mut limits = lua::Limits::default();
+        if !is_timed {
+            limits.time = UNTIMED;
+        }
+        let (keys, args, seed) = (&call.keys, &call.args, context.seed);
+        let outcome = lua::run(&script, keys, args, call.is_resp3, seed, &limits, &mut host, reply);
+        context.spent += begun.elapsed();
+        matches!(outcome, Outcome::Finished)
+    }
+}
+
+/// Runs the commands of one script.
+struct Host<'h, 's> {
+    store: &'h mut Store<'s>,
+    view: &'h NodeView,
+    session: Session,
+    is_read_only: bool,
+    /// The node is over its memory limit. As in Redis, a script that has written may continue.
+    is_full: bool,
+}
+
+impl lua::Host for Host<'_, '_> {
+    fn call(&mut self, args: &[&[u8]], resp3: bool, reply: &mut Vec<u8>) {
+        self.session.version = if resp3 { Version::Three } else { Version::Two };
+        if let Err(error) = self.execute(args, reply) {
+            Writer::new(reply, self.session.version).error_bytes(error.text());
+        }
+    }
+
+    fn is_permitted(&mut self, args: &[&[u8]]) -> Option<bool> {
+        command::find(args.first()?).map(|_| true)
+    }
+}
+
+impl Host<'_, '_> {
+    fn execute(&mut self, words: &[&[u8]], out: &mut Vec<u8>) -> Result<(), CommandError> {
+        // A string may be passed many times, so the interpreter's memory limit does not bound this.
+        let limits = self.session.server().limits();
+        if words.iter().any(|word| word.len() > limits.bulk_bytes_max) {
+            return Err(CommandError::LONG_VALUE);
+        } else if words.iter().map(|word| word.len()).sum::<usize>() > limits.command_bytes_max {
+            return Err(error(LONG_COMMAND));
+        }
+        self.dispatch(&KeptArgs::from_words(words.iter().copied()), out)
+    }
+
+    fn dispatch(&mut self, kept: &KeptArgs, out: &mut Vec<u8>) -> Result<(), CommandError> {
+        let (args, view, now) = (kept.args(), self.view, self.store.unix_ms());
+        let spec = command::find(args.at(0)).ok_or_else(|| error(UNKNOWN_COMMAND))?;
+        if !spec.allows(args.len()) {
+            return Err(error(WRONG_ARITY));
+        }
+        let is_publish = matches!(spec.name, "publish" | "spublish");
+        let has_keys = spec.collection.is_some() || command::slots(spec, &args) != Span::None;
+        let is_allowed = has_keys || is_publish || LOCAL_COMMANDS.contains(&spec.name);
+        if !is_allowed || spec.flags & command::NO_SCRIPT != 0 {
+            return Err(error(NOT_ALLOWED));
+        }
+        if self.is_read_only && (is_publish || spec.flags & command::WRITE != 0) {
+            return Err(error(READ_ONLY));
+        }
+        if self.is_full && spec.flags & command::MEMORY != 0 && !self.store.has_written() {
+            return Err(CommandError::FULL);
+        }
+        let (micros, session) = (now.saturating_mul(1000), &mut self.session);
+        let (op, transform) =
+            match (spec.run)(&mut Call { args, spec, now, micros, view, session, out })? {
+                Action::Replied if is_publish => {
+                    let (channel, payload) = (args.at(1).to_vec(), args.at(2).to_vec());
+                    self.store.publish(Message {
+                        is_sharded: spec.name != "publish",
+                        channel,
+                        payload,
+                    });
+                    return Ok(());
+                }
+                Action::Replied => return Ok(()),
+                Action::Keyed(op @ (Op::Read(_) | Op::Write(_))) => (op, None),
+                Action::Transform(op, transform) => (op, Some(transform)),
+                _ => return Err(error(NOT_ALLOWED)),
+            };
+        let mut answer = Vec::new();
+        self.store.execute(step_of(&op), &mut answer);
+        let answer = transform.into_iter().fold(answer.into(), |answer, it| it.apply(answer));
+        let mut writer = Writer::new(out, self.session.version);
+        UNREPORTED.with(|counters| render::answer(Answer::decode(&answer), &mut writer, counters));
+        Ok(())
+    }
+}
+
+fn error(text: &str) -> CommandError {
+    CommandError::formatted(text.to_owned())
+}

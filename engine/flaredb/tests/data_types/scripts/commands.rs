@@ -1,0 +1,169 @@
+//! The behaviour of the script commands on a healthy cluster. The keys `a`, `b` and `c` are in
+//! three groups.
+
+use super::{Cluster, Connection, assert_has, call, connect, run, show, start};
+use crate::support::resp::command;
+
+const INCREMENT: &str = "local n = (redis.call('get', KEYS[1]) or 0) + 1
+    redis.call('set', KEYS[1], n) return n";
+
+#[test]
+fn scripts_behave_as_in_redis() {
+    let cluster = start("script-commands");
+    let client = &mut connect(cluster.standalone_addr(1));
+    cache(client);
+    errors(client);
+    keys(client);
+    collections_across_groups(client);
+    transactions(client);
+    pipelines(client);
+    sessions_and_messages(&cluster, client);
+    memory_limit(&cluster, client);
+    cluster_port(&cluster);
+}
+
+fn cache(client: &mut Connection) {
+    let sha = run(client, "SCRIPT LOAD _", "return ARGV[1]");
+    assert_eq!(sha, "098e0f0d1448c0a81dafe820f66d460eb09263da");
+    assert_eq!(call(client, &format!("EVALSHA {} 1 a x", sha.to_uppercase())), "x");
+    assert_eq!(call(client, &format!("EVALSHA_RO {sha} 0 y")), "y");
+    assert_eq!(call(client, &format!("SCRIPT EXISTS {sha} other")), "[1 0]");
+    assert_eq!(call(client, "SCRIPT FLUSH ASYNC"), "OK");
+    assert_has(&call(client, &format!("EVALSHA {sha} 0")), "-NOSCRIPT ");
+    assert_has(&call(client, "SCRIPT KILL"), "-NOTBUSY ");
+    assert_has(&run(client, "SCRIPT LOAD _", "return ("), "Error compiling script");
+    assert_eq!(run(client, "COMMAND GETKEYS EVAL _ 2 a b c", "return"), "[a b]");
+}
+
+fn errors(client: &mut Connection) {
+    for (words, script, error) in [
+        ("EVAL _ -1", "return", "can't be negative"),
+        ("EVAL _ 2 a", "return", "greater than number of args"),
+        ("EVAL _ 1 a", "redis.call('nothing')", "Unknown Redis command"),
+        ("EVAL _ 1 a", "redis.call('get')", "Wrong number of args"),
+        ("EVAL _ 1 a", "redis.call('flushall')", "not allowed from script"),
+        ("EVAL _ 1 a", "redis.call('watch', 'a')", "not allowed from script"),
+        ("EVAL _ 1 a", "redis.call('eval', 'return', 1, 'a')", "not allowed from script"),
+        ("EVAL _ 1 a", "redis.call('config', 'resetstat')", "not allowed from script"),
+        ("EVAL_RO _ 1 a", "redis.call('del', 'a')", "read-only scripts"),
+        ("EVAL _ 1 a", "#!lua flags=no-writes\nredis.call('del', 'a')", "read-only scripts"),
+        ("EVAL_RO _ 1 a", "#!lua\nreturn 1", "write flag"),
+        ("EVAL _ 1 a", "redis.call('set', 'a', ('x'):rep(2^23))", "maximum allowed size"),
+    ] {
+        assert_has(&run(client, words, script), error);
+    }
+    let local = "return {redis.call('ping'), redis.call('echo', 'x'), redis.call('select', 0),
+        #redis.call('time'), redis.call('blpop', 'a', 0)}";
+    assert_eq!(run(client, "EVAL _ 1 a", local), "[PONG x OK 2 nil]");
+    // As in Redis, an error keeps the earlier writes.
+    assert_has(&run(client, "EVAL _ 1 a", "redis.call('set', 'a', 'kept') error('x')"), "-ERR");
+    assert_eq!(call(client, "GETDEL a"), "kept");
+}
+
+fn keys(client: &mut Connection) {
+    let write = |keys: &str| format!("for _, k in ipairs({keys}) do redis.call('incr', k) end");
+    assert_eq!(run(client, "EVAL _ 1 {k}1", &write("{'{k}1', '{k}2'}")), "nil");
+    assert_eq!(run(client, "EVAL _ 0", &write("{'{k}1', '{k}2'}")), "nil");
+    assert_eq!(run(client, "EVAL _ 1 {k}1", &write("{'{k}1', 'a', 'b'}")), "nil");
+    assert_eq!(run(client, "EVAL _ 3 a b c", &write("KEYS")), "nil");
+    assert_eq!(call(client, "MGET {k}1 {k}2 a b c"), "[3 2 2 2 1]");
+    assert_eq!(call(client, "MSET a b b c c end"), "OK");
+    let chain = "return redis.call('get', redis.call('get', redis.call('get', 'a') or '') or '')";
+    assert_eq!(run(client, "EVAL_RO _ 0", chain), "end");
+    let many = "for i = 1, 3000 do redis.call('set', 'many' .. i, 1) end";
+    assert_has(&run(client, "EVAL _ 0", many), "at most 2500 keys");
+    assert_eq!(call(client, "DEL a b c many1"), "3");
+}
+
+fn collections_across_groups(client: &mut Connection) {
+    let members = Vec::from_iter((0..200).map(|n| format!("m{n}"))).join(" ");
+    assert_eq!(call(client, &format!("SADD a {members}")), "200");
+    assert_eq!(call(client, "EXPIRE a 1000"), "1");
+    let script = "local m = redis.call('spop', 'a')
+        redis.call('rpush', 'b', m)
+        return {m, redis.call('xadd', 'c', '*', 'm', m), redis.call('ttl', 'a') > 900}";
+    let reply = run(client, "EVAL _ 3 a b c", script);
+    let [member, id, "1"] = Vec::from_iter(reply.trim_matches(['[', ']']).split(' '))[..] else {
+        panic!("{reply}");
+    };
+    assert_eq!(call(client, &format!("SISMEMBER a {member}")), "0");
+    assert_eq!(call(client, "XRANGE c - +"), format!("[[{id} [m {member}]]]"));
+    assert_eq!(run(client, "EVAL _ 2 b d", "return redis.call('rpoplpush', 'b', 'd')"), member);
+    assert_eq!(call(client, "DEL a b c d"), "3");
+}
+
+fn transactions(client: &mut Connection) {
+    for (other, is_changed) in [("{a}2", false), ("b", false), ("{a}2", true), ("b", true)] {
+        assert_eq!(call(client, &format!("MSET a 1 {other} 1")), "OK");
+        assert_eq!(call(client, "WATCH a"), "OK");
+        if is_changed {
+            assert_eq!(call(client, "INCR a"), "2");
+        }
+        assert_eq!(call(client, "MULTI"), "OK");
+        for words in ["INCR a", "EVAL _ 1 a", &format!("EVAL _ 1 {other}"), "PING", "GET a"] {
+            assert_eq!(run(client, words, INCREMENT), "QUEUED");
+        }
+        assert_eq!(run(client, "EVAL _ 0", "return 7"), "QUEUED");
+        assert_eq!(call(client, "EXEC"), if is_changed { "nil" } else { "[2 3 2 PONG 3 7]" });
+    }
+    assert_eq!(call(client, "DEL a b"), "2");
+}
+
+/// A script that exceeds a limit does not fail the others of its batch.
+fn pipelines(client: &mut Connection) {
+    let increment = command(&["EVAL", INCREMENT, "1", "a"]);
+    let too_large = "redis.call('del', 'a') return ('x'):rep(5e6)";
+    let others = [command(&["EVAL", too_large, "1", "a"]), command(&["INCR", "a"])].concat();
+    client.send(&[increment.repeat(30), others, increment.repeat(30)].concat()).unwrap();
+    for number in 1..=61 {
+        if number == 31 {
+            assert_has(&show(&client.receive().unwrap()), "maximum log entry size");
+        }
+        assert_eq!(client.receive().unwrap().integer(), number);
+    }
+    assert_eq!(call(client, "DEL a"), "1");
+}
+
+fn sessions_and_messages(cluster: &Cluster, client: &mut Connection) {
+    let subscriber = &mut connect(cluster.standalone_addr(2));
+    assert_eq!(call(subscriber, "SUBSCRIBE news"), "[subscribe news 1]");
+    let session = call(client, "FLARE.SESSION OPEN");
+    let script = format!("redis.call('publish', 'news', ARGV[1]) {INCREMENT}");
+    let aborted = "redis.call('publish', 'news', 'never') return ('x'):rep(5e6)";
+    for (number, keys) in [(1, "1 a"), (2, "2 a b")] {
+        assert_has(&run(client, &format!("EVAL _ {keys}"), aborted), "nothing was changed");
+        let words = format!("FLARE.ONCE {session} {number} 1 EVAL _ {keys} {number}");
+        for _attempt in 0..2 {
+            assert_eq!(run(client, &words, &script), number.to_string());
+        }
+    }
+    assert_eq!(run(client, "EVAL _ 0", "redis.call('publish', 'news', 'end')"), "nil");
+    for payload in ["1", "2", "end"] {
+        assert_eq!(show(&subscriber.receive().unwrap()), format!("[message news {payload}]"));
+    }
+    assert_eq!(call(client, "GETDEL a"), "2");
+}
+
+fn memory_limit(cluster: &Cluster, client: &mut Connection) {
+    let limit = |bytes: u64| {
+        for node in 1..=3 {
+            let words = format!("CONFIG SET maxmemory {bytes}");
+            assert_eq!(call(&mut connect(cluster.client(node)), &words), "OK");
+        }
+    };
+    limit(1);
+    assert_has(&run(client, "EVAL _ 1 a", INCREMENT), "OOM command not allowed");
+    assert_eq!(run(client, "EVAL _ 1 a", "return redis.call('del', 'a')"), "0");
+    assert_eq!(run(client, "EVAL _ 1 a", &format!("#!lua flags=allow-oom\n{INCREMENT}")), "1");
+    limit(0);
+}
+
+fn cluster_port(cluster: &Cluster) {
+    let replies = Vec::from_iter(
+        (1..=3).map(|node| run(&mut connect(cluster.client(node)), "EVAL _ 1 p", INCREMENT)),
+    );
+    let redirects = replies.iter().filter(|reply| reply.starts_with("-MOVED ")).count();
+    assert!(redirects == 2 && replies.contains(&"1".to_owned()), "{replies:?}");
+    let client = &mut connect(cluster.client(1));
+    assert_eq!(run(client, "EVAL _ 2 p b", INCREMENT), "2");
+}
