@@ -83,6 +83,9 @@ impl Cluster {
         let mut plan = Plan::draw(&mut rng, options);
         if scenario.has_transactions() {
             plan.use_transactions(&mut rng);
+            if scenario.has_scripts() {
+                plan.use_scripts();
+            }
         } else if scenario.reshard || scenario.reshard_plant.is_some() {
             plan.use_reshard(&mut rng);
         } else if scenario.messaging || scenario.messaging_plant.is_some() {

@@ -66,7 +66,7 @@ use std::collections::BTreeMap;
 
 pub use cores::{CORES_PLANT_SEEDS, CoresCounts, CoresPlant};
 pub use faults::{FAULTS, Fault};
-pub use flaredb::plant::{AutopilotPlant, Plant as ReshardPlant};
+pub use flaredb::plant::{AutopilotPlant, Plant as ReshardPlant, ScriptPlant};
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use plant::Plant;
 pub use repair::{RepairCounts, RepairPlant};

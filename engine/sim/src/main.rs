@@ -85,6 +85,9 @@ struct One {
     /// Run transactions across groups while slots move and cuts are taken.
     #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
     transactions: bool,
+    /// With --transactions, send most requests as Lua scripts.
+    #[arg(long, requires = "transactions")]
+    scripts: bool,
     /// Give the nodes different core counts, and change them at restarts.
     #[arg(long, conflicts_with_all = ["beyond", "repair"])]
     cores: bool,
@@ -105,6 +108,7 @@ impl One {
         let options = Options { members, beyond, leases, dies_at, ..Options::default() };
         let mut scenario = Scenario::from(options);
         scenario.autopilot = self.autopilot;
+        scenario.scripts = self.scripts;
         cli::planted(
             scenario
                 .with_repair(self.repair)
@@ -151,6 +155,9 @@ struct Many {
     /// Run transactions across groups while slots move and cuts are taken.
     #[arg(long, conflicts_with_all = ["messaging"])]
     transactions: bool,
+    /// With --transactions, send most requests as Lua scripts.
+    #[arg(long, requires = "transactions")]
+    scripts: bool,
     /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
     #[arg(long, conflicts_with_all = ["messaging", "reshard", "transactions"])]
     repair: bool,

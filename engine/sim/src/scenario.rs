@@ -36,6 +36,10 @@ pub struct Scenario {
     pub transactions: bool,
     /// The bug to plant in the simulated state machine, if any. Implies `transactions`.
     pub transaction_plant: Option<TransactionPlant>,
+    /// Run the transaction workload, and send most of its requests as Lua scripts.
+    pub scripts: bool,
+    /// The bug to plant in the evaluation of scripts, if any. Implies `scripts`.
+    pub script_plant: Option<crate::ScriptPlant>,
     /// Also corrupt, empty and roll back disks, which the nodes repair by themselves. Not for the
     /// resharding workload.
     pub repair: bool,
@@ -109,7 +113,11 @@ impl Scenario {
     }
 
     pub(crate) fn has_transactions(self) -> bool {
-        self.transactions || self.transaction_plant.is_some()
+        self.transactions || self.transaction_plant.is_some() || self.has_scripts()
+    }
+
+    pub(crate) fn has_scripts(self) -> bool {
+        self.scripts || self.script_plant.is_some()
     }
 
     /// Like [`run`](crate::run), for this scenario.
@@ -126,11 +134,13 @@ impl Scenario {
             cluster.reshard.enable_cuts(self.cut_plant);
         }
         cluster.reshard.plant_in_transactions(self.transaction_plant);
+        crate::ScriptPlant::set(self.script_plant);
         flaredb::plant::set(self.reshard_plant);
         if let Some(plant) = self.repair_plant {
             engine::plant::set(plant.in_engine());
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
+        crate::ScriptPlant::set(None);
         flaredb::plant::set(None);
         flaredb::plant::set_autopilot(None);
         if let Err(panic) = ended {

@@ -150,3 +150,17 @@ fn transactions_are_deterministic() {
     assert!(one.report.answered > 0);
     assert_eq!((one.report.hash, one.transactions), (two.report.hash, two.transactions));
 }
+
+#[test]
+fn scripts_survive_faults_and_handoffs_deterministically() {
+    let mut scenario = Scenario::default();
+    scenario.scripts = true;
+    let ran = scenario.run(1);
+    let hint = "`sim run --transactions --scripts --seed 1` shows the trace";
+    assert_eq!(ran.report.failure, None, "{hint}");
+    let counts = ran.transactions;
+    let mut wanted = counts.iter().filter(|(area, ..)| *area == "scripts");
+    assert!(wanted.all(|(.., count)| count > 0), "a path was not taken:\n{counts}");
+    scenario.options.until = 3000 * NANOS_PER_MS;
+    assert_eq!(scenario.run(1).report.hash, scenario.run_elsewhere(1).report.hash);
+}

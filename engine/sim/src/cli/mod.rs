@@ -24,6 +24,7 @@ pub(crate) enum Bug {
     Reshard(ReshardPlant),
     Cut(CutPlant),
     Transaction(TransactionPlant),
+    Script(sim::ScriptPlant),
     Autopilot(AutopilotPlant),
 }
 
@@ -44,7 +45,7 @@ impl Bug {
         match self {
             // The bugs in transactions follow those in handoffs.
             Self::Reshard(plant) => plant > ReshardPlant::NewGroupOwnsAllSlots,
-            Self::Transaction(_) => true,
+            Self::Transaction(_) | Self::Script(_) => true,
             Self::Base(_)
             | Self::Cores(_)
             | Self::Messaging(_)
@@ -66,6 +67,8 @@ impl ValueEnum for Bug {
             let base = base.chain(RepairPlant::value_variants().iter().copied().map(Bug::Repair));
             let cuts = CutPlant::value_variants().iter().copied().map(Bug::Cut);
             let stamps = TransactionPlant::value_variants().iter().copied().map(Bug::Transaction);
+            let stamps =
+                stamps.chain(sim::ScriptPlant::value_variants().iter().copied().map(Bug::Script));
             let autopilot = AutopilotPlant::value_variants().iter().copied().map(Bug::Autopilot);
             let all = base.chain(messaging).chain(reshard).chain(cuts).chain(stamps);
             all.chain(autopilot).collect()
@@ -82,6 +85,7 @@ impl ValueEnum for Bug {
             Self::Autopilot(plant) => plant.to_possible_value(),
             Self::Cut(plant) => plant.to_possible_value(),
             Self::Transaction(plant) => plant.to_possible_value(),
+            Self::Script(plant) => plant.to_possible_value(),
             Self::Reshard(plant) => plant.to_possible_value(),
         }
     }
@@ -101,6 +105,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
         Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),
+        Some(Bug::Script(plant)) => scenario.script_plant = Some(plant),
         Some(Bug::Autopilot(plant)) => scenario.autopilot_plant = Some(plant),
         None => {}
     }

@@ -52,6 +52,7 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
         .with_cuts(matches!(plant, Bug::Cut(_)))
         .with_transactions(plant.needs_transactions());
     sound.autopilot = matches!(plant, Bug::Autopilot(_));
+    sound.scripts = matches!(plant, Bug::Script(_));
     let faulty = planted(sound, Some(plant));
     let found = faulty.run(seed).report;
     let failure = match found.failure {

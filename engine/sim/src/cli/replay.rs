@@ -38,6 +38,7 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     let plant = plant.or(scenario.reshard_plant.map(name)).or(scenario.cut_plant.map(name));
     let plant = plant.or(scenario.autopilot_plant.map(name));
     let plant = plant.or(scenario.transaction_plant.map(name)).or(scenario.repair_plant.map(name));
+    let plant = plant.or(scenario.script_plant.map(name));
     let mut how = plant.map(|name| format!(" --plant {name}")).unwrap_or_default();
     how += if scenario.repair { " --repair" } else { "" };
     how += if scenario.messaging { " --messaging" } else { "" };
@@ -49,6 +50,7 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     how += if scenario.autopilot { " --autopilot" } else { "" };
     how += if scenario.cuts { " --cuts" } else { "" };
     how += if scenario.transactions { " --transactions" } else { "" };
+    how += if scenario.scripts { " --scripts" } else { "" };
     how += if given.members { " --members" } else { "" };
     how += if given.beyond { " --beyond" } else { "" };
     how += if given.leases { " --leases" } else { "" };

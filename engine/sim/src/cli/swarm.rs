@@ -45,6 +45,7 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     let scenario = scenario.with_cores(many.cores && !beyond);
     let mut scenario = scenario.with_repair(many.repair);
     scenario.autopilot = many.autopilot;
+    scenario.scripts = many.scripts;
     let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();
     all(&wanted, many.jobs, many.once)

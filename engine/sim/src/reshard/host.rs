@@ -56,7 +56,7 @@ impl NodeContext {
         let (server, applied) = (Arc::clone(&self.server), Rc::clone(applied));
         let ownership = Rc::clone(&self.ownership);
         Rc::new(move |group| {
-            let kv = server.state_machine(group, CLUSTER);
+            let kv = server.state_machine_with_scripts(group, CLUSTER);
             Box::new(ObservedKv::new(group, kv, Rc::clone(&applied), Rc::clone(&ownership)))
         })
     }
@@ -117,6 +117,7 @@ impl Cluster {
             shards: self.plan.shards_of(node),
             tuning: [("readonly-staleness-max".to_owned(), plan.staleness_ms as i64)].into(),
         });
+        server.disable_script_time_limits();
         let view = new_view(self.nodes[node].id(), &self.plan.of_node(node));
         let process = self.reshard.next_id();
         let (maintenance, ownership) = (Maintenance::default(), Rc::clone(&self.reshard.ownership));

@@ -87,6 +87,10 @@ impl StateMachine for ObservedKv {
         self.kv.admit(op, unix_ms)
     }
 
+    fn evaluate(&mut self, batch: &mut engine::EvaluationBatch<'_>) {
+        self.kv.evaluate(batch);
+    }
+
     fn proposed(&mut self, id: LogId, command: &Bytes) {
         self.kv.proposed(id, command);
     }

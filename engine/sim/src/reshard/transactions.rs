@@ -16,6 +16,7 @@ mod locks;
 mod objects;
 mod replies;
 mod requests;
+mod scripts;
 
 use clap::ValueEnum;
 
@@ -55,6 +56,7 @@ pub(super) struct TransactionPlan {
     /// Each new object has one of these kinds.
     kinds: [Kind; 3],
     has_cuts: bool,
+    has_scripts: bool,
 }
 
 impl Plan {
@@ -71,7 +73,16 @@ impl Plan {
         self.faults_for = STARTUP + (self.faults_for - STARTUP) * 2 / 3;
         reshard.operator_ms *= 2;
         let kinds = [(); 3].map(|()| KINDS[rng.place(KINDS.len())]);
-        reshard.transactions = Some(TransactionPlan { kinds, has_cuts: rng.one_in(2) });
+        let has_cuts = rng.one_in(2);
+        reshard.transactions = Some(TransactionPlan { kinds, has_cuts, has_scripts: false });
+    }
+
+    /// Sends most requests of the transaction workload as scripts.
+    pub(crate) fn use_scripts(&mut self) {
+        let Some(reshard) = &mut self.reshard else { return };
+        reshard.transactions.iter_mut().for_each(|plan| plan.has_scripts = true);
+        // The reply of a script is a part of its entry.
+        reshard.entry_bytes = 16 << 10;
     }
 }
 
@@ -124,6 +135,7 @@ impl Cluster {
             self.reshard.ownership.borrow_mut().cuts.enable();
         }
         self.reshard.ownership.borrow_mut().locks.enable();
+        self.reshard.transactions.objects.shares_slots = plan.has_scripts;
         for place in 0..ACTIVE_OBJECTS {
             let kind = plan.kinds[place % plan.kinds.len()];
             self.reshard.transactions.objects.activate(place, kind, &mut self.rng);

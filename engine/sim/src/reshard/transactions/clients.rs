@@ -10,6 +10,7 @@ use super::ACTIVE_OBJECTS;
 use super::command::Request;
 use super::objects::Kind;
 use super::requests::{Generator, TOKEN_READER, TOKEN_WRITER};
+use super::scripts::Form;
 use crate::cluster::Cluster;
 use crate::node::WALL_START_MS;
 use crate::reshard::ReshardEvent;
@@ -33,6 +34,7 @@ pub(in crate::reshard) fn is_standalone(client: usize) -> bool {
 pub(super) struct Pending {
     pub(super) object: usize,
     pub(super) request: Request,
+    pub(super) form: Form,
     /// The node that a redirect named.
     pub(super) node: Option<usize>,
     pub(super) tries: u32,
@@ -80,6 +82,10 @@ impl Cluster {
     /// Adds a request to the backlog. What follows a WATCH goes first.
     pub(super) fn add_to_backlog(&mut self, client: usize, object: usize, request: Request) {
         self.operations += 1;
+        let form = match self.transaction_plan().has_scripts {
+            true => Form::draw(&request, is_standalone(client), &mut self.rng),
+            false => Form::Commands,
+        };
         let c = &mut self.reshard.transactions.clients[client];
         let is_once =
             client >= FIRST_SESSION_CLIENT && !request.is_read() && !request.is_watching();
@@ -88,7 +94,7 @@ impl Cluster {
         let (node, uncertain_since, known_replies) = (None, None, None);
         let once = is_once.then_some(c.last_write);
         let pending =
-            Pending { object, request, node, tries: 0, once, uncertain_since, known_replies };
+            Pending { object, request, form, node, tries: 0, once, uncertain_since, known_replies };
         c.backlog.insert(place, pending);
     }
 
@@ -175,7 +181,8 @@ impl Cluster {
         let oldest = c.backlog.iter().chain(&c.replays).filter_map(|p| p.once).min().unwrap_or(0);
         let (mut segments, mut replies) = (vec![Vec::new()], 0);
         while let Some(pending) = c.backlog.pop_front() {
-            let mut commands = pending.request.words(state.objects.all()[pending.object].names());
+            let mut commands =
+                pending.form.words(&pending.request, state.objects.all()[pending.object].names());
             if let (Some(write), Some(last)) = (pending.once, commands.last_mut()) {
                 last.splice(..0, words(&format!("FLARE.ONCE {session} {write} {oldest}")));
             }

@@ -71,7 +71,7 @@ impl Command {
     }
 
     /// `names` are the keys of the object. They end in a colon and the object's number.
-    fn words(&self, names: &[String]) -> Words {
+    pub(super) fn words(&self, names: &[String]) -> Words {
         let keys = Vec::from_iter(self.keys().into_iter().map(|key| &*names[key])).join(" ");
         let join = |pairs: &[(Key, i64)]| {
             Vec::from_iter(pairs.iter().map(|(key, value)| format!("{} {value}", names[*key])))

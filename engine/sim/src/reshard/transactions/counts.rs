@@ -26,6 +26,13 @@ counts! {
         Expiring "expiry",
         Markers "keyspace requests",
     }
+    "scripts" {
+        ScriptsInSlot "in one slot",
+        ScriptsAcrossSlots "across slots",
+        ScriptsInMulti "in MULTI",
+        ScriptsOnce "under FLARE.ONCE",
+        ScriptsUndeclared "with undeclared keys",
+    }
     "locks" {
         Begin "begin",
         Lock "lock",

@@ -214,6 +214,8 @@ pub(super) struct Objects {
     /// The objects that clients currently use.
     active: Vec<usize>,
     last_tag: usize,
+    /// Every other object has all its keys in one slot.
+    pub(super) shares_slots: bool,
 }
 
 impl Objects {
@@ -233,7 +235,8 @@ impl Objects {
     pub(super) fn activate(&mut self, place: usize, kind: Kind, rng: &mut Rng) {
         let object = self.all.len();
         let names = Vec::from_iter((0..kind.keys()).map(|key| {
-            self.last_tag += usize::from(key == 0 || !rng.one_in(8));
+            let is_shared = self.shares_slots && object % 2 == 0;
+            self.last_tag += usize::from(key == 0 || !is_shared && !rng.one_in(8));
             format!("{}:{object}", key_name(self.last_tag, key))
         }));
         let slots = names.iter().map(|name| slot_of(name.as_bytes())).collect();

@@ -7,6 +7,7 @@ use super::Count;
 use super::cells::WRONG_TYPE;
 use super::clients::{Pending, is_standalone};
 use super::objects::{Kind, Operation, Outcome};
+use super::scripts::Form;
 use crate::cluster::Cluster;
 use crate::reshard::clients::Fate;
 use crate::reshard::connection::Replies;
@@ -121,6 +122,9 @@ impl Cluster {
             let is_refused = matches!(fate, Fate::Refused(_));
             let is_wrong = match next {
                 _ if is_refused => is_last && !matches!(reply, Reply::Error(_)),
+                Fate::Unexpected if pending.form == Form::AfterAbort && !is_last => {
+                    !matches!(reply, Reply::Error(text) if text.ends_with(b"nothing was changed"))
+                }
                 Fate::Unexpected => true,
                 Fate::Refused(Some(_)) => is_standalone(client),
                 Fate::Refused(None) if is_fenced => false,
@@ -131,7 +135,9 @@ impl Cluster {
                 let (commands, reply) = (&pending.request.commands, display(reply));
                 self.fail(format!("Client Errors: {commands:?} of client {client} got {reply}"));
             }
-            if !is_refused && (is_last || matches!(next, Fate::Refused(_))) {
+            // The two commands of this form succeed or fail separately.
+            let is_separate = pending.form == Form::AfterAbort && !is_last;
+            if !is_refused && !is_separate && (is_last || matches!(next, Fate::Refused(_))) {
                 fate = next;
             }
         }
@@ -190,6 +196,12 @@ impl Cluster {
         }
         self.answered += 1;
         state.counts.add(kind.count());
+        let is_script = pending.form != Form::Commands;
+        state.counts.add_if(is_script && !is_cross_slot, Count::ScriptsInSlot);
+        state.counts.add_if(is_script && is_cross_slot, Count::ScriptsAcrossSlots);
+        state.counts.add_if(is_script && pending.once.is_some(), Count::ScriptsOnce);
+        state.counts.add_if(pending.form == Form::Steps, Count::ScriptsInMulti);
+        state.counts.add_if(pending.form == Form::UndeclaredScript, Count::ScriptsUndeclared);
         state
             .counts
             .add_if(is_cross_slot && pending.uncertain_since.is_some(), Count::OnceResolved);
