@@ -2,6 +2,10 @@
 //!
 //! Without the `planted-bugs` feature no bug can be enabled, and the checks compile to nothing.
 
+mod collections;
+
+pub use collections::CollectionPlant;
+
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 #[non_exhaustive]

@@ -11,7 +11,7 @@ pub(super) fn rename(call: &mut Call<'_>, name: &[u8]) {
     call.session.note(|entry| entry.name = text);
 }
 
-pub(super) static CLIENT: [Sub; 9] = [
+pub(super) static CLIENT: [Sub; 10] = [
     Sub { name: "id", arity: 2, run: client_id },
     Sub { name: "setname", arity: 3, run: client_setname },
     Sub { name: "getname", arity: 2, run: client_getname },
@@ -21,6 +21,7 @@ pub(super) static CLIENT: [Sub; 9] = [
     Sub { name: "kill", arity: -3, run: client_kill },
     Sub { name: "no-evict", arity: 3, run: on_or_off },
     Sub { name: "no-touch", arity: 3, run: on_or_off },
+    Sub { name: "unblock", arity: -3, run: super::unblock::client_unblock },
 ];
 
 fn client_id(call: &mut Call<'_>) -> CommandResult {

@@ -152,7 +152,7 @@ impl Page<'_> {
         self.line("connected_clients", connected);
         self.line("cluster_connections", 0);
         self.line("maxclients", self.server.settings().clients_max);
-        self.line("blocked_clients", 0);
+        self.line("blocked_clients", self.server.waiters().blocked_clients());
     }
 
     fn memory(&mut self) {

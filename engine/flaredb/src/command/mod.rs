@@ -29,6 +29,7 @@ mod strings;
 mod syntax;
 mod table;
 mod transactions;
+mod unblock;
 
 use bytes::Bytes;
 use engine::{GroupId, NodeView, Op};
@@ -45,7 +46,7 @@ use crate::state::scans::ScanPage;
 pub(crate) use error::CommandError;
 pub(crate) use lookup::{SPECS, find};
 pub(crate) use once::Once;
-pub(crate) use spec::{Category, MEMORY, NO_AUTH, NO_QUEUE, READ, Spec};
+pub(crate) use spec::{BLOCKING, Category, MEMORY, NO_AUTH, NO_QUEUE, READ, Spec};
 
 /// Keys that a group looks at before others on its core have their turn.
 const SCAN_PAGE_KEYS: u64 = 2000;

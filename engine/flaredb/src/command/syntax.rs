@@ -142,6 +142,7 @@ pub(super) static SUBCOMMANDS: &[(&str, &str, &str)] = &[
     ("client|list", "[TYPE type] [ID number ...]", "Lists this node's client connections."),
     ("client|no-evict", "{ON | OFF}", "Does nothing; accepted for compatibility."),
     ("client|no-touch", "{ON | OFF}", "Does nothing; key access times are not tracked."),
+    ("client|unblock", "client-id [TIMEOUT | ERROR]", "Ends the wait of a blocked client."),
     (
         "client|setinfo",
         "{LIB-NAME name | LIB-VER version}",

@@ -23,6 +23,7 @@
 
 mod answer;
 mod apply;
+pub(crate) mod blocking;
 mod codec;
 mod cursor;
 pub(crate) mod distributed;
@@ -150,6 +151,8 @@ pub struct Kv {
     /// The last applied entry. Zero if there is none since the creation or the restore.
     applied: Index,
     write_index: Option<Box<WriteIndex>>,
+    /// `None` while no client waits for a key of this replica.
+    waiters: Option<Box<blocking::ReplicaWaiters>>,
     /// A timestamp that the clocks of all serving partitions have been advanced to.
     stamp: Option<u64>,
     snapshot: GroupSnapshot,
@@ -227,6 +230,7 @@ impl Kv {
             published: TransactionStats::default(),
             applied: Index(0),
             write_index: None,
+            waiters: None,
             stamp: None,
             snapshot: GroupSnapshot::default(),
             gauges,
@@ -309,6 +313,7 @@ impl StateMachine for Kv {
             transactions.end_batch(batch);
         }
         self.write_index.take_if(|index| index.is_unused());
+        self.wake_waiters();
         self.free_removed();
         self.publish();
     }

@@ -134,6 +134,9 @@ impl Kv {
         if let (Some(index), Some((_, write))) = (&mut self.write_index, decoded) {
             index.note_write(Keys::of_mutation(write));
         }
+        if let (Some(waiters), Some((_, write))) = (&mut self.waiters, decoded) {
+            waiters.note_write(Keys::of_mutation(write));
+        }
         match decoded {
             Some((stamp, write)) if self.is_unchanged() => {
                 self.partitions[0].apply(stamp, write, expiry_budget(write), reply);
@@ -238,6 +241,10 @@ impl Kv {
         }
         if let Some((query::READ_KEYS, stamp, queries)) = header(data) {
             self.read_keys(stamp, queries, reply);
+            return None;
+        }
+        if let Some((query::POLL, stamp, operands)) = header(data) {
+            self.answer_poll(stamp, operands, reply).unwrap_or_else(|| error(reply, UNKNOWN_QUERY));
             return None;
         }
         self.route_query(data, reply)

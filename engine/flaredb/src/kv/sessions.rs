@@ -240,6 +240,9 @@ impl Partition {
         if let Some(session) = self.open_session(number, write, first, reply) {
             let start = reply.len();
             self.mutate(inner, reply);
+            if matches!(inner, Mutation::Collection(it) if it.blocks_on(&reply[start..])) {
+                return self.sessions.put(number, session);
+            }
             self.cache_reply(number, session, write, &reply[start..]);
         }
     }

@@ -132,12 +132,14 @@ impl Server {
     pub fn new(settings: Settings) -> Arc<Self> {
         let slots = SlotMap::new(settings.groups);
         let messenger = engine::Messenger::default();
+        let ownership = Arc::new(NodeOwnership::new(slots));
+        ownership.waiters().connect(messenger.clone());
         Arc::new(Self {
             slots,
             limits: Limits::for_values(settings.value_bytes_max),
             doors: (0..settings.shards.max(1)).map(|_| DoorCounters::default()).collect(),
             groups: Groups::new(slots.groups()),
-            ownership: Arc::new(NodeOwnership::new(slots)),
+            ownership,
             clients: Mutex::default(),
             scans: Mutex::default(),
             rates: Mutex::new(Rates::new(Instant::now())),
@@ -187,6 +189,10 @@ impl Server {
     /// an effect.
     pub fn set_zone(&self, zone: &str) {
         let _ = self.exchange().zone.set(zone.to_owned());
+    }
+
+    pub(crate) fn waiters(&self) -> &Arc<crate::kv::blocking::Waiters> {
+        self.ownership.waiters()
     }
 
     pub(crate) fn exchange(&self) -> &crate::register::Exchange {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use engine::{Messenger, NodeId};
 
 use super::{Server, pubsub};
+use crate::kv::blocking;
 
 impl Server {
     /// Returns the queues of outgoing node messages. Pass a clone to the engine builder's
@@ -24,6 +25,7 @@ impl Server {
     pub fn receive_from_node(&self, from: NodeId, message: &[u8]) {
         match message.first() {
             Some(&pubsub::TAG) => self.pubsub.receive(from, message),
+            Some(&blocking::MESSAGE_TAG) => self.waiters().receive(from, &message[1..]),
             kind => tracing::debug!(%from, ?kind, "unknown node message ignored"),
         }
     }

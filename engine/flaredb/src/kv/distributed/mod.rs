@@ -16,6 +16,7 @@ mod fetch;
 mod image;
 mod participant;
 mod plan;
+mod probe;
 mod read;
 
 use std::collections::BTreeSet;

@@ -1,20 +1,22 @@
 //! Executes a group's part of a distributed transaction, and decides it at the coordinator.
 //!
-//! A vote is one of the bytes below. `READY` is followed by the date and image of each fetched key.
-//! Work is a list of items: encoded steps, and the two kinds below.
+//! A vote is one of the bytes below. `READY` is followed by the answer to each probe, then by the
+//! date and image of each fetched key. Work is a list of items: encoded steps, and the kinds below.
 
 use bytes::Bytes;
 use engine::{Decision, GroupId, Mailbox, Participant, Transactions};
 
 use super::fetch::Fetched;
 use super::plan::{FETCH_PRESENCE, FETCH_VALUE, Plan, READ_TOO_LONG};
+use super::probe::Decider;
 use crate::kv::answer::{ArrayWriter, REROUTE, error};
 use crate::kv::apply::UNKNOWN_ENTRY;
 use crate::kv::codec::{Reader, header, put_bytes, put_varint, with_stamp};
+use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
 use crate::kv::transaction::{GROWTH_MAX, TAKEN, TOO_LARGE, is_write};
-use crate::kv::{Kv, entry};
+use crate::kv::{ABSENT, Kv, entry};
 use crate::plant::Plant;
 use crate::slots::slot_of;
 
@@ -26,6 +28,8 @@ const OVERSIZED: u8 = 2;
 const STORE: u8 = 0x80;
 /// The answer to a step that the coordinator has run.
 const ECHO: u8 = 0x81;
+/// A step that is one half of a move. Has no answer, and no limit may skip it.
+const HALF: u8 = 0x82;
 
 /// The size of all fetched values of a transaction.
 const FETCHED_BYTES_MAX: usize = 4 << 20;
@@ -105,6 +109,12 @@ impl Runner {
                 locate(key)?.store_image(key, reader.rest(), 0);
                 None
             }
+            (&HALF, step) => {
+                let (read, grown) = (self.read_bytes, std::mem::take(&mut self.grown_bytes));
+                self.run(locate(Keys::of_step(step).first()?)?, step);
+                (self.read_bytes, self.grown_bytes) = (read, self.grown_bytes + grown);
+                None
+            }
             _ => Some(self.run(locate(Keys::of_step(item).first()?)?, item)),
         }
     }
@@ -118,7 +128,7 @@ impl Data<'_> {
         self.0.owner(slot_of(key)).map(|index| &mut self.0.partitions[index])
     }
 
-    /// Checks the watched keys and collects the fetched ones.
+    /// Checks the watched keys, runs the probes and collects the fetched keys.
     fn vote(&mut self, input: &[u8]) -> Option<Vec<u8>> {
         let mut vote = vec![READY];
         for (key, version) in Reader(input).list()?.pairs() {
@@ -136,7 +146,17 @@ impl Data<'_> {
                 continue;
             }
             let record = partition.live_record(key);
-            if version != partition.version_of(record, now) {
+            // An encoded probe is longer than a version.
+            if let Some(Step::Read(probe)) =
+                Step::decode(version).filter(|_| version.len() > ABSENT.len())
+            {
+                let mut answer = Vec::new();
+                partition.answer_now(probe, &mut answer);
+                put_bytes(&mut vote, &answer);
+                if vote.len() > FETCHED_BYTES_MAX {
+                    return Some(vec![OVERSIZED]);
+                }
+            } else if version != partition.version_of(record, now) {
                 return Some(vec![CHANGED]);
             }
             let expires = record.is_some_and(|record| {
@@ -156,16 +176,24 @@ impl Data<'_> {
         votes: &[Option<&[u8]>],
     ) -> Option<(Vec<Bytes>, Option<Vec<u8>>)> {
         let mut work = vec![Vec::new(); votes.len()];
-        let mut fetched =
-            if plan.fetched.is_empty() { None } else { Some(self.fetch(plan, votes)?) };
+        let (mut decider, mut fetched) = self.read_votes(plan, votes)?;
         let (mut runner, mut known) = (Runner::default(), Some(Vec::new()));
         for step in &plan.steps {
-            let out = &mut work[plan.executor(step)];
             let answer = match fetched.as_mut().filter(|_| plan.fetched.contains_key(step.key)) {
-                Some(fetched) => {
-                    let answer = runner.run(fetched.partition(), &step.encoded);
-                    put_bytes(out, &[&[ECHO], answer].concat());
-                    Some(answer.to_vec())
+                Some(fetched) => Some(runner.run(fetched.partition(), &step.encoded).to_vec()),
+                None => decider.decide(step).map(|(answer, halves)| {
+                    for (key, entry) in halves {
+                        let item = [&[HALF], &Step::Write(&entry).encode()[..]].concat();
+                        put_bytes(&mut work[plan.part_of(key)], &item);
+                    }
+                    answer
+                }),
+            };
+            let out = &mut work[plan.executor(step)];
+            let answer = match answer {
+                Some(answer) => {
+                    put_bytes(out, &[&[ECHO], &answer[..]].concat());
+                    Some(answer)
                 }
                 None => {
                     put_bytes(out, &step.encoded);
@@ -190,14 +218,26 @@ impl Data<'_> {
         Some((work.into_iter().map(Bytes::from).collect(), reply))
     }
 
-    /// Returns `None` if the fetched keys are too large.
-    fn fetch<'p>(&mut self, plan: &Plan<'p>, votes: &[Option<&[u8]>]) -> Option<Fetched<'p>> {
+    /// Returns `None` if the probed and fetched values are too large.
+    fn read_votes<'p, 'v>(
+        &mut self,
+        plan: &Plan<'p>,
+        votes: &[Option<&'v [u8]>],
+    ) -> Option<(Decider<'v>, Option<Fetched<'p>>)> {
+        if plan.fetched.is_empty() && plan.probes.is_empty() {
+            return Some((Decider::new(Vec::new()), None));
+        }
         let votes = votes.iter().map(|vote| (*vote)?.strip_prefix(&[READY]).map(Reader));
-        let votes: Vec<_> = votes.collect::<Option<_>>()?;
+        let mut votes: Vec<_> = votes.collect::<Option<_>>()?;
         if votes.iter().map(|vote| vote.0.len()).sum::<usize>() > FETCHED_BYTES_MAX {
             return None;
         }
-        Fetched::new(plan, votes, self.partition_of(plan.first_key()?)?)
+        let answers = plan.probes.iter().map(|(key, _)| votes[plan.part_of(key)].bytes());
+        let decider = Decider::new(answers.collect::<Option<_>>()?);
+        if plan.fetched.is_empty() {
+            return Some((decider, None));
+        }
+        Some((decider, Some(Fetched::new(plan, votes, self.partition_of(plan.first_key()?)?)?)))
     }
 
     /// The partition that keeps the session of a plan.
@@ -210,7 +250,8 @@ impl Data<'_> {
 
     /// Caches the reply of a `FLARE.ONCE` transaction, and returns it.
     fn conclude(&mut self, plan: &Plan<'_>, reply: Vec<u8>) -> Bytes {
-        if let Some((once, partition)) = plan.once.zip(self.session_partition(plan)) {
+        let once = plan.once.filter(|_| !plan.blocks_on(&reply));
+        if let Some((once, partition)) = once.zip(self.session_partition(plan)) {
             partition.finish_write(once, &reply);
         }
         reply.into()
@@ -299,6 +340,7 @@ impl Participant for Data<'_> {
     }
 
     fn unlocked(&mut self, key: &[u8]) {
+        self.0.note_unlocked(key);
         if let Some(partition) = self.partition_of(key) {
             partition.pins.remove(key);
         }

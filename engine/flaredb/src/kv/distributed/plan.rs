@@ -2,7 +2,8 @@
 //!
 //! MSET, DEL, MGET and EXISTS become one step per key. Each step runs where its key lives. Only if
 //! a RENAME, COPY, MSETNX or collection command spans slots are keys *fetched*: the coordinator
-//! then runs all steps on those keys, and the owners store the results.
+//! then runs all steps on those keys, and the owners store the results. `probe` spares moves, pops
+//! and XREAD that copy.
 
 use std::collections::BTreeMap;
 use std::iter::once;
@@ -10,6 +11,7 @@ use std::iter::once;
 use bytes::Bytes;
 use engine::{GroupId, Op, Part};
 
+use super::probe::{Probed, merge_streams};
 use crate::kv::answer::{ArrayWriter, changed, error, integer, status, written};
 use crate::kv::codec::{Reader, put_bytes, put_varint, start};
 use crate::kv::entry::{self, FieldAnswer, Life, Presence, SetAnswer, Step};
@@ -19,7 +21,7 @@ use crate::kv::sessions::Numbered;
 use crate::kv::transaction::TAKEN;
 use crate::kv::types::{Operation, RETURNS};
 use crate::kv::{ABSENT, Answer, List, Query, Write, query};
-use crate::plant::Plant;
+use crate::plant::{CollectionPlant, Plant};
 use crate::slots::slot_of;
 
 /// The most keys that a distributed transaction may name, counting repetitions.
@@ -48,10 +50,12 @@ pub(crate) struct Plan<'a> {
     /// Keys and their versions.
     watched: Vec<(&'a [u8], &'a [u8])>,
     /// How the reply to each command is made of those to its next steps, and their number.
-    commands: Vec<(Merge<'a>, usize)>,
+    pub(super) commands: Vec<(Merge<'a>, usize)>,
     pub(super) steps: Vec<KeyStep<'a>>,
     /// Each with what is fetched of it.
     pub(super) fetched: BTreeMap<&'a [u8], &'static [u8]>,
+    /// Each key with the encoded read whose answer its owner votes with.
+    pub(super) probes: Vec<(&'a [u8], Vec<u8>)>,
     /// The owner of each slot, as an index into `groups`.
     routes: BTreeMap<u16, usize>,
     /// In ascending order.
@@ -68,28 +72,37 @@ enum Form {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Merge<'a> {
+pub(super) enum Merge<'a> {
     /// The reply of the only step, or that of the first if all have succeeded.
     First,
     Sum,
     Concatenate,
+    /// The answer of the only step that was not skipped.
+    Chosen,
+    /// The replies of XREAD.
+    Streams,
     /// Has no steps: the connection has executed the command.
     Known(&'a [u8]),
 }
 
-/// An encoded [`Step`] whose keys are all in one slot or all fetched.
+/// An encoded [`Step`] whose keys are all in one slot, all fetched or all probed.
 #[derive(Debug)]
 pub(super) struct KeyStep<'a> {
     pub(super) key: &'a [u8],
     /// Its keys if it has several.
-    several: Option<Keys<'a>>,
+    pub(super) several: Option<Keys<'a>>,
     pub(super) encoded: Vec<u8>,
     /// Its reply is `OK` whatever the key holds.
     pub(super) is_blind: bool,
+    pub(super) probed: Option<Probed<'a>>,
 }
 
 impl<'a> KeyStep<'a> {
-    fn keys(&self) -> Keys<'a> {
+    fn new(key: &'a [u8], encoded: Vec<u8>, is_blind: bool) -> Self {
+        Self { key, several: None, encoded, is_blind, probed: None }
+    }
+
+    pub(super) fn keys(&self) -> Keys<'a> {
         self.several.unwrap_or(Keys::One(self.key))
     }
 }
@@ -168,6 +181,7 @@ impl<'a> Plan<'a> {
     fn of(request: Step<'a>, routes: &[(u16, GroupId)]) -> Option<Self> {
         let mut plan = Self::default();
         plan.add_request(request)?;
+        plan.use_probes();
         plan.groups = routes.iter().map(|(_, group)| *group).collect();
         plan.groups.sort_unstable_by_key(|group| group.0);
         plan.groups.dedup();
@@ -176,7 +190,8 @@ impl<'a> Plan<'a> {
                 (*slot, plan.groups.partition_point(|other| other.0 < group.0))
             }));
         let (mut unsplit, mut spans_slots, mut is_routed) = (Vec::new(), false, true);
-        for step in plan.steps.iter().filter(|step| step.several.is_some()) {
+        let unprobed = plan.steps.iter().filter(|step| step.probed.is_none());
+        for step in unprobed.clone().filter(|step| step.several.is_some()) {
             step.keys().for_each(&mut |key| {
                 spans_slots |= slot_of(key) != slot_of(step.key);
                 unsplit.push(key);
@@ -185,7 +200,7 @@ impl<'a> Plan<'a> {
         if spans_slots {
             plan.fetched = unsplit.into_iter().map(|key| (key, FETCH_PRESENCE)).collect();
             // A destination, or a key of MSETNX, is only tested and replaced.
-            for step in plan.steps.iter().filter(|s| !matches!(s.several, Some(Keys::Listed(..)))) {
+            for step in unprobed.filter(|s| !matches!(s.several, Some(Keys::Listed(..)))) {
                 plan.fetched.entry(step.key).and_modify(|wanted| *wanted = FETCH_VALUE);
                 if let Some(Keys::Operation(operation)) = step.several {
                     plan.fetched.extend(operation.keys().map(|key| (key, FETCH_VALUE)));
@@ -263,7 +278,7 @@ impl<'a> Plan<'a> {
         };
         let several = Some(keys).filter(|keys| !matches!(keys, Keys::One(_)));
         let encoded = command.encode();
-        self.steps.push(KeyStep { key: keys.first()?, several, encoded, is_blind });
+        self.steps.push(KeyStep { several, ..KeyStep::new(keys.first()?, encoded, is_blind) });
         self.commands.push((Merge::First, 1));
         Some(())
     }
@@ -274,7 +289,7 @@ impl<'a> Plan<'a> {
         keys: List<'a>,
         encode: impl Fn(&'a [u8]) -> Vec<u8>,
     ) -> Option<()> {
-        let step = |key| KeyStep { key, several: None, encoded: encode(key), is_blind: false };
+        let step = |key| KeyStep::new(key, encode(key), false);
         self.steps.extend(keys.iter().map(step));
         self.commands.push((merge, keys.len()));
         Some(())
@@ -284,7 +299,7 @@ impl<'a> Plan<'a> {
         let (life, presence, answer) = (Life::Forever, Presence::Any, SetAnswer::Status);
         self.steps.extend(all.pairs().map(|(key, value)| {
             let entry = Write::Set { key, value, life, presence, answer }.encode(0);
-            KeyStep { key, several: None, encoded: Step::Write(&entry).encode(), is_blind: true }
+            KeyStep::new(key, Step::Write(&entry).encode(), true)
         }));
         self.commands.push((Merge::First, all.len() / 2));
     }
@@ -334,17 +349,22 @@ impl<'a> Plan<'a> {
         keys
     }
 
-    /// What to lock in each group. The input lists its watched keys, each with its version, and its
-    /// fetched keys, each with what is wanted of it.
+    /// What to lock in each group. The input lists its watched keys, each with its version, its
+    /// probed keys, each with its probe, and its fetched keys, each with what is wanted of it.
     pub(super) fn parts(&self) -> Vec<Part> {
         let mut parts = vec![(Vec::new(), Vec::new()); self.groups.len()];
         let mut lock = |key: &[u8]| parts[self.part_of(key)].0.push(Bytes::copy_from_slice(key));
         match Plant::WatchedKeyNotLocked.is_enabled() {
             true => self.steps.iter().for_each(|step| step.keys().for_each(&mut lock)),
+            false if CollectionPlant::ProbedKeyNotLocked.is_enabled() => {
+                let unprobed = self.steps.iter().filter(|step| step.probed.is_none());
+                unprobed.for_each(|step| step.keys().for_each(&mut lock));
+            }
             false => self.for_each_key(&mut lock),
         }
         let fetched = self.fetched.iter().map(|(key, wanted)| (*key, *wanted));
-        for (key, version) in self.watched.iter().copied().chain(fetched) {
+        let probes = self.probes.iter().map(|(key, probe)| (*key, &probe[..]));
+        for (key, version) in self.watched.iter().copied().chain(probes).chain(fetched) {
             let input = &mut parts[self.part_of(key)].1;
             put_bytes(input, key);
             put_bytes(input, version);
@@ -356,6 +376,13 @@ impl<'a> Plan<'a> {
     /// The index of the group that replies to a step.
     pub(super) fn executor(&self, step: &KeyStep<'_>) -> usize {
         if self.fetched.contains_key(step.key) { self.own_part() } else { self.part_of(step.key) }
+    }
+
+    /// Whether the request is a blocking command that goes on waiting after this reply.
+    pub(super) fn blocks_on(&self, reply: &[u8]) -> bool {
+        let first = self.steps.first().and_then(|step| Step::decode(&step.encoded));
+        let Some(Step::Write(entry)) = first else { return false };
+        Operation::of_request(entry).is_some_and(|operation| operation.blocks_on(reply))
     }
 
     /// The reply if a watched key has changed.
@@ -424,6 +451,13 @@ impl Merge<'_> {
                 Some(Some(answer)) => reply.extend_from_slice(answer),
                 _ => status(&mut reply, "OK"),
             },
+            Self::Chosen => {
+                let chosen = decoded().position(|answer| answer != Some(Answer::Nil));
+                reply.extend_from_slice(chosen.and_then(|at| answers[at]).unwrap_or_default());
+            }
+            Self::Streams => {
+                merge_streams(&Vec::from_iter(answers.iter().flatten().copied()), &mut reply);
+            }
             Self::Sum => {
                 let numbers =
                     decoded().map(|a| if let Some(Answer::Integer(n)) = a { n } else { 0 });

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::kv::answer::{bulk, error};
+use crate::kv::blocking::Waiters;
 use crate::kv::codec::{put_value, start};
 use crate::kv::distributed::TransactionTotals;
 use crate::kv::{Answer, Kv, PLACE_BITS, query};
@@ -146,6 +147,7 @@ pub(crate) struct NodeOwnership {
     transactions: TransactionTotals,
     /// A local replica holds or has held a collection.
     has_collections: AtomicBool,
+    waiters: Arc<Waiters>,
     pub(crate) exchange: crate::register::Exchange,
 }
 
@@ -156,6 +158,7 @@ impl NodeOwnership {
             active: Mutex::default(),
             transactions: TransactionTotals::default(),
             has_collections: AtomicBool::new(false),
+            waiters: Arc::default(),
             exchange: Default::default(),
         }
     }
@@ -166,6 +169,10 @@ impl NodeOwnership {
 
     pub(crate) fn transactions(&self) -> &TransactionTotals {
         &self.transactions
+    }
+
+    pub(crate) fn waiters(&self) -> &Arc<Waiters> {
+        &self.waiters
     }
 
     pub(crate) fn has_collections(&self) -> bool {

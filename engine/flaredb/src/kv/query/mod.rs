@@ -39,6 +39,8 @@ pub(super) const READ_KEYS: u8 = 26;
 pub(super) const HEARTBEAT: u8 = 27;
 // A command of a collection. It is an `Operation`, not a `Query`.
 pub(super) const COLLECTION: u8 = 28;
+// The poll of a blocked client. It is never logged, so it has no command version.
+pub(super) const POLL: u8 = 30;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,6 +17,7 @@ mod list;
 mod operation;
 mod pages;
 mod reply;
+mod rewrite;
 mod set;
 mod stream;
 mod tree;
@@ -31,6 +32,7 @@ pub(crate) use operation::Operation;
 pub(super) use pages::PREFIX_BYTES;
 pub(crate) use pages::{Collection, CollectionMut, Pages, PagesMut};
 pub(crate) use reply::Reply;
+pub(super) use rewrite::{is_null, split_line};
 
 /// The type of a collection. The numbers are part of the log and snapshot formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

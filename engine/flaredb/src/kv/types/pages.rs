@@ -8,6 +8,7 @@ use super::Kind;
 use crate::kv::fields::Fields;
 use crate::kv::record::{Head, Record};
 use crate::kv::{Partition, hash};
+use crate::plant::CollectionPlant;
 
 /// The bytes between the header and page 0.
 pub(in crate::kv) const PREFIX_BYTES: usize = 5;
@@ -162,7 +163,9 @@ impl PagesMut for CollectionMut<'_> {
         if number == 0 {
             return self.edit_root(len);
         }
-        self.partition.track(|tracker| tracker.field_written(head.hash, &number.to_le_bytes()));
+        if !CollectionPlant::PageNotTracked.is_enabled() {
+            self.partition.track(|tracker| tracker.field_written(head.hash, &number.to_le_bytes()));
+        }
         if self.partition.fields.page_of(head.hash, number).is_none() {
             self.partition.fields.set(head.hash, &number.to_le_bytes(), b"", None);
             self.set_head(Head { fields: head.fields + 1, ..head });

@@ -122,13 +122,19 @@ impl Connection {
             Some(once) => once.wrap(action, now),
             None => Ok(action),
         });
+        let words = args.len();
+        if spec.flags & command::BLOCKING != 0
+            && matches!(&executed, Ok(Action::Keyed(op)) if self.block(op, context))
+        {
+            return;
+        }
         self.trace.transform = match executed {
             Ok(Action::Transform(_, transform)) => Some(transform),
             _ => None,
         };
         match executed {
             Ok(Action::Keyed(op) | Action::Transform(op, _)) if forwards => {
-                self.forward(op, spec.values(args.len()), context);
+                self.forward(op, spec.values(words), context);
             }
             Ok(Action::Slot(_, op)) if forwards => self.forward(op, steps, context),
             Ok(Action::Watch(keys, op)) if forwards => {
@@ -136,7 +142,7 @@ impl Connection {
                 self.forward(op, 0, context);
             }
             Ok(Action::Keyed(mut op) | Action::Transform(mut op, _)) => {
-                let values = spec.values(args.len());
+                let values = spec.values(words);
                 if let Op::Read(query) = &op {
                     if here {
                         op = self.read_here(query);

@@ -16,6 +16,7 @@ use crate::resp::{Limits, Parser, ProtocolError, Version, Writer};
 use crate::server::fan_out::FanOut;
 use crate::slots::Route;
 use crate::state::{DoorCounters, Server};
+use blocking::{Blocking, is_blocking};
 use budget::ReplyBudget;
 use clock::{DeferredRead, StalledRead};
 use forward::{Forwarded, is_forwarded};
@@ -25,6 +26,7 @@ use routing::{MovedRequest, Routing, is_probe};
 use timing::CommandTrace;
 use transaction::PendingWatch;
 
+mod blocking;
 mod budget;
 mod clock;
 mod execute;
@@ -64,6 +66,7 @@ pub struct Connection {
     order: Order,
     routing: Routing,
     forwarded: Forwarded,
+    blocking: Blocking,
     /// The input bytes that the last call of `on_bytes` left.
     unparsed: usize,
     /// Reads that wait for the group clock to be advanced.
@@ -134,6 +137,7 @@ impl Connection {
             order: Order::default(),
             routing: Routing::default(),
             forwarded: Forwarded::default(),
+            blocking: Blocking::default(),
             unparsed: 0,
             deferred_reads: Vec::new(),
             watching: None,
@@ -246,6 +250,7 @@ impl Connection {
     fn is_full(&self, context: &mut ProtocolContext<'_>) -> bool {
         context.is_full()
             || self.watching.is_some()
+            || self.blocking.is_active()
             || self.order.is_draining()
             || self.runs_exclusive_command()
             || self.forwarded.is_full()
@@ -353,6 +358,8 @@ impl Protocol for Connection {
             self.settle_probe(ticket, &outcome, context);
         } else if is_forwarded(ticket) {
             self.settle_forwarded(ticket, outcome, context);
+        } else if is_blocking(ticket) {
+            self.settle_blocking(ticket, outcome, context);
         } else if let Some(outcome) = self.settle_clock(ticket, outcome, context) {
             if self.fan_out_of(ticket).is_some() {
                 self.settle_fan_out(ticket, outcome, context);
@@ -363,11 +370,15 @@ impl Protocol for Connection {
         self.advance(context);
     }
 
+    fn on_wake(&mut self, context: &mut ProtocolContext<'_>) {
+        self.wake_blocked(context);
+    }
+
     fn pipeline(&self) -> Option<PipelineId> {
         // These run alone and need no fence, which would refuse the requests that they forward.
         let is_alone =
             self.runs_exclusive_command() || self.routing.is_probing() || self.forwarded.is_busy();
-        (!is_alone).then(|| self.order.pipeline())
+        (!is_alone && !self.blocking.is_active()).then(|| self.order.pipeline())
     }
 
     fn kept_bytes(&self) -> usize {

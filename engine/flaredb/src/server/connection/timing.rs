@@ -23,7 +23,7 @@ pub(super) struct CommandTrace {
     key_length: u32,
     key: [u8; KEY_BYTES],
     /// Its number in the table.
-    command: u8,
+    pub(super) command: u8,
     /// What the client is told in place of the answer.
     pub(super) transform: Option<Transform>,
 }

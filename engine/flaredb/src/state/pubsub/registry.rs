@@ -93,7 +93,8 @@ impl Registry {
     /// Returns the number of subscriptions that a message on this channel would reach.
     pub(super) fn receivers(&self, kind: Kind, channel: &[u8]) -> u64 {
         let matching = self.patterns(kind).filter(|(p, _)| matches(p, channel) == Some(true));
-        let all = matching.map(|(_, inboxes)| inboxes).chain(self.names[kind as usize].get(channel));
+        let all =
+            matching.map(|(_, inboxes)| inboxes).chain(self.names[kind as usize].get(channel));
         all.map(|inboxes| inboxes.len() as u64).sum()
     }
 

@@ -52,7 +52,12 @@ pub(super) struct Surveys {
 
 impl Surveys {
     /// Opens a survey that starts with the local `tally`, and returns its ID, which is not 0.
-    pub(super) fn open(&mut self, mut peers: Vec<NodeId>, tally: Tally, waker: ConnectionWaker) -> u64 {
+    pub(super) fn open(
+        &mut self,
+        mut peers: Vec<NodeId>,
+        tally: Tally,
+        waker: ConnectionWaker,
+    ) -> u64 {
         peers.retain(|peer| !self.silent.contains(peer));
         self.last_id += 1;
         self.open.insert(self.last_id, Survey { awaited: peers, tally, waker });

@@ -11,14 +11,14 @@ use crate::slots::SlotTable;
 
 /// What a job needs to route its requests.
 #[derive(Clone, Copy)]
-pub(super) struct Cluster<'a> {
-    pub(super) table: &'a SlotTable,
-    pub(super) view: &'a NodeView,
-    pub(super) unix_ms: u64,
+pub(crate) struct Cluster<'a> {
+    pub(crate) table: &'a SlotTable,
+    pub(crate) view: &'a NodeView,
+    pub(crate) unix_ms: u64,
 }
 
 /// What a job does next.
-pub(super) enum Next {
+pub(crate) enum Next {
     /// Forward these requests, and report all their outcomes together.
     Send(Vec<(GroupId, Op)>),
     /// Wait for a tick, and report that as one outcome.
@@ -42,7 +42,7 @@ enum Phase {
 }
 
 #[derive(Debug)]
-pub(super) struct Job {
+pub(crate) struct Job {
     op: Op,
     slots: Vec<u16>,
     /// It goes to one group as it is, not as a distributed transaction.
@@ -56,7 +56,7 @@ pub(super) struct Job {
 
 impl Job {
     /// `slots` are those of the request's keys, and not empty.
-    pub(super) fn new(op: Op, slots: Vec<u16>, writes: bool, unix_ms: u64) -> Self {
+    pub(crate) fn new(op: Op, slots: Vec<u16>, writes: bool, unix_ms: u64) -> Self {
         // A batch of reads has the form of a write.
         let is_single = slots.len() == 1 && writes == matches!(op, Op::Write(_));
         let (routes, phase) = (Vec::new(), Phase::Pause);
@@ -64,7 +64,7 @@ impl Job {
     }
 
     /// Begins an attempt with the current routes. No earlier one has had any effect.
-    pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
+    pub(crate) fn start(&mut self, cluster: Cluster<'_>) -> Next {
         if cluster.unix_ms.abs_diff(self.since_ms) > WAIT_MS_MAX {
             return Next::Finish(Err(RequestError::NoLeader));
         }
@@ -100,7 +100,7 @@ impl Job {
     }
 
     /// Continues with the outcomes of the last round, in the order of its requests.
-    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+    pub(crate) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
         let phase = std::mem::replace(&mut self.phase, Phase::Pause);
         let replies = match (outcomes.into_iter().collect::<Result<Vec<_>, _>>(), &phase) {
             (Ok(replies), _) => replies,

@@ -4,7 +4,7 @@
 //! a request that is not forwarded. To keep pipelines fast, a run of simple writes or of reads
 //! becomes one job: a transaction with one step per command.
 
-mod job;
+pub(super) mod job;
 
 use std::collections::VecDeque;
 

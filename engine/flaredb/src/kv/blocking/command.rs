@@ -1,0 +1,170 @@
+//! A command that may block, and the requests that its connection derives from it.
+
+use bytes::Bytes;
+use engine::Op;
+
+use super::table::{WaiterId, Wanted};
+use crate::kv::answer::{changed, error};
+use crate::kv::codec::{put_bytes, put_value, start};
+use crate::kv::sessions::Numbered;
+use crate::kv::types::{Args, BLOCKS, Keys, Kind, Operation, is_null};
+use crate::kv::{Answer, Write, entry, query};
+
+const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
+#[derive(Debug)]
+pub(crate) struct BlockingCommand {
+    /// The encoded [`Operation`].
+    data: Bytes,
+    once: Option<Numbered>,
+    wanted: Wanted,
+    /// The keys that it waits for. A destination is not among them.
+    keys: Vec<Bytes>,
+    /// Zero if there is no timeout.
+    timeout_ms: u64,
+    /// For XREAD, the ID to read after in each stream. `None` is an unresolved `$`.
+    ids: Vec<Option<Vec<u8>>>,
+}
+
+impl BlockingCommand {
+    /// Returns `None` if the request never blocks, and the error reply if it is invalid.
+    pub(crate) fn new(op: &Op) -> Option<Result<Self, Bytes>> {
+        let (Op::Write(request) | Op::Read(request)) = op else { return None };
+        let (data, once) = match Write::decode(request).filter(|_| matches!(op, Op::Write(_))) {
+            Some((_, Write::Once { session, write, first, entry })) => {
+                (request.slice_ref(entry), Some(Numbered { session, write, first }))
+            }
+            _ => (request.clone(), None),
+        };
+        let operation = Operation::of_request(&data).filter(|it| it.command().has(BLOCKS))?;
+        let (args, mut positions) = (operation.args(), operation.key_positions());
+        let (timeout_ms, mut ids) = (timeout_of(&operation, &args)?, Vec::new());
+        let reply = operation.reply_without_keys();
+        if !is_null(&reply) {
+            return Some(Err(reply.into()));
+        }
+        match operation.command().keys {
+            Keys::Streams => {
+                let words = args.from(args.len() - positions.len()).iter();
+                ids.extend(words.map(|id| (*id != b"$").then(|| id.to_vec())));
+            }
+            Keys::Range { last: 2, .. } => positions.truncate(1),
+            _ => {}
+        }
+        let wanted = match operation.id().kind() {
+            Kind::List => Wanted::List,
+            Kind::SortedSet => Wanted::SortedSet,
+            Kind::Stream => Wanted::Stream,
+            Kind::Set => unreachable!("no set command blocks"),
+        };
+        let keys = positions.iter().map(|at| data.slice_ref(args.at(*at))).collect();
+        Some(Ok(Self { data: data.clone(), once, wanted, keys, timeout_ms, ids }))
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().map(|key| &key[..])
+    }
+
+    pub(crate) fn timeout_ms(&self) -> Option<u64> {
+        Some(self.timeout_ms).filter(|ms| *ms > 0)
+    }
+
+    pub(crate) fn is_read(&self) -> bool {
+        self.wanted == Wanted::Stream
+    }
+
+    /// Whether it is under `FLARE.ONCE`.
+    pub(crate) fn has_session(&self) -> bool {
+        self.once.is_some()
+    }
+
+    /// A read needs no log entry, and a session may have a reply although the keys are empty.
+    pub(crate) fn begins_with_attempt(&self) -> bool {
+        self.has_session() || self.is_read() && self.is_resolved()
+    }
+
+    /// Whether every `$` has been replaced by an ID.
+    pub(crate) fn is_resolved(&self) -> bool {
+        self.ids.iter().all(Option::is_some)
+    }
+
+    /// Replaces the `$` of the key at `position`, if it still has one.
+    pub(crate) fn resolve_last_id(&mut self, position: usize, id: &[u8]) {
+        if let Some(unresolved @ None) = self.ids.get_mut(position) {
+            *unresolved = Some(id.to_vec());
+        }
+    }
+
+    /// Encodes the poll of the keys at `positions`.
+    pub(crate) fn poll(&self, waiter: WaiterId, positions: &[usize], stamp: u64) -> Bytes {
+        let mut out = start(query::POLL, stamp, 64);
+        put_value(&mut out, &(waiter, self.wanted, !self.is_resolved()));
+        positions.iter().for_each(|position| put_bytes(&mut out, &self.keys[*position]));
+        out.into()
+    }
+
+    /// The request that runs the command without blocking.
+    pub(crate) fn attempt(&self, stamp: u64) -> Op {
+        let operation = Operation::of_request(&self.data);
+        let operation = operation.unwrap_or_else(|| unreachable!("it was decoded before"));
+        let mut words = operation.args().from(0).to_vec();
+        words.truncate(words.len() - self.ids.len());
+        words.extend(self.ids.iter().map(|id| id.as_deref().unwrap_or(b"$")));
+        let data = operation.with_words(stamp, &words);
+        if self.is_read() { Op::Read(data) } else { self.write(data, stamp) }
+    }
+
+    /// The request that ends a wait under `FLARE.ONCE`. The session caches its null reply, so that
+    /// a duplicate that is still blocked cannot take an element afterwards.
+    pub(crate) fn closing(&self, stamp: u64) -> Op {
+        // No key has an empty version, so the transaction aborts with a null reply.
+        let watched = [&self.keys[0][..], b""].into_iter();
+        self.write(entry::transaction(stamp, watched, std::iter::empty()), stamp)
+    }
+
+    fn write(&self, entry: Bytes, stamp: u64) -> Op {
+        Op::Write(match self.once {
+            Some(Numbered { session, write, first }) => {
+                Write::Once { session, write, first, entry: &entry }.encode(stamp)
+            }
+            None => entry,
+        })
+    }
+
+    /// Whether an attempt has found nothing, so that the wait goes on.
+    pub(crate) fn is_empty_reply(reply: &[u8]) -> bool {
+        is_null(reply)
+    }
+
+    pub(crate) fn is_timeout_reply(reply: &[u8]) -> bool {
+        Answer::decode(reply) == Some(Answer::Changed)
+    }
+
+    /// A null array.
+    pub(crate) fn timeout_reply() -> Bytes {
+        let mut reply = Vec::new();
+        changed(&mut reply);
+        reply.into()
+    }
+
+    pub(crate) fn unblocked_reply() -> Bytes {
+        let mut reply = Vec::new();
+        error(&mut reply, UNBLOCKED);
+        reply.into()
+    }
+}
+
+/// The timeout in milliseconds, or `None` for an XREAD without BLOCK. An invalid one counts as 0;
+/// the command itself reports it.
+fn timeout_of(operation: &Operation<'_>, args: &Args<'_>) -> Option<u64> {
+    let position = match operation.command().keys {
+        Keys::Range { .. } => args.len() - 1,
+        Keys::Counted { .. } => 1,
+        Keys::Streams => {
+            let options = (1..args.len()).step_by(2).take_while(|at| !args.is(*at, "streams"));
+            let position = options.filter(|at| args.is(*at, "block")).last()? + 1;
+            return Some(args.integer(position).map_or(0, i64::unsigned_abs));
+        }
+    };
+    Some(args.timeout(position).unwrap_or(0))
+}

@@ -1,0 +1,49 @@
+//! Derives collection commands from others, for blocking and for keys in several slots.
+
+use bytes::Bytes;
+
+use super::{BLOCKS, CommandId, Operation};
+use crate::kv::Answer;
+
+impl<'a> Operation<'a> {
+    /// Decodes an entry or a query.
+    pub(crate) fn of_request(data: &'a [u8]) -> Option<Self> {
+        Self::of_entry(data).or_else(|| Self::of_query(data)).map(|(_, operation)| operation)
+    }
+
+    /// Encodes the command with this name, without a timestamp. It replies in RESP2.
+    pub(crate) fn encode_named(name: &str, args: &[&[u8]]) -> Bytes {
+        let id = CommandId::named(name).unwrap_or_else(|| unreachable!("{name} is a command"));
+        Self::encode(id, false, || 0, 0, args.iter().copied())
+    }
+
+    /// Encodes this command with other words. The first is its name.
+    pub(crate) fn with_words(&self, stamp: u64, words: &[&[u8]]) -> Bytes {
+        let args = words.iter().skip(1).copied();
+        Self::encode(self.id(), self.is_resp3(), || self.args().seed(), stamp, args)
+    }
+
+    /// The positions of the keys among the words.
+    pub(crate) fn key_positions(&self) -> Vec<usize> {
+        let args = self.args();
+        self.command().keys.positions(args.len(), &|at| args.at(at)).collect()
+    }
+
+    /// Whether `reply` makes the client wait. A session does not cache it, because the connection
+    /// submits the same write again.
+    pub(in crate::kv) fn blocks_on(&self, reply: &[u8]) -> bool {
+        self.command().has(BLOCKS) && is_null(reply)
+    }
+}
+
+/// Whether the reply of a collection command is null, in either protocol version.
+pub(in crate::kv) fn is_null(reply: &[u8]) -> bool {
+    matches!(Answer::decode(reply), Some(Answer::Written(b"$-1\r\n" | b"*-1\r\n" | b"_\r\n")))
+}
+
+/// The reply of a collection command without its first line. Also returns that line.
+pub(in crate::kv) fn split_line(reply: &[u8]) -> Option<(&[u8], &[u8])> {
+    let Answer::Written(resp) = Answer::decode(reply)? else { return None };
+    let end = resp.iter().position(|byte| *byte == b'\r')?;
+    Some((&resp[..end], resp.get(end + 2..)?))
+}
