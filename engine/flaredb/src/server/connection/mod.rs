@@ -34,6 +34,7 @@ mod forward;
 mod keyspace;
 mod order;
 mod oversized;
+mod pubsub;
 mod render;
 mod reply_queue;
 mod routing;
@@ -64,6 +65,7 @@ pub struct Connection {
     /// The number of the request at the front of the queue.
     front: u64,
     order: Order,
+    pubsub: pubsub::PubSub,
     routing: Routing,
     forwarded: Forwarded,
     blocking: Blocking,
@@ -135,6 +137,7 @@ impl Connection {
             queue: VecDeque::new(),
             front: 0,
             order: Order::default(),
+            pubsub: pubsub::PubSub::default(),
             routing: Routing::default(),
             forwarded: Forwarded::default(),
             blocking: Blocking::default(),
@@ -280,6 +283,7 @@ impl Connection {
             Some(transform) => outcome.map(|answer| transform.apply(answer)),
             None => outcome,
         };
+        self.pubsub.settle(ticket, pending.writes, &outcome);
         let length = outcome.as_ref().map_or(0, Bytes::len);
         self.budget.done(pending.keys, length);
         if place == 0 && length <= LONG_BYTES_MIN && !is_behind(context) {
@@ -309,6 +313,7 @@ impl Protocol for Connection {
             self.refuse(&CommandError::DENIED, context);
             self.closing = true;
         }
+        self.resume_pubsub(context);
         self.order.end_fences(self.front, self.unparsed);
         self.advance(context);
         self.finish_draining();
@@ -371,6 +376,7 @@ impl Protocol for Connection {
     }
 
     fn on_wake(&mut self, context: &mut ProtocolContext<'_>) {
+        self.wake_pubsub(context);
         self.wake_blocked(context);
     }
 
@@ -382,6 +388,6 @@ impl Protocol for Connection {
     }
 
     fn kept_bytes(&self) -> usize {
-        self.held_back_bytes()
+        self.held_back_bytes() + self.pubsub.kept_bytes()
     }
 }
