@@ -5,7 +5,7 @@
 //! becomes one job: a transaction with one step per command. Scripts take this path on both ports,
 //! because they may have to be run again.
 
-mod job;
+pub(super) mod job;
 mod script;
 
 use std::collections::VecDeque;
