@@ -23,6 +23,7 @@ mod lookup;
 mod objects;
 mod once;
 pub(crate) mod pubsub;
+mod scripts;
 mod server;
 pub(crate) mod session;
 mod spec;
@@ -30,6 +31,7 @@ mod strings;
 mod syntax;
 mod table;
 mod transactions;
+mod unblock;
 
 use bytes::Bytes;
 use engine::{GroupId, NodeView, Op};
@@ -46,7 +48,7 @@ use crate::state::scans::ScanPage;
 pub(crate) use error::CommandError;
 pub(crate) use lookup::{SPECS, find};
 pub(crate) use once::Once;
-pub(crate) use spec::{Category, MEMORY, NO_AUTH, NO_QUEUE, READ, Spec};
+pub(crate) use spec::{BLOCKING, Category, MEMORY, NO_AUTH, NO_QUEUE, NO_SCRIPT, READ, Spec, WRITE};
 
 /// Keys that a group looks at before others on its core have their turn.
 const SCAN_PAGE_KEYS: u64 = 2000;
