@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs Redis's own tests against one FlareDB node that leads all slots: `run.sh [UNIT...]`, by
 # default the units of what FlareDB has. The tests left out, each with its reason, are in
-# excluded.txt. Needs Debian 12, tclsh and a build: FLAREDB=path, or target/release/flaredb.
+# excluded.txt. Needs Debian 12, tclsh, redis-cli and FLAREDB=path or target/release/flaredb.
+# The tests use the cluster port and one group; STANDALONE=1 selects the standalone port and six.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 top=$(cd "$here/../../../.." && pwd)
@@ -11,7 +12,8 @@ port=${PORT:-26379}
 units=("$@")
 if [ ${#units[@]} -eq 0 ]; then
     units=(unit/type/string unit/type/incr unit/type/hash unit/keyspace unit/expire unit/scan
-        unit/multi unit/dump)
+        unit/multi unit/dump unit/type/list unit/type/list-2 unit/type/list-3 unit/type/set
+        unit/type/zset unit/type/stream unit/scripting unit/pubsub unit/pubsubshard)
 fi
 
 version=7.0.15
@@ -39,41 +41,66 @@ tar -xzf "$archive" -C "$work" "redis-$version/runtest" "redis-$version/tests"
 cd "$source"
 # Between units the suite forgets all functions; there are none to forget.
 sed -i '/^    r function flush$/d' tests/support/server.tcl
-# How Redis packs small hashes is not a question here.
-sed -i -E '/r config set hash-max-/d' tests/unit/type/hash.tcl tests/unit/keyspace.tcl
-# Where a value only has to be of another type, a hash is as good as a list or a set.
-sed -i -E -e 's/r (sadd|lpush|rpush) (\S+) (\S+)$/r hset \2 field \3/' \
-    -e 's/r rpop (\w+)/r hget \1 field/' \
-    tests/unit/type/string.tcl tests/unit/type/incr.tcl
+# FlareDB has no settings for Redis's encodings. A server's overrides are such settings, or are for
+# tests that need DEBUG.
+encodings='(hash|list|set|zset)-(max-|compress-)|stream-node-max-|sanitize-dump-payload'
+sed -i -E "/^\s*(r config set|config_set) ($encodings)/d" tests/unit/*.tcl tests/unit/type/*.tcl
+sed -i 's/foreach {param val} $overrides {/foreach {param val} {} {/' tests/support/server.tcl
+# Like Redis 8, FlareDB prints a score in its shortest exact form, so compare scores as numbers.
+sed -i -E 's/assert_equal (\[lindex \$aux \$i\]) (\[r zm?score .*\])$/assert {\1 == \2}/' \
+    tests/unit/type/zset.tcl
+# The scripting unit runs twice, the first time with functions.
+sed -i 's/^foreach is_eval {0 1}/foreach is_eval {1}/' tests/unit/scripting.tcl
+# The first part of this unit needs no server of its own.
+sed -i '1s/ external:skip//' tests/unit/pubsubshard.tcl
 # The longest value may have 3 MiB.
 sed -i 's/"abcd" 1000000/"abcd" 700000/' tests/unit/type/string.tcl
 sed -E '/^#/d; /^$/d' "$here/excluded.txt" > excluded
 
-rm -rf "$work/data"
+groups=1
+tested_port=$port
+if [ -n "${STANDALONE:-}" ]; then
+    groups=6
+    tested_port=$((port + 2))
+fi
 cat > "$work/node.toml" << END
 node = 1
 cluster = "suite"
 data = "$work/data"
 cores = 1
-groups = 1
+groups = $groups
 replicas = 1
 value_bytes_max = 3145728
+standalone = "127.0.0.1:$((port + 2))"
 
 [[nodes]]
 id = 1
 peer = "127.0.0.1:$((port + 1))"
 client = "127.0.0.1:$port"
 END
-"$flaredb" start --config "$work/node.toml" > "$work/node.log" 2>&1 &
-node=$!
-trap 'kill $node 2> /dev/null; wait $node 2> /dev/null' EXIT
-for _ in $(seq 100); do
-    if exec 3<> "/dev/tcp/127.0.0.1/$port"; then break; fi 2> /dev/null
-    sleep 0.1
-done
 
-singles=()
-for unit in "${units[@]}"; do singles+=(--single "$unit"); done
-./runtest --host 127.0.0.1 --port "$port" --durable --cluster-mode --ignore-encoding \
-    --ignore-digest --skipfile excluded \
-    --tags "-needs:debug -needs:repl" "${singles[@]}"
+# Runs one unit against a new node, so that a failure in one does not spread to the next.
+run_unit() (
+    rm -rf "$work/data"
+    "$flaredb" start --config "$work/node.toml" > "$work/node-${1##*/}.log" 2>&1 &
+    node=$!
+    trap 'kill $node 2> /dev/null; wait $node 2> /dev/null' EXIT
+    for _ in $(seq 600); do
+        if [[ $(redis-cli -p "$port" cluster info 2>&1) == *cluster_state:ok* ]]; then break; fi
+        sleep 0.1
+    done
+    TERM=dumb ./runtest --host 127.0.0.1 --port "$tested_port" --baseport $((port + 100)) \
+        --durable --cluster-mode --ignore-encoding --ignore-digest --skipfile excluded \
+        --timeout "${TIMEOUT:-600}" --tags "-needs:debug -needs:repl" --single "$1"
+)
+
+status=0
+for unit in "${units[@]}"; do
+    log=$work/${unit##*/}.log
+    result=ok
+    run_unit "$unit" > "$log" 2>&1 || { result="FAILED, see $log"; status=1; }
+    count() { grep -c "^\[$1\]" "$log" || true; }
+    printf '%-18s %4d passed, %2d failed, %2d excluded, %2d skipped by tag: %s\n' \
+        "$unit" "$(count ok)" "$(count err)" "$(count skip)" "$(count ignore)" "$result"
+done
+exit $status
