@@ -1,1 +1,252 @@
-//! A job queue under failures.
+//! Acknowledged jobs survive leader kills and a split.
+//!
+//! Producers push job IDs. Each worker moves one to its own processing list with `BLMOVE`, and
+//! completes it with a script. One queue has a hash tag; the keys of the other are in several
+//! groups. `FLAREDB_JOB_SOAK=full` selects 10,000 jobs and 20 kills.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::thread;
+use std::time::Duration;
+
+use crate::support::chaos::Rng;
+use crate::support::cluster::{Cluster, GroupInfo};
+use crate::support::node::wait_for;
+use crate::support::resp::{Connection, Reply, slot};
+
+const TIMEOUT: Duration = Duration::from_secs(180);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The key prefixes of the queues, and the hash tag of the first.
+const QUEUES: [&str; 2] = ["{jobs}", "jobs"];
+const TAG: &str = "jobs";
+
+/// Producers, and workers, of each queue.
+const CLIENTS: usize = 3;
+
+/// Completes a job that is in the processing list, and counts its completions.
+const COMPLETE: &str = "
+    if redis.call('LREM', KEYS[1], 1, ARGV[1]) == 0 then return 0 end
+    return redis.call('HINCRBY', KEYS[2], ARGV[1], 1)";
+
+/// The outcome of a command.
+enum Outcome {
+    Replied(Reply),
+    /// It had no effect.
+    Refused,
+    /// It may take effect, now or later.
+    Uncertain,
+}
+
+/// A client of the standalone ports. It goes to the next node when its connection fails.
+struct Client {
+    nodes: Vec<SocketAddr>,
+    node: usize,
+    connection: Option<Connection>,
+}
+
+impl Client {
+    fn new(nodes: &[SocketAddr], node: usize) -> Self {
+        Self { nodes: nodes.to_vec(), node, connection: None }
+    }
+
+    fn call(&mut self, words: &[&str]) -> Outcome {
+        if self.connection.is_none() {
+            self.node = (self.node + 1) % self.nodes.len();
+            self.connection = Connection::open(self.nodes[self.node], TIMEOUT).ok();
+        }
+        let outcome = match self.connection.as_mut().map(|connection| connection.call(words)) {
+            None => Outcome::Refused,
+            Some(Ok(Reply::Error(error))) => match error.split(' ').next() {
+                Some("CLUSTERDOWN" | "LOADING" | "OVERLOADED") => Outcome::Refused,
+                Some("UNCERTAIN") => Outcome::Uncertain,
+                _ => panic!("{words:?} failed: {error}"),
+            },
+            Some(Ok(reply)) => return Outcome::Replied(reply),
+            Some(Err(error)) => {
+                assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "{words:?} got no reply");
+                self.connection = None;
+                Outcome::Uncertain
+            }
+        };
+        thread::sleep(RETRY_DELAY);
+        outcome
+    }
+
+    /// Repeats a command until it has a reply. Also returns whether an earlier attempt may have
+    /// taken effect.
+    fn repeat(&mut self, words: &[&str]) -> (Reply, bool) {
+        let (mut reply, mut is_repeated) = (None, false);
+        wait_for(&format!("a reply to {words:?}"), TIMEOUT, || {
+            match self.call(words) {
+                Outcome::Replied(got) => reply = Some(got),
+                Outcome::Refused => {}
+                Outcome::Uncertain => is_repeated = true,
+            }
+            reply.is_some()
+        });
+        (reply.unwrap(), is_repeated)
+    }
+
+    fn complete(&mut self, queue: &str, processing: &str, job: &str) -> (Reply, bool) {
+        self.repeat(&["EVAL", COMPLETE, "2", processing, &format!("{queue}:done"), job])
+    }
+
+    /// Returns how often each job was completed.
+    fn completions(&mut self) -> BTreeMap<String, String> {
+        let mut all = BTreeMap::new();
+        for queue in QUEUES {
+            let (reply, _) = self.repeat(&["HGETALL", &format!("{queue}:done")]);
+            let pairs = reply.list().chunks(2);
+            all.extend(pairs.map(|pair| (pair[0].text().to_owned(), pair[1].text().to_owned())));
+        }
+        all
+    }
+}
+
+/// What the clients share with the test.
+#[derive(Default)]
+struct Soak {
+    /// Producers pause at this many acknowledged jobs, so that jobs are left for every fault.
+    quota: AtomicUsize,
+    acknowledged: Mutex<BTreeSet<String>>,
+    uncertain: Mutex<BTreeSet<String>>,
+    /// Jobs that workers have completed, or found completed.
+    handled: AtomicUsize,
+    /// Jobs found in a processing list after a `BLMOVE` whose reply was lost.
+    recovered: AtomicUsize,
+    is_stopped: AtomicBool,
+}
+
+/// Stops the clients, also when the test panics.
+struct StopOnDrop<'a>(&'a Soak);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.is_stopped.store(true, SeqCst);
+    }
+}
+
+impl Soak {
+    fn acknowledged(&self) -> usize {
+        self.acknowledged.lock().unwrap().len()
+    }
+
+    /// Pushes jobs. A push is never repeated: each attempt has a new ID.
+    fn produce(&self, mut client: Client, queue: &str, producer: usize) {
+        let ready = format!("{queue}:ready");
+        for number in (0..).take_while(|_| !self.is_stopped.load(SeqCst)) {
+            if self.acknowledged() >= self.quota.load(SeqCst) {
+                thread::sleep(RETRY_DELAY);
+                continue;
+            }
+            let job = format!("{queue}/{producer}/{number}");
+            match client.call(&["LPUSH", &ready, &job]) {
+                Outcome::Replied(_) => self.acknowledged.lock().unwrap().insert(job),
+                Outcome::Uncertain => self.uncertain.lock().unwrap().insert(job),
+                Outcome::Refused => continue,
+            };
+        }
+    }
+
+    fn work(&self, mut client: Client, queue: &str, worker: usize) {
+        let (ready, processing) = (format!("{queue}:ready"), format!("{queue}:worker{worker}"));
+        while !self.is_stopped.load(SeqCst) {
+            match client.call(&["BLMOVE", &ready, &processing, "RIGHT", "LEFT", "0.5"]) {
+                Outcome::Replied(Reply::Text(job)) => {
+                    let (count, is_repeated) = client.complete(queue, &processing, &job);
+                    let is_valid = count.integer() == 1 || is_repeated && count.integer() == 0;
+                    assert!(is_valid, "{job} was moved to {processing}, but completed {count:?}");
+                    self.handled.fetch_add(1, SeqCst);
+                }
+                _ => {
+                    for job in client.repeat(&["LRANGE", &processing, "0", "-1"]).0.list() {
+                        client.complete(queue, &processing, job.text());
+                        self.handled.fetch_add(1, SeqCst);
+                        self.recovered.fetch_add(1, SeqCst);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns the group that owns a slot, once node 1 knows its leader.
+fn owner(cluster: &Cluster, slot: u16) -> (u64, GroupInfo) {
+    let mut found = None;
+    wait_for("the slot has a leader", TIMEOUT, || {
+        let mut groups = cluster.groups(1).into_iter().flatten();
+        found = groups.find(|(_, g)| (g.first_slot..=g.last_slot).contains(&slot) && g.leader > 0);
+        found.is_some()
+    });
+    found.unwrap()
+}
+
+#[test]
+fn acknowledged_jobs_survive_leader_kills_and_a_split() {
+    let is_full = std::env::var("FLAREDB_JOB_SOAK").is_ok_and(|size| size == "full");
+    let (jobs, kills): (usize, usize) = if is_full { (10_000, 20) } else { (240, 2) };
+    let mut cluster = Cluster::prepare("job-soak").with_standalone();
+    cluster.layout.groups = 3;
+    cluster.start_all();
+    let group_of = |key: &str| owner(&cluster, slot(key)).0;
+    assert!((0..CLIENTS).any(|n| group_of(&format!("jobs:worker{n}")) != group_of("jobs:ready")));
+
+    let (soak, nodes) = (&Soak::default(), &cluster.layout.standalone.clone());
+    thread::scope(|scope| {
+        let _stop = StopOnDrop(soak);
+        for (queue, n) in QUEUES.into_iter().flat_map(|q| (0..CLIENTS).map(move |n| (q, n))) {
+            scope.spawn(move || soak.produce(Client::new(nodes, n), queue, n));
+            scope.spawn(move || soak.work(Client::new(nodes, n), queue, n));
+        }
+
+        // Each fault has its share of the jobs, and strikes while they are being pushed.
+        let (share, mut rng) = (jobs.div_ceil(kills + 1), Rng::new(0, 0));
+        for fault in 0..=kills {
+            let key = if fault % 2 == 0 || fault == kills / 2 { TAG } else { "jobs:ready" };
+            let (group, GroupInfo { leader, .. }) = owner(&cluster, slot(key));
+            soak.quota.store(share * (fault + 1), SeqCst);
+            let strike_at = share * fault + 1 + rng.below(share as u64 / 2) as usize;
+            wait_for("jobs are acknowledged", TIMEOUT, || soak.acknowledged() >= strike_at);
+            if fault == kills / 2 {
+                cluster.admin(1, &format!("group split {group} --slot {}", slot(TAG))).unwrap();
+                wait_for("the queue has moved", TIMEOUT, || owner(&cluster, slot(TAG)).0 != group);
+                continue;
+            }
+            cluster.kill(leader as usize);
+            wait_for("two nodes accept jobs", TIMEOUT, || {
+                soak.acknowledged() >= soak.quota.load(SeqCst)
+            });
+            cluster.start_node(leader as usize);
+            cluster.wait_until_ready();
+        }
+
+        let mut client = Client::new(nodes, 0);
+        wait_for("the workers have handled every acknowledged job", TIMEOUT, || {
+            soak.acknowledged() >= jobs && soak.handled.load(SeqCst) >= soak.acknowledged()
+        });
+        wait_for("every acknowledged job is completed", TIMEOUT, || {
+            let done = client.completions();
+            soak.acknowledged.lock().unwrap().iter().all(|job| done.contains_key(job))
+        });
+    });
+
+    let done = Client::new(nodes, 0).completions();
+    let acknowledged = soak.acknowledged.lock().unwrap();
+    let uncertain = soak.uncertain.lock().unwrap();
+    let lost = acknowledged.iter().filter(|job| !done.contains_key(*job)).count();
+    let repeated = done.values().filter(|count| *count != "1").count();
+    let is_expected = |job: &&String| acknowledged.contains(*job) || uncertain.contains(*job);
+    let refused = done.len() - done.keys().filter(is_expected).count();
+    println!(
+        "{} jobs acknowledged, {kills} leader kills, 1 split: {lost} lost, {repeated} completed \
+         twice, {refused} refused but completed; {} uncertain pushes, {} jobs recovered",
+        acknowledged.len(),
+        uncertain.len(),
+        soak.recovered.load(SeqCst),
+    );
+    assert_eq!((lost, repeated, refused), (0, 0, 0));
+}

@@ -1,0 +1,57 @@
+//! Removes from a reply what may differ between two correct servers.
+
+use super::wire::Value;
+
+/// Commands whose elements come in any order.
+const UNORDERED: [&str; 4] = ["SMEMBERS", "SINTER", "SUNION", "SDIFF"];
+
+/// Returns the reply to the command `name` in a form that can be compared.
+///
+/// FlareDB follows Redis 8. Unless the control `is_newer` than Redis 7, which formats scores and
+/// words some errors differently, scores are compared as numbers and errors only as errors.
+pub(super) fn normalize(name: &str, reply: &Value, is_newer: bool) -> Value {
+    match reply {
+        Value::Aggregate(kind, items) => {
+            let mut items: Vec<_> = items.iter().map(|i| normalize(name, i, is_newer)).collect();
+            if UNORDERED.contains(&name) {
+                items.sort();
+            }
+            Value::Aggregate(*kind, items)
+        }
+        Value::Scalar(b'-', _) if !is_newer => Value::Scalar(b'-', Vec::new()),
+        Value::Scalar(b'$' | b',', _) if !is_newer && name.contains('Z') => as_number(reply),
+        Value::Scalar(..) => reply.clone(),
+    }
+}
+
+/// Returns a scalar that holds a number in one canonical notation, and any other unchanged.
+pub(super) fn as_number(value: &Value) -> Value {
+    match String::from_utf8_lossy(value.bytes()).parse::<f64>() {
+        // Adding zero turns -0 into 0.
+        Ok(number) => Value::Scalar(value.kind(), format!("{:?}", number + 0.0).into_bytes()),
+        Err(_) => value.clone(),
+    }
+}
+
+/// Returns the types and lengths of a reply, without its strings and scores.
+pub(super) fn shape(reply: &Value) -> Value {
+    match reply {
+        Value::Aggregate(kind, items) => Value::Aggregate(*kind, items.iter().map(shape).collect()),
+        Value::Scalar(kind @ (b'$' | b','), _) => Value::Scalar(*kind, Vec::new()),
+        Value::Scalar(..) => reply.clone(),
+    }
+}
+
+/// Describes where two unequal replies first differ.
+pub(super) fn difference(ours: &Value, theirs: &Value) -> String {
+    let is_alike = ours.kind() == theirs.kind() && ours.items().len() == theirs.items().len();
+    let mut pairs = ours.items().iter().zip(theirs.items()).enumerate();
+    match pairs.find(|(_, (a, b))| a != b) {
+        Some((at, (a, b))) if is_alike => format!("[{at}]{}", difference(a, b)),
+        _ => format!(
+            "\n  FlareDB {:.300}\n  Redis   {:.300}",
+            format!("{ours:?}"),
+            format!("{theirs:?}")
+        ),
+    }
+}
