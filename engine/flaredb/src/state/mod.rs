@@ -4,7 +4,9 @@ pub(crate) mod command_stats;
 pub(crate) mod error_stats;
 mod groups;
 pub(crate) mod loading;
+mod node_messages;
 pub(crate) mod process;
+pub(crate) mod pubsub;
 pub(crate) mod scans;
 pub(crate) mod slowlog;
 pub(crate) mod topology;
@@ -109,6 +111,8 @@ pub struct Server {
     baseline: Mutex<Baseline>,
     /// Reaches the shards that hold connections, once they run.
     client: OnceLock<Client>,
+    messenger: engine::Messenger,
+    pubsub: pubsub::PubSub,
     standalone_addr: OnceLock<SocketAddr>,
     /// When totals were noted last, in milliseconds since 1970.
     sampled: AtomicU64,
@@ -127,12 +131,15 @@ impl Server {
     #[must_use]
     pub fn new(settings: Settings) -> Arc<Self> {
         let slots = SlotMap::new(settings.groups);
+        let messenger = engine::Messenger::default();
+        let ownership = Arc::new(NodeOwnership::new(slots));
+        ownership.waiters().connect(messenger.clone());
         Arc::new(Self {
             slots,
             limits: Limits::for_values(settings.value_bytes_max),
             doors: (0..settings.shards.max(1)).map(|_| DoorCounters::default()).collect(),
             groups: Groups::new(slots.groups()),
-            ownership: Arc::new(NodeOwnership::new(slots)),
+            ownership,
             clients: Mutex::default(),
             scans: Mutex::default(),
             rates: Mutex::new(Rates::new(Instant::now())),
@@ -140,6 +147,8 @@ impl Server {
             slow: Mutex::default(),
             baseline: Mutex::default(),
             client: OnceLock::new(),
+            pubsub: pubsub::PubSub::new(messenger.clone()),
+            messenger,
             standalone_addr: OnceLock::new(),
             sampled: AtomicU64::new(0),
             memory_checked_ms: AtomicU64::new(0),
@@ -180,6 +189,10 @@ impl Server {
     /// an effect.
     pub fn set_zone(&self, zone: &str) {
         let _ = self.exchange().zone.set(zone.to_owned());
+    }
+
+    pub(crate) fn waiters(&self) -> &Arc<crate::kv::blocking::Waiters> {
+        self.ownership.waiters()
     }
 
     pub(crate) fn exchange(&self) -> &crate::register::Exchange {

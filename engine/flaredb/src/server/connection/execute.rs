@@ -42,6 +42,14 @@ impl Connection {
         if !self.session.authenticated && spec.flags & command::NO_AUTH == 0 {
             return self.reject(&CommandError::NO_AUTH, context);
         }
+        if self.pubsub.concerns(spec) {
+            let words = args.len();
+            if self.execute_pubsub(spec, input, context) {
+                return;
+            }
+            args = self.parser.args(input);
+            args = args.after(args.len() - words);
+        }
         let own = command::slots(spec, &args);
         let span = self.span_of(spec, own);
         let forwards = span == Span::Many || self.session.standalone;
@@ -122,13 +130,19 @@ impl Connection {
             Some(once) => once.wrap(action, now),
             None => Ok(action),
         });
+        let words = args.len();
+        if spec.flags & command::BLOCKING != 0
+            && matches!(&executed, Ok(Action::Keyed(op)) if self.block(op, context))
+        {
+            return;
+        }
         self.trace.transform = match executed {
             Ok(Action::Transform(_, transform)) => Some(transform),
             _ => None,
         };
         match executed {
             Ok(Action::Keyed(op) | Action::Transform(op, _)) if forwards => {
-                self.forward(op, spec.values(args.len()), context);
+                self.forward(op, spec.values(words), context);
             }
             Ok(Action::Slot(_, op)) if forwards => self.forward(op, steps, context),
             Ok(Action::Watch(keys, op)) if forwards => {
@@ -136,7 +150,7 @@ impl Connection {
                 self.forward(op, 0, context);
             }
             Ok(Action::Keyed(mut op) | Action::Transform(mut op, _)) => {
-                let values = spec.values(args.len());
+                let values = spec.values(words);
                 if let Op::Read(query) = &op {
                     if here {
                         op = self.read_here(query);
@@ -174,6 +188,7 @@ impl Connection {
             }
             Ok(Action::Replied) => {
                 self.server.door(self.shard).times.record(spec.number, 0);
+                self.publish_executed();
                 self.queue_scratch(direct);
             }
             Ok(Action::Close) => {
