@@ -22,7 +22,7 @@ pub enum Contents<'a> {
     /// The members of a set. Small sets store integers in binary, so those cannot be borrowed.
     Set(u64, Box<dyn Iterator<Item = Cow<'a, [u8]>> + 'a>),
     /// The members and scores of a sorted set, in ascending order.
-    SortedSet(u64, Box<dyn Iterator<Item = (std::borrow::Cow<'a, [u8]>, f64)> + 'a>),
+    SortedSet(u64, Box<dyn Iterator<Item = (Cow<'a, [u8]>, f64)> + 'a>),
     /// The entries of a stream, in ID order.
     Stream(u64, Box<dyn Iterator<Item = (StreamId, StreamFields<'a>)> + 'a>, StreamMetadata),
 }
@@ -62,7 +62,7 @@ impl Contents<'_> {
             Self::Basic(_) => true,
             Self::List(_, mut all) => all.all(|element| fits(size(element))),
             Self::Set(_, mut all) => all.all(|member| fits(size(&member))),
-            Self::SortedSet(_, mut all) => all.all(|(member, _)| fits(size(member))),
+            Self::SortedSet(_, mut all) => all.all(|(member, _)| fits(size(&member))),
             Self::Stream(_, mut all, _) => all.all(|(_, fields)| {
                 fits(ENTRY_OVERHEAD + fields.map(|(n, v)| size(n) + size(v)).sum::<usize>())
             }),
