@@ -32,7 +32,8 @@ pub(crate) struct Limits {
     pub(crate) instructions: u64,
     /// Elapsed time. On an overloaded machine, a script still gets half of this as CPU time.
     pub(crate) time: Duration,
-    /// Bytes on the Lua heap. The arguments of all commands together have the same limit.
+    /// Bytes on the Lua heap, of which one value may take half. The arguments of all commands
+    /// together have the same limit.
     pub(crate) memory: usize,
     /// Bytes of the script's reply.
     pub(crate) reply_bytes: usize,

@@ -85,3 +85,8 @@ pub(super) fn parse_prefix(text: &CStr, offset: usize) -> (f64, usize) {
 pub(super) fn truncate(value: f64) -> i64 {
     if value < -(i64::MIN as f64) { value as i64 } else { i64::MIN }
 }
+
+/// Converts to 64 bits, in two's complement if `value` is negative.
+pub(super) fn to_bits(value: f64) -> u64 {
+    if value < 0.0 { truncate(value) as u64 } else { value as u64 }
+}

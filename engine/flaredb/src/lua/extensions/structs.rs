@@ -131,8 +131,7 @@ extern "C-unwind" fn pack(lua: Lua) -> c_int {
                 let bits = match kind {
                     Kind::Float if size == 4 => (value as f32).to_bits().into(),
                     Kind::Float => value.to_bits(),
-                    _ if value < 0.0 => number::truncate(value) as u64,
-                    _ => value as u64,
+                    _ => number::to_bits(value),
                 };
                 format.write_number(&mut buffer, bits, size);
             }

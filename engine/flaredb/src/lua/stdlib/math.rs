@@ -2,16 +2,34 @@
 
 use std::ffi::c_int;
 
-use super::{Library, variadic};
+use super::Library;
 use crate::lua::vm::Lua;
 
 pub(super) const LIBRARY: Library = Library {
     name: "math",
     stock: "abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log log10 \
             mod modf pi pow rad sin sinh sqrt tan tanh",
-    wrapped: &[("max", variadic), ("min", variadic)],
-    replaced: &[("random", random), ("randomseed", random_seed)],
+    wrapped: &[],
+    replaced: &[("max", max), ("min", min), ("random", random), ("randomseed", random_seed)],
 };
+
+extern "C-unwind" fn max(lua: Lua) -> c_int {
+    extreme(lua, f64::gt)
+}
+
+extern "C-unwind" fn min(lua: Lua) -> c_int {
+    extreme(lua, f64::lt)
+}
+
+/// The stock functions cannot be interrupted while they convert thousands of huge strings.
+fn extreme(lua: Lua, is_better: fn(&f64, &f64) -> bool) -> c_int {
+    let first = lua.check_number(1);
+    let rest = (2..=lua.top()).map(|index| lua.check_number(index));
+    lua.push_number(
+        rest.fold(first, |best, next| if is_better(&next, &best) { next } else { best }),
+    );
+    1
+}
 
 extern "C-unwind" fn random(lua: Lua) -> c_int {
     const MAX: u64 = i32::MAX as u64;

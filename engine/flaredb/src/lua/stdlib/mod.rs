@@ -1,18 +1,17 @@
 //! Lua's standard library, restricted to the names listed here.
 //!
-//! A stock function is kept if its time is linear in its arguments and it modifies no table.
+//! A stock function is kept if it modifies no table and makes at most one pass over one value.
 
 mod base;
 mod coroutine;
+mod format;
 mod math;
-pub(super) mod pattern;
+mod pattern;
 pub(super) mod readonly;
 mod string;
 mod table;
 
-use std::ffi::c_int;
-
-use super::vm::{Function, GLOBALS, Limit, Lua, Type, upvalue};
+use super::vm::{Function, GLOBALS, Lua};
 
 /// The contents of a library table.
 struct Library {
@@ -55,15 +54,4 @@ pub(super) fn push_globals(lua: Lua) {
         readonly::protect(lua);
         lua.set_field(-2, library.name);
     }
-}
-
-/// Wraps a stock function that scans any number of arguments, which may all be one huge string.
-extern "C-unwind" fn variadic(lua: Lua) -> c_int {
-    let strings = (1..=lua.top()).filter(|&index| lua.type_of(index) == Type::String);
-    let bytes: usize = strings.map(|index| lua.len(index)).sum();
-    if bytes > lua.memory_limit() / 2 {
-        lua.abort(Limit::Memory);
-    }
-    lua.charge(bytes + lua.top() as usize * 64);
-    lua.delegate(upvalue(1))
 }

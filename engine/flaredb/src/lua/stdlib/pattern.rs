@@ -9,11 +9,11 @@ const MAX_DEPTH: usize = 200;
 const BATCH: usize = 1024;
 
 /// The text of the Lua error.
-pub(in crate::lua) type Error = &'static str;
+pub(super) type Error = &'static str;
 
 /// The value of a capture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::lua) enum Capture<'a> {
+pub(super) enum Capture<'a> {
     Text(&'a [u8]),
     /// The offset at which `()` matched.
     Position(usize),
@@ -27,7 +27,7 @@ enum Slot {
 }
 
 /// Matches one pattern against one subject.
-pub(in crate::lua) struct Matcher<'a> {
+pub(super) struct Matcher<'a> {
     subject: &'a [u8],
     pattern: &'a [u8],
     slots: [Slot; MAX_CAPTURES],
@@ -39,26 +39,19 @@ pub(in crate::lua) struct Matcher<'a> {
 
 impl<'a> Matcher<'a> {
     /// Creates a matcher. A leading `^` is an ordinary character here.
-    pub(in crate::lua) fn new(
-        subject: &'a [u8],
-        pattern: &'a [u8],
-        charge: &'a dyn Fn(usize),
-    ) -> Self {
+    pub(super) fn new(subject: &'a [u8], pattern: &'a [u8], charge: &'a dyn Fn(usize)) -> Self {
         let slots = [Slot::Position(0); MAX_CAPTURES];
         Self { subject, pattern, slots, captures: 0, work: 0, charge }
     }
 
     /// Returns the end of the match that starts at `start`.
-    pub(in crate::lua) fn match_at(&mut self, start: usize) -> Result<Option<usize>, Error> {
+    pub(super) fn match_at(&mut self, start: usize) -> Result<Option<usize>, Error> {
         self.captures = 0;
         self.match_rest(start, 0, 0)
     }
 
     /// Returns the first match that starts in `starts`.
-    pub(in crate::lua) fn find(
-        &mut self,
-        starts: Range<usize>,
-    ) -> Result<Option<Range<usize>>, Error> {
+    pub(super) fn find(&mut self, starts: Range<usize>) -> Result<Option<Range<usize>>, Error> {
         for start in starts {
             if let Some(end) = self.match_at(start)? {
                 return Ok(Some(start..end));
@@ -68,17 +61,13 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns the number of captures of the last match.
-    pub(in crate::lua) fn captures(&self) -> usize {
+    pub(super) fn captures(&self) -> usize {
         self.captures
     }
 
     /// Returns a capture of the last match, which spans `whole`. Without captures, the first one
     /// is the whole match.
-    pub(in crate::lua) fn capture(
-        &self,
-        index: usize,
-        whole: &Range<usize>,
-    ) -> Result<Capture<'a>, Error> {
+    pub(super) fn capture(&self, index: usize, whole: &Range<usize>) -> Result<Capture<'a>, Error> {
         match self.slots[..self.captures].get(index) {
             None if index == 0 => Ok(Capture::Text(&self.subject[whole.clone()])),
             None => Err("invalid capture index"),

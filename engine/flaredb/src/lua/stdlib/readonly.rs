@@ -68,7 +68,7 @@ pub(super) fn install_string_metatable(lua: Lua) {
 }
 
 /// Pushes the real table of the proxy at the positive `index`. Returns false for any other table.
-fn push_real(lua: Lua, index: c_int) -> bool {
+pub(in crate::lua) fn push_real(lua: Lua, index: c_int) -> bool {
     if !lua.get_metatable(index) {
         return false;
     }

@@ -4,7 +4,7 @@ use std::ffi::c_int;
 use std::ops::Range;
 
 use super::pattern::{self, Capture, Matcher};
-use super::{Library, variadic};
+use super::{Library, format};
 use crate::lua::number::Text;
 use crate::lua::to_resp::before_zero;
 use crate::lua::vm::{Buffer, Lua, Type, upvalue};
@@ -12,9 +12,11 @@ use crate::lua::vm::{Buffer, Lua, Type, upvalue};
 pub(super) const LIBRARY: Library = Library {
     name: "string",
     stock: "byte len lower reverse sub upper",
-    wrapped: &[("char", variadic), ("format", variadic)],
+    wrapped: &[],
     replaced: &[
+        ("char", from_bytes),
         ("find", find),
+        ("format", format::format),
         ("gfind", gmatch),
         ("gmatch", gmatch),
         ("gsub", gsub),
@@ -22,6 +24,17 @@ pub(super) const LIBRARY: Library = Library {
         ("rep", repeat),
     ],
 };
+
+extern "C-unwind" fn from_bytes(lua: Lua) -> c_int {
+    let count = lua.top();
+    let mut buffer = Buffer::new(lua);
+    for index in 1..=count {
+        let byte = u8::try_from(lua.check_integer(index));
+        buffer.push(&[byte.unwrap_or_else(|_| lua.fail_argument(index, "invalid value"))]);
+    }
+    buffer.finish();
+    1
+}
 
 extern "C-unwind" fn repeat(lua: Lua) -> c_int {
     let text = lua.check_bytes(1);
@@ -76,7 +89,9 @@ fn push_bounds(lua: Lua, found: &Range<usize>) -> c_int {
 
 extern "C-unwind" fn find(lua: Lua) -> c_int {
     let (subject, needle) = (lua.check_bytes(1), lua.check_bytes(2));
-    let is_special = |byte| b"^$*+?.([%-".contains(byte);
+    let is_special = |byte: &u8| {
+        matches!(byte, b'^' | b'$' | b'*' | b'+' | b'?' | b'.' | b'(' | b'[' | b'%' | b'-')
+    };
     if !lua.is_true(4) && before_zero(needle).iter().any(is_special) {
         return search(lua, true);
     }

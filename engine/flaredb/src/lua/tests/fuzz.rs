@@ -58,18 +58,39 @@ thread_local! {
     static STOCK: mlua::Lua = mlua::Lua::new();
 }
 
+/// Checks that a script returns the same string as with Lua's own libraries.
+fn assert_as_stock(source: &str, args: [&str; 2]) {
+    let expected = STOCK.with(|lua| {
+        lua.globals().set("ARGV", args).unwrap();
+        bulk(&lua.load(source).eval::<mlua::String>().unwrap().as_bytes())
+    });
+    let actual = reply(source, &args.map(str::as_bytes));
+    assert_eq!(actual.escape_ascii().to_string(), expected.escape_ascii().to_string());
+}
+
 proptest! {
     #[test]
     fn patterns_match_as_in_stock_lua(
         subject in text_of("a a b c 1 ( ) ] \0", 10),
         pattern in text_of(PATTERN_WORDS, 6),
     ) {
-        let expected = STOCK.with(|lua| {
-            lua.globals().set("ARGV", [subject.as_str(), pattern.as_str()]).unwrap();
-            bulk(&lua.load(PATTERN_SCRIPT).eval::<mlua::String>().unwrap().as_bytes())
-        });
-        let actual = reply(PATTERN_SCRIPT, &[subject.as_bytes(), pattern.as_bytes()]);
-        prop_assert_eq!(str_of(&actual), str_of(&expected));
+        assert_as_stock(PATTERN_SCRIPT, [&subject, &pattern]);
+    }
+
+    #[test]
+    fn formats_match_stock_lua(
+        modifiers in text_of("- + # 0 0 1 9 . . *", 4),
+        conversion in text_of("c d i o u x X e E f g G q s s n % \0", 2),
+        value in prop_oneof![
+            (0..i64::MAX / 2).prop_map(|n| n.to_string()),
+            (0.0..300.0).prop_map(|n: f64| n.to_string()),
+            text_of("a \" \\ \n \r \0", 120),
+        ],
+    ) {
+        // The conversion of a number beyond `int` to `%c` is undefined in C.
+        prop_assume!(!conversion.contains('c') || value.len() < 9 || value.contains('.'));
+        let source = "return (select(2, pcall(string.format, ARGV[1], ARGV[2])))";
+        assert_as_stock(source, [&format!("a%{modifiers}{conversion}"), &value]);
     }
 
     #[test]

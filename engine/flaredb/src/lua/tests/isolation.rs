@@ -52,6 +52,8 @@ fn no_reachable_table_can_be_modified() {
             table.foreach(t, function(_, v) visit(v) end)
         end
         visit(_G)
+        cjson.decode_array_with_array_mt(true)
+        visit(getmetatable(cjson.decode('[]')))
         visit(getmetatable(''))
         visit(loadstring('return _G')())
         visit(coroutine.wrap(function() return _G end)())
@@ -59,8 +61,8 @@ fn no_reachable_table_can_be_modified() {
             assert(getmetatable(value) == nil)
         end
         return count";
-    // The globals, nine libraries, the string metatable and its methods, and a metatable for each.
-    assert_eq!(eval(source), ":24");
+    // The globals, nine libraries, the string methods and two metatables, and a metatable for each.
+    assert_eq!(eval(source), ":26");
 }
 
 #[test]

@@ -81,7 +81,6 @@ fn library_functions_stop_at_the_time_limit() {
         "load(collectgarbage)",
         "local s = ('\\0'):rep(1e6) while s <= s do end",
         "local s = ('0'):rep(1e6) while s + 0 do end",
-        "local s, t = ('0'):rep(1e6), {} for i = 1, 7000 do t[i] = s end bit.bor(unpack(t))",
         "local s, t = ('\\0'):rep(1e6), {} for i = 1, 7000 do t[i] = s end table.sort(t)",
         "local t = {} for i = 1, 20 do t[i] = t end cmsgpack.pack(t)",
         "local t = {} for i = 1, 99 do t = {t, t} end cjson.encode(t)",
@@ -90,6 +89,10 @@ fn library_functions_stop_at_the_time_limit() {
         "loadstring('return a' .. (' or a'):rep(1e6))",
     ] {
         assert_aborts(&brief(), "time", source);
+    }
+    for call in ["bit.bor(", "math.max(", "string.char(", "string.format(('%d'):rep(7000),"] {
+        let strings = "local s, t = ('0'):rep(1e6), {} for i = 1, 7000 do t[i] = s end";
+        assert_aborts(&brief(), "time", &format!("{strings} {call} unpack(t))"));
     }
     for call in [
         "insert(sparse, 1, 1)",
@@ -114,7 +117,7 @@ fn allocations_stop_at_the_memory_limit() {
         "local s = 'x' while true do s = s .. s end",
         "local t = {} for i = 1, 1e9 do t[i] = i end",
         "local s, t = ('x'):rep(1e5), {} for i = 1, 999 do t[i] = s end table.concat(t)",
-        "local s, t = ('0'):rep(1e5), {} for i = 1, 999 do t[i] = s end math.max(unpack(t))",
+        "local s = ('x'):rep(3e5) s = s .. s",
         "local s = ('x'):rep(1e5) while true do redis.call('count', s) end",
         "cjson.decode('[' .. ('{},'):rep(1e5) .. '1]')",
         "local function f(...) return f(1, 2, 3, 4, 5, 6, 7, 8, ...) + 1 end f()",
@@ -142,16 +145,17 @@ fn a_reply_stops_at_its_size_limit() {
 
 #[test]
 fn compiled_scripts_are_cached_up_to_a_bound() {
-    let source = "local function f() return 'a constant' end return gcinfo()";
+    let source = "return gcinfo()";
     let heap = |source: &str| eval(source)[1..].parse::<usize>().unwrap();
     let large = format!("local s = '{}' return gcinfo()", "x".repeat(1 << 20));
     let before = heap(source);
     assert!(heap(&large) > before + 1000);
     eval("collectgarbage()");
     assert!(heap(source) > before + 1000);
-    // Garbage beyond the bound is collected as well.
-    eval("local s = ('x'):rep(2e7)");
-    assert!(heap(source) < 8 << 10);
+    for number in 0..20 {
+        eval(&format!("{large} + {number}"));
+        assert!(heap(source) < 17 << 10);
+    }
 }
 
 /// Shard threads have the default stack of 2 MiB. The sandbox must leave half of it.

@@ -184,7 +184,8 @@ impl Budget {
     /// Returns whether a block may grow by `growth` bytes to `size`.
     fn admit(&self, growth: usize, size: usize) -> bool {
         let used = self.used.get().saturating_add(growth);
-        if used > self.ceiling.get() {
+        // Half of the limit also bounds the time that one instruction spends on one string.
+        if used > self.ceiling.get() || size > self.limits.get().memory / 2 {
             self.exceed(Limit::Memory);
             return size <= SMALL_BLOCK || self.unprotected.get();
         }

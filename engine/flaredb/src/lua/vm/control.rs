@@ -191,7 +191,7 @@ impl Lua {
         let session = self.session();
         let bytes: usize = (1..=self.top()).map(|index| self.len(index)).sum();
         session.argument_bytes.set(session.argument_bytes.get().saturating_add(bytes));
-        if session.argument_bytes.get() > self.memory_limit() {
+        if session.argument_bytes.get() > self.budget().limits.get().memory {
             self.abort(Limit::Memory);
         }
         let Some(mut host) = session.host.get() else { self.fail("commands are not available") };

@@ -79,10 +79,6 @@ impl Lua {
         unreachable!("a check past a limit raises an error")
     }
 
-    pub(in crate::lua) fn memory_limit(self) -> usize {
-        self.budget().limits.get().memory
-    }
-
     /// Returns the size of the Lua heap.
     pub(in crate::lua) fn memory(self) -> usize {
         self.budget().used.get()

@@ -2,9 +2,9 @@
 
 use std::ffi::{CStr, c_int};
 
-use super::settings::{ARRAY_MARK, MAX_DEPTH, Settings, Switch};
+use super::settings::{ARRAY_METATABLE, MAX_DEPTH, Settings, Switch};
 use crate::lua::number;
-use crate::lua::vm::{Buffer, Lua};
+use crate::lua::vm::{Buffer, Lua, REGISTRY};
 
 pub(super) extern "C-unwind" fn decode(lua: Lua) -> c_int {
     if lua.top() != 1 {
@@ -142,9 +142,7 @@ impl<'a> Decoder<'a> {
         let lua = self.lua;
         self.push_table(depth);
         if self.settings.mark_arrays == Switch::On {
-            lua.push_table(0, 1);
-            lua.push_bool(true);
-            lua.set_field(-2, ARRAY_MARK);
+            lua.get_field(REGISTRY, ARRAY_METATABLE);
             lua.set_metatable(-2);
         }
         let mut token = self.token();

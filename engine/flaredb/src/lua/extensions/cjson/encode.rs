@@ -4,6 +4,7 @@ use std::ffi::c_int;
 
 use super::settings::{ARRAY_MARK, MAX_DEPTH, Settings, Switch};
 use crate::lua::number::Text;
+use crate::lua::stdlib::readonly;
 use crate::lua::vm::{Buffer, Lua, Type};
 
 pub(super) extern "C-unwind" fn encode(lua: Lua) -> c_int {
@@ -124,9 +125,10 @@ impl Encoder {
     fn array_len(&self, table: c_int) -> Option<i64> {
         let (lua, settings) = (self.lua, &self.settings);
         if lua.get_metatable(table) {
+            readonly::push_real(lua, table + 1);
             lua.get_field(-1, ARRAY_MARK);
             let marked = lua.is_true(-1);
-            lua.pop(2);
+            lua.set_top(table);
             if marked {
                 return Some(lua.len(table) as i64);
             }

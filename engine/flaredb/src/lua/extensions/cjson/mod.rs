@@ -7,8 +7,9 @@ mod settings;
 
 use std::ffi::c_int;
 
-use self::settings::Settings;
-use crate::lua::vm::{Function, Lua};
+use self::settings::{ARRAY_MARK, ARRAY_METATABLE, Settings};
+use crate::lua::stdlib::readonly;
+use crate::lua::vm::{Function, Lua, REGISTRY};
 
 /// Every function has the settings as its upvalue.
 const FUNCTIONS: &[(&str, Function)] = &[
@@ -25,8 +26,17 @@ const FUNCTIONS: &[(&str, Function)] = &[
     ("new", new),
 ];
 
-/// Pushes a copy of the library that has its own settings.
 pub(super) fn push_library(lua: Lua) {
+    lua.push_table(0, 1);
+    lua.push_bool(true);
+    lua.set_field(-2, ARRAY_MARK);
+    readonly::protect(lua);
+    lua.set_field(REGISTRY, ARRAY_METATABLE);
+    new(lua);
+}
+
+/// Returns a copy of the library that has its own settings.
+extern "C-unwind" fn new(lua: Lua) -> c_int {
     lua.push_table(0, 0);
     lua.push_data(Settings::DEFAULT);
     for &(name, function) in FUNCTIONS {
@@ -41,9 +51,5 @@ pub(super) fn push_library(lua: Lua) {
         lua.push_bytes(text.as_bytes());
         lua.set_field(-2, name);
     }
-}
-
-extern "C-unwind" fn new(lua: Lua) -> c_int {
-    push_library(lua);
     1
 }

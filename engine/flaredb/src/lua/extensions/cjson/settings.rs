@@ -9,6 +9,8 @@ use crate::lua::vm::{Lua, Type, upvalue};
 pub(super) const MAX_DEPTH: i64 = 1000;
 /// The metatable field that marks a table as an array.
 pub(super) const ARRAY_MARK: &str = "__is_cjson_array";
+/// The registry field that holds the read-only metatable of decoded arrays.
+pub(super) const ARRAY_METATABLE: &str = "cjson array";
 
 const MAX: i64 = i32::MAX as i64;
 
