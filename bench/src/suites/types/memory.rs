@@ -23,12 +23,15 @@ pub(super) fn run(args: &TypesArgs, figures: &mut Figures) -> Result<Vec<Goal>, 
             let mut row = format!("{what:<40}");
             for peer in PEERS {
                 let (_scratch, running) = args.start(peer, Size::OneNode)?;
-                let empty = running.resident_bytes();
+                let settled_bytes = || {
+                    if peer == Peer::Flaredb {
+                        thread::sleep(WAL_CACHE_RELEASE);
+                    }
+                    running.resident_bytes()
+                };
+                let empty = settled_bytes();
                 kind.fill(running.target.endpoints[0], keys, len, args.load.bytes)?;
-                if peer == Peer::Flaredb {
-                    thread::sleep(WAL_CACHE_RELEASE);
-                }
-                let growth = running.resident_bytes().saturating_sub(empty);
+                let growth = settled_bytes().saturating_sub(empty);
                 let bytes = growth as f64 / (keys * len) as f64;
                 row += &format!(" {bytes:>12.1}");
                 figures.add(&what, (peer.role(), peer.name()), ("B", Better::Less), vec![bytes]);
