@@ -209,5 +209,5 @@ fn move_element(
     // The push comes first, so that a list that moves to itself is never empty and keeps its TTL.
     TREE.insert_at(&mut db.open_or_create(destination, Kind::List)?, to.rank(), &element);
     rank += u64::from(source == destination && to == End::Left);
-    remove_ranges(db, source, [rank..rank + 1])
+    remove_ranges(db, source, Some(rank..rank + 1))
 }
