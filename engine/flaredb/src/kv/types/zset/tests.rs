@@ -122,12 +122,14 @@ proptest! {
                 }
                 9 => {
                     removed = all.iter().rev().take(count).cloned().collect();
-                    prop_assert_eq!(&scored(store.run(&format!("zpopmax {key} {count}"))), &removed);
+                    let reply = store.run(&format!("zpopmax {key} {count}"));
+                    prop_assert_eq!(&scored(reply), &removed);
                 }
                 10 => {
                     let offset = start.unsigned_abs() as usize % 8;
                     let page: Ordered = by_score.rev().skip(offset).take(count).collect();
-                    let range = format!("{key} {max:e} ({min:e} byscore rev limit {offset} {count}");
+                    let range =
+                        format!("{key} {max:e} ({min:e} byscore rev limit {offset} {count}");
                     let reply = store.run(&format!("zrange {range} withscores"));
                     prop_assert_eq!(&scored(reply), &page);
                     prop_assert_eq!(store.count(&format!("zrangestore 0 {range}")), page.len());
