@@ -152,7 +152,8 @@ proptest! {
                 }
                 _ => {
                     last = (last.0 + number % 2 * number * number, last.1 + number + 1);
-                    let fields = format!("{} {number} f {}", "n".repeat(name * 5), "v".repeat(name));
+                    let (name, value) = ("n".repeat(name * 5), "v".repeat(name));
+                    let fields = format!("{name} {number} f {value}");
                     model.insert(last, format!(" *2 {}-{} *4 {fields}", last.0, last.1));
                     format!("XADD s {}-{} {fields}", last.0, last.1)
                 }

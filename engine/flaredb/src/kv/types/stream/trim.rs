@@ -37,7 +37,8 @@ impl Trim {
         if following > 0 && (args.is(at, "maxlen") || args.is(at, "minid")) {
             if self.threshold.is_some() {
                 return Err(Error::new(
-                    "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+                    "ERR syntax error, MAXLEN and MINID options at the same time are not \
+                     compatible",
                 ));
             }
             let has_operator = following > 1 && matches!(args.at(at + 1), b"~" | b"=");
