@@ -54,6 +54,28 @@ const PATTERN_SCRIPT: &str = r"
     for i = 1, 3 do note(pcall(iterator)) end
     return table.concat(out, '|')";
 
+/// Calls one of all library functions with extreme values. The arguments select them.
+const LIBRARY_SCRIPT: &str = r"
+    local functions = {}
+    for _, library in ipairs{_G, bit, cjson, cmsgpack, coroutine, math, redis, string, struct,
+                             table} do
+        for _, f in pairs(library) do
+            if type(f) == 'function' then functions[#functions + 1] = f end
+        end
+    end
+    local cycle = {} cycle[1], cycle.map = cycle, cycle
+    local function pick(list, i) return list[ARGV[i] % #list + 1] end
+    local values = {
+        0, 1, -1, 2, 0.5, 8000, 2^31 - 1, 2^31, -2^31, 2^53, 2^63, -2^63, 1/0, -1/0, 0/0,
+        '', 'a', '%', '%s', '(.-)', 'c0', '\0', 'echo', ('9'):rep(400), true, false, cjson.null,
+        {}, {3, 1, 2}, {'a', 1, {}}, cycle, _G, setmetatable({}, {__index = error, __mode = 'kv'}),
+        pick(functions, 2), function(...) return ... end, coroutine.create(function() end),
+    }
+    local args = {}
+    for i = 3, #ARGV do args[i - 2] = pick(values, i) end
+    pcall(pick(functions, 1), unpack(args))
+    return 1";
+
 thread_local! {
     static STOCK: mlua::Lua = mlua::Lua::new();
 }
@@ -69,6 +91,15 @@ fn assert_as_stock(source: &str, args: [&str; 2]) {
 }
 
 proptest! {
+    #[test]
+    fn library_functions_survive_extreme_arguments(choices in vec(any::<u16>(), 2..7)) {
+        let choices: Vec<String> = choices.iter().map(u16::to_string).collect();
+        let args: Vec<&[u8]> = choices.iter().map(String::as_bytes).collect();
+        let limits = Limits { time: Duration::from_millis(20), ..Limits::default() };
+        let (outcome, reply) = run_raw(LIBRARY_SCRIPT, &args, false, &limits);
+        prop_assert!(outcome == Outcome::Aborted || reply == b":1\r\n", "{}", str_of(&reply));
+    }
+
     #[test]
     fn patterns_match_as_in_stock_lua(
         subject in text_of("a a b c 1 ( ) ] \0", 10),
