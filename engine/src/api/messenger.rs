@@ -36,6 +36,7 @@ struct Queues {
     /// The local node, and the waker of the shard that drains the queues.
     engine: Option<(NodeId, ConnectionWaker)>,
     dropped: u64,
+    generation: u64,
 }
 
 #[derive(Debug, Default)]
@@ -93,6 +94,13 @@ impl Messenger {
         queues.by_node.keys().copied().filter(|node| Some(*node) != queues.own()).collect()
     }
 
+    /// Returns a number that grows whenever a peer connects. Earlier messages to and from that peer
+    /// may have been lost.
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        self.lock().generation
+    }
+
     /// Returns the memory of the longest queue, so that a sender can pause before it is full.
     #[must_use]
     pub fn backlog_bytes(&self) -> usize {
@@ -109,7 +117,9 @@ impl Messenger {
     /// For tests and simulators: makes a node reachable, with an empty queue.
     pub fn connect(&self, node: NodeId) {
         self.disconnect(node);
-        self.lock().by_node.insert(node, Queue::default());
+        let mut queues = self.lock();
+        queues.by_node.insert(node, Queue::default());
+        queues.generation += 1;
     }
 
     /// For tests and simulators: makes a node unreachable, and discards its queue.

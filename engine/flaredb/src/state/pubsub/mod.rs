@@ -90,8 +90,8 @@ impl PubSub {
     /// Carries out a request on all nodes, and returns the ID of the survey. `waker` is called
     /// when the last reply arrives.
     pub(crate) fn survey(&self, request: Message<'_>, waker: ConnectionWaker) -> u64 {
-        let (tally, peers) = (self.answer(&request), self.messenger.peers());
-        let survey = lock(&self.surveys).open(peers, tally, waker);
+        let tally = self.answer(&request);
+        let survey = lock(&self.surveys).open(&self.messenger, tally, waker);
         self.broadcast(&Message { survey, ..request });
         survey
     }

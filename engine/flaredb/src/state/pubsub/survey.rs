@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::{ConnectionWaker, NodeId};
+use engine::{ConnectionWaker, Messenger, NodeId};
 
 use super::wire::{Kind, Message, Operation};
 
@@ -37,6 +37,8 @@ impl Tally {
 #[derive(Debug)]
 struct Survey {
     awaited: Vec<NodeId>,
+    /// The messenger's generation when the request was sent.
+    generation: u64,
     tally: Tally,
     waker: ConnectionWaker,
 }
@@ -46,21 +48,28 @@ struct Survey {
 pub(super) struct Surveys {
     last_id: u64,
     open: BTreeMap<u64, Survey>,
-    /// Peers that let a survey time out. No survey waits for them until they reply again.
+    /// Peers that let a survey time out. No survey waits for them until they reply again, or
+    /// until a peer connects: the reply may have been lost with a connection.
     silent: BTreeSet<NodeId>,
+    /// The messenger's generation at the last survey.
+    generation: u64,
 }
 
 impl Surveys {
     /// Opens a survey that starts with the local `tally`, and returns its ID, which is not 0.
     pub(super) fn open(
         &mut self,
-        mut peers: Vec<NodeId>,
+        messenger: &Messenger,
         tally: Tally,
         waker: ConnectionWaker,
     ) -> u64 {
+        let (generation, mut peers) = (messenger.generation(), messenger.peers());
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            self.silent.clear();
+        }
         peers.retain(|peer| !self.silent.contains(peer));
         self.last_id += 1;
-        self.open.insert(self.last_id, Survey { awaited: peers, tally, waker });
+        self.open.insert(self.last_id, Survey { awaited: peers, generation, tally, waker });
         self.last_id
     }
 
@@ -79,10 +88,10 @@ impl Surveys {
     pub(super) fn poll(&mut self, id: u64, peers: &[NodeId], is_overdue: bool) -> Option<Tally> {
         let survey = self.open.get_mut(&id)?;
         survey.awaited.retain(|node| peers.contains(node) && !self.silent.contains(node));
-        if is_overdue {
-            self.silent.extend(survey.awaited.drain(..));
+        if is_overdue && survey.generation == self.generation {
+            self.silent.extend(&survey.awaited);
         }
-        if survey.awaited.is_empty() { self.close(id) } else { None }
+        if is_overdue || survey.awaited.is_empty() { self.close(id) } else { None }
     }
 
     pub(super) fn close(&mut self, id: u64) -> Option<Tally> {

@@ -86,6 +86,10 @@ fn a_silent_peer_delays_only_one_survey() {
     reply(later);
     assert!(waker.take_wakeup());
     assert_eq!(counts(later, false), Some(vec![5]));
+
+    assert_eq!(counts(start(), true), Some(vec![0]));
+    node.messenger.connect(PEER);
+    assert_eq!(counts(start(), false), None, "a peer that has reconnected is awaited again");
 }
 
 #[test]
@@ -106,7 +110,8 @@ proptest! {
         damage in vec(any::<(u8, u8)>(), 0..2),
         cut in prop_oneof![Just(usize::MAX), 0..40usize],
     ) {
-        let message = Message::new(Operation::Count, Kind::Channel, items.iter().map(Vec::as_slice));
+        let items = items.iter().map(Vec::as_slice);
+        let message = Message::new(Operation::Count, Kind::Channel, items);
         let mut bytes = Message { survey: header.2, ..message }.encode();
         (bytes[1], bytes[2]) = (header.0, header.1);
         for (at, byte) in damage {

@@ -1,7 +1,7 @@
 //! Publishes messages, but only after the connection's earlier writes have committed.
 //!
-//! A PUBLISH, or an EXEC that contains one, waits until no request is in flight. That also keeps the
-//! connection's messages in order. A transaction's messages are published when it has committed.
+//! A PUBLISH, or an EXEC that contains one, waits until no request is in flight. That also keeps
+//! the connection's messages in order. A transaction's messages are published after its commit.
 
 use std::time::Duration;
 
