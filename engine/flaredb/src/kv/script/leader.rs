@@ -110,7 +110,7 @@ impl Kv {
         let partition = speculation.enter(&mut self.partitions, index, stamp);
         let scope = Scope::Slot(slot_of(first_key));
         let mut store = Store::new(partition, scope, batch.command_bytes_max());
-        store.use_key(first_key);
+        store.locate_at(first_key);
         let verdict = match &self.script_runner {
             Some(runner) => store.evaluate(request, &**runner, batch.view()),
             None => Verdict::aborted(NO_RUNNER),

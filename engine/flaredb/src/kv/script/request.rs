@@ -127,14 +127,28 @@ pub(crate) struct Request<'a> {
 
 impl<'a> Request<'a> {
     /// Returns the declared keys in order, with repetitions. The first one locates the session.
+    ///
+    /// Some libraries declare empty keys as placeholders. These are left out, and are discovered
+    /// like undeclared keys if a script does use them.
     pub(crate) fn keys_of(entry: &'a [u8]) -> Vec<&'a [u8]> {
+        Self::collect_keys(entry, true)
+    }
+
+    /// Like [`Request::keys_of`], without the keys that only other commands name.
+    pub(crate) fn evaluated_keys(entry: &'a [u8]) -> Vec<&'a [u8]> {
+        Self::collect_keys(entry, false)
+    }
+
+    fn collect_keys(entry: &'a [u8], has_commands: bool) -> Vec<&'a [u8]> {
         let (body, mut keys) = (Body::of(entry), Vec::new());
         for step in body.steps() {
             match step {
                 Step::Write(call) if is_call(call) => {
-                    keys.extend(ScriptCall::decode(call).into_iter().flat_map(|call| call.keys));
+                    let declared = ScriptCall::decode(call).into_iter().flat_map(|call| call.keys);
+                    keys.extend(declared.filter(|key| !key.is_empty()));
                 }
-                _ => Keys::of_request(step).for_each(&mut |key| keys.push(key)),
+                _ if has_commands => Keys::of_request(step).for_each(&mut |key| keys.push(key)),
+                _ => {}
             }
         }
         keys.extend(body.watched().map(|(key, _)| key));

@@ -102,7 +102,7 @@ impl Scratch {
     ) -> Evaluated {
         let scope = Scope::Copies(&self.versions);
         let mut store = Store::new(&mut self.partition, scope, ENTRY_BYTES_MAX);
-        first_key.into_iter().for_each(|key| store.use_key(key));
+        first_key.into_iter().for_each(|key| store.locate_at(key));
         let (verdict, once) = (store.evaluate(request, runner, view), Body::of(request.entry).once);
         // A session may have the reply to an earlier attempt, which took another path.
         let commits = match verdict {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use engine::NodeView;
 
 use super::request::{Body, Request, ScriptCall};
-use super::verdict::{Message, Verdict};
+use super::verdict::{Message, Verdict, put_reference};
 use super::{Context, Runner, replay};
 use crate::kv::answer::{ArrayWriter, changed, error, written};
 use crate::kv::entry::{self, Step};
@@ -24,6 +24,9 @@ pub(super) type Versions = BTreeMap<Vec<u8>, [u8; 8]>;
 
 /// The bytes that a watched key or a step takes in an entry besides its own.
 const ITEM_BYTES: usize = 16;
+
+/// The steps of an effects entry before its writes.
+const HEAD_STEPS: usize = 2;
 
 const TOO_LARGE: &str = "ERR the script's writes and reply exceed the maximum log entry size; \
                          nothing was changed";
@@ -51,7 +54,7 @@ pub(crate) struct Store<'a> {
     first_key: Option<Vec<u8>>,
     /// Some key is not in the scope.
     lacks_keys: bool,
-    /// The encoded steps.
+    /// The encoded steps of the effects entry after its head.
     writes: Vec<Vec<u8>>,
     /// The keys that were given an absolute expiry time.
     dated: BTreeSet<Vec<u8>>,
@@ -143,12 +146,13 @@ impl<'a> Store<'a> {
         self.dated.extend(replay::dated_key(entry).map(<[u8]>::to_vec));
         let is_copy = matches!(self.scope, Scope::Copies(_));
         let exact = replay::exact_form(entry, &answer[start..], is_copy);
-        self.record(exact.as_deref().unwrap_or(entry));
+        self.record(Step::Write(exact.as_deref().unwrap_or(entry)));
     }
 
-    fn record(&mut self, entry: &[u8]) {
-        if self.reserve(entry.len()) {
-            self.writes.push(Step::Write(entry).encode());
+    fn record(&mut self, step: Step<'_>) {
+        let step = step.encode();
+        if self.reserve(step.len()) {
+            self.writes.push(step);
         }
     }
 
@@ -161,12 +165,28 @@ impl<'a> Store<'a> {
         self.failure.is_none()
     }
 
-    /// Notes the version of a key at its first use.
-    pub(super) fn use_key(&mut self, key: &[u8]) {
+    /// Sets the key that routes the effects entry and locates its session, unless there is one.
+    pub(super) fn locate_at(&mut self, key: &[u8]) {
         if self.first_key.is_none() {
             self.first_key = Some(key.to_vec());
             self.reserve(key.len());
         }
+    }
+
+    /// Whether a command of a transaction has keys, none of which is copied. No script sees them,
+    /// so the command can run at the commit, on values of any size and without a conflict.
+    fn is_independent(&self, step: Step<'_>) -> bool {
+        let (Scope::Copies(copies), keys) = (self.scope, Keys::of_request(step)) else {
+            return false;
+        };
+        let mut is_independent = keys.first().is_some();
+        keys.for_each(&mut |key| is_independent &= !copies.contains_key(key));
+        is_independent
+    }
+
+    /// Notes the version of a key at its first use.
+    fn use_key(&mut self, key: &[u8]) {
+        self.locate_at(key);
         if self.used.contains_key(key) || !self.reserve(key.len()) {
             return;
         }
@@ -231,6 +251,10 @@ impl<'a> Store<'a> {
                     aborted = Some(answer.clone());
                 }
             }
+            _ if store.is_independent(step) => {
+                put_reference(answer, HEAD_STEPS + store.writes.len());
+                store.record(step);
+            }
             _ => store.execute(step, answer),
         };
         let (body, mut answer) = (Body::of(request.entry), Vec::new());
@@ -239,12 +263,15 @@ impl<'a> Store<'a> {
             None => run(self, Step::Write(body.inner), &mut answer),
         }
         for key in std::mem::take(&mut self.dated) {
-            replay::final_expiry(self.partition, &key).iter().for_each(|entry| self.record(entry));
+            if let Some(entry) = replay::final_expiry(self.partition, &key) {
+                self.record(Step::Write(&entry));
+            }
         }
         self.reserve(answer.len());
         if self.lacks_keys && self.failure.is_none() {
-            let others = self.used.keys().filter(|key| Some(*key) != self.first_key.as_ref());
-            return Verdict::NeedsKeys(self.first_key.iter().chain(others).cloned().collect());
+            let mut keys = Vec::from_iter(self.used.keys().cloned());
+            keys.sort_by_key(|key| Some(key) != self.first_key.as_ref());
+            return Verdict::NeedsKeys(keys);
         }
         match (aborted, self.failure) {
             (_, Some(text)) => Verdict::aborted(text),
@@ -290,7 +317,7 @@ impl<'a> Store<'a> {
         let keeps_writes = is_done || ScriptPlant::AbortKeepsWrites.is_enabled();
         // The key of the first step locates the session, and routes an entry without writes.
         let locator = Step::Read(&query::count(0, [first_key].into_iter())).encode();
-        let head = [verdict.encode(), locator];
+        let head: [_; HEAD_STEPS] = [verdict.encode(), locator];
         let steps = head.iter().chain(self.writes.iter().filter(|_| keeps_writes));
         let is_watched = is_done && !ScriptPlant::KeysNotWatched.is_enabled();
         let watched = self.used.iter().filter(|_| is_watched);

@@ -8,10 +8,14 @@
 //! | done | The request's ID (8 bytes), the answer, then flag, channel and payload of each message |
 //! | aborted | The answer |
 //! | needs keys | The keys |
+//!
+//! In the answer of a transaction, a zero byte and a varint stand for the answer to that step of
+//! the effects entry.
 
-use crate::kv::Answer;
-use crate::kv::codec::{Reader, put_bytes};
+use crate::kv::answer::ArrayWriter;
+use crate::kv::codec::{Reader, put_bytes, put_varint};
 use crate::kv::entry::Step;
+use crate::kv::{Answer, Items};
 
 const MARK: u8 = 0;
 
@@ -87,13 +91,31 @@ impl Verdict {
                     let (channel, payload) = (items.next()?, items.next()?);
                     messages.push(Message { is_sharded: flag != [0], channel, payload });
                 }
-                Self::Done { id, answer, messages }
+                Self::Done { id, answer: resolve_references(answer, steps), messages }
             }
             ABORTED => Self::Aborted { answer: items.next()? },
             NEEDS_KEYS => Self::NeedsKeys(items.collect()),
             _ => return None,
         })
     }
+}
+
+/// Appends a reference to the answer of a step of the effects entry.
+pub(super) fn put_reference(answer: &mut Vec<u8>, step: usize) {
+    answer.push(MARK);
+    put_varint(answer, step as u64);
+}
+
+fn resolve_references(answer: Vec<u8>, steps: Items<'_>) -> Vec<u8> {
+    let Some(Answer::Answers(all)) = Answer::decode(&answer) else { return answer };
+    let (steps, mut resolved) = (Vec::from_iter(steps.iter()), Vec::new());
+    let mut answers = ArrayWriter::answers(&mut resolved);
+    for one in all.iter() {
+        let reference = one.and_then(|one| Reader(one.strip_prefix(&[MARK])?).varint());
+        answers.item(reference.map_or(one, |step| *steps.get(step as usize)?));
+    }
+    answers.finish_array();
+    resolved
 }
 
 /// Whether the known reply of a step is a verdict.

@@ -106,7 +106,20 @@ fn transactions(client: &mut Connection) {
         assert_eq!(run(client, "EVAL _ 0", "return 7"), "QUEUED");
         assert_eq!(call(client, "EXEC"), if is_changed { "nil" } else { "[2 3 2 PONG 3 7]" });
     }
-    assert_eq!(call(client, "DEL a b"), "2");
+    // Values that no script uses are not copied, so they may be large.
+    for length in 1..=5 {
+        assert_eq!(run(client, "RPUSH c _", &"x".repeat(1_000_000)), length.to_string());
+    }
+    assert_has(&run(client, "EVAL _ 2 a c", "return 1"), "exceed 4 MiB");
+    let length = "return redis.call('llen', 'c')";
+    assert_eq!(run(client, "EVAL _ 3 c  {c}2", length), "5", "the empty key is unused");
+    assert_eq!(run(client, "EVAL _ 4 c {c}2 {c}3 b", length), "5", "so is the last key");
+    assert_eq!(call(client, "MULTI"), "OK");
+    for words in ["RPUSH c y", "EVAL _ 1 b", "LLEN c", "INCR b"] {
+        assert_eq!(run(client, words, INCREMENT), "QUEUED");
+    }
+    assert_eq!(call(client, "EXEC"), "[6 2 6 3]");
+    assert_eq!(call(client, "DEL a b c"), "3");
 }
 
 /// A script that exceeds a limit does not fail the others of its batch.

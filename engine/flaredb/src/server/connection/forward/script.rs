@@ -57,7 +57,13 @@ pub(super) struct ScriptJob {
     id: u64,
     /// It has several commands that the client sent separately.
     is_batch: bool,
-    /// The distinct keys known so far. The first one locates the session.
+    /// Locates the session. `None` while no key is known.
+    first_key: Option<Vec<u8>>,
+    /// The slots of all known keys.
+    slots: BTreeSet<u16>,
+    /// Most declared keys share the slot of the first, and the others may turn out to be unused.
+    tries_first_slot: bool,
+    /// The distinct keys to copy.
     keys: Vec<Vec<u8>>,
     runner: ScriptRunner,
     phase: Phase,
@@ -73,9 +79,22 @@ impl ScriptJob {
         server: &Arc<Server>,
         unix_ms: u64,
     ) -> Self {
-        let keys = distinct(Request::keys_of(&entry));
-        let (runner, phase) = (ScriptRunner::new(server), Phase::Backoff(0));
-        Self { entry, id, is_batch, keys, runner, phase, conflicts: 0, since_ms: unix_ms }
+        let (all, evaluated) = (Request::keys_of(&entry), Request::evaluated_keys(&entry));
+        let slots = Vec::from_iter(all.iter().map(|key| slot_of(key)));
+        let in_first_slot = slots.iter().filter(|slot| **slot == slots[0]).count();
+        Self {
+            first_key: all.first().map(|key| key.to_vec()),
+            tries_first_slot: all.len() == evaluated.len() && 3 * in_first_slot > 2 * all.len(),
+            keys: distinct(evaluated),
+            slots: BTreeSet::from_iter(slots),
+            entry,
+            id,
+            is_batch,
+            runner: ScriptRunner::new(server),
+            phase: Phase::Backoff(0),
+            conflicts: 0,
+            since_ms: unix_ms,
+        }
     }
 
     fn request(&self) -> Request<'_> {
@@ -88,24 +107,28 @@ impl ScriptJob {
         if now.abs_diff(self.since_ms) > RETRY_MS_MAX {
             return self.conclude(Verdict::aborted(CONTENDED), cluster);
         }
-        let slots = Vec::from_iter(BTreeSet::from_iter(self.keys.iter().map(|key| slot_of(key))));
-        match slots.len() {
-            0 => self.evaluate(Bytes::new(), now, cluster),
-            1 => self.commit(Op::Write(self.request().encode(&self.keys[0])), slots, cluster),
-            _ if self.keys.len() > KEYS_MAX => self.conclude(Verdict::aborted(MANY_KEYS), cluster),
-            _ => {
-                let server = self.runner.server();
-                if let Some((node, is_known)) = server.node_without_transactions(cluster.view) {
-                    let error = CommandError::cross_slot(node, is_known);
-                    let verdict = Verdict::aborted(&String::from_utf8_lossy(error.text()));
-                    return self.conclude(verdict, cluster);
-                }
-                let mut job =
-                    Job::new(Op::Write(Scratch::read(&self.keys, now)), slots, false, now);
-                let next = job.start(cluster);
-                self.follow(Phase::Read(job, now), next, cluster)
-            }
+        let Some(first_key) = &self.first_key else {
+            return self.evaluate(Bytes::new(), now, cluster);
+        };
+        if self.slots.len() == 1 || self.tries_first_slot {
+            let op = Op::Write(self.request().encode(first_key));
+            return self.commit(op, vec![slot_of(first_key)], cluster);
         }
+        let server = self.runner.server();
+        if let Some((node, is_known)) = server.node_without_transactions(cluster.view) {
+            let error = CommandError::cross_slot(node, is_known);
+            return self
+                .conclude(Verdict::aborted(&String::from_utf8_lossy(error.text())), cluster);
+        } else if self.keys.len() > KEYS_MAX {
+            return self.conclude(Verdict::aborted(MANY_KEYS), cluster);
+        } else if self.keys.is_empty() {
+            return self.evaluate(Bytes::new(), now, cluster);
+        }
+        let op = Op::Write(Scratch::read(&self.keys, now));
+        let (_, slots) = Plan::slots_of(&op);
+        let mut job = Job::new(op, slots, false, now);
+        let next = job.start(cluster);
+        self.follow(Phase::Read(job, now), next, cluster)
     }
 
     /// Continues with the outcomes of the last round.
@@ -154,7 +177,7 @@ impl ScriptJob {
         let scratch = Scratch::load(&self.keys, &reply, read_ms, |store, key, expiry, payload| {
             self.runner.restore(store, key, expiry, payload, cluster.view)
         });
-        let first_key = self.keys.first().map(Vec::as_slice);
+        let first_key = self.first_key.as_deref();
         let evaluated = match scratch {
             Some(scratch) => {
                 scratch.evaluate(self.request(), first_key, &self.runner, cluster.view)
@@ -200,6 +223,9 @@ impl ScriptJob {
             _ if self.is_batch => Next::Finish(Err(RequestError::TooLarge)),
             Verdict::Aborted { answer } => Next::Finish(Ok(answer.into())),
             Verdict::NeedsKeys(more) => {
+                self.first_key = self.first_key.take().or_else(|| more.first().cloned());
+                self.slots.extend(more.iter().map(|key| slot_of(key)));
+                self.tries_first_slot = false;
                 self.keys = distinct(self.keys.iter().chain(&more).map(Vec::as_slice));
                 self.start(cluster)
             }
