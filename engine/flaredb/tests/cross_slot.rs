@@ -2,6 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+#[path = "cross_slot/blocking.rs"]
+mod blocking;
+#[path = "cross_slot/collections.rs"]
+mod collections;
 mod common;
 
 use common::{Client, Host, OTHER};

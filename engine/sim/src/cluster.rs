@@ -85,6 +85,9 @@ impl Cluster {
             plan.use_transactions(&mut rng);
         } else if scenario.reshard || scenario.reshard_plant.is_some() {
             plan.use_reshard(&mut rng);
+            if scenario.has_collections() {
+                plan.use_collections(&mut rng);
+            }
         } else if scenario.messaging || scenario.messaging_plant.is_some() {
             plan.add_messaging(scenario.messaging_plant, &mut rng);
         }

@@ -66,6 +66,7 @@ use std::collections::BTreeMap;
 
 pub use cores::{CORES_PLANT_SEEDS, CoresCounts, CoresPlant};
 pub use faults::{FAULTS, Fault};
+pub use flaredb::plant::CollectionPlant;
 pub use flaredb::plant::{AutopilotPlant, Plant as ReshardPlant};
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use plant::Plant;
@@ -74,6 +75,7 @@ pub use reshard::{
     AUTOPILOT_PLANT_SEEDS, CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, TRANSACTION_PLANT_SEEDS,
     TransactionCounts, TransactionPlant,
 };
+pub use reshard::{COLLECTION_PLANT_SEEDS, CollectionCounts};
 pub use scenario::{Scenario, ScenarioReport};
 
 /// Virtual time, in nanoseconds since the start of the run.

@@ -94,6 +94,9 @@ struct One {
     /// Run the autopilot under Redis clients, with one node down for a long time.
     #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at", "transactions"])]
     autopilot: bool,
+    /// With --reshard, run queues with moves across slots and blocked consumers.
+    #[arg(long, requires = "reshard", conflicts_with_all = ["cuts", "transactions", "autopilot"])]
+    collections: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -104,6 +107,7 @@ impl One {
         let Self { plant, members, beyond, leases, messaging, reshard, dies_at, .. } = *self;
         let options = Options { members, beyond, leases, dies_at, ..Options::default() };
         let mut scenario = Scenario::from(options);
+        scenario.collections = self.collections;
         scenario.autopilot = self.autopilot;
         cli::planted(
             scenario
@@ -157,6 +161,9 @@ struct Many {
     /// Run the autopilot under Redis clients, with one node down for a long time.
     #[arg(long, conflicts_with_all = ["messaging", "transactions"])]
     autopilot: bool,
+    /// With --reshard, run queues with moves across slots and blocked consumers.
+    #[arg(long, requires = "reshard", conflicts_with_all = ["cuts", "transactions", "autopilot"])]
+    collections: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

@@ -4,11 +4,12 @@
 //! `flaredb::Connection` (`connection`). `clients` and `keyspace` send the commands, and `history`
 //! checks their replies against `model`. `operator` starts handoffs, `machine` and `ownership`
 //! observe them, and `crashes` interrupts them. Without the flag, nothing here draws a random
-//! number or adds an event. `transactions` replaces the clients with others.
+//! number or adds an event. `transactions` and `collections` replace the clients with others.
 
 mod autopilot;
 mod clients;
 mod clocks;
+mod collections;
 mod connection;
 mod counts;
 mod crashes;
@@ -35,6 +36,8 @@ use flaredb::kv::COMMAND_VERSION;
 pub use self::autopilot::AUTOPILOT_PLANT_SEEDS;
 use self::clients::DataClient;
 use self::clocks::Clocks;
+use self::collections::Collections;
+pub use self::collections::{COLLECTION_PLANT_SEEDS, CollectionCounts};
 use self::connection::{Connections, Peer};
 use self::counts::Count;
 pub use self::counts::ReshardCounts;
@@ -85,6 +88,7 @@ pub(crate) struct ReshardPlan {
     /// The entry size limit, which also limits a mail packet.
     entry_bytes: usize,
     transactions: Option<TransactionPlan>,
+    has_collections: bool,
 }
 
 impl Plan {
@@ -120,6 +124,7 @@ impl Plan {
             moves_replicas: has_faults && moves_replicas,
             entry_bytes: [1024, 8192][rng.place(2)],
             transactions: None,
+            has_collections: false,
         });
     }
 }
@@ -147,6 +152,12 @@ pub(crate) enum ReshardEvent {
     Outcome { connection: u64, ticket: Ticket, outcome: Outcome },
     /// A connection handles its pending outcomes and input.
     Resume { connection: u64 },
+    /// The timer of a connection expires, unless it was replaced.
+    Timer { connection: u64 },
+    /// A blocked client closes its connection, unless it has its reply.
+    Abandon { connection: u64, pipeline: u64 },
+    /// A best-effort message reaches a node.
+    NodeMessage { from: usize, to: usize, message: Bytes },
     /// Replies reach the client.
     Output { connection: u64, bytes: Vec<u8> },
     /// A client stops waiting for the replies to a pipeline.
@@ -180,6 +191,7 @@ pub(crate) struct Reshard {
     clients: Vec<DataClient>,
     keyspace: KeyspaceClient,
     transactions: Transactions,
+    collections: Collections,
     operator: SlotOperator,
     autopilot: Option<autopilot::Workload>,
     crashes: Crashes,
@@ -200,6 +212,10 @@ impl Reshard {
 
     pub(crate) fn transaction_counts(&self) -> TransactionCounts {
         self.transactions.counts()
+    }
+
+    pub(crate) fn collection_counts(&self) -> CollectionCounts {
+        self.collections.counts.clone()
     }
 
     /// Whether a node is down for good, so that it must not start.
@@ -240,6 +256,8 @@ impl Cluster {
         self.start_clocks();
         if self.has_transactions() {
             self.start_transactions();
+        } else if self.has_collections() {
+            self.start_collections();
         } else {
             self.start_clients();
             self.schedule(STARTUP + 100 * NANOS_PER_MS, ReshardEvent::Send(Peer::Keyspace));
@@ -254,6 +272,7 @@ impl Cluster {
         match event {
             ReshardEvent::Send(Peer::Data(client)) => self.send_requests(client),
             ReshardEvent::Send(Peer::Transactions(client)) => self.send_transactions(client),
+            ReshardEvent::Send(Peer::Collections(client)) => self.send_collection_request(client),
             ReshardEvent::Send(Peer::Keyspace) => self.send_keyspace_command(),
             ReshardEvent::Send(Peer::Operator) => self.operate_slots(),
             ReshardEvent::Input { connection, bytes } => self.receive_input(connection, &bytes),
@@ -264,6 +283,13 @@ impl Cluster {
                 self.receive_outcome(connection, ticket, outcome);
             }
             ReshardEvent::Resume { connection } => self.resume(connection),
+            ReshardEvent::Timer { connection } => self.expire_timer(connection),
+            ReshardEvent::Abandon { connection, pipeline } => {
+                self.abandon_wait(connection, pipeline)
+            }
+            ReshardEvent::NodeMessage { from, to, message } => {
+                self.receive_node_message(from, to, &message);
+            }
             ReshardEvent::Output { connection, bytes } => self.receive_output(connection, &bytes),
             ReshardEvent::Timeout { connection, pipeline } => self.time_out(connection, pipeline),
             ReshardEvent::Maintain { node, process } => self.maintain(node, process),
@@ -282,5 +308,6 @@ impl Cluster {
             ReshardEvent::ClockLeap => self.leap_clock(),
             ReshardEvent::CheckSettled => self.await_settled(),
         }
+        self.carry_node_messages();
     }
 }

@@ -45,6 +45,10 @@ pub struct Scenario {
     pub autopilot: bool,
     /// The bug to plant in the autopilot, if any. Implies `autopilot`.
     pub autopilot_plant: Option<crate::AutopilotPlant>,
+    /// Run the resharding workload with clients of queues, some of which block.
+    pub collections: bool,
+    /// The bug to plant in collections or blocking, if any. Implies `collections`.
+    pub collection_plant: Option<crate::CollectionPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -63,6 +67,8 @@ pub struct ScenarioReport {
     pub transactions: TransactionCounts,
     /// The statistics of repair; all zero without it.
     pub repair: crate::RepairCounts,
+    /// The statistics of the collection workload; all zero without it.
+    pub collections: crate::CollectionCounts,
 }
 
 impl From<Options> for Scenario {
@@ -102,6 +108,10 @@ impl Scenario {
         Self { transactions, ..self }
     }
 
+    pub(crate) fn has_collections(self) -> bool {
+        self.collections || self.collection_plant.is_some()
+    }
+
     /// Turns the loss and repair of disks on or off.
     #[must_use]
     pub fn with_repair(self, repair: bool) -> Self {
@@ -117,7 +127,9 @@ impl Scenario {
     pub fn run(self, seed: u64) -> ScenarioReport {
         let cuts = self.cuts || self.cut_plant.is_some();
         let autopilot = self.autopilot || self.autopilot_plant.is_some();
-        let mut cluster = Cluster::new(seed, self.with_reshard(self.reshard || cuts || autopilot));
+        let reshard = self.reshard || cuts || autopilot || self.has_collections();
+        let mut cluster = Cluster::new(seed, self.with_reshard(reshard));
+        crate::CollectionPlant::set(self.collection_plant);
         if autopilot {
             cluster.enable_autopilot();
         }
@@ -133,6 +145,7 @@ impl Scenario {
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         flaredb::plant::set(None);
         flaredb::plant::set_autopilot(None);
+        crate::CollectionPlant::set(None);
         if let Err(panic) = ended {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
@@ -143,7 +156,8 @@ impl Scenario {
         let transactions = cluster.reshard.transaction_counts();
         let repair = cluster.repair.counts;
         let cores = cluster.cores.as_ref().map(|cores| cores.counts).unwrap_or_default();
-        ScenarioReport { cores, messaging, reshard, transactions, repair, report: cluster.report() }
+        let (collections, report) = (cluster.reshard.collection_counts(), cluster.report());
+        ScenarioReport { cores, messaging, reshard, transactions, repair, collections, report }
     }
 
     /// Like [`run_elsewhere`](crate::run_elsewhere), for this scenario.

@@ -128,6 +128,21 @@ fn cuts_are_consistent_while_slots_move() {
 }
 
 #[test]
+fn collections_survive_faults_and_handoffs_deterministically() {
+    let (mut scenario, mut counts) = (Scenario::default(), sim::CollectionCounts::default());
+    scenario.collections = true;
+    for seed in [0, 1] {
+        let ran = scenario.run(seed);
+        let hint = format!("`sim run --reshard --collections --seed {seed}` shows the trace");
+        assert_eq!(ran.report.failure, None, "{hint}");
+        counts.merge(&ran.collections);
+    }
+    assert!(counts.iter().all(|(.., count)| count > 0), "a path was not taken:\n{counts}");
+    scenario.options.until = 3500 * NANOS_PER_MS;
+    assert_eq!(scenario.run(1).report.hash, scenario.run_elsewhere(1).report.hash);
+}
+
+#[test]
 fn transactions_survive_faults_handoffs_and_cuts() {
     let mut counts = TransactionCounts::default();
     for seed in [0, 1, 3] {

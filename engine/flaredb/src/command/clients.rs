@@ -66,6 +66,7 @@ fn line(server: &Server, id: u64, entry: &ClientEntry, now: u64) -> String {
     let idle = entry.idle(now);
     let [sub, psub, ssub] = server.pubsub().subscriptions(id);
     let flags = if sub + psub + ssub > 0 { 'P' } else { 'N' };
+    let flags = if server.waiters().is_blocked(id) { 'b' } else { flags };
     format!(
         "id={id} addr={addr} name={name} age={age} idle={idle} flags={flags} db=0 sub={sub} \
          psub={psub} ssub={ssub} {UNCOUNTED} user=default lib-name={lib_name} lib-ver={lib_ver} \

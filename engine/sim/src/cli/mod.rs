@@ -19,6 +19,7 @@ use sim::{
 pub(crate) enum Bug {
     Base(Plant),
     Cores(sim::CoresPlant),
+    Collection(sim::CollectionPlant),
     Messaging(MessagingPlant),
     Repair(RepairPlant),
     Reshard(ReshardPlant),
@@ -32,6 +33,7 @@ impl Bug {
         match self {
             Self::Base(plant) => plant.seeds(),
             Self::Cores(_) => sim::CORES_PLANT_SEEDS,
+            Self::Collection(_) => sim::COLLECTION_PLANT_SEEDS,
             Self::Messaging(plant) => plant.seeds(),
             Self::Repair(_) => RepairPlant::SEEDS,
             Self::Autopilot(_) => sim::AUTOPILOT_PLANT_SEEDS,
@@ -49,6 +51,7 @@ impl Bug {
             | Self::Cores(_)
             | Self::Messaging(_)
             | Self::Repair(_)
+            | Self::Collection(_)
             | Self::Cut(_)
             | Self::Autopilot(_) => false,
         }
@@ -68,7 +71,8 @@ impl ValueEnum for Bug {
             let stamps = TransactionPlant::value_variants().iter().copied().map(Bug::Transaction);
             let autopilot = AutopilotPlant::value_variants().iter().copied().map(Bug::Autopilot);
             let all = base.chain(messaging).chain(reshard).chain(cuts).chain(stamps);
-            all.chain(autopilot).collect()
+            let collections = sim::CollectionPlant::value_variants().iter().copied();
+            all.chain(autopilot).chain(collections.map(Bug::Collection)).collect()
         });
         &ALL
     }
@@ -77,6 +81,7 @@ impl ValueEnum for Bug {
         match self {
             Self::Base(plant) => plant.to_possible_value(),
             Self::Cores(plant) => plant.to_possible_value(),
+            Self::Collection(plant) => plant.to_possible_value(),
             Self::Messaging(plant) => plant.to_possible_value(),
             Self::Repair(plant) => plant.to_possible_value(),
             Self::Autopilot(plant) => plant.to_possible_value(),
@@ -96,6 +101,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
     match bug {
         Some(Bug::Base(plant)) => scenario.options.plant = Some(plant),
         Some(Bug::Cores(plant)) => scenario.cores_plant = Some(plant),
+        Some(Bug::Collection(plant)) => scenario.collection_plant = Some(plant),
         Some(Bug::Messaging(plant)) => scenario.messaging_plant = Some(plant),
         Some(Bug::Repair(plant)) => scenario.repair_plant = Some(plant),
         Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),

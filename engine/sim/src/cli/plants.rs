@@ -51,6 +51,7 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
         .with_cores(matches!(plant, Bug::Cores(_)))
         .with_cuts(matches!(plant, Bug::Cut(_)))
         .with_transactions(plant.needs_transactions());
+    sound.collections = matches!(plant, Bug::Collection(_));
     sound.autopilot = matches!(plant, Bug::Autopilot(_));
     let faulty = planted(sound, Some(plant));
     let found = faulty.run(seed).report;

@@ -37,11 +37,13 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     let plant = given.plant.map(name).or(scenario.messaging_plant.map(name));
     let plant = plant.or(scenario.reshard_plant.map(name)).or(scenario.cut_plant.map(name));
     let plant = plant.or(scenario.autopilot_plant.map(name));
+    let plant = plant.or(scenario.collection_plant.map(name));
     let plant = plant.or(scenario.transaction_plant.map(name)).or(scenario.repair_plant.map(name));
     let mut how = plant.map(|name| format!(" --plant {name}")).unwrap_or_default();
     how += if scenario.repair { " --repair" } else { "" };
     how += if scenario.messaging { " --messaging" } else { "" };
     how += if scenario.reshard { " --reshard" } else { "" };
+    how += if scenario.collections { " --collections" } else { "" };
     how += if scenario.cores { " --cores" } else { "" };
     if let Some(plant) = scenario.cores_plant {
         how += &format!(" --plant {}", name(plant));

@@ -44,6 +44,7 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
         Scenario::from(options).with_messaging(many.messaging).with_transactions(many.transactions);
     let scenario = scenario.with_cores(many.cores && !beyond);
     let mut scenario = scenario.with_repair(many.repair);
+    scenario.collections = many.collections;
     scenario.autopilot = many.autopilot;
     let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();

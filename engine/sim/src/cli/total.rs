@@ -31,6 +31,7 @@ pub(super) struct Total {
     messaging: MessagingCounts,
     reshard: ReshardCounts,
     transactions: TransactionCounts,
+    collections: sim::CollectionCounts,
     faults: BTreeMap<Fault, u64>,
 }
 
@@ -40,6 +41,7 @@ impl Total {
         self.messaging.merge(&ran.messaging);
         self.reshard.merge(&ran.reshard);
         self.transactions.merge(&ran.transactions);
+        self.collections.merge(&ran.collections);
         self.runs += 1;
         self.traces = self.traces.wrapping_add(report.hash);
         self.simulated += u128::from(report.simulated);
@@ -90,6 +92,9 @@ impl fmt::Display for Total {
         }
         if self.transactions != TransactionCounts::default() {
             write!(f, "{}", self.transactions)?;
+        }
+        if self.collections != sim::CollectionCounts::default() {
+            write!(f, "{}", self.collections)?;
         }
         writeln!(f, "committed   {} entries", self.committed)?;
         writeln!(f, "invariants  {} checks", self.checked)?;

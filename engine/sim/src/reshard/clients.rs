@@ -362,6 +362,8 @@ impl Cluster {
     pub(super) fn wake_clients(&mut self) {
         if self.has_transactions() {
             return self.focus_clients(8);
+        } else if self.has_collections() {
+            return self.note_handoff_step();
         }
         let last = std::mem::replace(&mut self.reshard.last_step_at, self.now);
         if self.now >= last + 8 * self.commit_time() {

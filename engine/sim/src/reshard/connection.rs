@@ -6,13 +6,16 @@ use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
 use engine::bare::RequestOptions;
-use engine::{ConnectionInfo, GroupId, NodeId, Op, Outcome, Protocol, ProtocolContext, Ticket};
+use engine::{
+    ConnectionInfo, ConnectionWaker, GroupId, NodeId, Op, Outcome, Protocol, ProtocolContext,
+    Ticket,
+};
 use flaredb::resp::reply::{Reply, put_command};
 
 use super::host::{Caller, client_addr};
 use super::transactions::is_standalone;
 use super::write_order::WriteOrder;
-use super::{Count, ReshardEvent};
+use super::{Count, ReshardEvent, collections};
 use crate::cluster::Cluster;
 use crate::{NANOS_PER_MS, Nanos};
 
@@ -29,6 +32,7 @@ const FAST_ROUND_TRIPS: u64 = 8;
 pub(crate) enum Peer {
     Data(usize),
     Transactions(usize),
+    Collections(usize),
     Keyspace,
     Operator,
 }
@@ -81,6 +85,11 @@ struct Socket {
     /// The calls that have submitted requests since the last output.
     round_trips: u64,
     order: WriteOrder,
+    waker: ConnectionWaker,
+    /// When the protocol's timer expires.
+    timer: Option<Nanos>,
+    /// A call of `on_wake` is due.
+    is_woken: bool,
 }
 
 struct Connection {
@@ -100,6 +109,11 @@ struct Connection {
 pub(super) struct Connections(BTreeMap<u64, Connection>);
 
 impl Connections {
+    /// The ID of the pipeline whose replies the client awaits.
+    fn awaited(&self, id: u64) -> Option<u64> {
+        Some(self.0.get(&id)?.awaited.as_ref()?.id)
+    }
+
     fn socket(&mut self, id: u64) -> Option<&mut Socket> {
         self.0.get_mut(&id)?.socket.as_mut()
     }
@@ -119,6 +133,9 @@ impl Cluster {
             Peer::Transactions(client) if is_standalone(client) => {
                 flaredb::Connection::standalone(info, server)
             }
+            Peer::Collections(client) if collections::is_standalone(client) => {
+                flaredb::Connection::standalone(info, server)
+            }
             _ => flaredb::Connection::new(info, server),
         };
         let socket = Some(Socket {
@@ -132,6 +149,9 @@ impl Cluster {
             is_resuming: false,
             round_trips: 0,
             order: WriteOrder::default(),
+            waker: ConnectionWaker::default(),
+            timer: None,
+            is_woken: false,
         });
         let connection =
             Connection { peer, node, socket, awaited: None, lag: 0, arrivals: BTreeMap::new() };
@@ -180,9 +200,24 @@ impl Cluster {
 
     /// Makes the client give up on its pipeline at `at`, unless it has all replies by then.
     pub(super) fn time_out_early(&mut self, connection: u64, at: Nanos) {
-        let awaited = self.reshard.connections.0.get(&connection).and_then(|c| c.awaited.as_ref());
-        if let Some(pipeline) = awaited.map(|awaited| awaited.id) {
+        if let Some(pipeline) = self.reshard.connections.awaited(connection) {
             self.schedule(at, ReshardEvent::Timeout { connection, pipeline });
+        }
+    }
+
+    /// Makes a blocked client close its connection at `at`, unless it has its reply by then.
+    pub(super) fn abandon_at(&mut self, connection: u64, at: Nanos) {
+        if let Some(pipeline) = self.reshard.connections.awaited(connection) {
+            self.schedule(at, ReshardEvent::Abandon { connection, pipeline });
+        }
+    }
+
+    pub(super) fn abandon_wait(&mut self, connection: u64, pipeline: u64) {
+        if self.reshard.connections.awaited(connection) == Some(pipeline) {
+            let peer = self.reshard.connections.0[&connection].peer;
+            self.disconnect(connection);
+            self.count_abandoned_wait();
+            self.deliver_replies(peer, Vec::new());
         }
     }
 
@@ -233,7 +268,26 @@ impl Cluster {
         }
     }
 
-    /// Makes one protocol call: with the pending outcomes, or with the input if there are none.
+    pub(super) fn expire_timer(&mut self, connection: u64) {
+        let Some(socket) = self.reshard.connections.socket(connection) else { return };
+        if socket.timer.take_if(|at| *at == self.now).is_some() {
+            socket.is_woken = true;
+            self.resume_soon(connection);
+        }
+    }
+
+    /// Resumes the connections whose wakers were called.
+    pub(super) fn wake_connections(&mut self) {
+        for connection in Vec::from_iter(self.reshard.connections.0.keys().copied()) {
+            let socket = self.reshard.connections.socket(connection);
+            if let Some(socket) = socket.filter(|socket| socket.waker.take_wakeup()) {
+                socket.is_woken = true;
+                self.resume_soon(connection);
+            }
+        }
+    }
+
+    /// Makes one protocol call: with the wake-up and outcomes, or else with the input.
     pub(super) fn resume(&mut self, connection: u64) {
         let Some(node) = self.reshard.connections.0.get(&connection).map(|c| c.node) else {
             return;
@@ -253,8 +307,13 @@ impl Cluster {
         socket.outstanding -= socket.outcomes.len();
         let mut context =
             ProtocolContext::new(&mut output, &mut requests, &mut closing, &view, unix_ms)
-                .with_request_limit(limit.saturating_sub(socket.outstanding));
-        let (is_feeding, unread) = (socket.outcomes.is_empty(), socket.input.len());
+                .with_request_limit(limit.saturating_sub(socket.outstanding))
+                .with_waker(socket.waker.clone());
+        let (is_feeding, unread) =
+            (socket.outcomes.is_empty() && !socket.is_woken, socket.input.len());
+        if std::mem::take(&mut socket.is_woken) {
+            socket.protocol.on_wake(&mut context);
+        }
         for (ticket, outcome) in socket.outcomes.drain(..) {
             socket.protocol.on_outcome(ticket, outcome, &mut context);
         }
@@ -263,6 +322,10 @@ impl Cluster {
             (socket.asked_hold, socket.wants_input) = (context.is_held(), false);
         }
         let (is_full, forwarded) = (context.is_full(), context.forwarded().to_vec());
+        let timer = context.wake_delay().map(|delay| Nanos::try_from(delay.as_nanos()).ok());
+        let timer = timer.map(|delay| delay.map(|delay| self.now + delay));
+        let old_timer = socket.timer;
+        socket.timer = timer.unwrap_or(old_timer);
         let submitted = socket.submit(connection, requests, &forwarded);
         let has_input = !socket.input.is_empty();
         let is_waiting = is_full || socket.asked_hold || has_input;
@@ -275,6 +338,9 @@ impl Cluster {
         let backoff = socket.round_trips.saturating_sub(FAST_ROUND_TRIPS) * 2 * NANOS_PER_MS;
         if socket.wants_input {
             self.resume_soon(connection);
+        }
+        if let Some(at) = timer.flatten().filter(|at| Some(*at) != old_timer) {
+            self.schedule(at, ReshardEvent::Timer { connection });
         }
         if closing {
             self.fail(format!("Client Errors: node {} closed connection {connection}", node + 1));
@@ -324,11 +390,12 @@ impl Cluster {
 
     /// The client closes the connection if it still awaits this pipeline.
     pub(super) fn time_out(&mut self, connection: u64, pipeline: u64) {
-        let all = &mut self.reshard.connections.0;
-        let awaited = all.get(&connection).and_then(|open| open.awaited.as_ref());
-        if awaited.is_none_or(|awaited| awaited.id != pipeline) {
+        let waits = |open: &Connection| open.socket.is_some() && self.is_blocking(open.peer);
+        let all = &self.reshard.connections;
+        if all.awaited(connection) != Some(pipeline) || waits(&all.0[&connection]) {
             return;
         }
+        let all = &mut self.reshard.connections.0;
         let Some(Connection { peer, socket, awaited, arrivals, .. }) = all.remove(&connection)
         else {
             return;
@@ -336,7 +403,9 @@ impl Cluster {
         self.trace.note(self.now, &[47, connection], || {
             format!("{peer:?} gives up on connection {connection}")
         });
-        let is_idle = socket.is_some_and(|socket| socket.outstanding == 0 && !socket.is_resuming);
+        let is_idle = socket.is_some_and(|socket| {
+            socket.outstanding == 0 && !socket.is_resuming && socket.timer.is_none()
+        });
         if is_idle && arrivals.values().all(|at| *at < self.now) {
             self.fail(format!(
                 "One Answer: connection {connection} owes a reply but has no request in flight"
@@ -374,6 +443,7 @@ impl Cluster {
         match peer {
             Peer::Data(client) => self.requests_answered(client, &replies),
             Peer::Transactions(client) => self.transactions_answered(client, &replies),
+            Peer::Collections(client) => self.collection_answered(client, &replies),
             Peer::Keyspace => self.keyspace_command_answered(&replies),
             Peer::Operator => self.operator_answered(&replies),
         }

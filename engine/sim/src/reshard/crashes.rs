@@ -56,6 +56,7 @@ impl Cluster {
         }
         findings.violations.into_iter().for_each(|what| self.fail(what));
         self.check_locks(place);
+        self.carry_node_messages();
     }
 
     fn maybe_crash(&mut self, place: usize, transition: &Transition) {

@@ -43,7 +43,8 @@ impl Cluster {
         let is_idle = !self.has_traffic()
             && !self.has_pipelines_in_flight()
             && self.reshard.clients.iter().all(|client| client.is_idle())
-            && self.reshard.transactions.is_idle();
+            && self.reshard.transactions.is_idle()
+            && self.reshard.collections.is_idle();
         let busy = || "Recovery: a client is still waiting".to_owned();
         let settling_max = self.settling_max();
         let settled = self.advance_autopilot().and_then(|()| self.settled());
@@ -52,6 +53,8 @@ impl Cluster {
                 self.reshard.phase = Phase::Verifying;
                 if self.has_transactions() {
                     self.read_all_objects();
+                } else if self.has_collections() {
+                    self.read_all_collections();
                 } else {
                     self.read_everything();
                 }
@@ -80,6 +83,7 @@ impl Cluster {
         self.settled()?;
         self.swept()?;
         self.undecided += self.reshard.history.check()?;
+        self.judge_collections()?;
         self.judge_transactions()
     }
 

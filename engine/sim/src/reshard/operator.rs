@@ -148,6 +148,7 @@ impl Cluster {
     fn any_boundary(&mut self) -> u16 {
         let history = &self.reshard.history;
         let mut slots = self.reshard.transactions.active_slots();
+        slots.extend(self.reshard.collections.active_slots());
         slots.extend(history.active.iter().map(|object| history.objects[*object].slot));
         let slot = slots[self.rng.place(slots.len())];
         (slot + self.rng.below(3) as u16).saturating_sub(1).min(SLOTS - 1)

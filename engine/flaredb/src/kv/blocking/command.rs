@@ -22,8 +22,8 @@ pub(crate) struct BlockingCommand {
     keys: Vec<Bytes>,
     /// Zero if there is no timeout.
     timeout_ms: u64,
-    /// For XREAD, the ID to read after in each stream. `None` is an unresolved `$`.
-    ids: Vec<Option<Vec<u8>>>,
+    /// For XREAD, the ID to read after in each stream.
+    ids: Vec<Vec<u8>>,
 }
 
 impl BlockingCommand {
@@ -45,8 +45,7 @@ impl BlockingCommand {
         }
         match operation.command().keys {
             Keys::Streams => {
-                let words = args.from(args.len() - positions.len()).iter();
-                ids.extend(words.map(|id| (*id != b"$").then(|| id.to_vec())));
+                ids.extend(args.from(args.len() - positions.len()).iter().map(|id| id.to_vec()));
             }
             Keys::Range { last: 2, .. } => positions.truncate(1),
             _ => {}
@@ -78,28 +77,26 @@ impl BlockingCommand {
         self.once.is_some()
     }
 
-    /// A read needs no log entry, and a session may have a reply although the keys are empty.
-    pub(crate) fn begins_with_attempt(&self) -> bool {
-        self.has_session() || self.is_read() && self.is_resolved()
-    }
-
     /// Whether every `$` has been replaced by an ID.
     pub(crate) fn is_resolved(&self) -> bool {
-        self.ids.iter().all(Option::is_some)
+        self.ids.iter().all(|id| id != b"$")
     }
 
     /// Replaces the `$` of the key at `position`, if it still has one.
     pub(crate) fn resolve_last_id(&mut self, position: usize, id: &[u8]) {
-        if let Some(unresolved @ None) = self.ids.get_mut(position) {
-            *unresolved = Some(id.to_vec());
+        if let Some(unresolved) = self.ids.get_mut(position).filter(|id| *id == b"$") {
+            *unresolved = id.to_vec();
         }
     }
 
     /// Encodes the poll of the keys at `positions`.
     pub(crate) fn poll(&self, waiter: WaiterId, positions: &[usize], stamp: u64) -> Bytes {
         let mut out = start(query::POLL, stamp, 64);
-        put_value(&mut out, &(waiter, self.wanted, !self.is_resolved()));
-        positions.iter().for_each(|position| put_bytes(&mut out, &self.keys[*position]));
+        put_value(&mut out, &(waiter, self.wanted));
+        for position in positions {
+            put_bytes(&mut out, &self.keys[*position]);
+            put_bytes(&mut out, self.ids.get(*position).map_or(b"", |id| id));
+        }
         out.into()
     }
 
@@ -109,7 +106,7 @@ impl BlockingCommand {
         let operation = operation.unwrap_or_else(|| unreachable!("it was decoded before"));
         let mut words = operation.args().from(0).to_vec();
         words.truncate(words.len() - self.ids.len());
-        words.extend(self.ids.iter().map(|id| id.as_deref().unwrap_or(b"$")));
+        words.extend(self.ids.iter().map(Vec::as_slice));
         let data = operation.with_words(stamp, &words);
         if self.is_read() { Op::Read(data) } else { self.write(data, stamp) }
     }

@@ -3,10 +3,10 @@
 //! A *poll* is a linearizable query that registers a waiter in the leader's `table`. After a batch
 //! of entries, the keys that it wrote wake their waiters through `node`.
 //!
-//! The operands of a poll are the [`WaiterId`], the [`Wanted`] type and whether to report the last
-//! stream IDs, in the postcard format, then the length-prefixed keys. The reply is an array with
-//! one item per key: its [`KeyState`] (1 byte), then that ID as text. If a slot is not served here,
-//! the reply is the slot table instead.
+//! The operands of a poll are the [`WaiterId`] and the [`Wanted`] type in the postcard format, then
+//! length-prefixed pairs of a key and, for a stream, the ID to read after. The reply is an array
+//! with one item per key: its [`KeyState`] (1 byte), then the ID that `$` stands for, if that was
+//! given. If a slot is not served here, the reply is the slot table instead.
 
 mod command;
 mod node;
@@ -23,7 +23,7 @@ use super::handoff::Inspect;
 use super::keys::Keys;
 use super::number::parse_u64;
 use super::partition::Partition;
-use super::types::{Db, Kind, Operation, split_line};
+use super::types::{Db, Kind, Operation, is_null, split_line};
 use super::{Answer, Kv};
 use crate::plant::CollectionPlant;
 use crate::slots::slot_of;
@@ -32,7 +32,7 @@ use crate::slots::slot_of;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyState {
     Empty = 0,
-    /// An element is reserved for the waiter.
+    /// An element is reserved for the waiter, or the stream has entries for it.
     Ready = 1,
     WrongType = 2,
     /// The key is locked, or all its elements are reserved for other waiters.
@@ -77,9 +77,9 @@ impl Kv {
         operands: &[u8],
         reply: &mut Vec<u8>,
     ) -> Option<()> {
-        let ((waiter, wanted, wants_ids), keys) = take_value::<(WaiterId, Wanted, bool)>(operands)?;
+        let ((waiter, wanted), keys) = take_value::<(WaiterId, Wanted)>(operands)?;
         let (keys, node) = (Reader(keys).list()?, self.node.as_ref()?.waiters());
-        if keys.iter().any(|key| self.owner(slot_of(key)).is_none()) {
+        if keys.pairs().any(|(key, _)| self.owner(slot_of(key)).is_none()) {
             self.inspect(Inspect::SlotTable, reply);
             return Some(());
         }
@@ -88,18 +88,24 @@ impl Kv {
         let (mut table, mut woken) = (lock(&shared), Vec::new());
         table.expire(stamp, &mut woken);
         let mut states = ArrayWriter::array(reply);
-        for key in keys.iter() {
+        for (key, after) in keys.pairs() {
             let partition = &self.partitions[self.owner(slot_of(key))?];
             let found = elements(partition, key, wanted);
             // Readers do not consume entries, so only a write wakes them.
             let count = found.filter(|_| wanted != Wanted::Stream).unwrap_or(0);
-            let state = match table.poll((waiter, wanted), (key, count), stamp, &mut woken) {
-                true => KeyState::Ready,
-                false if count > 0 || self.is_locked(key) => KeyState::Contended,
-                false if found.is_none() => KeyState::WrongType,
-                false => KeyState::Empty,
+            let is_reserved = table.poll((waiter, wanted), (key, count), stamp, &mut woken);
+            let state = if is_reserved {
+                KeyState::Ready
+            } else if count > 0 || self.is_locked(key) {
+                KeyState::Contended
+            } else if found.is_none() {
+                KeyState::WrongType
+            } else if wanted == Wanted::Stream && has_entries(partition, key, after) {
+                KeyState::Ready
+            } else {
+                KeyState::Empty
             };
-            let id = if wants_ids { last_stream_id(partition, key) } else { Vec::new() };
+            let id = if after == b"$" { last_stream_id(partition, key) } else { Vec::new() };
             states.item(Some(&[&[state as u8], &id[..]].concat()));
         }
         states.finish_array();
@@ -152,16 +158,19 @@ fn elements(partition: &Partition, key: &[u8], wanted: Wanted) -> Option<u64> {
     }
 }
 
-/// The ID of a stream's last entry, or `0-0`. Every later entry has a greater one.
+/// The ID that `$` stands for.
 fn last_stream_id(partition: &Partition, key: &[u8]) -> Vec<u8> {
-    let reply = read(partition, "xrevrange", &[key, b"+", b"-", b"COUNT", b"1"]);
-    // The ID follows the headers of the list, of the entry and of its own string.
-    let line = reply.split(|byte| *byte == b'\n').nth(3);
-    line.and_then(|line| line.strip_suffix(b"\r")).unwrap_or(b"0-0").to_vec()
+    let stream = Db::new(partition, partition.clock.now).get(key, Kind::Stream).ok().flatten();
+    stream.map_or("0-0".to_owned(), |stream| stream.last_stream_id()).into_bytes()
 }
 
-fn read(partition: &Partition, name: &str, args: &[&[u8]]) -> Vec<u8> {
-    let (query, mut reply) = (Operation::encode_named(name, args), Vec::new());
+fn has_entries(partition: &Partition, key: &[u8], after: &[u8]) -> bool {
+    !is_null(&read(partition, "xread", &[b"COUNT", b"1", b"STREAMS", key, after]))
+}
+
+/// Returns the reply of a read command.
+fn read(partition: &Partition, command: &str, args: &[&[u8]]) -> Vec<u8> {
+    let (query, mut reply) = (Operation::encode_named(command, args), Vec::new());
     if let Some(operation) = Operation::of_request(&query) {
         operation.answer(partition, partition.clock.now, &mut reply);
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{BLOCKS, CommandId, Operation};
+use super::{BLOCKS, Collection, CommandId, Operation, stream};
 use crate::kv::Answer;
 
 impl<'a> Operation<'a> {
@@ -33,6 +33,13 @@ impl<'a> Operation<'a> {
     /// submits the same write again.
     pub(in crate::kv) fn blocks_on(&self, reply: &[u8]) -> bool {
         self.command().has(BLOCKS) && is_null(reply)
+    }
+}
+
+impl Collection<'_> {
+    /// The argument that replaces `$` for this stream.
+    pub(in crate::kv) fn last_stream_id(self) -> String {
+        stream::last_id(self).to_string()
     }
 }
 

@@ -37,7 +37,7 @@ fn is_busy(stats: &TransactionStats) -> bool {
 }
 
 impl LockCheck {
-    pub(super) fn enable(&mut self) {
+    pub(in crate::reshard) fn enable(&mut self) {
         self.enabled = true;
     }
 

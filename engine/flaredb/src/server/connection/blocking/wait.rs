@@ -53,8 +53,6 @@ enum Phase {
 enum Purpose {
     /// The command continues if it finds nothing.
     Take,
-    /// The same, directly after a poll.
-    TakeAfterPoll,
     /// The wait has ended, and the session must record that. See [`BlockingCommand::closing`].
     Close,
 }
@@ -85,7 +83,8 @@ impl Wait {
         // The clock is rounded down, and a timeout must not be early.
         let deadline_ms =
             command.timeout_ms().map(|ms| now_ms.saturating_add(ms).saturating_add(1));
-        let phase = match command.begins_with_attempt() {
+        // A session may have a reply although the keys are empty.
+        let phase = match command.has_session() {
             true => Phase::Due { until_ms: now_ms },
             false => Phase::Idle { until_ms: now_ms },
         };
@@ -204,7 +203,6 @@ impl Wait {
         if failure.is_some() || !self.command.is_resolved() {
             return self.retry(failure.flatten().unwrap_or(RequestError::NoLeader), false, cluster);
         }
-        self.outage = None;
         self.act_on(&states, cluster)
     }
 
@@ -217,24 +215,19 @@ impl Wait {
         let is_ready = self.is_woken
             || states.contains(&KeyState::Ready)
             || !self.was_empty && (has_wrong_type || is_contended && is_late);
-        if self.command.is_read() && (is_ready || !has_wrong_type) {
-            return self.attempt(Purpose::TakeAfterPoll, cluster);
-        } else if is_ready {
+        // The attempts may be failing, for example in the group of a destination.
+        self.outage = self.outage.filter(|_| is_ready);
+        if is_ready {
             let is_slow = now_ms.abs_diff(self.round_ms) > SLOW_ROUND_MS;
             self.phase = Phase::Due { until_ms: now_ms + 2 * u64::from(is_slow) };
         } else if is_contended && !self.was_empty {
             self.phase = Phase::Idle { until_ms: now_ms + self.next_retry_ms() };
         } else {
-            self.was_empty = true;
-            self.sleep(now_ms);
+            self.phase = Phase::Idle { until_ms: now_ms + POLL_MS };
+            (self.was_empty, self.retry_ms) = (true, RETRY_MS_MIN);
+            self.mark_blocked();
         }
         self.advance(cluster)
-    }
-
-    /// Waits for a wake-up. The client is registered with all its groups.
-    fn sleep(&mut self, now_ms: u64) {
-        (self.phase, self.retry_ms) = (Phase::Idle { until_ms: now_ms + POLL_MS }, RETRY_MS_MIN);
-        self.mark_blocked();
     }
 
     fn mark_blocked(&mut self) {
@@ -285,12 +278,7 @@ impl Wait {
             outcome => return Step::Finish(outcome),
         }
         (self.was_empty, self.outage) = (true, None);
-        match purpose {
-            Purpose::TakeAfterPoll => self.sleep(cluster.unix_ms),
-            Purpose::Take | Purpose::Close => {
-                self.phase = Phase::Idle { until_ms: cluster.unix_ms }
-            }
-        }
+        self.phase = Phase::Idle { until_ms: cluster.unix_ms };
         self.advance(cluster)
     }
 
@@ -302,7 +290,10 @@ impl Wait {
         if now_ms.abs_diff(since_ms) > if is_late { WAIT_MS_MAX } else { OUTAGE_MS_MAX } {
             return Step::Finish(Err(error));
         }
-        self.mark_blocked();
+        // After a short delay, it must not be listed before it has its place in the queue.
+        if now_ms.abs_diff(since_ms) >= POLL_MS {
+            self.mark_blocked();
+        }
         let until_ms = now_ms + self.next_retry_ms();
         self.phase = if attempts { Phase::Due { until_ms } } else { Phase::Idle { until_ms } };
         self.advance(cluster)
