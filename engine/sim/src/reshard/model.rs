@@ -67,11 +67,12 @@ pub(super) fn key_name(object: usize, key: usize) -> String {
     format!("key{{{object}}}{key}")
 }
 
-/// Finds the key names in arbitrary bytes.
+/// Finds the key names in arbitrary bytes, except in the RESP replies that sessions cache.
 pub(super) fn key_names(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"key{")).filter_map(|at| {
         let digits = bytes[at + 4..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-        bytes.get(at..at + digits + 6).filter(|name| digits > 0 && name[digits + 4] == b'}')
+        let (name, rest) = bytes[at..].split_at_checked(digits + 6)?;
+        (digits > 0 && name[digits + 4] == b'}' && !rest.starts_with(b"\r\n")).then_some(name)
     })
 }
 

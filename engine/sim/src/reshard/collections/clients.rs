@@ -33,6 +33,15 @@ fn has_session(client: usize) -> bool {
     client % 4 < 2
 }
 
+/// Whether a restarted node has refused the request, because it has not heard from all others.
+fn lacks_versions(reply: &Reply) -> bool {
+    match reply {
+        Reply::Error(text) => String::from_utf8_lossy(text).contains("its version is unknown"),
+        Reply::Array(steps) => !steps.is_empty() && steps.iter().all(lacks_versions),
+        _ => false,
+    }
+}
+
 struct Pending {
     operation: Operation,
     /// The node that a redirect named.
@@ -85,8 +94,9 @@ impl Cluster {
             return Some(Request { object, verb: Verb::ReadAll, block_ms: None });
         }
         let blocked = Vec::from_iter(state.clients.iter().filter_map(Client::blocking_request));
-        let fed = blocked.get(rng.place(blocked.len())).filter(|_| client == FEEDER);
-        let fed = fed.map(|request| (request.object, request.verb.sources()[0]));
+        let awaited = blocked.get(rng.place(blocked.len()));
+        let awaited = awaited.map(|request| (request.object, request.verb.sources()[0]));
+        let fed = awaited.filter(|_| client == FEEDER);
         if fed.is_none() && !has_traffic {
             return None;
         }
@@ -96,7 +106,9 @@ impl Cluster {
             Some(key) => key / 2,
             None => rng.place(ACTIVE.len()),
         };
-        let number = fed.map_or_else(|| state.next_use(place, rng), |(object, _)| object);
+        // Consumers compete for the same keys.
+        let shared = fed.or(awaited.filter(|_| blocks && rng.one_in(2)));
+        let number = shared.map_or_else(|| state.next_use(place, rng), |(object, _)| object);
         let object = &mut state.objects[number];
         object.requests += 1;
         let adds = fed.is_some() || !blocks && rng.one_in(if object.has_backlog { 2 } else { 3 });
@@ -160,7 +172,8 @@ impl Cluster {
     fn collection_fate(&mut self, client: usize, request: &Request, replies: &Replies) -> Fate {
         let commands = self.reshard.collections.objects[request.object].commands(request).len();
         for (place, (at, reply)) in replies.iter().enumerate() {
-            let fate = Fate::of(*at, reply);
+            let fate =
+                if lacks_versions(reply) { Fate::Refused(None) } else { Fate::of(*at, reply) };
             let is_wrong = match &fate {
                 Fate::Unexpected => true,
                 Fate::Refused(Some(_)) => is_standalone(client),
