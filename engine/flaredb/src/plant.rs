@@ -3,8 +3,10 @@
 //! Without the `planted-bugs` feature no bug can be enabled, and the checks compile to nothing.
 
 mod collections;
+mod scripts;
 
 pub use collections::CollectionPlant;
+pub use scripts::ScriptPlant;
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]

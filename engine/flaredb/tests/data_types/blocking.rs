@@ -95,6 +95,11 @@ fn blocked_clients_of_all_nodes_are_served_in_order() {
     assert_eq!(call(&mut producer, "MGET before after-close"), "1 nil");
     assert_eq!(call(&mut producer, "BLPOP foo bar 1"), "bar b");
 
+    let mut worker = block(addr(2), "BZPOPMIN marker 0");
+    let script = ["EVAL", "return redis.call('ZADD', KEYS[1], 1, 'job')", "1", "marker"];
+    assert_eq!(producer.call(&script).unwrap(), Reply::Integer(1));
+    assert_eq!(receive(&mut worker), "marker job 1");
+
     let started = Instant::now();
     assert_eq!(call(&mut producer, "BZPOPMIN foo bar 0.05"), "nil");
     assert!(started.elapsed() >= Duration::from_millis(50));

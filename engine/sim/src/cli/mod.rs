@@ -25,6 +25,7 @@ pub(crate) enum Bug {
     Reshard(ReshardPlant),
     Cut(CutPlant),
     Transaction(TransactionPlant),
+    Script(sim::ScriptPlant),
     Autopilot(AutopilotPlant),
 }
 
@@ -46,7 +47,7 @@ impl Bug {
         match self {
             // The bugs in transactions follow those in handoffs.
             Self::Reshard(plant) => plant > ReshardPlant::NewGroupOwnsAllSlots,
-            Self::Transaction(_) => true,
+            Self::Transaction(_) | Self::Script(_) => true,
             Self::Base(_)
             | Self::Cores(_)
             | Self::Messaging(_)
@@ -69,6 +70,8 @@ impl ValueEnum for Bug {
             let base = base.chain(RepairPlant::value_variants().iter().copied().map(Bug::Repair));
             let cuts = CutPlant::value_variants().iter().copied().map(Bug::Cut);
             let stamps = TransactionPlant::value_variants().iter().copied().map(Bug::Transaction);
+            let stamps =
+                stamps.chain(sim::ScriptPlant::value_variants().iter().copied().map(Bug::Script));
             let autopilot = AutopilotPlant::value_variants().iter().copied().map(Bug::Autopilot);
             let all = base.chain(messaging).chain(reshard).chain(cuts).chain(stamps);
             let collections = sim::CollectionPlant::value_variants().iter().copied();
@@ -87,6 +90,7 @@ impl ValueEnum for Bug {
             Self::Autopilot(plant) => plant.to_possible_value(),
             Self::Cut(plant) => plant.to_possible_value(),
             Self::Transaction(plant) => plant.to_possible_value(),
+            Self::Script(plant) => plant.to_possible_value(),
             Self::Reshard(plant) => plant.to_possible_value(),
         }
     }
@@ -107,6 +111,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
         Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),
+        Some(Bug::Script(plant)) => scenario.script_plant = Some(plant),
         Some(Bug::Autopilot(plant)) => scenario.autopilot_plant = Some(plant),
         None => {}
     }

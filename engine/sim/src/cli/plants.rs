@@ -53,6 +53,7 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
         .with_transactions(plant.needs_transactions());
     sound.collections = matches!(plant, Bug::Collection(_));
     sound.autopilot = matches!(plant, Bug::Autopilot(_));
+    sound.scripts = matches!(plant, Bug::Script(_));
     let faulty = planted(sound, Some(plant));
     let found = faulty.run(seed).report;
     let failure = match found.failure {
