@@ -66,7 +66,7 @@ use std::collections::BTreeMap;
 
 pub use cores::{CORES_PLANT_SEEDS, CoresCounts, CoresPlant};
 pub use faults::{FAULTS, Fault};
-pub use flaredb::plant::{AutopilotPlant, Plant as ReshardPlant, ScriptPlant};
+pub use flaredb::plant::{AutopilotPlant, CollectionPlant, Plant as ReshardPlant, ScriptPlant};
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use plant::Plant;
 pub use repair::{RepairCounts, RepairPlant};
@@ -74,6 +74,7 @@ pub use reshard::{
     AUTOPILOT_PLANT_SEEDS, CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, TRANSACTION_PLANT_SEEDS,
     TransactionCounts, TransactionPlant,
 };
+pub use reshard::{COLLECTION_PLANT_SEEDS, CollectionCounts};
 pub use scenario::{Scenario, ScenarioReport};
 
 /// Virtual time, in nanoseconds since the start of the run.
