@@ -236,7 +236,7 @@ impl CommandError {
     pub(crate) fn no_collections(node: NodeId, is_version_known: bool) -> Self {
         let why = version_problem(is_version_known);
         Self::formatted(format!(
-            "ERR every node must support lists, sets, sorted sets and streams, and node {node} {why}"
+            "ERR all nodes must support lists, sets, sorted sets and streams, but node {node} {why}"
         ))
     }
 
