@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs lock, rate limiter and job queue libraries, unchanged, against the standalone ports of three
 # FlareDB nodes and against one Redis as the control: `run.sh [SCENARIO...]`, by default all but
-# `bullmq-soak`. Prints a line per scenario and server, and fails if any scenario does.
+# `bullmq-soak`. Prints a line per scenario and server: `ok`, `FAILED`, or `refused` for a
+# documented difference from Redis.
 #
 # Needs python3, Node.js 20, redis-server and redis-cli. The libraries are installed under WORK.
 #   FLAREDB       the binary [default: target/release/flaredb]
@@ -113,12 +114,14 @@ for scenario in "${scenarios[@]}"; do
             ports=("$port" "$port" "$port")
         fi
         log=$work/run/$scenario-$server.log
-        if summary=$(run_scenario "$scenario" "${ports[@]}" 2> "$log"); then
-            printf '%-22s %-8s ok      %s\n' "$scenario" "$server" "$summary"
-        else
-            printf '%-22s %-8s FAILED  see %s\n' "$scenario" "$server" "$log"
-            status=1
-        fi
+        code=0
+        summary=$(run_scenario "$scenario" "${ports[@]}" 2> "$log") || code=$?
+        case $code in
+            0) result=ok ;;
+            3) result=refused ;;
+            *) result=FAILED summary="see $log" status=1 ;;
+        esac
+        printf '%-22s %-8s %-8s %s\n' "$scenario" "$server" "$result" "$summary"
     done
 done
 exit $status

@@ -16,6 +16,8 @@ import redis
 NAME, *PORTS = sys.argv[1:]
 URLS = [f"redis://127.0.0.1:{port}/0" for port in PORTS]
 TIMEOUT = 90
+# The exit status after a documented refusal.
+REFUSED = 3
 
 
 def connect(n):
@@ -146,7 +148,7 @@ def limits():
 
 
 def limits_reset():
-    """Separate from `limits`, because its script runs KEYS and deletes keys of every slot."""
+    """Its script runs KEYS, which FlareDB refuses in scripts. Nothing may be deleted then."""
     from limits import parse
     from limits.storage import storage_from_string
     from limits.strategies import FixedWindowRateLimiter
@@ -154,7 +156,13 @@ def limits_reset():
     storage = storage_from_string(URLS[0], key_prefix="reset")
     limiter, limit = FixedWindowRateLimiter(storage), parse("1/year")
     assert all(limiter.hit(limit, str(user)) for user in range(20))
-    equal(storage.reset(), 20)
+    try:
+        equal(storage.reset(), 20)
+    except redis.ResponseError as error:
+        assert "not allowed from script" in str(error), error
+        assert not any(limiter.test(limit, str(user)) for user in range(20))
+        print("reset() runs KEYS in a script; nothing was deleted")
+        sys.exit(REFUSED)
     assert all(limiter.hit(limit, str(user)) for user in range(20))
     return "20 limits reset"
 
@@ -194,9 +202,10 @@ def rq():
         equal([first.wait(TIMEOUT), second.wait(TIMEOUT)], [0, 0])
     equal(Worker.count(connection=client), 0)
     equal(low.empty(), 0)
-    for n in range(5):
-        low.enqueue("tasks.square", n)
-    equal(low.empty(), 5)
+    # This script deletes keys that it has not declared, in other slots.
+    dropped = low.enqueue_many([Queue.prepare_data("tasks.square", [n]) for n in range(200)])
+    equal(low.empty(), 200)
+    equal(client.exists(*(job.key for job in dropped)), 0)
     return "2 workers, 15 jobs: dependencies, schedule, retry, failure, cancel, shutdown, empty"
 
 
