@@ -91,6 +91,19 @@ fn errors_are_counted_by_their_codes_until_they_are_reset() {
 }
 
 #[test]
+fn info_counts_cached_scripts_and_misses_of_the_cache() {
+    let mut host = Host::new(1);
+    let mut client = host.connect();
+    for words in ["SCRIPT LOAD return", "SCRIPT LOAD return(1)", "EVALSHA unknown 0"] {
+        client.text(&mut host, words);
+    }
+    let shown = client.text(&mut host, "INFO memory errorstats");
+    for line in ["number_of_cached_scripts:2", "errorstat_NOSCRIPT:count=1"] {
+        assert!(shown.lines().any(|shown| shown == line), "{line} is not in {shown}");
+    }
+}
+
+#[test]
 fn each_command_has_its_times_until_they_are_reset() {
     let mut host = Host::new(2);
     let mut client = host.connect();

@@ -171,6 +171,7 @@ impl Page<'_> {
         self.line("used_memory_rss_human", format_args!("{:.2}M", mebibytes(resident)));
         self.line("maxmemory", self.server.tuning().get(Tunable::MemoryBytes));
         self.line("maxmemory_policy", "noeviction");
+        self.line("number_of_cached_scripts", self.server.scripts().count());
     }
 
     /// What clients look at before they send anything.

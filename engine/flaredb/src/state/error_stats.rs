@@ -3,7 +3,7 @@
 use engine::Counter;
 
 /// The codes that error replies begin with. What has another one counts as the first.
-const CODES: [&str; 15] = [
+const CODES: [&str; 20] = [
     "ERR",
     "WRONGTYPE",
     "CROSSSLOT",
@@ -19,6 +19,11 @@ const CODES: [&str; 15] = [
     "NOPROTO",
     "DENIED",
     "NOTLEADER",
+    "NOSCRIPT",
+    "NOTBUSY",
+    "TRYAGAIN",
+    "UNBLOCKED",
+    "NOGROUP",
 ];
 
 /// How many errors there were of each code.

@@ -73,6 +73,11 @@ impl ScriptCache {
         if is_loaded { &mut scripts.loaded } else { &mut scripts.evaluated }.push_back(sha);
     }
 
+    /// Returns the number of cached scripts.
+    pub(crate) fn count(&self) -> usize {
+        self.scripts.read().unwrap_or_else(PoisonError::into_inner).by_sha.len()
+    }
+
     pub(crate) fn clear(&self) {
         *self.scripts.write().unwrap_or_else(PoisonError::into_inner) = Scripts::default();
     }
