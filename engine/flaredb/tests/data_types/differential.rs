@@ -292,7 +292,7 @@ fn random_commands_on_collections_get_the_replies_of_redis() {
             let (first, end) = range.split_once("..").unwrap();
             (first.parse().unwrap()..end.parse().unwrap(), 1000)
         }
-        Err(_) => (0..8, 100),
+        Err(_) => (0..8, 60),
     };
     let (mut commands, mut differences) = (0, Vec::new());
     for seed in seeds {

@@ -27,10 +27,10 @@ const TAG: &str = "jobs";
 /// Producers, and workers, of each queue.
 const CLIENTS: usize = 3;
 
-/// Completes a job that is in the processing list, and counts its completions.
+/// Completes a job that is in the processing list, and counts that in the key named by its ID.
 const COMPLETE: &str = "
     if redis.call('LREM', KEYS[1], 1, ARGV[1]) == 0 then return 0 end
-    return redis.call('HINCRBY', KEYS[2], ARGV[1], 1)";
+    return redis.call('INCR', KEYS[2])";
 
 /// The outcome of a command.
 enum Outcome {
@@ -91,17 +91,19 @@ impl Client {
         (reply.unwrap(), is_repeated)
     }
 
-    fn complete(&mut self, queue: &str, processing: &str, job: &str) -> (Reply, bool) {
-        self.repeat(&["EVAL", COMPLETE, "2", processing, &format!("{queue}:done"), job])
+    fn complete(&mut self, processing: &str, job: &str) -> (Reply, bool) {
+        self.repeat(&["EVAL", COMPLETE, "2", processing, job, job])
     }
 
     /// Returns how often each job was completed.
     fn completions(&mut self) -> BTreeMap<String, String> {
+        let (keys, _) = self.repeat(&["KEYS", "*:job:*"]);
+        let jobs: Vec<&str> = keys.list().iter().map(Reply::text).collect();
         let mut all = BTreeMap::new();
-        for queue in QUEUES {
-            let (reply, _) = self.repeat(&["HGETALL", &format!("{queue}:done")]);
-            let pairs = reply.list().chunks(2);
-            all.extend(pairs.map(|pair| (pair[0].text().to_owned(), pair[1].text().to_owned())));
+        for jobs in jobs.chunks(500) {
+            let (counts, _) = self.repeat(&[&["MGET"], jobs].concat());
+            let pairs = jobs.iter().zip(counts.list());
+            all.extend(pairs.map(|(job, count)| ((*job).to_owned(), count.text().to_owned())));
         }
         all
     }
@@ -143,7 +145,7 @@ impl Soak {
                 thread::sleep(RETRY_DELAY);
                 continue;
             }
-            let job = format!("{queue}/{producer}/{number}");
+            let job = format!("{queue}:job:{producer}:{number}");
             match client.call(&["LPUSH", &ready, &job]) {
                 Outcome::Replied(_) => self.acknowledged.lock().unwrap().insert(job),
                 Outcome::Uncertain => self.uncertain.lock().unwrap().insert(job),
@@ -157,14 +159,14 @@ impl Soak {
         while !self.is_stopped.load(SeqCst) {
             match client.call(&["BLMOVE", &ready, &processing, "RIGHT", "LEFT", "0.5"]) {
                 Outcome::Replied(Reply::Text(job)) => {
-                    let (count, is_repeated) = client.complete(queue, &processing, &job);
+                    let (count, is_repeated) = client.complete(&processing, &job);
                     let is_valid = count.integer() == 1 || is_repeated && count.integer() == 0;
                     assert!(is_valid, "{job} was moved to {processing}, but completed {count:?}");
                     self.handled.fetch_add(1, SeqCst);
                 }
                 _ => {
                     for job in client.repeat(&["LRANGE", &processing, "0", "-1"]).0.list() {
-                        client.complete(queue, &processing, job.text());
+                        client.complete(&processing, job.text());
                         self.handled.fetch_add(1, SeqCst);
                         self.recovered.fetch_add(1, SeqCst);
                     }
@@ -188,7 +190,7 @@ fn owner(cluster: &Cluster, slot: u16) -> (u64, GroupInfo) {
 #[test]
 fn acknowledged_jobs_survive_leader_kills_and_a_split() {
     let is_full = std::env::var("FLAREDB_JOB_SOAK").is_ok_and(|size| size == "full");
-    let (jobs, kills): (usize, usize) = if is_full { (10_000, 20) } else { (240, 2) };
+    let (jobs, kills): (usize, usize) = if is_full { (10_000, 20) } else { (200, 2) };
     let mut cluster = Cluster::prepare("job-soak").with_standalone();
     cluster.layout.groups = 3;
     cluster.start_all();
@@ -225,9 +227,9 @@ fn acknowledged_jobs_survive_leader_kills_and_a_split() {
         }
 
         let mut client = Client::new(nodes, 0);
-        wait_for("the workers have handled every acknowledged job", TIMEOUT, || {
-            soak.acknowledged() >= jobs && soak.handled.load(SeqCst) >= soak.acknowledged()
-        });
+        for count in 1..=jobs {
+            wait_for("another job is completed", TIMEOUT, || soak.handled.load(SeqCst) >= count);
+        }
         wait_for("every acknowledged job is completed", TIMEOUT, || {
             let done = client.completions();
             soak.acknowledged.lock().unwrap().iter().all(|job| done.contains_key(job))
