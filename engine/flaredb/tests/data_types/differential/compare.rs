@@ -20,6 +20,10 @@ pub(super) fn normalize(name: &str, reply: &Value, is_newer: bool) -> Value {
         }
         Value::Scalar(b'-', _) if !is_newer => Value::Scalar(b'-', Vec::new()),
         Value::Scalar(b'$' | b',', _) if !is_newer && name.contains('Z') => as_number(reply),
+        // Whether Redis keeps the sign of a zero score depends on the encoding.
+        Value::Scalar(kind, text) if name.contains('Z') && text == b"-0" => {
+            Value::Scalar(*kind, b"0".to_vec())
+        }
         Value::Scalar(..) => reply.clone(),
     }
 }
