@@ -10,8 +10,6 @@ pub enum CollectionPlant {
     ProbedKeyNotLocked,
     /// A transaction across slots wakes no blocked client.
     CommitWakesNobody,
-    /// A woken client that leaves an element does not pass its wake-up on.
-    WakeUpNotPassedOn,
     /// A blocking pop is repeated after an unknown outcome.
     UncertainPopRetried,
 }

@@ -8,8 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::plant::CollectionPlant;
-
 /// A waiter that has not polled for this long is removed, because its node may have failed.
 const LEASE_MS: u64 = 2500;
 /// The interval between searches for such waiters.
@@ -127,7 +125,7 @@ impl WaiterTable {
             let Some(queues) = self.queues.get_mut(&key) else { continue };
             let queue = &mut queues[wanted as usize];
             queue.waiting.remove(&waiter);
-            if queue.woken.remove(&waiter) && !CollectionPlant::WakeUpNotPassedOn.is_enabled() {
+            if queue.woken.remove(&waiter) {
                 queue.wake(woken);
             }
             if queues.iter().all(Queue::is_empty) {

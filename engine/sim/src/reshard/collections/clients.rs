@@ -204,6 +204,9 @@ impl Cluster {
         let mut pause = if is_hurried { 4 * commit_time } else { IDLE_PAUSE };
         let is_repeatable = has_session(client) || pending.operation.request.verb.is_read();
         state.counts.add_if(matches!(fate, Fate::Unknown), Count::Uncertain);
+        // An EXEC whose steps all failed has used up its number in the session.
+        let has_failed = |reply: &Reply| matches!(reply, Reply::Array(_)) && lacks_versions(reply);
+        state.clients[client].write += u64::from(replies.iter().any(|(_, r)| has_failed(r)));
         match fate {
             Fate::Done(at, reply) => self.record_collection_reply(pending, at, &reply),
             Fate::Unknown | Fate::Unexpected if !is_repeatable => {
