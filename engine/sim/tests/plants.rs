@@ -107,6 +107,23 @@ fn handoff_bugs_are_found() {
 }
 
 #[test]
+fn collection_bugs_are_found() {
+    use sim::CollectionPlant;
+    for (plant, first, invariant) in [
+        (CollectionPlant::PageNotTracked, 1, "Equal Contents"),
+        (CollectionPlant::ProbedKeyNotLocked, 0, "No Duplicates"),
+        (CollectionPlant::CommitWakesNobody, 5, "Prompt Wake-up"),
+        (CollectionPlant::UncertainPopRetried, 3, "No Loss"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.collection_plant = Some(plant);
+        let seeds = [first].into_iter().chain(0..sim::COLLECTION_PLANT_SEEDS);
+        let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
+        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+    }
+}
+
+#[test]
 fn cut_bugs_are_found() {
     for (plant, first, invariant) in [
         (CutPlant::CutWithoutPause, 0, "Cut Instant"),

@@ -72,6 +72,44 @@ fn a_waiter_that_has_left_takes_nothing_and_delays_nobody() {
 }
 
 #[test]
+fn a_waiter_that_cannot_pop_leaves_the_element_to_others() {
+    let (mut host, mut producer) = start();
+    let [mut stuck, mut late, mut last] = ["BLPOP foo bar 0", "BLPOP foo 1.5", "BLPOP foo 0"]
+        .map(|command| block(&mut host, command));
+    host.unix_ms += 1000;
+    assert_eq!(replies(&mut host, &mut last), "");
+    [&mut stuck, &mut late].into_iter().for_each(|waiter| wake(&host, waiter));
+    producer.text(&mut host, "RPUSH foo a");
+    // The group of `bar` has no leader.
+    let (_, _, ticket) = stuck.requests.pop_front().unwrap();
+    stuck.settle(&host, ticket, Err(RequestError::NoLeader));
+    assert!(stuck.step(&mut host) && stuck.requests.is_empty());
+    // The next waiter times out, and its cancellation overtakes its poll.
+    host.unix_ms += 500;
+    wake(&host, &mut late);
+    assert_eq!(replies(&mut host, &mut late), "*-1 ");
+    // Another client took the element before the last waiter could.
+    assert_eq!(producer.text(&mut host, "LPOP foo"), "'a'");
+    assert_eq!(replies(&mut host, &mut last), "");
+    producer.text(&mut host, "RPUSH foo b");
+    assert_eq!(replies(&mut host, &mut last), "*2 $3 foo $1 b ");
+}
+
+#[test]
+fn a_long_wait_keeps_its_session() {
+    let (mut host, mut producer) = start();
+    let session = producer.text(&mut host, "FLARE.SESSION OPEN").replace(':', "");
+    let mut waiter = block(&mut host, &format!("FLARE.ONCE {session} 1 1 BLPOP foo 0"));
+    for _ in 0..130 {
+        host.unix_ms += 60_000;
+        producer.text(&mut host, "INCR {foo}clock");
+        assert_eq!(replies(&mut host, &mut waiter), "");
+    }
+    producer.text(&mut host, "RPUSH foo a");
+    assert_eq!(replies(&mut host, &mut waiter), "*2 $3 foo $1 a ");
+}
+
+#[test]
 fn a_refused_pop_is_repeated_but_an_uncertain_one_is_reported() {
     let (mut host, mut producer) = start();
     let mut waiter = block(&mut host, "BLPOP foo 0");
@@ -194,6 +232,7 @@ fn invalid_arguments_and_wrong_types_fail_at_once() {
     let (mut host, mut client) = start();
     client.text(&mut host, "SET foo text");
     for (command, error) in [
+        (&*format!("BLPOP{} 0", " bar".repeat(1001)), "-ERR a blocking command may name at most"),
         ("BLPOP bar -1", "-ERR timeout is negative"),
         ("BZPOPMIN bar soon", "-ERR timeout is not a float or out of range"),
         ("BLMOVE bar foo UP LEFT 0", "-ERR syntax error"),

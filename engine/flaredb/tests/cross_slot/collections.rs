@@ -22,6 +22,7 @@ fn commands_across_slots_reply_and_act_as_within_a_slot() {
             "LRANGE @ 0 -1",
             "LMOVE @A @B LEFT RIGHT,LMOVE @A @B right left,LMOVE @A @B UP LEFT,RPOPLPUSH @A @B,\
              LMPOP 2 @A @B RIGHT COUNT 2,LMPOP 3 @B @B @A LEFT,LMPOP 2 @A @B UP,\
+             MULTI;LMPOP 2 @A @B;LPOP @A;LLEN @B;EXEC,LMPOP 2 @A @B,\
              MULTI;BRPOP @A @B 0;LLEN @B;EXEC,MULTI;BLMOVE @A @B LEFT LEFT -1;EXEC,\
              MULTI;BRPOPLPUSH @A @B 0;RPOP @B;EXEC,MULTI;LPUSH @A x;RPOPLPUSH @A @B;EXEC,\
              MULTI;RPOPLPUSH @A @B;RPOPLPUSH @B @A;EXEC",
@@ -91,6 +92,16 @@ fn the_cost_across_slots_does_not_depend_on_the_size_of_the_collections() {
     let logged = log_bytes(&host) - before;
     println!("8 commands on collections of 4.4 MiB logged {logged} bytes");
     assert!(logged < 8 << 10);
+}
+
+#[test]
+fn a_pop_across_slots_whose_reply_is_too_long_removes_nothing() {
+    let (mut host, mut client) = two_groups();
+    let element = vec![b'x'; 1 << 20];
+    (0..13).for_each(|_| drop(client.raw(&mut host, &[b"RPUSH", b"foo", &element])));
+    let reply = client.text(&mut host, "LMPOP 2 bar foo LEFT COUNT 13");
+    assert!(reply.starts_with("-ERR the replies from one group would exceed 12 MiB"), "{reply}");
+    assert_eq!(client.text(&mut host, "LLEN foo"), ":13");
 }
 
 #[test]

@@ -13,7 +13,7 @@ mod node;
 mod table;
 
 pub(crate) use self::command::BlockingCommand;
-pub(crate) use self::node::{MESSAGE_TAG, Unblock, Waiter, Waiters};
+pub(crate) use self::node::{MESSAGE_TAG, Registrations, Unblock, Waiter, Waiters};
 use self::node::{SharedTable, lock};
 pub(crate) use self::table::WaiterId;
 use self::table::Wanted;

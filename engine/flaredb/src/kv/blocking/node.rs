@@ -141,51 +141,65 @@ impl Waiters {
     }
 }
 
-/// One blocking command of a local client. Dropping it cancels the command's registrations.
-#[derive(Debug)]
-pub(crate) struct Waiter {
+/// The replicas with which a waiter may be registered.
+#[derive(Clone, Debug)]
+pub(crate) struct Registrations {
     id: WaiterId,
     node: Arc<Waiters>,
-    /// The group numbers and nodes of the replicas that it has polled.
+    /// Group numbers and their leaders.
     polled: Vec<(u64, NodeId)>,
 }
+
+impl Registrations {
+    pub(crate) fn cancel(&self) {
+        for &(group, leader) in &self.polled {
+            self.node.send(leader, &[self.id], |waiters| Message::Cancel(group, waiters));
+        }
+    }
+}
+
+/// One blocking command of a local client. Dropping it cancels the command's registrations.
+#[derive(Debug)]
+pub(crate) struct Waiter(Registrations);
 
 impl Waiter {
     pub(crate) fn new(id: WaiterId, waker: ConnectionWaker, node: Arc<Waiters>) -> Self {
         let client = Client { waiter: id, waker, signals: Signals::default(), is_blocked: false };
         lock(&node.clients).insert(id.client, client);
-        Self { id, node, polled: Vec::new() }
+        Self(Registrations { id, node, polled: Vec::new() })
     }
 
     pub(crate) fn id(&self) -> WaiterId {
-        self.id
+        self.0.id
+    }
+
+    pub(crate) fn registrations(&self) -> &Registrations {
+        &self.0
     }
 
     pub(crate) fn take_signals(&self) -> Signals {
-        let mut clients = lock(&self.node.clients);
-        let client = clients.get_mut(&self.id.client);
+        let mut clients = lock(&self.0.node.clients);
+        let client = clients.get_mut(&self.0.id.client);
         client.map(|client| std::mem::take(&mut client.signals)).unwrap_or_default()
     }
 
     pub(crate) fn mark_blocked(&self) {
-        lock(&self.node.clients).entry(self.id.client).and_modify(|client| {
+        lock(&self.0.node.clients).entry(self.0.id.client).and_modify(|client| {
             client.is_blocked = client.signals.unblock.is_none();
         });
     }
 
     pub(crate) fn note_polled(&mut self, group: GroupId, leader: NodeId) {
-        if !self.polled.contains(&(group.number(), leader)) {
-            self.polled.push((group.number(), leader));
+        if !self.0.polled.contains(&(group.number(), leader)) {
+            self.0.polled.push((group.number(), leader));
         }
     }
 }
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        lock(&self.node.clients).remove(&self.id.client);
-        for &(group, leader) in &self.polled {
-            self.node.send(leader, &[self.id], |waiters| Message::Cancel(group, waiters));
-        }
+        lock(&self.0.node.clients).remove(&self.0.id.client);
+        self.0.cancel();
     }
 }
 

@@ -15,8 +15,10 @@ use crate::kv::codec::{Reader, header, put_bytes, put_varint, with_stamp};
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
+use crate::kv::read::TOO_LONG;
 use crate::kv::transaction::{GROWTH_MAX, TAKEN, TOO_LARGE, is_write};
-use crate::kv::{ABSENT, Kv, entry};
+use crate::kv::types::Operation;
+use crate::kv::{ABSENT, Answer, Kv, entry};
 use crate::plant::Plant;
 use crate::slots::slot_of;
 
@@ -30,6 +32,8 @@ const STORE: u8 = 0x80;
 const ECHO: u8 = 0x81;
 /// A step that is one half of a move. Has no answer, and no limit may skip it.
 const HALF: u8 = 0x82;
+/// The entry of a pop from the chosen key. It takes nothing if its answer would be too long.
+const POP: u8 = 0x83;
 
 /// The size of all fetched values of a transaction.
 const FETCHED_BYTES_MAX: usize = 4 << 20;
@@ -95,6 +99,21 @@ impl Runner {
         &self.answer
     }
 
+    fn pop(&mut self, partition: &mut Partition, key: &[u8], pop: Operation<'_>) -> &[u8] {
+        let now = partition.clock.now;
+        self.answer.clear();
+        partition.clock.now = partition.pins.time_of(key).unwrap_or(now).min(now);
+        let room = RESULT_BYTES_MAX.saturating_sub(self.read_bytes);
+        pop.apply_within(partition, room, &mut self.answer);
+        partition.clock.now = now;
+        if Answer::decode(&self.answer) == Some(Answer::Error(TOO_LONG.as_bytes())) {
+            self.answer.clear();
+            error(&mut self.answer, READ_TOO_LONG);
+        }
+        self.read_bytes += self.answer.len();
+        &self.answer
+    }
+
     /// Does one item of work in the partition that `locate` finds for its key. Returns its answer.
     pub(super) fn work<'s, 'p>(
         &'s mut self,
@@ -114,6 +133,11 @@ impl Runner {
                 self.run(locate(Keys::of_step(step).first()?)?, step);
                 (self.read_bytes, self.grown_bytes) = (read, self.grown_bytes + grown);
                 None
+            }
+            (&POP, entry) => {
+                let pop = Operation::of_request(entry)?;
+                let key = pop.keys().next()?;
+                Some(self.pop(locate(key)?, key, pop))
             }
             _ => Some(self.run(locate(Keys::of_step(item).first()?)?, item)),
         }
@@ -196,7 +220,12 @@ impl Data<'_> {
                     Some(answer)
                 }
                 None => {
-                    put_bytes(out, &step.encoded);
+                    match (step.probed, Step::decode(&step.encoded)) {
+                        (Some(_), Some(Step::Write(pop))) => {
+                            put_bytes(out, &[&[POP], pop].concat())
+                        }
+                        _ => put_bytes(out, &step.encoded),
+                    }
                     step.is_blind.then(|| b"+OK".to_vec())
                 }
             };

@@ -133,7 +133,10 @@ impl<'a> Plan<'a> {
             words[count_at] = b"1";
         }
         words[first] = b"";
-        if words.iter().map(|word| word.len() + 1).sum::<usize>() > SHARED_BYTES_MAX {
+        // With one key, a command that lacks an argument has too few words to be decoded.
+        if words.len() < usize::from(operation.command().arity.unsigned_abs())
+            || words.iter().map(|word| word.len() + 1).sum::<usize>() > SHARED_BYTES_MAX
+        {
             self.steps.push(whole);
             return (Merge::First, 1);
         }

@@ -106,11 +106,24 @@ impl<'a> Operation<'a> {
 
     /// Runs the command at the partition's clock.
     pub(in crate::kv) fn apply(&self, partition: &mut Partition, out: &mut Vec<u8>) {
+        self.apply_within(partition, usize::MAX, out);
+    }
+
+    /// Like [`Operation::apply`], but a write fails if its reply would exceed `room` bytes.
+    pub(in crate::kv) fn apply_within(
+        &self,
+        partition: &mut Partition,
+        room: usize,
+        out: &mut Vec<u8>,
+    ) {
         let Run::Write(run) = self.command().run else {
             return self.answer(partition, partition.clock.now, out);
         };
         let (mut db, args) = (DbMut::new(partition), self.args());
-        Reply::build(out, self.is_resp3, |reply| run(&mut db, &args, reply));
+        Reply::build(out, self.is_resp3, |reply| {
+            reply.limit(room);
+            run(&mut db, &args, reply)
+        });
     }
 
     /// Runs a read at a time of the partition's clock.

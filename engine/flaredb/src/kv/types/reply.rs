@@ -10,6 +10,7 @@ use crate::kv::read::ANSWER_BYTES_MAX;
 pub(crate) struct Reply<'a> {
     out: &'a mut Vec<u8>,
     start: usize,
+    bytes_max: usize,
     is_resp3: bool,
 }
 
@@ -27,10 +28,16 @@ impl<'a> Reply<'a> {
     ) {
         let start = out.len();
         written(out, b"");
-        if let Err(failure) = write(&mut Reply { out, start, is_resp3 }) {
+        let bytes_max = ANSWER_BYTES_MAX;
+        if let Err(failure) = write(&mut Reply { out, start, bytes_max, is_resp3 }) {
             out.truncate(start);
             error(out, failure.text());
         }
+    }
+
+    /// Lowers the size at which [`Reply::bulk`] fails.
+    pub(super) fn limit(&mut self, bytes_max: usize) {
+        self.bytes_max = self.bytes_max.min(bytes_max);
     }
 
     pub(crate) fn is_resp3(&self) -> bool {
@@ -67,7 +74,7 @@ impl<'a> Reply<'a> {
 
     /// Fails if the whole reply would exceed 32 MiB.
     pub(crate) fn bulk(&mut self, bytes: &[u8]) -> Result<()> {
-        if self.out.len() - self.start + bytes.len() > ANSWER_BYTES_MAX {
+        if self.out.len() - self.start + bytes.len() > self.bytes_max {
             return Err(Error::TOO_LONG);
         }
         self.header(b'$', bytes.len());

@@ -16,10 +16,13 @@ use self::wait::{Step, Wait};
 use super::forward::job::Cluster;
 use super::{Connection, INDEX_BITS, State, index_of};
 use crate::command::CommandError;
-use crate::kv::blocking::{BlockingCommand, Waiter, WaiterId};
-use crate::kv::distributed::{KEYS_MAX, Plan};
+use crate::kv::blocking::{BlockingCommand, Registrations, Waiter, WaiterId};
+use crate::kv::distributed::Plan;
 use crate::server::fan_out::without_redirect;
 use crate::slots::Route;
+
+/// Every poll visits all keys of the command, so their number is limited.
+const KEYS_MAX: usize = 1000;
 
 /// The top bits of a ticket. The others hold the number of a round and the index of a request.
 const TICKET_TAG: u64 = 0b10;
@@ -37,6 +40,8 @@ pub(super) struct Blocking {
     round: u32,
     /// The `since` of the last waiter. The next one must differ from it.
     since: u64,
+    /// Those of the last command that ended with a poll in flight, which may register it again.
+    ended: Option<Box<Registrations>>,
 }
 
 impl Blocking {
@@ -78,8 +83,9 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) {
         let (keys, slots) = Plan::slots_of(op);
-        if slots.len() > 1 && keys > KEYS_MAX {
-            return self.refuse(&CommandError::MANY_KEYS, context);
+        if keys > KEYS_MAX {
+            let text = format!("ERR a blocking command may name at most {KEYS_MAX} keys");
+            return self.refuse(&CommandError::formatted(text), context);
         }
         let table = self.server.slot_table();
         let groups = Vec::from_iter(slots.iter().map(|slot| table.group_of(*slot)));
@@ -112,7 +118,7 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) {
         if ticket != self.blocking.ticket(index_of(ticket)) {
-            return;
+            return self.blocking.ended.iter().for_each(|ended| ended.cancel());
         }
         self.drive_blocked(context, |blocked, cluster| {
             blocked.outcomes[index_of(ticket)] = outcome;
@@ -150,6 +156,9 @@ impl Connection {
                 // Only cluster clients resend by themselves.
                 if let Some(error) = refusal.filter(|_| !self.session.standalone) {
                     self.fence_groups(&blocked.groups, error);
+                }
+                if blocked.awaited > 0 {
+                    self.blocking.ended = Some(Box::new(blocked.wait.registrations().clone()));
                 }
                 context.wake_after(Duration::MAX);
                 self.mark_active(context);

@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
-use crate::kv::blocking::{BlockingCommand, KeyState, Unblock, Waiter, decode_poll_reply};
+use crate::kv::blocking::{
+    BlockingCommand, KeyState, Registrations, Unblock, Waiter, decode_poll_reply,
+};
 use crate::kv::distributed::Plan;
 use crate::kv::handoff::Inspect;
 use crate::plant::CollectionPlant;
@@ -24,6 +26,8 @@ const RETRY_MS_MIN: u64 = 4;
 const RETRY_MS_MAX: u64 = 250;
 /// After this long without a leader the command fails, so that its client can try another node.
 const OUTAGE_MS_MAX: u64 = 30_000;
+/// A wait under `FLARE.ONCE` attempts this often, because an unused session expires in an hour.
+const SESSION_RENEWAL_MS: u64 = 1_200_000;
 /// The engine notices a closed connection only while it has no request in flight. After a longer
 /// round than this, an attempt therefore begins with a pause.
 const SLOW_ROUND_MS: u64 = 50;
@@ -64,6 +68,7 @@ pub(super) struct Wait {
     phase: Phase,
     /// When the current round began.
     round_ms: u64,
+    attempted_ms: u64,
     /// The last clock reading.
     now_ms: u64,
     deadline_ms: Option<u64>,
@@ -93,6 +98,7 @@ impl Wait {
             waiter,
             phase,
             round_ms: now_ms,
+            attempted_ms: now_ms,
             now_ms,
             deadline_ms,
             was_empty: false,
@@ -102,6 +108,10 @@ impl Wait {
             retry_ms: RETRY_MS_MIN,
             outage: None,
         }
+    }
+
+    pub(super) fn registrations(&self) -> &Registrations {
+        self.waiter.registrations()
     }
 
     /// The time from now after which [`Wait::advance`] has work, in milliseconds.
@@ -200,6 +210,12 @@ impl Wait {
                 states.push(state);
             }
         }
+        if failure.is_some() {
+            // It cannot pop without all its groups, so it leaves the elements to other waiters.
+            self.registrations().cancel();
+            self.unblock = self.unblock.or(self.waiter.take_signals().unblock);
+            self.is_woken = false;
+        }
         if failure.is_some() || !self.command.is_resolved() {
             return self.retry(failure.flatten().unwrap_or(RequestError::NoLeader), false, cluster);
         }
@@ -213,6 +229,8 @@ impl Wait {
         // As in Redis, a key of another type fails only a command that has not blocked yet.
         let has_wrong_type = states.contains(&KeyState::WrongType);
         let is_ready = self.is_woken
+            || self.command.has_session()
+                && now_ms.abs_diff(self.attempted_ms) > SESSION_RENEWAL_MS
             || states.contains(&KeyState::Ready)
             || !self.was_empty && (has_wrong_type || is_contended && is_late);
         // The attempts may be failing, for example in the group of a destination.
@@ -237,7 +255,7 @@ impl Wait {
     }
 
     fn attempt(&mut self, purpose: Purpose, cluster: Cluster<'_>) -> Step {
-        self.is_woken = false;
+        (self.is_woken, self.attempted_ms) = (false, cluster.unix_ms);
         if !self.command.is_resolved() {
             return self.poll(cluster);
         }
