@@ -78,8 +78,10 @@ impl Run {
 
     fn sometimes_mutated(&mut self, pattern: &str) -> Command {
         let mut command = self.grammar.command(pattern);
-        // Redis 8 accepts an index of LSET that is too large for 32 bits.
-        if self.grammar.below(6) == 0 && command[0] != "LSET" {
+        // Redis 8 accepts an index of LSET that is too large for 32 bits. In Redis 7.0, the rank
+        // commands have another arity.
+        let is_exempt = command[0] == "LSET" || !self.is_newer && command[0].ends_with("RANK");
+        if self.grammar.below(6) == 0 && !is_exempt {
             self.grammar.mutate(&mut command);
         }
         command
