@@ -60,7 +60,9 @@ async function main() {
     for (;;) {
       if (acknowledged.size < quota) {
         const jobId = `job-${attempts++}`;
-        await queue.add('job', {}, { jobId }).then(() => acknowledged.add(jobId), report);
+        // BullMQ counts an error reply to a job's completion as a failed attempt.
+        const settings = { jobId, attempts: 100 };
+        await queue.add('job', {}, settings).then(() => acknowledged.add(jobId), report);
       } else {
         await sleep(20);
       }
