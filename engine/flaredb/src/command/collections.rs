@@ -34,9 +34,7 @@ pub(super) const fn spec_of(id: CommandId) -> Spec {
 
 fn run(call: &mut Call<'_>) -> CommandResult {
     let Some(id) = call.spec.collection else { unreachable!("only collections use this handler") };
-    if id.command().writes() {
-        check_versions(call)?;
-    }
+    check_versions(call)?;
     let (is_resp3, now) = (call.session.version == Version::Three, call.now);
     let seed = || call.session.next_seed(call.micros);
     let data = Operation::encode(id, is_resp3, seed, now, call.args.from(1));
@@ -47,7 +45,7 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Keyed(if id.command().writes() { Op::Write(data) } else { Op::Read(data) }))
 }
 
-/// Handoffs and transactions can take a collection to any node, so all must support them.
+/// Handoffs and transactions can take a collection or a query to any node, so all must support them.
 pub(super) fn check_versions(call: &Call<'_>) -> Result<(), CommandError> {
     match call.server().node_without_collections(call.view) {
         Some((node, is_known)) => Err(CommandError::no_collections(node, is_known)),

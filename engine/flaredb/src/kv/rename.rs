@@ -8,10 +8,10 @@ use super::record::{Head, Record};
 /// More fields are not copied with one entry: everybody else on the core would wait for it.
 const COPIED_FIELDS_MAX: u64 = 65_536;
 
-/// Copying a page of a collection counts as this many fields.
-const FIELDS_PER_PAGE: u64 = 8;
+/// Copying this many bytes of a collection's pages counts as one field.
+const PAGE_BYTES_PER_FIELD: usize = 256;
 
-const TOO_MANY_PAGES: &str = "ERR COPY is limited to 8192 pages of a collection, about 16 MiB";
+const TOO_MANY_BYTES: &str = "ERR COPY is limited to 16 MiB of lists, sets, sorted sets and streams";
 const NO_SUCH_KEY: &str = "ERR no such key";
 const TOO_MANY_FIELDS: &str = "ERR more than 65536 fields of hashes are not copied at once";
 
@@ -44,6 +44,15 @@ impl Partition {
         }
     }
 
+    /// The cost of copying a collection, in fields. Stops counting above the limit.
+    fn cost_of_pages(&self, head: Head) -> u64 {
+        let add = |sum: u64, page: &Record| {
+            let cost = page.value().len().div_ceil(PAGE_BYTES_PER_FIELD) as u64;
+            Some(sum + cost).filter(|sum| *sum <= COPIED_FIELDS_MAX)
+        };
+        self.fields.of(head.hash).try_fold(0, add).unwrap_or(COPIED_FIELDS_MAX + 1)
+    }
+
     /// Gives another key the same value and deadline.
     pub(super) fn copy(&mut self, key: &[u8], to: &[u8], replace: bool, reply: &mut Vec<u8>) {
         let (place, target) = (self.table.place(key), self.table.place(to));
@@ -53,9 +62,11 @@ impl Partition {
         }
         let source = self.table.find(place, key);
         let (head, kind) = (source.and_then(Record::head), source.and_then(Record::kind));
-        let (weight, too_many) =
-            if kind.is_some() { (FIELDS_PER_PAGE, TOO_MANY_PAGES) } else { (1, TOO_MANY_FIELDS) };
-        let copied = self.copied + head.map_or(0, |head| head.fields * weight);
+        let (cost, too_many) = match head.filter(|_| kind.is_some()) {
+            Some(head) => (self.cost_of_pages(head), TOO_MANY_BYTES),
+            None => (head.map_or(0, |head| head.fields), TOO_MANY_FIELDS),
+        };
+        let copied = self.copied + cost;
         if copied > COPIED_FIELDS_MAX {
             return error(reply, too_many);
         }

@@ -1,5 +1,5 @@
-//! A rolling upgrade under load, followed by a transaction and a split. Without `OLD_BIN_DIR` the
-//! upgrade is a rolling restart of this build.
+//! A rolling upgrade under load, followed by a transaction, a script and a split. Without
+//! `OLD_BIN_DIR` the upgrade is a rolling restart of this build.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -129,6 +129,19 @@ fn set_across_slots(cluster: &Cluster) -> String {
     }
 }
 
+/// Asserts that collections and scripts are refused while node 3 is old.
+fn assert_version_5_is_refused(cluster: &Cluster) {
+    let script = ["EVAL", "return redis.call('SET', KEYS[1], 1)", "1", "queue"];
+    for command in [&["RPUSH", "queue", "job"][..], &["LLEN", "queue"], &script] {
+        wait_for("a new node leads the key and refuses the command", TIMEOUT, || {
+            let _ = cluster.admin(1, "group transfer all 1");
+            let reply = ask(cluster.client(1), command).unwrap();
+            let Reply::Error(text) = reply else { panic!("{command:?} ran") };
+            text.contains("node 3 runs an older version")
+        });
+    }
+}
+
 /// Asserts that an old node cannot be added once slots have moved.
 fn assert_old_node_is_refused(cluster: &mut Cluster, old: &Path) {
     cluster.program = old.to_owned();
@@ -183,6 +196,7 @@ fn acknowledged_writes_are_applied_exactly_once() {
                     assert_split_is_refused(&cluster);
                     let refusal = set_across_slots(&cluster);
                     assert!(refusal.contains("node 3 runs an older version"), "{refusal}");
+                    assert_version_5_is_refused(&cluster);
                 }
             }
             _ => {}
@@ -190,13 +204,18 @@ fn acknowledged_writes_are_applied_exactly_once() {
     }
 
     wait_for("a transaction succeeds", TIMEOUT, || set_across_slots(&cluster) == "OK");
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    let push = ["EVAL", "return redis.call('SADD', KEYS[1], 'job')", "1", "queue"];
+    wait_for("a script succeeds", TIMEOUT, || {
+        (1..=3).any(|node| matches!(ask(cluster.client(node), &push), Ok(Reply::Integer(_))))
+    });
     let split = cluster.admin(1, "group split 1").unwrap();
     print!("{split}");
     assert!(split.ends_with(" moved to group 4\n"));
     wait_for_writes(&writers, KEYS);
 
     let acknowledged: Acknowledged = writers.into_iter().flat_map(Writer::stop).collect();
-    let mut client = ClusterClient::new(&cluster.layout.clients);
+    assert_eq!(client.read(&["SCARD", "queue"], TIMEOUT), Reply::Integer(1));
     for (key, numbers) in &acknowledged {
         let value = client.read(&["GET", key], TIMEOUT);
         let mut applied = BTreeSet::new();

@@ -103,6 +103,18 @@ fn a_copy_is_independent_and_a_rename_keeps_the_elements() {
 }
 
 #[test]
+fn the_limit_of_copy_counts_bytes() {
+    let mut kv = kv();
+    let push = command(&[b"rpush", b"k", &vec![b'v'; 3 << 20]], false, 1, 1);
+    let copy = Write::Copy { key: b"k", to: b"copy", replace: true }.encode(1);
+    apply(&mut kv, &vec![push.clone(); 5], &[1]);
+    one(&mut kv, copy.clone());
+    one(&mut kv, push);
+    assert!(one(&mut kv, copy).starts_with(b"-ERR COPY is limited to 16 MiB"));
+    assert_eq!(call(&mut kv, "llen copy"), ":5");
+}
+
+#[test]
 fn watch_sees_every_change_and_nothing_else() {
     for kind in Kind::ALL {
         let mut kv = filled(kind, ELEMENTS);
