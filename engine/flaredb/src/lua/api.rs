@@ -11,9 +11,7 @@ pub(crate) trait Host {
 
     /// Answers `redis.acl_check_cmd`: whether the client may execute `args`, or `None` if the
     /// command is unknown.
-    fn is_permitted(&mut self, _args: &[&[u8]]) -> Option<bool> {
-        Some(true)
-    }
+    fn is_permitted(&mut self, args: &[&[u8]]) -> Option<bool>;
 }
 
 /// How a run ended.
@@ -32,7 +30,7 @@ pub(crate) struct Limits {
     pub(crate) instructions: u64,
     /// Elapsed time. On an overloaded machine, a script still gets half of this as CPU time.
     pub(crate) time: Duration,
-    /// Bytes on the Lua heap, of which one value may take half. The arguments of all commands
+    /// Bytes on the Lua heap, of which one value may take a quarter. The arguments of all commands
     /// together have the same limit.
     pub(crate) memory: usize,
     /// Bytes of the script's reply.
@@ -58,9 +56,6 @@ pub(crate) struct Flags {
     pub(crate) declared: bool,
     pub(crate) no_writes: bool,
     pub(crate) allow_oom: bool,
-    pub(crate) allow_stale: bool,
-    pub(crate) no_cluster: bool,
-    pub(crate) allow_cross_slot_keys: bool,
 }
 
 /// The source of a script and its digest.
@@ -107,14 +102,13 @@ impl Script {
                 return Err(format!("ERR Unknown lua shebang option: {word:.128}"));
             };
             for name in names.split(',').filter(|_| !names.is_empty()) {
-                *match name {
-                    "no-writes" => &mut flags.no_writes,
-                    "allow-oom" => &mut flags.allow_oom,
-                    "allow-stale" => &mut flags.allow_stale,
-                    "no-cluster" => &mut flags.no_cluster,
-                    "allow-cross-slot-keys" => &mut flags.allow_cross_slot_keys,
+                match name {
+                    "no-writes" => flags.no_writes = true,
+                    "allow-oom" => flags.allow_oom = true,
+                    // These have no effect.
+                    "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
                     _ => return Err(format!("ERR Unexpected flag in script shebang: {name:.128}")),
-                } = true;
+                }
             }
         }
         Ok(flags)

@@ -115,6 +115,7 @@ fn enter(
 }
 
 fn build_environment(lua: Lua) {
+    lua.pin_unprotected_errors();
     stdlib::push_globals(lua);
     extensions::install(lua);
     lua.push_copy(-1);
@@ -174,10 +175,11 @@ fn write_failure(lua: Lua, script: &Script, writer: &mut Writer<'_>) {
         let text = lua.bytes(error).unwrap_or(b"execution failure");
         return writer.error(&[b"ERR Error running script f_", sha, b", ", text]);
     }
-    let [text, source, line] = ["err", "source", "line"].map(|name| {
+    let field = |name| {
         lua.get_field(error, name);
         lua.bytes(-1)
-    });
+    };
+    let (text, source, line) = (field("err"), field("source"), field("line"));
     let text = to_resp::before_zero(text.unwrap_or(b"ERR unknown error"));
     match source.zip(line) {
         Some((source, line)) => {

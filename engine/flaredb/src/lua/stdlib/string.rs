@@ -1,4 +1,4 @@
-//! The `string` library, with metered searches and without `string.dump`.
+//! The `string` library, with metered searches.
 
 use std::ffi::c_int;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use crate::lua::vm::{Buffer, Lua, Type, upvalue};
 
 pub(super) const LIBRARY: Library = Library {
     name: "string",
-    stock: "byte len lower reverse sub upper",
+    stock: "byte dump len lower reverse sub upper",
     wrapped: &[],
     replaced: &[
         ("char", from_bytes),

@@ -131,6 +131,45 @@ fn allocations_stop_at_the_memory_limit() {
 }
 
 #[test]
+fn one_value_takes_up_to_a_quarter_of_the_memory_limit() {
+    let limits = Limits { memory: 1 << 20, ..relaxed() };
+    assert_aborts(&limits, "memory", "return #('x'):rep(2^18)");
+    // Doubling the buffer for the second piece would exceed the size of a value.
+    let source = "return #table.concat{('x'):rep(2e5), ('y'):rep(5e4)}";
+    assert_eq!(str_of(&run_raw(source, &[], false, &limits).1), ":250000\r\n");
+}
+
+/// One instruction calls a stock function for each operand, and each call may scan a large value.
+#[test]
+fn limits_are_checked_between_the_metamethods_of_a_concatenation() {
+    let source = |name: &str| {
+        format!(
+            "local large, s, t = ('x'):rep(1e5), '', setmetatable({{}}, {{__concat = table.maxn}}) \
+             return {}",
+            [name; 150].join(" .. ")
+        )
+    };
+    let limits = Limits { instructions: 240, ..relaxed() };
+    assert_eq!(run_raw(&source("s"), &[], false, &limits).0, Outcome::Finished);
+    assert_aborts(&limits, "instruction", &source("t"));
+}
+
+/// Lua creates the error of a coroutine that is nested too deeply outside any protected call. If
+/// that grew the table of strings past the limit, Lua would exit the process.
+#[test]
+fn deep_coroutines_at_the_memory_limit_abort() {
+    let source = "local function f() \
+                  if coroutine.resume(coroutine.create(f)) then return end \
+                  local kept \
+                  for i = 1, 1e4 do \
+                  collectgarbage() kept = {kept, string.char(i % 256, i / 256)} \
+                  coroutine.resume(coroutine.create(f)) end end f()";
+    for kibibytes in (240..320).step_by(6) {
+        assert_aborts(&Limits { memory: kibibytes << 10, ..relaxed() }, "memory", source);
+    }
+}
+
+#[test]
 fn garbage_does_not_count_against_the_memory_limit() {
     let source = "local s = ('x'):rep(1e5) for i = 1, 500 do local t = s .. i end return 1";
     let limits = Limits { memory: 1 << 20, ..relaxed() };

@@ -182,7 +182,7 @@ fn shebang_flags_are_parsed() {
     );
     assert_eq!(
         script("#!lua flags=allow-stale,no-cluster flags=allow-cross-slot-keys\n").flags(),
-        Ok(Flags { allow_stale: true, no_cluster: true, allow_cross_slot_keys: true, ..declared })
+        Ok(declared)
     );
     for (source, error) in [
         ("#!lua", "ERR Invalid script shebang"),

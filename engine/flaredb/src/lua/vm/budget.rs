@@ -20,8 +20,8 @@ const MAX_INTERVAL: usize = 64;
 /// on shorten the interval, so that at most about `SCAN_BYTES` are scanned between two checks.
 const LARGE_BLOCK: usize = 64 << 10;
 const SCAN_BYTES: usize = MAX_INTERVAL * LARGE_BLOCK;
-/// Blocks up to this size are never refused. Lua allocates some messages outside any protected
-/// call, where a failure would exit the process.
+/// Blocks up to this size are never refused. Lua may allocate outside any protected call, where a
+/// failure would exit the process.
 const SMALL_BLOCK: usize = 1 << 10;
 /// The work units that count as one instruction. A unit is about the cost of processing one byte.
 pub(super) const STEP: usize = 64;
@@ -114,6 +114,11 @@ impl Budget {
         self.collect_at.set(used + used.max(COLLECTION_GAP).min(room / 2));
     }
 
+    /// Returns the size of the largest block. It bounds the time of one instruction on one value.
+    pub(super) fn largest_block(&self) -> usize {
+        self.limits.get().memory / 4
+    }
+
     fn interval(&self) -> usize {
         (SCAN_BYTES / self.large.get().max(LARGE_BLOCK)).max(1)
     }
@@ -136,9 +141,11 @@ impl Budget {
 
     fn set_hook(&self, interval: usize) {
         if let Some(thread) = self.thread.get() {
-            let count = interval as c_int;
+            // One concatenation can call hundreds of stock functions that each scan a large block.
+            let calls = if self.large.get() > 0 { ffi::LUA_MASKCALL } else { 0 };
+            let (mask, count) = (ffi::LUA_MASKCOUNT | calls, interval as c_int);
             // SAFETY: the thread is running. This only sets fields, and is allowed at any time.
-            unsafe { ffi::lua_sethook(thread.as_ptr(), Some(hook), ffi::LUA_MASKCOUNT, count) };
+            unsafe { ffi::lua_sethook(thread.as_ptr(), Some(hook), mask, count) };
         }
     }
 
@@ -184,8 +191,7 @@ impl Budget {
     /// Returns whether a block may grow by `growth` bytes to `size`.
     fn admit(&self, growth: usize, size: usize) -> bool {
         let used = self.used.get().saturating_add(growth);
-        // Half of the limit also bounds the time that one instruction spends on one string.
-        if used > self.ceiling.get() || size > self.limits.get().memory / 2 {
+        if used > self.ceiling.get() || size > self.largest_block() {
             self.exceed(Limit::Memory);
             return size <= SMALL_BLOCK || self.unprotected.get();
         }
@@ -203,14 +209,20 @@ fn clock(id: libc::clockid_t) -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-unsafe extern "C-unwind" fn hook(thread: *mut lua_State, _: *mut ffi::lua_Debug) {
-    // SAFETY: Lua calls the hook with the running thread.
-    let (budget, count) = unsafe { (Budget::of(thread), ffi::lua_gethookcount(thread)) };
-    budget.instructions.set(budget.instructions.get() + count as u64);
+unsafe extern "C-unwind" fn hook(thread: *mut lua_State, frame: *mut ffi::lua_Debug) {
+    // SAFETY: Lua calls the hook with the running thread and a valid frame.
+    let (budget, event, interval) =
+        unsafe { (Budget::of(thread), (*frame).event, ffi::lua_gethookcount(thread)) };
+    let mut count = 1;
+    // Arming restarts the interval, so a call must not do it.
+    if event == ffi::LUA_HOOKCOUNT {
+        count = interval as u64;
+        budget.arm();
+    }
+    budget.instructions.set(budget.instructions.get() + count);
     if budget.instructions.get() > budget.limits.get().instructions {
         budget.exceed(Limit::Instructions);
     }
-    budget.arm();
     // SAFETY: as above.
     unsafe { budget.check(thread) };
 }

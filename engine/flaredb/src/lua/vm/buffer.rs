@@ -7,6 +7,8 @@ use std::{fmt, ptr};
 use super::stack::Lua;
 
 const INLINE: usize = 256;
+/// At least the bytes that Lua adds to a userdata.
+const USERDATA_HEADER: usize = 64;
 
 /// A growing string. It occupies one stack slot, which must stay in place until `finish`.
 pub(in crate::lua) struct Buffer {
@@ -40,7 +42,8 @@ impl Buffer {
         if needed <= self.capacity {
             return;
         }
-        let capacity = needed.max(self.capacity * 2).min(isize::MAX as usize);
+        let most = self.lua.budget().largest_block().saturating_sub(USERDATA_HEADER);
+        let capacity = needed.max(most.min(self.capacity * 2)).min(isize::MAX as usize);
         let heap = api!(self.lua, lua_newuserdata(capacity)).cast();
         // SAFETY: the new block is larger than `len`, and the old one is still in its slot.
         unsafe { ptr::copy_nonoverlapping(self.start(), heap, self.len) };

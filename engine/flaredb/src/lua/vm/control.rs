@@ -8,7 +8,7 @@ use mlua::ffi::{self, lua_State};
 use smallvec::SmallVec;
 
 use super::budget::{Budget, Limit};
-use super::stack::Lua;
+use super::stack::{Lua, REGISTRY};
 use crate::lua::api::Host;
 
 /// The bytes of source between two checks of the clock. Some constructs compile in quadratic time.
@@ -53,6 +53,15 @@ impl Lua {
         {
             api!(self, lua_pushcclosure(open, 0));
             self.call(0, 0);
+        }
+    }
+
+    /// Keeps the errors alive that Lua creates outside any protected call. Creating a string can
+    /// grow the table of strings, and a refusal there would exit the process.
+    pub(in crate::lua) fn pin_unprotected_errors(self) {
+        for text in ["C stack overflow", "error in error handling"] {
+            self.push_bool(true);
+            self.set_field(REGISTRY, text);
         }
     }
 
