@@ -30,6 +30,7 @@
 //! | `resp` | the RESP2 and RESP3 codec |
 //! | `kv` | the replicated state machine |
 //! | `lua` | the sandbox that runs scripts |
+//! | `float` | the text of floating-point numbers |
 //! | `register` | the autopilot's replicated register and its heartbeats |
 //! | `rdb` | the RDB file format |
 //! | `slots` | hash slots and their assignment to groups |
@@ -39,6 +40,7 @@ pub mod autopilot;
 pub mod cli;
 mod command;
 pub mod config;
+mod float;
 pub mod kv;
 mod lua;
 mod placement;

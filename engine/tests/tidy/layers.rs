@@ -23,6 +23,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "resp",
             "kv",
             "lua",
+            "float",
             "register",
             "rdb",
             "slots",

@@ -3,6 +3,8 @@
 use std::ffi::{CStr, c_int};
 use std::fmt::{self, Write};
 
+use crate::float::Shortest;
+
 /// The text of a number.
 pub(super) struct Text {
     bytes: [u8; 48],
@@ -41,25 +43,15 @@ impl Text {
 
     /// Formats with the fewest digits that parse back to `value`, in Redis's notation.
     pub(super) fn shortest(value: f64) -> Self {
-        let sign = if value.is_sign_negative() { "-" } else { "" };
-        if !value.is_finite() {
-            return Self::new(format_args!("{sign}{}", if value.is_nan() { "nan" } else { "inf" }));
+        Self::new(format_args!("{}", Shortest(value)))
+    }
+
+    /// Formats the argument of a command. Unlike in a reply, zero has no sign and NaN has one.
+    pub(super) fn argument(value: f64) -> Self {
+        if value.is_nan() && value.is_sign_negative() {
+            return Self::new(format_args!("-nan"));
         }
-        if value.fract() == 0.0 && value.abs() <= (1u64 << 62) as f64 {
-            return Self::integer(value as i64);
-        }
-        let scientific = Self::new(format_args!("{:e}", value.abs()));
-        let scientific = std::str::from_utf8(scientific.as_bytes()).unwrap_or_default();
-        let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
-        let exponent: i32 = exponent.parse().unwrap_or_default();
-        let decimals = mantissa.len().saturating_sub(2) as i32;
-        // The power of ten of the last digit.
-        let scale = exponent - decimals;
-        if (0..8).contains(&scale) || scale < 0 && (scale > -7 || exponent.abs() < 4) {
-            Self::new(format_args!("{value}"))
-        } else {
-            Self::new(format_args!("{sign}{mantissa}e{exponent:+}"))
-        }
+        Self::shortest(if value == 0.0 { 0.0 } else { value })
     }
 }
 

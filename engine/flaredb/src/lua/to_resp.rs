@@ -133,13 +133,7 @@ impl<'a> Writer<'a> {
         } else if self.field("ok", Type::String) {
             self.line(b'+', before_zero(text(-1)));
         } else if self.field("double", Type::Number) {
-            let value = lua.number(-1);
-            if value == 0.0 && value.is_sign_negative() {
-                self.line_or_bulk(b',', b"-0");
-            } else {
-                let value = if value.is_nan() { value.abs() } else { value };
-                self.line_or_bulk(b',', Text::shortest(value).as_bytes());
-            }
+            self.line_or_bulk(b',', Text::shortest(lua.number(-1)).as_bytes());
         } else if self.field("big_number", Type::String) {
             self.line_or_bulk(b'(', text(-1));
         } else if self.field("verbatim_string", Type::Table) {

@@ -2,10 +2,7 @@
 
 use std::io::Write;
 
-use crate::kv::number::Decimal;
-
-/// Whole numbers up to this magnitude are written as integers.
-const INTEGER_MAX: f64 = (i64::MAX / 2) as f64;
+use crate::float::Shortest;
 
 /// Parses a decimal number, a hexadecimal integer or an infinity. Returns `None` for NaN and for a
 /// number that overflows, or underflows to zero.
@@ -25,37 +22,8 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<f64> {
 
 /// Appends the shortest decimal form that parses back to `value`.
 pub(crate) fn format(value: f64, out: &mut Vec<u8>) {
-    if value.is_nan() {
-        return out.extend_from_slice(b"nan");
-    }
-    if value.is_sign_negative() {
-        out.push(b'-');
-    }
-    match value.abs() {
-        f64::INFINITY => out.extend_from_slice(b"inf"),
-        whole if whole <= INTEGER_MAX && whole.fract() == 0.0 => {
-            out.extend_from_slice(Decimal::unsigned(whole as u64).as_bytes());
-        }
-        other => format_digits(other, out),
-    }
-}
-
-fn format_digits(value: f64, out: &mut Vec<u8>) {
-    let start = out.len();
     // Writing to memory does not fail.
-    let _ = write!(out, "{value:e}");
-    let end = out.iter().rposition(|byte| *byte == b'e').unwrap_or(start);
-    let exponent = crate::kv::number::parse_i64(&out[end + 1..]).unwrap_or(0);
-    let digits = (end - start - usize::from(end - start > 1)) as i64;
-    // The power of ten of the last digit.
-    let scale = exponent - digits + 1;
-    let is_plain = if scale >= 0 { scale < 8 } else { scale > -7 || exponent.abs() < 4 };
-    if is_plain {
-        out.truncate(start);
-        let _ = write!(out, "{value}");
-    } else if exponent >= 0 {
-        out.insert(end + 1, b'+');
-    }
+    let _ = write!(out, "{}", Shortest(value));
 }
 
 #[cfg(test)]

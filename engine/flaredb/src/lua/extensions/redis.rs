@@ -65,7 +65,7 @@ fn prepare_command(lua: Lua) -> Result<(), &'static str> {
         match lua.type_of(index) {
             Type::String => {}
             Type::Number => {
-                lua.push_bytes(Text::shortest(lua.number(index)).as_bytes());
+                lua.push_bytes(Text::argument(lua.number(index)).as_bytes());
                 lua.replace(index);
             }
             _ => return Err("ERR Lua redis lib command arguments must be strings or integers"),
