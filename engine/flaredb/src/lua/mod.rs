@@ -24,5 +24,5 @@ mod tests;
 mod to_resp;
 mod vm;
 
-pub(crate) use api::{Flags, Host, Limits, Outcome, Script};
+pub(crate) use api::{Host, Limits, Outcome, Script};
 pub(crate) use interpreter::{check, run};

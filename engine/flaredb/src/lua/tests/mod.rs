@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Flags, Host, Limits, Outcome, Script, check, run};
+use super::api::Flags;
+use super::{Host, Limits, Outcome, Script, check, run};
 
 /// Answers a few commands as Redis does. `RAW` replies with its argument, and `SPIN` uses CPU time.
 #[derive(Default)]
