@@ -23,6 +23,7 @@
 
 mod answer;
 mod apply;
+pub(crate) mod blocking;
 mod codec;
 mod cursor;
 pub(crate) mod distributed;
@@ -48,6 +49,7 @@ mod read;
 mod record;
 mod rename;
 pub(crate) mod routing;
+pub(crate) mod script;
 mod search;
 mod segment;
 mod sessions;
@@ -83,6 +85,7 @@ pub(crate) use read::{ANSWER_BYTES_MAX, too_long};
 pub use sessions::session_number;
 pub(crate) use time::later;
 pub(crate) use transaction::{ABSENT, restored};
+pub use types::{Contents, StreamFields};
 pub use versions::COMMAND_VERSION;
 pub(crate) use versions::{COLLECTION_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION};
 
@@ -150,6 +153,8 @@ pub struct Kv {
     /// The last applied entry. Zero if there is none since the creation or the restore.
     applied: Index,
     write_index: Option<Box<WriteIndex>>,
+    /// `None` while no client waits for a key of this replica.
+    waiters: Option<Box<blocking::ReplicaWaiters>>,
     /// A timestamp that the clocks of all serving partitions have been advanced to.
     stamp: Option<u64>,
     snapshot: GroupSnapshot,
@@ -162,6 +167,8 @@ pub struct Kv {
     report_due: bool,
     /// The slots that this replica has marked as throttled in the node's slot table.
     throttled: Option<SlotSet>,
+    /// Without it, scripts fail.
+    script_runner: Option<Box<dyn script::Runner>>,
     /// The autopilot's record. Only group 1 has one.
     register: Register,
     /// Tells the node that it has a replica of group 1.
@@ -227,6 +234,7 @@ impl Kv {
             published: TransactionStats::default(),
             applied: Index(0),
             write_index: None,
+            waiters: None,
             stamp: None,
             snapshot: GroupSnapshot::default(),
             gauges,
@@ -234,6 +242,7 @@ impl Kv {
             report: None,
             report_due: false,
             throttled: None,
+            script_runner: None,
             register: Register::default(),
             _presence: None,
         }
@@ -309,6 +318,7 @@ impl StateMachine for Kv {
             transactions.end_batch(batch);
         }
         self.write_index.take_if(|index| index.is_unused());
+        self.wake_waiters();
         self.free_removed();
         self.publish();
     }
@@ -369,7 +379,14 @@ impl StateMachine for Kv {
     }
 
     fn admit(&self, op: &Op, unix_ms: u64) -> Admission {
-        self.admission(op, unix_ms)
+        match op {
+            Op::Write(entry) if script::is_evaluated(entry) => Admission::default().evaluate(),
+            _ => self.admission(op, unix_ms),
+        }
+    }
+
+    fn evaluate(&mut self, batch: &mut engine::EvaluationBatch<'_>) {
+        self.evaluate_scripts(batch);
     }
 
     fn proposed(&mut self, id: LogId, command: &Bytes) {

@@ -8,6 +8,7 @@ mod node_messages;
 pub(crate) mod process;
 pub(crate) mod pubsub;
 pub(crate) mod scans;
+mod scripts;
 pub(crate) mod slowlog;
 pub(crate) mod topology;
 pub(crate) mod totals;
@@ -105,6 +106,7 @@ pub struct Server {
     ownership: Arc<NodeOwnership>,
     clients: Mutex<BTreeMap<u64, ClientEntry>>,
     scans: Mutex<Scans>,
+    scripts: scripts::ScriptCache,
     rates: Mutex<Rates>,
     tuning: Tuning,
     slow: Mutex<SlowLog>,
@@ -132,14 +134,17 @@ impl Server {
     pub fn new(settings: Settings) -> Arc<Self> {
         let slots = SlotMap::new(settings.groups);
         let messenger = engine::Messenger::default();
+        let ownership = Arc::new(NodeOwnership::new(slots));
+        ownership.waiters().connect(messenger.clone());
         Arc::new(Self {
             slots,
             limits: Limits::for_values(settings.value_bytes_max),
             doors: (0..settings.shards.max(1)).map(|_| DoorCounters::default()).collect(),
             groups: Groups::new(slots.groups()),
-            ownership: Arc::new(NodeOwnership::new(slots)),
+            ownership,
             clients: Mutex::default(),
             scans: Mutex::default(),
+            scripts: scripts::ScriptCache::default(),
             rates: Mutex::new(Rates::new(Instant::now())),
             tuning: Tuning::new(settings.memory_bytes_max, &settings.tuning),
             slow: Mutex::default(),
@@ -187,6 +192,10 @@ impl Server {
     /// an effect.
     pub fn set_zone(&self, zone: &str) {
         let _ = self.exchange().zone.set(zone.to_owned());
+    }
+
+    pub(crate) fn waiters(&self) -> &Arc<crate::kv::blocking::Waiters> {
+        self.ownership.waiters()
     }
 
     pub(crate) fn exchange(&self) -> &crate::register::Exchange {

@@ -8,6 +8,7 @@ use super::Kind;
 use crate::kv::fields::Fields;
 use crate::kv::record::{Head, Record};
 use crate::kv::{Partition, hash};
+use crate::plant::CollectionPlant;
 
 /// The bytes between the header and page 0.
 pub(in crate::kv) const PREFIX_BYTES: usize = 5;
@@ -70,6 +71,10 @@ impl<'a> Pages<'a> for Collection<'a> {
 }
 
 impl Partition {
+    pub(in crate::kv) fn new_collection(&mut self) -> Head {
+        Head { hash: self.fields.collection_number(), fields: 0, version: 0, has_ttl: false }
+    }
+
     /// The collection in a key's record, unless that holds a string or a hash.
     #[inline]
     pub(in crate::kv) fn collection<'a>(&'a self, record: &'a Record) -> Option<Collection<'a>> {
@@ -101,7 +106,7 @@ impl<'a> CollectionMut<'a> {
         key: &'a [u8],
         kind: Kind,
     ) -> Self {
-        let head = partition.new_hash();
+        let head = partition.new_collection();
         let [a, b, c, d, ..] = hash(!partition.descriptor.seed, key).to_le_bytes();
         partition.add(place, Record::collection(key, head, &[kind as u8, a, b, c, d], None));
         Self::new(partition, place, key)
@@ -162,7 +167,9 @@ impl PagesMut for CollectionMut<'_> {
         if number == 0 {
             return self.edit_root(len);
         }
-        self.partition.track(|tracker| tracker.field_written(head.hash, &number.to_le_bytes()));
+        if !CollectionPlant::PageNotTracked.is_enabled() {
+            self.partition.track(|tracker| tracker.field_written(head.hash, &number.to_le_bytes()));
+        }
         if self.partition.fields.page_of(head.hash, number).is_none() {
             self.partition.fields.set(head.hash, &number.to_le_bytes(), b"", None);
             self.set_head(Head { fields: head.fields + 1, ..head });

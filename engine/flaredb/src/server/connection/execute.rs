@@ -67,10 +67,12 @@ impl Connection {
                 return self.reject(&CommandError::cross_slot(node, is_known), context);
             }
         }
+        // A script is redirected like other commands, and then takes the forwarding path.
+        let (is_redirected, forwards) = (!forwards, forwards || self.submits_script(spec));
         if self.must_change_path(forwards) {
             return self.order.drain();
         }
-        if let Some(slot) = slot.filter(|_| !forwards) {
+        if let Some(slot) = slot.filter(|_| is_redirected) {
             let mut unreachable = None;
             if !self.routing.is_settled(route) {
                 let (words, writes) = (args.len(), spec.flags & command::READ == 0);
@@ -112,7 +114,7 @@ impl Connection {
             if once.is_some() {
                 return self.reject(&CommandError::NOT_ONCE, context);
             }
-            if own == Span::None && spec.category != Category::Generic {
+            if own == Span::None && spec.category != Category::Generic && !spec.runs_script() {
                 return self.defer_until_exec(spec, args.keep(), context);
             }
             let mut out = Vec::new();
@@ -130,13 +132,19 @@ impl Connection {
             Some(once) => once.wrap(action, now),
             None => Ok(action),
         });
+        let words = args.len();
+        if spec.flags & command::BLOCKING != 0
+            && matches!(&executed, Ok(Action::Keyed(op)) if self.block(op, context))
+        {
+            return;
+        }
         self.trace.transform = match executed {
             Ok(Action::Transform(_, transform)) => Some(transform),
             _ => None,
         };
         match executed {
             Ok(Action::Keyed(op) | Action::Transform(op, _)) if forwards => {
-                self.forward(op, spec.values(args.len()), context);
+                self.forward(op, spec.values(words), context);
             }
             Ok(Action::Slot(_, op)) if forwards => self.forward(op, steps, context),
             Ok(Action::Watch(keys, op)) if forwards => {
@@ -144,7 +152,7 @@ impl Connection {
                 self.forward(op, 0, context);
             }
             Ok(Action::Keyed(mut op) | Action::Transform(mut op, _)) => {
-                let values = spec.values(args.len());
+                let values = spec.values(words);
                 if let Op::Read(query) = &op {
                     if here {
                         op = self.read_here(query);
