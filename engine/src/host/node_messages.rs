@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use multi_raft::PeerShard;
 use net::{NODE_MESSAGES_TAG, SocketId};
@@ -13,12 +14,12 @@ use super::Host;
 use crate::api::messenger::{MessageHandler, Messenger};
 use crate::api::waker::{ConnectionWaker, WakeQueue};
 use crate::transport::client::NO_CONNECTION;
-use crate::transport::node_messages::MessageStream;
+use crate::transport::node_messages::{MessageStream, StreamError};
 
 /// The most bytes that a peer gets per turn. They wait while its connection has as many unsent.
 const CHUNK_BYTES: usize = 128 << 10;
-/// Maximum messages from the local node to deliver per turn.
-const LOCAL_MESSAGES_PER_TURN: usize = 256;
+/// After the handler has spent this long on one node's messages, the rest waits for the next turn.
+const HANDLER_TIME: Duration = Duration::from_millis(1);
 
 /// The state of node messages on shard 0.
 pub(super) struct NodeMessages {
@@ -26,9 +27,17 @@ pub(super) struct NodeMessages {
     handler: Arc<MessageHandler>,
     /// Woken by the messenger.
     waker: ConnectionWaker,
-    /// The last turn left messages in a queue.
+    /// Messages or credit may be waiting.
     has_backlog: bool,
-    streams: BTreeMap<NodeId, (PeerShard, MessageStream)>,
+    links: BTreeMap<NodeId, Link>,
+}
+
+/// The stream on the connection to one node.
+struct Link {
+    peer: PeerShard,
+    /// Known once a chunk has arrived.
+    socket: Option<SocketId>,
+    stream: MessageStream,
 }
 
 impl NodeMessages {
@@ -39,7 +48,7 @@ impl NodeMessages {
     ) -> Self {
         let waker = ConnectionWaker::new(queue, NO_CONNECTION);
         messenger.attach(own, waker.clone());
-        Self { messenger, handler, waker, has_backlog: false, streams: BTreeMap::new() }
+        Self { messenger, handler, waker, has_backlog: false, links: BTreeMap::new() }
     }
 }
 
@@ -55,27 +64,34 @@ impl Host {
         self.close_node_messages(peer.node());
         let is_supported = self.peers.supports(peer.node(), net::FEATURE_NODE_MESSAGES);
         if let Some(state) = self.node_messages.as_mut().filter(|_| is_supported) {
-            state.streams.insert(peer.node(), (peer, MessageStream::default()));
+            let link = Link { peer, socket: None, stream: MessageStream::default() };
+            state.links.insert(peer.node(), link);
             state.messenger.connect(peer.node());
         }
     }
 
     pub(super) fn close_node_messages(&mut self, node: NodeId) {
         if let Some(state) = &mut self.node_messages {
-            state.streams.remove(&node);
+            state.links.remove(&node);
             state.messenger.disconnect(node);
         }
     }
 
-    /// Moves queued messages to the peer connections, and delivers the local ones.
+    /// Delivers received and local messages, and moves queued ones to the peer connections.
     pub(super) fn flush_node_messages(&mut self) {
         let Some(state) = &mut self.node_messages else { return };
         if !state.waker.take_wakeup() && !state.has_backlog {
             return;
         }
-        // A backlog means unsent output, so the completion of a send causes another turn.
+        // A backlog means unsent output or awaited credit, and either causes another turn.
         state.has_backlog = false;
-        for (node, (peer, stream)) in &mut state.streams {
+        let mut violations = Vec::new();
+        for (node, Link { peer, socket, stream }) in &mut state.links {
+            match deliver(stream, *node, &*state.handler, Instant::now() + HANDLER_TIME) {
+                Ok(true) => state.waker.wake(),
+                Ok(false) => {}
+                Err(error) => violations.extend(socket.map(|socket| (socket, *node, error))),
+            }
             if self.peers.unsent_bytes(*peer, &self.sockets).is_none_or(|n| n >= CHUNK_BYTES) {
                 state.has_backlog = true;
                 continue;
@@ -88,29 +104,54 @@ impl Host {
                 debug_assert!(is_queued, "the connection has room for a chunk");
             }
         }
-        let own = self.view.node();
-        for _ in 0..LOCAL_MESSAGES_PER_TURN {
-            let Some(message) = state.messenger.take(own) else { return };
+        let (own, deadline) = (self.view.node(), Instant::now() + HANDLER_TIME);
+        while let Some(message) = state.messenger.take(own) {
             (state.handler)(own, &message);
+            if Instant::now() >= deadline {
+                state.waker.wake();
+                break;
+            }
         }
-        state.waker.wake();
+        for (socket, node, error) in violations {
+            self.refuse_node_messages(socket, node, &error);
+        }
     }
 
     /// Processes a chunk of a peer's stream.
     pub(super) fn receive_node_messages(&mut self, id: SocketId, from: PeerShard, chunk: &[u8]) {
-        let node = from.node();
+        let (node, deadline) = (from.node(), self.work.now + HANDLER_TIME);
         let received = self.node_messages.as_mut().and_then(|state| {
-            let (_, stream) = state.streams.get_mut(&node).filter(|(peer, _)| *peer == from)?;
-            Some(stream.receive(chunk, |message| (state.handler)(node, message)))
+            let link = state.links.get_mut(&node).filter(|link| link.peer == from)?;
+            (link.socket, state.has_backlog) = (Some(id), true);
+            // The connection may close before the end of this turn, so deliver now if time allows.
+            Some(link.stream.receive(chunk).and_then(|()| match Instant::now() < deadline {
+                true => deliver(&mut link.stream, node, &*state.handler, deadline).map(drop),
+                false => Ok(()),
+            }))
         });
         match received {
             Some(Ok(())) => {}
-            Some(Err(error)) => {
-                self.close_node_messages(node);
-                self.peers.log_refusal(node, &error, self.work.now);
-                self.refuse(id);
-            }
+            Some(Err(error)) => self.refuse_node_messages(id, node, &error),
             None => self.metrics.peers_refused.add(1),
         }
     }
+
+    fn refuse_node_messages(&mut self, id: SocketId, node: NodeId, error: &StreamError) {
+        self.close_node_messages(node);
+        self.peers.log_refusal(node, error, self.work.now);
+        self.refuse(id);
+    }
+}
+
+/// Delivers one message, and more until `deadline`. Returns whether more wait.
+fn deliver(
+    stream: &mut MessageStream,
+    from: NodeId,
+    handler: &MessageHandler,
+    deadline: Instant,
+) -> Result<bool, StreamError> {
+    stream.deliver(|message| {
+        handler(from, message);
+        Instant::now() < deadline
+    })
 }

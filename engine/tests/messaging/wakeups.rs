@@ -2,17 +2,19 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use engine::{
-    ConnectionWaker, Engine, EngineConfig, Messenger, NodeId, Outcome, Protocol, ProtocolContext,
-    Ticket,
+    ConnectionWaker, Engine, EngineConfig, GroupId, Messenger, NodeId, Outcome, Protocol,
+    ProtocolContext, Ticket,
 };
 
 use crate::support::wait_for;
-use crate::{TIMEOUT, bank, config, data_dir, nodes, pattern};
+use crate::{TIMEOUT, bank, config, data_dir, nodes, pattern, reply};
 
 /// Echoes its input, but pauses after `w` until its waker is called, and after `t` for 5 ms.
 struct Sleeper {
@@ -138,4 +140,31 @@ fn a_peer_that_does_not_read_costs_bounded_memory() {
     }
     assert!(accepted < 100, "{accepted} MiB were accepted");
     assert!(node.messenger.dropped() > 100);
+}
+
+#[test]
+fn a_slow_handler_leaves_the_shard_time_for_requests() {
+    const COUNT: usize = 20_000;
+    let (dir, nodes) = (data_dir(), nodes(2));
+    let config = |node| EngineConfig { shards: 1, ..config(node, &nodes, &[&[2]], dir.path()) };
+    let (sender, handled) = (start(config(1)), Arc::new(AtomicUsize::new(0)));
+    let counter = Arc::clone(&handled);
+    let receiver = Engine::builder(config(2))
+        .state_machine(|group| Box::new(bank::Account::new(NodeId(2), group)))
+        .node_messages(Messenger::default(), move |_, _| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            std::thread::sleep(Duration::from_millis(1));
+        })
+        .start()
+        .unwrap();
+    let request = || reply(receiver.client().forwarding().read(GroupId(1), vec![bank::POSITION]));
+    request();
+    wait_for("the peer is connected", TIMEOUT, || sender.messenger.peers() == [NodeId(2)]);
+    assert!((0..COUNT).all(|_| sender.messenger.send(NodeId(2), Bytes::new())));
+    // A shard that handles all it has received would serve one of these only afterwards.
+    while handled.load(Ordering::Relaxed) < 200 {
+        let before = handled.load(Ordering::Relaxed);
+        request();
+        assert!(handled.load(Ordering::Relaxed) - before < COUNT / 4);
+    }
 }
