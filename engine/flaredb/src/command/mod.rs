@@ -48,7 +48,9 @@ use crate::state::scans::ScanPage;
 pub(crate) use error::CommandError;
 pub(crate) use lookup::{SPECS, find};
 pub(crate) use once::Once;
-pub(crate) use spec::{BLOCKING, Category, MEMORY, NO_AUTH, NO_QUEUE, NO_SCRIPT, READ, Spec, WRITE};
+pub(crate) use spec::{
+    BLOCKING, Category, MEMORY, NO_AUTH, NO_QUEUE, NO_SCRIPT, READ, Spec, WRITE,
+};
 
 /// Keys that a group looks at before others on its core have their turn.
 const SCAN_PAGE_KEYS: u64 = 2000;

@@ -147,6 +147,10 @@ fn replies_are_those_of_redis_and_messages_follow_their_commit() {
     assert!(call(&mut worker, "MULTI; SUBSCRIBE x; EXEC").starts_with("EXECABORT"));
     let once = call(&mut worker, "MULTI; SET k v; PUBLISH done x; FLARE.ONCE 1 1 1 EXEC");
     assert!(once.starts_with("ERR FLARE.ONCE cannot wrap"), "{once}");
+    let script = "EVAL return(redis.call('publish','done',ARGV[1])) 0";
+    let lines = format!("PUBLISH done 0; {script} 1; PUBLISH done 2; {script} 3; PUBLISH done 4");
+    assert_eq!(call(&mut worker, &format!("MULTI; {lines}; EXEC")), "0 0 0 0 0");
+    (0..5).for_each(|n| assert_eq!(next(&mut subscriber), format!("message done {n}")));
     call(&mut worker, "PUBLISH done last");
     assert_eq!(next(&mut subscriber), "message done last");
 

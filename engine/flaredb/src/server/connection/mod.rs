@@ -351,6 +351,7 @@ impl Protocol for Connection {
         } else {
             input.advance(taken);
             self.order.note_parsed(taken);
+            self.pubsub.note_parsed(taken);
             // A command that is still being skipped continues its pipeline.
             self.unparsed = input.len().max(usize::from(self.discard.is_some()));
             if !input.is_empty() && (commands == COMMANDS_MAX || self.is_full(context)) {

@@ -19,7 +19,7 @@ use super::{Connection, Pending, State, render, transaction};
 use crate::server::fan_out::without_redirect;
 
 /// The further input after which a fence ends even if the parser never catches up.
-const FENCE_BYTES_MAX: usize = 1 << 20;
+pub(super) const FENCE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
 struct Fence {

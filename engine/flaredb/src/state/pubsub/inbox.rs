@@ -49,6 +49,26 @@ impl Drop for Frame {
     }
 }
 
+/// A frame's place in an inbox. With many subscribers, these take more memory than the frames.
+#[derive(Debug)]
+struct Entry(Arc<Frame>);
+
+impl Entry {
+    /// Includes the spare capacity of the queue.
+    const BYTES: usize = 2 * size_of::<Self>();
+
+    fn new(frame: &Arc<Frame>) -> Self {
+        frame.node_bytes.fetch_add(Self::BYTES, Ordering::Relaxed);
+        Self(Arc::clone(frame))
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.0.node_bytes.fetch_sub(Self::BYTES, Ordering::Relaxed);
+    }
+}
+
 /// Turns the array that begins at `start` into a push if the client speaks RESP3.
 pub(super) fn mark_as_push(writer: &mut Writer<'_>, start: usize) {
     if writer.version == Version::Three {
@@ -65,7 +85,7 @@ pub(super) struct Inbox {
 
 #[derive(Debug, Default)]
 struct Queue {
-    frames: VecDeque<Arc<Frame>>,
+    frames: VecDeque<Entry>,
     bytes: usize,
     /// Why the subscriber must be disconnected. It has missed a message, so it gets no later one.
     eviction: Option<&'static str>,
@@ -91,7 +111,7 @@ impl Inbox {
             return false;
         }
         queue.bytes += frame.size();
-        queue.frames.push_back(Arc::clone(frame));
+        queue.frames.push_back(Entry::new(frame));
         // With a backlog, the connection continues after its next send.
         if queue.frames.len() == 1 {
             self.waker.wake();
@@ -112,7 +132,7 @@ impl Inbox {
     pub(super) fn write(&self, writer: &mut Writer<'_>, room: usize) -> bool {
         let (mut queue, end) = (lock(&self.queue), writer.out.len().saturating_add(room));
         while writer.out.len() < end {
-            let Some(frame) = queue.frames.pop_front() else {
+            let Some(Entry(frame)) = &queue.frames.pop_front() else {
                 queue.frames.shrink_to(64);
                 break;
             };

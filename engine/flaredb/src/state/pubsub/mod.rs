@@ -128,6 +128,11 @@ impl PubSub {
         }
     }
 
+    /// Returns a counter of this node's work on requests, in steps of a pattern match.
+    pub(crate) fn steps(&self) -> u64 {
+        lock(&self.registry).steps()
+    }
+
     /// Returns the number of a connection's subscriptions, indexed by [`Kind`].
     pub(crate) fn subscriptions(&self, client: u64) -> [usize; 3] {
         lock(&self.registry).subscriptions(client)

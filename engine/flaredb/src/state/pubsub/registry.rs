@@ -1,5 +1,6 @@
 //! The subscriptions of one node, and delivery to them.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,10 +13,8 @@ use crate::kv::glob::matches_within;
 /// The inboxes of a name's subscribers, by connection ID.
 type Inboxes = BTreeMap<u64, Arc<Inbox>>;
 
-/// Matches in time proportional to the channel name. `None` if the pattern needs more.
-fn matches(pattern: &[u8], channel: &[u8]) -> Option<bool> {
-    matches_within(pattern, channel, &mut (4096 + 16 * channel.len() as u64))
-}
+/// The work of queueing a message or copying a name, in steps of a pattern match.
+const ITEM_STEPS: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Registry {
@@ -25,6 +24,8 @@ pub(super) struct Registry {
     clients: BTreeMap<u64, [usize; 3]>,
     /// The memory of the messages in all inboxes.
     waiting_bytes: Arc<AtomicUsize>,
+    /// The work done so far, in steps of a pattern match.
+    steps: Cell<u64>,
 }
 
 impl Registry {
@@ -68,6 +69,23 @@ impl Registry {
         self.waiting_bytes.load(Ordering::Relaxed)
     }
 
+    pub(super) fn steps(&self) -> u64 {
+        self.steps.get()
+    }
+
+    fn charge(&self, steps: usize) {
+        self.steps.set(self.steps.get() + steps as u64);
+    }
+
+    /// Matches in time proportional to the channel name. `None` if the pattern needs more.
+    fn matches(&self, pattern: &[u8], channel: &[u8]) -> Option<bool> {
+        let limit = 4096 + 16 * channel.len() as u64;
+        let mut left = limit;
+        let result = matches_within(pattern, channel, &mut left);
+        self.charge((limit - left) as usize);
+        result
+    }
+
     /// Carries out a request on this node.
     pub(super) fn answer(&self, request: &Message<'_>) -> Tally {
         let names = &self.names[request.kind as usize];
@@ -82,7 +100,8 @@ impl Registry {
             }
             (Operation::List, patterns) => {
                 let is_wanted =
-                    |name: &&Vec<u8>| patterns.iter().all(|p| matches(p, name) == Some(true));
+                    |name: &&Vec<u8>| patterns.iter().all(|p| self.matches(p, name) == Some(true));
+                self.charge(names.len() * ITEM_STEPS);
                 tally.names.extend(names.keys().filter(is_wanted).cloned());
             }
             _ => {}
@@ -92,7 +111,7 @@ impl Registry {
 
     /// Returns the number of subscriptions that a message on this channel would reach.
     pub(super) fn receivers(&self, kind: Kind, channel: &[u8]) -> u64 {
-        let matching = self.patterns(kind).filter(|(p, _)| matches(p, channel) == Some(true));
+        let matching = self.patterns(kind).filter(|(p, _)| self.matches(p, channel) == Some(true));
         let all =
             matching.map(|(_, inboxes)| inboxes).chain(self.names[kind as usize].get(channel));
         all.map(|inboxes| inboxes.len() as u64).sum()
@@ -106,6 +125,7 @@ impl Registry {
     fn deliver(&self, kind: Kind, channel: &[u8], payload: &[u8]) -> u64 {
         let mut receivers = 0;
         let mut push = |inboxes: &Inboxes, words: &[&[u8]]| {
+            self.charge(inboxes.len() * ITEM_STEPS + payload.len() / 32);
             // An evicted subscriber may have many more matching patterns.
             if inboxes.values().any(|inbox| inbox.eviction().is_none()) {
                 let frame = Frame::new(words, &self.waiting_bytes);
@@ -117,7 +137,7 @@ impl Registry {
             push(inboxes, &[word, channel, payload]);
         }
         for (pattern, inboxes) in self.patterns(kind) {
-            match matches(pattern, channel) {
+            match self.matches(pattern, channel) {
                 Some(true) => push(inboxes, &[b"pmessage", pattern, channel, payload]),
                 Some(false) => {}
                 None => inboxes.values().for_each(|inbox| inbox.evict("pattern too expensive")),

@@ -55,6 +55,14 @@ fn many_slow_subscribers_share_the_limit_of_the_node() {
 }
 
 #[test]
+fn the_memory_of_a_shared_message_grows_with_its_subscribers() {
+    let node = node();
+    let _all = Vec::from_iter((0..1000).map(|n| subscribe(&node, n, Kind::Channel, b"c")));
+    assert_eq!(publish(&node, b"c", b""), 1000);
+    assert!(node.stats().waiting_bytes >= 1000 * size_of::<usize>());
+}
+
+#[test]
 fn patterns_and_subscriptions_have_bounded_cost() {
     let node = node();
     let costly = subscribe(&node, 1, Kind::Pattern, format!("*{}b", "a".repeat(500)).as_bytes());

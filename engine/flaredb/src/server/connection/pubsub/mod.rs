@@ -5,6 +5,8 @@ mod publish;
 #[cfg(test)]
 mod simulation;
 mod surveys;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use engine::ProtocolContext;
 use self::publish::PendingExec;
 use self::surveys::PendingSurvey;
 use super::Connection;
+use super::order::FENCE_BYTES_MAX;
 use super::timing::CommandTrace;
 use crate::command::{Category, CommandError, Once, Spec};
 use crate::resp::{Args, Version, Writer};
@@ -28,8 +31,17 @@ const OUTPUT_BYTES_MAX: usize = 256 << 10;
 pub(super) struct PubSub {
     /// Created by the first pub/sub command.
     active: Option<Box<Active>>,
-    /// A write of the current pipeline was refused, or its outcome is unknown.
-    has_failed_write: bool,
+    failed_write: Option<FailedWrite>,
+}
+
+/// A write that was refused, or whose outcome is unknown. Like a fence of the `order` module, it
+/// affects the input until its reply is written and the parser has caught up.
+#[derive(Clone, Copy, Debug)]
+struct FailedWrite {
+    /// The number of its request.
+    number: u64,
+    /// The input that it may still affect. `None` until its reply is written.
+    bytes_left: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -46,6 +58,8 @@ struct Active {
     congested_since: Option<u64>,
     /// A PUBLISH waits for that queue.
     is_paused: bool,
+    /// The node's work counter at the first request of the current input callback.
+    first_step: Option<u64>,
 }
 
 impl Drop for Active {
@@ -61,6 +75,13 @@ impl PubSub {
     #[inline]
     pub(super) fn concerns(&self, spec: &Spec) -> bool {
         self.active.is_some() || spec.category == Category::PubSub
+    }
+
+    #[inline]
+    pub(super) fn note_parsed(&mut self, bytes: usize) {
+        if let Some(FailedWrite { bytes_left: Some(left), .. }) = &mut self.failed_write {
+            *left = left.saturating_sub(bytes);
+        }
     }
 
     /// Nonzero while the connection owes output that no request accounts for. The engine then calls
@@ -90,6 +111,7 @@ impl Connection {
                 exec: None,
                 congested_since: None,
                 is_paused: false,
+                first_step: None,
             })
         });
         // The arguments borrow the parser.
@@ -178,11 +200,15 @@ impl Connection {
     /// Prepares for new input. Call it before the known replies are flushed.
     #[inline]
     pub(super) fn resume_pubsub(&mut self, context: &mut ProtocolContext<'_>) {
-        if self.pubsub.has_failed_write && self.unparsed == 0 && self.queue.is_empty() {
-            // The pipeline has ended, as in `Order::end_fences`.
-            self.pubsub.has_failed_write = false;
+        if let Some(write) = self.pubsub.failed_write.as_mut().filter(|w| w.number < self.front) {
+            let left = *write.bytes_left.get_or_insert(self.unparsed + FENCE_BYTES_MAX);
+            if self.unparsed == 0 || left == 0 {
+                self.pubsub.failed_write = None;
+            }
         }
-        if self.pubsub.active.as_ref().is_some_and(|active| active.has_backlog) {
+        let Some(active) = &mut self.pubsub.active else { return };
+        active.first_step = None;
+        if active.has_backlog {
             self.wake_pubsub(context);
         }
     }

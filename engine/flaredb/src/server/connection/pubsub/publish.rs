@@ -5,14 +5,16 @@
 
 use std::time::Duration;
 
-use engine::{Messenger, Outcome, ProtocolContext, Ticket};
+use engine::{Messenger, Op, Outcome, ProtocolContext, Ticket};
 
-use super::{Active, PubSub};
+use super::{Active, FailedWrite, PubSub};
 use crate::command::session::Queued;
-use crate::command::{CommandError, Spec, pubsub};
+use crate::command::{self, Action, Call, CommandError, Spec, pubsub};
 use crate::kv::Answer;
-use crate::resp::Args;
-use crate::server::connection::Connection;
+use crate::kv::entry::Step;
+use crate::kv::script::is_call;
+use crate::resp::{Args, KeptArgs};
+use crate::server::connection::{Connection, INDEX_BITS};
 use crate::state::Server;
 use crate::state::pubsub::Plant;
 
@@ -23,6 +25,11 @@ const CONGESTED_MS_MAX: u64 = 1000;
 const CONGESTION_POLL: Duration = Duration::from_millis(1);
 /// Parsing pauses while this many surveys are open.
 const SURVEYS_MAX: usize = 1024;
+/// A pipeline yields the core after this many steps of pattern matching, about a millisecond.
+const STEPS_PER_TURN: u64 = 200_000;
+
+/// A PUBLISH or SPUBLISH as a script.
+const PUBLISH_SCRIPT: &[u8] = b"return redis.call(unpack(ARGV))";
 
 const AFTER_FAILURE: &str =
     "TRYAGAIN an earlier command of this pipeline failed, so this one was not executed";
@@ -57,7 +64,11 @@ impl PubSub {
         writes: bool,
         outcome: &Outcome,
     ) {
-        self.has_failed_write |= writes && outcome.is_err();
+        if writes && outcome.is_err() {
+            let earlier = self.failed_write.map_or(0, |write| write.number);
+            let number = earlier.max(ticket.0 >> INDEX_BITS);
+            self.failed_write = Some(FailedWrite { number, bytes_left: None });
+        }
         let Some(active) = &mut self.active else { return };
         let Some(mut exec) = active.exec.take_if(|exec| exec.ticket == ticket) else { return };
         let answer = outcome.as_ref().ok().and_then(|reply| Answer::decode(reply));
@@ -81,9 +92,10 @@ impl Connection {
         // No other request is in flight together with a survey.
         let must_wait = match active.surveys.len() {
             0 => self.has_requests_in_flight() && !Plant::PublishOvertakes.is_enabled(),
-            surveys => surveys >= SURVEYS_MAX,
+            // The request and the result of a PUBSUB may be large, so only one is open at a time.
+            surveys => surveys >= SURVEYS_MAX || !publishes,
         };
-        if must_wait || publishes && active.pause_if_congested(context) {
+        if must_wait || active.must_yield() || publishes && active.pause_if_congested(context) {
             self.order.drain();
             return Ok(true);
         }
@@ -102,7 +114,7 @@ impl Connection {
     }
 
     fn check_earlier_writes(&self) -> Result<(), CommandError> {
-        let has_failed = self.pubsub.has_failed_write || self.order.has_fences();
+        let has_failed = self.pubsub.failed_write.is_some() || self.order.has_fences();
         if has_failed && !Plant::FailedWriteIgnored.is_enabled() {
             return Err(CommandError::formatted(AFTER_FAILURE.to_owned()));
         }
@@ -117,18 +129,13 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) -> Result<bool, CommandError> {
         let open = self.session.transaction.iter().filter(|transaction| !transaction.failed);
-        let messages = open.flat_map(|open| &open.steps).filter_map(|step| match step {
-            Queued::Command(spec, args) if matches!(spec.name, "publish" | "spublish") => {
-                let args = args.args();
-                Some((args.at(1).to_vec(), args.at(2).to_vec(), spec.name == "spublish"))
-            }
-            _ => None,
-        });
-        let mut exec = PendingExec { ticket: self.ticket(), messages: messages.collect() };
-        if exec.messages.is_empty() {
+        if !open.flat_map(|open| &open.steps).any(|step| message_of(step).is_some()) {
             return Ok(false);
         }
-        if self.has_requests_in_flight() || active.pause_if_congested(context) {
+        if self.has_requests_in_flight()
+            || active.must_yield()
+            || active.pause_if_congested(context)
+        {
             self.order.drain();
             return Ok(true);
         }
@@ -137,12 +144,47 @@ impl Connection {
             true => Err(CommandError::formatted(NOT_ONCE.to_owned())),
             false => self.check_earlier_writes(),
         };
+        let allowed = allowed.and_then(|()| self.order_messages_with_scripts(context));
         allowed.inspect_err(|_| self.end_transaction())?;
+        let steps = self.session.transaction.iter().flat_map(|open| &open.steps);
+        let messages = steps.filter_map(message_of).map(|(spec, args)| {
+            (args.at(1).to_vec(), args.at(2).to_vec(), spec.name == "spublish")
+        });
+        let mut exec = PendingExec { ticket: self.ticket(), messages: messages.collect() };
         if Plant::PublishedBeforeCommit.is_enabled() {
             exec.publish(&self.server);
         }
         active.exec = Some(exec);
         Ok(false)
+    }
+
+    /// The messages of a transaction's scripts are published before those that the connection
+    /// keeps. So a PUBLISH that precedes a script becomes a script too.
+    fn order_messages_with_scripts(
+        &mut self,
+        context: &ProtocolContext<'_>,
+    ) -> Result<(), CommandError> {
+        let Some(mut open) = self.session.transaction.take() else { return Ok(()) };
+        let is_script = |queued: &Queued| match queued {
+            Queued::Step(step) => matches!(Step::decode(step), Some(Step::Write(e)) if is_call(e)),
+            Queued::Command(..) => false,
+        };
+        let last_script = open.steps.iter().rposition(is_script).unwrap_or(0);
+        for queued in &mut open.steps[..last_script] {
+            let Some((_, args)) = message_of(queued) else { continue };
+            let words = [b"eval", PUBLISH_SCRIPT, b"0"].into_iter().chain(args.from(0));
+            let words = KeptArgs::from_words(words);
+            let spec = command::find(b"eval").ok_or(CommandError::NOT_IN_MULTI)?;
+            let (now, micros, view) = (self.now, context.unix_micros(), context.view());
+            let (args, session, out) = (words.args(), &mut self.session, &mut Vec::new());
+            let action = (spec.run)(&mut Call { args, spec, now, micros, view, session, out })?;
+            let Action::Keyed(Op::Write(entry)) = action else {
+                return Err(CommandError::NOT_IN_MULTI);
+            };
+            *queued = Queued::Step(Step::Write(&entry).encode());
+        }
+        self.session.transaction = Some(open);
+        Ok(())
     }
 
     /// Forgets an EXEC that was refused or postponed, before another command takes its ticket.
@@ -162,7 +204,24 @@ impl Connection {
     }
 }
 
+/// Returns the command of a step that publishes a message.
+fn message_of(step: &Queued) -> Option<(&'static Spec, Args<'_>)> {
+    match step {
+        Queued::Command(spec, args) if matches!(spec.name, "publish" | "spublish") => {
+            Some((spec, args.args()))
+        }
+        _ => None,
+    }
+}
+
 impl Active {
+    /// Whether the pipeline has held the core for long enough. Never true for its first request in
+    /// a turn.
+    fn must_yield(&mut self) -> bool {
+        let steps = self.server.pubsub().steps();
+        steps - *self.first_step.get_or_insert(steps) > STEPS_PER_TURN
+    }
+
     /// Returns whether to wait for the queue to a peer, and then sets the timer.
     fn pause_if_congested(&mut self, context: &mut ProtocolContext<'_>) -> bool {
         let now = context.unix_ms();

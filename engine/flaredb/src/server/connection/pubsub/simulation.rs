@@ -64,7 +64,7 @@ struct World {
     complete_counts: usize,
 }
 
-fn server() -> Arc<Server> {
+pub(super) fn server() -> Arc<Server> {
     Server::new(Settings {
         clients_max: 10,
         password: None,
@@ -77,7 +77,7 @@ fn server() -> Arc<Server> {
     })
 }
 
-fn view(own: NodeId) -> NodeView {
+pub(super) fn view(own: NodeId) -> NodeView {
     let addr = ([127, 0, 0, 1], 1).into();
     let nodes = NODES.map(|id| NodeSpec { id, peer_addr: addr, client_addr: Some(addr) });
     let view = NodeView::new(own, 1, nodes.to_vec(), placement(&NODES, 1, 1, 3), 1, None);
