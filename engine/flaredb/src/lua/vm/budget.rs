@@ -156,8 +156,12 @@ impl Budget {
         let limit = self.limits.get().time;
         match self.cpu_started.get() {
             None if !elapsed.is_zero() => self.cpu_started.set(Some(cpu())),
-            Some(started) if elapsed > limit && cpu().saturating_sub(started) > limit / 2 => {
-                self.exceed(Limit::Time);
+            Some(started) if elapsed > limit => {
+                // On a starved core, waiting for the full CPU time would cause an election.
+                let share = if elapsed > limit + limit / 2 { 20 } else { 2 };
+                if cpu().saturating_sub(started) > limit / share {
+                    self.exceed(Limit::Time);
+                }
             }
             _ => {}
         }
