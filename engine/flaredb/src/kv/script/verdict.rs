@@ -118,6 +118,13 @@ fn resolve_references(answer: Vec<u8>, steps: Items<'_>) -> Vec<u8> {
     resolved
 }
 
+/// The reply after which a request is evaluated again.
+pub(crate) fn conflict() -> bytes::Bytes {
+    let mut reply = Vec::new();
+    crate::kv::answer::changed(&mut reply);
+    reply.into()
+}
+
 /// Whether the known reply of a step is a verdict.
 pub(in crate::kv) fn is_verdict(reply: &[u8]) -> bool {
     reply.first() == Some(&MARK)

@@ -48,7 +48,7 @@ fn errors(client: &mut Connection) {
         ("EVAL_RO _ 1 a", "redis.call('del', 'a')", "read-only scripts"),
         ("EVAL _ 1 a", "#!lua flags=no-writes\nredis.call('del', 'a')", "read-only scripts"),
         ("EVAL_RO _ 1 a", "#!lua\nreturn 1", "write flag"),
-        ("EVAL _ 1 a", "redis.call('set', 'a', ('x'):rep(2^23))", "maximum allowed size"),
+        ("EVAL _ 1 a", "redis.call('set', 'a', ('x'):rep(1e3):rep(5e3))", "maximum allowed size"),
     ] {
         assert_has(&run(client, words, script), error);
     }
@@ -70,9 +70,9 @@ fn keys(client: &mut Connection) {
     assert_eq!(call(client, "MSET a b b c c end"), "OK");
     let chain = "return redis.call('get', redis.call('get', redis.call('get', 'a') or '') or '')";
     assert_eq!(run(client, "EVAL_RO _ 0", chain), "end");
-    let many = "for i = 1, 3000 do redis.call('set', 'many' .. i, 1) end";
+    let many = "local t = {} for i = 1, 2600 do t[i] = i end redis.call('del', unpack(t))";
     assert_has(&run(client, "EVAL _ 0", many), "at most 2500 keys");
-    assert_eq!(call(client, "DEL a b c many1"), "3");
+    assert_eq!(call(client, "DEL a b c"), "3");
 }
 
 fn collections_across_groups(client: &mut Connection) {
@@ -125,7 +125,7 @@ fn transactions(client: &mut Connection) {
 /// A script that exceeds a limit does not fail the others of its batch.
 fn pipelines(client: &mut Connection) {
     let increment = command(&["EVAL", INCREMENT, "1", "a"]);
-    let too_large = "redis.call('del', 'a') return ('x'):rep(5e6)";
+    let too_large = "redis.call('del', 'a') return ('x'):rep(1e3):rep(5e3)";
     let others = [command(&["EVAL", too_large, "1", "a"]), command(&["INCR", "a"])].concat();
     client.send(&[increment.repeat(30), others, increment.repeat(30)].concat()).unwrap();
     for number in 1..=61 {
@@ -142,7 +142,7 @@ fn sessions_and_messages(cluster: &Cluster, client: &mut Connection) {
     assert_eq!(call(subscriber, "SUBSCRIBE news"), "[subscribe news 1]");
     let session = call(client, "FLARE.SESSION OPEN");
     let script = format!("redis.call('publish', 'news', ARGV[1]) {INCREMENT}");
-    let aborted = "redis.call('publish', 'news', 'never') return ('x'):rep(5e6)";
+    let aborted = "redis.call('publish', 'news', 'never') return ('x'):rep(1e3):rep(5e3)";
     for (number, keys) in [(1, "1 a"), (2, "2 a b")] {
         assert_has(&run(client, &format!("EVAL _ {keys}"), aborted), "nothing was changed");
         let words = format!("FLARE.ONCE {session} {number} 1 EVAL _ {keys} {number}");

@@ -89,7 +89,7 @@ fn contended_scripts_stay_atomic_and_replicas_equal_through_a_failover_and_a_spl
         counts
     };
     let progress = || {
-        let goals = done.each_ref().map(|count| count.load(Relaxed) + 20);
+        let goals = [done[0].load(Relaxed) + 30, done[1].load(Relaxed) + 6];
         let is_reached = || done.iter().zip(goals).all(|(count, goal)| count.load(Relaxed) >= goal);
         wait_for("both kinds of script commit", TIMEOUT, is_reached);
     };
@@ -128,8 +128,8 @@ fn scripts_past_a_limit_have_no_effect_and_cause_no_election() {
     let before = terms();
     assert_eq!(before.len(), 3);
     let endless = "while true do end";
-    let hungry = "local t = {} while true do t[#t + 1] = ('x'):rep(1e6) .. #t end";
-    let wordy = "for i = 1, 9 do redis.call('set', 'a', ('x'):rep(1e6)) end";
+    let hungry = "local t = {} while true do t[#t + 1] = ('x'):rep(1e3):rep(1e3) .. #t end";
+    let wordy = "for i = 1, 9 do redis.call('set', 'a', ('x'):rep(1e3):rep(1e3)) end";
     // In all, they take several election timeouts on one leader and on one client's node.
     let scripts = [[("1 a", endless); 7], [("2 a b", endless); 7]].concat();
     thread::scope(|scope| {

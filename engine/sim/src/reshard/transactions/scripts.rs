@@ -37,15 +37,16 @@ impl Form {
 
     /// Returns the commands to send. The reply to the last one is that of the request.
     pub(super) fn words(self, request: &Request, names: &[String]) -> Vec<Words> {
-        let commands = &request.commands;
+        let (commands, mut all) = (&request.commands, request.words(names));
+        if self == Self::Commands {
+            return all;
+        }
         let calls = Vec::from_iter(commands.iter().map(|command| call(command, names))).join(",");
         let body = if request.is_multi { format!("{{{calls}}}") } else { calls };
         let keys = Vec::from_iter(commands.iter().flat_map(Command::keys));
         let whole = eval(&format!("return {body}"), &keys, names);
-        let mut all = request.words(names);
         match self {
-            Self::Commands => {}
-            Self::Script => all = vec![whole],
+            Self::Commands | Self::Script => all = vec![whole],
             Self::UndeclaredScript => all = vec![eval(&format!("return {body}"), &[], names)],
             Self::Steps => {
                 for (words, command) in all[1..].iter_mut().zip(commands).step_by(2) {
@@ -54,8 +55,8 @@ impl Form {
                 }
             }
             Self::AfterAbort => {
-                // This reply exceeds the entry size limit of every seed.
-                let source = format!("local _ = {body} return string.rep('x', 2^22)");
+                // This reply exceeds the entry size limit.
+                let source = format!("local _ = {body} return ('x'):rep(200):rep(100)");
                 all = vec![eval(&source, &keys, names), whole];
             }
         }

@@ -5,7 +5,7 @@ use engine::{GroupId, NodeView, Op, Outcome, RequestError};
 
 use crate::kv::distributed::{Plan, ReadRound, rerouted};
 use crate::kv::handoff::Inspect;
-use crate::kv::{Answer, Query, Write, routing};
+use crate::kv::{Answer, Query, Write, routing, script};
 use crate::server::connection::routing::{EAGER_MS, WAIT_MS_MAX};
 use crate::slots::SlotTable;
 
@@ -48,6 +48,8 @@ pub(crate) struct Job {
     /// It goes to one group as it is, not as a distributed transaction.
     is_single: bool,
     writes: bool,
+    /// A read replies `Changed` where it would have to take locks.
+    avoids_locks: bool,
     /// The owners of `slots` in the current attempt.
     routes: Vec<(u16, GroupId)>,
     phase: Phase,
@@ -60,7 +62,12 @@ impl Job {
         // A batch of reads has the form of a write.
         let is_single = slots.len() == 1 && writes == matches!(op, Op::Write(_));
         let (routes, phase) = (Vec::new(), Phase::Pause);
-        Self { op, slots, is_single, writes, routes, phase, since_ms: unix_ms }
+        Self { op, slots, is_single, writes, avoids_locks: false, routes, phase, since_ms: unix_ms }
+    }
+
+    /// Makes a read reply `Changed` where it would have to take locks.
+    pub(super) fn avoiding_locks(self, avoids_locks: bool) -> Self {
+        Self { avoids_locks, ..self }
     }
 
     /// Begins an attempt with the current routes. No earlier one has had any effect.
@@ -162,6 +169,7 @@ impl Job {
             (Some(round), earlier) if earlier.as_ref().is_none_or(|e| round.confirms(e)) => {
                 Next::Finish(Ok(round.reply(&self.plan())))
             }
+            _ if self.avoids_locks => Next::Finish(Ok(script::conflict())),
             _ => self.begin(self.plan().coordinator(), cluster),
         }
     }

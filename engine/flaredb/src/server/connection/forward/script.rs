@@ -3,6 +3,9 @@
 //! While all known keys are in one slot, its leader evaluates the request. Otherwise this node
 //! copies the keys, evaluates it and commits the effects. The request is run again if it has used
 //! keys that were not known, or if a key has changed before the commit.
+//!
+//! Under contention a new request pauses at random and reads without locks. An old one queues for
+//! the locks at once, which keeps the new ones out until it has committed.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -23,6 +26,8 @@ use crate::state::Server;
 
 /// How long a request is run again, in milliseconds.
 const RETRY_MS_MAX: u64 = 20_000;
+/// The age, in milliseconds, from which a request has priority over newer ones.
+const PRIORITY_MS: u64 = 500;
 /// The longest pause after a conflict, in ticks.
 const BACKOFF_TICKS_MAX: u64 = 8;
 /// A shard may spend this long on scripts before it must attend to other work.
@@ -126,7 +131,7 @@ impl ScriptJob {
         }
         let op = Op::Write(Scratch::read(&self.keys, now));
         let (_, slots) = Plan::slots_of(&op);
-        let mut job = Job::new(op, slots, false, now);
+        let mut job = Job::new(op, slots, false, now).avoiding_locks(!self.has_priority(cluster));
         let next = job.start(cluster);
         self.follow(Phase::Read(job, now), next, cluster)
     }
@@ -145,6 +150,12 @@ impl ScriptJob {
     /// Takes the next step of the job of `phase`.
     fn follow(&mut self, phase: Phase, next: Next, cluster: Cluster<'_>) -> Next {
         match (next, phase) {
+            (Next::Finish(Ok(reply)), _) if Answer::decode(&reply) == Some(Answer::Changed) => {
+                self.conflicts += 1;
+                let random = hash(self.id, &self.conflicts.to_le_bytes());
+                let ticks = random % self.conflicts.min(BACKOFF_TICKS_MAX);
+                self.back_off(if self.has_priority(cluster) { 0 } else { ticks }, cluster)
+            }
             (Next::Finish(Ok(reply)), Phase::Read(_, at)) => self.evaluate(reply, at, cluster),
             (Next::Finish(Ok(reply)), _) => self.after_commit(reply, cluster),
             (next, phase) => {
@@ -152,6 +163,10 @@ impl ScriptJob {
                 next
             }
         }
+    }
+
+    fn has_priority(&self, cluster: Cluster<'_>) -> bool {
+        cluster.unix_ms.abs_diff(self.since_ms) >= PRIORITY_MS
     }
 
     fn back_off(&mut self, ticks: u64, cluster: Cluster<'_>) -> Next {
@@ -196,11 +211,6 @@ impl ScriptJob {
     }
 
     fn after_commit(&mut self, reply: Bytes, cluster: Cluster<'_>) -> Next {
-        if Answer::decode(&reply) == Some(Answer::Changed) {
-            self.conflicts += 1;
-            let random = hash(self.id, &self.conflicts.to_le_bytes());
-            return self.back_off(random % self.conflicts.min(BACKOFF_TICKS_MAX), cluster);
-        }
         match Verdict::of_reply(&reply) {
             Some(verdict) => self.conclude(verdict, cluster),
             // An error of the session or of the transaction.
