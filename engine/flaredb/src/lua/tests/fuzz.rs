@@ -54,22 +54,74 @@ const PATTERN_SCRIPT: &str = r"
     for i = 1, 3 do note(pcall(iterator)) end
     return table.concat(out, '|')";
 
+/// Calls one of all library functions with extreme values. The arguments select them.
+const LIBRARY_SCRIPT: &str = r"
+    local functions = {}
+    for _, library in ipairs{_G, bit, cjson, cmsgpack, coroutine, math, redis, string, struct,
+                             table} do
+        for _, f in pairs(library) do
+            if type(f) == 'function' then functions[#functions + 1] = f end
+        end
+    end
+    local cycle = {} cycle[1], cycle.map = cycle, cycle
+    local function pick(list, i) return list[ARGV[i] % #list + 1] end
+    local values = {
+        0, 1, -1, 2, 0.5, 8000, 2^31 - 1, 2^31, -2^31, 2^53, 2^63, -2^63, 1/0, -1/0, 0/0,
+        '', 'a', '%', '%s', '(.-)', 'c0', '\0', 'echo', ('9'):rep(400), true, false, cjson.null,
+        {}, {3, 1, 2}, {'a', 1, {}}, cycle, _G, setmetatable({}, {__index = error, __mode = 'kv'}),
+        pick(functions, 2), function(...) return ... end, coroutine.create(function() end),
+    }
+    local args = {}
+    for i = 3, #ARGV do args[i - 2] = pick(values, i) end
+    pcall(pick(functions, 1), unpack(args))
+    return 1";
+
 thread_local! {
     static STOCK: mlua::Lua = mlua::Lua::new();
 }
 
+/// Checks that a script returns the same string as with Lua's own libraries.
+fn assert_as_stock(source: &str, args: [&str; 2]) {
+    let expected = STOCK.with(|lua| {
+        lua.globals().set("ARGV", args).unwrap();
+        bulk(&lua.load(source).eval::<mlua::String>().unwrap().as_bytes())
+    });
+    let actual = reply(source, &args.map(str::as_bytes));
+    assert_eq!(actual.escape_ascii().to_string(), expected.escape_ascii().to_string());
+}
+
 proptest! {
+    #[test]
+    fn library_functions_survive_extreme_arguments(choices in vec(any::<u16>(), 2..7)) {
+        let choices: Vec<String> = choices.iter().map(u16::to_string).collect();
+        let args: Vec<&[u8]> = choices.iter().map(String::as_bytes).collect();
+        let limits = Limits { time: Duration::from_millis(20), ..Limits::default() };
+        let (outcome, reply) = run_raw(LIBRARY_SCRIPT, &args, false, &limits);
+        prop_assert!(outcome == Outcome::Aborted || reply == b":1\r\n", "{}", str_of(&reply));
+    }
+
     #[test]
     fn patterns_match_as_in_stock_lua(
         subject in text_of("a a b c 1 ( ) ] \0", 10),
         pattern in text_of(PATTERN_WORDS, 6),
     ) {
-        let expected = STOCK.with(|lua| {
-            lua.globals().set("ARGV", [subject.as_str(), pattern.as_str()]).unwrap();
-            bulk(&lua.load(PATTERN_SCRIPT).eval::<mlua::String>().unwrap().as_bytes())
-        });
-        let actual = reply(PATTERN_SCRIPT, &[subject.as_bytes(), pattern.as_bytes()]);
-        prop_assert_eq!(str_of(&actual), str_of(&expected));
+        assert_as_stock(PATTERN_SCRIPT, [&subject, &pattern]);
+    }
+
+    #[test]
+    fn formats_match_stock_lua(
+        modifiers in text_of("- + # 0 0 1 9 . . *", 4),
+        conversion in text_of("c d i o u x X e E f g G q s s n % \0", 2),
+        value in prop_oneof![
+            (0..i64::MAX / 2).prop_map(|n| n.to_string()),
+            (0.0..300.0).prop_map(|n: f64| n.to_string()),
+            text_of("a \" \\ \n \r \0", 120),
+        ],
+    ) {
+        // The conversion of a number beyond `int` to `%c` is undefined in C.
+        prop_assume!(!conversion.contains('c') || value.len() < 9 || value.contains('.'));
+        let source = "return (select(2, pcall(string.format, ARGV[1], ARGV[2])))";
+        assert_as_stock(source, [&format!("a%{modifiers}{conversion}"), &value]);
     }
 
     #[test]
