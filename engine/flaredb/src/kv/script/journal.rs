@@ -35,6 +35,7 @@ pub(super) struct Savepoint {
     clock: GroupClock,
     hash_numbers: Vec<u64>,
     expired: u64,
+    unowned: usize,
     had_collections: bool,
     /// A handoff must not see speculative changes.
     tracker: Option<Box<Tracker>>,
@@ -50,12 +51,13 @@ impl Partition {
             clock: self.clock,
             hash_numbers: self.fields.numbers(),
             expired: self.expired,
+            unowned: self.unowned,
             had_collections: self.had_collections,
             tracker: self.descriptor.tracker.take(),
         }
     }
 
-    /// Applies an encoded write to keys, without collecting garbage.
+    /// Applies an encoded write to keys. Only the steps of a transaction collect garbage.
     pub(super) fn write_speculatively(&mut self, entry: &[u8], reply: &mut Vec<u8>) {
         match Mutation::decode(entry) {
             Some((_, Mutation::Write(Write::Clear | Write::Once { .. } | Write::Forget(_))))
@@ -83,6 +85,7 @@ impl Partition {
         }
         self.fields.resume(savepoint.hash_numbers.into_iter());
         (self.clock, self.expired) = (savepoint.clock, savepoint.expired);
+        self.unowned = savepoint.unowned;
         self.had_collections = savepoint.had_collections;
         self.descriptor.tracker = savepoint.tracker;
     }

@@ -3,17 +3,29 @@
 //! An effects entry may be applied later than it was evaluated, for example after waiting for a
 //! lock. Its keys are then unchanged, but the clock is not.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
-use crate::kv::entry::{ExpireIf, Life};
+use crate::kv::entry::{ExpireIf, FieldAnswer, Life, hash_expire};
 use crate::kv::partition::Partition;
 use crate::kv::types::{CommandId, Operation};
 use crate::kv::{Answer, Write};
 
-/// Returns the write that has exactly the effect which `entry` had with this answer, if `entry`
-/// might not. `is_copy` says that it ran on a copy, whose set members are in another order.
-pub(super) fn exact_form(entry: &[u8], answer: &[u8], is_copy: bool) -> Option<Bytes> {
-    let (stamp, operation) = Operation::of_entry(entry)?;
+/// A condition that no expiry time meets.
+const NEVER: ExpireIf = ExpireIf(ExpireIf::NX | ExpireIf::XX);
+
+/// Returns the write that has exactly the effect which `entry` had with this answer at `unix_ms`,
+/// if `entry` might not. `is_copy` says that it ran on a copy, whose set members have another order.
+pub(super) fn exact_form(
+    entry: &[u8],
+    answer: &[u8],
+    unix_ms: u64,
+    is_copy: bool,
+) -> Option<Bytes> {
+    let Some((stamp, operation)) = Operation::of_entry(entry) else {
+        return exact_expiry(Write::decode(entry)?.1, answer, unix_ms);
+    };
     let name = match operation.command().name {
         "xadd" => "xadd",
         "spop" if is_copy => "srem",
@@ -30,6 +42,38 @@ pub(super) fn exact_form(entry: &[u8], answer: &[u8], is_copy: bool) -> Option<B
         words.extend(Some(returned).filter(|members| !members.is_empty())?);
     }
     Some(Operation::encode(CommandId::named(name)?, false, || 0, stamp, words.into_iter()))
+}
+
+/// Makes an expiry time relative, so that it cannot pass before the script's later writes, and
+/// replaces its condition with the result.
+fn exact_expiry(mut write: Write<'_>, answer: &[u8], unix_ms: u64) -> Option<Bytes> {
+    let original = write;
+    let (Write::Set { life, .. }
+    | Write::Expire { life, .. }
+    | Write::GetExpire { life, .. }
+    | Write::HashSetFor { life, .. }
+    | Write::HashExpire { life, .. }) = &mut write
+    else {
+        return None;
+    };
+    if let Life::At(date) = *life {
+        *life = Life::In(date.saturating_sub_unsigned(unix_ms));
+    }
+    let is_set = |answer: &[u8]| matches!(Answer::decode(answer), Some(Answer::Integer(1..)));
+    match (&mut write, Answer::decode(answer)) {
+        (Write::Expire { when, .. }, _) if when.0 != 0 => {
+            *when = if is_set(answer) { ExpireIf::default() } else { NEVER };
+        }
+        (Write::HashExpire { key, fields, life, when, .. }, Some(Answer::Answers(results)))
+            if when.0 != 0 =>
+        {
+            let changed = fields.iter().zip(results.iter()).filter(|(_, r)| r.is_some_and(is_set));
+            let changed = Vec::from_iter(changed.map(|(field, _)| field)).into_iter();
+            return Some(hash_expire(0, key, changed, *life, ExpireIf(0), FieldAnswer::Fate));
+        }
+        _ => {}
+    }
+    (write != original).then(|| write.encode(0))
 }
 
 /// The position of the entry ID among the arguments of a valid XADD. No option looks like an ID.
@@ -56,9 +100,12 @@ fn strings(mut reply: &[u8]) -> Vec<&[u8]> {
     all
 }
 
-/// The key to which a write gives an absolute expiry time.
-pub(super) fn dated_key(entry: &[u8]) -> Option<&[u8]> {
+/// The key to which a write gives an absolute expiry time, possibly that of a key in `dated`.
+pub(super) fn dated_key<'e>(entry: &'e [u8], dated: &BTreeSet<Vec<u8>>) -> Option<&'e [u8]> {
     match Write::decode(entry)?.1 {
+        Write::Rename { key, to, .. } | Write::Copy { key, to, .. } => {
+            dated.contains(key).then_some(to)
+        }
         Write::Set { key, life: Life::At(_), .. }
         | Write::Expire { key, life: Life::At(_), .. }
         | Write::GetExpire { key, life: Life::At(_) } => Some(key),
@@ -66,8 +113,7 @@ pub(super) fn dated_key(entry: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The write that repeats the expiry time of such a key. If that time has passed at the replay, a
-/// later write of the same script would otherwise recreate the key without one.
+/// The write that gives such a key its exact expiry time after the script's other writes.
 pub(super) fn final_expiry(partition: &Partition, key: &[u8]) -> Option<Bytes> {
     let clock = partition.clock;
     let deadline = partition.record_at(key, clock.now)?.deadline().filter(|at| *at > clock.now)?;

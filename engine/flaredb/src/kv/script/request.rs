@@ -134,6 +134,11 @@ impl<'a> Request<'a> {
         Self::collect_keys(entry, true)
     }
 
+    /// Whether an entry is under `FLARE.ONCE`.
+    pub(crate) fn is_once(entry: &[u8]) -> bool {
+        Body::of(entry).once.is_some()
+    }
+
     /// Like [`Request::keys_of`], without the keys that only other commands name.
     pub(crate) fn evaluated_keys(entry: &'a [u8]) -> Vec<&'a [u8]> {
         Self::collect_keys(entry, false)

@@ -11,14 +11,17 @@ use super::request::{Body, Request};
 use super::store::{Scope, Store, Versions};
 use super::verdict::Verdict;
 use crate::kv::entry::{self, Step};
+use crate::kv::mutation::Mutation;
 use crate::kv::partition::Partition;
 use crate::kv::query::{self, LifeUnit};
-use crate::kv::{Answer, Query, distributed};
+use crate::kv::{Answer, Query, Write, distributed, restored};
 
 /// The most keys that are copied. Each takes three steps of a distributed read.
 pub(crate) const KEYS_MAX: usize = distributed::KEYS_MAX / 4;
 /// The size of all DUMP payloads.
 const COPIED_BYTES_MAX: usize = 4 << 20;
+/// The elements, scores, field names and values of all copies.
+const COPIED_WORDS_MAX: usize = 50_000;
 /// The size of the effects entry. The rest of a log entry is for the routes.
 const ENTRY_BYTES_MAX: usize = (4 << 20) - (64 << 10);
 
@@ -51,14 +54,14 @@ impl Scratch {
     }
 
     /// Copies `keys` from the reply to [`Scratch::read`], which was sent at `unix_ms`. `restore`
-    /// runs RESTORE with a key, its expiry time or 0, and its payload.
+    /// encodes the RESTORE of a key, its expiry time or 0, and its payload.
     ///
     /// Returns `None` if the values are too large.
     pub(crate) fn load(
         keys: &[Vec<u8>],
         reply: &[u8],
         unix_ms: u64,
-        mut restore: impl FnMut(&mut Store<'_>, &[u8], i64, &[u8]) -> bool,
+        mut restore: impl FnMut(&[u8], i64, &[u8]) -> Option<Bytes>,
     ) -> Option<Self> {
         let (mut versions, mut values, mut now) = (Versions::new(), Vec::new(), unix_ms);
         let all = match Answer::decode(reply) {
@@ -84,12 +87,35 @@ impl Scratch {
         if values.iter().map(|(.., payload)| payload.len()).sum::<usize>() > COPIED_BYTES_MAX {
             return None;
         }
+        // Building the collections takes time in proportion to their elements.
+        let (mut writes, mut words) = (Vec::new(), 0);
+        for (key, expiry, payload) in values {
+            let write = restore(key, expiry, payload)?;
+            words += Body::of(&write).steps().map(words_of).sum::<usize>();
+            writes.push(Some(write).filter(|_| words <= COPIED_WORDS_MAX)?);
+        }
         let mut partition = Partition::scratch(unix_ms, now);
-        let is_loaded = values.into_iter().all(|(key, expiry, payload)| {
-            let mut store = Store::new(&mut partition, Scope::Copies(&versions), usize::MAX);
-            restore(&mut store, key, expiry, payload)
-        });
-        is_loaded.then_some(Self { partition, versions })
+        for write in writes {
+            let mut answer = Vec::new();
+            partition.write_speculatively(&write, &mut answer);
+            matches!(Answer::decode(&restored(answer.into()))?, Answer::Status(_)).then_some(())?;
+        }
+        Some(Self { partition, versions })
+    }
+
+    /// Ends a request with an error, unless its session has the reply to an earlier attempt.
+    pub(crate) fn abort(
+        request: Request<'_>,
+        first_key: &[u8],
+        error: &str,
+        now: u64,
+    ) -> Evaluated {
+        let (verdict, once) = (Verdict::aborted(error), Body::of(request.entry).once);
+        let (mut partition, versions) = (Partition::scratch(0, now), Versions::new());
+        let mut store = Store::new(&mut partition, Scope::Copies(&versions), ENTRY_BYTES_MAX);
+        store.locate_at(first_key);
+        let entry = once.and_then(|_| store.effects_entry(&verdict, once, now));
+        entry.map_or(Evaluated::Final(verdict), Evaluated::Commit)
     }
 
     /// Runs a request. `first_key` is absent if no key of it is known yet.
@@ -106,11 +132,21 @@ impl Scratch {
         let (verdict, once) = (store.evaluate(request, runner, view), Body::of(request.entry).once);
         // A session may have the reply to an earlier attempt, which took another path.
         let commits = match verdict {
-            Verdict::Done { .. } => store.has_written() || once.is_some(),
+            Verdict::Done { .. } => store.has_steps() || once.is_some(),
             Verdict::Aborted { .. } => once.is_some(),
             Verdict::NeedsKeys(_) => false,
         };
         let entry = commits.then(|| store.effects_entry(&verdict, once, store.unix_ms())).flatten();
         entry.map_or(Evaluated::Final(verdict), Evaluated::Commit)
+    }
+}
+
+/// The number of elements, scores, field names and values that a step of RESTORE adds.
+fn words_of(step: Step<'_>) -> usize {
+    let Step::Write(entry) = step else { return 0 };
+    match Mutation::decode(entry) {
+        Some((_, Mutation::Collection(operation))) => operation.args().len(),
+        Some((_, Mutation::Write(Write::HashSet { pairs, .. }))) => pairs.len(),
+        _ => 1,
     }
 }

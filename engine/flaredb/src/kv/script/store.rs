@@ -94,8 +94,8 @@ impl<'a> Store<'a> {
         self.partition.clock.date_of(self.partition.clock.now)
     }
 
-    /// Returns whether the request has written.
-    pub(crate) fn has_written(&self) -> bool {
+    /// Returns whether the effects entry has steps besides its head.
+    pub(super) fn has_steps(&self) -> bool {
         !self.writes.is_empty()
     }
 
@@ -143,9 +143,9 @@ impl<'a> Store<'a> {
         if self.grown_bytes > GROWTH_MAX / 2 {
             self.failure = Some(GROWS_TOO_MUCH);
         }
-        self.dated.extend(replay::dated_key(entry).map(<[u8]>::to_vec));
+        self.dated.extend(replay::dated_key(entry, &self.dated).map(<[u8]>::to_vec));
         let is_copy = matches!(self.scope, Scope::Copies(_));
-        let exact = replay::exact_form(entry, &answer[start..], is_copy);
+        let exact = replay::exact_form(entry, &answer[start..], self.unix_ms(), is_copy);
         self.record(Step::Write(exact.as_deref().unwrap_or(entry)));
     }
 

@@ -9,6 +9,7 @@ use engine::{
 
 use super::*;
 use crate::kv::entry::{self, ExpireIf, Life, Presence, SetAnswer, Step};
+use crate::kv::query::{FieldAsk, LifeUnit};
 use crate::kv::types::{CommandId, Operation};
 use crate::kv::{Answer, COMMAND_VERSION, Kv, Query, Write, hash};
 use crate::slots::SlotRange;
@@ -192,19 +193,45 @@ fn the_effects_have_the_answers_that_the_script_saw() {
 
 #[test]
 fn a_late_entry_keeps_stream_ids_and_absolute_expiry_times() {
+    let (at_10, greater) = (Life::At(NOW as i64 + 10), ExpireIf(ExpireIf::GT));
     let writes = [
         collection("xadd", &[b"{t}s", b"maxlen", b"~", b"5", b"*", b"*", b"v"], 0, NOW),
         set(b"{t}n", b"1", Life::At(NOW as i64 + 10), NOW),
         Write::Add { key: b"{t}n", delta: 1 }.encode(NOW),
+        set(b"{t}kept", b"1", Life::At(NOW as i64 + 10), NOW),
+        Write::Persist(b"{t}kept").encode(NOW),
+        entry::hash_set_for(NOW, b"{t}h", [&b"f"[..], b"5"].into_iter(), at_10, None),
+        Write::HashAdd { key: b"{t}h", field: b"f", delta: 1 }.encode(NOW),
+        Write::Expire { key: b"{t}old", life: Life::In(990), when: greater }.encode(NOW),
     ];
     let mut kv = kv();
+    apply(&mut kv, &set(b"{t}old", b"1", Life::In(1000), NOW));
     let entry = evaluate(&mut kv, &[request(&call("", &writes))], NOW).remove(0);
     apply(&mut kv, &Write::AdvanceClock.encode(NOW + 50));
     let id = format!("{NOW}-0");
     assert!(apply(&mut kv, &entry).windows(id.len()).any(|part| part == id.as_bytes()));
-    let mut reply = Vec::new();
-    kv.read(&Query::Get(b"{t}n").encode(NOW + 50), &mut reply);
-    assert_eq!(Answer::decode(&reply), Some(Answer::Nil));
+    let unit = LifeUnit { millis: true, absolute: false };
+    for (query, expected) in [
+        (Query::Get(b"{t}n"), Answer::Nil),
+        (Query::Get(b"{t}kept"), Answer::Bulk(b"1")),
+        (Query::HashField { key: b"{t}h", field: b"f", ask: FieldAsk::Value }, Answer::Bulk(b"6")),
+        (Query::Life { key: b"{t}old", unit }, Answer::Integer(950)),
+    ] {
+        let mut reply = Vec::new();
+        kv.read(&query.encode(NOW + 50), &mut reply);
+        assert_eq!(Answer::decode(&reply), Some(expected), "{query:?}");
+    }
+}
+
+#[test]
+fn a_rollback_counts_the_keys_of_released_slots_again() {
+    let mut kv = kv();
+    apply(&mut kv, &set(b"released", b"v", Life::In(1), NOW));
+    let slot = crate::slots::slot_of(b"t");
+    kv.partitions[0].set_slots(SlotRange { first: slot, last: slot }.into());
+    let step = Step::Write(&set(b"{t}", b"v", Life::Forever, NOW)).encode();
+    evaluate(&mut kv, &[entry::transaction(NOW + 9, [].into_iter(), [&step[..]].into_iter())], NOW);
+    assert_eq!(kv.partitions[0].unowned, 1);
 }
 
 #[test]

@@ -76,30 +76,22 @@ impl ScriptRunner {
         &self.0
     }
 
-    /// Creates a key from its DUMP payload. Returns whether that succeeded.
+    /// Encodes the write that creates a key from its DUMP payload.
     pub(super) fn restore(
         &self,
-        store: &mut Store<'_>,
         key: &[u8],
         expiry_ms: i64,
         payload: &[u8],
         view: &NodeView,
-    ) -> bool {
-        let (expiry, mut reply) = (expiry_ms.to_string(), Vec::new());
+    ) -> Option<Bytes> {
+        let (expiry, out) = (expiry_ms.to_string(), &mut Vec::new());
         let args = [b"restore", key, expiry.as_bytes(), payload, b"absttl"];
-        let args = KeptArgs::from_words(args.into_iter());
-        self.host(store, view, 0).dispatch(&args, &mut reply).is_ok() && reply.starts_with(b"+")
-    }
-
-    /// Returns a host that may write, whatever the memory use.
-    fn host<'h, 's>(
-        &self,
-        store: &'h mut Store<'s>,
-        view: &'h NodeView,
-        seed: u64,
-    ) -> Host<'h, 's> {
-        let session = Session::for_script(Arc::clone(&self.0), seed);
-        Host { store, view, session, is_read_only: false, is_full: false }
+        let (kept, spec) = (KeptArgs::from_words(args.into_iter()), command::find(b"restore")?);
+        let (args, session) = (kept.args(), &mut Session::for_script(Arc::clone(&self.0), 0));
+        match (spec.run)(&mut Call { args, spec, now: 0, micros: 0, view, session, out }) {
+            Ok(Action::Transform(Op::Write(entry), _)) => Some(entry),
+            _ => None,
+        }
     }
 
     fn script(&self, call: &ScriptCall<'_>) -> Script {
@@ -136,8 +128,8 @@ impl Runner for ScriptRunner {
             return true;
         }
         let is_read_only = call.is_read_only || flags.no_writes;
-        let mut host =
-            Host { is_read_only, is_full, ..self.host(store, context.view, context.seed) };
+        let session = Session::for_script(Arc::clone(&self.0), context.seed);
+        let mut host = Host { store, view: context.view, session, is_read_only, is_full };
         let mut limits = lua::Limits::default();
         if !is_timed {
             limits.time = UNTIMED;
@@ -155,7 +147,7 @@ struct Host<'h, 's> {
     view: &'h NodeView,
     session: Session,
     is_read_only: bool,
-    /// The node is over its memory limit. As in Redis, a script that has written may continue.
+    /// The node is over its memory limit, and this script has not written yet, as in Redis.
     is_full: bool,
 }
 
@@ -199,9 +191,10 @@ impl Host<'_, '_> {
         if self.is_read_only && (is_publish || spec.flags & command::WRITE != 0) {
             return Err(error(READ_ONLY));
         }
-        if self.is_full && spec.flags & command::MEMORY != 0 && !self.store.has_written() {
+        if self.is_full && spec.flags & command::MEMORY != 0 {
             return Err(CommandError::FULL);
         }
+        self.is_full &= spec.flags & command::WRITE == 0;
         let (micros, session) = (now.saturating_mul(1000), &mut self.session);
         let (op, transform) =
             match (spec.run)(&mut Call { args, spec, now, micros, view, session, out })? {

@@ -89,7 +89,11 @@ fn collections_across_groups(client: &mut Connection) {
     assert_eq!(call(client, &format!("SISMEMBER a {member}")), "0");
     assert_eq!(call(client, "XRANGE c - +"), format!("[[{id} [m {member}]]]"));
     assert_eq!(run(client, "EVAL _ 2 b d", "return redis.call('rpoplpush', 'b', 'd')"), member);
-    assert_eq!(call(client, "DEL a b c d"), "3");
+    for _ in 0..13 {
+        assert!(call(client, &format!("RPUSH b{}", " x".repeat(4000))).parse::<u64>().is_ok());
+    }
+    assert_has(&run(client, "EVAL _ 2 a b", "return 1"), "50000 elements");
+    assert_eq!(call(client, "DEL a b c d"), "4");
 }
 
 fn transactions(client: &mut Connection) {
@@ -155,6 +159,14 @@ fn sessions_and_messages(cluster: &Cluster, client: &mut Connection) {
         assert_eq!(show(&subscriber.receive().unwrap()), format!("[message news {payload}]"));
     }
     assert_eq!(call(client, "GETDEL a"), "2");
+    let random = "local key = 'r' .. math.random(1e9) redis.call('set', key, 1) return key";
+    let words = format!("FLARE.ONCE {session} 3 3 EVAL _ 0");
+    assert_eq!(run(client, &words, random), run(client, &words, random));
+    // After the first attempt, the values are too large to copy.
+    let grow = "for i = 1, 5 do redis.call('setrange', KEYS[i], 999999, 'x') end return 1";
+    let words = format!("FLARE.ONCE {session} 4 4 EVAL _ 5 a b c d e");
+    assert_eq!([(); 2].map(|()| run(client, &words, grow)), ["1", "1"]);
+    assert_eq!(call(client, "DEL a b c d e"), "5");
 }
 
 fn memory_limit(cluster: &Cluster, client: &mut Connection) {
@@ -166,7 +178,10 @@ fn memory_limit(cluster: &Cluster, client: &mut Connection) {
     };
     limit(1);
     assert_has(&run(client, "EVAL _ 1 a", INCREMENT), "OOM command not allowed");
-    assert_eq!(run(client, "EVAL _ 1 a", "return redis.call('del', 'a')"), "0");
+    let scripts = ["return redis.call('del', 'a')", INCREMENT];
+    client.send(&scripts.map(|script| command(&["EVAL", script, "1", "a"])).concat()).unwrap();
+    assert_eq!(show(&client.receive().unwrap()), "0");
+    assert_has(&show(&client.receive().unwrap()), "OOM command not allowed");
     assert_eq!(run(client, "EVAL _ 1 a", &format!("#!lua flags=allow-oom\n{INCREMENT}")), "1");
     limit(0);
 }

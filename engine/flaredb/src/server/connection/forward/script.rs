@@ -36,8 +36,8 @@ const BURST: Duration = Duration::from_millis(20);
 const CONTENDED: &str = "TRYAGAIN the script's keys were contended for 20 s; nothing was changed";
 const MANY_KEYS: &str = "ERR a script across slots may use at most 2500 keys, and its writes may \
                          name at most 7500; nothing was changed. Give the keys one hash tag";
-const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB; nothing \
-                            was changed. Give the keys one hash tag";
+const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB or 50000 \
+                            elements; nothing was changed. Give the keys one hash tag";
 
 thread_local! {
     /// When this shard will have spent as much time on other work as on evaluating copies.
@@ -84,7 +84,11 @@ impl ScriptJob {
         server: &Arc<Server>,
         unix_ms: u64,
     ) -> Self {
-        let (all, evaluated) = (Request::keys_of(&entry), Request::evaluated_keys(&entry));
+        let (mut all, evaluated) = (Request::keys_of(&entry), Request::evaluated_keys(&entry));
+        if all.is_empty() && Request::is_once(&entry) {
+            // Each attempt may use other keys, and all must find the same session.
+            all.push(b"");
+        }
         let slots = Vec::from_iter(all.iter().map(|key| slot_of(key)));
         let in_first_slot = slots.iter().filter(|slot| **slot == slots[0]).count();
         Self {
@@ -125,7 +129,7 @@ impl ScriptJob {
             return self
                 .conclude(Verdict::aborted(&String::from_utf8_lossy(error.text())), cluster);
         } else if self.keys.len() > KEYS_MAX {
-            return self.conclude(Verdict::aborted(MANY_KEYS), cluster);
+            return self.abort(MANY_KEYS, cluster);
         } else if self.keys.is_empty() {
             return self.evaluate(Bytes::new(), now, cluster);
         }
@@ -189,24 +193,33 @@ impl ScriptJob {
             self.phase = Phase::Throttled(reply, read_ms);
             return Next::Pause;
         }
-        let scratch = Scratch::load(&self.keys, &reply, read_ms, |store, key, expiry, payload| {
-            self.runner.restore(store, key, expiry, payload, cluster.view)
+        let scratch = Scratch::load(&self.keys, &reply, read_ms, |key, expiry, payload| {
+            self.runner.restore(key, expiry, payload, cluster.view)
         });
         let first_key = self.first_key.as_deref();
-        let evaluated = match scratch {
-            Some(scratch) => {
-                scratch.evaluate(self.request(), first_key, &self.runner, cluster.view)
-            }
-            None => Evaluated::Final(Verdict::aborted(LARGE_VALUES)),
-        };
+        let evaluated = scratch
+            .map(|copy| copy.evaluate(self.request(), first_key, &self.runner, cluster.view));
         RESTED_AT.set(Some(rested_at + 2 * begun.elapsed()));
+        match evaluated {
+            Some(evaluated) => self.settle(evaluated, cluster),
+            None => self.abort(LARGE_VALUES, cluster),
+        }
+    }
+
+    /// Fails the request because of a limit that another attempt would exceed too.
+    fn abort(&mut self, error: &str, cluster: Cluster<'_>) -> Next {
+        let first_key = self.first_key.as_deref().unwrap_or_default();
+        self.settle(Scratch::abort(self.request(), first_key, error, cluster.unix_ms), cluster)
+    }
+
+    fn settle(&mut self, evaluated: Evaluated, cluster: Cluster<'_>) -> Next {
         let op = match evaluated {
             Evaluated::Final(verdict) => return self.conclude(verdict, cluster),
             Evaluated::Commit(entry) => Op::Write(entry),
         };
         match Plan::slots_of(&op) {
             (keys, slots) if keys <= distributed::KEYS_MAX => self.commit(op, slots, cluster),
-            _ => self.conclude(Verdict::aborted(MANY_KEYS), cluster),
+            _ => self.abort(MANY_KEYS, cluster),
         }
     }
 
