@@ -30,7 +30,7 @@ pub(crate) enum Outcome {
 pub(crate) struct Limits {
     /// Lua VM instructions.
     pub(crate) instructions: u64,
-    /// Elapsed time. On an overloaded machine, a script still gets half of this as CPU time.
+    /// Elapsed time. A script that is short of CPU time gets up to half as much again.
     pub(crate) time: Duration,
     /// Bytes on the Lua heap, of which one value may take half. The arguments of all commands
     /// together have the same limit.

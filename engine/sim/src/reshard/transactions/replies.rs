@@ -123,7 +123,7 @@ impl Cluster {
             let is_wrong = match next {
                 _ if is_refused => is_last && !matches!(reply, Reply::Error(_)),
                 Fate::Unexpected if pending.form == Form::AfterAbort && !is_last => {
-                    !matches!(reply, Reply::Error(text) if text.ends_with(b"nothing was changed"))
+                    !display(reply).contains("maximum log entry size")
                 }
                 Fate::Unexpected => true,
                 Fate::Refused(Some(_)) => is_standalone(client),
