@@ -149,6 +149,22 @@ fn transaction_bugs_are_found() {
 }
 
 #[test]
+fn script_bugs_are_found() {
+    for (plant, invariant) in [
+        (sim::ScriptPlant::RollbackSkipped, "Equal States"),
+        (sim::ScriptPlant::KeysNotWatched, "Strict Serializability"),
+        (sim::ScriptPlant::ConflictCached, "Client Errors"),
+        (sim::ScriptPlant::AbortKeepsWrites, "Linearizability"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.script_plant = Some(plant);
+        let mut failures =
+            (0..TRANSACTION_PLANT_SEEDS).filter_map(|seed| scenario.run(seed).report.failure);
+        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+    }
+}
+
+#[test]
 fn a_kept_origin_stamp_is_found() {
     let mut scenario = Scenario::default();
     scenario.transaction_plant = Some(TransactionPlant::OriginStampKept);

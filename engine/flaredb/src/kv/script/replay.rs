@@ -16,7 +16,7 @@ use crate::kv::{Answer, Write};
 const NEVER: ExpireIf = ExpireIf(ExpireIf::NX | ExpireIf::XX);
 
 /// Returns the write that has exactly the effect which `entry` had with this answer at `unix_ms`,
-/// if `entry` might not. `is_copy` says that it ran on a copy, whose set members have another order.
+/// if `entry` might not. `is_copy` says that it ran on a copy, whose sets have another order.
 pub(super) fn exact_form(
     entry: &[u8],
     answer: &[u8],

@@ -5,7 +5,7 @@
 //!
 //! | kind | items |
 //! |---|---|
-//! | done | The request's ID (8 bytes), the answer, then flag, channel and payload of each message |
+//! | done | The request's ID (8 bytes), the answer, then each message's flag, channel and text |
 //! | aborted | The answer |
 //! | needs keys | The keys |
 //!

@@ -82,7 +82,8 @@ fn call(command: &Command, names: &[String]) -> String {
             words[2].len()
         ),
         Command::Increment(_, amount) => format!(
-            "(function() local n = ({old} or 0) + {amount} redis.call('set','{}',n) return n end)()",
+            "(function() local n = ({old} or 0) + {amount} \
+             redis.call('set','{}',n) return n end)()",
             words[1]
         ),
         _ => format!("redis.pcall({args})"),
