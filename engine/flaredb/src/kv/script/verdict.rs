@@ -5,7 +5,7 @@
 //!
 //! | kind | items |
 //! |---|---|
-//! | done | The request's ID (8 bytes), the answer, then flag, channel and payload of each message |
+//! | done | The request's ID (8 bytes), the answer, then each message's flag, channel and text |
 //! | aborted | The answer |
 //! | needs keys | The keys |
 //!
@@ -116,6 +116,13 @@ fn resolve_references(answer: Vec<u8>, steps: Items<'_>) -> Vec<u8> {
     }
     answers.finish_array();
     resolved
+}
+
+/// The reply after which a request is evaluated again.
+pub(crate) fn conflict() -> bytes::Bytes {
+    let mut reply = Vec::new();
+    crate::kv::answer::changed(&mut reply);
+    reply.into()
 }
 
 /// Whether the known reply of a step is a verdict.

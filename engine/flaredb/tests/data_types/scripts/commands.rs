@@ -48,7 +48,7 @@ fn errors(client: &mut Connection) {
         ("EVAL_RO _ 1 a", "redis.call('del', 'a')", "read-only scripts"),
         ("EVAL _ 1 a", "#!lua flags=no-writes\nredis.call('del', 'a')", "read-only scripts"),
         ("EVAL_RO _ 1 a", "#!lua\nreturn 1", "write flag"),
-        ("EVAL _ 1 a", "redis.call('set', 'a', ('x'):rep(2^23))", "maximum allowed size"),
+        ("EVAL _ 1 a", "redis.call('set', 'a', ('x'):rep(1e3):rep(5e3))", "maximum allowed size"),
     ] {
         assert_has(&run(client, words, script), error);
     }
@@ -70,9 +70,9 @@ fn keys(client: &mut Connection) {
     assert_eq!(call(client, "MSET a b b c c end"), "OK");
     let chain = "return redis.call('get', redis.call('get', redis.call('get', 'a') or '') or '')";
     assert_eq!(run(client, "EVAL_RO _ 0", chain), "end");
-    let many = "for i = 1, 3000 do redis.call('set', 'many' .. i, 1) end";
+    let many = "local t = {} for i = 1, 2600 do t[i] = i end redis.call('del', unpack(t))";
     assert_has(&run(client, "EVAL _ 0", many), "at most 2500 keys");
-    assert_eq!(call(client, "DEL a b c many1"), "3");
+    assert_eq!(call(client, "DEL a b c"), "3");
 }
 
 fn collections_across_groups(client: &mut Connection) {
@@ -89,7 +89,11 @@ fn collections_across_groups(client: &mut Connection) {
     assert_eq!(call(client, &format!("SISMEMBER a {member}")), "0");
     assert_eq!(call(client, "XRANGE c - +"), format!("[[{id} [m {member}]]]"));
     assert_eq!(run(client, "EVAL _ 2 b d", "return redis.call('rpoplpush', 'b', 'd')"), member);
-    assert_eq!(call(client, "DEL a b c d"), "3");
+    for _ in 0..13 {
+        assert!(call(client, &format!("RPUSH b{}", " x".repeat(4000))).parse::<u64>().is_ok());
+    }
+    assert_has(&run(client, "EVAL _ 2 a b", "return 1"), "50000 elements");
+    assert_eq!(call(client, "DEL a b c d"), "4");
 }
 
 fn transactions(client: &mut Connection) {
@@ -125,7 +129,7 @@ fn transactions(client: &mut Connection) {
 /// A script that exceeds a limit does not fail the others of its batch.
 fn pipelines(client: &mut Connection) {
     let increment = command(&["EVAL", INCREMENT, "1", "a"]);
-    let too_large = "redis.call('del', 'a') return ('x'):rep(5e6)";
+    let too_large = "redis.call('del', 'a') return ('x'):rep(1e3):rep(5e3)";
     let others = [command(&["EVAL", too_large, "1", "a"]), command(&["INCR", "a"])].concat();
     client.send(&[increment.repeat(30), others, increment.repeat(30)].concat()).unwrap();
     for number in 1..=61 {
@@ -142,7 +146,7 @@ fn sessions_and_messages(cluster: &Cluster, client: &mut Connection) {
     assert_eq!(call(subscriber, "SUBSCRIBE news"), "[subscribe news 1]");
     let session = call(client, "FLARE.SESSION OPEN");
     let script = format!("redis.call('publish', 'news', ARGV[1]) {INCREMENT}");
-    let aborted = "redis.call('publish', 'news', 'never') return ('x'):rep(5e6)";
+    let aborted = "redis.call('publish', 'news', 'never') return ('x'):rep(1e3):rep(5e3)";
     for (number, keys) in [(1, "1 a"), (2, "2 a b")] {
         assert_has(&run(client, &format!("EVAL _ {keys}"), aborted), "nothing was changed");
         let words = format!("FLARE.ONCE {session} {number} 1 EVAL _ {keys} {number}");
@@ -155,6 +159,14 @@ fn sessions_and_messages(cluster: &Cluster, client: &mut Connection) {
         assert_eq!(show(&subscriber.receive().unwrap()), format!("[message news {payload}]"));
     }
     assert_eq!(call(client, "GETDEL a"), "2");
+    let random = "local key = 'r' .. math.random(1e9) redis.call('set', key, 1) return key";
+    let words = format!("FLARE.ONCE {session} 3 3 EVAL _ 0");
+    assert_eq!(run(client, &words, random), run(client, &words, random));
+    // After the first attempt, the values are too large to copy.
+    let grow = "for i = 1, 5 do redis.call('setrange', KEYS[i], 999999, 'x') end return 1";
+    let words = format!("FLARE.ONCE {session} 4 4 EVAL _ 5 a b c d e");
+    assert_eq!([(); 2].map(|()| run(client, &words, grow)), ["1", "1"]);
+    assert_eq!(call(client, "DEL a b c d e"), "5");
 }
 
 fn memory_limit(cluster: &Cluster, client: &mut Connection) {
@@ -166,7 +178,10 @@ fn memory_limit(cluster: &Cluster, client: &mut Connection) {
     };
     limit(1);
     assert_has(&run(client, "EVAL _ 1 a", INCREMENT), "OOM command not allowed");
-    assert_eq!(run(client, "EVAL _ 1 a", "return redis.call('del', 'a')"), "0");
+    let scripts = ["return redis.call('del', 'a')", INCREMENT];
+    client.send(&scripts.map(|script| command(&["EVAL", script, "1", "a"])).concat()).unwrap();
+    assert_eq!(show(&client.receive().unwrap()), "0");
+    assert_has(&show(&client.receive().unwrap()), "OOM command not allowed");
     assert_eq!(run(client, "EVAL _ 1 a", &format!("#!lua flags=allow-oom\n{INCREMENT}")), "1");
     limit(0);
 }
