@@ -14,11 +14,6 @@ pub(crate) struct Reply<'a> {
     is_resp3: bool,
 }
 
-/// The position of a header whose length is not known yet. End the innermost one first.
-#[derive(Debug)]
-#[must_use]
-pub(crate) struct Deferred(usize);
-
 impl<'a> Reply<'a> {
     /// Appends what `write` replies, or only its error.
     pub(crate) fn build(
@@ -91,30 +86,12 @@ impl<'a> Reply<'a> {
         } else {
             let start = self.out.len();
             double::format(value, self.out);
+            // The header needs the length, so it is written last and moved to the front.
             let len = self.out.len() - start;
-            self.insert_header(Deferred(start), |reply| reply.header(b'$', len));
+            self.header(b'$', len);
+            self.out[start..].rotate_left(len);
         }
         self.out.extend_from_slice(b"\r\n");
-    }
-
-    /// Begins an array or a set of unknown length.
-    pub(crate) fn begin_array(&mut self) -> Deferred {
-        Deferred(self.out.len())
-    }
-
-    pub(crate) fn end_array(&mut self, at: Deferred, len: usize) {
-        self.insert_header(at, |reply| reply.array(len));
-    }
-
-    pub(crate) fn end_set(&mut self, at: Deferred, len: usize) {
-        self.insert_header(at, |reply| reply.set(len));
-    }
-
-    fn insert_header(&mut self, at: Deferred, write: impl FnOnce(&mut Self)) {
-        let end = self.out.len();
-        write(self);
-        let bytes = self.out.len() - end;
-        self.out[at.0..].rotate_right(bytes);
     }
 
     fn null(&mut self, resp2_kind: u8) {
