@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::ops::{ControlFlow, RangeBounds};
 
 use super::record::Record;
-use super::table::Table;
+use super::table::{Location, Table};
 use super::ttl_index::TtlIndex;
 
 /// Bytes of a hash's number before a field's name.
@@ -90,18 +90,17 @@ impl Fields {
         self.table.find(self.table.place(&name), &name)
     }
 
-    /// A page of a collection.
+    /// Finds a page of a collection in `table`.
     #[inline]
-    pub(super) fn page_of(&self, id: u64, number: u64) -> Option<&Record> {
+    pub(super) fn locate_page(&self, id: u64, number: u64) -> Option<Location> {
         let name = page_name(id, number);
-        self.table.find(self.table.place(&name), &name)
+        self.table.locate(self.table.place(&name), &name)
     }
 
     /// Resizes an existing page and returns it.
-    pub(super) fn resize_page(&mut self, id: u64, number: u64, len: usize) -> &mut [u8] {
-        let name = page_name(id, number);
-        let record = self.table.find_mut(self.table.place(&name), &name);
-        let record = record.unwrap_or_else(|| unreachable!("the page exists"));
+    #[inline]
+    pub(super) fn resize_page(&mut self, page: Location, len: usize) -> &mut [u8] {
+        let record = self.table.get_mut(page);
         self.bytes = self.bytes - record.value().len() + len;
         record.resize_value(len)
     }

@@ -294,6 +294,7 @@ fn is_hash_or_collection(value: &[u8]) -> bool {
 }
 
 /// The four bytes of a long key's length, and what they say of the value.
+#[inline]
 fn word(packed: &[u8]) -> u32 {
     u32::from_le_bytes([packed[1], packed[2], packed[3], packed[4]])
 }
@@ -303,6 +304,7 @@ fn has_head(packed: &[u8]) -> bool {
 }
 
 /// Where the deadline starts, where the key starts and where the value starts.
+#[inline]
 fn places(packed: &[u8]) -> (usize, usize, usize) {
     let first = packed[0];
     let short = usize::from(first >> 1);

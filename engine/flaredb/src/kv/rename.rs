@@ -11,7 +11,8 @@ const COPIED_FIELDS_MAX: u64 = 65_536;
 /// Copying this many bytes of a collection's pages counts as one field.
 const PAGE_BYTES_PER_FIELD: usize = 256;
 
-const TOO_MANY_BYTES: &str = "ERR COPY is limited to 16 MiB of lists, sets, sorted sets and streams";
+const TOO_MANY_BYTES: &str =
+    "ERR COPY is limited to 16 MiB of lists, sets, sorted sets and streams";
 const NO_SUCH_KEY: &str = "ERR no such key";
 const TOO_MANY_FIELDS: &str = "ERR more than 65536 fields of hashes are not copied at once";
 

@@ -72,6 +72,12 @@ impl Segment {
         cache.load(&self.slots[home..self.slots.len().min(home + 3)]);
     }
 
+    /// The record in this slot.
+    #[inline]
+    pub(crate) fn record(&self, slot: usize) -> Option<&Record> {
+        self.slots[slot].record.as_ref()
+    }
+
     /// The record in this slot, to be changed without changing its key.
     pub(crate) fn record_mut(&mut self, slot: usize) -> Option<&mut Record> {
         self.slots[slot].record.as_mut()

@@ -38,6 +38,13 @@ pub(crate) struct Table {
     journal: Option<Box<Journal>>,
 }
 
+/// Where a record is, until its table gains or loses one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Location {
+    segment: usize,
+    slot: usize,
+}
+
 impl Table {
     /// An empty table whose places are keyed by `seed`.
     pub(crate) fn new(seed: u64) -> Self {
@@ -88,8 +95,27 @@ impl Table {
 
     /// The record of this key, to be changed without changing its key.
     pub(crate) fn find_mut(&mut self, place: u64, key: &[u8]) -> Option<&mut Record> {
-        let (segment, slot) = self.change(place, key)?;
-        self.segments[segment].record_mut(slot)
+        Some(self.get_mut(self.locate(place, key)?))
+    }
+
+    /// Finds a key once, for repeated access.
+    #[inline]
+    pub(crate) fn locate(&self, place: u64, key: &[u8]) -> Option<Location> {
+        let segment = self.segment_of(place);
+        Some(Location { segment, slot: self.segments[segment].locate(place, key)? })
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, Location { segment, slot }: Location) -> &Record {
+        self.segments[segment].record(slot).unwrap_or_else(|| unreachable!("outdated location"))
+    }
+
+    /// Like [`Table::find_mut`], for a located record.
+    #[inline]
+    pub(crate) fn get_mut(&mut self, location: Location) -> &mut Record {
+        self.before_change(location);
+        let record = self.segments[location.segment].record_mut(location.slot);
+        record.unwrap_or_else(|| unreachable!("outdated location"))
     }
 
     /// Adds a record whose key is not in the table.
@@ -113,7 +139,8 @@ impl Table {
 
     /// Takes out the record of this key.
     pub(crate) fn remove(&mut self, place: u64, key: &[u8]) -> Option<Record> {
-        let (segment, slot) = self.change(place, key)?;
+        let location @ Location { segment, slot } = self.locate(place, key)?;
+        self.before_change(location);
         let removed = self.segments[segment].remove(slot)?;
         self.moved(segment);
         self.len -= 1;
@@ -255,17 +282,17 @@ impl Table {
         *self.journal.take().unwrap_or_default()
     }
 
-    /// Where the record of this key is, which is about to change.
-    fn change(&mut self, place: u64, key: &[u8]) -> Option<(usize, usize)> {
-        let segment = self.segment_of(place);
-        let slot = self.segments[segment].locate(place, key)?;
+    /// Saves a record for the snapshot and the journal, if they need it.
+    #[inline]
+    fn before_change(&mut self, Location { segment, slot }: Location) {
         if let Some(cursor) = &mut self.cursor {
             cursor.before_change(&mut self.segments[segment], slot);
         }
         if let Some(journal) = &mut self.journal {
-            journal.save(key, self.segments[segment].find(place, key));
+            if let Some(record) = self.segments[segment].record(slot) {
+                journal.save(record.key(), Some(record));
+            }
         }
-        Some((segment, slot))
     }
 
     /// Records of this segment are in other slots now.

@@ -2,7 +2,7 @@
 
 use super::{Collection, CollectionMut, Error, Kind, Result};
 use crate::kv::Partition;
-use crate::kv::record::Record;
+use crate::kv::table::Location;
 
 /// Read access to a partition at one time.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +65,8 @@ impl<'a> DbMut<'a> {
         kind: Kind,
     ) -> Result<Option<CollectionMut<'s>>> {
         let place = self.0.table.place(key);
-        Ok(self.exists(place, key, kind)?.then(|| CollectionMut::new(self.0, place, key)))
+        let location = self.locate(place, key, kind)?;
+        Ok(location.map(|location| CollectionMut::new(self.0, (place, location), key, kind)))
     }
 
     /// Like [`DbMut::open`], but creates an empty collection if the key does not exist.
@@ -75,9 +76,9 @@ impl<'a> DbMut<'a> {
         kind: Kind,
     ) -> Result<CollectionMut<'s>> {
         let place = self.0.table.place(key);
-        Ok(match self.exists(place, key, kind)? {
-            true => CollectionMut::new(self.0, place, key),
-            false => CollectionMut::create(self.0, place, key, kind),
+        Ok(match self.locate(place, key, kind)? {
+            Some(location) => CollectionMut::new(self.0, (place, location), key, kind),
+            None => CollectionMut::create(self.0, place, key, kind),
         })
     }
 
@@ -93,13 +94,14 @@ impl<'a> DbMut<'a> {
         self.0.remove_live(key).is_some()
     }
 
-    fn exists(&mut self, place: u64, key: &[u8], kind: Kind) -> Result<bool> {
-        if self.0.live(place, key).is_none() {
-            return Ok(false);
+    /// Finds a key's record, and removes it if it has expired.
+    #[inline]
+    fn locate(&mut self, place: u64, key: &[u8], kind: Kind) -> Result<Option<Location>> {
+        let Some(location) = self.0.table.locate(place, key) else { return Ok(None) };
+        let record = self.0.table.get(location);
+        if record.kind() == Some(kind) && record.lives_at(self.0.clock.now) {
+            return Ok(Some(location));
         }
-        match self.0.table.find(place, key).and_then(Record::kind) {
-            Some(found) if found == kind => Ok(true),
-            _ => Err(Error::WRONG_TYPE),
-        }
+        self.0.live(place, key).map_or(Ok(None), |_| Err(Error::WRONG_TYPE))
     }
 }

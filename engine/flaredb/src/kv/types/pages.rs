@@ -7,6 +7,7 @@
 use super::Kind;
 use crate::kv::fields::Fields;
 use crate::kv::record::{Head, Record};
+use crate::kv::table::Location;
 use crate::kv::{Partition, hash};
 use crate::plant::CollectionPlant;
 
@@ -65,7 +66,10 @@ impl<'a> Pages<'a> for Collection<'a> {
     fn page(self, number: u64) -> &'a [u8] {
         match number {
             0 => &self.inline[PREFIX_BYTES..],
-            _ => self.fields.page_of(self.id, number).map_or(&[], Record::value),
+            _ => {
+                let page = self.fields.locate_page(self.id, number);
+                page.map_or(&[], |page| self.fields.table.get(page).value())
+            }
         }
     }
 }
@@ -89,14 +93,25 @@ pub(crate) struct CollectionMut<'a> {
     partition: &'a mut Partition,
     place: u64,
     key: &'a [u8],
-    /// The header, once this has changed the collection.
-    head: Option<Head>,
+    /// Of the key's record. No key is added or removed while the partition is borrowed here.
+    location: Location,
+    kind: Kind,
+    head: Head,
+    is_changed: bool,
 }
 
 impl<'a> CollectionMut<'a> {
-    /// The key must hold a collection.
-    pub(super) fn new(partition: &'a mut Partition, place: u64, key: &'a [u8]) -> Self {
-        Self { partition, place, key, head: None }
+    /// The record at `location` must be that of `key`, and hold a collection of this type.
+    #[inline]
+    pub(super) fn new(
+        partition: &'a mut Partition,
+        (place, location): (u64, Location),
+        key: &'a [u8],
+        kind: Kind,
+    ) -> Self {
+        let head = partition.table.get(location).head();
+        let head = head.unwrap_or_else(|| unreachable!("a collection has a header"));
+        Self { partition, place, key, location, kind, head, is_changed: false }
     }
 
     /// The key must not exist.
@@ -109,41 +124,46 @@ impl<'a> CollectionMut<'a> {
         let head = partition.new_collection();
         let [a, b, c, d, ..] = hash(!partition.descriptor.seed, key).to_le_bytes();
         partition.add(place, Record::collection(key, head, &[kind as u8, a, b, c, d], None));
-        Self::new(partition, place, key)
+        let location = partition.table.locate(place, key);
+        Self::new(
+            partition,
+            (place, location.unwrap_or_else(|| unreachable!("just added"))),
+            key,
+            kind,
+        )
     }
 
     pub(crate) fn seed(&self) -> u64 {
         self.view().seed()
     }
 
-    fn record_mut(&mut self) -> &mut Record {
-        let record = self.partition.table.find_mut(self.place, self.key);
-        record.unwrap_or_else(|| unreachable!("an open collection has a key"))
-    }
-
     /// Returns the header. The first call marks the key as changed, for WATCH and handoffs.
+    #[inline]
     fn touch(&mut self) -> Head {
-        if let Some(head) = self.head {
-            return head;
+        if !std::mem::replace(&mut self.is_changed, true) {
+            let (place, key) = (self.place, self.key);
+            self.partition.track(|tracker| tracker.key_changed(place, key));
+            self.set_head(Head { version: self.head.version + 1, ..self.head });
         }
-        let (place, key) = (self.place, self.key);
-        self.partition.track(|tracker| tracker.key_changed(place, key));
-        let record = self.record_mut();
-        let mut head = record.head().unwrap_or_else(|| unreachable!("a collection has a header"));
-        head.version += 1;
-        record.set_head(head);
-        *self.head.insert(head)
+        self.head
     }
 
     fn set_head(&mut self, head: Head) {
-        self.head = Some(head);
-        self.record_mut().set_head(head);
+        self.head = head;
+        self.partition.table.get_mut(self.location).set_head(head);
+    }
+
+    #[cold]
+    fn add_page(&mut self, number: u64) -> Location {
+        let (id, fields) = (self.head.hash, self.head.fields + 1);
+        self.partition.fields.set(id, &number.to_le_bytes(), b"", None);
+        self.set_head(Head { fields, ..self.head });
+        self.partition.fields.locate_page(id, number).unwrap_or_else(|| unreachable!("just added"))
     }
 
     fn edit_root(&mut self, len: usize) -> &mut [u8] {
         let Partition { table, record_bytes, .. } = &mut *self.partition;
-        let record = table.find_mut(self.place, self.key);
-        let record = record.unwrap_or_else(|| unreachable!("an open collection has a key"));
+        let record = table.get_mut(self.location);
         *record_bytes = *record_bytes - record.value().len() + ROOT_OFFSET + len;
         &mut record.resize_value(ROOT_OFFSET + len)[ROOT_OFFSET..]
     }
@@ -157,9 +177,8 @@ impl PagesMut for CollectionMut<'_> {
 
     #[inline]
     fn view(&self) -> Collection<'_> {
-        let record = self.partition.table.find(self.place, self.key);
-        let collection = record.and_then(|record| self.partition.collection(record));
-        collection.unwrap_or_else(|| unreachable!("an open collection has a key"))
+        let inline = &self.partition.table.get(self.location).value()[Head::BYTES..];
+        Collection { fields: &self.partition.fields, id: self.head.hash, kind: self.kind, inline }
     }
 
     fn edit(&mut self, number: u64, len: usize) -> &mut [u8] {
@@ -170,11 +189,9 @@ impl PagesMut for CollectionMut<'_> {
         if !CollectionPlant::PageNotTracked.is_enabled() {
             self.partition.track(|tracker| tracker.field_written(head.hash, &number.to_le_bytes()));
         }
-        if self.partition.fields.page_of(head.hash, number).is_none() {
-            self.partition.fields.set(head.hash, &number.to_le_bytes(), b"", None);
-            self.set_head(Head { fields: head.fields + 1, ..head });
-        }
-        self.partition.fields.resize_page(head.hash, number, len)
+        let page = self.partition.fields.locate_page(head.hash, number);
+        let page = page.unwrap_or_else(|| self.add_page(number));
+        self.partition.fields.resize_page(page, len)
     }
 
     fn allocate(&mut self) -> u64 {

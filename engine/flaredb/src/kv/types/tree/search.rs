@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::super::pages::Pages;
-use super::node::{Node, SEPARATOR_BYTES};
+use super::node::{Node, PAGE_BYTES, SEPARATOR_BYTES};
 
 /// A position in a page. In a leaf it may be one past the last cell.
 #[derive(Clone, Copy)]
@@ -75,9 +75,9 @@ pub(super) fn by_key<'a>(
     mut visit: impl FnMut(Position<'a>),
 ) -> Position<'a> {
     loop {
-        let node = Node::new(pages.page(page));
+        let node = Node::new(preload(pages.page(page)));
         if node.is_leaf() {
-            let index = partition_point(0..node.len(), |index| node.cell(index) < key);
+            let index = partition_point(0..node.len(), |index| is_less(node.cell(index), key));
             return Position { page, node, index };
         }
         let starts_at_or_before_key = |index| {
@@ -85,11 +85,29 @@ pub(super) fn by_key<'a>(
             if child.separator.len() == SEPARATOR_BYTES && key.starts_with(child.separator) {
                 return first_entry(pages, child.page) <= key;
             }
-            child.separator <= key
+            !is_less(key, child.separator)
         };
         let index = partition_point(1..node.len(), starts_at_or_before_key) - 1;
         visit(Position { page, node, index });
         page = node.child(index).page;
+    }
+}
+
+/// Reads every cache line of a page at once. A binary search would miss them one after another.
+#[inline]
+fn preload(page: &[u8]) -> &[u8] {
+    let lines = page[..page.len().min(PAGE_BYTES)].chunks(64);
+    std::hint::black_box(lines.fold(0, |sum, line| sum ^ line[0]));
+    page
+}
+
+/// Returns `a < b`, without a call to `memcmp` if the first eight bytes decide.
+#[inline]
+fn is_less(a: &[u8], b: &[u8]) -> bool {
+    match (a.first_chunk(), b.first_chunk()) {
+        (Some(x), Some(y)) if x != y => u64::from_be_bytes(*x) < u64::from_be_bytes(*y),
+        (Some(_), Some(_)) => a < b,
+        _ => a.iter().lt(b),
     }
 }
 
