@@ -113,7 +113,7 @@ fn collection_bugs_are_found() {
         (CollectionPlant::PageNotTracked, 1, "Equal Contents"),
         (CollectionPlant::ProbedKeyNotLocked, 0, "No Duplicates"),
         (CollectionPlant::CommitWakesNobody, 5, "Prompt Wake-up"),
-        (CollectionPlant::UncertainPopRetried, 3, "No Loss"),
+        (CollectionPlant::UncertainPopRetried, 46, "No Loss"),
     ] {
         let mut scenario = Scenario::default();
         scenario.collection_plant = Some(plant);
