@@ -235,8 +235,11 @@ impl CommandError {
     /// A collection would be created before every node supports them.
     pub(crate) fn no_collections(node: NodeId, is_version_known: bool) -> Self {
         let why = version_problem(is_version_known);
+        // A node that has just started has not heard from its peers yet, so clients should retry.
+        let code = if is_version_known { "ERR" } else { "CLUSTERDOWN" };
         Self::formatted(format!(
-            "ERR all nodes must support lists, sets, sorted sets and streams, but node {node} {why}"
+            "{code} all nodes must support lists, sets, sorted sets and streams, but node {node} \
+             {why}"
         ))
     }
 
