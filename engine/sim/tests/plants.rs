@@ -113,7 +113,7 @@ fn collection_bugs_are_found() {
         (CollectionPlant::PageNotTracked, 1, "Equal Contents"),
         (CollectionPlant::ProbedKeyNotLocked, 0, "No Duplicates"),
         (CollectionPlant::CommitWakesNobody, 5, "Prompt Wake-up"),
-        (CollectionPlant::UncertainPopRetried, 3, "No Loss"),
+        (CollectionPlant::UncertainPopRetried, 46, "No Loss"),
     ] {
         let mut scenario = Scenario::default();
         scenario.collection_plant = Some(plant);
@@ -161,6 +161,22 @@ fn transaction_bugs_are_found() {
         scenario.reshard_plant = Some(plant);
         let seeds = [first].into_iter().chain(0..TRANSACTION_PLANT_SEEDS);
         let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
+        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+    }
+}
+
+#[test]
+fn script_bugs_are_found() {
+    for (plant, invariant) in [
+        (sim::ScriptPlant::RollbackSkipped, "Equal States"),
+        (sim::ScriptPlant::KeysNotWatched, "Strict Serializability"),
+        (sim::ScriptPlant::ConflictCached, "Client Errors"),
+        (sim::ScriptPlant::AbortKeepsWrites, "Linearizability"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.script_plant = Some(plant);
+        let mut failures =
+            (0..TRANSACTION_PLANT_SEEDS).filter_map(|seed| scenario.run(seed).report.failure);
         assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
     }
 }

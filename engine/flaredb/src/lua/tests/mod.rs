@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Flags, Host, Limits, Outcome, Script, check, run};
+use super::api::Flags;
+use super::{Host, Limits, Outcome, Script, check, run};
 
 /// Answers a few commands as Redis does. `RAW` replies with its argument, and `SPIN` uses CPU time.
 #[derive(Default)]
@@ -182,7 +183,7 @@ fn shebang_flags_are_parsed() {
     );
     assert_eq!(
         script("#!lua flags=allow-stale,no-cluster flags=allow-cross-slot-keys\n").flags(),
-        Ok(Flags { allow_stale: true, no_cluster: true, allow_cross_slot_keys: true, ..declared })
+        Ok(declared)
     );
     for (source, error) in [
         ("#!lua", "ERR Invalid script shebang"),

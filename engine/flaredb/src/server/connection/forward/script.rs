@@ -3,6 +3,9 @@
 //! While all known keys are in one slot, its leader evaluates the request. Otherwise this node
 //! copies the keys, evaluates it and commits the effects. The request is run again if it has used
 //! keys that were not known, or if a key has changed before the commit.
+//!
+//! Under contention a new request pauses at random and reads without locks. An old one queues for
+//! the locks at once, which keeps the new ones out until it has committed.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -23,6 +26,8 @@ use crate::state::Server;
 
 /// How long a request is run again, in milliseconds.
 const RETRY_MS_MAX: u64 = 20_000;
+/// The age, in milliseconds, from which a request has priority over newer ones.
+const PRIORITY_MS: u64 = 500;
 /// The longest pause after a conflict, in ticks.
 const BACKOFF_TICKS_MAX: u64 = 8;
 /// A shard may spend this long on scripts before it must attend to other work.
@@ -31,8 +36,8 @@ const BURST: Duration = Duration::from_millis(20);
 const CONTENDED: &str = "TRYAGAIN the script's keys were contended for 20 s; nothing was changed";
 const MANY_KEYS: &str = "ERR a script across slots may use at most 2500 keys, and its writes may \
                          name at most 7500; nothing was changed. Give the keys one hash tag";
-const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB; nothing \
-                            was changed. Give the keys one hash tag";
+const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB or 50000 \
+                            elements; nothing was changed. Give the keys one hash tag";
 
 thread_local! {
     /// When this shard will have spent as much time on other work as on evaluating copies.
@@ -79,7 +84,11 @@ impl ScriptJob {
         server: &Arc<Server>,
         unix_ms: u64,
     ) -> Self {
-        let (all, evaluated) = (Request::keys_of(&entry), Request::evaluated_keys(&entry));
+        let (mut all, evaluated) = (Request::keys_of(&entry), Request::evaluated_keys(&entry));
+        if all.is_empty() && Request::is_once(&entry) {
+            // Each attempt may use other keys, and all must find the same session.
+            all.push(b"");
+        }
         let slots = Vec::from_iter(all.iter().map(|key| slot_of(key)));
         let in_first_slot = slots.iter().filter(|slot| **slot == slots[0]).count();
         Self {
@@ -120,13 +129,13 @@ impl ScriptJob {
             return self
                 .conclude(Verdict::aborted(&String::from_utf8_lossy(error.text())), cluster);
         } else if self.keys.len() > KEYS_MAX {
-            return self.conclude(Verdict::aborted(MANY_KEYS), cluster);
+            return self.abort(MANY_KEYS, cluster);
         } else if self.keys.is_empty() {
             return self.evaluate(Bytes::new(), now, cluster);
         }
         let op = Op::Write(Scratch::read(&self.keys, now));
         let (_, slots) = Plan::slots_of(&op);
-        let mut job = Job::new(op, slots, false, now);
+        let mut job = Job::new(op, slots, false, now).avoiding_locks(!self.has_priority(cluster));
         let next = job.start(cluster);
         self.follow(Phase::Read(job, now), next, cluster)
     }
@@ -145,6 +154,12 @@ impl ScriptJob {
     /// Takes the next step of the job of `phase`.
     fn follow(&mut self, phase: Phase, next: Next, cluster: Cluster<'_>) -> Next {
         match (next, phase) {
+            (Next::Finish(Ok(reply)), _) if Answer::decode(&reply) == Some(Answer::Changed) => {
+                self.conflicts += 1;
+                let random = hash(self.id, &self.conflicts.to_le_bytes());
+                let ticks = random % self.conflicts.min(BACKOFF_TICKS_MAX);
+                self.back_off(if self.has_priority(cluster) { 0 } else { ticks }, cluster)
+            }
             (Next::Finish(Ok(reply)), Phase::Read(_, at)) => self.evaluate(reply, at, cluster),
             (Next::Finish(Ok(reply)), _) => self.after_commit(reply, cluster),
             (next, phase) => {
@@ -152,6 +167,10 @@ impl ScriptJob {
                 next
             }
         }
+    }
+
+    fn has_priority(&self, cluster: Cluster<'_>) -> bool {
+        cluster.unix_ms.abs_diff(self.since_ms) >= PRIORITY_MS
     }
 
     fn back_off(&mut self, ticks: u64, cluster: Cluster<'_>) -> Next {
@@ -174,33 +193,37 @@ impl ScriptJob {
             self.phase = Phase::Throttled(reply, read_ms);
             return Next::Pause;
         }
-        let scratch = Scratch::load(&self.keys, &reply, read_ms, |store, key, expiry, payload| {
-            self.runner.restore(store, key, expiry, payload, cluster.view)
+        let scratch = Scratch::load(&self.keys, &reply, read_ms, |key, expiry, payload| {
+            self.runner.restore(key, expiry, payload, cluster.view)
         });
         let first_key = self.first_key.as_deref();
-        let evaluated = match scratch {
-            Some(scratch) => {
-                scratch.evaluate(self.request(), first_key, &self.runner, cluster.view)
-            }
-            None => Evaluated::Final(Verdict::aborted(LARGE_VALUES)),
-        };
+        let evaluated = scratch
+            .map(|copy| copy.evaluate(self.request(), first_key, &self.runner, cluster.view));
         RESTED_AT.set(Some(rested_at + 2 * begun.elapsed()));
+        match evaluated {
+            Some(evaluated) => self.settle(evaluated, cluster),
+            None => self.abort(LARGE_VALUES, cluster),
+        }
+    }
+
+    /// Fails the request because of a limit that another attempt would exceed too.
+    fn abort(&mut self, error: &str, cluster: Cluster<'_>) -> Next {
+        let first_key = self.first_key.as_deref().unwrap_or_default();
+        self.settle(Scratch::abort(self.request(), first_key, error, cluster.unix_ms), cluster)
+    }
+
+    fn settle(&mut self, evaluated: Evaluated, cluster: Cluster<'_>) -> Next {
         let op = match evaluated {
             Evaluated::Final(verdict) => return self.conclude(verdict, cluster),
             Evaluated::Commit(entry) => Op::Write(entry),
         };
         match Plan::slots_of(&op) {
             (keys, slots) if keys <= distributed::KEYS_MAX => self.commit(op, slots, cluster),
-            _ => self.conclude(Verdict::aborted(MANY_KEYS), cluster),
+            _ => self.abort(MANY_KEYS, cluster),
         }
     }
 
     fn after_commit(&mut self, reply: Bytes, cluster: Cluster<'_>) -> Next {
-        if Answer::decode(&reply) == Some(Answer::Changed) {
-            self.conflicts += 1;
-            let random = hash(self.id, &self.conflicts.to_le_bytes());
-            return self.back_off(random % self.conflicts.min(BACKOFF_TICKS_MAX), cluster);
-        }
         match Verdict::of_reply(&reply) {
             Some(verdict) => self.conclude(verdict, cluster),
             // An error of the session or of the transaction.
