@@ -73,6 +73,7 @@ start_flaredb() {
         } > "$work/run/node-$node.toml"
         "$flaredb" start --config "$work/run/node-$node.toml" > "$work/run/node-$node.log" 2>&1 &
         echo $! > "$work/run/node-$node.pid"
+        disown
     done
     for node in 1 2 3; do
         wait_for cluster_state:ok redis-cli -p $((port + 3 + node)) cluster info
