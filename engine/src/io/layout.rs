@@ -1,6 +1,6 @@
 //! The shard directories of a node, and the file operations that change their number.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use wal::record::BLOCK_BYTES;
 use wal::segment::SEGMENT_BYTES_MAX;
 
 use super::identity::Record;
+use super::sync;
 use crate::api::config::EngineConfig;
 use crate::api::error::{ShardChangeError, StartError};
 use crate::shard::layout::{Layout, LayoutError, ShardFiles, StoredLog, change_shards};
@@ -279,8 +280,4 @@ fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 fn remove_if_empty(dir: &Path) -> io::Result<()> {
     if dir.try_exists()? && list(dir)?.is_empty() { fs::remove_dir(dir) } else { Ok(()) }
-}
-
-fn sync(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }

@@ -9,3 +9,8 @@ pub(crate) mod quarantine;
 pub(crate) mod ring;
 pub(crate) mod runtime;
 pub(crate) mod snapshot;
+
+/// Flushes a file or a directory to disk.
+fn sync(path: &std::path::Path) -> std::io::Result<()> {
+    std::fs::File::open(path)?.sync_all()
+}

@@ -1,11 +1,13 @@
 //! Preserves corrupt data under `quarantine/` in the data directory. The node never deletes it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use wal::OpenError;
 use wal::isolate::LostEntry;
+
+use crate::io::sync;
 
 const DIR: &str = "quarantine";
 /// Exists once a shard's directory was moved away, and holds the store ID. A shard without a
@@ -94,8 +96,4 @@ fn create(data: &Path) -> io::Result<PathBuf> {
 
 fn name_of(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
-}
-
-fn sync(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }

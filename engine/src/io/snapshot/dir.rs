@@ -21,6 +21,8 @@ use std::path::{Path, PathBuf};
 use raft_core::{GroupId, Index};
 use wal::snapshot::{FileError, FileReader};
 
+use crate::io::sync;
+
 /// How many snapshots of a group are kept.
 const KEPT: usize = 2;
 /// Bytes freed per deletion step. With the `discard` mount option, freeing blocks stalls the disk:
@@ -223,10 +225,6 @@ impl std::fmt::Display for SnapshotDir {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.path.display().fmt(f)
     }
-}
-
-fn sync(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 /// The group and the index in the name of a snapshot.
