@@ -45,7 +45,7 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Keyed(if id.command().writes() { Op::Write(data) } else { Op::Read(data) }))
 }
 
-/// Handoffs and transactions can take a collection or a query to any node, so all must support them.
+/// Handoffs and transactions can take a collection or query to any node, so all must support them.
 pub(super) fn check_versions(call: &Call<'_>) -> Result<(), CommandError> {
     match call.server().node_without_collections(call.view) {
         Some((node, is_known)) => Err(CommandError::no_collections(node, is_known)),
