@@ -358,9 +358,11 @@ fn values_are_carried_from_either_side_to_the_other() {
     assert!(refused.starts_with(b"-ERR string exceeds"), "{}", refused.escape_ascii());
 }
 
-/// Redis 7 tells clients to divide MSETNX among nodes, and of these too little.
-const TIPS_SINCE_8: [&str; 7] = [
+/// Redis 7 tells clients to divide MSETNX among nodes, and that SINTERSTORE reads its destination.
+/// It says too little of the others.
+const TIPS_SINCE_8: [&str; 8] = [
     "msetnx",
+    "sinterstore",
     "randomkey",
     "scan",
     "waitaof",
@@ -385,6 +387,8 @@ fn commands_are_described_as_redis_describes_them() {
     hints_of(&Reply::parse(&client.raw(&mut host, &[b"COMMAND"])).unwrap().unwrap().0, &mut ours);
     hints_of(&Reply::parse(&redis.ask(&[b"COMMAND"])).unwrap().unwrap().0, &mut theirs);
     theirs.retain(|name, _| ours.contains_key(name));
+    // Redis describes the key of XINFO on each subcommand, and FlareDB on the command.
+    theirs.remove("'xinfo'");
     if !redis.is_newer {
         theirs.retain(|name, _| !TIPS_SINCE_8.contains(&name.trim_matches('\'')));
     }

@@ -68,6 +68,7 @@ fn tips(name: &str) -> &'static [&'static str] {
         "del" | "unlink" | "exists" | "touch" => &[BY_SLOT, SUM],
         "dbsize" => &[ALL_SHARDS, SUM],
         "script|load" | "script|flush" => &[ALL_NODES, ALL_SUCCEEDED],
+        "script|kill" => &[ALL_SHARDS, "response_policy:one_succeeded"],
         "script|exists" => &[ALL_SHARDS, "response_policy:agg_logical_and"],
         "flushall" | "flushdb" | "ping" => &[ALL_SHARDS, ALL_SUCCEEDED],
         "wait" | "waitaof" => &[ALL_SHARDS, LEAST],
@@ -82,9 +83,10 @@ fn tips(name: &str) -> &'static [&'static str] {
         "slowlog|len" => &[ALL_NODES, SUM, VARIES],
         "latency|latest" | "latency|history" | "latency|histogram" => &[VARIES, ALL_NODES, SPECIAL],
         "command" | "command|docs" | "command|info" | "command|list" | "module|list" | "hkeys"
-        | "hvals" | "hgetall" => &[SHUFFLED],
+        | "hvals" | "hgetall" | "smembers" | "sinter" | "sunion" | "sdiff" => &[SHUFFLED],
         "dump" | "ttl" | "pttl" | "httl" | "hpttl" | "hrandfield" | "hscan" | "client|list"
-        | "client|info" | "time" => &[VARIES],
+        | "client|info" | "time" | "spop" | "srandmember" | "sscan" | "zrandmember" | "zscan"
+        | "xadd" | "xtrim" => &[VARIES],
         _ => match name.split_once('|') {
             Some(("cluster", "keyslot" | "countkeysinslot" | "myid")) => &[],
             Some(("cluster" | "object", _)) => &[VARIES],
