@@ -18,6 +18,7 @@ mod store;
 mod tests;
 mod verdict;
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
 use engine::NodeView;
@@ -31,7 +32,9 @@ pub(crate) use self::verdict::{Message, Verdict, conflict};
 pub(super) use self::verdict::{is_conflict, is_verdict};
 
 /// Runs scripts. The interpreter and the command handlers belong to higher layers.
-pub(crate) trait Runner: std::fmt::Debug {
+///
+/// The marker traits keep [`Kv`](super::Kv) as thread-safe and unwind-safe as it was released.
+pub(crate) trait Runner: std::fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
     /// Runs a script and appends its RESP reply. Returns `false` if it has exceeded a limit, so
     /// that its effects must be discarded.
     fn run(
