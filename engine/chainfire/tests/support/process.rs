@@ -13,7 +13,11 @@ use super::client::Client;
 use super::{PATIENCE, addresses, until};
 
 /// The program under test.
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_chainfire");
+/// The server under test. Set `CHAINFIRE_BIN` to an absolute path to test another build.
+pub(crate) const PROGRAM: &str = match option_env!("CHAINFIRE_BIN") {
+    Some(path) => path,
+    None => env!("CARGO_BIN_EXE_chainfire"),
+};
 
 /// Three nodes, each a process of its own.
 pub(crate) struct Processes {

@@ -11,7 +11,11 @@ use std::time::{Duration, Instant};
 use super::resp::{Connection, Reply};
 
 /// The program under test.
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_flaredb");
+/// The server under test. Set `FLAREDB_BIN` to an absolute path to test another build.
+pub(crate) const PROGRAM: &str = match option_env!("FLAREDB_BIN") {
+    Some(path) => path,
+    None => env!("CARGO_BIN_EXE_flaredb"),
+};
 
 /// A process of ours; killed when dropped.
 pub(crate) struct Process {
