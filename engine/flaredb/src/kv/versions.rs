@@ -57,7 +57,7 @@ pub(super) fn of_entry(bytes: &[u8]) -> u8 {
         entry::ONCE => of_once(rest),
         entry::BEGIN => header(bytes).and_then(|(.., plan)| Reader(plan).bytes()).map(of_step),
         entry::LOGGED_READ => header(bytes).map(|(.., query)| of_query(query)),
-        entry::COLLECTION if Operation::is_unknown(bytes) => return LATER,
+        entry::COLLECTION if *version == VERSION => Operation::version(bytes).or(Some(LATER)),
         _ => return own,
     };
     own.max(inner.unwrap_or(0))
@@ -88,8 +88,8 @@ fn of_once(bytes: &[u8]) -> Option<u8> {
 
 fn of_query(bytes: &[u8]) -> u8 {
     let [version, operation, ..] = bytes else { return 0 };
-    if *operation == query::COLLECTION && Operation::is_unknown(bytes) {
-        return LATER;
+    if *version == VERSION && *operation == query::COLLECTION {
+        return Operation::version(bytes).unwrap_or(LATER);
     }
     since(*version, *operation, |last| last.1)
 }

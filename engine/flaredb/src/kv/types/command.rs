@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::{Args, Db, DbMut, Kind, Reply, Result};
 use crate::kv::number::parse_i64;
+use crate::kv::{COLLECTION_VERSION, COMMAND_VERSION};
 
 /// May need more memory, so it is refused above the memory limit.
 pub(crate) const GROWS: u8 = 1;
@@ -25,9 +26,39 @@ pub(super) enum Run {
     Write(WriteFn),
 }
 
+/// How a command is logged. Neither value may change once it is released.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Id {
+    number: u8,
+    since: u8,
+}
+
+impl Id {
+    /// Takes the command's number within its type, and the command version that introduced it.
+    pub(super) const fn new(number: u8, since: u8) -> Self {
+        Self { number, since }
+    }
+}
+
+// Decoding indexes a table by number.
+const _: () = {
+    let mut kind = 0;
+    while kind < Kind::ALL.len() {
+        let (commands, mut at) = (Kind::ALL[kind].commands(), 0);
+        while at < commands.len() {
+            let Id { number, since } = commands[at].id;
+            assert!(number as usize == at, "rows must be in the order of their numbers, from 0");
+            assert!(COLLECTION_VERSION <= since && since <= COMMAND_VERSION, "unknown version");
+            at += 1;
+        }
+        kind += 1;
+    }
+};
+
 /// A row of a type's command table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Command {
+    id: Id,
     pub(crate) name: &'static str,
     /// The number of words including the name, or the negated minimum.
     pub(crate) arity: i8,
@@ -42,16 +73,28 @@ pub(crate) struct Command {
 }
 
 impl Command {
-    pub(super) const fn read(name: &'static str, arity: i8, keys: Keys, run: ReadFn) -> Self {
-        Self::new(name, arity, keys, Run::Read(run))
+    pub(super) const fn read(
+        id: Id,
+        name: &'static str,
+        arity: i8,
+        keys: Keys,
+        run: ReadFn,
+    ) -> Self {
+        Self::new(id, name, arity, keys, Run::Read(run))
     }
 
-    pub(super) const fn write(name: &'static str, arity: i8, keys: Keys, run: WriteFn) -> Self {
-        Self::new(name, arity, keys, Run::Write(run))
+    pub(super) const fn write(
+        id: Id,
+        name: &'static str,
+        arity: i8,
+        keys: Keys,
+        run: WriteFn,
+    ) -> Self {
+        Self::new(id, name, arity, keys, Run::Write(run))
     }
 
-    const fn new(name: &'static str, arity: i8, keys: Keys, run: Run) -> Self {
-        Self { name, arity, keys, flags: 0, syntax: "", summary: "", key_use: &[], run }
+    const fn new(id: Id, name: &'static str, arity: i8, keys: Keys, run: Run) -> Self {
+        Self { id, name, arity, keys, flags: 0, syntax: "", summary: "", key_use: &[], run }
     }
 
     pub(super) const fn flags(self, flags: u8) -> Self {
@@ -70,6 +113,11 @@ impl Command {
         Self { key_use, ..self }
     }
 
+    /// The command version that introduced the command.
+    pub(crate) const fn since(&self) -> u8 {
+        self.id.since
+    }
+
     pub(crate) const fn writes(&self) -> bool {
         matches!(self.run, Run::Write(_))
     }
@@ -79,7 +127,7 @@ impl Command {
     }
 }
 
-/// Names a command in the log: a type, and a position in its table.
+/// Names a command in the log: a type, and a number within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CommandId {
     kind: Kind,

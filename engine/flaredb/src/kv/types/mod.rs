@@ -24,6 +24,7 @@ mod tree;
 mod zset;
 
 pub(crate) use args::Args;
+use command::Id;
 pub(crate) use command::{BLOCKS, Command, CommandId, FAST, GROWS, Keys, RANDOM, RETURNS};
 pub use contents::Contents;
 pub(crate) use db::{Db, DbMut};
@@ -61,7 +62,7 @@ impl Kind {
         }
     }
 
-    /// The type's commands. The log refers to them by position, so only append.
+    /// The type's commands, by number.
     pub(crate) const fn commands(self) -> &'static [Command] {
         match self {
             Self::List => list::COMMANDS,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::command::Run;
 use super::{Args, Command, CommandId, Db, DbMut, Error, Keys, Kind, RANDOM, Reply};
 use crate::kv::codec::{Reader, bytes_size, header, put_bytes, put_varint, start};
-use crate::kv::{List, Partition, entry, query};
+use crate::kv::{COLLECTION_VERSION, List, Partition, entry, query};
 
 /// A decoded collection command.
 #[derive(Clone, Copy, Debug)]
@@ -51,9 +51,12 @@ impl<'a> Operation<'a> {
         Self::decode(data, query::COLLECTION).filter(|(_, it)| !it.command().writes())
     }
 
-    /// Whether the operands name a type or command that this version does not have.
-    pub(in crate::kv) fn is_unknown(data: &[u8]) -> bool {
-        matches!(header(data), Some((_, _, [kind, number, ..])) if id_of(*kind, *number).is_none())
+    /// The command version that introduced the command, or `None` if this build does not have it.
+    pub(in crate::kv) fn version(data: &[u8]) -> Option<u8> {
+        match header(data) {
+            Some((_, _, [kind, number, ..])) => Some(id_of(*kind, *number)?.command().since()),
+            _ => Some(COLLECTION_VERSION),
+        }
     }
 
     fn decode(data: &'a [u8], expected: u8) -> Option<(u64, Self)> {

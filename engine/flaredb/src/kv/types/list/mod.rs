@@ -7,8 +7,8 @@ use std::ops::Range;
 
 use super::tree::Tree;
 use super::{
-    Args, BLOCKS, Collection, Command, Contents, DbMut, Error, FAST, GROWS, Keys, Kind, PagesMut,
-    RETURNS, Result,
+    Args, BLOCKS, Collection, Command, Contents, DbMut, Error, FAST, GROWS, Id, Keys, Kind,
+    PagesMut, RETURNS, Result,
 };
 
 const TREE: Tree = Tree::at(0);
@@ -22,113 +22,124 @@ const DELETE: &[&str] = &["RW delete"];
 const POP: &[&str] = &["RW access delete"];
 const MOVE: &[&str] = &["RW access delete", "RW insert"];
 
-/// Log entries name a command by its index here, so commands are only appended.
 pub(super) const COMMANDS: &[Command] = &[
-    Command::write("lpush", -3, Keys::FIRST, ends::lpush)
+    Command::write(Id::new(0, 5), "lpush", -3, Keys::FIRST, ends::lpush)
         .flags(GROWS | FAST)
         .syntax("key element ...")
         .summary("Prepends elements to a list.")
         .key_use(INSERT),
-    Command::write("rpush", -3, Keys::FIRST, ends::rpush)
+    Command::write(Id::new(1, 5), "rpush", -3, Keys::FIRST, ends::rpush)
         .flags(GROWS | FAST)
         .syntax("key element ...")
         .summary("Appends elements to a list.")
         .key_use(INSERT),
-    Command::write("lpushx", -3, Keys::FIRST, ends::lpushx)
+    Command::write(Id::new(2, 5), "lpushx", -3, Keys::FIRST, ends::lpushx)
         .flags(GROWS | FAST)
         .syntax("key element ...")
         .summary("Prepends elements to a list if it exists.")
         .key_use(INSERT),
-    Command::write("rpushx", -3, Keys::FIRST, ends::rpushx)
+    Command::write(Id::new(3, 5), "rpushx", -3, Keys::FIRST, ends::rpushx)
         .flags(GROWS | FAST)
         .syntax("key element ...")
         .summary("Appends elements to a list if it exists.")
         .key_use(INSERT),
-    Command::write("lpop", -2, Keys::FIRST, ends::lpop)
+    Command::write(Id::new(4, 5), "lpop", -2, Keys::FIRST, ends::lpop)
         .flags(FAST | RETURNS)
         .syntax("key [count]")
         .summary("Removes and returns the first elements of a list.")
         .key_use(POP),
-    Command::write("rpop", -2, Keys::FIRST, ends::rpop)
+    Command::write(Id::new(5, 5), "rpop", -2, Keys::FIRST, ends::rpop)
         .flags(FAST | RETURNS)
         .syntax("key [count]")
         .summary("Removes and returns the last elements of a list.")
         .key_use(POP),
-    Command::read("llen", 2, Keys::FIRST, positions::llen)
+    Command::read(Id::new(6, 5), "llen", 2, Keys::FIRST, positions::llen)
         .flags(FAST)
         .syntax("key")
         .summary("Returns the number of elements in a list.")
         .key_use(&["RO"]),
-    Command::read("lindex", 3, Keys::FIRST, positions::lindex)
+    Command::read(Id::new(7, 5), "lindex", 3, Keys::FIRST, positions::lindex)
         .syntax("key index")
         .summary("Returns the element of a list at an index.")
         .key_use(READ),
-    Command::write("lset", 4, Keys::FIRST, positions::lset)
+    Command::write(Id::new(8, 5), "lset", 4, Keys::FIRST, positions::lset)
         .flags(GROWS)
         .syntax("key index element")
         .summary("Replaces the element of a list at an index.")
         .key_use(&["RW update"]),
-    Command::read("lrange", 4, Keys::FIRST, positions::lrange)
+    Command::read(Id::new(9, 5), "lrange", 4, Keys::FIRST, positions::lrange)
         .syntax("key start stop")
         .summary("Returns the elements of a list between two indexes.")
         .key_use(READ),
-    Command::write("ltrim", 4, Keys::FIRST, positions::ltrim)
+    Command::write(Id::new(10, 5), "ltrim", 4, Keys::FIRST, positions::ltrim)
         .syntax("key start stop")
         .summary("Keeps only the elements of a list between two indexes.")
         .key_use(DELETE),
-    Command::write("lrem", 4, Keys::FIRST, positions::lrem)
+    Command::write(Id::new(11, 5), "lrem", 4, Keys::FIRST, positions::lrem)
         .syntax("key count element")
         .summary("Removes occurrences of an element from a list.")
         .key_use(DELETE),
-    Command::write("linsert", 5, Keys::FIRST, positions::linsert)
+    Command::write(Id::new(12, 5), "linsert", 5, Keys::FIRST, positions::linsert)
         .flags(GROWS)
         .syntax("key {BEFORE | AFTER} pivot element")
         .summary("Inserts an element into a list beside the first occurrence of another.")
         .key_use(INSERT),
-    Command::read("lpos", -3, Keys::FIRST, positions::lpos)
+    Command::read(Id::new(13, 5), "lpos", -3, Keys::FIRST, positions::lpos)
         .syntax("key element [RANK rank] [COUNT num-matches] [MAXLEN len]")
         .summary("Returns the indexes at which an element occurs in a list.")
         .key_use(READ),
-    Command::write("lmove", 5, TWO_KEYS, ends::lmove)
+    Command::write(Id::new(14, 5), "lmove", 5, TWO_KEYS, ends::lmove)
         .flags(GROWS | RETURNS)
         .syntax("source destination {LEFT | RIGHT} {LEFT | RIGHT}")
         .summary("Moves an element from an end of one list to an end of another.")
         .key_use(MOVE),
-    Command::write("rpoplpush", 3, TWO_KEYS, ends::rpoplpush)
+    Command::write(Id::new(15, 5), "rpoplpush", 3, TWO_KEYS, ends::rpoplpush)
         .flags(GROWS | RETURNS)
         .syntax("source destination")
         .summary("Moves the last element of one list to the front of another.")
         .key_use(MOVE),
-    Command::write("lmpop", -4, Keys::Counted { destination: false, count_at: 1 }, ends::lmpop)
-        .flags(RETURNS)
-        .syntax("numkeys key ... {LEFT | RIGHT} [COUNT count]")
-        .summary("Removes and returns elements of the first list that has any.")
-        .key_use(POP),
-    Command::write("blpop", -3, ALL_BUT_LAST, ends::blpop)
+    Command::write(
+        Id::new(16, 5),
+        "lmpop",
+        -4,
+        Keys::Counted { destination: false, count_at: 1 },
+        ends::lmpop,
+    )
+    .flags(RETURNS)
+    .syntax("numkeys key ... {LEFT | RIGHT} [COUNT count]")
+    .summary("Removes and returns elements of the first list that has any.")
+    .key_use(POP),
+    Command::write(Id::new(17, 5), "blpop", -3, ALL_BUT_LAST, ends::blpop)
         .flags(RETURNS | BLOCKS)
         .syntax("key ... timeout")
         .summary("Removes and returns the first element of one of the lists, or waits for one.")
         .key_use(POP),
-    Command::write("brpop", -3, ALL_BUT_LAST, ends::brpop)
+    Command::write(Id::new(18, 5), "brpop", -3, ALL_BUT_LAST, ends::brpop)
         .flags(RETURNS | BLOCKS)
         .syntax("key ... timeout")
         .summary("Removes and returns the last element of one of the lists, or waits for one.")
         .key_use(POP),
-    Command::write("blmove", 6, TWO_KEYS, ends::blmove)
+    Command::write(Id::new(19, 5), "blmove", 6, TWO_KEYS, ends::blmove)
         .flags(GROWS | RETURNS | BLOCKS)
         .syntax("source destination {LEFT | RIGHT} {LEFT | RIGHT} timeout")
         .summary("Like LMOVE, but waits for an element.")
         .key_use(MOVE),
-    Command::write("brpoplpush", 4, TWO_KEYS, ends::brpoplpush)
+    Command::write(Id::new(20, 5), "brpoplpush", 4, TWO_KEYS, ends::brpoplpush)
         .flags(GROWS | RETURNS | BLOCKS)
         .syntax("source destination timeout")
         .summary("Like RPOPLPUSH, but waits for an element.")
         .key_use(MOVE),
-    Command::write("blmpop", -5, Keys::Counted { destination: false, count_at: 2 }, ends::blmpop)
-        .flags(RETURNS | BLOCKS)
-        .syntax("timeout numkeys key ... {LEFT | RIGHT} [COUNT count]")
-        .summary("Like LMPOP, but waits for an element.")
-        .key_use(POP),
+    Command::write(
+        Id::new(21, 5),
+        "blmpop",
+        -5,
+        Keys::Counted { destination: false, count_at: 2 },
+        ends::blmpop,
+    )
+    .flags(RETURNS | BLOCKS)
+    .syntax("timeout numkeys key ... {LEFT | RIGHT} [COUNT count]")
+    .summary("Like LMPOP, but waits for an element.")
+    .key_use(POP),
 ];
 
 /// The name that OBJECT ENCODING reports.
