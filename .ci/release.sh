@@ -1,18 +1,22 @@
-# Sourced by .ci/semver and .ci/upgrade from the repository root.
+# shellcheck shell=bash
+# Sourced by the scripts that compare with a release, from the repository root.
 
-release=3f9d942
-release_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}/release-$release")
+# The released commits, oldest first. Set RELEASES to check only some of them.
+# shellcheck disable=SC2034
+read -ra releases <<< "${RELEASES:-3f9d942 d040c65}"
 
-# Extracts the released source from git history into $release_dir/source, once.
+# Usage: extract_release COMMIT
+# Sets release_dir, and extracts the source from git history into $release_dir/source, once.
 extract_release() {
+    release_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}/release-$1")
     if [ -d "$release_dir/source" ]; then
         return
     fi
-    if ! git cat-file -e "$release^{commit}" 2> /dev/null; then
-        echo "commit $release is not in this clone; run: git fetch --unshallow" >&2
+    if ! git cat-file -e "$1^{commit}" 2> /dev/null; then
+        echo "commit $1 is not in this clone; run: git fetch --unshallow" >&2
         return 1
     fi
     mkdir -p "$release_dir/partial"
-    git archive "$release" | tar -xm -C "$release_dir/partial"
+    git archive "$1" | tar -xm -C "$release_dir/partial"
     mv "$release_dir/partial" "$release_dir/source"
 }

@@ -24,6 +24,7 @@ import urllib.request
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
+FIRST_RELEASE = "3f9d942"
 NODES = (1, 2, 3)
 YEAR_2100_MS = 4_102_444_800_000
 CENTURY_SECONDS = 100 * 365 * 86_400
@@ -108,6 +109,7 @@ class Cluster(contextlib.AbstractContextManager):
 
 # Tried in order until the program accepts one. Earlier values are accepted by fewer types.
 SAMPLE_VALUES = ["text", "127.0.0.1:1,127.0.0.1:2", "127.0.0.1:1", "0..2", "2s", "1,2", "0.5", "2"]
+SAMPLE_VALUES += ["true", "6", "65536"]
 HIDDEN_SUBCOMMANDS = {"bench": ["node", "wal-open", "core-bare"]}
 
 
@@ -153,15 +155,23 @@ def command_lines(program, path=()):
 
 def check_config_is_complete(program, path):
     """Compare each table with the keys that the program lists when it rejects an unknown key."""
-    config = tomllib.loads(path.read_text())
-    tables = {"": config, "[[nodes]]": config["nodes"][0]}
-    tables |= {f"[{key}]": config[key] for key in ("tls", "client_tls", "limits") if key in config}
-    for header, table in tables.items():
-        args = [program, "start", "--config", "/dev/stdin"]
-        done = subprocess.run(args, input=f"{header}\nx = 1\n", capture_output=True, text=True)
-        keys = set(re.findall(r"`(\w+)`", done.stderr.split("expected")[1]))
-        assert keys == set(table), f"{path} {header}: {keys ^ set(table)}"
-    return config
+
+    def tables(file):
+        config = tomllib.loads(file.read_text())
+        named = {f"[{key}]": config[key] for key in ("tls", "client_tls", "limits") if key in config}
+        return {"": config, "[[nodes]]": config["nodes"][0]} | named
+
+    # A file cannot set both a key and its alias, so the first release's file has the aliases.
+    own, first = tables(path), tables(path.parents[1] / FIRST_RELEASE / path.name)
+    for header, table in own.items():
+        with tempfile.NamedTemporaryFile("w") as file:
+            print(f"{header}\nx = 1", file=file, flush=True)
+            args = [program, "start", "--config", file.name]
+            done = subprocess.run(args, capture_output=True, text=True)
+        missing = set(re.findall(r"`(\w+)`", done.stderr.split("expected")[1]))
+        missing -= {*table, *first[header]}
+        assert not missing, f"{path} {header} lacks {missing}"
+    return own[""]
 
 
 def metric_lines(page):
@@ -193,6 +203,7 @@ FLAREDB_VALUES = {
     "cores": ["auto", "2"],
     "log_sync": ["auto", "dsync", "flush", "blocking"],
     "on_log_damage": ["fail", "isolate"],
+    "on_wal_corruption": ["fail", "isolate", "repair"],
     "client_endpoint": ["node", "core"],
     "nodes": ["1=127.0.0.1:1/127.0.0.1:2,2=127.0.0.2:1/127.0.0.2:2"],
 }
@@ -234,16 +245,50 @@ MULTI; INCR @transaction; INCR @transaction; EXEC
 """
 
 
+# Command versions 3 and 5, written in the same way. Each large collection takes several pages.
+FLAREDB_LATER_WRITES = f"""
+RPUSH @list a b c
+LMOVE @list @moved LEFT RIGHT
+RPUSH @large-list {" ".join(f"{n:040}" for n in range(300))}
+LREM @large-list 0 {7:040}
+SADD @integers 3 1 2
+SADD @set a b c d
+SPOP @set
+SADD @large-set {" ".join(f"{n:x>40}" for n in range(300))}
+ZADD @sorted-set 1.5 a -inf b 2 c
+ZADD @large-sorted-set {" ".join(f"{n % 7} {n:x>40}" for n in range(300))}
+ZPOPMIN @large-sorted-set
+XADD @stream 1-1 field value
+XADD @stream * a 1 b 2
+XADD @empty-stream MAXLEN 0 5-5 field value
+PEXPIREAT @list {YEAR_2100_MS + 6}
+EVAL "redis.call('SET', KEYS[1], 1) redis.call('SADD', KEYS[2], 2)" 2 @script @script-set
+EVAL "redis.call('SET', KEYS[1], 1) redis.call('RPUSH', KEYS[2], 2)" 2 {{a}}@script {{b}}@script
+MSET {{a}}@across 1 {{b}}@across 2 {{c}}@across 3
+RPOPLPUSH @list {{a}}@across-list
+"""
+
+# The command that reads a whole collection, by type.
+READ_COLLECTION = {
+    "list": "LRANGE {} 0 -1",
+    "set": "SMEMBERS {}",
+    "zset": "ZRANGE {} 0 -1 WITHSCORES",
+    "stream": "XRANGE {} - +",
+}
+
+
 def read_resp(stream):
     line = stream.readline().decode().rstrip()
     kind, rest = line[0], line[1:]
     if kind == "-":
         # These errors guarantee that the command was not applied.
-        retry = rest.startswith(("MOVED", "CLUSTERDOWN", "LOADING"))
+        retry = rest.startswith(("MOVED", "CLUSTERDOWN", "LOADING", "TRYAGAIN"))
         raise (ConnectionRefusedError if retry else RuntimeError)(rest)
     if kind == "$":
         return None if rest == "-1" else stream.read(int(rest) + 2)[:-2].decode()
     if kind == "*":
+        if rest == "-1":
+            return None
         return [read_resp(stream) for _ in range(int(rest))]
     return int(rest) if kind == ":" else rest
 
@@ -260,6 +305,8 @@ def redis(address, commands):
 
 
 def record_flaredb(cluster, commit, out):
+    is_first = commit == FIRST_RELEASE
+
     def start(node, env=None):
         settings = "cores = 2\npin = false\ngroups = 4\nsegment_bytes = 8388608\n"
         settings += f'http = "{cluster.http[node]}"\njoin = {json.dumps(node not in NODES)}\n'
@@ -300,12 +347,34 @@ def record_flaredb(cluster, commit, out):
             call(f"APPEND spread-{n} {phase},")
 
     def write(phase, session):
-        for line in FLAREDB_WRITES.strip().splitlines():
+        writes = FLAREDB_WRITES + ("" if is_first else FLAREDB_LATER_WRITES)
+        for line in filter(None, writes.splitlines()):
             call(line.replace("@", f"{{{phase}}}"))
         write_to_all_groups(phase)
         # An idle session is kept as long as the timestamp in its ID is in the future.
         session += YEAR_2100_MS << 22
         call(f"FLARE.ONCE {session} 1 1 INCRBY once-{phase} 5")
+
+    def leave_work_open():
+        """Stop group 2 in the middle of a transaction and a handoff. Node 1 snapshots both."""
+
+        def info(node, field):
+            return int(re.search(rf"{field}:(\d+)", redis(cluster.client[node], "INFO"))[1])
+
+        admin("group transfer 4 1")
+        cluster.kill(3)
+        # Group 4 has the first key and coordinates. Group 2 has the second.
+        connection = socket.create_connection(cluster.client[1].split(":"))
+        connection.sendall(b"MSET {a}open 1 {c}open 1\r\n")
+        wait_for(lambda: info(1, "transactions_open") and info(1, "locked_keys"))
+        call("FLARE.ADMIN HANDOFF 4 12288 14000 2")
+        files = lambda: set(cluster.directory.glob(f"node-1/*/snapshots/{4:016x}-*.snap"))
+        before = files()
+        last = re.search(r" last=(\d+)", call("FLARE.ADMIN STATUS 4"))[1]
+        redis(cluster.client[1], f"FLARE.ADMIN SNAPSHOT 4 {last}")
+        wait_for(lambda: files() - before)
+        assert info(1, "transactions_open") and info(2, "locked_keys")
+        print("open handoff:", call("FLARE.ADMIN OWNERSHIP 4"), file=sys.stderr)
 
     # Entries carry timestamps. With a date in the past, the short TTLs have always expired and no
     # test host sees its clock go backwards.
@@ -314,6 +383,10 @@ def record_flaredb(cluster, commit, out):
     start_all(past)
     write("snapshot", 1)
     call("MSET {x}deleted-in-tail 1 {x}replaced-in-tail old")
+    if not is_first:
+        admin("autopilot on --grace 7m")
+        admin("autopilot off")
+        admin("group split 3")
     # `admin node add` would store the addresses of all nodes, and stored addresses override the
     # configuration file. Only node 4 gets a record, and it is removed before the end.
     start(4, past)
@@ -327,20 +400,31 @@ def record_flaredb(cluster, commit, out):
     snapshot(2)
     write("tail", 2)
     call("DEL {x}deleted-in-tail")
+    if not is_first:
+        admin("slots move 2000-4095 5")
     call("SET {x}replaced-in-tail new")
     admin("group remove-replica 2 4")
     admin("node remove 4")
     cluster.kill(4)
     admin("group remove-replica 2 1")
+    if not is_first:
+        leave_work_open()
 
     cluster.capture()
     start_all()
+    if not is_first:
+        # Either outcome of the open transaction is correct, so the content omits its keys.
+        call("DEL {c}open {a}open")
     run(cluster.program, "backup", "--at", cluster.client[1], cluster.fixture / "backup.rdb")
     cluster.archive(out / "data.tar.gz")
 
     def describe(key):
-        if call(f"TYPE {key}") == "string":
+        kind = call(f"TYPE {key}")
+        if kind == "string":
             value = call(f"GET {key}")
+        elif kind in READ_COLLECTION:
+            value = call(READ_COLLECTION[kind].format(key))
+            value = [kind, sorted(value) if kind == "set" else value]
         else:
             value = {
                 field: [call(f"HGET {key} {field}"), *call(f"HPEXPIRETIME {key} FIELDS 1 {field}")]
@@ -351,6 +435,10 @@ def record_flaredb(cluster, commit, out):
     keys = {key for node in NODES for key in redis(cluster.client[node], "KEYS *")}
     write_lines(out / "content.jsonl", map(describe, sorted(keys)))
     write_lines(out / "commands.txt", sorted(command[0] for command in call("COMMAND")))
+    if not is_first:
+        names = (out / "commands.txt").read_text().split()
+        queries = [f"COMMAND {part} {name}" for name in names for part in ("INFO", "DOCS")]
+        write_lines(out / "command-replies.jsonl", (json.dumps([q, call(q)]) for q in queries))
     write_lines(out / "metrics.txt", metric_lines(http(cluster.http[1], "/metrics")))
     state = json.loads(http(cluster.http[1], "/v1/state"))
     write_lines(out / "state.txt", sorted(set(json_paths(state))))

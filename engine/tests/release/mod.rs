@@ -1,6 +1,6 @@
 //! Checks shared by the `compat` tests of flaredb, chainfire, bench and sim.
 //!
-//! Each crate keeps what `generate.py` recorded from the release in `tests/compat/<commit>/`.
+//! Each crate keeps what `generate.py` recorded from a release in `tests/compat/<commit>/`.
 
 #![allow(dead_code, reason = "each crate uses a subset")]
 
@@ -12,26 +12,34 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, io};
 
-const COMMIT: &str = "3f9d942";
-
 /// How long a test waits for a cluster on a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the path of a recorded file of the crate under test.
-pub(crate) fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(COMMIT).join(name)
-}
+/// A released commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Release(&'static str);
 
-/// Returns the lines of a recorded file.
-pub(crate) fn lines(name: &str) -> Vec<String> {
-    let text = fs::read_to_string(path(name)).unwrap();
-    assert!(!text.is_empty(), "{name} is empty");
-    text.lines().map(str::to_owned).collect()
-}
+pub(crate) const FIRST: Release = Release("3f9d942");
+pub(crate) const SECOND: Release = Release("d040c65");
+pub(crate) const ALL: [Release; 2] = [FIRST, SECOND];
 
-/// Extracts the data directories `node-1` to `node-3` and the backup file.
-pub(crate) fn unpack(directory: &Path) {
-    run(Command::new("tar").arg("-xzf").arg(path("data.tar.gz")).current_dir(directory));
+impl Release {
+    /// Returns the path of a recorded file of the crate under test.
+    pub(crate) fn path(self, name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(self.0).join(name)
+    }
+
+    /// Returns the lines of a recorded file.
+    pub(crate) fn lines(self, name: &str) -> Vec<String> {
+        let text = fs::read_to_string(self.path(name)).unwrap();
+        assert!(!text.is_empty(), "{name} of {self:?} is empty");
+        text.lines().map(str::to_owned).collect()
+    }
+
+    /// Extracts the data directories `node-1` to `node-3` and the backup file.
+    pub(crate) fn unpack(self, directory: &Path) {
+        run(Command::new("tar").arg("-xzf").arg(self.path("data.tar.gz")).current_dir(directory));
+    }
 }
 
 /// Runs a command that must succeed and returns its standard output.
@@ -51,17 +59,17 @@ pub(crate) fn old_program(current: &Path) -> PathBuf {
     }
 }
 
-/// Asserts that every line of a recorded list is still supported.
+/// Asserts that every line of a list that any release recorded is still supported.
 ///
 /// `unknown` is a line that must be rejected, which proves that the check can fail.
 pub(crate) fn assert_supported(name: &str, unknown: &str, supported: impl Fn(&str) -> bool) {
-    let mut missing = lines(name);
+    let mut missing = BTreeSet::from_iter(ALL.iter().flat_map(|release| release.lines(name)));
     missing.retain(|line| !supported(line));
     assert!(
         missing.is_empty(),
-        "released in {COMMIT} ({name}) but no longer supported:\n{}\n\
+        "released ({name}) but no longer supported:\n{}\n\
          Keep the old names working; see engine/docs/COMPATIBILITY.md.",
-        missing.join("\n")
+        Vec::from_iter(missing).join("\n")
     );
     assert!(!supported(unknown), "the check of {name} also accepts `{unknown}`");
 }
@@ -95,7 +103,7 @@ pub(crate) fn assert_metrics_are_served(address: SocketAddr) {
     assert_supported("metrics.txt", "no_such_metric gauge", |line| {
         let mut words = line.split(' ');
         let (name, kind) = (words.next().unwrap(), words.next().unwrap());
-        // The one documented exception: ChainFire released its counters as gauges.
+        // The one documented exception: ChainFire first released its counters as gauges.
         let is_retyped = name.starts_with("etcd_server_") && name.ends_with("_total");
         types.get(name) == Some(if is_retyped { &"counter" } else { &kind })
             && labels.get(name).is_some_and(|found| words.all(|label| found.contains(label)))

@@ -1,4 +1,4 @@
-//! Data directories and a backup written by the release still open, with their whole content.
+//! Data directories and a backup written by a release still open, with their whole content.
 //!
 //! `content.jsonl` has requests and the release's replies: all keys at every revision, and the
 //! leases. Keys under `snapshot/` were written before the snapshots. Keys under `tail/` exist only
@@ -11,15 +11,15 @@ use std::process::Command;
 use chainfire::api::{LeaseRevokeRequest, MemberListResponse};
 use serde_json::Value;
 
-use crate::release;
+use crate::release::{self, Release};
 use crate::support::client::Client;
 use crate::support::post;
 use crate::support::process::{PROGRAM, Processes};
 
-async fn assert_content(nodes: &Processes) {
+async fn assert_content(release: Release, nodes: &Processes) {
     for place in 0..3 {
         nodes.ready_client(place).await;
-        for line in release::lines("content.jsonl") {
+        for line in release.lines("content.jsonl") {
             let (path, request, expected): (String, Value, Value) =
                 serde_json::from_str(&line).unwrap();
             let (_, reply) = post(nodes.clients[place], &path, &request.to_string());
@@ -38,10 +38,10 @@ async fn restart(nodes: &mut Processes) -> Client {
 }
 
 /// Checks the released content before and after a restart, then that new writes survive another.
-async fn assert_usable(nodes: &mut Processes) {
-    assert_content(nodes).await;
+async fn assert_usable(release: Release, nodes: &mut Processes) {
+    assert_content(release, nodes).await;
     let client = restart(nodes).await;
-    assert_content(nodes).await;
+    assert_content(release, nodes).await;
 
     let revision = client.put("history", "new").await.unwrap();
     client.call::<()>("Lease/LeaseRevoke", &LeaseRevokeRequest { id: 10 }).await.unwrap();
@@ -63,41 +63,53 @@ async fn assert_members(nodes: &Processes, learner_urls: &[&str]) {
     assert_eq!(urls, learner_urls);
 }
 
-async fn assert_restores(file: &Path) {
+async fn assert_restores(release: Release, file: &Path) {
     let mut nodes = Processes::restored_as("restored", file);
-    assert_usable(&mut nodes).await;
+    assert_usable(release, &mut nodes).await;
     assert_members(&nodes, &[]).await;
 }
 
-fn released_nodes() -> Processes {
+fn released_nodes(release: Release) -> Processes {
     let nodes = Processes::prepare("release");
-    release::unpack(nodes.folder());
+    release.unpack(nodes.folder());
     nodes
 }
 
-#[tokio::test]
-async fn released_data_directories_open() {
-    let mut nodes = released_nodes();
+async fn assert_opens(release: Release) {
+    let mut nodes = released_nodes(release);
     (0..3).for_each(|place| nodes.boot(place));
-    assert_usable(&mut nodes).await;
+    assert_usable(release, &mut nodes).await;
     // Voter 4 was removed before the snapshots, and a learner was added after them.
     assert_members(&nodes, &["http://127.0.0.5:0"]).await;
 }
 
-#[tokio::test]
-async fn released_backup_restores() {
-    assert_restores(&released_nodes().folder().join("backup.db")).await;
+async fn assert_backup_restores(release: Release) {
+    assert_restores(release, &released_nodes(release).folder().join("backup.db")).await;
 }
 
-#[tokio::test]
-async fn released_data_directories_can_be_salvaged() {
-    let stopped = released_nodes();
+async fn assert_salvages(release: Release) {
+    let stopped = released_nodes(release);
     let mut salvage = Command::new(PROGRAM);
     salvage.args(["salvage", "salvaged.db", "node-2"]).current_dir(stopped.folder());
     release::run(&mut salvage);
-    assert_restores(&stopped.folder().join("salvaged.db")).await;
+    assert_restores(release, &stopped.folder().join("salvaged.db")).await;
 
     // The WAL alone is not enough, so these tests do depend on the snapshot format.
     fs::remove_dir_all(stopped.folder().join("node-2/snapshots")).unwrap();
     assert_eq!(salvage.output().unwrap().status.code(), Some(1));
+}
+
+#[tokio::test]
+async fn released_data_directories_open() {
+    tokio::join!(assert_opens(release::FIRST), assert_opens(release::SECOND));
+}
+
+#[tokio::test]
+async fn released_backup_restores() {
+    tokio::join!(assert_backup_restores(release::FIRST), assert_backup_restores(release::SECOND));
+}
+
+#[tokio::test]
+async fn released_data_directories_can_be_salvaged() {
+    tokio::join!(assert_salvages(release::FIRST), assert_salvages(release::SECOND));
 }

@@ -16,8 +16,10 @@ fn released_command_lines_parse() {
 
 #[test]
 fn released_config_keys_are_accepted() {
-    let path = release::path("config.toml");
-    Config::read(&path).unwrap();
+    for release in release::ALL {
+        Config::read(&release.path("config.toml")).unwrap();
+    }
+    let path = release::SECOND.path("config.toml");
 
     // Acceptance proves something only while unknown keys are rejected.
     let unknown = tempfile::NamedTempFile::new().unwrap();
@@ -40,7 +42,7 @@ fn released_routes_and_metrics_are_served() {
             response.is_json && response.status != 501
         } else {
             // Health lags behind the election.
-            matches!((route, response.status), (_, 200) | ("GET /health", 503))
+            matches!((route, response.status), (_, 200) | ("GET /health" | "GET /readyz", 503))
         }
     };
     assert_supported("routes.txt", "GET /unknown", served);

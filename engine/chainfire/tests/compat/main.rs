@@ -1,4 +1,4 @@
-//! Compatibility with the pinned release. See `engine/docs/COMPATIBILITY.md`.
+//! Compatibility with the releases. See `engine/docs/COMPATIBILITY.md`.
 
 #![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]

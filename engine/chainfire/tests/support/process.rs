@@ -12,7 +12,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::client::Client;
 use super::{PATIENCE, addresses, until};
 
-/// The program under test.
 /// The server under test. Set `CHAINFIRE_BIN` to an absolute path to test another build.
 pub(crate) const PROGRAM: &str = match option_env!("CHAINFIRE_BIN") {
     Some(path) => path,

@@ -1,7 +1,8 @@
-//! Data directories and a backup written by the release still open, with their whole content.
+//! Data directories and a backup written by a release still open, with their whole content.
 //!
 //! Names that contain `snapshot` were written before the snapshots. Names that contain `tail` exist
-//! only in the WAL.
+//! only in the WAL. The second release adds collections, scripts, the autopilot's record, a split
+//! and a move, and its nodes were killed during a transaction and a handoff.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,7 +11,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::release::{self, TIMEOUT};
+use crate::commands::to_json;
+use crate::release::{self, FIRST, Release, SECOND, TIMEOUT};
 use crate::support::client::ClusterClient;
 use crate::support::cluster::{Cluster, fresh_folder};
 use crate::support::node::{PROGRAM, ask, wait_for};
@@ -19,15 +21,16 @@ use crate::support::resp::Reply;
 /// The base of the recorded session IDs. Their timestamp is in 2100, so they do not time out.
 const SESSIONS: u64 = 4_102_444_800_000 << 22;
 
-/// The expiry time and value of each key. A hash maps each field to its value and expiry time.
+/// The expiry time and value of each key. A hash maps each field to its value and expiry time, and
+/// a collection is its type and its elements.
 type Content = BTreeMap<String, (i64, Value)>;
 
-fn released_content() -> Content {
+fn released_content(release: Release) -> Content {
     let entry = |line: &String| {
         let (key, expiry, value) = serde_json::from_str(line).unwrap();
         (key, (expiry, value))
     };
-    release::lines("content.jsonl").iter().map(entry).collect()
+    release.lines("content.jsonl").iter().map(entry).collect()
 }
 
 fn read_key(client: &mut ClusterClient, key: &str) -> (i64, Value) {
@@ -42,6 +45,13 @@ fn read_key(client: &mut ClusterClient, key: &str) -> (i64, Value) {
             };
             pairs.list().chunks(2).map(field).collect()
         }
+        "list" => json!(["list", to_json(&read(&["LRANGE", key, "0", "-1"]))]),
+        "set" => {
+            let members = read(&["SMEMBERS", key]);
+            json!(["set", BTreeSet::from_iter(members.list().iter().map(Reply::text))])
+        }
+        "zset" => json!(["zset", to_json(&read(&["ZRANGE", key, "0", "-1", "WITHSCORES"]))]),
+        "stream" => json!(["stream", to_json(&read(&["XRANGE", key, "-", "+"]))]),
         other => panic!("{key} has type {other}"),
     };
     (read(&["PEXPIRETIME", key]).integer(), value)
@@ -66,9 +76,21 @@ fn assert_content(cluster: &Cluster, expected: &Content) {
     assert!(keys.is_empty(), "unexpected keys: {keys:?}");
 }
 
+/// Asserts that the open transaction took effect entirely or not at all, and deletes its keys.
+fn assert_transaction_ended(cluster: &Cluster) {
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    let keys = ["{a}open", "{c}open"];
+    let [a, c] = [1, 2].map(|n| {
+        let session = (SESSIONS + 3).to_string();
+        client.once(&session, n, &["GETDEL", keys[n as usize - 1]], TIMEOUT).unwrap()
+    });
+    assert!(a == c && !matches!(a, Reply::Error(_)), "{a:?} and {c:?}");
+}
+
 /// Checks the released content, writes to every group, restarts all nodes and checks again.
-fn assert_usable(cluster: &mut Cluster) {
-    let mut content = released_content();
+fn assert_usable(release: Release, cluster: &mut Cluster) {
+    assert_transaction_ended(cluster);
+    let mut content = released_content(release);
     assert_content(cluster, &content);
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 1..=16 {
@@ -82,11 +104,11 @@ fn assert_usable(cluster: &mut Cluster) {
     assert_content(cluster, &content);
 }
 
-fn assert_restores(file: &Path) {
+fn assert_restores(release: Release, file: &Path) {
     let mut cluster = Cluster::start("restored");
     let at = cluster.client(1).to_string();
     release::run(Command::new(PROGRAM).args(["restore", "--at", &at]).arg(file));
-    assert_usable(&mut cluster);
+    assert_usable(release, &mut cluster);
 }
 
 /// Group 1 lost node 3 before its snapshot. Group 2 lost nodes 4 and 1 after its snapshot.
@@ -109,12 +131,11 @@ fn assert_membership(cluster: &Cluster) {
     }
 }
 
-#[test]
-fn released_data_directories_open() {
+fn assert_opens(release: Release) -> Cluster {
     let mut cluster = Cluster::prepare("release");
     (cluster.layout.cores, cluster.layout.groups) = (2, 4);
     cluster.layout.segment_bytes = Some(8 << 20);
-    release::unpack(cluster.data(1).parent().unwrap());
+    release.unpack(cluster.data(1).parent().unwrap());
     cluster.start_all();
     assert_membership(&cluster);
 
@@ -124,15 +145,34 @@ fn released_data_directories_open() {
         let reply = client.once(&session.to_string(), 1, &["INCRBY", key, "5"], TIMEOUT);
         assert_eq!(reply, Some(Reply::Integer(5)), "{key}");
     }
-    assert_usable(&mut cluster);
+    assert_usable(release, &mut cluster);
     assert_membership(&cluster);
+    cluster
+}
+
+#[test]
+fn data_directories_of_the_first_release_open() {
+    assert_opens(FIRST);
+}
+
+#[test]
+fn data_directories_of_the_second_release_open() {
+    let cluster = assert_opens(SECOND);
+    let autopilot = cluster.admin(1, "autopilot status").unwrap();
+    assert!(autopilot.contains("grace 7m"), "{autopilot}");
+    wait_for("the open handoff has finished", TIMEOUT, || {
+        let slots = cluster.admin(1, "slots list").unwrap();
+        let owners = slots.lines().map(|line| Vec::from_iter(line.split_whitespace().take(2)));
+        let owners = Vec::from_iter(owners);
+        [["2000-4095", "5"], ["12288-14000", "2"]].iter().all(|it| owners.contains(&it.to_vec()))
+    });
 }
 
 /// Starts the released nodes, which have two cores each, with these counts.
-fn assert_usable_with_cores(cores: [usize; 3]) {
+fn assert_usable_with_cores(release: Release, cores: [usize; 3]) {
     let mut cluster = Cluster::prepare("release");
     (cluster.layout.groups, cluster.layout.segment_bytes) = (4, Some(8 << 20));
-    release::unpack(cluster.data(1).parent().unwrap());
+    release.unpack(cluster.data(1).parent().unwrap());
     for node in 1..=3 {
         assert_eq!(engine::shards_of(&cluster.data(node)), Some(2));
         cluster.layout.cores = cores[node - 1];
@@ -143,44 +183,52 @@ fn assert_usable_with_cores(cores: [usize; 3]) {
     assert_membership(&cluster);
     // The restart in here changes the counts again.
     cluster.layout.cores = 2;
-    assert_usable(&mut cluster);
+    assert_usable(release, &mut cluster);
     assert_membership(&cluster);
-    println!("{} released keys found with {cores:?} cores", released_content().len());
+    println!("{} released keys found with {cores:?} cores", released_content(release).len());
 }
 
 #[test]
 fn released_data_directories_open_with_one_core() {
-    assert_usable_with_cores([1, 1, 1]);
+    assert_usable_with_cores(FIRST, [1, 1, 1]);
 }
 
 #[test]
 fn released_data_directories_open_with_three_cores() {
-    assert_usable_with_cores([3, 3, 3]);
+    assert_usable_with_cores(FIRST, [3, 3, 3]);
 }
 
 #[test]
 fn released_data_directories_open_with_unequal_cores() {
-    assert_usable_with_cores([1, 2, 3]);
+    assert_usable_with_cores(SECOND, [1, 2, 3]);
+}
+
+fn assert_backup_restores(release: Release) {
+    let directory = fresh_folder();
+    release.unpack(directory.path());
+    assert_restores(release, &directory.path().join("backup.rdb"));
 }
 
 #[test]
-fn released_backup_restores() {
-    let directory = fresh_folder();
-    release::unpack(directory.path());
-    assert_restores(&directory.path().join("backup.rdb"));
+fn released_backups_restore() {
+    release::ALL.into_iter().for_each(assert_backup_restores);
 }
 
 #[test]
 fn released_data_directories_can_be_salvaged() {
+    release::ALL.into_iter().for_each(assert_salvages);
+}
+
+fn assert_salvages(release: Release) {
     let directory = fresh_folder();
-    release::unpack(directory.path());
+    release.unpack(directory.path());
     let salvage = || {
         let mut command = Command::new(PROGRAM);
         command.args(["salvage", "salvaged.rdb", "node-2"]).current_dir(&directory);
         command
     };
     release::run(&mut salvage());
-    assert_restores(&directory.path().join("salvaged.rdb"));
+    assert_restores(release, &directory.path().join("salvaged.rdb"));
 
     // The WAL alone is not enough, so these tests do depend on the snapshot format.
     fs::remove_dir_all(directory.path().join("node-2/core-000/snapshots")).unwrap();

@@ -20,8 +20,10 @@ fn released_command_lines_parse() {
 
 #[test]
 fn released_config_keys_are_accepted() {
-    let path = release::path("config.toml");
-    release::run(Command::new(PROGRAM).arg("check-config").arg(&path));
+    for release in release::ALL {
+        release::run(Command::new(PROGRAM).arg("check-config").arg(release.path("config.toml")));
+    }
+    let path = release::SECOND.path("config.toml");
 
     // Acceptance proves something only while unknown keys are rejected.
     let directory = fresh_folder();
@@ -36,7 +38,7 @@ fn released_flags_and_environment_variables_override_the_config_file() {
     let check = || {
         let mut command = Command::new(PROGRAM);
         command.env_clear().args(["start", "--check", "--config"]);
-        command.arg(release::path("config.toml"));
+        command.arg(release::SECOND.path("config.toml"));
         command
     };
     // `--check` prints the origin of each setting, so an override changes the output.
@@ -89,6 +91,7 @@ fn released_routes_metrics_and_commands_are_served() {
     assert_supported("commands.txt", "unknown", |name| {
         ask(cluster.client(1), &["COMMAND", "INFO", name]).unwrap().list() != [Reply::Nil]
     });
+    crate::commands::assert_descriptions_are_kept(cluster.client(1));
 }
 
 /// Returns the path of every JSON key in `/v1/state`, such as `.groups.leader`.

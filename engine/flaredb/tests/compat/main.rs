@@ -1,7 +1,10 @@
-//! Compatibility with the pinned release. See `engine/docs/COMPATIBILITY.md`.
+//! Compatibility with the releases. See `engine/docs/COMPATIBILITY.md`.
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 
+mod commands;
+#[path = "../common/mod.rs"]
+mod common;
 mod data;
 mod interface;
 #[path = "../../../tests/release/mod.rs"]

@@ -142,6 +142,15 @@ fn assert_version_5_is_refused(cluster: &Cluster) {
     }
 }
 
+/// Asserts that a transaction across slots and a script that writes a collection succeed.
+fn assert_version_5_works(cluster: &Cluster) {
+    wait_for("a transaction succeeds", TIMEOUT, || set_across_slots(cluster) == "OK");
+    let push = ["EVAL", "return redis.call('SADD', KEYS[1], 'job')", "1", "queue"];
+    wait_for("a script succeeds", TIMEOUT, || {
+        (1..=3).any(|node| matches!(ask(cluster.client(node), &push), Ok(Reply::Integer(_))))
+    });
+}
+
 /// Asserts that an old node cannot be added once slots have moved.
 fn assert_old_node_is_refused(cluster: &mut Cluster, old: &Path) {
     cluster.program = old.to_owned();
@@ -171,6 +180,8 @@ fn acknowledged_writes_are_applied_exactly_once() {
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (3, 8 << 10);
     cluster.program = old.clone();
     cluster.start_all();
+    let about = ask(cluster.client(1), &["FLARE.ADMIN", "ME"]).unwrap();
+    let is_first_release = about.text().split_whitespace().any(|field| field == "commands=1");
     let session = || ask(cluster.client(1), &["FLARE.SESSION", "OPEN"]).unwrap().integer();
     let writer = |id| Writer::start(&cluster, id, (id % 2 == 0).then(|| session().to_string()));
     let writers: Vec<_> = (0..4).map(writer).collect();
@@ -192,23 +203,22 @@ fn acknowledged_writes_are_applied_exactly_once() {
             2 => {
                 administer(&cluster, &writers, new, 1, 3);
                 administer(&cluster, &writers, &old, 3, 3);
-                if old != new {
+                if is_first_release {
                     assert_split_is_refused(&cluster);
                     let refusal = set_across_slots(&cluster);
                     assert!(refusal.contains("node 3 runs an older version"), "{refusal}");
                     assert_version_5_is_refused(&cluster);
+                } else {
+                    assert_version_5_works(&cluster);
+                    cluster.admin(1, "slots move 0-2000 2").unwrap();
                 }
             }
             _ => {}
         }
     }
 
-    wait_for("a transaction succeeds", TIMEOUT, || set_across_slots(&cluster) == "OK");
+    assert_version_5_works(&cluster);
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    let push = ["EVAL", "return redis.call('SADD', KEYS[1], 'job')", "1", "queue"];
-    wait_for("a script succeeds", TIMEOUT, || {
-        (1..=3).any(|node| matches!(ask(cluster.client(node), &push), Ok(Reply::Integer(_))))
-    });
     let split = cluster.admin(1, "group split 1").unwrap();
     print!("{split}");
     assert!(split.ends_with(" moved to group 4\n"));
@@ -229,7 +239,7 @@ fn acknowledged_writes_are_applied_exactly_once() {
         });
     }
     assert!(info_number(cluster.client(1), "snapshots_installed") > 0, "no snapshot was sent");
-    if old != new {
+    if is_first_release {
         assert_old_node_is_refused(&mut cluster, &old);
     }
     let writes: usize = acknowledged.values().map(BTreeSet::len).sum();

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use super::resp::{Connection, Reply};
 
-/// The program under test.
 /// The server under test. Set `FLAREDB_BIN` to an absolute path to test another build.
 pub(crate) const PROGRAM: &str = match option_env!("FLAREDB_BIN") {
     Some(path) => path,

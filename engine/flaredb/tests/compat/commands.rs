@@ -1,0 +1,127 @@
+//! Released commands keep their log entries, their effects and their descriptions.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::{env, fs};
+
+use bytes::Bytes;
+use engine::{Admission, EvaluationBatch, GroupId, Op, StateMachine};
+use flaredb::resp::reply::{self, put_command};
+use serde_json::{Value, json};
+
+use crate::common::{Client, Host, OTHER, show};
+use crate::release::{SECOND, TIMEOUT};
+use crate::support::resp::{Connection, Reply};
+
+/// The command version of the second release.
+const COMMAND_VERSION: u8 = 5;
+
+/// Queries whose reply has changed on purpose since the release.
+const CHANGED: &[&str] = &[];
+
+/// Converts a reply as the generator does.
+pub(crate) fn to_json(reply: &Reply) -> Value {
+    match reply {
+        Reply::Text(text) | Reply::Error(text) => json!(text),
+        Reply::Integer(number) => json!(number),
+        Reply::List(items) => items.iter().map(to_json).collect(),
+        Reply::Nil => Value::Null,
+    }
+}
+
+/// Asserts that `COMMAND INFO` and `COMMAND DOCS` describe each command as the release did.
+pub(crate) fn assert_descriptions_are_kept(node: SocketAddr) {
+    let mut connection = Connection::open(node, TIMEOUT).unwrap();
+    for line in SECOND.lines("command-replies.jsonl") {
+        let (query, expected): (String, Value) = serde_json::from_str(&line).unwrap();
+        let reply = to_json(&connection.call(&Vec::from_iter(query.split(' '))).unwrap());
+        assert_eq!(reply != expected, CHANGED.contains(&&*query), "{query}:\n{reply}\n{expected}");
+    }
+}
+
+/// Replaces a script's request with its effects, as a leader does before it proposes them.
+fn evaluate(host: &mut Host, group: GroupId, write: &mut Bytes) {
+    let kv = &mut host.groups[group.0 as usize - 1];
+    if kv.admit(&Op::Write(write.clone()), host.unix_ms) == Admission::default().evaluate() {
+        let mut writes = std::iter::once(&*write);
+        let mut batch = EvaluationBatch::new(&mut writes, &host.view, host.unix_ms, 4 << 20);
+        kv.evaluate(&mut batch);
+        *write = batch.into_replacements().remove(0).unwrap();
+    }
+}
+
+/// Decodes an argument, which is hexadecimal if it starts with `0x`.
+fn decode_word(word: &str) -> Vec<u8> {
+    let Some(hex) = word.strip_prefix("0x") else { return word.into() };
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+}
+
+/// Runs a command. Describes its queries, its log entries with their command versions, its reply,
+/// and the digests of the groups that it changed.
+fn transcribe(host: &mut Host, client: &mut Client, command: &str) -> String {
+    let hex = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
+    let logged = Vec::from_iter(host.logs.iter().map(Vec::len));
+    let (mut text, mut bytes) = (format!("{command}\n"), Vec::new());
+    let words = Vec::from_iter(command.split(' ').map(decode_word));
+    put_command(&mut bytes, &Vec::from_iter(words.iter().map(Vec::as_slice)));
+    host.unix_ms += 1;
+    client.feed(host, &bytes);
+    while let Some((group, op, _)) = client.requests.front_mut() {
+        match op {
+            Op::Read(query) => writeln!(text, "  group {group} query {}", hex(query)).unwrap(),
+            Op::Write(write) => evaluate(host, *group, write),
+            other => panic!("{command}: unexpected request: {other:?}"),
+        }
+        client.step(host);
+    }
+    for (group, ((log, kv), from)) in (1..).zip(host.logs.iter().zip(&host.groups).zip(logged)) {
+        for (_, entry) in &log[from..] {
+            let version = kv.command_version(entry);
+            writeln!(text, "  group {group} entry v{version} {}", hex(entry)).unwrap();
+        }
+        if log.len() > from {
+            writeln!(text, "  group {group} digest {:016x}", kv.digest()).unwrap();
+        }
+    }
+    let (reply, _) = reply::Reply::parse(&client.send(host, b"")).unwrap().unwrap();
+    text + &format!("  reply {}\n", show(&reply).escape_debug().to_string().replace("\\'", "'"))
+}
+
+/// In `entries.txt`, each command is followed by its indented transcript. `RECORD_ENTRIES=1`
+/// rewrites the transcripts, which is valid only in a checkout of the release.
+#[test]
+fn released_commands_keep_their_entries_and_effects() {
+    let mut host = Host::new(2);
+    host.groups = [1, 2].map(|id| host.server.state_machine_with_scripts(GroupId(id), 7)).into();
+    host.view.note_command_version(OTHER, COMMAND_VERSION);
+    let mut client = host.connect();
+    let lines = SECOND.lines("entries.txt");
+    let mut recorded = String::new();
+    for expected in lines.chunk_by(|_, line| line.starts_with(' ')) {
+        let transcript = transcribe(&mut host, &mut client, &expected[0]);
+        if env::var_os("RECORD_ENTRIES").is_none() {
+            assert_eq!(Vec::from_iter(transcript.lines()), expected);
+        }
+        recorded += &transcript;
+    }
+    if env::var_os("RECORD_ENTRIES").is_some() {
+        fs::write(SECOND.path("entries.txt"), recorded).unwrap();
+    }
+}
+
+#[test]
+fn every_released_data_command_has_a_recorded_entry() {
+    let lines = SECOND.lines("entries.txt");
+    let name = |line: &String| line.split(' ').next().unwrap().to_lowercase();
+    let recorded = BTreeSet::from_iter(lines.iter().map(name));
+    let mut missing = Vec::new();
+    for line in SECOND.lines("command-replies.jsonl") {
+        let (query, reply): (String, Value) = serde_json::from_str(&line).unwrap();
+        let Some(name) = query.strip_prefix("COMMAND INFO ") else { continue };
+        let flags = reply[0][2].as_array().unwrap();
+        let is_data = flags.iter().any(|flag| flag == "write" || flag == "readonly");
+        missing.extend((is_data && !recorded.contains(name)).then(|| name.to_owned()));
+    }
+    assert_eq!(missing, [""; 0]);
+}
