@@ -5,6 +5,7 @@
 //! name of the node it dials, and the acceptor that of the node in the hello.
 
 mod files;
+mod renewal;
 
 pub use files::{ClientTlsFiles, TlsFiles};
 

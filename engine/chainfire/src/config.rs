@@ -118,10 +118,10 @@ fn log() -> String {
 }
 
 impl TlsEntry {
-    fn load(&self, cluster: &str) -> Result<Tls, StartError> {
+    fn load(&self, node: NodeId, cluster: &str) -> Result<Tls, StartError> {
         let Self { cert, key, ca, domain } = self.clone();
         let domain = domain.unwrap_or_else(|| cluster.to_owned());
-        TlsFiles { cert, key, ca, domain }.load().map_err(StartError::Tls)
+        TlsFiles { cert, key, ca, domain }.load_as(node).map_err(StartError::Tls)
     }
 }
 
@@ -195,7 +195,11 @@ impl Config {
         Ok(NodeConfig {
             cluster_id: self.cluster_id(),
             join: self.join,
-            tls: self.tls.as_ref().map(|tls| tls.load(&self.cluster)).transpose()?,
+            tls: self
+                .tls
+                .as_ref()
+                .map(|tls| tls.load(NodeId(self.node), &self.cluster))
+                .transpose()?,
             snapshot_log_bytes: self.snapshot_log_bytes,
             ..NodeConfig::new(NodeId(self.node), members, &self.data)
         })

@@ -7,16 +7,17 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use hyper_util::service::TowerToHyperService;
 use net::ClientTls;
+use server_common::connections::{Activity, ConnectionLimit};
 use server_common::files;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
@@ -64,10 +65,10 @@ pub(crate) async fn serve(
     // Pings free the watches of vanished clients. A client may have thousands of streams.
     let http2 = &mut builder.http2();
     http2.timer(TokioTimer::new()).keep_alive_interval(KEEPALIVE).max_concurrent_streams(None);
-    let (served, permits) = (GracefulShutdown::new(), Arc::new(Semaphore::new(connection_limit())));
+    let (served, limit) = (GracefulShutdown::new(), ConnectionLimit::new(connection_limit()));
     let (mut stop, mut was_full) = (pin!(stop), false);
     loop {
-        let is_full = permits.available_permits() == 0;
+        let is_full = limit.is_full();
         if !std::mem::replace(&mut was_full, is_full) && is_full {
             tracing::warn!(
                 "client connection limit reached; raise the open file limit (ulimit -n)"
@@ -81,23 +82,22 @@ pub(crate) async fn serve(
             sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        // At the limit, the connection is closed so that the client tries another member.
-        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
+        // If none can be evicted, the connection is closed so that the client tries another member.
+        let Some(connection) = limit.admit().await else { continue };
         prepare(&stream);
         let tls = tls.as_ref().map(ClientTls::config);
         let watcher = served.watcher();
-        let (builder, router) = (builder.clone(), router.clone());
-        tokio::spawn(async move {
-            let _permit = permit;
+        let (builder, router, activity) = (builder.clone(), router.clone(), connection.activity());
+        tokio::spawn(connection.run(async move {
             let Some(tls) = tls else {
-                return serve_client(&builder, stream, router, watcher).await;
+                return serve_client(&builder, stream, router, activity, watcher).await;
             };
             match timeout(TLS_HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await {
-                Ok(Ok(stream)) => serve_client(&builder, stream, router, watcher).await,
+                Ok(Ok(stream)) => serve_client(&builder, stream, router, activity, watcher).await,
                 Ok(Err(error)) => tracing::debug!(%error, "client TLS handshake failed"),
                 Err(_) => tracing::debug!("client TLS handshake timed out"),
             }
-        });
+        }));
     }
     drop(listener);
     served.shutdown().await;
@@ -117,9 +117,15 @@ async fn serve_client(
     builder: &Builder<TokioExecutor>,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     router: Router,
+    activity: Arc<Activity>,
     watcher: Watcher,
 ) {
-    let service = TowerToHyperService::new(router);
+    let router = TowerToHyperService::new(router);
+    // Only a connection that has sent no request is evicted: a quiet one may hold watches.
+    let service = service_fn(move |request| {
+        activity.set_busy();
+        router.call(request)
+    });
     let connection =
         builder.serve_connection(TokioIo::new(AuthorityRewriter::new(stream)), service);
     if let Err(error) = watcher.watch(connection).await {

@@ -1,14 +1,15 @@
 //! Rejects configuration values that cannot work, before anything is bound or written.
 
-use server_common::data_dir;
 use server_common::ports::conflict;
+use server_common::{cluster_name, data_dir};
 
 use crate::config::Config;
 use crate::node::StartError;
 
-/// Checks the data directory's path and the addresses.
+/// Checks the data directory's path, the cluster name and the addresses.
 pub(crate) fn check(config: &Config) -> Result<(), StartError> {
     data_dir::check(&config.data).map_err(StartError::Config)?;
+    cluster_name::check(&config.cluster, &config.data, config.join).map_err(StartError::Config)?;
     for node in &config.nodes {
         if conflict(node.peer, node.client) {
             let why = "`peer` and `client` of a node use the same port; choose another port";

@@ -86,6 +86,13 @@ async fn clients_and_nodes_go_by_the_files_that_are_there_now() {
     fs::write(&clients[0], &new.sign(&["127.0.0.1"])[0]).unwrap();
     tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
     assert!(old.is_believed_by(all[1]));
+    let expired = old.sign_for_years(&["127.0.0.1"], 2000..2001);
+    for [cert, key] in [expired, old.sign(&["127.0.0.2"]), new.sign(&["127.0.0.1"])] {
+        fs::write(&clients[0], cert).unwrap();
+        fs::write(&clients[1], key).unwrap();
+        tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
+        assert!(old.is_believed_by(all[1]));
+    }
     new.write(&clients, "127.0.0.1");
     until("clients are shown the new one", async || new.is_believed_by(all[1])).await;
     assert!(!old.is_believed_by(all[1]));

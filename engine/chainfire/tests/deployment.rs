@@ -8,7 +8,7 @@ mod restrictions;
 mod support;
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -21,6 +21,7 @@ use support::{PATIENCE, addresses, until};
 /// A one-node cluster. Its process is killed on drop.
 struct Site {
     dir: tempfile::TempDir,
+    cluster: &'static str,
     client: SocketAddr,
     peer: SocketAddr,
     process: Option<Child>,
@@ -29,7 +30,7 @@ struct Site {
 impl Site {
     fn new() -> Self {
         let (dir, all) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), addresses(2));
-        Self { dir, client: all[0], peer: all[1], process: None }
+        Self { dir, cluster: "site", client: all[0], peer: all[1], process: None }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -39,9 +40,9 @@ impl Site {
     /// Runs `start` in the site's directory, with these settings and the required others.
     fn spawn(&mut self, mut command: Command, settings: &str) {
         self.stop();
-        let Self { client, peer, .. } = self;
+        let Self { cluster, client, peer, .. } = self;
         let nodes = format!("nodes = [{{ id = '1', peer = '{peer}', client = '{client}' }}]");
-        let text = format!("node = '1'\ncluster = 'site'\n{nodes}\n{settings}");
+        let text = format!("node = '1'\ncluster = '{cluster}'\n{nodes}\n{settings}");
         fs::write(self.path("node.toml"), text).unwrap();
         command.args(["start", "--config", "node.toml"]).current_dir(&self.dir);
         command.stdout(Stdio::null()).stderr(File::create(self.path("log")).unwrap());
@@ -155,15 +156,43 @@ async fn a_denied_io_uring_call_is_named_and_the_node_serves() {
 async fn clients_above_the_file_limit_are_refused() {
     let mut site = Site::new();
     let writer = site.start(with_file_limit(PROGRAM, 128, 256), "data = 'data'").await;
-    let mut idle = Vec::from_iter((0..150).map(|_| TcpStream::connect(site.client).unwrap()));
-    // Above the soft limit.
-    site.writer().await;
-    idle.extend((0..100).map(|_| TcpStream::connect(site.client).unwrap()));
-    let last = idle.last_mut().unwrap();
-    last.set_read_timeout(Some(PATIENCE / 2)).unwrap();
-    assert_eq!(last.read(&mut [0]).unwrap(), 0);
+    writer.put("k", "v").await.unwrap();
+    let served = Vec::from_iter((0..250).map_while(|_| probe(site.client)));
+    assert!((150..250).contains(&served.len()), "{} clients were served", served.len());
     site.shows("client connection limit reached");
     writer.put("k", "v").await.unwrap();
+}
+
+/// Requests `/version`. Returns the open connection, or `None` if the node closed it.
+fn probe(address: SocketAddr) -> Option<TcpStream> {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.write_all(b"GET /version HTTP/1.1\r\nhost: a\r\n\r\n").ok()?;
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).ok()?;
+    assert_eq!(&status, b"HTTP/1.1 200");
+    Some(stream)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silent_connections_lock_out_neither_probes_nor_clients() {
+    let mut site = Site::new();
+    let writer = site.start(with_file_limit(PROGRAM, 128, 128), "data = 'data'").await;
+    writer.put("k", "v").await.unwrap();
+    let _silent = Vec::from_iter((0..300).map(|_| TcpStream::connect(site.client).unwrap()));
+    assert!(probe(site.client).is_some());
+    Client::connect(site.client).await.unwrap().put("k", "new").await.unwrap();
+    writer.put("k", "old").await.unwrap();
+}
+
+#[tokio::test]
+async fn an_empty_cluster_name_is_refused() {
+    let mut site = Site::new();
+    site.cluster = "";
+    site.spawn(Command::new(PROGRAM), "data = 'data'");
+    until("the node prints a line", async || site.log().ends_with('\n')).await;
+    site.shows("`cluster` is empty");
+    assert_eq!(site.process.take().unwrap().wait().unwrap().code(), Some(1));
 }
 
 #[test]

@@ -10,7 +10,6 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use authority::Authority;
 use flaredb::config::{ClientTlsEntry, Partial};
@@ -61,7 +60,7 @@ fn clients_speak_tls_where_it_is_wanted() {
     for n in 0..4 {
         let Some(said) = redis_cli(folder.path(), addr, false, &["SET", "key", &n.to_string()])
         else {
-            println!("skipped: there is no redis-cli that speaks TLS");
+            test_support::skip("redis-cli with TLS support is not installed");
             break;
         };
         assert_eq!(said, "OK");
@@ -82,31 +81,6 @@ fn clients_speak_tls_where_it_is_wanted() {
         assert_eq!(redis_cli(folder.path(), addr, true, &["PING"]).unwrap(), "PONG");
     }
     closed.shutdown();
-}
-
-#[test]
-fn renewed_certificates_are_shown_without_a_restart() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    write_certificates(folder.path());
-    let (node, addr) = start(folder.path(), None);
-    let ping = || redis_cli(folder.path(), addr, false, &["PING"]);
-    let Some(first) = ping() else {
-        println!("skipped: there is no redis-cli that speaks TLS");
-        return node.shutdown();
-    };
-    assert_eq!(first, "PONG");
-    // Of another authority: who believes only that one is served when the node shows the new one.
-    write_certificates(folder.path());
-    let renewed = Instant::now();
-    while ping().unwrap() != "PONG" {
-        assert!(renewed.elapsed() < Duration::from_secs(60), "the old certificate is shown");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    // What is no certificate changes nothing.
-    std::fs::write(folder.path().join("own.pem"), "nonsense").unwrap();
-    std::thread::sleep(Duration::from_secs(2));
-    assert_eq!(ping().unwrap(), "PONG");
-    node.shutdown();
 }
 
 /// Python's clients say that they close, and wait until the server has said so too.
@@ -149,7 +123,7 @@ fn a_client_that_says_goodbye_is_answered() {
         let mut python = Command::new("python3");
         python.args(["-c", program, &addr.port().to_string()]).arg(folder.path().join("ca.pem"));
         let Ok(output) = python.output() else {
-            println!("skipped: there is no python3");
+            test_support::skip("python3 is not installed");
             break;
         };
         let failed = String::from_utf8_lossy(&output.stderr);

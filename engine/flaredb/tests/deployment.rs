@@ -2,6 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+#[path = "../../../net/tests/support/authority.rs"]
+mod authority;
+#[path = "deployment/certificates.rs"]
+mod certificates;
 #[path = "deployment/data.rs"]
 mod data;
 #[path = "deployment/host.rs"]

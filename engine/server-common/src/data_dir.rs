@@ -13,6 +13,12 @@ pub fn check(data: &Path) -> Result<(), &'static str> {
     Ok(())
 }
 
+/// Returns whether a node has run in `data`.
+pub(crate) fn has_store(data: &Path) -> bool {
+    // Both servers keep the node's identity in this file.
+    data.join("NODE").exists()
+}
+
 /// Returns a warning if `data` is relative: a start from another directory finds another store.
 #[must_use]
 pub fn warning(data: &Path) -> Option<String> {
@@ -20,8 +26,7 @@ pub fn warning(data: &Path) -> Option<String> {
         return None;
     }
     let absolute = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
-    // Both servers keep the node's identity in this file.
-    let contents = match data.join("NODE").exists() {
+    let contents = match has_store(data) {
         true => "which holds an existing store",
         false => "which holds no store, so the node starts with a new, empty one",
     };

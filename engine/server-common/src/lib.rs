@@ -10,6 +10,8 @@
 #![forbid(unsafe_code)]
 
 pub mod address;
+pub mod cluster_name;
+pub mod connections;
 pub mod data_dir;
 pub mod files;
 pub mod log;

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use net::{ClientTlsFiles, TlsFiles};
+use net::ClientTlsFiles;
 use raft_core::{GroupId, NodeId};
 
 use super::client::Client;
@@ -342,7 +342,7 @@ impl Engine {
         mut listeners: Listeners,
         node_messages: Option<(Messenger, Arc<MessageHandler>)>,
     ) -> Result<(), StartError> {
-        let tls = config.tls.as_ref().map(TlsFiles::load).transpose()?;
+        let tls = config.tls.as_ref().map(|files| files.load_as(config.node)).transpose()?;
         let client_tls = config.client_tls.as_ref().map(ClientTlsFiles::load).transpose()?;
         let config = Arc::new(config);
         let processors = if config.pin { runtime::processors() } else { Vec::new() };

@@ -1,17 +1,21 @@
 //! Loads TLS files and reloads them on change, so certificates can be rotated without a restart.
 
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use std::{fs, thread};
 
+use raft_core::NodeId;
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{ServerConfig, SupportedProtocolVersion};
 
-use super::{ClientTls, NEWEST, Tls, TlsError, ends, server_config};
+use super::renewal::{CertificateError, Chain};
+use super::{ClientTls, NEWEST, Tls, TlsError, ends, name_of, server_config};
 
 /// The interval between checks for changed files.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The PEM files and certificate domain for mutual TLS between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,27 +41,50 @@ pub struct ClientTlsFiles {
     pub ca: Option<PathBuf>,
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|error| TlsError::File { path: path.to_owned(), error })
+/// The contents of the files, read once, so that what is checked is what is used.
+#[derive(PartialEq, Eq)]
+struct Pem {
+    cert: Vec<u8>,
+    key: Vec<u8>,
+    ca: Option<Vec<u8>>,
 }
 
 impl TlsFiles {
     /// Loads the files and starts a thread that checks them every second. New connections use the
-    /// reloaded files; a failed reload is logged and keeps the previous configuration.
+    /// reloaded files. If they are invalid, or the certificate is expired or not signed by `ca`,
+    /// that is logged and the previous configuration stays in use.
     ///
     /// # Errors
     /// [`TlsError`] if a file is unreadable or invalid, or the domain is invalid.
     pub fn load(&self) -> Result<Tls, TlsError> {
+        self.load_with_name(None)
+    }
+
+    /// Like [`Self::load`], but a reloaded certificate must also have the name of `node`.
+    ///
+    /// # Errors
+    /// [`TlsError`] if a file is unreadable or invalid, or the domain is invalid.
+    pub fn load_as(&self, node: NodeId) -> Result<Tls, TlsError> {
+        self.load_with_name(name_of(node, &self.domain))
+    }
+
+    fn load_with_name(&self, name: Option<ServerName<'static>>) -> Result<Tls, TlsError> {
         let Self { cert, key, ca, domain } = self.clone();
-        let files = vec![cert.clone(), key.clone(), ca.clone()];
-        let name = domain.clone();
-        let ends = move || ends(&read(&cert)?, &read(&key)?, &read(&ca)?, &name);
-        Ok(Tls { ends: Current::of_files(files, ends)?, domain: domain.into() })
+        let build = move |pem: &Pem| {
+            ends(&pem.cert, &pem.key, pem.ca.as_deref().unwrap_or_default(), &domain)
+        };
+        let check = move |pem: &Pem, _: Option<&Pem>, now| {
+            let ca = pem.ca.as_deref().unwrap_or_default();
+            Chain::from_pem(&pem.cert)?.check_for_peers(ca, name.as_ref(), now)
+        };
+        let ends = Current::of_files(ClientTlsFiles { cert, key, ca: Some(ca) }, build, check)?;
+        Ok(Tls { ends, domain: self.domain.as_str().into() })
     }
 }
 
 impl ClientTlsFiles {
-    /// Loads and watches the files like [`TlsFiles::load`], for TLS 1.3.
+    /// Loads and watches the files like [`TlsFiles::load`], for TLS 1.3. Until the certificate in
+    /// use expires, a reloaded one must have all its names, and its issuer or one in `ca`.
     ///
     /// # Errors
     /// [`TlsError`] if a file is unreadable or invalid.
@@ -74,15 +101,24 @@ impl ClientTlsFiles {
         versions: &'static [&'static SupportedProtocolVersion],
         protocols: &'static [&'static str],
     ) -> Result<ClientTls, TlsError> {
-        let Self { cert, key, ca } = self.clone();
-        let files = [&cert, &key].into_iter().chain(&ca).cloned().collect();
-        let config = move || {
-            let ca = ca.as_deref().map(read).transpose()?;
-            let mut config = server_config(&read(&cert)?, &read(&key)?, ca.as_deref(), versions)?;
+        let build = move |pem: &Pem| {
+            let mut config = server_config(&pem.cert, &pem.key, pem.ca.as_deref(), versions)?;
             config.alpn_protocols = protocols.iter().map(|name| Vec::from(*name)).collect();
             Ok(config)
         };
-        Ok(ClientTls(Current::of_files(files, config)?))
+        let check = |pem: &Pem, in_use: Option<&Pem>, now| {
+            let in_use = in_use.map(|pem| Chain::from_pem(&pem.cert)).transpose()?;
+            Chain::from_pem(&pem.cert)?.check_for_clients(in_use.as_ref(), pem.ca.as_deref(), now)
+        };
+        Ok(ClientTls(Current::of_files(self.clone(), build, check)?))
+    }
+
+    fn read(&self) -> Result<Pem, TlsError> {
+        let read = |path: &Path| {
+            fs::read(path).map_err(|error| TlsError::File { path: path.to_owned(), error })
+        };
+        let (cert, key) = (read(&self.cert)?, read(&self.key)?);
+        Ok(Pem { cert, key, ca: self.ca.as_deref().map(read).transpose()? })
     }
 }
 
@@ -95,61 +131,75 @@ impl ClientTls {
     }
 }
 
-/// What new connections go by, the same for all clones.
+/// The configuration for new connections, shared by all clones.
 pub(super) struct Current<T> {
-    now: Arc<RwLock<Arc<T>>>,
-    /// Who looks at the files ends with the last clone.
-    look: Option<Sender<()>>,
+    config: Arc<RwLock<Arc<T>>>,
+    /// Dropping the last clone stops the thread that watches the files.
+    stop: Option<Sender<()>>,
 }
 
 impl<T> Clone for Current<T> {
     fn clone(&self) -> Self {
-        Self { now: self.now.clone(), look: self.look.clone() }
+        Self { config: self.config.clone(), stop: self.stop.clone() }
     }
 }
 
 impl<T> Current<T> {
     pub(super) fn new(only: T) -> Self {
-        Self { now: Arc::new(RwLock::new(Arc::new(only))), look: None }
+        Self { config: Arc::new(RwLock::new(Arc::new(only))), stop: None }
     }
 
     pub(super) fn get(&self) -> Arc<T> {
-        self.now.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.config.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 impl<T: Send + Sync + 'static> Current<T> {
-    /// What `make` says of these files, at each time. While they cannot be used, as when the first
-    /// of them is there before the others, it stays as it was.
+    /// Builds the configuration from `files`, and rebuilds it when they change and pass `check`,
+    /// which also gets the files in use. At startup there is no alternative, so it only warns.
     fn of_files(
-        files: Vec<PathBuf>,
-        make: impl Fn() -> Result<T, TlsError> + Send + 'static,
+        files: ClientTlsFiles,
+        build: impl Fn(&Pem) -> Result<T, TlsError> + Send + 'static,
+        check: impl Fn(&Pem, Option<&Pem>, UnixTime) -> Result<(), CertificateError> + Send + 'static,
     ) -> Result<Self, TlsError> {
-        let texts = move || files.iter().map(|file| fs::read(file).ok()).collect::<Vec<_>>();
-        let mut known = texts();
-        let current = Self::new(make()?);
-        let (look, end) = channel();
-        let now = current.now.clone();
-        let follow = move || {
-            while end.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
-                let found = texts();
-                if found == known {
-                    continue;
-                }
-                known = found;
-                match make() {
-                    Ok(renewed) => {
-                        *now.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(renewed);
-                        tracing::info!("TLS certificates reloaded for new connections");
+        let mut in_use = files.read()?;
+        let current = Self::new(build(&in_use)?);
+        let file = files.cert.display().to_string();
+        if let Err(error) = check(&in_use, None, UnixTime::now()) {
+            tracing::warn!(%error, file, "TLS connections may fail with this certificate");
+        }
+        let shared = current.config.clone();
+        let mut reload = move || -> Result<bool, Box<dyn Error>> {
+            let found = files.read()?;
+            if found == in_use {
+                return Ok(false);
+            }
+            let config = build(&found)?;
+            check(&found, Some(&in_use), UnixTime::now())?;
+            *shared.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
+            in_use = found;
+            Ok(true)
+        };
+        let (stop, stopped) = channel();
+        // Refused files are tried again: a certificate may become valid, or the one in use expire.
+        let watch = move || {
+            let mut last_error = None;
+            while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let reloaded = reload().map_err(|error| error.to_string());
+                match &reloaded {
+                    Ok(true) => {
+                        tracing::info!(file, "TLS certificates reloaded for new connections");
                     }
-                    Err(error) => {
-                        tracing::warn!(%error, "TLS reload failed; keeping old certificates")
+                    Err(error) if last_error.as_ref() != Some(error) => {
+                        tracing::warn!(%error, file, "TLS reload failed; keeping old certificates");
                     }
+                    _ => {}
                 }
+                last_error = reloaded.err();
             }
         };
-        let started = thread::Builder::new().name("certificates".into()).spawn(follow);
+        let started = thread::Builder::new().name("certificates".into()).spawn(watch);
         started.map_err(|error| TlsError::Unusable(error.to_string()))?;
-        Ok(Self { look: Some(look), ..current })
+        Ok(Self { stop: Some(stop), ..current })
     }
 }

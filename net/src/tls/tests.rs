@@ -6,6 +6,7 @@ mod authority;
 use authority::Authority;
 use rcgen::KeyPair;
 
+use super::renewal::{CertificateError, Chain};
 use super::*;
 
 /// The TLS of a node whose certificate has this name.
@@ -133,4 +134,54 @@ fn what_cannot_be_used_is_said() {
     assert!(make(&cert, &own, "-----BEGIN", "example").contains("certificate"));
     assert!(make(&cert, &foreign, &ca.pem, "example").contains("invalid TLS certificate or key"));
     assert!(make(&cert, &own, &ca.pem, "not a name").contains("domain"));
+}
+
+fn chain([cert, _key]: [String; 2]) -> Chain {
+    Chain::from_pem(cert.as_bytes()).unwrap()
+}
+
+#[track_caller]
+fn assert_refused(checked: Result<(), CertificateError>, cause: &str) {
+    let error = checked.unwrap_err().to_string();
+    assert!(error.contains(cause), "{error}");
+}
+
+#[test]
+fn a_peer_certificate_needs_its_dates_name_and_ca() {
+    let (ca, other, names) = (Authority::new(), Authority::new(), ["node-1.example"]);
+    let own = name_of(NodeId(1), "example");
+    let check = |new| chain(new).check_for_peers(ca.pem.as_bytes(), own.as_ref(), UnixTime::now());
+    assert_eq!(check(ca.sign(&names)), Ok(()));
+    assert_eq!(check(ca.sign(&["*.example"])), Ok(()));
+    assert_refused(check(ca.sign_for_years(&names, 2000..2001)), "expired at 2001-01-01");
+    assert_refused(check(ca.sign_for_years(&names, 3000..3001)), "not valid before 3000-01-01");
+    assert_refused(check(ca.sign(&["node-2.example"])), "not valid for `node-1.example`");
+    assert_refused(check(other.sign(&names)), "the configured `ca`");
+}
+
+#[test]
+fn a_certificate_for_clients_keeps_the_names_and_issuer_of_the_one_in_use() {
+    let (ca, other, unrelated) = (Authority::new(), Authority::new(), Authority::new());
+    let names = ["db.example.org", "*.db.example.org", "10.0.0.1", "fd00::1"];
+    let in_use = chain(ca.sign(&names));
+    let check = |new, trusted: Option<&Authority>| {
+        let trusted = trusted.map(|authority| authority.pem.as_bytes());
+        chain(new).check_for_clients(Some(&in_use), trusted, UnixTime::now())
+    };
+    for trusted in [None, Some(&ca), Some(&unrelated)] {
+        assert_eq!(check(ca.sign(&[&names[..], &["more"]].concat()), trusted), Ok(()));
+        assert_refused(check(ca.sign_for_years(&names, 2000..2001), trusted), "expired");
+        for dropped in names {
+            let kept = Vec::from_iter(names.into_iter().filter(|name| *name != dropped));
+            assert_refused(check(ca.sign(&kept), trusted), &format!("`{dropped}`"));
+        }
+    }
+    assert_refused(check(other.sign(&names), None), "another issuer");
+    assert_refused(check(other.sign(&names), Some(&unrelated)), "another issuer");
+    assert_refused(check(other.sign(&names), Some(&ca)), "the configured `ca`");
+    assert_eq!(check(other.sign(&names), Some(&other)), Ok(()));
+
+    let expired = chain(ca.sign_for_years(&names, 2000..2001));
+    let new = chain(other.sign(&["elsewhere"]));
+    assert_eq!(new.check_for_clients(Some(&expired), None, UnixTime::now()), Ok(()));
 }

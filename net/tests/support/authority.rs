@@ -1,6 +1,8 @@
 //! Who signs certificates under test, and what it signs.
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use std::ops::Range;
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 
 pub(crate) struct Authority {
     pub(crate) pem: String,
@@ -18,9 +20,17 @@ impl Authority {
 
     /// A certificate for these names, and its key.
     pub(crate) fn sign(&self, names: &[&str]) -> [String; 2] {
+        self.sign_for_years(names, 2000..4000)
+    }
+
+    /// The same, valid during these years.
+    pub(crate) fn sign_for_years(&self, names: &[&str], years: Range<i32>) -> [String; 2] {
         let key = KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
+        params.not_before = date_time_ymd(years.start, 1, 1);
+        params.not_after = date_time_ymd(years.end, 1, 1);
+        params.use_authority_key_identifier_extension = true;
         // Whoever has its authority's name is taken for one that signed itself.
         params.distinguished_name.push(DnType::CommonName, "a node");
         [params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem()]

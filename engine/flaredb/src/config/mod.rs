@@ -295,6 +295,8 @@ impl Config {
     fn check(&self) -> Result<(), ConfigError> {
         server_common::data_dir::check(&self.data)
             .map_err(|why| invalid("data", self.data.display(), why))?;
+        server_common::cluster_name::check(&self.cluster, &self.data, self.join)
+            .map_err(|why| invalid("cluster", &self.cluster, why))?;
         if self.nodes.iter().all(|node| node.id != self.node) {
             let why = "this ID is not in `nodes`; add an entry with its addresses";
             return Err(invalid("node", self.node, why));

@@ -1,81 +1,55 @@
-//! Limits the connections of the HTTP port, so that idle ones cannot take the WAL's descriptors.
+//! Accepts the connections of the HTTP port. Idle ones can neither take the WAL's descriptors nor
+//! lock out probes.
 
-use std::io;
-use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::time::Duration;
 
+use axum::Router;
 use axum::serve::Listener;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use server_common::connections::{Activity, ConnectionLimit};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Delay before a connection is tried again while all others have a request in flight.
+const ADMIT_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Returns the maximum number of HTTP connections: a sixteenth of the open file limit.
 pub(crate) fn connections_max() -> usize {
     (server_common::files::limit() / 16).clamp(4, 4096)
 }
 
-/// A listener that closes new connections while [`connections_max`] are open.
-pub(super) struct LimitedListener {
-    listener: TcpListener,
-    permits: Arc<Semaphore>,
-}
-
-impl LimitedListener {
-    pub(super) fn new(listener: TcpListener) -> Self {
-        Self { listener, permits: Arc::new(Semaphore::new(connections_max())) }
-    }
-}
-
-impl Listener for LimitedListener {
-    type Io = CountedStream;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (CountedStream, SocketAddr) {
-        loop {
-            let (stream, peer) = Listener::accept(&mut self.listener).await;
-            if let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() {
-                return (CountedStream { stream, _permit: permit }, peer);
+/// Serves `routes` until the future is dropped.
+pub(super) async fn serve(mut listener: TcpListener, routes: Router) {
+    let limit = ConnectionLimit::new(connections_max());
+    loop {
+        let (stream, _) = Listener::accept(&mut listener).await;
+        let connection = loop {
+            match limit.admit().await {
+                Some(connection) => break connection,
+                None => tokio::time::sleep(ADMIT_BACKOFF).await,
             }
+        };
+        let served = serve_client(stream, routes.clone(), connection.activity());
+        tokio::spawn(connection.run(served));
+    }
+}
+
+async fn serve_client(stream: TcpStream, routes: Router, activity: Arc<Activity>) {
+    let routes = TowerToHyperService::new(routes);
+    let service = service_fn(|request| {
+        activity.set_busy();
+        let response = routes.call(request);
+        async {
+            let response = response.await;
+            activity.set_idle();
+            response
         }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
-}
-
-/// A connection that counts toward the limit until it is dropped.
-pub(super) struct CountedStream {
-    stream: TcpStream,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl AsyncRead for CountedStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for CountedStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+    });
+    if let Err(error) = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await
+    {
+        tracing::debug!(%error, "HTTP connection failed");
     }
 }

@@ -1,5 +1,6 @@
 //! CPU sets, file limits, file systems, seccomp and systemd.
 
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use super::restrictions::{IO_URING_CALLS, check_unit, deny, on_ext4, with_file_limit};
@@ -67,6 +68,28 @@ fn idle_clients_do_not_take_the_files_of_the_wal() {
         drop(idle);
         let is_served = || ask(site.client, &["PING"]).is_ok_and(|reply| reply == text("PONG"));
         wait_for("new clients are served", TIMEOUT, is_served);
+    }
+}
+
+#[test]
+fn idle_http_connections_do_not_lock_out_probes() {
+    server_common::files::raise_limit();
+    let (site, http) = (Site::new(), ports::address());
+    let _node = site.start(with_file_limit(PROGRAM, 1024, 1024), &format!("http = '{http}'"));
+    let send = |request: &str| {
+        let mut stream = TcpStream::connect(http).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        stream
+    };
+    // Silent, stalled within a request, and kept alive after one. The limit is 64.
+    for request in ["", "GET /livez HT", "GET /livez HTTP/1.1\r\nhost: a\r\n\r\n"] {
+        for count in [64, 640] {
+            let _idle = Vec::from_iter((0..count).map(|_| send(request)));
+            let mut response = String::new();
+            send("GET /livez HTTP/1.0\r\n\r\n").read_to_string(&mut response).unwrap();
+            assert!(response.ends_with("ok\n"), "{count} times {request:?}: {response:?}");
+        }
     }
 }
 

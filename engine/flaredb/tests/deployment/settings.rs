@@ -75,6 +75,8 @@ fn check_refuses_what_cannot_start() {
     let twins = [node(1, peer, client), node(2, peer, ports::address())].join(",");
     for (settings, cause) in [
         ("data = ''".to_owned(), "`data` is empty"),
+        ("cluster = ''".to_owned(), "`cluster` is empty"),
+        ("cluster = ' '".to_owned(), "`cluster` is empty"),
         (format!("nodes = [{}]", node(1, peer, peer)), "the peer port is also a client port"),
         (format!("nodes = [{twins}]"), "two nodes use this address"),
         (format!("http = '0.0.0.0:{}'", client.port()), "this is a client port"),
@@ -85,4 +87,14 @@ fn check_refuses_what_cannot_start() {
         shows(&output, cause);
         assert_eq!(code, 2);
     }
+}
+
+#[test]
+fn a_cluster_that_was_created_without_a_name_keeps_it() {
+    let site = Site::new();
+    let is_refused = |settings| check(&site, flaredb(), settings).1.contains("`cluster` is empty");
+    assert!(is_refused("cluster = ''") && !is_refused("cluster = ''\njoin = true"));
+    fs::create_dir(site.path("data")).unwrap();
+    fs::write(site.path("data/NODE"), "").unwrap();
+    assert!(!is_refused("cluster = ''"));
 }

@@ -21,8 +21,7 @@ use engine::{Client, ClusterHealth, Metrics, NodeView};
 use tokio::sync::oneshot;
 
 use self::ready::Probes;
-use crate::server::health;
-use crate::server::http_listener::LimitedListener;
+use crate::server::{health, http_listener};
 use crate::state::Server;
 
 const PAGE: &str = include_str!("page.html");
@@ -64,12 +63,12 @@ impl Http {
         let (stop, stopped) = oneshot::channel::<()>();
         let serve = async move {
             let listener = tokio::net::TcpListener::from_std(listener)?;
-            let service = axum::serve(LimitedListener::new(listener), routes(source));
-            // An error means that the node let go of its end: it stops as well.
+            // The node stops the server by dropping the sender.
             tokio::select! {
-                served = service => served,
-                _ = stopped => Ok(()),
+                () = http_listener::serve(listener, routes(source)) => {}
+                _ = stopped => {}
             }
+            std::io::Result::Ok(())
         };
         let run = move || {
             if let Err(error) = runtime.block_on(serve) {

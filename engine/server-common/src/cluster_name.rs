@@ -1,0 +1,20 @@
+//! Checks of the `cluster` setting.
+
+use std::path::Path;
+
+use crate::data_dir;
+
+/// Checks that a new cluster has a name. The name is all that keeps the nodes of two clusters
+/// apart, and an empty one is usually an unset variable.
+///
+/// A cluster cannot be renamed and earlier releases accepted an empty name, so a node that has
+/// data or joins may keep it.
+///
+/// # Errors
+/// The cause and the remedy.
+pub fn check(name: &str, data: &Path, joins: bool) -> Result<(), &'static str> {
+    if name.trim().is_empty() && !joins && !data_dir::has_store(data) {
+        return Err("`cluster` is empty; set it to a name that no other cluster has");
+    }
+    Ok(())
+}
