@@ -110,7 +110,7 @@ impl Drop for Plain {
 fn without_direct_io_a_node_writes_through_the_page_cache() {
     let dir = folder();
     let Some(plain) = Plain::mounted(dir.path()) else {
-        println!("skipped: no file system can be mounted here");
+        test_support::skip("cannot mount a file system");
         return;
     };
     let data = plain.0.join("data");

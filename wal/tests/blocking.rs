@@ -93,7 +93,7 @@ fn write_and_read(dir: &Path) {
 fn a_log_in_memory_is_written_and_read_again() {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     if !mounts.lines().any(|line| line.contains(" /dev/shm tmpfs ")) {
-        println!("skipped: no file system in memory here");
+        test_support::skip("/dev/shm is not a tmpfs");
         return;
     }
     write_and_read(&TempDir::new_in("/dev/shm").unwrap().path().join("wal"));
@@ -121,7 +121,7 @@ impl Drop for Plain {
 fn a_file_system_without_direct_io_will_do() {
     let dir = folder();
     let Some(plain) = Plain::mounted(dir.path()) else {
-        println!("skipped: no file system can be mounted here");
+        test_support::skip("cannot mount a file system");
         return;
     };
     let home = plain.0.join("wal");

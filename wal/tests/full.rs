@@ -60,7 +60,7 @@ fn until_full(log: &mut Driver, mut next: u64) -> (u64, Mark) {
 fn a_disk_that_is_really_full_refuses_and_resumes() {
     let dir = folder();
     let Some(small) = Small::mounted(dir.path()) else {
-        println!("skipped: no file system can be mounted here");
+        test_support::skip("cannot mount a file system");
         return;
     };
     let (ballast, home) = (small.0.join("ballast"), small.0.join("wal"));

@@ -46,7 +46,7 @@ impl Etcd {
             .stderr(Stdio::null())
             .spawn();
         let Ok(process) = process else {
-            println!("skipped: no etcd here; apt-get install etcd-server");
+            test_support::skip("etcd is not installed");
             return None;
         };
         Some(Self { process, client: all[0], _folder: folder })

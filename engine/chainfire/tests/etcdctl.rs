@@ -58,7 +58,7 @@ impl Ctl {
 fn is_missing() -> bool {
     let missing = Command::new("etcdctl").arg("version").output().is_err();
     if missing {
-        println!("skipped: no etcdctl here; apt-get install etcd-client");
+        test_support::skip("etcdctl is not installed");
     }
     missing
 }

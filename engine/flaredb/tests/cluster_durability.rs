@@ -30,7 +30,7 @@ fn segments_are_opened_past_the_cache_and_written_through_the_ring() {
     };
     let probe = tools::run(Command::new(&strace).arg("true"), "", PATIENCE);
     if !probe.status.success() {
-        println!("skipped: strace may not trace here: {}", tools::text(&probe));
+        test_support::skip(format!("strace is not permitted: {}", tools::text(&probe)));
         return;
     }
     let mut cluster = Cluster::prepare("strace");

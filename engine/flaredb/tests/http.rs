@@ -172,7 +172,7 @@ fn a_node_shows_how_it_is() {
     assert!(code == Some(1) && status.contains("no reply from 127.0.0.1:1"), "{status}");
 
     match rendered(addr) {
-        None => println!("skipped: chromium is not installed"),
+        None => test_support::skip("chromium is not installed"),
         Some(page) => {
             assert!(page.contains("all slots available"), "{page}");
             assert!(page.contains("8192–16383"), "the table of groups is filled: {page}");
@@ -251,7 +251,7 @@ fn every_view_follows_slot_ownership() {
     let top = ["handoff group 2 -> 5", "slots 16000-16383", "0-99,200-8191"];
     assert_has(run(&["top", "--once", "--every", "50ms"]), &top);
     match rendered(addr) {
-        None => println!("skipped: chromium is not installed"),
+        None => test_support::skip("chromium is not installed"),
         Some(page) => assert_has(page, &["<td>0–99, 200–8191</td>", "<td>2 → 5</td>"]),
     }
     node.shutdown();

@@ -53,7 +53,7 @@ impl Site {
     /// Gives a host only an IPv6 address or, if the kernel has no IPv6, a new IPv4 address.
     pub(crate) fn renumber_to_ipv6(&mut self, host: usize) {
         if !self.has_ipv6 {
-            println!("skipped: IPv6 on host {host}");
+            test_support::skip(format!("host {host} has no IPv6"));
             return self.renumber(host, 9);
         }
         self.ips[host - 1] = format!("fd00::{host}");

@@ -61,7 +61,7 @@ pub(crate) fn on_ext4(program: &str, dir: &Path, feature: &str, debian: &str) ->
     if !succeeds(format.args(["-q", "-F", "-O", feature]).arg(image))
         || !succeeds(&mut within("true"))
     {
-        println!("skipped: cannot make and mount an ext4 image");
+        test_support::skip("cannot make and mount an ext4 image");
         return None;
     }
     Some(within(program))
@@ -86,6 +86,6 @@ pub(crate) fn check_unit(program: &str, dir: &Path) {
             let errors = String::from_utf8_lossy(&output.stderr);
             assert!(!errors.contains("server.service"), "{errors}");
         }
-        Err(_) => println!("skipped: systemd-analyze is not installed"),
+        Err(_) => test_support::skip("systemd-analyze is not installed"),
     }
 }

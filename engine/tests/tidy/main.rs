@@ -24,6 +24,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // The checker judges what flaredb's tests and the simulator saw.
     ("linearizability", &[]),
     ("server-common", &[]),
+    // Any crate's tests may import it.
+    ("test-support", &[]),
     ("flaredb", &["engine", "wal", "server-common", "linearizability"]),
     // The engine only for the optional adapter; itself to enable that feature in its tests.
     (
@@ -41,7 +43,7 @@ const PURE: &[(&str, &[&str])] = &[("raft-core", &["bytes"]), ("multi-raft", &["
 const RESTRICTED: &[(&str, &[&str])] = &[
     ("glommio", &["engine"]),
     ("io-uring", &["engine", "wal", "net"]),
-    ("tokio", &["chainfire", "flaredb"]),
+    ("tokio", &["chainfire", "flaredb", "server-common"]),
     ("memmap2", &["wal"]),
     ("rustls", &["net"]),
     ("raft", &["bench", "raft-differential"]),
@@ -115,6 +117,7 @@ fn import_violations(importer: &str, imported: &str, for_tests_only: bool) -> Ve
     if ours {
         match listed(IMPORTS, importer) {
             Some(allowed) if allowed.contains(&imported) => {}
+            Some(_) if imported == "test-support" && for_tests_only => {}
             _ => report("not in the import table"),
         }
         return violations;
@@ -291,6 +294,14 @@ fn nothing_is_left_unfinished() {
     let sources = files(".rs").into_iter().chain(files(".toml")).chain(files(".md"));
     let violations: Vec<_> = sources.flat_map(|(p, t)| unfinished_violations(&p, &t)).collect();
     assert_none(&violations);
+}
+
+#[test]
+fn only_test_support_skips_a_check() {
+    let mut tests = files(".rs");
+    tests.retain(|path, text| path.contains("/tests") && text.contains(concat!("!(\"sk", "ip")));
+    let violation = |path| format!("{path}: call test_support::skip, which fails in CI");
+    assert_none(&tests.keys().map(violation).collect::<Vec<_>>());
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub(crate) fn has_etcd() -> bool {
     let found =
         ["etcd", "etcdctl"].iter().all(|name| Command::new(name).arg("-h").output().is_ok());
     if !found {
-        println!("skipped etcd: apt-get install etcd-server etcd-client");
+        test_support::skip("etcd or etcdctl is not installed");
     }
     found
 }

@@ -66,7 +66,7 @@ fn fill_the_leaders_disk(size: usize) {
     let launcher = ["unshare", "-rm", "sh", "-c", script, data.to_str().unwrap()];
     let probe = Command::new(launcher[0]).args(&launcher[1..]).arg("true").status();
     if !probe.is_ok_and(|status| status.success()) {
-        return println!("skipped: cannot mount a tmpfs in a user namespace");
+        return test_support::skip("cannot mount a tmpfs in a user namespace");
     }
     cluster.launcher = launcher.map(str::to_owned).to_vec();
     cluster.boot(0);

@@ -32,7 +32,7 @@ fn fill_disks(name: &str, first: usize, warning: &str) {
     let folder = support::cluster::fresh_folder();
     let disk = match Disk::mount(folder.path(), "disk", 160 << 20) {
         Ok(disk) => disk,
-        Err(why) => return println!("skipped: cannot mount a small disk: {why}"),
+        Err(why) => return test_support::skip(format!("cannot mount a small disk: {why}")),
     };
     let mut cluster = Cluster::prepare(name);
     // One group stays with its leader.

@@ -279,7 +279,7 @@ fn start_redis(directory: &Path, address: SocketAddr) -> Process {
 #[test]
 fn random_commands_on_collections_get_the_replies_of_redis() {
     let Ok(version) = process::Command::new("redis-server").arg("--version").output() else {
-        println!("skipped: redis-server is not installed");
+        test_support::skip("redis-server is not installed");
         return;
     };
     let is_newer = !String::from_utf8_lossy(&version.stdout).contains(" v=7.");

@@ -41,14 +41,16 @@ fn redis_cli_needs_no_cluster_mode() {
 
 #[test]
 fn redis_py_and_the_django_cache_work() {
-    let Some(python) = tools::python_with("django", &["django", "redis"]) else { return };
+    let Some(python) = tools::python_with("django", &[tools::DJANGO, tools::REDIS_PY]) else {
+        return;
+    };
     let cluster = start("python");
     run_script(&mut Command::new(python), "clients.py", cluster.standalone_addr(1));
 }
 
 #[test]
 fn node_redis_and_keyv_work() {
-    let packages = ["redis", "keyv", "@keyv/redis"];
+    let packages = [tools::NODE_REDIS, tools::KEYV[0], tools::KEYV[1]];
     let Some((node, modules)) = tools::node_with("keyv", &packages) else { return };
     let cluster = start("javascript");
     let mut command = Command::new(node);

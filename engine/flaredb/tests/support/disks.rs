@@ -19,7 +19,7 @@ impl Disks {
         match disks.collect() {
             Ok(disks) => Some(Self(disks)),
             Err(why) => {
-                println!("skipped: disks that are full: {why}");
+                test_support::skip(format!("cannot mount small disks: {why}"));
                 None
             }
         }

@@ -161,7 +161,7 @@ impl Made {
         match made.0.make() {
             Ok(()) => Some(made),
             Err(why) => {
-                println!("skipped: hosts and partitions between them: {why}");
+                test_support::skip(format!("cannot create network namespaces: {why}"));
                 None
             }
         }

@@ -37,7 +37,7 @@ impl Redis {
     /// installed.
     pub(crate) fn start(folder: TempDir, arguments: &[&str]) -> Option<Self> {
         let Ok((process, stream)) = spawn(folder.path(), arguments) else {
-            println!("skipped: redis-server is not installed");
+            test_support::skip("redis-server is not installed");
             return None;
         };
         stream.set_nodelay(true).unwrap();

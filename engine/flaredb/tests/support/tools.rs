@@ -1,4 +1,4 @@
-//! Programs of others that the tests drive when they are there.
+//! External programs and client libraries that the tests drive.
 
 use std::fs;
 use std::io::Write;
@@ -8,14 +8,22 @@ use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Where a program is on PATH; says so if it is not there.
+/// The pinned versions of the Python libraries.
+pub(crate) const REDIS_PY: &str = "redis==8.2.1";
+pub(crate) const DJANGO: &str = "django==5.2.20";
+/// The pinned versions of the Node.js libraries.
+const IOREDIS: &str = "ioredis@6.2.0";
+pub(crate) const NODE_REDIS: &str = "redis@6.4.0";
+pub(crate) const KEYV: [&str; 2] = ["keyv@5.6.0", "@keyv/redis@5.1.6"];
+
+/// Finds a program on PATH, or reports a skipped check.
 pub(crate) fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)
         .map(|folder| folder.join(program))
         .find(|candidate| candidate.is_file());
     if found.is_none() {
-        println!("skipped: {program} is not on PATH");
+        test_support::skip(format!("{program} is not on PATH"));
     }
     found
 }
@@ -65,7 +73,7 @@ fn lock(folder: &Path) -> fs::File {
 
 /// A Python with redis-py, made once per build folder; says so if it cannot be had.
 pub(crate) fn python_with_redis() -> Option<PathBuf> {
-    python_with("redis-py", &["redis"])
+    python_with("redis-py", &[REDIS_PY])
 }
 
 /// The same with other packages, in a directory of this name.
@@ -74,7 +82,7 @@ pub(crate) fn python_with(name: &str, packages: &[&str]) -> Option<PathBuf> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let inside = folder.join("bin/python");
     let (done, _lock) = (folder.join("installed"), lock(&folder));
-    if done.exists() {
+    if fs::read_to_string(&done).is_ok_and(|installed| installed == packages.join(" ")) {
         return Some(inside);
     }
     let mut make = Command::new(python);
@@ -84,18 +92,18 @@ pub(crate) fn python_with(name: &str, packages: &[&str]) -> Option<PathBuf> {
     for command in [&mut make, &mut install] {
         let output = run(command, "", Duration::from_secs(180));
         if !output.status.success() {
-            println!("skipped: {command:?}: {}", text(&output));
+            test_support::skip(format!("{command:?}: {}", text(&output)));
             return None;
         }
     }
-    fs::write(done, "").unwrap();
+    fs::write(done, packages.join(" ")).unwrap();
     Some(inside)
 }
 
 /// A folder of node modules with ioredis in it, made once per build folder, and the program to run
 /// scripts with; says so if they cannot be had.
 pub(crate) fn node_with_ioredis() -> Option<(PathBuf, PathBuf)> {
-    node_with("ioredis", &["ioredis"])
+    node_with("ioredis", &[IOREDIS])
 }
 
 /// The same with other packages, in a directory of this name.
@@ -104,7 +112,7 @@ pub(crate) fn node_with(name: &str, packages: &[&str]) -> Option<(PathBuf, PathB
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let modules = folder.join("node_modules");
     let (done, _lock) = (folder.join("installed"), lock(&folder));
-    if done.exists() {
+    if fs::read_to_string(&done).is_ok_and(|installed| installed == packages.join(" ")) {
         return Some((node, modules));
     }
     fs::create_dir_all(&folder).unwrap();
@@ -113,9 +121,9 @@ pub(crate) fn node_with(name: &str, packages: &[&str]) -> Option<(PathBuf, PathB
     install.arg(&folder).args(packages);
     let output = run(&mut install, "", Duration::from_secs(180));
     if !output.status.success() {
-        println!("skipped: {install:?}: {}", text(&output));
+        test_support::skip(format!("{install:?}: {}", text(&output)));
         return None;
     }
-    fs::write(done, "").unwrap();
+    fs::write(done, packages.join(" ")).unwrap();
     Some((node, modules))
 }
