@@ -101,15 +101,21 @@ async fn assert_salvages(release: Release) {
 
 #[tokio::test]
 async fn released_data_directories_open() {
-    tokio::join!(assert_opens(release::FIRST), assert_opens(release::SECOND));
+    for release in release::ALL {
+        assert_opens(release).await;
+    }
 }
 
 #[tokio::test]
 async fn released_backup_restores() {
-    tokio::join!(assert_backup_restores(release::FIRST), assert_backup_restores(release::SECOND));
+    for release in release::ALL {
+        assert_backup_restores(release).await;
+    }
 }
 
 #[tokio::test]
 async fn released_data_directories_can_be_salvaged() {
-    tokio::join!(assert_salvages(release::FIRST), assert_salvages(release::SECOND));
+    for release in release::ALL {
+        assert_salvages(release).await;
+    }
 }
