@@ -29,20 +29,18 @@
 //! | `config` | the configuration file and runtime parameters |
 //! | `resp` | the RESP2 and RESP3 codec |
 //! | `kv` | the replicated state machine |
-//! | `lua` | the sandbox that runs scripts |
-//! | `float` | the text of floating-point numbers |
 //! | `register` | the autopilot's replicated register and its heartbeats |
 //! | `rdb` | the RDB file format |
 //! | `slots` | hash slots and their assignment to groups |
 //! | `plant` | planted bugs for the simulator |
 
+#![forbid(unsafe_code)]
+
 pub mod autopilot;
 pub mod cli;
 mod command;
 pub mod config;
-mod float;
 pub mod kv;
-mod lua;
 mod placement;
 #[cfg(feature = "planted-bugs")]
 pub mod plant;

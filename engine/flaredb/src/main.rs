@@ -1,5 +1,7 @@
 //! The `flaredb` program.
 
+#![forbid(unsafe_code)]
+
 use std::process::ExitCode;
 
 /// Every write allocates on one shard and frees on another; the allocator of the C library spends a

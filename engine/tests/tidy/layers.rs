@@ -22,8 +22,6 @@ const LAYERS: &[(&str, &[&str])] = &[
             "config",
             "resp",
             "kv",
-            "lua",
-            "float",
             "register",
             "rdb",
             "slots",

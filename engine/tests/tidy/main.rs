@@ -24,7 +24,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // The checker judges what flaredb's tests and the simulator saw.
     ("linearizability", &[]),
     ("server-common", &[]),
-    ("flaredb", &["engine", "wal", "server-common", "linearizability"]),
+    ("flaredb-lua", &[]),
+    ("flaredb", &["engine", "wal", "server-common", "flaredb-lua", "linearizability"]),
     // The engine only for the optional adapter; itself to enable that feature in its tests.
     (
         "chainfire",

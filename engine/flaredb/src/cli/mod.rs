@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use clap::{CommandFactory, Parser, Subcommand};
 use server_common::data_dir;
+use signal_hook::consts::SIGPIPE;
 
 use self::admin::AdminOptions;
 use self::backup::{BackupOptions, RestoreOptions, SalvageOptions};
@@ -176,8 +177,9 @@ pub fn run() -> ExitCode {
     let command = Cli::parse().command;
     if !matches!(command, Command::Dev(_) | Command::Start(_)) {
         // Who reads the output may have seen enough: `flaredb admin status | head`.
-        // SAFETY: no other thread runs yet, and the usual action of a signal needs nothing.
-        unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+        // Without the handler, a closed pipe is an ordinary write error.
+        let always = Arc::new(AtomicBool::new(true));
+        let _ = signal_hook::flag::register_conditional_default(SIGPIPE, always);
     }
     match command {
         Command::Dev(options) => {

@@ -1,12 +1,12 @@
 //! EVAL, EVALSHA, their read-only forms, and SCRIPT.
 
 use bytes::Bytes;
+use flaredb_lua::{self as lua, Script};
 
 use super::spec::{Category, NO_SCRIPT, READ, RETURNS, STALE, Spec};
 use super::{Action, Call, CommandError, CommandResult, Sub, dispatch};
 use crate::kv::script::ScriptCall;
 use crate::kv::types::Keys;
-use crate::lua::{self, Script};
 use crate::resp::Version;
 
 const NO_SUCH_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";

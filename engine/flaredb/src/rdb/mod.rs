@@ -50,7 +50,7 @@ pub(crate) use writer::FieldTtl;
 pub use writer::Writer;
 
 /// The Redis version that FlareDB is compatible with, as reported in RDB files, INFO and HELLO.
-pub(crate) const REDIS_VERSION: &str = "7.0.15";
+pub(crate) const REDIS_VERSION: &str = flaredb_lua::REDIS_VERSION;
 
 /// Maximum string length that is read, in bytes: the default `proto-max-bulk-len` of Redis.
 pub const STRING_BYTES_MAX: u64 = 512 << 20;

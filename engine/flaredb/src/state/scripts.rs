@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{PoisonError, RwLock};
 
+use flaredb_lua::Script;
+
 use super::Server;
-use crate::lua::Script;
 
 /// The size of the cache, in bytes. Clients send a script again after `NOSCRIPT`.
 const BYTES_MAX: usize = 64 << 20;

@@ -2,6 +2,7 @@
 
 mod commands;
 mod faults;
+mod interpreter;
 
 use std::net::SocketAddr;
 use std::time::Duration;

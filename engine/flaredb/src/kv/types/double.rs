@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use crate::float::Shortest;
+use flaredb_lua::Shortest;
 
 /// Parses a decimal number, a hexadecimal integer or an infinity. Returns `None` for NaN and for a
 /// number that overflows, or underflows to zero.

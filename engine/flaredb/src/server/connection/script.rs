@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use engine::{GroupId, NodeView, Op};
+use flaredb_lua::{self as lua, Outcome, Script};
 
 use super::{Connection, render};
 use crate::command::session::{Queued, Session, Span};
@@ -13,7 +14,6 @@ use crate::kv::distributed::step_of;
 use crate::kv::entry::Step;
 use crate::kv::script::{Context, Message, Runner, ScriptCall, Store, is_call};
 use crate::kv::{Answer, Kv};
-use crate::lua::{self, Outcome, Script};
 use crate::resp::{KeptArgs, Version, Writer};
 use crate::state::{DoorCounters, Server};
 
@@ -223,4 +223,14 @@ impl Host<'_, '_> {
 
 fn error(text: &str) -> CommandError {
     CommandError::formatted(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_default_time_is_far_below_the_election_timeout() {
+        let config = engine::EngineConfig::new(engine::NodeId(1), Vec::new(), "unused");
+        let election = config.tick * config.election_timeout_ticks as u32;
+        assert!(flaredb_lua::Limits::default().time * 4 <= election);
+    }
 }

@@ -1,0 +1,32 @@
+//! The Lua 5.1 sandbox that runs scripts. It knows nothing about keys, groups or connections:
+//! commands leave through [`Host`], and replies are RESP bytes.
+//!
+//! Each thread has one interpreter, created on first use. A script can neither leave state in it
+//! nor exceed its [`Limits`]. See `engine/docs/LUA.md` and decisions 0118 and 0122.
+//!
+//! The crate is internal to `flaredb`, and its API may change in any version.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `interpreter` | the environment, the cache of compiled scripts, and one run |
+//! | `extensions` | `redis`, `cjson`, `cmsgpack`, `struct` and `bit` |
+//! | `stdlib` | replacements for the standard functions that could crash, hang or leak state |
+//! | `from_resp`, `to_resp`, `number`, `float` | conversions between Lua values and RESP |
+//! | `vm` | the Lua C API and the enforcement of limits |
+//! | `api` | the types that callers use |
+
+mod api;
+mod extensions;
+mod float;
+mod from_resp;
+mod interpreter;
+mod number;
+mod stdlib;
+#[cfg(test)]
+mod tests;
+mod to_resp;
+mod vm;
+
+pub use api::{Flags, Host, Limits, Outcome, REDIS_VERSION, Script};
+pub use float::Shortest;
+pub use interpreter::{check, run};

@@ -1,0 +1,52 @@
+//! Scripts that use much memory or many strings, and the commands that scripts may call.
+
+use std::time::Instant;
+
+use super::{Connection, TIMEOUT, call, connect, run, start};
+
+/// Runs a script again while a busy machine makes it exceed the time limit.
+fn eval(client: &mut Connection, words: &str, script: &str) -> String {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let reply = run(client, words, script);
+        if !reply.contains("time limit") || Instant::now() > deadline {
+            return reply;
+        }
+    }
+}
+
+#[test]
+fn collections_near_the_memory_limit_change_no_value() {
+    let cluster = start("script-memory");
+    let client = &mut connect(cluster.standalone_addr(1));
+    let value = "stored".repeat(100);
+    for key in 0..100 {
+        assert_eq!(call(client, &format!("SET {key} {value}")), "OK");
+    }
+    let locals = Vec::from_iter((1..=120).map(|n| format!("v{n}"))).join(",");
+    for count in (100..=600).step_by(50) {
+        let script = format!(
+            "local keep, s, sum = {{}}, ('x'):rep(60000), 0 \
+             for i = 1, {count} do table.insert(keep, s:sub(i)) \
+             local {locals} v120 = i math.abs(i) sum = sum + v120 end return sum"
+        );
+        assert_eq!(eval(client, "EVAL _ 0", &script), (count * (count + 1) / 2).to_string());
+    }
+    for key in 0..100 {
+        assert_eq!(call(client, &format!("GET {key}")), value);
+    }
+}
+
+#[test]
+fn a_script_reads_many_similar_strings() {
+    let cluster = start("script-strings");
+    let client = &mut connect(cluster.standalone_addr(1));
+    // Stock Lua hashes every ninth byte of these, and none of the digits.
+    let element = |n| format!("{}{n:05}{}", "x".repeat(258), "x".repeat(3));
+    for first in (0..10_000).step_by(1000) {
+        let elements = Vec::from_iter((first..first + 1000).map(element)).join(" ");
+        assert_eq!(call(client, &format!("RPUSH list {elements}")), (first + 1000).to_string());
+    }
+    let script = "return #redis.call('lrange', KEYS[1], 0, -1)";
+    assert_eq!(eval(client, "EVAL _ 1 list", script), "10000");
+}
