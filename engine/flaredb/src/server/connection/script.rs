@@ -8,7 +8,7 @@ use engine::{GroupId, NodeView, Op};
 use flaredb_lua::{self as lua, Outcome, Script};
 
 use super::{Connection, render};
-use crate::command::session::{Queued, Session, Span};
+use crate::command::session::{Queued, Session};
 use crate::command::{self, Action, Call, CommandError, Spec};
 use crate::kv::distributed::step_of;
 use crate::kv::entry::Step;
@@ -20,9 +20,18 @@ use crate::state::{DoorCounters, Server};
 /// No further script of a transaction starts once its scripts have run for this long.
 const REQUEST_TIME: Duration = Duration::from_millis(50);
 const UNTIMED: Duration = Duration::from_secs(24 * 3600);
-/// The commands without keys that a script may call. They have no side effects.
-const LOCAL_COMMANDS: [&str; 8] =
-    ["ping", "echo", "time", "select", "info", "command", "wait", "waitaof"];
+/// The commands and subcommands that Redis allows in scripts, but that use keys without naming
+/// them. A script sees only the keys that it names.
+const KEYSPACE_COMMANDS: [&str; 8] = [
+    "keys",
+    "scan",
+    "dbsize",
+    "randomkey",
+    "flushall",
+    "flushdb",
+    "countkeysinslot",
+    "getkeysinslot",
+];
 
 const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
@@ -182,12 +191,12 @@ impl Host<'_, '_> {
         if !spec.allows(args.len()) {
             return Err(error(WRONG_ARITY));
         }
-        let is_publish = matches!(spec.name, "publish" | "spublish");
-        let has_keys = spec.collection.is_some() || command::slots(spec, &args) != Span::None;
-        let is_allowed = has_keys || is_publish || LOCAL_COMMANDS.contains(&spec.name);
-        if !is_allowed || spec.flags & command::NO_SCRIPT != 0 {
+        let name = spec.sub(&args).ok().flatten().map_or(spec.name, |sub| sub.name);
+        let is_flagged = spec.flags & command::NO_SCRIPT != 0 && name != "help";
+        if is_flagged || KEYSPACE_COMMANDS.contains(&name) {
             return Err(error(NOT_ALLOWED));
         }
+        let is_publish = matches!(spec.name, "publish" | "spublish");
         if self.is_read_only && (is_publish || spec.flags & command::WRITE != 0) {
             return Err(error(READ_ONLY));
         }

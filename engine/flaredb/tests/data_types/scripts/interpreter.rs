@@ -2,7 +2,8 @@
 
 use std::time::Instant;
 
-use super::{Connection, TIMEOUT, call, connect, run, start};
+use super::{Connection, TIMEOUT, assert_has, call, connect, run, start};
+use crate::support::resp::Reply;
 
 /// Runs a script again while a busy machine makes it exceed the time limit.
 fn eval(client: &mut Connection, words: &str, script: &str) -> String {
@@ -49,4 +50,45 @@ fn a_script_reads_many_similar_strings() {
     }
     let script = "return #redis.call('lrange', KEYS[1], 0, -1)";
     assert_eq!(eval(client, "EVAL _ 1 list", script), "10000");
+}
+
+#[test]
+fn scripts_refuse_only_flagged_and_keyspace_commands() {
+    let cluster = start("script-refusals");
+    let client = &mut connect(cluster.standalone_addr(1));
+    let script = "return redis.call(unpack(ARGV))";
+    for keys in ["0", "1 a", "2 a b"] {
+        for (words, reply) in [
+            ("wait 0 0", "1"),
+            ("waitaof 0 0 0", "[1 1]"),
+            ("cluster keyslot a", "15495"),
+            ("pubsub numsub news", "[news 0]"),
+            ("slowlog reset", "OK"),
+            ("readonly", "OK"),
+        ] {
+            assert_eq!(eval(client, &format!("EVAL _ {keys} {words}"), script), reply);
+        }
+    }
+    assert_has(&eval(client, "EVAL _ 0 client help", script), "CLIENT");
+    for words in ["cluster countkeysinslot 1", "cluster getkeysinslot 1 1", "client id"] {
+        assert_has(&eval(client, &format!("EVAL _ 0 {words}"), script), "not allowed from script");
+    }
+    let mut refused = Vec::new();
+    for command in client.call(&["COMMAND"]).unwrap().list() {
+        let [name, Reply::Integer(arity), ..] = command.list() else { panic!("{command:?}") };
+        let arguments = " 1".repeat(arity.unsigned_abs() as usize - 1);
+        let words = format!("EVAL _ 1 1 {}{arguments}", name.text());
+        if eval(client, &words, script).contains("not allowed from script") {
+            refused.push(name.text().to_owned());
+        }
+    }
+    refused.sort();
+    // The commands that Redis 8 flags `noscript`, FlareDB's own, and those over the keyspace.
+    assert_eq!(
+        refused.join(" "),
+        "auth client config dbsize discard eval eval_ro evalsha evalsha_ro exec flare.admin \
+         flare.session flushall flushdb hello keys latency module multi psubscribe punsubscribe \
+         quit randomkey reset role scan script ssubscribe subscribe sunsubscribe unsubscribe \
+         unwatch watch"
+    );
 }
