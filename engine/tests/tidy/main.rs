@@ -26,7 +26,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("server-common", &[]),
     // Any crate's tests may import it.
     ("test-support", &[]),
-    ("flaredb", &["engine", "wal", "server-common", "linearizability"]),
+    ("flaredb-lua", &[]),
+    ("flaredb", &["engine", "wal", "server-common", "flaredb-lua", "linearizability"]),
     // The engine only for the optional adapter; itself to enable that feature in its tests.
     (
         "chainfire",

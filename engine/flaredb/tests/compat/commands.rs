@@ -18,7 +18,11 @@ use crate::support::resp::{Connection, Reply};
 const COMMAND_VERSION: u8 = 5;
 
 /// Queries whose reply has changed on purpose since the release.
-const CHANGED: &[&str] = &[];
+const CHANGED: &[&str] = &[
+    // Scripts may call them.
+    "COMMAND INFO wait",
+    "COMMAND INFO waitaof",
+];
 
 /// Converts a reply as the generator does.
 pub(crate) fn to_json(reply: &Reply) -> Value {
