@@ -29,6 +29,8 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// HTTP/1 header and idle timeout. It avoids common scrape intervals, so that a monitor's next
 /// request does not race with the close.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(45);
+/// How long a new connection is safe from eviction, for its handshake and first request.
+const IDLE_GRACE: Duration = Duration::from_millis(500);
 /// Keepalive interval, and how long sent data may remain unacknowledged.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// Delay after a failed accept, to avoid a busy loop.
@@ -65,7 +67,8 @@ pub(crate) async fn serve(
     // Pings free the watches of vanished clients. A client may have thousands of streams.
     let http2 = &mut builder.http2();
     http2.timer(TokioTimer::new()).keep_alive_interval(KEEPALIVE).max_concurrent_streams(None);
-    let (served, limit) = (GracefulShutdown::new(), ConnectionLimit::new(connection_limit()));
+    let (served, limit) =
+        (GracefulShutdown::new(), ConnectionLimit::new(connection_limit(), IDLE_GRACE));
     let (mut stop, mut was_full) = (pin!(stop), false);
     loop {
         let is_full = limit.is_full();

@@ -54,7 +54,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// with the flag `-E`, which makes each object file a text.
 fn preprocess(directory: &Path, opt_level: &str) -> Result<Vec<PathBuf>, Box<dyn Error>> {
     let flags = env::var("CFLAGS").unwrap_or_default();
-    let assertions = if cfg!(debug_assertions) { "-Dlua_assert=assert" } else { "" };
+    let is_debug = env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some();
+    let assertions = if is_debug { "-Dlua_assert=assert" } else { "" };
     if directory.exists() {
         fs::remove_dir_all(directory)?;
     }
@@ -63,7 +64,7 @@ fn preprocess(directory: &Path, opt_level: &str) -> Result<Vec<PathBuf>, Box<dyn
     let artifacts = lua_src::Build::new()
         .out_dir(directory)
         .opt_level(opt_level)
-        .debug(cfg!(debug_assertions))
+        .debug(is_debug)
         .try_build(lua_src::Lua51)?;
     // SAFETY: as above.
     unsafe { env::set_var("CFLAGS", flags) };

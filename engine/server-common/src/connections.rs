@@ -2,13 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep};
+
+/// The interval at which a connection that waits for admission looks for room.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Counts connections. At the limit, a new one replaces the one that has been idle the longest.
 #[derive(Debug)]
 pub struct ConnectionLimit {
     permits: Arc<Semaphore>,
+    grace: Duration,
     idle: Arc<Mutex<IdleQueue>>,
 }
 
@@ -16,7 +22,7 @@ pub struct ConnectionLimit {
 #[derive(Debug, Default)]
 struct IdleQueue {
     next_position: u64,
-    evictions: BTreeMap<u64, Arc<Notify>>,
+    evictions: BTreeMap<u64, (Instant, Arc<Notify>)>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -24,10 +30,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ConnectionLimit {
-    /// Allows `max` open connections.
+    /// Allows `max` open connections. One that is idle has `grace` to send a request before it can
+    /// be evicted; otherwise a burst of new connections would evict each other.
     #[must_use]
-    pub fn new(max: usize) -> Self {
-        Self { permits: Arc::new(Semaphore::new(max)), idle: Arc::default() }
+    pub fn new(max: usize, grace: Duration) -> Self {
+        Self { permits: Arc::new(Semaphore::new(max)), grace, idle: Arc::default() }
     }
 
     /// Returns whether the limit is reached.
@@ -39,14 +46,25 @@ impl ConnectionLimit {
     /// Admits a connection, which starts as idle. At the limit, this waits for an evicted one to
     /// close, or returns `None` if all are busy.
     pub async fn admit(&self) -> Option<Connection> {
-        if self.is_full() {
-            lock(&self.idle).evictions.pop_first()?.1.notify_one();
+        while self.is_full() && !self.evict()? {
+            sleep(POLL_INTERVAL).await;
         }
         let permit = Arc::clone(&self.permits).acquire_owned().await.ok()?;
         let (idle, eviction) = (Arc::clone(&self.idle), Arc::default());
         let activity = Arc::new(Activity { idle, eviction, state: Mutex::new(State::Busy) });
         activity.set_idle();
         Some(Connection { activity, _permit: permit })
+    }
+
+    /// Evicts the longest idle connection if its grace has expired. Returns `None` if none is idle.
+    fn evict(&self) -> Option<bool> {
+        let mut idle = lock(&self.idle);
+        let oldest = idle.evictions.first_entry()?;
+        let has_expired = oldest.get().0.elapsed() >= self.grace;
+        if has_expired {
+            oldest.remove().1.notify_one();
+        }
+        Some(has_expired)
     }
 }
 
@@ -108,7 +126,7 @@ impl Activity {
             let mut idle = lock(&self.idle);
             let position = idle.next_position;
             idle.next_position += 1;
-            idle.evictions.insert(position, Arc::clone(&self.eviction));
+            idle.evictions.insert(position, (Instant::now(), Arc::clone(&self.eviction)));
             *state = State::Idle { position };
         }
     }
@@ -132,7 +150,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_longest_idle_connection_is_evicted_and_busy_ones_never() {
-        let limit = ConnectionLimit::new(3);
+        let limit = ConnectionLimit::new(3, Duration::from_millis(20));
         let open = async || {
             let connection = limit.admit().await?;
             Some((connection.activity(), tokio::spawn(connection.run(pending()))))
@@ -152,5 +170,19 @@ mod tests {
         assert!(open().await.is_none());
         b.0.set_idle();
         assert!(open().await.is_some() && b.1.is_finished());
+    }
+
+    #[tokio::test]
+    async fn a_new_connection_is_not_evicted_during_its_grace() {
+        let limit = ConnectionLimit::new(1, Duration::from_secs(3600));
+        let first = limit.admit().await.unwrap();
+        let activity = first.activity();
+        let served = tokio::spawn(first.run(pending()));
+        let request = async {
+            sleep(POLL_INTERVAL * 2).await;
+            activity.set_busy();
+        };
+        let (second, ()) = tokio::join!(limit.admit(), request);
+        assert!(second.is_none() && !served.is_finished());
     }
 }

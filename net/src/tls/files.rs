@@ -107,6 +107,9 @@ impl ClientTlsFiles {
             Ok(config)
         };
         let check = |pem: &Pem, in_use: Option<&Pem>, now| {
+            if in_use.is_some_and(|in_use| in_use.cert == pem.cert) {
+                return Ok(());
+            }
             let in_use = in_use.map(|pem| Chain::from_pem(&pem.cert)).transpose()?;
             Chain::from_pem(&pem.cert)?.check_for_clients(in_use.as_ref(), pem.ca.as_deref(), now)
         };

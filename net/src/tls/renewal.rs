@@ -36,6 +36,8 @@ pub(super) enum CertificateError {
          trust that issuer"
     )]
     OtherIssuer,
+    #[error("the file lacks the intermediate certificate, unlike the one in use; append it")]
+    MissingIntermediate,
     #[error("cannot parse the certificate: {0}")]
     Malformed(String),
 }
@@ -99,6 +101,9 @@ impl Chain {
                 return verified;
             }
         }
+        if in_use.has_intermediate() && self.0.len() == 1 {
+            return Err(CertificateError::MissingIntermediate);
+        }
         // Any issuer of the chain counts, because public CAs alternate between intermediates.
         let is_shared = |new: Certificate| in_use.parsed().any(|old| has_same_issuer(&old, &new));
         if self.parsed().any(is_shared) { Ok(()) } else { Err(CertificateError::OtherIssuer) }
@@ -131,6 +136,10 @@ impl Chain {
 
     fn parsed(&self) -> impl Iterator<Item = Certificate> {
         self.0.iter().filter_map(|der| Certificate::from_der(der).ok())
+    }
+
+    fn has_intermediate(&self) -> bool {
+        self.parsed().skip(1).any(|it| it.tbs_certificate.issuer != it.tbs_certificate.subject)
     }
 
     /// The DNS names, wildcards and IP addresses of the leaf.

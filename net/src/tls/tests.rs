@@ -181,6 +181,10 @@ fn a_certificate_for_clients_keeps_the_names_and_issuer_of_the_one_in_use() {
     assert_refused(check(other.sign(&names), Some(&ca)), "the configured `ca`");
     assert_eq!(check(other.sign(&names), Some(&other)), Ok(()));
 
+    let full = chain([ca.sign(&names)[0].clone() + &other.sign(&["ca"])[0], String::new()]);
+    let leaf = chain(ca.sign(&names));
+    assert_refused(leaf.check_for_clients(Some(&full), None, UnixTime::now()), "intermediate");
+
     let expired = chain(ca.sign_for_years(&names, 2000..2001));
     let new = chain(other.sign(&["elsewhere"]));
     assert_eq!(new.check_for_clients(Some(&expired), None, UnixTime::now()), Ok(()));

@@ -13,6 +13,8 @@ use hyper_util::service::TowerToHyperService;
 use server_common::connections::{Activity, ConnectionLimit};
 use tokio::net::{TcpListener, TcpStream};
 
+/// How long an idle connection is safe from eviction. A probe may wait this long for admission.
+const IDLE_GRACE: Duration = Duration::from_millis(100);
 /// Delay before a connection is tried again while all others have a request in flight.
 const ADMIT_BACKOFF: Duration = Duration::from_millis(10);
 
@@ -23,7 +25,7 @@ pub(crate) fn connections_max() -> usize {
 
 /// Serves `routes` until the future is dropped.
 pub(super) async fn serve(mut listener: TcpListener, routes: Router) {
-    let limit = ConnectionLimit::new(connections_max());
+    let limit = ConnectionLimit::new(connections_max(), IDLE_GRACE);
     loop {
         let (stream, _) = Listener::accept(&mut listener).await;
         let connection = loop {

@@ -95,11 +95,15 @@ fn pack_table(lua: &Lua, buffer: &mut Buffer<'_>, depth: usize) {
     }
     put(buffer, |out| encode::write_map_len(out, count).is_ok());
     lua.push_nil();
-    while lua.next(table) {
+    for _ in 0..count {
+        if !lua.next(table) {
+            lua.fail("the collector removed entries of a weak table while it was packed");
+        }
         lua.push_copy(-2);
         pack_value(lua, buffer, depth);
         pack_value(lua, buffer, depth);
     }
+    lua.pop(1);
 }
 
 fn unpack(lua: &Lua) -> c_int {

@@ -95,7 +95,7 @@ impl Lua {
 
     /// Checks for a string argument. A number is replaced with its string.
     pub(crate) fn check_string(&self, index: c_int) {
-        let index = self.argument(index);
+        let index = self.convertible(self.argument(index));
         api!(self, luaL_checklstring(index, std::ptr::null_mut()));
     }
 

@@ -206,6 +206,8 @@ impl Lua {
         let failed = status != 0 && status != ffi::LUA_YIELD;
         let count = if failed { 1 } else { count };
         if !self.try_reserve(count as usize + 1) {
+            // SAFETY: the coroutine has `count` values. With them, a dead one would look new.
+            unsafe { ffi::lua_settop(thread, -count - 1) };
             self.fail("too many results to resume");
         }
         // SAFETY: the coroutine has `count` values, and our stack has room for them.

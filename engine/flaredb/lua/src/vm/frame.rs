@@ -107,6 +107,12 @@ impl Lua {
         slot
     }
 
+    /// Checks a readable index at which Lua replaces a number with its string. It does so without
+    /// a write barrier, so the number must be on the stack.
+    pub(super) fn convertible(&self, index: c_int) -> c_int {
+        if api!(self, lua_type(index)) == ffi::LUA_TNUMBER { self.slot(index) } else { index }
+    }
+
     /// Checks the index of a table.
     pub(super) fn table(&self, index: c_int) -> c_int {
         let index = self.readable(index);

@@ -176,7 +176,7 @@ impl Lua {
 
     /// Returns the length of a string or table.
     pub(crate) fn len(&self, index: c_int) -> usize {
-        let index = self.readable(index);
+        let index = self.convertible(self.readable(index));
         api!(self, lua_objlen(index))
     }
 
