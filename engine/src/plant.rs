@@ -25,6 +25,8 @@ pub enum Plant {
     PeerIncarnationNotStored,
     /// A restored node that restarts again passes for current.
     IncarnationsComparedByOrder,
+    /// A rebuilt replica is not listed in the node's view.
+    RebuildNotPublished,
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "cluster_repair/split_groups.rs"]
+mod split_groups;
 mod support;
 
 use std::fs;

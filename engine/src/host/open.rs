@@ -168,7 +168,6 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
             created => created?,
         }
         shard.begin_replay(group, |applied| wal.reader().rest(group, applied));
-        shard.members_changed(group);
     }
     delete_destroyed(index, &catalogue, &mut wal, &recovered, &dir, &found)?;
     shard.set_replica_factory(replica_factory(&config, &wal, &snapshots));

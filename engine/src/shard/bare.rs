@@ -158,9 +158,7 @@ impl<S: Storage> BareShard<S> {
         machine: Box<dyn StateMachine>,
     ) -> Result<(), StartError> {
         let core = core_config(config, group.id);
-        self.shard.create(group.id, group.replicas.clone(), core, storage, machine)?;
-        self.shard.members_changed(group.id);
-        Ok(())
+        self.shard.create(group.id, group.replicas.clone(), core, storage, machine)
     }
 
     /// Advances Raft time and fires expired timers.

@@ -236,6 +236,7 @@ impl<S: Storage> Shard<S> {
             transfer_waiters: Queue::default(),
         });
         self.metrics.groups.add(1);
+        self.publish_group(group);
     }
 
     /// Returns the replica of a group, if this shard has one.

@@ -53,7 +53,7 @@ impl<S: Storage> Shard<S> {
                 Event::ConfChanged { index } => {
                     tracing::debug!(%group, %index, "membership changed");
                     self.view.events().publish(events::Event::Members { group, index });
-                    self.members_changed(group);
+                    self.publish_group(group);
                 }
                 Event::TransferAborted { to } => {
                     tracing::info!(%group, %to, "leadership transfer aborted");

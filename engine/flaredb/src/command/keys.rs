@@ -138,7 +138,7 @@ pub(super) fn move_key(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// Refuses a command for all of this node's slots that could silently miss some.
-fn check_slots_known(call: &Call<'_>) -> Result<(), CommandError> {
+pub(super) fn check_slots_known(call: &Call<'_>) -> Result<(), CommandError> {
     match call.server().may_lack_local_slots(call.view) {
         true => Err(CommandError::SLOTS_LOADING),
         false => Ok(()),

@@ -22,6 +22,10 @@ pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
 
 pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
     let sections: Vec<Vec<u8>> = call.args.from(1).map(<[u8]>::to_ascii_lowercase).collect();
+    // Monitoring depends on the other sections, so they are served in any state.
+    if sections == [b"keyspace"] {
+        super::keys::check_slots_known(call)?;
+    }
     let text = info::text(call.session, call.view, call.now, &sections);
     call.writer().verbatim(&text);
     Ok(Action::Replied)

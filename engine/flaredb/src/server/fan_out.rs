@@ -181,8 +181,12 @@ impl FanOut {
             Ok(reply) => return self.add_reply(index, reply, table),
             // Forwarding would count the group once per replica. Only SCAN may repeat keys.
             Err(error) if is_read && is_redirect(error) && in_election && self.page.is_none() => {
-                self.done += 1;
-                return Vec::new();
+                if matches!(error, RequestError::NotLeader { .. }) {
+                    self.done += 1;
+                    return Vec::new();
+                }
+                // Without a replica here, no node is known to report these slots.
+                Err(RequestError::NoLeader)
             }
             Err(error) if is_read && is_redirect(error) && !request.is_forwarded() => {
                 request.forwarded = true;

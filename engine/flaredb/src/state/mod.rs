@@ -240,6 +240,7 @@ impl Server {
         let is_replaying = view.shards().iter().any(|shard| shard.groups_replaying.read() > 0);
         (is_replaying || self.is_starting() && topology::has_unknown_owner(view, self.slot_table()))
             && view.groups().iter().any(|group| topology::serves_locally(view, group))
+            || topology::leads_unknown_owner(view, self.slot_table())
     }
 
     /// Returns the request size limits for authenticated clients.

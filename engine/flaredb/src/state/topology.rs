@@ -99,6 +99,13 @@ pub(crate) fn has_unknown_owner(view: &NodeView, table: &SlotTable) -> bool {
     with_groups(&assignments, &view.groups()).count() < assignments.len()
 }
 
+/// Whether this node leads the owner of some slots, although the view does not list that group.
+pub(crate) fn leads_unknown_owner(view: &NodeView, table: &SlotTable) -> bool {
+    table.assignments().iter().map(|assignment| GroupId(assignment.group)).any(|group| {
+        view.leader(group) == Some(view.node()) && view.with_group(group, |_| ()).is_none()
+    })
+}
+
 /// Who leads a group, as far as is known here and as far as it can be reached. Where nobody has
 /// told yet who leads a group without a replica here, one that can be reached stands for it.
 fn leader(view: &NodeView, group: &GroupSpec) -> Option<NodeId> {
@@ -125,10 +132,10 @@ pub(crate) fn remote_leader(view: &NodeView, group: GroupId) -> Option<NodeId> {
     view.with_group(group, |spec| leader(view, spec))?.filter(|node| *node != view.node())
 }
 
-/// Whether this node serves a group: it has a replica and no other reachable node is the leader.
+/// Whether this node serves a group, as `CLUSTER SLOTS` reports it. A leader that is removing
+/// itself does, although it is no longer listed as a voter.
 pub(crate) fn serves_locally(view: &NodeView, group: &GroupSpec) -> bool {
-    group.replicas.contains(&view.node())
-        && leader(view, group).is_none_or(|node| node == view.node())
+    owner(view, group) == Some(view.node())
 }
 
 /// The groups whose slots this node serves.
@@ -211,5 +218,31 @@ impl Health {
     /// Whether every slot has a leader that can be reached.
     pub(crate) fn is_ok(self) -> bool {
         self.reachable == SLOTS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slots::SlotMap;
+
+    /// The view of node 1, which leads both groups and lists those with these voters.
+    fn leader_view(listed: &[(u64, u64)]) -> NodeView {
+        let spec = |&(id, voter)| GroupSpec { id: GroupId(id), replicas: vec![NodeId(voter)] };
+        let view = NodeView::new(NodeId(1), 0, vec![], listed.iter().map(spec).collect(), 1, None);
+        (1..=2).for_each(|group| view.note_leader(GroupId(group), Some(NodeId(1))));
+        view
+    }
+
+    #[test]
+    fn a_leader_that_is_removing_itself_serves_its_slots() {
+        let (view, table) = (leader_view(&[(1, 1), (2, 2)]), SlotTable::new(SlotMap::new(2)));
+        assert_eq!(local_slots(&view, &table), SlotSet::all());
+        assert!(!leads_unknown_owner(&view, &table));
+    }
+
+    #[test]
+    fn a_led_group_that_the_view_lacks_is_noticed() {
+        assert!(leads_unknown_owner(&leader_view(&[(1, 1)]), &SlotTable::new(SlotMap::new(2))));
     }
 }

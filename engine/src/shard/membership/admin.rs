@@ -13,7 +13,6 @@ use crate::api::nodes::NodeRecord;
 use crate::api::reply::ReplyTo;
 use crate::api::report::GroupReport;
 use crate::api::request::{Outcome, RequestError};
-use crate::api::view::GroupSpec;
 use crate::shard::{Effects, Shard};
 
 fn text(words: impl ToString) -> Outcome {
@@ -207,13 +206,9 @@ impl<S: Storage> Shard<S> {
         if buried {
             return self.refuse_admin(to, AdminError::Destroyed, io);
         }
-        let replicas = conf.voters.clone();
-        let record = Record::Created { group, voters: replicas.clone() };
+        let record = Record::Created { group, voters: conf.voters.clone() };
         let acks = vec![Ack::Reply(to, text("ok"))];
         let created = self.create_replica(group, &record, HardState::default(), conf, acks, io);
-        if created.is_ok() {
-            self.view.note_group(GroupSpec { id: group, replicas });
-        }
         self.reply_on_error(created, io);
     }
 

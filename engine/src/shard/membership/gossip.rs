@@ -90,7 +90,7 @@ impl<S: Storage> Shard<S> {
     ) {
         let leads = matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_));
         if !self.notify_destroyed(group, from) && leads && !self.is_superseded(group) {
-            self.view.note_leader(group, Some(from));
+            self.publish_leader(group, from);
             if !self.request_rebuild(group, from) && self.repairs_automatically() {
                 // An old data directory may hold an earlier generation.
                 self.query_previous_generation(group);

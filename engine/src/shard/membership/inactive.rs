@@ -84,11 +84,11 @@ impl<S: Storage> Shard<S> {
         inactive: InactiveReplica,
         machine: Box<dyn StateMachine>,
     ) {
+        self.membership.inactive.insert(group, inactive);
         self.add(group, false, LogId::default(), machine);
         if let Some(replica) = self.replica(group) {
             replica.stopped = true;
         }
-        self.membership.inactive.insert(group, inactive);
         self.note_fault(group);
     }
 
@@ -180,7 +180,6 @@ impl<S: Storage> Shard<S> {
         tracing::info!(%group, %last, "replica repaired with a snapshot from the leader");
         self.metrics.snapshots_installed.add(1);
         io.snapshot(SnapshotJob::Installed { group, index: last.index });
-        self.members_changed(group);
     }
 }
 

@@ -7,7 +7,7 @@ use super::Ack;
 use super::catalogue::{CATALOGUE, Catalogue, Record};
 use super::control::ControlMessage;
 use crate::api::admin::AdminError;
-use crate::api::view::{GROUP_NUMBER_MAX, GroupSpec, shard_of};
+use crate::api::view::{GROUP_NUMBER_MAX, shard_of};
 use crate::shard::replica::Replica;
 use crate::shard::snapshot::jobs::SnapshotJob;
 use crate::shard::{Effects, Shard};
@@ -43,6 +43,8 @@ impl<S: Storage> Shard<S> {
             self.raft.add_tombstone(tombstone);
             if tombstone.gone {
                 self.view.note_gone(tombstone.group);
+            } else {
+                self.publish_group(tombstone.group);
             }
         }
         self.membership.next = catalogue.next;
@@ -154,6 +156,7 @@ impl<S: Storage> Shard<S> {
             }
         } else {
             // The group still exists, so keep redirecting its callers.
+            self.publish_group(group);
             self.view.note_leader(group, leader);
         }
     }
@@ -167,14 +170,6 @@ impl<S: Storage> Shard<S> {
                 Ack::GiveUp(through) => io.compact(CATALOGUE, through),
                 Ack::RollbackRecorded => self.rollback_recorded(),
             }
-        }
-    }
-
-    /// Publishes the voters of the group's latest configuration to the view.
-    pub(crate) fn members_changed(&mut self, group: GroupId) {
-        let replicas = self.voters(group).to_vec();
-        if !replicas.is_empty() {
-            self.view.note_group(GroupSpec { id: group, replicas });
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! - `catalogue` and `records`: the durable list of this shard's replicas and tombstones.
 //! - `lifecycle`: creates and destroys replicas. `inactive`: replicas that cannot start.
+//! - `publish`: lists the groups in the node's view.
 //! - `admin`: executes operator requests.
 //! - `control` and `gossip`: control messages between nodes, and their handling.
 //! - `balance`: leader balancing.
@@ -14,6 +15,7 @@ pub(super) mod control;
 mod gossip;
 pub(super) mod inactive;
 mod lifecycle;
+mod publish;
 mod records;
 pub(super) mod redistribute;
 pub(super) mod repair;

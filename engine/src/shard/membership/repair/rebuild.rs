@@ -101,6 +101,11 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    /// Whether an attempt to rebuild the replica is in progress.
+    pub(in crate::shard) fn is_rebuilding(&self, group: GroupId) -> bool {
+        self.membership.repair.rebuilds.attempts.contains_key(&group)
+    }
+
     /// The groups whose leaders expect a replica here that does not exist yet, with each leader.
     pub(in crate::shard) fn missing_replicas(&self) -> impl Iterator<Item = (GroupId, NodeId)> {
         let attempts = self.membership.repair.rebuilds.attempts.iter();
