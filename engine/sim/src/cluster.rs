@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engine::{GroupSpec, NodeView};
 use flaredb::kv::session_number;
 use raft_core::{ConfState, GroupId, Index, NodeId, RaftCore, Role, Storage};
 
@@ -95,7 +96,7 @@ impl Cluster {
             plan.add_messaging(scenario.messaging_plant, &mut rng);
         }
         let repair = Repair::new(scenario, &mut plan, &mut rng);
-        let cores = ((scenario.cores || scenario.cores_plant.is_some()) && !repair.is_enabled())
+        let cores = (scenario.cores || scenario.cores_plant.is_some())
             .then(|| Cores::new(&mut plan, scenario.cores_plant, Rng::new(rng.next())));
         let shards = (0..plan.nodes).map(|node| plan.shards_of(node)).collect();
         let network = Network::new(shards, Rng::new(rng.next()));
@@ -309,6 +310,7 @@ impl Cluster {
                     place + 1
                 ));
             }
+            broken.extend(is_listed(&host.view, group, replica.conf()).err());
             let term_at = |index: Index| replica.term_at(index);
             broken.extend(self.oracle.stays(node, group, replica.commit(), term_at).err());
             match self.oracle.commits(node, group, replica.commit(), term_at) {
@@ -378,6 +380,24 @@ impl Cluster {
             trace: self.trace.into_lines(),
         }
     }
+}
+
+/// The view must list the group of every running replica, and the exact voters if the node is one.
+/// A leader's announcement may be newer than the configuration of a non-voter.
+fn is_listed(view: &NodeView, group: GroupId, conf: &ConfState) -> Broken {
+    let (node, voters) = (view.node(), &conf.voters);
+    let fits = |listed: &GroupSpec| {
+        listed.id > group
+            || listed.id == group && (listed.replicas == *voters || !voters.contains(&node))
+    };
+    if voters.is_empty() || view.with_group(group, fits) == Some(true) {
+        return Ok(());
+    }
+    Err(format!(
+        "View Lists Replicas: node {node} runs group {group} with voters {voters:?}, but its view \
+         has {:?}",
+        view.with_group(group, GroupSpec::clone)
+    ))
 }
 
 /// The configurations under which a replica may have committed in the turn that has just ended: the

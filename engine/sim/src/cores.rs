@@ -16,9 +16,12 @@ use raft_core::RaftCore;
 use self::checks::Contents;
 use self::files::{Failure, Files};
 use crate::cluster::Cluster;
+use crate::disk::Disk;
 use crate::faults::Plan;
 use crate::node::Node;
+use crate::oracle::Broken;
 use crate::rng::Rng;
+use crate::snapshots::Shelf;
 
 /// The highest shard count of a node.
 const SHARDS_MAX: usize = 4;
@@ -200,17 +203,23 @@ impl Cluster {
             self.trace.note(self.now, &[80, node as u64, count as u64], || {
                 format!("node {} changes from {former} to {count} cores", node + 1)
             });
-            self.replace_shards(node, files)?;
+            self.replace_shards(node, files.into_shards().collect())?;
         }
         Ok(())
     }
 
-    /// Puts the rewritten disks in place. New shards get the clock and the faults of their node.
-    fn replace_shards(&mut self, node: usize, files: Files) -> Result<(), String> {
+    /// The shard count of a machine that replaces a node.
+    pub(crate) fn shards_of_replacement(&mut self, node: usize) -> usize {
+        let drawn = self.cores.as_mut().map(|cores| 1 + cores.rng.place(SHARDS_MAX));
+        drawn.unwrap_or(self.plan.shards_of(node))
+    }
+
+    /// Gives a stopped node these disks. New shards get the clock and the faults of their node.
+    pub(crate) fn replace_shards(&mut self, node: usize, stores: Vec<(Disk, Shelf)>) -> Broken {
         let suspect = self.is_suspect(node);
-        self.plan.shard_counts[node] = files.layout().shards;
-        self.network.set_shards(node, files.layout().shards);
-        let mut stores = files.into_shards();
+        self.plan.shard_counts[node] = stores.len();
+        self.network.set_shards(node, stores.len());
+        let mut stores = stores.into_iter();
         for place in (0..SHARDS_MAX).map(|shard| shard * self.plan.nodes + node) {
             let (first, (disk, shelf)) = (&self.nodes[node], stores.next().unwrap_or_default());
             self.nodes[place] = Node {
@@ -243,7 +252,9 @@ impl Cluster {
                 let conf = core.conf();
                 conf.voters.len() + conf.learners.len() > 1 && !core.hangs() && !core.sleeps()
             };
-            let active = raft.groups().find(|group| raft.replica(*group).is_some_and(is_active));
+            let active = raft.groups().find(|group| {
+                raft.replica(*group).is_some_and(is_active) && self.must_recover(*group)
+            });
             if let Some(group) = active {
                 let name = self.plan.name(place);
                 self.fail(format!("Idle Groups Quiesce: group {group} is active on node {name}"));

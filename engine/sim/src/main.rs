@@ -28,6 +28,8 @@ use crate::cli::Bug;
                                          run transactions across groups while slots move
   sim swarm --seeds 0..100 --repair      corrupt, empty and roll back disks, and repair them
   sim swarm --seeds 0..100 --autopilot   let the autopilot repair, balance, split and merge
+  sim swarm --seeds 0..100 --combined    run repair, the autopilot, core changes, handoffs,
+                                         transactions and scripts together
   sim beyond --seeds 0..100              lose more disks than Raft tolerates
   sim deaths --seeds 0..4                crash a node at every WAL operation
   sim plants                             check that every planted bug is detected
@@ -89,17 +91,20 @@ struct One {
     #[arg(long, requires = "transactions")]
     scripts: bool,
     /// Give the nodes different core counts, and change them at restarts.
-    #[arg(long, conflicts_with_all = ["beyond", "repair"])]
+    #[arg(long, conflicts_with_all = ["beyond"])]
     cores: bool,
     /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
-    #[arg(long, conflicts_with_all = ["messaging", "reshard", "transactions", "beyond", "dies_at"])]
+    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
     repair: bool,
     /// Run the autopilot under Redis clients, with one node down for a long time.
-    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at", "transactions"])]
+    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
     autopilot: bool,
     /// With --reshard, run queues with moves across slots and blocked consumers.
     #[arg(long, requires = "reshard", conflicts_with_all = ["cuts", "transactions", "autopilot"])]
     collections: bool,
+    /// Shorthand for --repair --autopilot --cores --transactions --scripts.
+    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at", "collections"])]
+    combined: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -113,16 +118,14 @@ impl One {
         scenario.collections = self.collections;
         scenario.autopilot = self.autopilot;
         scenario.scripts = self.scripts;
-        cli::planted(
-            scenario
-                .with_repair(self.repair)
-                .with_messaging(messaging)
-                .with_reshard(reshard)
-                .with_cores(self.cores)
-                .with_cuts(self.cuts)
-                .with_transactions(self.transactions),
-            plant,
-        )
+        let scenario = scenario
+            .with_repair(self.repair)
+            .with_messaging(messaging)
+            .with_reshard(reshard)
+            .with_cores(self.cores)
+            .with_cuts(self.cuts)
+            .with_transactions(self.transactions);
+        cli::planted(if self.combined { scenario.combined() } else { scenario }, plant)
     }
 }
 
@@ -163,14 +166,17 @@ struct Many {
     #[arg(long, requires = "transactions")]
     scripts: bool,
     /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
-    #[arg(long, conflicts_with_all = ["messaging", "reshard", "transactions"])]
+    #[arg(long, conflicts_with_all = ["messaging"])]
     repair: bool,
     /// Run the autopilot under Redis clients, with one node down for a long time.
-    #[arg(long, conflicts_with_all = ["messaging", "transactions"])]
+    #[arg(long, conflicts_with_all = ["messaging"])]
     autopilot: bool,
     /// With --reshard, run queues with moves across slots and blocked consumers.
     #[arg(long, requires = "reshard", conflicts_with_all = ["cuts", "transactions", "autopilot"])]
     collections: bool,
+    /// Shorthand for --repair --autopilot --cores --transactions --scripts.
+    #[arg(long, conflicts_with_all = ["messaging", "collections"])]
+    combined: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

@@ -87,22 +87,26 @@ impl Repair {
         if !scenario.repair && scenario.repair_plant.is_none() {
             return Self::default();
         }
-        plan.nodes = plan.nodes.max(3);
-        plan.wish_ms = plan.wish_ms.filter(|_| scenario.options.members || rng.one_in(2));
-        plan.replicas = if plan.wish_ms.is_some() { 3 } else { plan.nodes };
+        // The resharding workload has its own sizes, and ends only when every group serves.
+        let is_alone = plan.reshard.is_none();
+        if is_alone {
+            plan.nodes = plan.nodes.max(3);
+            plan.wish_ms = plan.wish_ms.filter(|_| scenario.options.members || rng.one_in(2));
+            plan.replicas = if plan.wish_ms.is_some() { 3 } else { plan.nodes };
+            // The time goes into losses, not into a large load.
+            plan.faults_for = 25_000 * NANOS_PER_MS;
+            plan.think_ms = 100;
+        }
         // These end with a disk being restored, which is a rollback here.
         plan.faults.retain(|f| !matches!(f, Fault::Rot | Fault::RottenSnapshot | Fault::Misread));
         plan.faults.push(Fault::Kill);
         plan.new_disk = false;
-        // The time goes into losses, not into a large load.
-        plan.faults_for = 25_000 * NANOS_PER_MS;
-        plan.think_ms = 100;
         plan.pause_ms = plan.pause_ms.max(600);
         plan.groups = plan.groups.min(3);
         Self {
             is_enabled: true,
             plant: scenario.repair_plant,
-            loses_majority: plan.wish_ms.is_none() && rng.one_in(3),
+            loses_majority: is_alone && plan.wish_ms.is_none() && rng.one_in(3),
             nodes: (0..plan.nodes).map(|_| NodeState::default()).collect(),
             ..Self::default()
         }

@@ -40,8 +40,7 @@ pub struct Scenario {
     pub scripts: bool,
     /// The bug to plant in the evaluation of scripts, if any. Implies `scripts`.
     pub script_plant: Option<crate::ScriptPlant>,
-    /// Also corrupt, empty and roll back disks, which the nodes repair by themselves. Not for the
-    /// resharding workload.
+    /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
     pub repair: bool,
     /// The bug to plant in repair, if any. Implies `repair`.
     pub repair_plant: Option<crate::RepairPlant>,
@@ -73,6 +72,26 @@ pub struct ScenarioReport {
     pub repair: crate::RepairCounts,
     /// The statistics of the collection workload; all zero without it.
     pub collections: crate::CollectionCounts,
+}
+
+impl ScenarioReport {
+    /// Returns each feature of [`Scenario::combined`], and how often it took effect in the run.
+    pub fn features(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let sum = |area: &str, labels: &[&str]| {
+            let counts = self.reshard.iter().chain(self.transactions.iter());
+            counts.filter(|count| count.0 == area && labels.contains(&count.1)).map(|c| c.2).sum()
+        };
+        let changes = ["moves off dead nodes", "moves for balance", "splits", "merges"];
+        [
+            ("rebuilt replicas", self.repair.rebuilt),
+            ("autopilot changes", sum("autopilot", &changes)),
+            ("core changes", self.cores.changes),
+            ("handoffs", sum("steps", &["owned"])),
+            ("transactions", sum("locks", &["end"])),
+            ("scripts", sum("scripts", &["in one slot", "across slots"])),
+        ]
+        .into_iter()
+    }
 }
 
 impl From<Options> for Scenario {
@@ -120,6 +139,19 @@ impl Scenario {
     #[must_use]
     pub fn with_repair(self, repair: bool) -> Self {
         Self { repair, ..self }
+    }
+
+    /// Turns on repair, the autopilot, changing shard counts, handoffs, transactions and scripts.
+    #[must_use]
+    pub fn combined(self) -> Self {
+        Self {
+            repair: true,
+            autopilot: true,
+            cores: true,
+            transactions: true,
+            scripts: true,
+            ..self
+        }
     }
 
     pub(crate) fn has_transactions(self) -> bool {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use clap::ValueEnum;
-use sim::{Failure, Options, Plant, Scenario};
+use sim::{Failure, Options, Plant, RepairPlant, Scenario};
 
 use super::{Bug, name, planted};
 use crate::Hunt;
@@ -54,6 +54,10 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
     sound.collections = matches!(plant, Bug::Collection(_));
     sound.autopilot = matches!(plant, Bug::Autopilot(_));
     sound.scripts = matches!(plant, Bug::Script(_));
+    if plant == Bug::Repair(RepairPlant::RebuildNotPublished) {
+        // It needs a group that the configuration does not list.
+        sound = sound.combined();
+    }
     let faulty = planted(sound, Some(plant));
     let found = faulty.run(seed).report;
     let failure = match found.failure {

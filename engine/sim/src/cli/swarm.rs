@@ -28,7 +28,7 @@ pub(crate) fn one(one: &One) -> ExitCode {
 }
 
 pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
-    if beyond && (many.repair || matches!(many.plant, Some(Bug::Repair(_)))) {
+    if beyond && (many.repair || many.combined || matches!(many.plant, Some(Bug::Repair(_)))) {
         eprintln!("error: `sim beyond` does not support repair; use `sim swarm --repair`");
         return ExitCode::from(2);
     }
@@ -47,6 +47,7 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     scenario.collections = many.collections;
     scenario.autopilot = many.autopilot;
     scenario.scripts = many.scripts;
+    let scenario = if many.combined { scenario.combined() } else { scenario };
     let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();
     all(&wanted, many.jobs, many.once)

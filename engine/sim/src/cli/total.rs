@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use sim::{FAULTS, Fault, MessagingCounts, ReshardCounts, ScenarioReport, TransactionCounts};
+use sim::{
+    FAULTS, Fault, MessagingCounts, RepairCounts, ReshardCounts, ScenarioReport, TransactionCounts,
+};
 
 /// What runs came to, all together.
 #[derive(Default)]
@@ -32,6 +34,11 @@ pub(super) struct Total {
     reshard: ReshardCounts,
     transactions: TransactionCounts,
     collections: sim::CollectionCounts,
+    /// Corrupted shards, emptied directories, rolled-back directories and lost majorities.
+    losses: [u64; 4],
+    /// For each feature, how often it took effect, and in how many runs.
+    features: BTreeMap<&'static str, (u64, u64)>,
+    runs_with_all_features: u64,
     faults: BTreeMap<Fault, u64>,
 }
 
@@ -42,6 +49,14 @@ impl Total {
         self.reshard.merge(&ran.reshard);
         self.transactions.merge(&ran.transactions);
         self.collections.merge(&ran.collections);
+        let RepairCounts { corrupted, emptied, rolled_back, majorities, .. } = ran.repair;
+        let losses = [corrupted, emptied, rolled_back, majorities];
+        self.losses.iter_mut().zip(losses).for_each(|(sum, count)| *sum += count);
+        for (feature, count) in ran.features().filter(|(_, count)| *count > 0) {
+            let (sum, runs) = self.features.entry(feature).or_default();
+            (*sum, *runs) = (*sum + count, *runs + 1);
+        }
+        self.runs_with_all_features += u64::from(ran.features().all(|(_, count)| count > 0));
         self.runs += 1;
         self.traces = self.traces.wrapping_add(report.hash);
         self.simulated += u128::from(report.simulated);
@@ -95,6 +110,17 @@ impl fmt::Display for Total {
         }
         if self.collections != sim::CollectionCounts::default() {
             write!(f, "{}", self.collections)?;
+        }
+        if self.losses != [0; 4] {
+            let [corrupted, emptied, rolled_back, majorities] = self.losses;
+            write!(f, "lost disks  {corrupted} corrupted, {emptied} emptied, ")?;
+            writeln!(f, "{rolled_back} rolled back, {majorities} majorities")?;
+        }
+        for (feature, (count, runs)) in &self.features {
+            writeln!(f, "exercised   {count} {feature} in {runs} runs")?;
+        }
+        if self.runs_with_all_features > 0 {
+            writeln!(f, "combined    all of these in {} runs", self.runs_with_all_features)?;
         }
         writeln!(f, "committed   {} entries", self.committed)?;
         writeln!(f, "invariants  {} checks", self.checked)?;

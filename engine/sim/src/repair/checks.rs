@@ -75,7 +75,18 @@ impl Cluster {
             replicas.all(|replica| !(1..3).contains(&replica.conf().voters.len()))
         };
         let is_stable = self.lives.coming.is_empty() && self.lives.ending.is_empty();
-        is_stable && self.groups().into_iter().all(is_large)
+        is_stable && self.groups().into_iter().all(is_large) && self.are_splits_replicated()
+    }
+
+    /// Whether the groups that splits create can lose a replica. A founding member votes only for
+    /// empty logs until it has received entries.
+    fn are_splits_replicated(&self) -> bool {
+        let is_replicated = |group| {
+            let mut replicas = self.all_nodes().into_iter().filter_map(|n| self.healthy(n, group));
+            self.is_redundant(group)
+                && replicas.all(|r| r.conf().voters.is_empty() || r.status().last.index.0 > 0)
+        };
+        self.plan.reshard.is_none() || self.groups().into_iter().all(is_replicated)
     }
 
     /// Whether a group must recover. It need not if it has lost a quorum, to the loss of a majority

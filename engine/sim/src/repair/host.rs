@@ -52,7 +52,7 @@ impl Cluster {
         let shard = &mut self.nodes[place];
         let Some(state) = self.repair.nodes.get_mut(shard.node) else { return };
         if shard.shard == 0 {
-            state.begin_run(self.now, self.plan.shards);
+            state.begin_run(self.now, self.plan.shards_of(place));
         }
         let (Some(host), Some(running)) = (&mut shard.host, &state.running) else { return };
         host.shard.enable_repair(Arc::clone(running), true);

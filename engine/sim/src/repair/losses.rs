@@ -157,16 +157,24 @@ impl Cluster {
     fn empty(&mut self, node: usize) {
         self.repair.counts.emptied += 1;
         self.replace_file(node, None);
-        for place in self.plan.places(node) {
-            self.replace_shard(place, "is emptied", Default::default());
-        }
+        let count = self.shards_of_replacement(node);
+        self.replace_directory(node, "is emptied", vec![Default::default(); count]);
     }
 
     fn roll_back(&mut self, backup: Backup) {
         self.repair.counts.rolled_back += 1;
         self.replace_file(backup.node, backup.file);
-        for (place, shard) in self.plan.places(backup.node).zip(backup.shards) {
-            self.replace_shard(place, "is rolled back", shard);
+        self.replace_directory(backup.node, "is rolled back", backup.shards);
+    }
+
+    /// Replaces all shards of a node, possibly with another number of them.
+    fn replace_directory(&mut self, node: usize, what: &str, shards: Vec<(Disk, Shelf)>) {
+        for (index, place) in self.plan.places(node).enumerate() {
+            self.replace_shard(place, what, shards.get(index).cloned().unwrap_or_default());
+        }
+        if shards.len() != self.plan.shards_of(node) {
+            let law = self.replace_shards(node, shards);
+            self.hold(law);
         }
     }
 

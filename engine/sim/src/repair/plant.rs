@@ -19,6 +19,8 @@ pub enum RepairPlant {
     PeerIncarnationNotStored,
     /// A restored node that restarts again passes for current.
     IncarnationsComparedByOrder,
+    /// A rebuilt replica is not listed in the node's view, so its group's slots are skipped.
+    RebuildNotPublished,
 }
 
 impl RepairPlant {
@@ -33,6 +35,7 @@ impl RepairPlant {
             Self::EmptyDirectoryFounds => InEngine::EmptyDirectoryFounds,
             Self::PeerIncarnationNotStored => InEngine::PeerIncarnationNotStored,
             Self::IncarnationsComparedByOrder => InEngine::IncarnationsComparedByOrder,
+            Self::RebuildNotPublished => InEngine::RebuildNotPublished,
             Self::QuarantineRestartsEmpty => return None,
         })
     }

@@ -77,6 +77,10 @@ impl Cluster {
 
     /// Changes the autopilot's settings through any node, until it is on after healing.
     fn operate_autopilot(&mut self) {
+        // The autopilot alone starts too few handoffs to meet many transactions.
+        if self.has_transactions() && self.healed.is_none() && self.rng.one_in(2) {
+            self.start_job(&[]);
+        }
         let command = self.next_autopilot_command();
         // A command in flight may still turn it off.
         if command.is_some() || self.healed.is_none() || self.reshard.operator.awaits_reply {
@@ -121,7 +125,8 @@ impl Cluster {
 
     fn any_voters(&mut self) -> BTreeSet<NodeId> {
         let (size, mut voters) = ([1, 2, 3, 3, 3, 3, 3, 3][self.rng.place(8)], BTreeSet::new());
-        while voters.len() < size {
+        // A smaller group does not survive the loss of a disk.
+        while voters.len() < if self.repair.is_enabled() { 3 } else { size } {
             voters.insert(NodeId(self.rng.between(1, self.plan.nodes as u64)));
         }
         voters
@@ -164,11 +169,13 @@ impl Cluster {
         let (one, other) = (self.any_boundary(), self.any_boundary());
         let upper = SlotRange { first: one, last: SLOTS - 1 };
         let middle = SlotRange { first: one.min(other), last: one.max(other) };
+        // Group 1 holds the autopilot's record.
+        let may_merge = owners.len() > 1 && (self.reshard.autopilot.is_none() || from.0 != 1);
         let (kind, job) =
             match (self.rng.below(8), self.choose_from(empty), self.reshard.operator.reverse) {
                 (0 | 1, Some(empty), _) => (Count::Splits, (from, upper, empty)),
                 (2 | 3, _, Some(reverse)) => (Count::MovesBack, reverse),
-                (4, ..) if owners.len() > 1 => (Count::Merges, (from, SlotRange::ALL, to)),
+                (4, ..) if may_merge => (Count::Merges, (from, SlotRange::ALL, to)),
                 _ => (Count::Moves, (from, middle, to)),
             };
         let batch_bytes = [64, 64, 128, 128, 256, 600, 4000][self.rng.place(7)];
