@@ -39,3 +39,30 @@ fn repair_bugs_are_found() {
         println!("{plant:?} violates {invariant}");
     }
 }
+
+/// Returns the first seed for which `is_wanted` holds. `first` is known to, which saves time.
+fn find_combined_seed(first: u64, is_wanted: impl Fn(u64) -> bool) -> Option<u64> {
+    [first].into_iter().chain(0..20).find(|seed| is_wanted(*seed))
+}
+
+#[test]
+fn one_run_exercises_all_features() {
+    let found = find_combined_seed(3, |seed| {
+        let run = Scenario::default().combined().run(seed);
+        assert_eq!(run.report.failure, None, "`sim run --combined --seed {seed}` shows the trace");
+        println!("seed {seed}: {:?}", Vec::from_iter(run.features()));
+        run.features().all(|(_, count)| count > 0)
+    });
+    assert!(found.is_some());
+}
+
+#[test]
+fn a_rebuilt_replica_that_the_view_lacks_is_found() {
+    let mut scenario = Scenario::default().combined();
+    scenario.repair_plant = Some(RepairPlant::RebuildNotPublished);
+    let found = find_combined_seed(3, |seed| {
+        scenario.run(seed).report.failure.is_some_and(|f| f.law() == "View Lists Replicas")
+    });
+    println!("found with seed {found:?}");
+    assert!(found.is_some());
+}
