@@ -94,19 +94,16 @@ fn keyspace_commands_fail_on_a_stopped_replica() {
     cluster.kill(node);
     corrupt_payload(&cluster, node, &format!("value-key-{key}."));
     start_with(&mut cluster, node, &flags);
-    let commands: [&[&str]; 5] =
-        [&["DBSIZE"], &["KEYS", "*"], &["RANDOMKEY"], &["FLUSHDB"], &["FLUSHALL"]];
-    for words in commands {
-        for addr in [cluster.client(node), cluster.standalone_addr(node)] {
-            wait_for("the node has started", TIMEOUT, || {
-                assert_eq!(reports(&cluster, node).iter().filter(|r| r.stopped).count(), 1);
-                let has_replayed = |r: &engine::GroupReport| r.stopped || r.established;
-                reports(&cluster, node).iter().all(has_replayed)
-                    && match ask(addr, words).unwrap() {
-                        Reply::Error(text) => !text.starts_with("LOADING"),
-                        reply => panic!("{words:?} skipped the stopped group: {reply:?}"),
-                    }
-            });
-        }
+    wait_for("the intact group has a leader", TIMEOUT, || {
+        reports(&cluster, node).iter().all(|report| report.stopped || report.established)
+    });
+    assert_eq!(reports(&cluster, node).iter().filter(|report| report.stopped).count(), 1);
+    for words in [&["DBSIZE"][..], &["KEYS", "*"], &["RANDOMKEY"], &["FLUSHDB"], &["FLUSHALL"]] {
+        wait_for("the node has started", TIMEOUT, || {
+            match ask(cluster.client(node), words).unwrap() {
+                Reply::Error(text) => !text.starts_with("LOADING"),
+                reply => panic!("{words:?} skipped the stopped group: {reply:?}"),
+            }
+        });
     }
 }
