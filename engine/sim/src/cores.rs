@@ -185,7 +185,8 @@ impl Cluster {
             return Ok(());
         };
         let mut files = Files::new(&self.plan, &shards, cores.plant);
-        if cores.counts.changes == 0 && !is_suspect {
+        // The sweep is slow, and runs without repair cover it.
+        if cores.counts.changes == 0 && !is_suspect && !self.repair.is_enabled() {
             cores.sweep(&files, &before)?;
         }
         match cores.change(&mut files) {

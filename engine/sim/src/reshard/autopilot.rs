@@ -72,7 +72,9 @@ impl Workload {
 
 impl Cluster {
     pub(crate) fn enable_autopilot(&mut self) {
-        self.plan.faults_for = STARTUP + self.rng.between(20, 30) * SECOND;
+        // A second of transactions takes longer to simulate.
+        let (least, most) = if self.has_transactions() { (14, 20) } else { (20, 30) };
+        self.plan.faults_for = STARTUP + self.rng.between(least, most) * SECOND;
         self.plan.pause_ms = self.plan.pause_ms.max(2500);
         let outage = (self.rng.place(self.plan.nodes), self.rng.between(8, 20) * SECOND);
         self.reshard.autopilot = Some(Workload {
@@ -207,6 +209,8 @@ impl Cluster {
                 self.queue.push(now, crate::queue::Event::Start { node });
             }
             (Stage::Outage, None) => {}
+            // Such a run has lost replicas already.
+            (Stage::Refill, _) if self.repair.is_enabled() => return self.is_autopilot_settled(),
             (Stage::Refill, _) => {
                 self.is_autopilot_settled()?;
                 self.delete_replica();
