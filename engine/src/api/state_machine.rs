@@ -204,6 +204,7 @@ pub struct Admission {
     pub(crate) may_wait: bool,
     pub(crate) evaluates: bool,
     pub(crate) command: Option<Bytes>,
+    pub(crate) query: Option<Bytes>,
 }
 
 impl Admission {
@@ -225,7 +226,20 @@ impl Admission {
     /// Proposes `command` in place of the write or read.
     #[must_use]
     pub fn propose(self, command: Bytes) -> Self {
-        Self { command: Some(command), ..self }
+        Self { command: Some(command), query: None, ..self }
+    }
+
+    /// Runs the linearizable `query` in place of the request, and replies with its result. This
+    /// refuses a write without logging it.
+    #[must_use]
+    pub fn read(self, query: Bytes) -> Self {
+        Self { command: None, query: Some(query), ..self }
+    }
+
+    /// Returns the query that replaces the request, if any.
+    #[must_use]
+    pub fn query(&self) -> Option<&Bytes> {
+        self.query.as_ref()
     }
 
     /// Returns the command that replaces the request, if any.

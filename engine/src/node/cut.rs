@@ -12,7 +12,7 @@ use wal::snapshot::FileReader;
 use super::client::Client;
 use super::offline::apply;
 use crate::api::admin::SNAPSHOT_PART_BYTES;
-use crate::api::cut::{Cut, CutError, CutGroup, CutRequest, TakeOptions, take_words};
+use crate::api::cut::{Cut, CutError, CutGroup, CutRequest, MODULUS_MAX, TakeOptions, take_words};
 use crate::api::request::{Outcome, RequestError};
 use crate::api::state_machine::StateMachine;
 use crate::telemetry::blocking;
@@ -109,12 +109,32 @@ pub struct CutReader<'a, T: CutTransport> {
     cut: &'a Cut,
     transport: &'a mut T,
     renewed: Instant,
+    is_pinned: bool,
 }
 
 impl<'a, T: CutTransport> CutReader<'a, T> {
     /// Creates a reader. It sends nothing yet.
     pub fn new(cut: &'a Cut, transport: &'a mut T) -> Self {
-        Self { cut, transport, renewed: Instant::now() }
+        Self { cut, transport, renewed: Instant::now(), is_pinned: true }
+    }
+
+    /// Returns the state of the replica of `group` on `node` at an index that it has applied,
+    /// without a cut. No write is paused, and the node needs no free disk space. `shards` is that
+    /// node's shard count, and `machine` must be empty.
+    ///
+    /// # Errors
+    /// As for [`CutReader::read_replica`]. Nothing is pinned, so the state is unavailable once the
+    /// replica has a later snapshot.
+    pub fn read_applied<M: StateMachine>(
+        transport: &mut T,
+        (node, shards): (NodeId, usize),
+        (group, index): (GroupId, Index),
+        machine: M,
+    ) -> Result<M, CutError> {
+        let cut = &Cut::new(0, shards.clamp(1, MODULUS_MAX), Vec::new());
+        let mut reader = CutReader { cut, transport, renewed: Instant::now(), is_pinned: false };
+        let at = CutGroup { group, last: LogId::new(Term(0), index), replicas: Vec::new() };
+        reader.read_replica(&at, node, machine)
     }
 
     /// Returns the state of one of [`Cut::groups`], built from a replica's snapshot and log.
@@ -229,6 +249,9 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
     }
 
     fn pin(&mut self, keep: bool) {
+        if !self.is_pinned {
+            return;
+        }
         let request = CutRequest::PinAll { cut: self.cut.id(), keep }.encode(NodeId(0));
         // After a failure the pins expire by themselves.
         let _ = self.transport.request(self.cut.address_of(GroupId(0)), request);

@@ -75,6 +75,14 @@ impl Deferred {
         None
     }
 
+    /// Whether a reply of `group` is deferred.
+    pub(super) fn has_callers(&self, group: GroupId) -> bool {
+        self.callers
+            .range((group, LogId::default())..)
+            .next()
+            .is_some_and(|(key, _)| key.0 == group)
+    }
+
     pub(super) fn has_holds(&self) -> bool {
         !self.holds.is_empty()
     }

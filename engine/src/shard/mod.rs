@@ -311,6 +311,7 @@ impl<S: Storage> Shard<S> {
             self.mail.next_deadline(),
             self.deferred.next_deadline(),
             self.next_machine_deadline(),
+            self.next_stall_check(),
             self.cuts.next_deadline().map(|at| at.max(self.now)),
         ]
         .into_iter()
@@ -408,6 +409,7 @@ impl<S: Storage> Shard<S> {
         more |= self.take_snapshots(io) | self.snapshots.free_retired();
         self.expire(io);
         self.expire_deferred(io);
+        self.expire_stalled(io);
         self.expire_fences();
         self.balance_leaders();
         self.flush_control(io);
@@ -457,7 +459,7 @@ impl<S: Storage> Shard<S> {
             return self.cut_request(request.group, request.op, request.reply_to, io);
         }
         self.pipelines.lift_older(request.group, &request.reply_to);
-        // Writes can stay pending for as long as a quorum has full disks. Reads must continue, and
+        // Writes stay pending for seconds when a quorum has full disks. Reads must continue, and
         // so must the administrative operations that free space.
         let requests_max = match request.op {
             Op::Write(_) => self.limits.requests_max,

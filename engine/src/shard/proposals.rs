@@ -87,7 +87,7 @@ impl<S: Storage> Shard<S> {
         }
         let unix_ms = self.unix_ms;
         let Some(replica) = self.replica(group) else { return };
-        let Admission { may_wait, evaluates, command } = match evaluated {
+        let Admission { may_wait, evaluates, command, query } = match evaluated {
             None => replica.machine.admit(&op, unix_ms),
             Some(command) => {
                 let admission = replica.machine.admit(&Op::Write(command.clone()), unix_ms);
@@ -99,6 +99,9 @@ impl<S: Storage> Shard<S> {
         }
         if may_wait {
             self.deferred.hold(group, &to);
+        }
+        if let Some(query) = query {
+            return self.queue_read(group, query, to);
         }
         let postponed = match (&command, op) {
             (Some(command), op) => self.propose(group, command, to, io).map(|to| (op, to)),
@@ -270,7 +273,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Fails the pending writes of terms up to `term` with `Uncertain`.
-    fn give_up(&mut self, group: GroupId, term: raft_core::Term, io: &mut impl Effects) {
+    pub(super) fn give_up(&mut self, group: GroupId, term: raft_core::Term, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         let writes = std::mem::take(&mut replica.writes);
         let (given_up, kept): (VecDeque<_>, _) =

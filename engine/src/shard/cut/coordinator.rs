@@ -1,8 +1,10 @@
 //! Runs one attempt at a cut at a time, in three rounds over every shard of every node.
 //!
 //! 1. *Probe* finds the shards that reply, and avoids a pause that could not succeed.
-//! 2. *Pause* is acknowledged by a shard once its leaders have applied all that they proposed.
-//! 3. *Resume* is sent once all have acknowledged. At that instant no group can commit a write.
+//! 2. *Pause* is acknowledged by a shard once its leaders have applied all that they proposed,
+//!    except for entries that wait for full disks.
+//! 3. *Resume* is sent once all have acknowledged. A position counts only if its leader has applied
+//!    nothing since, so all positions were current at that instant.
 //!
 //! A leader may have been deposed without knowing it. So its position counts only if a quorum still
 //! reports its term in the last round, which is the proof that ReadIndex gives, without a message

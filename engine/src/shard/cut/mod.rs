@@ -74,9 +74,14 @@ impl Cuts {
 }
 
 impl Replica {
-    /// Whether this leader has committed an entry of its term and applied all that it has proposed.
+    /// Whether this leader has applied an entry of its term, and so all those of earlier terms.
+    pub(super) fn is_established(&self) -> bool {
+        self.applied.term == self.newest.term
+    }
+
+    /// Whether this leader is established and has applied all that it has proposed.
     pub(super) fn is_drained(&self) -> bool {
-        self.applied.term == self.newest.term && self.applied.index >= self.newest.index
+        self.is_established() && self.applied.index >= self.newest.index
     }
 }
 
@@ -141,9 +146,11 @@ impl<S: Storage> Shard<S> {
     /// Ends a pause. Returns the report if the pause has lasted since it was acknowledged.
     fn resume(&mut self, cut: u64, io: &mut impl Effects) -> Option<Bytes> {
         let pause = self.cuts.pauses.get(&cut).filter(|pause| pause.waiter.is_none());
-        // The state machines still stand at these positions.
+        // A group that was stalled may have applied entries since, and acknowledged them.
         let report = pause.map(|pause| {
-            self.report_replicas(|r| pause.positions.get(&r.id).copied().filter(|_| r.is_drained()))
+            self.report_replicas(|r| {
+                pause.positions.get(&r.id).copied().filter(|at| *at == r.applied)
+            })
         });
         self.end_pause(cut, io);
         report
@@ -206,15 +213,18 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Records the positions of a pause and returns its waiter, once no proposal is in flight.
+    /// Proposals that wait for full disks do not count: they are not acknowledged.
     fn finish_draining(&mut self, cut: u64) -> Option<ReplyTo> {
         let mut pause = self.cuts.pauses.remove(&cut)?;
-        pause
-            .busy
-            .retain(|group| self.replica(*group).is_some_and(|r| r.leading && !r.is_drained()));
+        let is_full = self.persistence.is_full(self.now);
+        pause.busy.retain(|group| {
+            let is_busy = self.replica(*group).is_some_and(|r| r.leading && !r.is_drained());
+            is_busy && !is_full && !self.waits_for_full_disks(*group)
+        });
         let waiter = pause.waiter.take_if(|_| pause.busy.is_empty());
         if waiter.is_some() {
-            let drained = self.replicas().filter(|r| r.leading && r.is_drained());
-            pause.positions = drained.map(|replica| (replica.id, replica.applied)).collect();
+            let leaders = self.replicas().filter(|r| r.leading && r.is_established());
+            pause.positions = leaders.map(|replica| (replica.id, replica.applied)).collect();
         }
         self.cuts.pauses.insert(cut, pause);
         waiter

@@ -13,6 +13,7 @@ use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
+use crate::api::busy::BusyCause;
 use crate::api::protocol::PipelineId;
 use crate::api::reply::{Forwarded, LOCAL_SESSION, ReplyTo};
 use crate::api::request::{Op, Outcome, RequestError};
@@ -154,6 +155,13 @@ impl Stream {
                 && later.request.reply_to.connection() == caller
         };
         self.error = Some(match (outcome, &attempt.request.op) {
+            // Mail is sent again by its owner. Retrying it here would hold up the reads behind it.
+            (Err(error), _)
+                if error.busy_cause() == Some(BusyCause::DiskFull)
+                    && attempt.request.reply_to.is_mail() =>
+            {
+                return Some(attempt.request);
+            }
             (Err(error), _) if error.is_retryable() => *error,
             // A repeated read must not see a later write of its caller.
             (Err(RequestError::Uncertain { .. }), Op::Read(_))

@@ -65,7 +65,8 @@ fn draining_followers_count_as_full_only_if_they_do_not_acknowledge() {
             cluster.settle_stuck();
         }
     }
-    assert_eq!(cluster.outcome(0, 5), None, "it is in the log");
+    let logged = cluster.outcome(0, 5);
+    assert!(matches!(logged, Some(Err(crate::api::request::RequestError::Uncertain { .. }))));
     let refusal = cluster.outcome(0, 7).unwrap().clone().unwrap_err();
     assert_eq!(refusal.busy_cause(), Some(BusyCause::DiskFull));
     assert_eq!(refusal.to_string(), "overloaded; retry in 100 ms (a disk is full)");

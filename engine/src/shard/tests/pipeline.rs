@@ -1,7 +1,7 @@
 //! No request takes effect after an earlier one of its pipeline got a retryable refusal.
 
 use bytes::Bytes;
-use raft_core::{LogId, Message, NodeId, RequestVote, Term};
+use raft_core::{LogId, Message, NodeId, RequestVote, Term, Tick};
 
 use super::cluster::{Cluster, GROUP, Member, caller};
 use crate::api::protocol::{PipelineId, TIMER, Ticket};
@@ -154,4 +154,38 @@ fn a_timer_request_completes_at_the_next_tick() {
     assert_eq!(cluster.outcome(0, 1), None);
     cluster.pass(1);
     assert_eq!(cluster.outcome(0, 1), Some(&Ok(Bytes::new())));
+}
+
+#[test]
+fn full_disks_end_every_request_and_no_read_is_retried_past_a_write() {
+    for is_leader_full in [true, false] {
+        let mut cluster = Cluster::led();
+        cluster.fill_others(true);
+        cluster.members[0].world.log_is_full = is_leader_full;
+        for (ticket, op) in (1..).zip([write(1), READ, write(3), READ]) {
+            submit(&mut cluster, FIRST, ticket, op);
+        }
+        let pass = |cluster: &mut Cluster, ticks| {
+            for _ in 0..ticks {
+                cluster.now += 1;
+                let now = Tick(cluster.now);
+                cluster.members.iter_mut().for_each(|member| member.shard.advance_to(now));
+                cluster.settle_stuck();
+            }
+        };
+        for node in [2, 3].into_iter().filter(|_| !is_leader_full) {
+            cluster.members[0].shard.balance.heard(NodeId(node), 0, true);
+        }
+        pass(&mut cluster, 150);
+        assert_eq!(cluster.outcome(0, 1), None, "space may be freed soon");
+        pass(&mut cluster, 300);
+        let error = |ticket| cluster.outcome(0, ticket).unwrap().clone().unwrap_err();
+        (1..=3).for_each(|ticket| assert!(matches!(error(ticket), RequestError::Uncertain { .. })));
+        assert_eq!(error(4).busy_cause(), Some(crate::api::busy::BusyCause::DiskFull));
+        assert_eq!(cluster.members[0].shard.pending_requests(), 0);
+
+        cluster.members.iter_mut().for_each(|member| member.world.log_is_full = false);
+        cluster.pass(30);
+        cluster.assert_equal_journals(&[1, 3]);
+    }
 }

@@ -13,7 +13,7 @@ pub(crate) mod gateway;
 pub mod remote;
 mod reshard;
 pub mod run;
-mod safe_to_stop;
+pub(crate) mod safe_to_stop;
 mod status;
 
 use std::net::SocketAddr;

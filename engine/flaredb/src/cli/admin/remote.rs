@@ -219,6 +219,13 @@ impl Cluster {
         parse_me(&text).ok_or_else(|| not_flaredb(at))
     }
 
+    /// Returns the core count of a member.
+    pub(crate) fn shards_of(&mut self, node: NodeId) -> Result<usize, AskError> {
+        let me = parse_me(&self.ask(node, &["ME"])?);
+        let malformed = || AskError::Refused(format!("node {node} does not report its core count"));
+        me.map(|me| me.cores as usize).ok_or_else(malformed)
+    }
+
     /// Returns the command version of the node at a client address; zero if it reports none.
     pub(super) fn command_version(&self, at: SocketAddr) -> Result<u8, AskError> {
         let text = Remote::new(at, self.dialer.clone()).ask(&["ME"])?;

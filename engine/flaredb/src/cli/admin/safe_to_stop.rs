@@ -60,7 +60,7 @@ pub(super) fn run(
 }
 
 /// Returns the nodes that cannot write their WAL. In an idle group they look up to date.
-fn full_disks(cluster: &mut Cluster) -> BTreeSet<NodeId> {
+pub(crate) fn full_disks(cluster: &mut Cluster) -> BTreeSet<NodeId> {
     let nodes = cluster.nodes();
     let is_full = |node: &NodeId| {
         cluster.command(*node, &[b"INFO", b"persistence"]).is_ok_and(|info| {

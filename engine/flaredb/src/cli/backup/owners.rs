@@ -15,6 +15,8 @@ pub(super) struct Owned {
     partitions: Vec<(SlotSet, u32)>,
     /// Whether the group is known to have had no keys.
     is_empty: bool,
+    /// False for a node without handoff support.
+    is_linearizable: bool,
 }
 
 impl Owned {
@@ -31,11 +33,15 @@ impl Owned {
                 let Ownership { partitions, .. } = serde_json::from_str(&json)?;
                 let is_empty = partitions.iter().all(|partition| partition.keys == 0);
                 let partitions = partitions.into_iter().map(|p| (p.slots, p.epoch)).collect();
-                Ok(Self { partitions, is_empty })
+                Ok(Self { partitions, is_empty, is_linearizable: true })
             }
             Err(AskError::Refused(text)) if text.contains("unknown subcommand") => {
                 let partition = initial.range_of(group).map(|range| (range.into(), 0));
-                Ok(Self { partitions: partition.into_iter().collect(), is_empty: false })
+                Ok(Self {
+                    partitions: partition.into_iter().collect(),
+                    is_empty: false,
+                    is_linearizable: false,
+                })
             }
             Err(error) => Err(error.into()),
         }
@@ -43,6 +49,10 @@ impl Owned {
 
     pub(super) fn slots(&self) -> SlotSet {
         self.partitions.iter().fold(SlotSet::default(), |all, (slots, _)| all.union(slots))
+    }
+
+    pub(super) fn is_linearizable(&self) -> bool {
+        self.is_linearizable
     }
 
     pub(super) fn has_no_keys(&self) -> bool {
@@ -80,7 +90,11 @@ mod tests {
     fn slots_that_left_or_came_back_were_not_kept() {
         let owned = |partitions: &[(u16, u16, u32)]| {
             let partition = |&(first, last, epoch)| (SlotRange { first, last }.into(), epoch);
-            Owned { partitions: partitions.iter().map(partition).collect(), is_empty: false }
+            Owned {
+                partitions: partitions.iter().map(partition).collect(),
+                is_empty: false,
+                is_linearizable: false,
+            }
         };
         let before = owned(&[(0, 99, 0), (200, 299, 3)]);
         let later = owned(&[(0, 49, 0), (50, 59, 2), (100, 199, 3), (200, 299, 3)]);

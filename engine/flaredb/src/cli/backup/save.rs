@@ -1,23 +1,25 @@
 //! Writes the slots of a cluster to an RDB file, each as of one log index of its owner.
 //!
-//! For one group at a time, the leader takes a regular snapshot, which is downloaded and loaded
-//! into a local state machine. A slot is written from the first snapshot that owns it. A slot that
-//! moved to a group that was already read, or was in transit, is picked up by a later pass.
+//! For one group at a time, the leader's snapshot and log are downloaded and replayed into a local
+//! state machine. A slot is written from the first state that owns it. A slot that moved to a group
+//! that was already read, or was in transit, is picked up by a later pass.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::io::{self, Cursor, Read, Write};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use engine::{AdminStep, GroupId, Index, NodeId, SNAPSHOT_PART_BYTES, StateMachine};
+use engine::{AdminStep, CutReader, GroupId, Index, NodeId, SNAPSHOT_PART_BYTES, StateMachine};
 use wal::snapshot::FileReader;
 
 use super::format::Saved;
 use super::owners::{self, Owned};
 use super::{BackupError, Progress};
+use crate::cli::admin::gateway::Gateway;
 use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{Cluster, decode};
+use crate::cli::admin::safe_to_stop::full_disks;
 use crate::kv::{CutTransactions, Kv};
 use crate::rdb::{FieldTtl, Writer};
 use crate::resp::reply::Reply;
@@ -92,11 +94,13 @@ pub(super) struct Source {
     cluster: Cluster,
     cluster_id: u128,
     initial: SlotMap,
+    /// The groups whose committed transactions the file has recorded.
+    recorded: BTreeSet<GroupId>,
 }
 
 impl Source {
     pub(super) fn new(cluster: Cluster, cluster_id: u128, initial: SlotMap) -> Self {
-        Self { cluster, cluster_id, initial }
+        Self { cluster, cluster_id, initial, recorded: BTreeSet::new() }
     }
 
     /// Writes all keys to `out`. Retries across leader changes, node failures and handoffs
@@ -111,10 +115,13 @@ impl Source {
         let (mut until, mut progress) = (Instant::now() + timeout, Progress::new());
         loop {
             let mut failures = BTreeMap::new();
-            for (group, seen) in self.cluster.look() {
-                match self.fetch(group, &seen, &file.unwritten, until) {
+            let (groups, is_disk_full) =
+                (self.cluster.look(), !full_disks(&mut self.cluster).is_empty());
+            for &group in groups.keys() {
+                match self.fetch(group, &groups, &mut file, is_disk_full, until) {
                     Ok(Some((kv, slots))) => {
                         file.write(&kv, &slots)?;
+                        self.recorded.insert(group);
                         until = Instant::now() + timeout;
                     }
                     Ok(None) => {}
@@ -146,33 +153,54 @@ impl Source {
         (group, failures.remove(&group.number()).unwrap_or_else(unowned))
     }
 
-    /// Fetches a group's state and the `wanted` slots that it owns, if there are any. The state
-    /// includes every write to those slots that was acknowledged before this call.
+    /// Fetches a group's state and the unwritten slots that it owns, if there are any. The file
+    /// then gets every write to those slots that was acknowledged before the backup began.
     fn fetch(
         &mut self,
         group: GroupId,
-        seen: &Seen,
-        wanted: &SlotSet,
+        groups: &BTreeMap<GroupId, Seen>,
+        file: &mut SlotWriter<'_>,
+        is_disk_full: bool,
         until: Instant,
     ) -> Result<Option<(Kv, SlotSet)>, Box<dyn Error>> {
-        let (leader, _) = seen.leader().ok_or("no reachable leader")?;
+        let leader_of = |group| groups.get(&group).and_then(Seen::leader).map(|(node, _)| node);
+        let leader = leader_of(group).ok_or("no reachable leader")?;
         let before = Owned::read(&mut self.cluster, leader, group, self.initial)?;
-        let slots = before.slots().intersection(wanted);
+        let slots = before.slots().intersection(&file.unwritten);
         let Some(slot) = slots.first() else { return Ok(None) };
-        // Only the leader of the slot's owner replies, and only after applying all acknowledged
-        // writes and transactions. The second read proves that this group was the owner.
-        let number = slot.to_string();
-        self.cluster.command(leader, &[b"CLUSTER", b"COUNTKEYSINSLOT", number.as_bytes()])?;
-        let after = Owned::read(&mut self.cluster, leader, group, self.initial)?;
-        if !before.kept_until(&after).contains(slot) {
-            return Err("its slots are moving".into());
+        // The read below may need a log entry, to advance the clock or to wait for a transaction.
+        let waits = !is_disk_full || !before.is_linearizable();
+        if waits {
+            // Only the leader of the slot's owner replies, and only after applying all acknowledged
+            // writes and transactions. The second read proves that this group was the owner.
+            let number = slot.to_string();
+            self.cluster.command(leader, &[b"CLUSTER", b"COUNTKEYSINSLOT", number.as_bytes()])?;
+            let after = Owned::read(&mut self.cluster, leader, group, self.initial)?;
+            if !before.kept_until(&after).contains(slot) {
+                return Err("its slots are moving".into());
+            }
         }
-        let kv = self.download(leader, group, until)?;
-        let slots = kv.ownership().slots().intersection(wanted);
+        let mut kv = self.download(leader, group, until)?;
+        // A coordinator keeps a transaction's writes until the participants have applied them. So
+        // the file can complete those that hold locks here, if their coordinators were read before.
+        let mut unrecorded = if waits { BTreeSet::new() } else { kv.lock_coordinators() };
+        unrecorded.retain(|other| *other != group && !self.recorded.contains(other));
+        for &other in &unrecorded {
+            let leader = leader_of(other).ok_or("a transaction's coordinator has no leader")?;
+            Owned::read(&mut self.cluster, leader, other, self.initial)?;
+            file.transactions.add_work(&self.download(leader, other, until)?);
+            self.recorded.insert(other);
+        }
+        if !unrecorded.is_empty() {
+            drop(kv);
+            Owned::read(&mut self.cluster, leader, group, self.initial)?;
+            kv = self.download(leader, group, until)?;
+        }
+        let slots = kv.ownership().slots().intersection(&file.unwritten);
         Ok((!slots.is_empty()).then_some((kv, slots)))
     }
 
-    /// Loads a snapshot that covers everything `leader` has applied.
+    /// Loads a state that covers everything `leader` has applied.
     fn download(
         &mut self,
         leader: NodeId,
@@ -180,15 +208,24 @@ impl Source {
         until: Instant,
     ) -> Result<Kv, Box<dyn Error>> {
         let (cluster, id) = (&mut self.cluster, group.0.to_string());
-        let report = decode(&AdminStep::status(), cluster.ask(leader, &["STATUS", &id])?)?;
+        let applied = decode(&AdminStep::status(), cluster.ask(leader, &["STATUS", &id])?)?.applied;
+        let empty = Kv::for_group(group, self.initial, self.cluster_id);
+        let node = (leader, cluster.shards_of(leader)?);
+        let mut gateway = Gateway { cluster, nodes: vec![leader] };
+        // This needs no disk space. It fails if the node is older, or has a later snapshot by now.
+        if let Ok(kv) = CutReader::read_applied(&mut gateway, node, (group, applied), empty) {
+            return Ok(kv);
+        }
         let index = loop {
-            let newest = cluster.ask(leader, &["SNAPSHOT", &id, &report.applied.to_string()])?;
-            let newest = decode(&AdminStep::snapshot(report.applied), newest)?;
-            if newest >= report.applied {
+            let newest = cluster.ask(leader, &["SNAPSHOT", &id, &applied.to_string()])?;
+            let newest = decode(&AdminStep::snapshot(applied), newest)?;
+            if newest >= applied {
                 break newest;
             }
             if Instant::now() > until {
-                return Err("timed out waiting for a snapshot; see the leader's log".into());
+                return Err(
+                    "timed out waiting for a snapshot; the leader's disk may be full".into()
+                );
             }
             thread::sleep(POLL_INTERVAL);
         };

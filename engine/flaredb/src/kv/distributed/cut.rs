@@ -43,8 +43,7 @@ impl CutTransactions {
     /// Like [`CutTransactions::add`], for the keys of some slots.
     pub(crate) fn add_slots(&mut self, kv: &Kv, slots: &SlotSet) {
         let Some(transactions) = &kv.transactions else { return };
-        let work = transactions.unconfirmed().map(|(id, group, work)| ((id, group), work.clone()));
-        self.work.extend(work.filter(|_| !Plant::CutIgnoresCommits.is_enabled()));
+        self.add_work(kv);
         for (id, keys) in transactions.holders() {
             let new = Locked { date: u64::MAX, keys: Vec::new() };
             let locked = self.locked.entry((id, kv.group)).or_insert(new);
@@ -58,6 +57,13 @@ impl CutTransactions {
                 locked.keys.push((key.to_vec(), image));
             }
         }
+    }
+
+    /// Copies only the committed work of one group.
+    pub(crate) fn add_work(&mut self, kv: &Kv) {
+        let Some(transactions) = &kv.transactions else { return };
+        let work = transactions.unconfirmed().map(|(id, group, work)| ((id, group), work.clone()));
+        self.work.extend(work.filter(|_| !Plant::CutIgnoresCommits.is_enabled()));
     }
 
     /// Returns the number of transactions that hold locks in the added groups.

@@ -91,10 +91,21 @@ impl Kv {
         self.transactions.as_ref().is_some_and(|all| all.is_locked(key))
     }
 
+    /// Returns the coordinators of the transactions that hold locks in this group.
+    pub(crate) fn lock_coordinators(&self) -> BTreeSet<GroupId> {
+        let holders = self.transactions.iter().flat_map(|all| all.holders());
+        holders.map(|(id, _)| id.coordinator()).collect()
+    }
+
     pub(super) fn has_locked_key(&self, keys: Keys<'_>) -> bool {
         let mut found = false;
         keys.for_each(&mut |key| found |= self.is_locked(key));
         found
+    }
+
+    /// Whether a transaction or a queued command may still change `key`.
+    pub(super) fn may_wait_for(&self, key: &[u8]) -> bool {
+        self.busy_transactions().is_some_and(|all| all.may_wait(Scope::Keys(&[key])))
     }
 
     pub(super) fn has_locks_in(&self, slots: &SlotSet) -> bool {
