@@ -3,7 +3,7 @@
 //! follows, without which etcdctl considers the download incomplete.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Take};
+use std::io::{self, BufWriter, Read, Seek, SeekFrom, Take, Write};
 use std::path::Path;
 
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
@@ -13,35 +13,69 @@ const BLOCK_BYTES: u64 = 512;
 const TAIL_BYTES: u64 = 16;
 const DIGEST_BYTES: u64 = SHA256_OUTPUT_LEN as u64;
 /// Size of a streamed chunk, in bytes.
-const PART_BYTES: u64 = 64 << 10;
+const PART_BYTES: usize = 64 << 10;
+const NOT_READ: &str = "the client has stopped reading";
 
-/// Calls `part` with each chunk of the backup and the bytes remaining, until it returns `false`.
+/// Returns the length of the backup of a snapshot with this length.
+const fn backup_bytes(length: u64) -> u64 {
+    (length + TAIL_BYTES).next_multiple_of(BLOCK_BYTES) + DIGEST_BYTES
+}
+
+/// Divides a snapshot into chunks.
+struct Chunker<F> {
+    part: F,
+    digest: Context,
+    written: u64,
+    /// The length of the snapshot, or a lower bound.
+    length: u64,
+}
+
+impl<F: FnMut(Vec<u8>, u64) -> bool> Write for Chunker<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let bytes = &bytes[..bytes.len().min(PART_BYTES)];
+        self.digest.update(bytes);
+        self.written += bytes.len() as u64;
+        self.length = self.length.max(self.written);
+        match (self.part)(bytes.to_vec(), backup_bytes(self.length) - self.written) {
+            true => Ok(bytes.len()),
+            false => Err(io::Error::other(NOT_READ)),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Calls `part` with each chunk of the backup and the bytes remaining. Fails if it returns `false`.
 pub(crate) fn save(
     path: &Path,
     cluster: u64,
-    mut part: impl FnMut(Vec<u8>, u64) -> bool,
+    part: impl FnMut(Vec<u8>, u64) -> bool,
 ) -> io::Result<()> {
     let mut file = File::open(path)?;
-    let length = file.metadata()?.len();
-    let blocks = (length + TAIL_BYTES).next_multiple_of(BLOCK_BYTES);
-    let (mut left, mut digest) = (length, Context::new(&SHA256));
-    let end = blocks - length + DIGEST_BYTES;
-    while left > 0 {
-        let mut bytes = vec![0; left.min(PART_BYTES) as usize];
-        file.read_exact(&mut bytes)?;
-        digest.update(&bytes);
-        left -= bytes.len() as u64;
-        if !part(bytes, left + end) {
-            return Ok(());
-        }
-    }
-    let mut bytes = vec![0; (blocks - length - TAIL_BYTES) as usize];
+    stream(file.metadata()?.len(), |out| io::copy(&mut file, out).map(drop), cluster, part)
+}
+
+/// Like [`save`], for a snapshot that `write` produces. The remaining bytes are estimated from
+/// `length_min`, and are zero only for the last chunk.
+pub(crate) fn stream(
+    length_min: u64,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    cluster: u64,
+    part: impl FnMut(Vec<u8>, u64) -> bool,
+) -> io::Result<()> {
+    let chunker = Chunker { part, digest: Context::new(&SHA256), written: 0, length: length_min };
+    let mut out = BufWriter::with_capacity(PART_BYTES, chunker);
+    write(&mut out)?;
+    let Chunker { mut part, mut digest, written, .. } =
+        out.into_inner().map_err(io::IntoInnerError::into_error)?;
+    let mut bytes = vec![0; (backup_bytes(written) - DIGEST_BYTES - TAIL_BYTES - written) as usize];
     bytes.extend_from_slice(&cluster.to_le_bytes());
-    bytes.extend_from_slice(&length.to_le_bytes());
+    bytes.extend_from_slice(&written.to_le_bytes());
     digest.update(&bytes);
     bytes.extend_from_slice(digest.finish().as_ref());
-    part(bytes, 0);
-    Ok(())
+    part(bytes, 0).then_some(()).ok_or_else(|| io::Error::other(NOT_READ))
 }
 
 /// Opens a backup or a bare snapshot file. Returns the snapshot and, for a backup, its cluster ID.

@@ -85,6 +85,8 @@ mod options;
 #[cfg(feature = "server")]
 mod peer_queries;
 #[cfg(feature = "server")]
+mod quota;
+#[cfg(feature = "server")]
 mod server;
 #[cfg(feature = "server")]
 pub mod store;

@@ -19,7 +19,7 @@ use crate::node::{NodeOptions, NodeStatus, RaftNode, StartError};
 use crate::options::ServerOptions;
 use crate::store::Command;
 use crate::store::command::What;
-use crate::{compactor, connections, peer_queries};
+use crate::{compactor, connections, peer_queries, quota};
 
 /// Interval between lease expiry checks and sweeps of compacted history.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
@@ -37,7 +37,7 @@ pub struct Server {
     availability: watch::Sender<Availability>,
     stop: oneshot::Sender<()>,
     listener_task: JoinHandle<()>,
-    tasks: [JoinHandle<()>; 5],
+    tasks: [JoinHandle<()>; 6],
 }
 
 impl Server {
@@ -87,7 +87,7 @@ impl Server {
             cluster_id: config.cluster_id() as u64,
             member_id: config.node,
             quota_bytes: config.quota_bytes,
-            bytes,
+            bytes: Arc::clone(&bytes),
             leader_changes: Arc::clone(&leader_changes),
             proposals_failed: AtomicU64::new(0),
             diverged: Arc::clone(&diverged),
@@ -108,6 +108,7 @@ impl Server {
         let tasks = [
             tokio::spawn(register_member(node.clone(), me)),
             tokio::spawn(maintenance),
+            tokio::spawn(quota::warn(bytes, config.quota_bytes)),
             tokio::spawn(compactor::run(node.clone(), options.clone())),
             tokio::spawn(peer_queries::sync_lease_timers(node.clone())),
             tokio::spawn(peer_queries::compare_hashes(node.clone(), diverged)),

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::NodeId;
@@ -25,6 +26,8 @@ use crate::store::{Hashed, StoreError};
 pub(super) const VERSION: &str = "3.4.31";
 /// Bytes hashed per step.
 const HASH_BYTES: usize = 1 << 20;
+/// How long a client may pause a snapshot that is sent from memory, which delays all others.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn status(
     shared: Arc<Shared>,
@@ -127,29 +130,38 @@ pub(super) async fn move_leader(
     Ok(MoveLeaderResponse { header: shared.header_at(0) })
 }
 
-/// Takes a snapshot and sends its file.
+/// Takes a snapshot and sends its file. If no file can be written, sends it from memory.
 pub(super) async fn snapshot(
     shared: Arc<Shared>,
     _: Streaming<SnapshotRequest>,
     responses: Sender<Result<SnapshotResponse, Status>>,
 ) {
-    let Some(taken) = shared.node.snapshot().await else {
-        let text = "etcdserver: snapshot failed: nothing applied yet, or cannot write the file";
-        // The client may have gone.
-        let _ = responses.send(Err(Status::unavailable(text))).await;
-        return;
-    };
-    let parts = responses.clone();
+    let file = shared.node.snapshot().await;
+    let export = if file.is_none() { shared.node.export_snapshot().await } else { None };
+    let (parts, runtime) = (responses.clone(), tokio::runtime::Handle::current());
     let send = move || {
-        backup::save(&taken.path, shared.cluster_id, |blob, remaining_bytes| {
+        let part = |blob, remaining_bytes| {
             let (header, blob) = (shared.header_at(0), Bytes::from(blob));
-            parts.blocking_send(Ok(SnapshotResponse { header, remaining_bytes, blob })).is_ok()
-        })
+            let response = Ok(SnapshotResponse { header, remaining_bytes, blob });
+            match file {
+                Some(_) => parts.blocking_send(response).is_ok(),
+                None => runtime.block_on(parts.send_timeout(response, EXPORT_TIMEOUT)).is_ok(),
+            }
+        };
+        match (&file, export) {
+            (Some(file), _) => backup::save(&file.path, shared.cluster_id, part),
+            (_, Some(export)) => {
+                backup::stream(0, |out| export.write_to(out), shared.cluster_id, part)
+            }
+            (None, None) => {
+                Err(io::Error::other("nothing is applied yet, or the node has stopped"))
+            }
+        }
     };
     let sent = tokio::task::spawn_blocking(send).await.map_err(io::Error::other);
     if let Err(error) = sent.and_then(|sent| sent) {
         // Without an error, the client would treat the truncated backup as complete.
-        let text = format!("etcdserver: failed to read the snapshot: {error}");
+        let text = format!("etcdserver: snapshot failed: {error}");
         let _ = responses.send(Err(Status::unavailable(text))).await;
     }
 }

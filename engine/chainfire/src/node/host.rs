@@ -26,6 +26,7 @@ use wal::{SnapshotTable, WalStorage};
 
 use super::config::NodeConfig;
 use super::error::{StartError, TransferError};
+use super::export::SnapshotExport;
 use super::health::NodeHealth;
 use super::identity::{self, Identity};
 use super::incarnations::Incarnations;
@@ -59,6 +60,8 @@ pub(crate) enum Request<M: StateMachine> {
     Local(Box<dyn FnOnce(&mut M) + Send>),
     Transfer(NodeId, oneshot::Sender<Result<(), TransferError>>),
     Snapshot(oneshot::Sender<Option<SnapshotFile>>),
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only the server exports"))]
+    Export(oneshot::Sender<SnapshotExport<M>>),
     SetPeerAddress(NodeId, SocketAddr),
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only the server queries"))]
     Query(NodeId, Bytes, oneshot::Sender<Bytes>),
@@ -123,6 +126,8 @@ pub(crate) struct Host<M: StateMachine> {
     /// Callers that arrived after it began. They need a new snapshot, which includes everything
     /// applied before their request.
     next_snapshot_waiters: Vec<oneshot::Sender<Option<SnapshotFile>>>,
+    /// Callers that wait for their turn to stream a snapshot.
+    export_waiters: std::collections::VecDeque<oneshot::Sender<SnapshotExport<M>>>,
     /// Deadline of the leadership transfer, set once shutdown is requested.
     stop_deadline: Option<Tick>,
     /// Consecutive removal checks that found no leader, or this node outside the membership.
@@ -213,6 +218,7 @@ impl<M: StateMachine> Host<M> {
             unreadable_snapshot: None,
             snapshot_waiters: Vec::new(),
             next_snapshot_waiters: Vec::new(),
+            export_waiters: Default::default(),
             stop_deadline: None,
             leaderless_checks: 0,
             is_removed: false,
@@ -366,6 +372,7 @@ impl<M: StateMachine> Host<M> {
                 self.snapshot_waiters.push(reply_tx);
                 self.begin_snapshot();
             }
+            Request::Export(reply_tx) => self.export_waiters.push_back(reply_tx),
             Request::SetPeerAddress(node, address) => {
                 self.io.transport.set_peer_address(node, address)
             }
@@ -442,6 +449,7 @@ fn reject_request<M: StateMachine>(request: Request<M>) {
         Request::Local(_)
         | Request::Transfer(..)
         | Request::Snapshot(_)
+        | Request::Export(_)
         | Request::SetPeerAddress(..)
         | Request::Query(..)
         | Request::Stop => {}

@@ -3,6 +3,7 @@
 mod bootstrap;
 mod config;
 mod error;
+mod export;
 mod health;
 mod host;
 mod identity;
@@ -322,6 +323,14 @@ impl<M: StateMachine> RaftNode<M> {
         let (reply_tx, taken) = oneshot::channel();
         self.requests.send(Request::Snapshot(reply_tx)).await.ok()?;
         taken.await.ok().flatten()
+    }
+
+    /// Like [`RaftNode::snapshot`], but streams the snapshot instead of writing a file.
+    #[cfg(feature = "server")]
+    pub(crate) async fn export_snapshot(&self) -> Option<export::SnapshotExport<M>> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.requests.send(Request::Export(reply_tx)).await.ok()?;
+        reply_rx.await.ok()
     }
 
     /// Stops the node for all handles: transfers leadership, fails pending requests and closes the

@@ -13,8 +13,9 @@ use net::{Answer, Bulk, PIECE_BYTES_MAX, Piece};
 use raft_core::{GroupId, Index, InstallSnapshot, LogId, NodeId, SnapshotMeta};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
-use wal::snapshot::{FileError, FileReader, FileWriter};
+use wal::snapshot::{FileError, FileReader};
 
+use super::export::{SnapshotExport, write_snapshot};
 use super::state_machine::{RestoreError, StateMachine};
 
 /// Bytes written between syncs, which bounds the disk backlog that a snapshot causes.
@@ -39,6 +40,8 @@ pub struct SnapshotFile {
 pub(crate) enum SnapshotEvent<M> {
     /// A local snapshot became durable or failed.
     Written(io::Result<SnapshotMeta>),
+    /// A [`SnapshotExport`] was dropped.
+    Exported,
     /// A chunk or acknowledgement to send to a peer.
     Bulk(NodeId, Bulk),
     /// A transfer to this peer made progress or failed.
@@ -260,24 +263,28 @@ impl<M: StateMachine> Snapshots<M> {
         let (chunks, mut chunks_rx) = mpsc::channel::<Option<Vec<u8>>>(CHUNK_QUEUE_MAX);
         let (dir, events) = (self.dir.clone(), self.events.clone());
         spawn_blocking(move || {
+            let temp_path = dir.temp_path("taking");
             let mut write = || {
-                let temp_path = dir.temp_path("taking");
                 let file = SyncingFile { file: File::create(&temp_path)?, unflushed: 0 };
-                let mut writer = FileWriter::new(file, dir.group, &meta)?;
-                loop {
-                    match chunks_rx.blocking_recv() {
-                        Some(Some(chunk)) => writer.piece(&chunk)?,
-                        Some(None) => break,
-                        None => return Err(io::ErrorKind::Interrupted.into()),
-                    }
-                }
-                dir.commit(&temp_path, &writer.finish()?.file, meta.last)
+                let written = write_snapshot(file, (dir.group, &meta), &mut chunks_rx)?;
+                dir.commit(&temp_path, &written.file, meta.last)
             };
-            let taken = write().map(|()| meta);
+            // A partial file would keep the disk full.
+            let taken = write().map(|()| meta).inspect_err(|_| drop(fs::remove_file(&temp_path)));
             // The node may have stopped.
             let _ = events.send(SnapshotEvent::Written(taken));
         });
         SnapshotJob { chunks: Some(chunks), bytes: 0 }
+    }
+
+    /// Starts a snapshot without a file. [`SnapshotEvent::Exported`] reports its end.
+    pub(crate) fn export(&self, meta: SnapshotMeta) -> (SnapshotJob, SnapshotExport<M>) {
+        let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_MAX);
+        let (group, events) = (self.dir.group, self.events.clone());
+        (
+            SnapshotJob { chunks: Some(sender), bytes: 0 },
+            SnapshotExport { group, meta, chunks, events },
+        )
     }
 
     /// Starts sending the snapshot named by `message`.

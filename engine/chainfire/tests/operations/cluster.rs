@@ -85,6 +85,7 @@ pub(crate) struct Cluster {
     pub(crate) settings: String,
     /// A command that starts ChainFire, given as its last arguments.
     pub(crate) launcher: Vec<String>,
+    pub(crate) name: &'static str,
     children: Vec<Option<Child>>,
 }
 
@@ -97,6 +98,7 @@ impl Cluster {
             peers: addresses(size),
             settings: settings.to_owned(),
             launcher: Vec::new(),
+            name: "a",
             children: (0..size).map(|_| None).collect(),
         }
     }
@@ -120,8 +122,9 @@ impl Cluster {
     /// Returns a `chainfire` command with a member's configuration.
     pub(crate) fn chainfire(&self, verb: &str, member: usize) -> Command {
         let (id, data, settings) = (member + 1, self.data(member), &self.settings);
+        let name = self.name;
         let mut text =
-            format!("node = {id}\ncluster = 'a'\nlog = 'warn'\ndata = {data:?}\n{settings}\n");
+            format!("node = {id}\ncluster = '{name}'\nlog = 'warn'\ndata = {data:?}\n{settings}\n");
         for (id, (client, peer)) in (1..).zip(self.clients.iter().zip(&self.peers)) {
             text += &format!("[[nodes]]\nid = {id}\nclient = '{client}'\npeer = '{peer}'\n");
         }

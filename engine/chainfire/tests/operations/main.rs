@@ -9,5 +9,6 @@ mod etcd_import;
 mod health;
 mod library;
 mod repair;
+mod resources;
 #[path = "../support/mod.rs"]
 mod support;

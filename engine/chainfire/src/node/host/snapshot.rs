@@ -15,6 +15,20 @@ impl<M: StateMachine> Host<M> {
             snapshot_job.advance(self.replica.machine());
         } else if self.snapshot_schedule.is_due(applied, self.config.snapshot_log_bytes) {
             self.begin_snapshot();
+        } else if let Some(reply_tx) = self.export_waiters.pop_front() {
+            let Some(meta) = self.replica.begin_snapshot() else { return };
+            let (snapshot_job, export) = self.io.snapshots.export(meta);
+            self.snapshot_job = Some(snapshot_job);
+            // If the caller has gone, dropping the export ends the job.
+            let _ = reply_tx.send(export);
+        }
+    }
+
+    /// Begins a snapshot for the callers that arrived during the last one.
+    fn begin_next_snapshot(&mut self) {
+        self.snapshot_waiters = std::mem::take(&mut self.next_snapshot_waiters);
+        if !self.snapshot_waiters.is_empty() {
+            self.begin_snapshot();
         }
     }
 
@@ -71,10 +85,12 @@ impl<M: StateMachine> Host<M> {
                         self.replica.machine().end_snapshot();
                     }
                 }
-                self.snapshot_waiters = std::mem::take(&mut self.next_snapshot_waiters);
-                if !self.snapshot_waiters.is_empty() {
-                    self.begin_snapshot();
-                }
+                self.begin_next_snapshot();
+            }
+            SnapshotEvent::Exported => {
+                self.snapshot_job = None;
+                self.replica.machine().end_snapshot();
+                self.begin_next_snapshot();
             }
             SnapshotEvent::Bulk(to, bulk) => {
                 // Without a connection no reply will arrive, so stop the sender thread.
