@@ -8,6 +8,10 @@ mod causes;
 mod check;
 #[path = "cluster_health/expiry.rs"]
 mod expiry;
+#[path = "cluster_health/full_disks.rs"]
+mod full_disks;
+#[path = "cluster_health/memory.rs"]
+mod memory;
 #[path = "cluster_health/readiness.rs"]
 mod readiness;
 mod support;

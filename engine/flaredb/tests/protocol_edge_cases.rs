@@ -316,6 +316,7 @@ fn a_node_full_of_dead_keys_has_room_again_though_nobody_asks_for_them() {
     host.unix_ms += 2000;
     let taken = (0..20).any(|n| {
         host.unix_ms += 200;
+        host.propose_deadline_commands();
         set(&mut host, written + n) == "OK"
     });
     assert!(taken, "all keys are dead, and nothing is taken");

@@ -149,6 +149,36 @@ fn the_memory_limit_changes_at_once_and_reaches_transactions() {
 }
 
 #[test]
+fn a_full_peer_stops_the_growth_of_its_groups_only() {
+    let mut host = Host::new(2);
+    let (mut first, mut client) = (host.connect_standalone(), host.connect_standalone());
+    // Group 1 has `b` and `c`, and group 2 has `a` and `d`.
+    assert_eq!(client.text(&mut host, "MSET a 1 b 1"), "OK");
+    let flaredb::resp::reply::Reply::Bulk(dump) = client.ask(&mut host, "DUMP a") else { panic!() };
+    let once = "FLARE.ONCE 9223372036854775807 1 1 MSETNX c 1 d 1";
+    first.feed(&host, format!("{once}\r\n").as_bytes());
+    let (group, engine::Op::Write(begin), _) = first.requests.pop_front().unwrap() else {
+        panic!()
+    };
+    host.apply(group, &begin).unwrap_err();
+
+    host.server.receive_from_node(common::OTHER, &[3, 1, 2]);
+    let undecided = client.text(&mut host, once);
+    assert!(undecided.starts_with("-TRYAGAIN "), "{undecided}");
+    while host.deliver_mail() {}
+    assert_eq!(client.text(&mut host, once), ":1");
+    for words in ["SET a 2", "MSET b 2 a 2", "RENAME b a", "COPY b a REPLACE"] {
+        assert!(client.text(&mut host, words).starts_with("-OOM "), "{words}");
+    }
+    assert!(client.raw(&mut host, &[b"RESTORE", b"{a}new", b"0", &dump]).starts_with(b"-OOM "));
+    for words in ["SET b 2", "RENAME a {a}2", "RENAME {a}2 b"] {
+        assert_eq!(client.text(&mut host, words), "OK", "{words}");
+    }
+    host.server.receive_from_node(common::OTHER, &[3, 0]);
+    assert_eq!(client.text(&mut host, "SET a 2"), "OK");
+}
+
+#[test]
 fn what_is_about_the_server_is_done_with_the_transaction() {
     let mut host = Host::new(1);
     let mut client = host.connect();

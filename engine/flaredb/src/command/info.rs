@@ -171,6 +171,10 @@ impl Page<'_> {
         self.line("used_memory_rss_human", format_args!("{:.2}M", mebibytes(resident)));
         self.line("maxmemory", self.server.tuning().get(Tunable::MemoryBytes));
         self.line("maxmemory_policy", "noeviction");
+        self.line("maxmemory_state", self.server.memory_state().name());
+        let full =
+            Vec::from_iter(self.server.full_nodes(self.view).iter().map(ToString::to_string));
+        self.line("maxmemory_full_nodes", full.join(" "));
         self.line("number_of_cached_scripts", self.server.scripts().count());
     }
 

@@ -112,6 +112,8 @@ pub(crate) enum Transform {
     Names,
     /// What RESTORE says of the transaction that it is.
     Restored,
+    /// The reply to EXEC, which words a refusal by the memory limit differently.
+    Executed,
 }
 
 impl Transform {
@@ -119,6 +121,10 @@ impl Transform {
         match self {
             Self::Names => names_of(answer),
             Self::Restored => restored(answer),
+            Self::Executed if crate::kv::memory::is_out_of_memory(&answer) => {
+                [b"-", CommandError::FULL_EXEC.text()].concat().into()
+            }
+            Self::Executed => answer,
         }
     }
 }

@@ -99,8 +99,6 @@ pub(crate) struct Transaction {
     pub(crate) bytes: usize,
     /// Whether a command was refused, so that EXEC does nothing.
     pub(crate) failed: bool,
-    /// Whether one of its steps may need more memory.
-    pub(crate) grows: bool,
 }
 
 impl Transaction {

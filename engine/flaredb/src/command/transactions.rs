@@ -29,16 +29,12 @@ pub(super) fn discard(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
-    let Some(Transaction { span, steps, failed, grows, .. }) = call.session.transaction.take()
-    else {
+    let Some(Transaction { span, steps, failed, .. }) = call.session.transaction.take() else {
         return Err(CommandError::EXEC_ALONE);
     };
     let watched = std::mem::take(&mut call.session.watched);
     if failed {
         return Err(CommandError::ABORTED);
-    }
-    if grows && call.server().is_full(call.view, call.now) {
-        return Err(CommandError::FULL_EXEC);
     }
     // Nothing of it is for a group.
     let alone = span == Span::None && steps.iter().all(|step| matches!(step, Queued::Command(..)));

@@ -38,6 +38,7 @@ mod hash;
 mod hashes;
 mod increment;
 mod keys;
+pub(crate) mod memory;
 mod mutation;
 pub mod number;
 mod object_info;
@@ -159,6 +160,8 @@ pub struct Kv {
     stamp: Option<u64>,
     snapshot: GroupSnapshot,
     gauges: Arc<KvGauges>,
+    /// The part of the node's memory use that this replica has added.
+    counted_bytes: u64,
     /// Where ownership is published for the node's connections.
     node: Option<Arc<NodeOwnership>>,
     /// The published handoff state. The node forgets it when this replica is dropped.
@@ -238,6 +241,7 @@ impl Kv {
             stamp: None,
             snapshot: GroupSnapshot::default(),
             gauges,
+            counted_bytes: 0,
             node: None,
             report: None,
             report_due: false,
@@ -269,11 +273,13 @@ impl Kv {
             |of: fn(&Partition) -> usize| self.partitions.iter().map(of).sum::<usize>() as u64;
         self.gauges.keys.set(sum(Partition::keys));
         self.gauges.keys_with_deadline.set(sum(|p| p.deadlines.len().min(p.keys())));
-        self.gauges.bytes.set(sum(Partition::memory));
+        let bytes = sum(Partition::memory);
+        self.gauges.bytes.set(bytes);
         let earlier = self.handoffs.as_ref().map_or(0, |handoffs| handoffs.expired());
         self.gauges.keys_expired.set(earlier + sum(|p| p.expired as usize));
         let dates = self.serving().map(|p| p.clock.date_of(p.clock.now));
         self.gauges.clock.set(dates.min().unwrap_or(0));
+        self.count_memory(bytes);
         if let Some(node) = self.node.as_ref().filter(|node| !node.has_collections()) {
             if self.partitions.iter().any(|partition| partition.had_collections) {
                 node.note_collections();
@@ -291,6 +297,7 @@ impl Kv {
 impl Drop for Kv {
     fn drop(&mut self) {
         self.set_throttled(None);
+        self.count_memory(0);
         if self.published != TransactionStats::default() {
             self.publish_transactions(TransactionStats::default());
         }
@@ -355,7 +362,7 @@ impl StateMachine for Kv {
     }
 
     fn is_final(&self, answer: &[u8]) -> bool {
-        Answer::is_final(answer)
+        Answer::is_final(answer) && !memory::is_out_of_memory(answer)
     }
 
     fn restamp(&self, op: Op, unix_ms: u64) -> Op {
@@ -381,6 +388,10 @@ impl StateMachine for Kv {
     fn admit(&self, op: &Op, unix_ms: u64) -> Admission {
         match op {
             Op::Write(entry) if script::is_evaluated(entry) => Admission::default().evaluate(),
+            Op::Write(entry) => match self.memory_refusal(entry) {
+                Some(query) => Admission::default().read(query),
+                None => self.admission(op, unix_ms),
+            },
             _ => self.admission(op, unix_ms),
         }
     }
@@ -437,6 +448,7 @@ impl StateMachine for Kv {
     }
 
     fn free_piece(&mut self) -> bool {
+        self.count_memory(0);
         self.partitions.iter_mut().chain(&mut self.removed).any(Partition::free_some)
     }
 }

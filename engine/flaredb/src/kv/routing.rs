@@ -295,6 +295,7 @@ impl Kv {
     fn answer_for_group(&self, data: &[u8], stamp: Option<u64>, reply: &mut Vec<u8>) -> Option<()> {
         match header(data)? {
             (query::INSPECT, _, operands) => self.inspect(take_value(operands)?.0, reply),
+            (super::memory::REFUSAL, _, operands) => self.answer_refusal(operands, reply),
             (query::HEARTBEAT, _, operands) => self.answer_heartbeat(operands, reply)?,
             (query::READ_SLOTS, _, operands) => {
                 let (slots, inner) = take_value::<SlotSet>(operands)?;

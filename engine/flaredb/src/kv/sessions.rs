@@ -157,6 +157,18 @@ impl Sessions {
         is_new && once.first <= once.write && none_expires && self.bytes + bytes < BYTES_MAX / 2
     }
 
+    /// Appends the reply to a write that would not be applied. Returns `false` for any other.
+    pub(super) fn replay(&self, session: u64, write: u64, reply: &mut Vec<u8>) -> bool {
+        let known = self.known.get(&session);
+        match (known, known.and_then(|known| known.answers.get(&write))) {
+            (_, Some(answer)) => reply.extend_from_slice(answer),
+            (Some(known), None) if write < known.first => error(reply, ACKNOWLEDGED),
+            (None, _) if session <= self.forgotten => error(reply, LOST),
+            _ => return false,
+        }
+        true
+    }
+
     /// The group time after which the least recently used session expires.
     pub(super) fn first_deadline(&self) -> Option<u64> {
         self.by_use.first().map(|(used, _)| used.saturating_add(IDLE_MS))

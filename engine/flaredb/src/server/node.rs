@@ -28,6 +28,7 @@ pub struct Node {
     server: Arc<Server>,
     _idle: Periodic,
     _warnings: Periodic,
+    _memory: Periodic,
 }
 
 impl Node {
@@ -80,8 +81,19 @@ impl Node {
         let autopilot = autopilot::start(&server, &engine.client()).map_err(no_thread)?;
         let http = listener.map(|listener| Http::start(listener, source)).transpose();
         let http = http.map_err(no_thread)?;
-        let _warnings = warnings::start(engine.client()).map_err(no_thread)?;
-        Ok(Self { http, maintenance, autopilot, addresses, engine, server, _idle: idle, _warnings })
+        let _warnings = warnings::start(engine.client(), Arc::clone(&server)).map_err(no_thread)?;
+        let _memory = watch_memory(Arc::clone(&server)).map_err(no_thread)?;
+        Ok(Self {
+            http,
+            maintenance,
+            autopilot,
+            addresses,
+            engine,
+            server,
+            _idle: idle,
+            _warnings,
+            _memory,
+        })
     }
 
     /// Returns the address of the HTTP listener, if one is configured.
@@ -133,6 +145,16 @@ impl Node {
         drop((self.http, self.maintenance, self._warnings, self.autopilot, self.addresses));
         self.engine.shutdown();
     }
+}
+
+/// Starts the thread that tells the peers when this node reaches its memory limit.
+fn watch_memory(server: Arc<Server>) -> std::io::Result<Periodic> {
+    const WITH_LIMIT: Duration = Duration::from_millis(20);
+    const WITHOUT_LIMIT: Duration = Duration::from_millis(500);
+    Periodic::start_paced("memory", WITH_LIMIT, move || {
+        server.exchange_memory_state();
+        if server.memory_limit().is_some() { WITH_LIMIT } else { WITHOUT_LIMIT }
+    })
 }
 
 /// Starts the thread that runs the node's [`Maintenance`].

@@ -4,6 +4,7 @@ pub(crate) mod command_stats;
 pub(crate) mod error_stats;
 mod groups;
 pub(crate) mod loading;
+pub(crate) mod memory;
 mod node_messages;
 pub(crate) mod process;
 pub(crate) mod pubsub;
@@ -36,8 +37,6 @@ use crate::slots::{SlotMap, SlotTable};
 
 /// So many bits of a session's number are the node's.
 const SESSION_NODE_BITS: u32 = 8;
-/// While commands come, the memory of keys is added up this often.
-const MEMORY_CHECK_EVERY_MS: u64 = 100;
 /// While commands come, totals are noted this often, for rates.
 const SAMPLE_EVERY_MS: u64 = 1000;
 
@@ -118,12 +117,10 @@ pub struct Server {
     standalone_addr: OnceLock<SocketAddr>,
     /// When totals were noted last, in milliseconds since 1970.
     sampled: AtomicU64,
-    /// When the memory of keys was added up last, likewise.
-    memory_checked_ms: AtomicU64,
+    /// When this node last told its peers that it is full. `None` if they know that it has room.
+    announced_full_ms: Mutex<Option<u64>>,
     /// How many sessions were opened here.
     sessions: AtomicU64,
-    /// Whether it was more than allowed.
-    is_full: AtomicBool,
     /// The local replicas may not have replayed their handoffs yet.
     is_starting: AtomicBool,
 }
@@ -136,6 +133,8 @@ impl Server {
         let messenger = engine::Messenger::default();
         let ownership = Arc::new(NodeOwnership::new(slots));
         ownership.waiters().connect(messenger.clone());
+        let tuning = Tuning::new(settings.memory_bytes_max, &settings.tuning);
+        ownership.memory.set_limit(tuning.get(Tunable::MemoryBytes).unsigned_abs());
         Arc::new(Self {
             slots,
             limits: Limits::for_values(settings.value_bytes_max),
@@ -146,7 +145,7 @@ impl Server {
             scans: Mutex::default(),
             scripts: scripts::ScriptCache::default(),
             rates: Mutex::new(Rates::new(Instant::now())),
-            tuning: Tuning::new(settings.memory_bytes_max, &settings.tuning),
+            tuning,
             slow: Mutex::default(),
             baseline: Mutex::default(),
             client: OnceLock::new(),
@@ -154,9 +153,8 @@ impl Server {
             messenger,
             standalone_addr: OnceLock::new(),
             sampled: AtomicU64::new(0),
-            memory_checked_ms: AtomicU64::new(0),
+            announced_full_ms: Mutex::default(),
             sessions: AtomicU64::new(0),
-            is_full: AtomicBool::new(false),
             is_starting: AtomicBool::new(true),
             settings,
         })
@@ -309,7 +307,10 @@ impl Server {
     /// Makes a changed setting count at once.
     pub(crate) fn tune(&self, tunable: Tunable, value: i64) {
         self.tuning.set(tunable, value);
-        self.memory_checked_ms.store(0, Ordering::Relaxed);
+        if tunable == Tunable::MemoryBytes {
+            self.ownership.memory.set_limit(value.unsigned_abs());
+            self.exchange_memory_state();
+        }
         if matches!(tunable, Tunable::ScrubBytes | Tunable::ScrubSeconds) {
             self.restart_scrub();
         }
@@ -411,18 +412,6 @@ impl Server {
         let groups = view.groups();
         let here = groups.iter().filter(|group| group.replicas.contains(&view.node()));
         here.filter_map(|group| self.gauges(group.id)).map(|gauges| gauges.bytes.read()).sum()
-    }
-
-    /// Whether no command may be taken that needs more memory. Up to a tenth of a second late.
-    pub(crate) fn is_full(&self, view: &NodeView, unix_ms: u64) -> bool {
-        let limit = self.tuning.get(Tunable::MemoryBytes).unsigned_abs();
-        if limit == 0 {
-            return false;
-        }
-        if is_due(&self.memory_checked_ms, unix_ms, MEMORY_CHECK_EVERY_MS) {
-            self.is_full.store(self.memory(view) > limit, Ordering::Relaxed);
-        }
-        self.is_full.load(Ordering::Relaxed)
     }
 
     /// Notes the totals if that has not been done for a while. Called as commands come.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use engine::{Messenger, NodeId};
 
-use super::{Server, pubsub};
+use super::{Server, memory, pubsub};
 use crate::kv::blocking;
 
 impl Server {
@@ -26,6 +26,7 @@ impl Server {
         match message.first() {
             Some(&pubsub::TAG) => self.pubsub.receive(from, message),
             Some(&blocking::MESSAGE_TAG) => self.waiters().receive(from, &message[1..]),
+            Some(&memory::TAG) => self.receive_memory_state(from, &message[1..]),
             kind => tracing::debug!(%from, ?kind, "unknown node message ignored"),
         }
     }

@@ -143,6 +143,11 @@ impl Host {
         let (machine, log) =
             (&mut self.groups[group.0 as usize - 1], &mut self.logs[group.0 as usize - 1]);
         let admission = machine.admit(&Op::Write(entry.clone()), self.unix_ms);
+        if let Some(query) = admission.query() {
+            let mut reply = Vec::new();
+            machine.read(query, &mut reply);
+            return Ok(reply.into());
+        }
         let id = LogId::new(engine::Term(1), engine::Index(log.len() as u64 + 1));
         let entries = [Entry::command(id, admission.command().unwrap_or(entry).clone())];
         let mut replies = Replies::default();
@@ -153,6 +158,17 @@ impl Host {
             Ok(Bytes::copy_from_slice(replies.reply(0)))
         } else {
             Err(id)
+        }
+    }
+
+    /// Applies the commands that leaders propose when data has expired.
+    pub fn propose_deadline_commands(&mut self) {
+        for index in 0..self.groups.len() {
+            let (kv, now) = (&self.groups[index], self.unix_ms);
+            let due = kv.next_deadline().filter(|at| *at <= now);
+            if let Some(command) = due.and_then(|_| kv.deadline_command(now)) {
+                self.apply(GroupId(index as u64 + 1), &command).unwrap();
+            }
         }
     }
 

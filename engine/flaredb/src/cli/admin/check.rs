@@ -16,6 +16,7 @@ use super::status::{name, unseen};
 use crate::kv::Kv;
 use crate::server::health::named;
 use crate::slots::{SlotMap, SlotTable};
+use crate::state::memory::MemoryState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many cuts in a row may fail to complete any group.
@@ -47,6 +48,7 @@ pub(super) fn run(
     let cluster_id = u128::from_str_radix(&me.cluster, 16)
         .map_err(|error| failed(format!("malformed cluster ID: {error}")))?;
     let machine = |group| Kv::for_group(group, SlotMap::new(me.groups as usize), cluster_id);
+    print_memory_warnings(cluster);
     let seen = cluster.look();
     let failures = take_snapshots(cluster, &seen, timeout);
     let mut gateway = Gateway { nodes: cluster.nodes(), cluster };
@@ -80,6 +82,17 @@ pub(super) fn run(
         left_before = left;
     }
     report(&results)
+}
+
+/// Names the nodes that are close to their memory limit or over it.
+fn print_memory_warnings(cluster: &mut Cluster) {
+    for node in cluster.nodes() {
+        let reply = cluster.command(node, &[b"INFO", b"memory"]).ok();
+        let info = reply.as_ref().and_then(|reply| std::str::from_utf8(reply.as_bytes()?).ok());
+        if let Some(state) = info.and_then(MemoryState::warning_in) {
+            println!("warning: node {node}: {state}");
+        }
+    }
 }
 
 fn failed(why: String) -> AdminError {

@@ -49,7 +49,7 @@ pub struct StatusOptions {
 pub struct TopOptions {
     #[command(flatten)]
     nodes: CommonOptions,
-    /// Print one report and exit; the exit code is 1 if a node, a leader or a replica is missing
+    /// Print one report and exit; the exit code is that of `flaredb status`
     #[arg(long)]
     once: bool,
     /// Sampling interval (ms, s or m)
@@ -76,8 +76,8 @@ pub enum ConsoleError {
     Json(#[from] serde_json::Error),
 }
 
-/// Prints cluster health. Returns exit code 1 if a node or a leader is missing, or a group is
-/// under-replicated.
+/// Prints cluster health. Returns exit code 1 if a node or a leader is missing, a group is
+/// under-replicated, or a node is close to its memory limit or over it.
 ///
 /// # Errors
 /// See [`ConsoleError`].

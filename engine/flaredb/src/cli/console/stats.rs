@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::poll::Sample;
 use crate::server::http::ownership::{HandoffStats, Ranges, TransactionState};
 use crate::server::http::state::{GroupState, NodeState, StageState};
+use crate::state::memory::MemoryState;
 
 /// Health and per-second activity of a cluster.
 #[derive(Debug, Serialize)]
@@ -39,6 +40,8 @@ pub(super) struct NodeStats {
     pub(super) keys: u64,
     /// Of all replicas it has.
     pub(super) bytes: u64,
+    pub(super) memory_limit: Option<u64>,
+    pub(super) memory_state: MemoryState,
     pub(super) transactions: TransactionState,
     pub(super) cores: Vec<CoreStats>,
 }
@@ -112,20 +115,32 @@ impl Overview {
         self.groups.iter().filter(|group| !group.faults.is_empty())
     }
 
-    /// Formats the number of groups with a leader, and of those that are under-replicated.
+    /// Returns the nodes that are close to their memory limit or over it.
+    pub(super) fn short_of_memory(&self) -> impl Iterator<Item = &NodeStats> {
+        self.nodes.iter().filter(|node| node.memory_state != MemoryState::Ok)
+    }
+
+    /// Formats the numbers of groups with a leader, of those that are under-replicated, and of the
+    /// nodes that are short of memory.
     pub(super) fn group_summary(&self) -> String {
         let led = self.groups.iter().filter(|group| group.leader.is_some()).count();
         let text = format!("{led} of {} groups have a leader", self.groups.len());
-        match self.under_replicated().count() {
+        let text = match self.under_replicated().count() {
             0 => text,
             count => format!("{text}, {count} under-replicated"),
+        };
+        match self.short_of_memory().count() {
+            0 => text,
+            count => format!("{text}, {count} of the nodes short of memory"),
         }
     }
 
-    /// Whether every node answers, every slot has a leader and no group is under-replicated.
+    /// Whether every node answers and has memory to spare, every slot has a leader and no group is
+    /// under-replicated.
     pub(super) fn is_healthy(&self) -> bool {
         self.nodes_expected() == self.nodes.len()
             && self.under_replicated().next().is_none()
+            && self.short_of_memory().next().is_none()
             && self.nodes.iter().all(|node| node.ok)
             && !self.nodes.is_empty()
     }
@@ -154,6 +169,8 @@ fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeStats {
         client_addr: own.and_then(|node| node.client_addr.clone()),
         uptime_seconds: now.uptime_seconds,
         transactions: now.transactions.clone(),
+        memory_limit: now.memory_limit,
+        memory_state: now.memory_state,
         ok: now.ok,
         fsync_micros: now.fsync_micros,
         log_p99_micros: recent("wal"),

@@ -38,6 +38,13 @@ pub(super) fn text(overview: &Overview) -> String {
             micros(fsync_micros.unwrap_or(0)),
         );
     }
+    if overview.short_of_memory().next().is_some() {
+        text += "\nshort of memory (delete keys, raise memory_bytes_max or add nodes):\n";
+    }
+    for node in overview.short_of_memory() {
+        let (used, limit) = (bytes(node.bytes), bytes(node.memory_limit.unwrap_or(0)));
+        let _ = writeln!(text, "  node {}: {}, {used} of {limit}", node.node, node.memory_state);
+    }
     if !handoffs.is_empty() {
         text += "\nslot handoffs:\n";
     }

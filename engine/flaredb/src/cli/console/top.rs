@@ -288,6 +288,8 @@ mod tests {
             groups_led: 2,
             keys: 1_234_567,
             bytes: 1_000 << 20,
+            memory_limit: None,
+            memory_state: Default::default(),
             transactions: Default::default(),
             cores: vec![core],
         };

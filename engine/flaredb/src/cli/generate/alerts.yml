@@ -63,6 +63,20 @@ groups:
         annotations:
           summary: "The data disk of {{ $labels.instance }} is full"
           description: The node rejects writes. Free disk space and it resumes automatically.
+      - alert: FlareDBMemoryFull
+        expr: flaredb_memory_full == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has reached its memory limit"
+          description: >-
+            Its groups reject the writes that need more memory. Delete keys, raise `memory_bytes_max` or add nodes.
+      - alert: FlareDBMemoryNearlyFull
+        expr: flaredb_memory_bytes / (flaredb_memory_limit_bytes > 0) >= 0.9
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit"
+          description: Writes fail with OOM at the limit. Delete keys, raise `memory_bytes_max` or add nodes.
       - alert: FlareDBCoreEnded
         expr: max by (instance, core) (flaredb_failed) == 1
         labels: { severity: critical }

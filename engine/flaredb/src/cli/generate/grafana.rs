@@ -58,6 +58,7 @@ fn health() -> Vec<Value> {
     let failures = [
         ("groups stopped", sum("groups_faulted")),
         ("disk full", sum("disk_full")),
+        ("memory full", sum("memory_full")),
         ("cores failed", sum("failed")),
     ];
     vec![
@@ -117,7 +118,11 @@ fn writes() -> Vec<Value> {
 
 fn space() -> Vec<Value> {
     let memory = "Memory used by keys (limited by memory_bytes_max) and by the whole process.";
-    let memories = [("keys", sum("memory_bytes")), ("process", sum("resident_bytes"))];
+    let memories = [
+        ("keys", sum("memory_bytes")),
+        ("limit", sum("memory_limit_bytes") + " > 0"),
+        ("process", sum("resident_bytes")),
+    ];
     let kept = "Bytes of live entries in the WAL.";
     vec![
         panel("Memory", memory, "bytes", &memories),

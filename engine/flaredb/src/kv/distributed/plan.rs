@@ -170,7 +170,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Decodes the operands of that entry.
-    pub(super) fn decode(operands: &'a [u8]) -> Option<Self> {
+    pub(in crate::kv) fn decode(operands: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(operands);
         let (request, mut routes) = (Step::decode(reader.bytes()?)?, Vec::new());
         while !reader.is_empty() {
@@ -306,7 +306,7 @@ impl<'a> Plan<'a> {
     }
 
     /// The key whose partition keeps the session. A retry may omit WATCH, so a step's key is first.
-    pub(super) fn first_key(&self) -> Option<&'a [u8]> {
+    pub(in crate::kv) fn first_key(&self) -> Option<&'a [u8]> {
         self.steps.first().map(|step| step.key).or(self.watched.first().map(|(key, _)| *key))
     }
 
@@ -325,7 +325,7 @@ impl<'a> Plan<'a> {
     }
 
     /// The index of a key's group.
-    pub(super) fn part_of(&self, key: &[u8]) -> usize {
+    pub(in crate::kv) fn part_of(&self, key: &[u8]) -> usize {
         self.routes[&slot_of(key)]
     }
 

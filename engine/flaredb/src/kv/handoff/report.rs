@@ -149,6 +149,7 @@ pub(crate) struct NodeOwnership {
     has_collections: AtomicBool,
     waiters: Arc<Waiters>,
     pub(crate) exchange: crate::register::Exchange,
+    pub(crate) memory: crate::kv::memory::NodeMemory,
 }
 
 impl NodeOwnership {
@@ -160,6 +161,7 @@ impl NodeOwnership {
             has_collections: AtomicBool::new(false),
             waiters: Arc::default(),
             exchange: Default::default(),
+            memory: Default::default(),
         }
     }
 

@@ -44,6 +44,11 @@ pub(crate) trait Runner: std::fmt::Debug + Send + Sync + UnwindSafe + RefUnwindS
         store: &mut Store<'_>,
         reply: &mut Vec<u8>,
     ) -> bool;
+
+    /// Returns whether the memory limit refuses writes to one of `slots`.
+    fn is_full(&self, _view: &NodeView, _slots: &mut dyn Iterator<Item = u16>) -> bool {
+        false
+    }
 }
 
 /// The inputs that the scripts of one request share.

@@ -15,7 +15,7 @@ use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
 use crate::kv::sessions::Numbered;
 use crate::kv::transaction::GROWTH_MAX;
-use crate::kv::{ABSENT, Write, hash, query};
+use crate::kv::{ABSENT, Write, hash, memory, query};
 use crate::plant::ScriptPlant;
 use crate::slots::slot_of;
 
@@ -92,6 +92,15 @@ impl<'a> Store<'a> {
     /// Returns the time, in Unix milliseconds. It stands still during a request.
     pub(crate) fn unix_ms(&self) -> u64 {
         self.partition.clock.date_of(self.partition.clock.now)
+    }
+
+    /// Returns the slots of the keys that a script can write, with repetitions.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = u16> + use<'a> {
+        let (own, copies) = match self.scope {
+            Scope::Slot(slot) => (Some(slot), None),
+            Scope::Copies(versions) => (None, Some(versions.keys().map(|key| slot_of(key)))),
+        };
+        own.into_iter().chain(copies.into_iter().flatten())
     }
 
     /// Returns whether the effects entry has steps besides its head.
@@ -242,6 +251,17 @@ impl<'a> Store<'a> {
         view: &NodeView,
     ) -> Verdict {
         let mut context = Context { view, seed: request.id, spent: Duration::ZERO };
+        // The other commands of a transaction are subject to the memory limit, as without scripts.
+        let is_refused = |step: Step<'_>| {
+            let mut slots = Vec::new();
+            if matches!(step, Step::Write(entry) if memory::grows(entry)) {
+                Keys::of_request(step).for_each(&mut |key| slots.push(slot_of(key)));
+            }
+            runner.is_full(view, &mut slots.into_iter())
+        };
+        if Body::of(request.entry).steps().any(is_refused) {
+            return Verdict::aborted(memory::OUT_OF_MEMORY);
+        }
         let mut aborted = None;
         let mut run = |store: &mut Self, step: Step<'_>, answer: &mut Vec<u8>| match step {
             _ if aborted.is_some() || store.failure.is_some() => {}

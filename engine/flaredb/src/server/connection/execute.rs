@@ -6,15 +6,12 @@ use super::Connection;
 use super::routing::RouteCheck;
 use super::timing::CommandTrace;
 use crate::command::session::Span;
-use crate::command::{self, Action, Call, Category, CommandError, Once};
+use crate::command::{self, Action, Call, Category, CommandError, Once, Transform};
 use crate::kv::later;
 use crate::kv::query::Only;
 use crate::server::fan_out::FanOut;
 use crate::slots::SlotRange;
 use crate::state::topology::remote_leader;
-
-/// Minimum interval between expiry passes while over the memory limit.
-const EXPIRE_EVERY_MS: u64 = 100;
 
 impl Connection {
     /// Executes the command that the parser has found.
@@ -105,11 +102,6 @@ impl Connection {
                 return self.order.drain();
             }
         }
-        if spec.flags & command::MEMORY != 0 && self.server.is_full(view, now) {
-            // What is dead goes with entries, and there may be no others.
-            self.advance_idle_clock(group, EXPIRE_EVERY_MS, context);
-            return self.reject(&CommandError::FULL, context);
-        }
         if self.session.transaction.is_some() && spec.flags & command::NO_QUEUE == 0 {
             if once.is_some() {
                 return self.reject(&CommandError::NOT_ONCE, context);
@@ -140,6 +132,7 @@ impl Connection {
         }
         self.trace.transform = match executed {
             Ok(Action::Transform(_, transform)) => Some(transform),
+            Ok(Action::Slot(_, Op::Write(_))) if spec.name == "exec" => Some(Transform::Executed),
             _ => None,
         };
         match executed {

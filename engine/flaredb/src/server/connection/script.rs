@@ -120,7 +120,7 @@ impl Runner for ScriptRunner {
             return false;
         }
         let flags = script.flags().unwrap_or_default();
-        let is_full = !flags.allow_oom && self.0.is_full(context.view, store.unix_ms());
+        let is_full = !flags.allow_oom && self.is_full(context.view, &mut store.slots());
         // A script with a shebang declares whether it writes.
         if flags.declared && !flags.no_writes && (call.is_read_only || is_full) {
             let full = CommandError::FULL;
@@ -139,6 +139,10 @@ impl Runner for ScriptRunner {
         context.spent += begun.elapsed();
         matches!(outcome, Outcome::Finished)
     }
+
+    fn is_full(&self, view: &NodeView, slots: &mut dyn Iterator<Item = u16>) -> bool {
+        self.0.has_full_slot(view, slots)
+    }
 }
 
 /// Runs the commands of one script.
@@ -147,7 +151,7 @@ struct Host<'h, 's> {
     view: &'h NodeView,
     session: Session,
     is_read_only: bool,
-    /// The node is over its memory limit, and this script has not written yet, as in Redis.
+    /// A node is over its memory limit, and this script has not written yet, as in Redis.
     is_full: bool,
 }
 

@@ -6,7 +6,7 @@ use engine::ProtocolContext;
 
 use super::Connection;
 use crate::command::session::Session;
-use crate::command::{MEMORY, SPECS, Spec, Transform};
+use crate::command::{SPECS, Spec, Transform};
 use crate::config::tuning::Tunable;
 use crate::resp::Args;
 use crate::state::Server;
@@ -47,12 +47,6 @@ impl CommandTrace {
     /// The time since the command was parsed.
     pub(super) fn age_ms(&self, context: &ProtocolContext<'_>) -> u64 {
         context.unix_micros().abs_diff(self.micros) / 1000
-    }
-
-    /// Whether the command may need more memory.
-    pub(super) fn grows(&self) -> bool {
-        let spec = SPECS.get(usize::from(self.command));
-        spec.is_some_and(|spec| spec.flags & MEMORY != 0)
     }
 
     /// The words that are known: the name, the beginning of the first key, and how much more there

@@ -44,12 +44,10 @@ impl Connection {
             }
             Ok(_) => return self.reject(&CommandError::NOT_IN_MULTI, context),
         };
-        let grows = matches!(step, Step::Write(_)) && self.trace.grows();
         let Some(transaction) = &mut self.session.transaction else {
             return;
         };
         transaction.span = transaction.span.join(span);
-        transaction.grows |= grows;
         let step = step.encode();
         let bytes = step.len();
         self.queue_up(Queued::Step(step), bytes, context);

@@ -1,14 +1,17 @@
-//! A thread that logs lasting losses of peers, quorum, redundancy and disk space.
+//! A thread that logs lasting losses of peers, quorum, redundancy, disk space and memory.
 //!
 //! It collects health reports only after a sign of trouble, and until the cluster is healthy again.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engine::{Client, ClusterHealth, GroupHealth, NodeId, NodeView};
 
 use super::{collect, named};
 use crate::server::periodic::Periodic;
+use crate::state::Server;
+use crate::state::memory::MemoryState;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum interval between different warnings.
@@ -17,10 +20,18 @@ const CHANGE_AFTER: Duration = Duration::from_secs(5);
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 
 /// Starts the thread.
-pub(crate) fn start(client: Client) -> std::io::Result<Periodic> {
+pub(crate) fn start(client: Client, server: Arc<Server>) -> std::io::Result<Periodic> {
     let (mut warnings, mut signs) = (Warnings::default(), 0);
+    let mut memory_warnings = Warnings::default();
     Periodic::start("health", CHECK_INTERVAL, move || {
         let view = client.view();
+        match memory_warnings.update(describe_memory(&server, view), Instant::now()) {
+            Some("") => tracing::info!("memory is within its limit again"),
+            Some(text) => {
+                tracing::warn!("{text}; delete keys, raise memory_bytes_max or add nodes")
+            }
+            None => {}
+        }
         let unreachable = unreachable_nodes(view);
         let count = count_signs(view);
         let has_changed = std::mem::replace(&mut signs, count) != count;
@@ -35,13 +46,26 @@ pub(crate) fn start(client: Client) -> std::io::Result<Periodic> {
     })
 }
 
+/// Returns an empty text if all is well.
+fn describe_memory(server: &Server, view: &NodeView) -> String {
+    let (full, mut parts) = (server.full_nodes(view), Vec::new());
+    if !full.is_empty() {
+        let nodes = named("node", full);
+        parts.push(format!("{} on {nodes}, so writes fail with OOM", MemoryState::Full));
+    }
+    if let state @ MemoryState::NearlyFull = server.memory_state() {
+        parts.push(format!("{state} on node {}", view.node()));
+    }
+    parts.join("; ")
+}
+
 fn unreachable_nodes(view: &NodeView) -> Vec<NodeId> {
     view.nodes().iter().map(|node| node.id).filter(|node| !view.is_connected(*node)).collect()
 }
 
 /// Sums the counters that grow when a peer reconnects, a replica stops or writes are refused.
 fn count_signs(view: &NodeView) -> u64 {
-    let count = |shard: &std::sync::Arc<engine::ShardMetrics>| {
+    let count = |shard: &Arc<engine::ShardMetrics>| {
         let reconnections: u64 = shard.lanes.all().iter().map(|(_, peer)| peer.ups.read()).sum();
         let refusals = shard.wal_refused.read() + shard.requests_refused.read();
         reconnections + refusals + shard.groups_faulted.read() + shard.failed.read()

@@ -11,6 +11,7 @@ use super::Source;
 use super::ownership::{self, HandoffStats, Ranges, TransactionState};
 use crate::slots::SlotRange;
 use crate::state::DoorCounters;
+use crate::state::memory::MemoryState;
 use crate::state::process::resident_bytes;
 use crate::state::topology::Health;
 
@@ -38,6 +39,13 @@ pub(crate) struct NodeState {
     pub(crate) slots_in_transit: Ranges,
     #[serde(default)]
     pub(crate) transactions: TransactionState,
+    /// `memory_bytes_max`, if there is one.
+    pub(crate) memory_limit: Option<u64>,
+    #[serde(default)]
+    pub(crate) memory_state: MemoryState,
+    /// The nodes that are known to be over their memory limit.
+    #[serde(default)]
+    pub(crate) full_nodes: Vec<u64>,
     /// Counters and gauges by name, for each core.
     pub(crate) cores: Vec<BTreeMap<String, u64>>,
     /// How long requests stay in each stage, all cores together.
@@ -145,6 +153,9 @@ impl NodeState {
             handoffs: ownership::handoffs(server),
             slots_in_transit: ownership::slots_in_transit(server),
             transactions: TransactionState::of(server),
+            memory_limit: server.memory_limit(),
+            memory_state: server.memory_state(),
+            full_nodes: server.full_nodes(view).iter().map(|node| node.0).collect(),
             cores: view.shards().iter().enumerate().map(core).collect(),
             stages: stages(source),
         }
@@ -287,6 +298,16 @@ pub(super) fn server_metrics(
             "memory_bytes",
             "Memory used by keys and values on this node, in bytes.",
             server.memory(view),
+        ),
+        (
+            "memory_limit_bytes",
+            "Limit on the memory of keys and values on this node, in bytes; 0 if there is none.",
+            server.memory_limit().unwrap_or(0),
+        ),
+        (
+            "memory_full",
+            "1 if this node is over its memory limit, so that its groups refuse writes.",
+            u64::from(server.memory_state() == MemoryState::Full),
         ),
         ("pubsub_clients", "Client connections with a subscription.", pubsub.clients as u64),
         (

@@ -184,6 +184,10 @@ fn memory_limit(cluster: &Cluster, client: &mut Connection) {
     assert_has(&show(&client.receive().unwrap()), "OOM command not allowed");
     assert_eq!(run(client, "EVAL _ 1 a", &format!("#!lua flags=allow-oom\n{INCREMENT}")), "1");
     limit(0);
+    crate::support::node::wait_for("no peer is full", std::time::Duration::from_secs(60), || {
+        let write = |node| call(&mut connect(cluster.client(node)), "SET {p}a 0 XX");
+        !(1..=3).any(|node| write(node).contains("OOM"))
+    });
 }
 
 fn cluster_port(cluster: &Cluster) {

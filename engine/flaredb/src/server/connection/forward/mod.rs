@@ -19,7 +19,7 @@ use super::{Connection, State};
 use crate::command::CommandError;
 use crate::kv::distributed::{KEYS_MAX, Plan, is_over_limit, step_of};
 use crate::kv::script::{Request, has_script, is_call};
-use crate::kv::{Answer, entry, hash};
+use crate::kv::{Answer, entry, hash, memory};
 use crate::server::fan_out::without_redirect;
 use crate::slots::{Route, slot_of};
 
@@ -301,7 +301,7 @@ impl Connection {
             Ok(Some(Answer::Answers(all))) if !self.forwarded.commands[0].writes() => {
                 all.iter().flatten().any(is_over_limit)
             }
-            Ok(_) => false,
+            Ok(_) => outcome.as_ref().is_ok_and(|reply| memory::is_out_of_memory(reply)),
             Err(error) => matches!(error, RequestError::TooLarge | RequestError::TooNew { .. }),
         }
     }
