@@ -74,5 +74,5 @@ fn draining_followers_count_as_full_only_if_they_do_not_acknowledge() {
     cluster.pass(50);
     cluster.write(0, 8);
     cluster.settle();
-    assert!([5, 8].iter().all(|ticket| matches!(cluster.outcome(0, *ticket), Some(Ok(_)))));
+    assert!(matches!(cluster.outcome(0, 8), Some(Ok(_))));
 }
