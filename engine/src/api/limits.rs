@@ -36,10 +36,11 @@ pub struct Limits {
     /// Unsent reply bytes of one client above which its input is no longer read. Default: 1 MiB.
     pub connection_output_bytes: usize,
     /// Unsent reply bytes of one client above which it is disconnected. Replies to requests that
-    /// were already accepted can reach this limit. Default: 64 MiB.
+    /// were already accepted can reach this limit. A client that is owed the reply to a write is
+    /// disconnected only once it has read nothing for 5 seconds. Default: 64 MiB.
     pub connection_output_bytes_max: usize,
     /// Unsent reply bytes over all client connections. Above it, clients that exceed
-    /// `connection_output_bytes` are disconnected. Default: 512 MiB.
+    /// `connection_output_bytes` are disconnected in the same way. Default: 512 MiB.
     pub door_output_bytes: usize,
     /// Bytes of read replies per event loop iteration; further reads are refused as busy. Default:
     /// 256 MiB.

@@ -257,6 +257,7 @@ pub struct Replies {
     /// In ascending order.
     deferred: Vec<LogId>,
     completed: Vec<(LogId, Option<Bytes>)>,
+    renewed: Vec<LogId>,
 }
 
 impl Replies {
@@ -267,6 +268,7 @@ impl Replies {
         self.ends.clear();
         self.deferred.clear();
         self.completed.clear();
+        self.renewed.clear();
     }
 
     /// Returns the entries passed to [`ApplyBatch::defer`].
@@ -279,6 +281,11 @@ impl Replies {
     #[must_use]
     pub fn completed(&self) -> &[(LogId, Option<Bytes>)] {
         &self.completed
+    }
+
+    /// Returns the entries passed to [`ApplyBatch::renew`].
+    pub(crate) fn renewed(&self) -> &[LogId] {
+        &self.renewed
     }
 
     /// Returns the reply to the entry at position `place` of the batch; empty if there is none.
@@ -324,6 +331,11 @@ impl<'a> ApplyBatch<'a> {
         let deferred = &mut self.replies.deferred;
         assert!(deferred.last().is_none_or(|last| *last < entry), "deferred out of order");
         deferred.push(entry);
+    }
+
+    /// Restarts the timeout of a deferred reply whose command is making progress.
+    pub(crate) fn renew(&mut self, entry: LogId) {
+        self.replies.renewed.push(entry);
     }
 
     /// Replies to an entry that this batch or an earlier one has deferred. `None` means that it has

@@ -17,8 +17,17 @@ use crate::api::state_machine::Replies;
 
 /// The period of a state machine's timer, in election timeouts.
 const TIMER_TIMEOUTS: u64 = 2;
-/// A deferred reply becomes `Uncertain` after this many election timeouts.
+/// A deferred reply becomes `Uncertain` after this many election timeouts without a renewal.
 pub(super) const DEFERRAL_TIMEOUTS: u64 = 20;
+
+/// The caller of an entry whose reply is deferred.
+#[derive(Debug)]
+struct Waiting {
+    to: ReplyTo,
+    /// The time of its entry in `Deferred::deadlines`.
+    check_at: Tick,
+    expires_at: Tick,
+}
 
 /// The requests that a connection has sent to a group after one that may wait.
 #[derive(Debug)]
@@ -31,8 +40,8 @@ struct Hold {
 /// The deferred replies, held requests and timers of a shard.
 #[derive(Debug, Default)]
 pub(super) struct Deferred {
-    /// By the applied entry, with the deadline.
-    callers: BTreeMap<(GroupId, LogId), (Tick, ReplyTo)>,
+    /// By the applied entry.
+    callers: BTreeMap<(GroupId, LogId), Waiting>,
     deadlines: BTreeSet<(Tick, GroupId, LogId)>,
     holds: BTreeMap<(Source, GroupId), Hold>,
     /// The number of requests in all holds.
@@ -87,8 +96,8 @@ impl Deferred {
     }
 
     fn take_caller(&mut self, group: GroupId, id: LogId) -> Option<ReplyTo> {
-        let (deadline, to) = self.callers.remove(&(group, id))?;
-        self.deadlines.remove(&(deadline, group, id));
+        let Waiting { to, check_at, .. } = self.callers.remove(&(group, id))?;
+        self.deadlines.remove(&(check_at, group, id));
         Some(to)
     }
 }
@@ -128,9 +137,9 @@ impl<S: Storage> Shard<S> {
 
     /// Keeps the caller of an applied entry until the state machine completes it.
     pub(super) fn defer(&mut self, group: GroupId, id: LogId, to: ReplyTo) {
-        let deadline = self.after_timeouts(DEFERRAL_TIMEOUTS);
-        self.deferred.callers.insert((group, id), (deadline, to));
-        self.deferred.deadlines.insert((deadline, group, id));
+        let at = self.after_timeouts(DEFERRAL_TIMEOUTS);
+        self.deferred.callers.insert((group, id), Waiting { to, check_at: at, expires_at: at });
+        self.deferred.deadlines.insert((at, group, id));
     }
 
     /// Delivers the replies that a batch has completed. A former leader does so too.
@@ -155,9 +164,18 @@ impl<S: Storage> Shard<S> {
             }
         }
         for id in replies.deferred() {
-            if let Some(&(_, ReplyTo::Forwarded(to))) = self.deferred.callers.get(&(group, *id)) {
-                self.announce_deferral(to);
-            }
+            self.announce_if_forwarded(group, *id);
+        }
+        for id in replies.renewed() {
+            let expires_at = self.after_timeouts(DEFERRAL_TIMEOUTS);
+            self.deferred.callers.entry((group, *id)).and_modify(|it| it.expires_at = expires_at);
+        }
+    }
+
+    fn announce_if_forwarded(&mut self, group: GroupId, id: LogId) {
+        let waiting = self.deferred.callers.get(&(group, id));
+        if let Some(&Waiting { to: ReplyTo::Forwarded(to), .. }) = waiting {
+            self.announce_deferral(to);
         }
     }
 
@@ -165,7 +183,17 @@ impl<S: Storage> Shard<S> {
         while let Some(&(_, group, id)) =
             self.deferred.deadlines.first().filter(|d| d.0 <= self.now)
         {
-            self.abandon_deferred(group, id, io);
+            let Deferred { callers, deadlines, .. } = &mut self.deferred;
+            let Some(renewed) = callers.get_mut(&(group, id)).filter(|it| it.expires_at > self.now)
+            else {
+                self.abandon_deferred(group, id, io);
+                continue;
+            };
+            deadlines.pop_first();
+            renewed.check_at = renewed.expires_at;
+            deadlines.insert((renewed.check_at, group, id));
+            // Not sooner: an origin of an older version takes the repetition for a lost reply.
+            self.announce_if_forwarded(group, id);
         }
     }
 

@@ -104,8 +104,9 @@ pub(crate) struct Shard<S: Storage> {
     parked_bytes: usize,
     /// The requests for [`TIMER`], in the order of their deadlines.
     sleepers: VecDeque<(Tick, ReplyTo)>,
-    /// Deadlines, in time order, at which a group's pending writes up to a term become `Uncertain`.
-    outcome_deadlines: VecDeque<(Tick, GroupId, Term)>,
+    /// Deadlines, in time order, at which a group's pending writes up to a term become `Uncertain`,
+    /// if its replica has applied nothing after that entry.
+    outcome_deadlines: VecDeque<(Tick, GroupId, Term, raft_core::Index)>,
     persistence: Persistence,
     pipelines: Pipelines,
     deferred: Deferred,
@@ -297,7 +298,7 @@ impl<S: Storage> Shard<S> {
     /// Returns the time of the next timer.
     pub(crate) fn next_deadline(&self) -> Option<Tick> {
         let parked = self.parked.first().map(|(at, _)| *at);
-        let outcome_deadlines = self.outcome_deadlines.front().map(|(at, _, _)| *at);
+        let outcome_deadlines = self.outcome_deadlines.front().map(|(at, ..)| *at);
         let log = self.persistence.next_try(self.now);
         let balance = self.next_balance();
         [

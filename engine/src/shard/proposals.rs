@@ -238,12 +238,21 @@ impl<S: Storage> Shard<S> {
             self.parked.pop_first();
             self.expire_parked(group, io);
         }
-        while let Some((at, group, term)) = self.outcome_deadlines.front().copied() {
+        while let Some((at, group, term, applied)) = self.outcome_deadlines.front().copied() {
             if at > self.now {
                 break;
             }
             self.outcome_deadlines.pop_front();
-            self.give_up(group, term, io);
+            // A replica that is working through a backlog may yet reach the writes.
+            let waiting =
+                self.replica(group).filter(|r| r.writes.iter().any(|w| w.id.term <= term));
+            match waiting.map(|replica| replica.applied.index) {
+                Some(later) if later > applied => {
+                    let deadline = Tick(self.now.0 + self.limits.outcome_timeout_ticks);
+                    self.outcome_deadlines.push_back((deadline, group, term, later));
+                }
+                _ => self.give_up(group, term, io),
+            }
         }
     }
 

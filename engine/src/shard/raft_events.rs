@@ -122,7 +122,9 @@ impl<S: Storage> Shard<S> {
         }
         let newest_write = replica.writes.iter().map(|w| w.id.term).max();
         if led && !leading {
-            self.outcome_deadlines.extend(newest_write.map(|newest| (deadline, group, newest)));
+            let applied = replica.applied.index;
+            self.outcome_deadlines
+                .extend(newest_write.map(|term| (deadline, group, term, applied)));
             self.reroute_all(group, io);
         }
         self.view.note_leader(group, leader);

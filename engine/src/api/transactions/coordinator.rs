@@ -6,7 +6,7 @@
 //! out starvation.
 
 use bytes::Bytes;
-use raft_core::GroupId;
+use raft_core::{GroupId, LogId};
 use serde::{Deserialize, Serialize};
 
 use super::message::{Blob, Body};
@@ -204,6 +204,7 @@ impl Transactions {
         for id in Vec::from_iter(self.open.keys().copied()) {
             let Some(mut open) = self.take(id) else { continue };
             open.age.tick();
+            self.renewed.extend(open.caller.filter(|_| !open.age.is_blocked()).map(LogId::from));
             let is_planted = open.committed && Plant::AbortAfterCommit.is_enabled();
             if open.age.is_timed_out() && !open.committed || is_planted {
                 self.abort(state, id, open, None);

@@ -122,6 +122,7 @@ pub struct Transactions {
     /// For [`Transactions::end_batch`].
     deferred: Vec<LogId>,
     completed: Vec<(LogId, Option<Bytes>)>,
+    renewed: Vec<LogId>,
     /// On the leader: the checksums of the keys that unapplied entries will lock, each with the
     /// last such entry. `None` stands for every key. Not replicated.
     claims: BTreeMap<Option<u32>, Index>,
@@ -145,6 +146,7 @@ impl Transactions {
             local: VecDeque::new(),
             deferred: Vec::new(),
             completed: Vec::new(),
+            renewed: Vec::new(),
             claims: BTreeMap::new(),
         }
     }
@@ -241,7 +243,7 @@ impl Transactions {
         true
     }
 
-    /// Applies the timer command.
+    /// Applies the timer command. It also keeps the callers in a moving queue from timing out.
     pub fn on_timer(&mut self, state: &mut impl Participant) {
         self.age_transactions(state);
         // The aborts may let commands run that would time out now.
@@ -271,6 +273,7 @@ impl Transactions {
     pub fn end_batch(&mut self, batch: &mut ApplyBatch<'_>) {
         self.deferred.drain(..).for_each(|entry| batch.defer(entry));
         self.completed.drain(..).for_each(|(entry, reply)| batch.complete(entry, reply));
+        self.renewed.drain(..).for_each(|entry| batch.renew(entry));
         if let Some(applied) = batch.last_taken() {
             self.claims.retain(|_, entry| *entry > applied.index);
         }

@@ -70,8 +70,11 @@ impl Transactions {
     /// it may have committed.
     pub(super) fn age_requests(&mut self, state: &mut impl Participant) {
         for owner in self.locks.age() {
-            if let Owner::Transaction { id, attempt } = owner {
-                self.respond(state, id, Body::Queued { attempt });
+            match owner {
+                Owner::Transaction { id, attempt } => {
+                    self.respond(state, id, Body::Queued { attempt });
+                }
+                Owner::Command(caller) => self.renewed.push(caller.into()),
             }
         }
         let old = self.locks.iter().filter(|(_, request)| request.age.is_timed_out());

@@ -213,3 +213,20 @@ fn a_leader_foresees_the_locks_of_unapplied_entries() {
     assert!(groups.deliver(2, 1) && groups.deliver(1, 2));
     assert!(!groups.0[2].0.must_wait(scope) && groups.0[2].0.may_wait(scope));
 }
+
+#[test]
+fn only_the_callers_in_a_moving_queue_are_renewed() {
+    let mut groups = Groups::new();
+    groups.begin(0, b'a', &[0, 1], "k");
+    groups.begin(0, b'b', &[0, 1], "k");
+    groups.enqueue(0, b'c', Scope::Keys(&[b"k"]));
+    let mut renewed = || {
+        groups.timer(0);
+        let mut entries = std::mem::take(&mut groups.0[0].0.renewed);
+        entries.sort();
+        entries
+    };
+    assert_eq!(renewed(), [b'a', b'b', b'c'].map(entry));
+    // Group 1 does not reply. The first transaction is blocked, and the queue behind it stands.
+    assert_eq!(renewed(), [entry(b'b')]);
+}

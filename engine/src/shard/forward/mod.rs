@@ -4,6 +4,7 @@
 //! peer connections and serves the requests of other nodes. A request makes one hop: a node that
 //! does not lead refuses it, and the origin tries again.
 
+mod detached;
 mod origin;
 mod relay;
 mod wire;
@@ -13,12 +14,13 @@ use std::mem::discriminant;
 
 use bytes::BytesMut;
 use multi_raft::PeerShard;
-use raft_core::{GroupId, NodeId, Storage};
+use raft_core::{GroupId, NodeId, Storage, Tick};
 
-use self::origin::Origin;
+use self::origin::{ATTEMPT_TIMEOUTS, Origin};
 use self::relay::Relays;
 pub use self::wire::ForwardingError;
 use self::wire::{Body, PAYLOAD_BYTES_MAX, Record};
+use super::proposals::BUSY_RETRY;
 use super::replica::Replica;
 use super::{Effects, Shard};
 use crate::api::codec::consume;
@@ -28,12 +30,12 @@ use crate::api::request::{Op, Outcome, RequestError};
 
 /// The largest part of the stream that is handed to a peer connection at once.
 const CHUNK_BYTES: usize = 128 << 10;
-/// A reply up to this size is sent even on a congested link, so that its write is not uncertain.
+/// On a congested link, a longer reply to a read is dropped, and the origin repeats the read.
 const SMALL_REPLY_BYTES: usize = 1 << 10;
-/// With more unsent bytes, the peer's next request closes the connection. Large records fill at
-/// most two thirds of it, so the rest is small replies that the peer does not read. Dropping single
-/// replies instead would let the origin repeat a read after a later write of the same caller.
-const OUTPUT_BYTES_MAX: usize = 3 * PAYLOAD_BYTES_MAX;
+/// A request closes the connection if the requests before it have added more bytes of replies to a
+/// congested link that has sent nothing since. Dropping single replies instead would let the origin
+/// repeat a read after a later write of the same caller.
+const UNREAD_BYTES_MAX: usize = 2 * PAYLOAD_BYTES_MAX;
 
 /// The forwarding streams of one peer connection. Neither loses or reorders bytes.
 #[derive(Debug)]
@@ -42,6 +44,10 @@ struct Link {
     session: u32,
     input: BytesMut,
     output: BytesMut,
+    /// The small replies that were added to a congested `output` since it last sent anything.
+    unread_bytes: usize,
+    /// A backlog is moving in either direction, so no request times out before this time.
+    backlog_until: Tick,
 }
 
 impl Link {
@@ -91,7 +97,8 @@ impl<S: Storage> Shard<S> {
         self.close_forwarding(node);
         let session = self.forwarding.sessions.checked_add(1).unwrap_or(LOCAL_SESSION + 1);
         self.forwarding.sessions = session;
-        let link = Link { session, input: BytesMut::new(), output: BytesMut::new() };
+        let (input, output) = (BytesMut::new(), BytesMut::new());
+        let link = Link { session, input, output, unread_bytes: 0, backlog_until: Tick(0) };
         self.forwarding.links.insert(node, supported.then_some(link));
     }
 
@@ -105,12 +112,21 @@ impl<S: Storage> Shard<S> {
 
     /// Offers the pending bytes for each peer to `send`, until it returns false.
     pub(crate) fn flush_forwarding(&mut self, mut send: impl FnMut(PeerShard, &[u8]) -> bool) {
+        let backlog_until = self.after_timeouts(ATTEMPT_TIMEOUTS);
         for (node, link) in &mut self.forwarding.links {
-            let Some(Link { output, .. }) = link else { continue };
-            let chunks = output.chunks(CHUNK_BYTES).take_while(|chunk| send(*node, chunk));
+            let Some(link) = link else { continue };
+            let chunks = link.output.chunks(CHUNK_BYTES).take_while(|chunk| send(*node, chunk));
             let sent = chunks.map(<[u8]>::len).sum();
-            consume(output, sent);
+            consume(&mut link.output, sent);
+            if sent >= CHUNK_BYTES {
+                (link.unread_bytes, link.backlog_until) = (0, backlog_until);
+            }
         }
+    }
+
+    /// Until when a late outcome from `node` may merely be behind other records.
+    fn backlog_until(&mut self, node: NodeId, group: GroupId) -> Tick {
+        self.forwarding.link_to(node, group).map_or(Tick(0), |link| link.backlog_until)
     }
 
     /// Handles the next bytes of a peer's stream. `unix_ms` is this node's wall clock.
@@ -132,7 +148,11 @@ impl<S: Storage> Shard<S> {
         unix_ms: u64,
         io: &mut impl Effects,
     ) -> Result<(), ForwardingError> {
+        let backlog_until = self.after_timeouts(ATTEMPT_TIMEOUTS);
         let Some(link) = self.forwarding.link(node) else { return Ok(()) };
+        if bytes.len() >= CHUNK_BYTES {
+            link.backlog_until = backlog_until;
+        }
         let (session, mut input) = (link.session, std::mem::take(&mut link.input));
         input.extend_from_slice(bytes);
         while let Some(record) = Record::take(&mut input)? {
@@ -142,8 +162,8 @@ impl<S: Storage> Shard<S> {
                 Body::Outcome(outcome) => self.forwarding.origin.record_outcome(group, id, outcome),
                 Body::Deferred => self.forwarding.origin.record_deferral(group, id),
                 Body::Request { op, pipeline, follows } => {
-                    let unsent = self.forwarding.link(node).map_or(0, |link| link.output.len());
-                    if unsent > OUTPUT_BYTES_MAX {
+                    let unread = self.forwarding.link(node).map_or(0, |link| link.unread_bytes);
+                    if unread > UNREAD_BYTES_MAX {
                         return Err(ForwardingError::UnreadReplies);
                     }
                     self.metrics.messaging().forwarded_served.add(1);
@@ -169,8 +189,14 @@ impl<S: Storage> Shard<S> {
         if self.forwarding.refusing {
             return self.reply_forwarded(from, Err(RequestError::Stopped));
         }
+        let is_congested = self.forwarding.session(from.session).is_some_and(|l| l.is_congested());
         if let Some(Replica { machine, .. }) = self.replica(self.resolve(from.group)) {
             if !matches!((&op, machine.mailbox()), (Op::Write(c), Some(m)) if m.is_packet(c)) {
+                // The reply to a write is never dropped, so the limit applies before it.
+                if is_congested && !from.is_read {
+                    self.requests += 1;
+                    return self.refuse(from.group, ReplyTo::Forwarded(from), BUSY_RETRY, io);
+                }
                 let kind = discriminant(&op);
                 op = machine.restamp(op, unix_ms);
                 assert!(discriminant(&op) == kind, "restamp must keep the kind of the request");
@@ -189,11 +215,12 @@ impl<S: Storage> Shard<S> {
         self.forwarding.links.values().flatten().any(|link| !link.output.is_empty())
     }
 
-    /// Fills the output for `node` until `room` bytes are left below the limit.
+    /// Congests the link to `node`, and leaves `room` bytes for unread replies.
     #[cfg(test)]
     pub(super) fn fill_forwarding_output(&mut self, node: NodeId, room: usize) {
         let link = self.forwarding.link(node.into()).unwrap();
-        link.output = BytesMut::zeroed(OUTPUT_BYTES_MAX - room);
+        link.output = BytesMut::zeroed(PAYLOAD_BYTES_MAX + 1);
+        link.unread_bytes = UNREAD_BYTES_MAX - room;
     }
 
     /// Whether the connection that carried a request still exists.
@@ -202,7 +229,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Tells the origin of a request not to wait for it before it sends the next round. That round
-    /// may carry the mail that completes the request.
+    /// may carry the mail that completes the request. A repetition restarts the origin's timeout.
     pub(super) fn announce_deferral(&mut self, Forwarded { session, group, id, .. }: Forwarded) {
         if session == LOCAL_SESSION {
             self.forwarding.origin.record_deferral(group, id);
@@ -224,9 +251,15 @@ impl<S: Storage> Shard<S> {
         let bytes = outcome.as_ref().map_or(0, |reply| reply.len());
         if bytes > PAYLOAD_BYTES_MAX && to.is_read {
             outcome = Err(RequestError::TooLarge);
-        } else if bytes > PAYLOAD_BYTES_MAX || bytes > SMALL_REPLY_BYTES && link.is_congested() {
+        } else if bytes > PAYLOAD_BYTES_MAX
+            || to.is_read && bytes > SMALL_REPLY_BYTES && link.is_congested()
+        {
             outcome = Err(RequestError::LOST);
         }
+        let (was_congested, before) = (link.is_congested(), link.output.len());
         Record { group, id, body: Body::Outcome(outcome) }.encode(&mut link.output);
+        if was_congested {
+            link.unread_bytes += (link.output.len() - before).min(SMALL_REPLY_BYTES);
+        }
     }
 }

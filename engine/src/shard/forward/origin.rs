@@ -4,7 +4,8 @@
 //! the pipeline, so no later request of the round takes effect. The origin waits for the remaining
 //! outcomes and resends the refused requests, in their original order, in the next round.
 //!
-//! A write is resent only after a refusal. If its outcome is lost, it is `Uncertain`.
+//! A write is resent only after a refusal. If its outcome is lost, it is `Uncertain`. The timeouts
+//! detect a silent receiver: they do not run while the queue ahead of a request moves.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
+use super::detached::Detached;
 use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
 use crate::api::protocol::PipelineId;
 use crate::api::reply::{Forwarded, LOCAL_SESSION, ReplyTo};
@@ -21,8 +23,8 @@ use crate::shard::deferred::DEFERRAL_TIMEOUTS;
 use crate::shard::proposals::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
 
-/// How long one attempt may take, in election timeouts.
-const ATTEMPT_TIMEOUTS: u64 = 6;
+/// How long the oldest attempt of a round may take, in election timeouts.
+pub(super) const ATTEMPT_TIMEOUTS: u64 = 6;
 /// How long a request is retried, in election timeouts. Allows a retry after a lost attempt.
 const RETRY_TIMEOUTS: u64 = 8;
 /// The longest pause between rounds, and between checks for a new leader, in ticks.
@@ -40,15 +42,6 @@ struct Queued {
 #[derive(Debug)]
 struct Attempt {
     id: u64,
-    lost_at: Tick,
-    request: Queued,
-}
-
-/// A request whose reply is deferred.
-#[derive(Debug)]
-struct Detached {
-    group: GroupId,
-    receiver: NodeId,
     lost_at: Tick,
     request: Queued,
 }
@@ -87,8 +80,7 @@ pub(super) struct Origin {
     timers: BTreeSet<(Tick, GroupId)>,
     /// Outcomes to handle in the next turn, in order of arrival.
     outcomes: Outcomes,
-    /// The requests that have left their round because their reply is deferred, by ID.
-    deferred: BTreeMap<u64, Detached>,
+    deferred: Detached<Queued>,
     /// The size of all queued requests.
     bytes: usize,
     last_id: u64,
@@ -104,13 +96,9 @@ impl Origin {
         self.outcomes.push_back((group, id, None));
     }
 
-    fn abandon_deferred(&mut self, is_lost: impl Fn(&Detached) -> bool) {
-        let lost = self.deferred.iter().filter(|(_, detached)| is_lost(detached));
-        self.outcomes.extend(lost.map(|(id, d)| (d.group, *id, Some(Err(RequestError::LOST)))));
-    }
-
-    fn next_deferral_deadline(&self) -> Option<Tick> {
-        self.deferred.values().next().map(|oldest| oldest.lost_at)
+    fn abandon_deferred(&mut self, is_lost: impl Fn(NodeId, GroupId) -> bool) {
+        let lost = self.deferred.due(Tick(u64::MAX)).filter(|(_, to, group)| is_lost(*to, *group));
+        self.outcomes.extend(lost.map(|(id, _, group)| (group, id, Some(Err(RequestError::LOST)))));
     }
 
     /// The outcomes that `peer` still owes are lost.
@@ -120,7 +108,7 @@ impl Origin {
                 stream.abandon(*group, &mut self.outcomes);
             }
         }
-        self.abandon_deferred(|detached| peer.serves(detached.receiver, detached.group));
+        self.abandon_deferred(|receiver, group| peer.serves(receiver, group));
     }
 
     fn schedule(&mut self, group: GroupId, at: Tick) {
@@ -225,15 +213,21 @@ impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn next_forwarding(&self) -> Option<Tick> {
         let Origin { outcomes, timers, .. } = &self.forwarding.origin;
         let next = if outcomes.is_empty() { timers.first().map(|t| t.0) } else { Some(self.now) };
-        let deferred = self.forwarding.origin.next_deferral_deadline();
+        let deferred = self.forwarding.origin.deferred.next_deadline();
         next.into_iter().chain(deferred).chain(self.forwarding.relays.next_deadline()).min()
     }
 
     /// Delivers outcomes, and sends the requests that are due.
     pub(in crate::shard) fn advance_forwarding(&mut self, io: &mut impl Effects) {
-        let (now, origin) = (self.now, &mut self.forwarding.origin);
-        if origin.next_deferral_deadline().is_some_and(|at| at <= now) {
-            origin.abandon_deferred(|detached| detached.lost_at <= now);
+        self.settle_forwarded(io);
+        for (id, receiver, group) in Vec::from_iter(self.forwarding.origin.deferred.due(self.now)) {
+            let (excused, origin) =
+                (self.backlog_until(receiver, group), &mut self.forwarding.origin);
+            if excused > self.now {
+                origin.deferred.renew(id, excused);
+            } else {
+                origin.record_outcome(group, id, Err(RequestError::LOST));
+            }
         }
         self.settle_forwarded(io);
         self.expire_relays(self.now, io);
@@ -254,7 +248,7 @@ impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn end_forwarding(&mut self, io: &mut impl Effects) {
         let Origin { streams, outcomes, .. } = &mut self.forwarding.origin;
         streams.iter_mut().for_each(|(group, stream)| stream.abandon(*group, outcomes));
-        self.forwarding.origin.abandon_deferred(|_| true);
+        self.forwarding.origin.abandon_deferred(|_, _| true);
         self.settle_forwarded(io);
         self.expire_relays(Tick(u64::MAX), io);
         self.forwarding.origin.timers.clear();
@@ -268,20 +262,22 @@ impl<S: Storage> Shard<S> {
 
     fn settle_forwarded(&mut self, io: &mut impl Effects) {
         while let Some((group, id, outcome)) = self.forwarding.origin.outcomes.pop_front() {
-            // The receiver gives up first, unless it is frozen.
-            let lost_at = self.after_timeouts(DEFERRAL_TIMEOUTS + 1);
+            // Before this, the receiver gives up or repeats the deferral, unless it is frozen.
+            let lost_at = self.after_timeouts(DEFERRAL_TIMEOUTS + ATTEMPT_TIMEOUTS);
+            let next_lost_at = self.after_timeouts(ATTEMPT_TIMEOUTS);
             let origin = &mut self.forwarding.origin;
-            if let Some(Detached { request, .. }) = origin.deferred.remove(&id) {
-                self.finish_forwarded(
-                    group,
-                    request,
-                    outcome.unwrap_or(Err(RequestError::LOST)),
-                    io,
-                );
+            if outcome.is_none() && origin.deferred.renew(id, lost_at) {
+                continue;
+            } else if let Some(request) = origin.deferred.remove(id) {
+                let outcome = outcome.unwrap_or_else(|| unreachable!("a deferral renews"));
+                self.finish_forwarded(group, request, outcome, io);
                 continue;
             }
             let Some(stream) = origin.streams.get_mut(&group) else { continue };
             let receiver = stream.receiver;
+            if stream.sent.front().is_some_and(|oldest| oldest.id == id) {
+                stream.sent.get_mut(1).into_iter().for_each(|next| next.lost_at = next_lost_at);
+            }
             let finished = match &outcome {
                 Some(outcome) => stream.settle(id, outcome),
                 None => stream.detach(id),
@@ -294,7 +290,7 @@ impl<S: Storage> Shard<S> {
                     self.finish_forwarded(group, request, outcome, io)
                 }
                 (Some(request), None) => {
-                    origin.deferred.insert(id, Detached { group, receiver, lost_at, request });
+                    origin.deferred.insert(id, lost_at, receiver, group, request)
                 }
                 (None, _) => {}
             }
@@ -322,6 +318,9 @@ impl<S: Storage> Shard<S> {
         stream: &mut Stream,
         io: &mut impl Effects,
     ) -> Option<Tick> {
+        if let Some(oldest) = stream.sent.front_mut().filter(|oldest| oldest.lost_at <= self.now) {
+            oldest.lost_at = self.backlog_until(stream.receiver, group);
+        }
         match stream.sent.front() {
             Some(oldest) if oldest.lost_at <= self.now => {
                 stream.abandon(group, &mut self.forwarding.origin.outcomes)

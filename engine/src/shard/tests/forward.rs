@@ -4,7 +4,8 @@ use raft_core::{GroupId, NodeId};
 
 use super::cluster::{Cluster, GROUP, Member, caller};
 use super::pipeline::{READ, count, write};
-use crate::api::reply::Request;
+use crate::api::protocol::PipelineId;
+use crate::api::reply::{Forwarded, Request};
 use crate::api::request::{Op, RequestError};
 use crate::shard::forward::ForwardingError;
 
@@ -187,4 +188,105 @@ fn a_peer_that_reads_no_replies_is_disconnected() {
     let refused = shard.receive_forwarding(NodeId(3), &request, 0, world);
     assert_eq!(refused, Err(ForwardingError::UnreadReplies));
     assert!(!shard.has_forwarding_output(), "the replies are freed");
+}
+
+/// Forwards writes to a leader that does not see them. Their request IDs count from 1.
+fn forward_unseen(cluster: &mut Cluster, count: u8) {
+    cluster.members[2].shard.open_forwarding(NodeId(1), true);
+    (1..=count).for_each(|n| forward(cluster, GROUP, n.into(), write(n)));
+    cluster.pass(1);
+}
+
+/// Delivers a record without payload from the leader.
+fn receive(cluster: &mut Cluster, kind: u8, id: u64) {
+    let record = [[0, 0, 0, 0, kind, 0, 0, 0], GROUP.0.to_le_bytes(), id.to_le_bytes()];
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    shard.receive_forwarding(NodeId(1), record.as_flattened(), 0, world).unwrap();
+}
+
+const REPLY: u8 = 3;
+const ERROR: u8 = 4;
+const DEFERRED: u8 = 5;
+
+#[test]
+fn a_write_in_a_moving_queue_does_not_time_out() {
+    let mut cluster = Cluster::led();
+    forward_unseen(&mut cluster, 4);
+    for id in 1..=3 {
+        cluster.pass(400);
+        receive(&mut cluster, REPLY, id);
+    }
+    cluster.pass(400);
+    (1..=3).for_each(|ticket| assert_eq!(cluster.outcome(2, ticket), Some(&Ok("".into()))));
+    assert_eq!(cluster.outcome(2, 4), None);
+    cluster.pass(300);
+    assert_eq!(cluster.outcome(2, 4), Some(&Err(RequestError::LOST)));
+}
+
+#[test]
+fn a_write_behind_a_moving_backlog_does_not_time_out() {
+    let mut cluster = Cluster::led();
+    forward_unseen(&mut cluster, 1);
+    // The first 384 KiB of a reply of 16 MiB.
+    let mut chunk = vec![0; 128 << 10];
+    (chunk[3], chunk[4]) = (1, REPLY);
+    for _ in 0..3 {
+        cluster.pass(400);
+        let Member { shard, world, .. } = &mut cluster.members[2];
+        shard.receive_forwarding(NodeId(1), &chunk, 0, world).unwrap();
+    }
+    assert_eq!(cluster.outcome(2, 1), None);
+    cluster.pass(700);
+    assert_eq!(cluster.outcome(2, 1), Some(&Err(RequestError::LOST)));
+}
+
+#[test]
+fn a_deferred_reply_is_awaited_while_the_deferral_is_repeated() {
+    let mut cluster = Cluster::led();
+    forward_unseen(&mut cluster, 2);
+    (1..=2).for_each(|id| receive(&mut cluster, DEFERRED, id));
+    cluster.pass(2000);
+    receive(&mut cluster, DEFERRED, 1);
+    cluster.pass(2000);
+    assert_eq!(cluster.outcome(2, 2), Some(&Err(RequestError::LOST)));
+    receive(&mut cluster, REPLY, 1);
+    cluster.pass(1);
+    assert_eq!(cluster.outcome(2, 1), Some(&Ok("".into())));
+}
+
+#[test]
+fn a_congested_link_refuses_a_write_before_it_is_proposed() {
+    let mut cluster = connected();
+    forward(&mut cluster, GROUP, 1, write(1));
+    let (Member { shard, world, .. }, mut request) = (&mut cluster.members[2], Vec::new());
+    shard.turn(world);
+    shard.flush_forwarding(|_, bytes| {
+        request.extend_from_slice(bytes);
+        true
+    });
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    shard.fill_forwarding_output(NodeId(3), 100);
+    shard.receive_forwarding(NodeId(3), &request, 0, world).unwrap();
+    let counts = (shard.metrics.requests_refused.read(), shard.metrics.proposals.read());
+    assert_eq!((counts, shard.requests), ((1, 0), 0));
+}
+
+#[test]
+fn a_congested_link_drops_a_long_reply_only_to_a_read() {
+    let mut cluster = Cluster::led();
+    let shard = &mut cluster.members[0].shard;
+    shard.open_forwarding(NodeId(3), true);
+    for (is_read, kind, payload_bytes) in [(false, REPLY, 2000), (true, ERROR, 16)] {
+        shard.fill_forwarding_output(NodeId(3), 100);
+        let pipeline = PipelineId::FIRST;
+        let to = Forwarded { session: 1, group: GROUP, id: 1, pipeline, is_read, follows: false };
+        shard.reply_forwarded(to, Ok(vec![7; 2000].into()));
+        let mut last_chunk = Vec::new();
+        shard.flush_forwarding(|_, chunk| {
+            last_chunk = chunk.to_vec();
+            true
+        });
+        // The chunk begins with the last byte of the backlog.
+        assert_eq!((last_chunk[1 + 4], last_chunk.len()), (kind, 1 + 24 + payload_bytes));
+    }
 }

@@ -136,6 +136,25 @@ fn a_write_that_another_leader_commits_is_answered_with_the_truth() {
 }
 
 #[test]
+fn a_former_leader_waits_for_its_writes_while_it_applies_entries() {
+    let mut cluster = Cluster::led();
+    cluster.disconnect = Some(0);
+    cluster.write(0, 1);
+    cluster.write(0, 2);
+    cluster.pass(240);
+    // The new leader's first entry takes the place of the first write.
+    cluster.disconnect = None;
+    cluster.pass(40);
+    assert!(cluster.outcome(0, 1).is_some());
+    let (deadline, ..) = cluster.members[0].shard.outcome_deadlines[0];
+    cluster.pass(deadline.0 + 1 - cluster.now);
+    assert_eq!(cluster.outcome(0, 2), None);
+    cluster.pass(200);
+    let id = LogId::new(Term(1), Index(3));
+    assert_eq!(cluster.outcome(0, 2), Some(&Err(RequestError::Uncertain { id })));
+}
+
+#[test]
 fn a_failed_log_tells_every_caller_what_is_known() {
     let mut cluster = Cluster::led();
     cluster.ask(0, 1, Op::Read(Bytes::new()));

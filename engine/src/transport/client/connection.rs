@@ -21,6 +21,10 @@ const INPUT_BYTES_MAX: usize = 8 << 20;
 const INPUT_BYTES_FREE: usize = 64 << 10;
 /// How long a connection stays open after a protocol error.
 const LINGER: Duration = Duration::from_millis(100);
+/// A client that is owed the reply to a write is evicted only after reading nothing for this long.
+const STALL: Duration = Duration::from_secs(5);
+/// The interval between checks for that.
+const STALL_CHECK: Duration = Duration::from_millis(100);
 
 /// The connection of one client.
 pub(super) struct Connection {
@@ -33,6 +37,10 @@ pub(super) struct Connection {
     bytes: usize,
     /// A write was submitted since the connection last had no request in flight.
     wrote: bool,
+    /// The reply to a write may be unsent. It can hold the only copy of what the write removed.
+    owes_write: bool,
+    /// While it is over an output limit: the socket's unsent bytes, and since when they are unsent.
+    stalled: Option<(usize, Instant)>,
     /// Input bytes that the protocol has not consumed: it needs more input or more capacity.
     unread: usize,
     /// The peak of `unread` for the current buffer.
@@ -98,6 +106,8 @@ impl Connection {
             outstanding: 0,
             bytes: 0,
             wrote: false,
+            owes_write: false,
+            stalled: None,
             unread: 0,
             unread_peak: 0,
             output_bytes: 0,
@@ -164,6 +174,7 @@ impl Connection {
         if self.has_buffered_replies() {
             shared.sent_at = now;
         }
+        self.stalled = None;
         self.note_output(left, shared);
         if self.held || self.unread > 0 || self.has_buffered_replies() {
             self.feed_soon(shared);
@@ -277,7 +288,7 @@ impl Connection {
         self.reads_ahead = self.throttle(weight, backlog, shared, io);
         self.submit_requests(&forwarded, shared, io);
         let call = Call { feeding, consumed: bytes_in > 0, full, shard_full, closing };
-        self.settle(call, input, shared, io.sockets);
+        self.settle(call, input, io.now, shared, io.sockets);
         if self.asked_hold && bytes_in > 0 && self.outstanding == 0 {
             // The protocol yielded for this turn, and no outcome will wake it.
             self.feed_soon(shared);
@@ -325,6 +336,7 @@ impl Connection {
             self.bytes += bytes as usize;
             shared.bytes += bytes as usize;
             self.wrote |= matches!(op, Op::Write(_)) && ticket != Ticket::NOBODY;
+            self.owes_write |= self.wrote;
             let caller =
                 Caller::Connection { key: self.key, ticket, bytes, pipeline, follows: self.wrote };
             let reply_to = ReplyTo::Shard { shard: shared.shard, caller };
@@ -338,6 +350,7 @@ impl Connection {
         &mut self,
         call: Call,
         mut input: BytesMut,
+        now: Instant,
         shared: &mut Shared,
         sockets: &mut Sockets,
     ) {
@@ -357,8 +370,7 @@ impl Connection {
         let unread = shared.unread - self.unread + input.len();
         let input_exceeded =
             partial && unread > limits.door_input_bytes && input.len() > INPUT_BYTES_FREE;
-        let output_exceeded = self.output_bytes > limits.connection_output_bytes_max
-            || behind && shared.output_bytes > limits.door_output_bytes;
+        let output_exceeded = self.must_evict_for_output(now, shared);
         if (input_exceeded || output_exceeded) && !self.closing {
             shared.metrics.clients_cut_off.add(1);
             let reason = if output_exceeded { "unsent replies" } else { "incomplete command" };
@@ -399,6 +411,23 @@ impl Connection {
         }
     }
 
+    /// Applies the output limits. While a write's reply is owed, they pause the client's input
+    /// instead, for as long as it keeps reading.
+    fn must_evict_for_output(&mut self, now: Instant, shared: &mut Shared) -> bool {
+        let limits = &shared.limits;
+        let is_over = self.output_bytes > limits.connection_output_bytes_max
+            || self.output_bytes > limits.connection_output_bytes
+                && shared.output_bytes > limits.door_output_bytes;
+        if !(is_over && self.owes_write) {
+            self.stalled = None;
+            return is_over;
+        }
+        self.pause_until(now + STALL_CHECK, shared);
+        let unsent = self.output_bytes - self.kept;
+        self.stalled.take_if(|(before, _)| *before != unsent);
+        now >= self.stalled.get_or_insert((unsent, now)).1 + STALL
+    }
+
     fn note_unread(&mut self, unread: usize, shared: &mut Shared) {
         shared.unread = shared.unread - self.unread + unread;
         self.unread = unread;
@@ -409,6 +438,7 @@ impl Connection {
     fn note_output(&mut self, unsent: usize, shared: &mut Shared) {
         shared.output_bytes = shared.output_bytes - self.output_bytes + unsent + self.kept;
         self.output_bytes = unsent + self.kept;
+        self.owes_write &= self.outstanding > 0 || self.output_bytes > 0;
     }
 
     fn feed_soon(&mut self, shared: &mut Shared) {
