@@ -4,6 +4,7 @@
 
 mod blocking;
 mod differential;
+mod job_backlog;
 mod jobs;
 mod pubsub;
 mod rdb;

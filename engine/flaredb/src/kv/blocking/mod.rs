@@ -11,6 +11,7 @@
 mod command;
 mod node;
 mod table;
+mod turns;
 
 pub(crate) use self::command::BlockingCommand;
 pub(crate) use self::node::{MESSAGE_TAG, Registrations, Unblock, Waiter, Waiters};

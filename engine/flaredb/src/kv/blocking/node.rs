@@ -10,6 +10,7 @@ use engine::{ConnectionWaker, GroupId, Messenger, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::table::{WaiterId, WaiterTable};
+use super::turns::Turns;
 use crate::kv::codec::{put_value, take_value};
 
 /// The first byte of the node messages about blocked clients.
@@ -57,6 +58,7 @@ pub(crate) struct Waiters {
     clients: Mutex<BTreeMap<u64, Client>>,
     /// By group number. A replica owns its table.
     tables: Mutex<BTreeMap<u64, Weak<Mutex<WaiterTable>>>>,
+    turns: Mutex<Turns>,
     messenger: OnceLock<Messenger>,
 }
 
@@ -160,46 +162,73 @@ impl Registrations {
 
 /// One blocking command of a local client. Dropping it cancels the command's registrations.
 #[derive(Debug)]
-pub(crate) struct Waiter(Registrations);
+pub(crate) struct Waiter {
+    registrations: Registrations,
+    /// The slot in whose [`Turns`] it is.
+    turn: Option<u16>,
+}
 
 impl Waiter {
     pub(crate) fn new(id: WaiterId, waker: ConnectionWaker, node: Arc<Waiters>) -> Self {
         let client = Client { waiter: id, waker, signals: Signals::default(), is_blocked: false };
         lock(&node.clients).insert(id.client, client);
-        Self(Registrations { id, node, polled: Vec::new() })
+        Self { registrations: Registrations { id, node, polled: Vec::new() }, turn: None }
     }
 
     pub(crate) fn id(&self) -> WaiterId {
-        self.0.id
+        self.registrations.id
     }
 
     pub(crate) fn registrations(&self) -> &Registrations {
-        &self.0
+        &self.registrations
     }
 
     pub(crate) fn take_signals(&self) -> Signals {
-        let mut clients = lock(&self.0.node.clients);
-        let client = clients.get_mut(&self.0.id.client);
+        let mut clients = lock(&self.registrations.node.clients);
+        let client = clients.get_mut(&self.registrations.id.client);
         client.map(|client| std::mem::take(&mut client.signals)).unwrap_or_default()
     }
 
     pub(crate) fn mark_blocked(&self) {
-        lock(&self.0.node.clients).entry(self.0.id.client).and_modify(|client| {
-            client.is_blocked = client.signals.unblock.is_none();
-        });
+        lock(&self.registrations.node.clients).entry(self.registrations.id.client).and_modify(
+            |client| {
+                client.is_blocked = client.signals.unblock.is_none();
+            },
+        );
+    }
+
+    /// Returns whether it may attempt a command across groups whose first key is in `slot`.
+    /// Otherwise its connection is woken when it may.
+    pub(crate) fn request_turn(&mut self, slot: u16) -> bool {
+        let Registrations { id, node, .. } = &self.registrations;
+        let mut turns = lock(&node.turns);
+        if self.turn.replace(slot).is_none() {
+            turns.join(slot, id.client);
+        }
+        turns.has_turn(slot, id.client)
+    }
+
+    /// Gives up its turn, or its wait for one.
+    pub(crate) fn end_turn(&mut self) {
+        let Registrations { id, node, .. } = &self.registrations;
+        let next = self.turn.take().and_then(|slot| lock(&node.turns).leave(slot, id.client));
+        if let Some(next) = next {
+            lock(&node.clients).entry(next).and_modify(|client| client.waker.wake());
+        }
     }
 
     pub(crate) fn note_polled(&mut self, group: GroupId, leader: NodeId) {
-        if !self.0.polled.contains(&(group.number(), leader)) {
-            self.0.polled.push((group.number(), leader));
+        if !self.registrations.polled.contains(&(group.number(), leader)) {
+            self.registrations.polled.push((group.number(), leader));
         }
     }
 }
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        lock(&self.0.node.clients).remove(&self.0.id.client);
-        self.0.cancel();
+        self.end_turn();
+        lock(&self.registrations.node.clients).remove(&self.registrations.id.client);
+        self.registrations.cancel();
     }
 }
 

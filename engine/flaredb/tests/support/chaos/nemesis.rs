@@ -226,7 +226,7 @@ impl Nemesis {
 }
 
 /// Sends a signal to a node, which must be running.
-fn signal(cluster: &mut Cluster, node: usize, signal: i32) {
+pub(crate) fn signal(cluster: &mut Cluster, node: usize, signal: i32) {
     let process = cluster.process(node);
     assert!(process.is_running(), "node {node} ended by itself: {}", process.output());
     let pid = i32::try_from(process.pid()).unwrap();

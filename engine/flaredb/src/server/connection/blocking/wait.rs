@@ -47,6 +47,8 @@ enum Phase {
     Idle { until_ms: u64 },
     /// Nothing is in flight. Attempts after this time.
     Due { until_ms: u64 },
+    /// Nothing is in flight. Attempts when it has its turn at this slot.
+    Queued { slot: u16 },
     /// Each group with the positions of its keys.
     Poll(Vec<(GroupId, Vec<usize>)>),
     /// With the time at which a paused job continues.
@@ -121,6 +123,7 @@ impl Wait {
             Phase::Idle { until_ms } | Phase::Due { until_ms } => {
                 Some(until_ms.min(deadline.unwrap_or(u64::MAX)))
             }
+            Phase::Queued { .. } => Some((now_ms + POLL_MS).min(deadline.unwrap_or(u64::MAX))),
             Phase::Poll(_) => deadline,
             Phase::Attempt { paused_until_ms, .. } => paused_until_ms,
         };
@@ -147,6 +150,15 @@ impl Wait {
             Phase::Due { until_ms } if !is_due(until_ms) => Step::Wait,
             _ if has_ended => self.attempt(Purpose::Close, cluster),
             Phase::Poll(_) => Step::Wait,
+            // Only polls can find out how long an outage lasts.
+            Phase::Queued { slot }
+                if cluster.view.leader(cluster.table.group_of(slot)).is_none() =>
+            {
+                self.waiter.end_turn();
+                self.poll(cluster)
+            }
+            Phase::Queued { slot } if !self.waiter.request_turn(slot) => Step::Wait,
+            Phase::Queued { .. } => self.attempt(Purpose::Take, cluster),
             Phase::Due { .. } => self.attempt(Purpose::Take, cluster),
             Phase::Idle { until_ms } if is_due(until_ms) && !self.is_woken => self.poll(cluster),
             Phase::Idle { .. } if self.is_woken => self.attempt(Purpose::Take, cluster),
@@ -162,7 +174,9 @@ impl Wait {
                 let next = job.resume(outcomes, cluster);
                 self.run(job, purpose, next, cluster)
             }
-            Phase::Idle { .. } | Phase::Due { .. } => unreachable!("no round is in flight"),
+            Phase::Idle { .. } | Phase::Due { .. } | Phase::Queued { .. } => {
+                unreachable!("no round is in flight")
+            }
         }
     }
 
@@ -264,6 +278,15 @@ impl Wait {
             _ => self.command.attempt(cluster.unix_ms),
         };
         let slots = Plan::slots_of(&op).1;
+        let first = self.command.keys().next().map_or(0, slot_of);
+        let is_elsewhere =
+            |slot: &u16| cluster.table.group_of(*slot) != cluster.table.group_of(first);
+        if self.command.is_read() || !slots.iter().any(is_elsewhere) {
+            self.waiter.end_turn();
+        } else if !self.waiter.request_turn(first) {
+            self.phase = Phase::Queued { slot: first };
+            return Step::Wait;
+        }
         let mut job = Box::new(Job::new(op, slots, !self.command.is_read(), cluster.unix_ms));
         let next = job.start(cluster);
         self.run(job, purpose, next, cluster)
@@ -280,6 +303,7 @@ impl Wait {
     }
 
     fn after_attempt(&mut self, purpose: Purpose, outcome: Outcome, cluster: Cluster<'_>) -> Step {
+        self.waiter.end_turn();
         let is_retried = |error: &RequestError| {
             error.is_retryable() || CollectionPlant::UncertainPopRetried.is_enabled()
         };
