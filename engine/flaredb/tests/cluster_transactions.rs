@@ -28,6 +28,8 @@ mod lists;
 mod liveness;
 #[path = "cluster_transactions/once.rs"]
 mod once;
+#[path = "cluster_transactions/sessions.rs"]
+mod sessions;
 #[path = "cluster_transactions/soak.rs"]
 mod soak;
 mod support;

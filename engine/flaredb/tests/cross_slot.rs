@@ -205,6 +205,7 @@ fn a_cut_shows_a_transaction_whole_from_its_commit_point_on() {
 #[test]
 fn the_formats_do_not_change() {
     let (mut host, mut client) = two_groups();
+    host.view.note_command_version(OTHER, 5);
     client.send(&mut host, b"HSET foo f 1\r\nSET bar 1 PX 5000\r\nWATCH bar\r\n");
     client.send(&mut host, b"MULTI\r\nCOPY foo {bar}2\r\nMGET foo bar\r\nDEL foo\r\nPING\r\n");
     begin(&mut host, &mut client, "EXEC");
@@ -223,4 +224,25 @@ fn the_formats_do_not_change() {
     }
     bytes.extend(host.logs.concat().into_iter().flat_map(|(_, entry)| entry));
     assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 2_820_872_010);
+}
+
+#[test]
+fn checked_entries_are_written_only_once_every_node_is_upgraded() {
+    let (mut host, mut client) = two_groups();
+    let session = client.text(&mut host, "FLARE.SESSION OPEN").replace(':', "");
+    for version in [5, 6] {
+        host.view.note_command_version(OTHER, version);
+        let once = format!("FLARE.ONCE {session} {version} 0");
+        for commands in [
+            "MULTI\r\nGET bar\r\nDEL bar\r\nEXEC".to_owned(),
+            "MULTI\r\nGET bar\r\nDEL foo\r\nEXEC".to_owned(),
+            format!("{once} INCR bar"),
+            format!("{once} DEL bar foo"),
+        ] {
+            let before = host.logs[0].len();
+            client.send(&mut host, format!("{commands}\r\n").as_bytes());
+            let needed = host.groups[0].command_version(&host.logs[0][before].1);
+            assert_eq!(needed == 6, version == 6, "{commands} needs version {needed}");
+        }
+    }
 }

@@ -5,6 +5,7 @@ use engine::Op;
 
 use super::{Action, Call, CommandError, CommandResult, Merge, Sub, Target};
 use crate::kv::Write;
+use crate::kv::checked::{checked, is_checked};
 use crate::kv::number::parse_u64;
 use crate::resp::Args;
 
@@ -39,10 +40,14 @@ impl Once {
     }
 
     /// Makes a write take effect once. What only reads may be repeated as it is.
-    pub(crate) fn wrap(self, action: Action, now: u64) -> CommandResult {
+    pub(crate) fn wrap(self, action: Action, call: &Call<'_>) -> CommandResult {
         let Self { session, write, first } = self;
-        let wrap =
-            |entry: &Bytes| Op::Write(Write::Once { session, write, first, entry }.encode(now));
+        let wrap = |entry: &Bytes| {
+            let once = Write::Once { session, write, first, entry }.encode(call.now);
+            let is_supported =
+                is_checked(entry) || call.server().supports_checked_entries(call.view);
+            Op::Write(if is_supported { checked(once) } else { once })
+        };
         Ok(match action {
             Action::Keyed(Op::Write(entry)) => Action::Keyed(wrap(&entry)),
             Action::Transform(Op::Write(entry), transform) => {

@@ -4,6 +4,7 @@ use engine::Op;
 
 use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::command::session::{Queued, Span, Transaction, Watched};
+use crate::kv::checked::{checked, may_reply_long};
 use crate::kv::entry::{Step, transaction};
 use crate::kv::query::versions;
 use crate::resp::{Args, Writer};
@@ -49,7 +50,10 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         return Ok(Action::Replied);
     }
     let watched = watched.versions.iter().flat_map(|(key, version)| [&key[..], &version[..]]);
-    let entry = transaction(call.now, watched, steps.iter().map(Vec::as_slice));
+    let mut entry = transaction(call.now, watched, steps.iter().map(Vec::as_slice));
+    if may_reply_long(Step::Write(&entry)) && call.server().supports_checked_entries(call.view) {
+        entry = checked(entry);
+    }
     Ok(Action::Slot(span.slot().unwrap_or(0), Op::Write(entry)))
 }
 

@@ -7,6 +7,7 @@ use super::entry::{ExpireIf, Life, Presence, SetAnswer, Write};
 use super::handoff::Tracker;
 use super::mutation::Mutation;
 use super::record::Record;
+use super::sessions::Numbered;
 use super::types::Operation;
 use super::{List, Partition, WRONG_TYPE};
 
@@ -111,6 +112,7 @@ impl Partition {
     pub(super) fn mutate(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
         match mutation {
             Mutation::Write(write) => self.write(write, reply),
+            Mutation::Checked(write) => self.write_checked(write, reply),
             Mutation::Collection(operation) => operation.apply(self, reply),
         }
     }
@@ -159,7 +161,7 @@ impl Partition {
             }
             Write::Transaction { watched, steps } => self.transaction(watched, steps, reply),
             Write::Once { session, write, first, entry } => {
-                self.once(session, write, first, entry, reply);
+                self.once(Numbered { session, write, first, is_checked: false }, entry, reply);
             }
             Write::Forget(session) => {
                 self.forget(session);

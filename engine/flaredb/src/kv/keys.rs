@@ -32,7 +32,7 @@ impl<'a> Keys<'a> {
     #[inline]
     pub(super) fn of_mutation(mutation: Mutation<'a>) -> Self {
         match mutation {
-            Mutation::Write(write) => Self::of_write(write),
+            Mutation::Write(write) | Mutation::Checked(write) => Self::of_write(write),
             Mutation::Collection(operation) => Self::of_operation(operation),
         }
     }

@@ -24,6 +24,7 @@
 mod answer;
 mod apply;
 pub(crate) mod blocking;
+pub(crate) mod checked;
 mod codec;
 mod cursor;
 pub(crate) mod distributed;
@@ -52,6 +53,7 @@ pub(crate) mod routing;
 pub(crate) mod script;
 mod search;
 mod segment;
+mod session;
 mod sessions;
 mod snapshot;
 mod table;
@@ -87,7 +89,9 @@ pub(crate) use time::later;
 pub(crate) use transaction::{ABSENT, restored};
 pub use types::{Contents, StreamFields};
 pub use versions::COMMAND_VERSION;
-pub(crate) use versions::{COLLECTION_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION};
+pub(crate) use versions::{
+    CHECKED_VERSION, COLLECTION_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION,
+};
 
 use crate::plant::Plant;
 use crate::register::{self, Register};

@@ -4,16 +4,25 @@
 //! client acknowledges it, and returns the cached reply on a retry. A session expires after
 //! [`IDLE_MS`] without use. Session IDs increase with time, so an unknown ID no higher than an
 //! expired one is reported as lost instead of starting a new session.
+//!
+//! A [checked](super::checked) write records its slot, so that a handoff can leave out the replies
+//! and sessions of other slots. A plain write may belong to any slot.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeBounds;
+use std::ops::Bound::{Excluded, Included};
+
+use bytes::Bytes;
 
 use super::answer::error;
 use super::apply::UNKNOWN_ENTRY;
-use super::codec::{Reader, put_bytes, put_varint};
+use super::checked::{ReplyLimit, checked, is_checked, may_reply_long};
+use super::entry::Step;
 use super::hash::hash;
+use super::keys::Keys;
 use super::mutation::Mutation;
+use super::session::{EncodedSession, OVERHEAD_BYTES, Session};
 use super::{Partition, Write};
+use crate::slots::{SlotSet, slot_of};
 
 /// A session that was not used for so long, by the group's clock, is forgotten.
 pub(crate) const IDLE_MS: u64 = 3_600_000;
@@ -21,11 +30,9 @@ pub(crate) const IDLE_MS: u64 = 3_600_000;
 const SESSION_BITS: u32 = 22;
 /// All answers kept by a group may have so many bytes: a snapshot copies them at once.
 const BYTES_MAX: usize = 16 << 20;
-/// A longer answer is not kept: only those of transactions can be longer. A session with all its
-/// answers is one piece of a snapshot.
+/// A checked write with a longer reply is refused, and that of a plain write is not kept. A session
+/// with all its replies is one chunk of a snapshot.
 pub(super) const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// What a session and an answer take beyond the answer's own bytes, about.
-const OVERHEAD_BYTES: usize = 64;
 /// Forgotten sessions freed with each entry.
 const FORGOTTEN_PER_ENTRY: usize = 8;
 
@@ -49,18 +56,26 @@ pub(super) struct Numbered {
     pub(super) session: u64,
     pub(super) write: u64,
     pub(super) first: u64,
+    pub(super) is_checked: bool,
 }
 
-/// A client's numbered writes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Session {
-    /// When it was used last.
-    used: u64,
-    /// The client has the answers to all writes before this one.
-    first: u64,
-    answers: BTreeMap<u64, Box<[u8]>>,
-    /// What the answers take, in bytes.
-    bytes: usize,
+impl Numbered {
+    /// Divides an entry into its session numbers, if it has any, and its write.
+    pub(super) fn split(data: &[u8]) -> (Option<Self>, &[u8]) {
+        match Write::decode(data) {
+            Some((_, Write::Once { session, write, first, entry })) => {
+                (Some(Self { session, write, first, is_checked: is_checked(data) }), entry)
+            }
+            _ => (None, data),
+        }
+    }
+
+    /// The inverse of [`Numbered::split`].
+    pub(super) fn wrap(self, entry: &[u8], stamp: u64) -> Bytes {
+        let Self { session, write, first, is_checked } = self;
+        let once = Write::Once { session, write, first, entry }.encode(stamp);
+        if is_checked { checked(once) } else { once }
+    }
 }
 
 /// The sessions that a group knows.
@@ -73,57 +88,16 @@ pub(super) struct Sessions {
     pub(super) forgotten: u64,
 }
 
-impl Session {
-    fn keep(&mut self, write: u64, answer: &[u8]) {
-        self.bytes += OVERHEAD_BYTES + answer.len();
-        self.answers.insert(write, answer.into());
-    }
-
-    /// The client has the answers to all writes before this one.
-    fn acknowledge(&mut self, first: u64) {
-        while let Some(oldest) = self.answers.first_entry().filter(|oldest| *oldest.key() < first) {
-            self.bytes -= OVERHEAD_BYTES + oldest.remove().len();
-        }
-        self.first = self.first.max(first);
-    }
-
-    /// Encodes the session with the replies to a range of writes.
-    fn encode(&self, number: u64, writes: impl RangeBounds<u64>) -> Vec<u8> {
-        let mut out = Vec::new();
-        for word in [number, self.used, self.first] {
-            put_varint(&mut out, word);
-        }
-        for (write, answer) in self.answers.range(writes) {
-            put_varint(&mut out, *write);
-            put_bytes(&mut out, answer);
-        }
-        out
-    }
-
-    fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
-        let mut reader = Reader(bytes);
-        let number = reader.varint()?;
-        let (used, first) = (reader.varint()?, reader.varint()?);
-        let mut session = Self { used, first, ..Self::default() };
-        while !reader.is_empty() {
-            let write = reader.varint()?;
-            let answer = reader.bytes().filter(|_| !session.answers.contains_key(&write))?;
-            session.keep(write, answer);
-        }
-        Some((number, session))
-    }
-}
-
 impl Sessions {
     fn take(&mut self, number: u64) -> Option<Session> {
         let session = self.known.remove(&number)?;
         self.by_use.remove(&(session.used, number));
-        self.bytes -= OVERHEAD_BYTES + session.bytes;
+        self.bytes -= session.bytes();
         Some(session)
     }
 
     fn put(&mut self, number: u64, session: Session) {
-        self.bytes += OVERHEAD_BYTES + session.bytes;
+        self.bytes += session.bytes();
         self.by_use.insert((session.used, number));
         self.known.insert(number, session);
     }
@@ -134,14 +108,16 @@ impl Sessions {
         for _ in 0..FORGOTTEN_PER_ENTRY {
             let oldest = self.by_use.first().copied();
             let idle = oldest.filter(|(used, _)| used.saturating_add(IDLE_MS) < clock);
-            let Some((session, number)) = idle.and_then(|(_, n)| Some((self.take(n)?, n))) else {
+            let Some((mut session, number)) = idle.and_then(|(_, n)| Some((self.take(n)?, n)))
+            else {
                 return;
             };
             if number >> SESSION_BITS <= stamp {
                 self.forgotten = self.forgotten.max(number);
             } else {
                 // Of a clock that was ahead: with it all would be lost that begin from now on.
-                self.put(number, Session { used: clock, ..session });
+                session.used = clock;
+                self.put(number, session);
             }
         }
     }
@@ -150,7 +126,7 @@ impl Sessions {
     /// replies of `bytes` bytes in total.
     pub(super) fn will_apply(&self, once: Numbered, clock: u64, bytes: usize) -> bool {
         let is_new = match self.known.get(&once.session) {
-            Some(known) => known.first <= once.write && !known.answers.contains_key(&once.write),
+            Some(known) => known.first() <= once.write && known.answer(once.write).is_none(),
             None => once.session > self.forgotten,
         };
         let none_expires = self.first_deadline().is_none_or(|deadline| deadline >= clock);
@@ -168,13 +144,14 @@ impl Sessions {
     }
 
     /// What a snapshot keeps of them: each by itself.
-    pub(super) fn encoded(&self) -> impl Iterator<Item = Vec<u8>> {
+    pub(super) fn encoded(&self) -> impl Iterator<Item = EncodedSession> {
         self.known.iter().map(|(number, session)| session.encode(*number, ..))
     }
 
     /// Takes one up again; whether it is one, and new.
-    pub(super) fn restore(&mut self, bytes: &[u8]) -> bool {
-        let found = Session::decode(bytes).filter(|(number, _)| !self.known.contains_key(number));
+    pub(super) fn restore(&mut self, bytes: &[u8], has_slots: bool) -> bool {
+        let found = Session::decode(bytes, has_slots)
+            .filter(|(number, _)| !self.known.contains_key(number));
         let new = found.is_some();
         if let Some((number, session)) = found {
             self.put(number, session);
@@ -182,30 +159,45 @@ impl Sessions {
         new
     }
 
-    /// The first session with this ID or a higher one, and its writes that have a cached reply.
-    pub(super) fn first_from(&self, from: u64) -> Option<(u64, impl Iterator<Item = u64>)> {
+    /// The first session with this ID or a higher one. If the owner of `slots` needs it, also its
+    /// writes whose replies that owner needs.
+    pub(super) fn first_from(&self, from: u64, slots: &SlotSet) -> Option<(u64, Option<Vec<u64>>)> {
         let (number, session) = self.known.range(from..).next()?;
-        Some((*number, session.answers.keys().copied()))
+        let is_needed = is_needed(*number, session, self.forgotten, slots);
+        Some((*number, is_needed.then(|| session.writes_in(slots).collect())))
     }
 
-    /// Encodes a session with only the reply to `write`, if it has one, for [`Sessions::update`].
-    pub(super) fn excerpt(&self, number: u64, write: u64) -> Option<Vec<u8>> {
-        Some(self.known.get(&number)?.encode(number, write..=write))
+    /// Encodes a session with only the reply to `write`, if there is one, for [`Sessions::update`].
+    pub(super) fn excerpt(&self, number: u64, write: Option<u64>) -> Option<EncodedSession> {
+        let writes = write.map_or((Included(0), Excluded(0)), |it| (Included(it), Included(it)));
+        Some(self.known.get(&number)?.encode(number, writes))
     }
 
     /// Creates or updates a session from an excerpt. Returns `None` if that is malformed.
-    pub(super) fn update(&mut self, excerpt: &[u8]) -> Option<()> {
-        let (number, new) = Session::decode(excerpt)?;
-        let mut session = self.take(number).unwrap_or_default();
-        session.used = new.used;
-        session.acknowledge(new.first);
-        for (write, answer) in new.answers {
-            if !session.answers.contains_key(&write) {
-                session.keep(write, &answer);
-            }
-        }
+    pub(super) fn update(&mut self, excerpt: &[u8], has_slots: bool) -> Option<()> {
+        let (number, new) = Session::decode(excerpt, has_slots)?;
+        let session = match self.take(number) {
+            Some(known) => known.updated(new),
+            None => new,
+        };
         self.put(number, session);
         Some(())
+    }
+
+    /// Frees the replies and sessions that the owner of `slots` does not need.
+    pub(super) fn retain(&mut self, slots: &SlotSet) {
+        let Self { known, by_use, bytes, forgotten } = self;
+        known.retain(|number, session| {
+            *bytes -= session.bytes();
+            session.retain(slots);
+            let is_needed = is_needed(*number, session, *forgotten, slots);
+            if is_needed {
+                *bytes += session.bytes();
+            } else {
+                by_use.remove(&(session.used, *number));
+            }
+            is_needed
+        });
     }
 
     /// Removes a session. Returns whether it existed.
@@ -215,7 +207,7 @@ impl Sessions {
 
     /// What the digest of a group takes of them.
     pub(super) fn sum(&self) -> u64 {
-        self.encoded().fold(0, |sum, bytes| sum.wrapping_add(sum_of(&bytes)))
+        self.encoded().fold(0, |sum, one| sum.wrapping_add(sum_of(&one.bytes)))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -232,58 +224,65 @@ pub(super) fn sum_of(session: &[u8]) -> u64 {
     hash(2, session)
 }
 
+/// Whether the owner of `slots` must know a session, even without any of its replies: to refuse
+/// duplicates of acknowledged writes, or because it would take an unknown ID for an expired one.
+fn is_needed(number: u64, session: &Session, forgotten: u64, slots: &SlotSet) -> bool {
+    number <= forgotten || session.may_have_written(slots)
+}
+
 impl Partition {
     /// Does a write unless it was done before; answers as it was answered then.
-    pub(super) fn once(
-        &mut self,
-        number: u64,
-        write: u64,
-        first: u64,
-        entry: &[u8],
-        reply: &mut Vec<u8>,
-    ) {
+    pub(super) fn once(&mut self, once: Numbered, entry: &[u8], reply: &mut Vec<u8>) {
         let inner = match Mutation::decode(entry) {
-            Some((_, Mutation::Write(Write::Once { .. } | Write::Forget(_)))) | None => {
-                return error(reply, UNKNOWN_ENTRY);
-            }
+            Some((
+                _,
+                Mutation::Write(Write::Once { .. } | Write::Forget(_))
+                | Mutation::Checked(Write::Once { .. }),
+            ))
+            | None => return error(reply, UNKNOWN_ENTRY),
             Some((_, inner)) => inner,
         };
-        if let Some(session) = self.open_session(number, write, first, reply) {
+        let slot = once.is_checked.then(|| Keys::of_mutation(inner).first().map_or(0, slot_of));
+        if let Some(session) = self.open_session(once, slot, reply) {
             let start = reply.len();
-            self.mutate(inner, reply);
+            if once.is_checked && may_reply_long(Step::Write(entry)) {
+                self.write_within(entry, ReplyLimit::SESSION, reply);
+            } else {
+                self.mutate(inner, reply);
+            }
             if matches!(inner, Mutation::Collection(it) if it.blocks_on(&reply[start..]))
                 || super::script::is_conflict(entry, &reply[start..])
             {
-                return self.sessions.put(number, session);
+                return self.sessions.put(once.session, session);
             }
-            self.cache_reply(number, session, write, &reply[start..]);
+            self.cache_reply(once, slot, session, &reply[start..]);
         }
     }
 
     /// Returns whether a transaction across slots is to be applied. If not, appends its reply.
-    pub(super) fn is_new_write(&mut self, once: Numbered, reply: &mut Vec<u8>) -> bool {
+    /// `slot` is that of its first key.
+    pub(super) fn is_new_write(&mut self, once: Numbered, slot: u16, reply: &mut Vec<u8>) -> bool {
         self.sessions.forget_idle(self.clock.now, self.clock.date_of(self.clock.now));
-        let session = self.open_session(once.session, once.write, once.first, reply);
+        let session = self.open_session(once, once.is_checked.then_some(slot), reply);
         session.map(|session| self.sessions.put(once.session, session)).is_some()
     }
 
     /// Caches the reply to a write that [`Partition::is_new_write`] has accepted.
-    pub(super) fn finish_write(&mut self, once: Numbered, answer: &[u8]) {
+    pub(super) fn finish_write(&mut self, once: Numbered, slot: u16, answer: &[u8]) {
         // The client may have closed the session or acknowledged the write meanwhile.
         let Some(session) = self.sessions.take(once.session) else { return };
-        if once.write < session.first || session.answers.contains_key(&once.write) {
+        if once.write < session.first() || session.answer(once.write).is_some() {
             return self.sessions.put(once.session, session);
         }
         self.track(|tracker| tracker.session_used(once.session, once.write));
-        self.cache_reply(once.session, session, once.write, answer);
+        self.cache_reply(once, once.is_checked.then_some(slot), session, answer);
     }
 
     /// Takes out the session if the write is to be applied. Otherwise appends the reply.
     fn open_session(
         &mut self,
-        number: u64,
-        write: u64,
-        first: u64,
+        Numbered { session: number, write, first, .. }: Numbered,
+        slot: Option<u16>,
         reply: &mut Vec<u8>,
     ) -> Option<Session> {
         self.track(|tracker| tracker.session_used(number, write));
@@ -293,14 +292,15 @@ impl Partition {
             error(reply, LOST);
             return None;
         }
-        let mut session = known.unwrap_or_default();
+        let mut session = known.unwrap_or_else(|| Session::new(slot));
         session.used = self.clock.now;
+        session.note_slot(slot);
         session.acknowledge(first);
-        if write < session.first {
+        if write < session.first() {
             error(reply, ACKNOWLEDGED);
-        } else if let Some(answer) = session.answers.get(&write) {
+        } else if let Some(answer) = session.answer(write) {
             reply.extend_from_slice(answer);
-        } else if self.sessions.bytes + session.bytes > BYTES_MAX {
+        } else if self.sessions.bytes + session.bytes() - OVERHEAD_BYTES > BYTES_MAX {
             error(reply, FULL);
             if is_new {
                 return None;
@@ -312,15 +312,15 @@ impl Partition {
         None
     }
 
-    fn cache_reply(&mut self, number: u64, mut session: Session, write: u64, answer: &[u8]) {
+    fn cache_reply(&mut self, once: Numbered, slot: Option<u16>, mut to: Session, answer: &[u8]) {
         if answer.len() > ANSWER_BYTES_MAX {
             let mut instead = Vec::new();
             error(&mut instead, NOT_KEPT);
-            session.keep(write, &instead);
+            to.keep(once.write, slot, &instead);
         } else {
-            session.keep(write, answer);
+            to.keep(once.write, slot, answer);
         }
-        self.sessions.put(number, session);
+        self.sessions.put(once.session, to);
     }
 
     /// A client ends a session: it will not send any of its writes again.

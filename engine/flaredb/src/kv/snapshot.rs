@@ -9,6 +9,7 @@
 //! | 2 | keys | per record: length (4), the record in its in-memory layout |
 //! | 4 | hash fields | records, as for keys |
 //! | 5 | session | ID, last use, first unacknowledged write, cached replies |
+//! | 12 | session with slots | the same, with the slots of its writes; see `session.rs` |
 //! | 3 | end | record count (8), digest (8) |
 //!
 //! The header comes first and the end chunk last. The markers are written only if they
@@ -25,6 +26,7 @@ use super::Partition;
 use super::cursor::next_record;
 use super::hash::hash;
 use super::record::Record;
+use super::session::EncodedSession;
 use super::sessions::sum_of;
 use crate::slots::slot_of;
 
@@ -36,6 +38,7 @@ const SESSION: u8 = 5;
 const TIMES: u8 = 6;
 const FIELD_TTLS: u8 = 7;
 const COLLECTIONS: u8 = 11;
+const SESSION_WITH_SLOTS: u8 = 12;
 
 /// Bytes of a head that all have.
 const HEAD_BYTES: usize = 28;
@@ -47,7 +50,7 @@ pub(super) struct SnapshotWriter {
     /// How many records there were at the beginning, fields of hashes and sessions included.
     records: u64,
     /// The sessions that are still to be drawn, as they were then.
-    sessions: Vec<Vec<u8>>,
+    sessions: Vec<EncodedSession>,
     /// The sum that the digest takes of all sessions, and of the times.
     sessions_sum: u64,
     /// Whether there were fields: a piece without records would not be missed.
@@ -91,7 +94,7 @@ impl Partition {
         let records = (self.table.len() + self.fields.table.len() + sessions.len()) as u64;
         let times = self.times();
         let sessions_sum =
-            sessions.iter().fold(sum_of(&times), |sum, one| sum.wrapping_add(sum_of(one)));
+            sessions.iter().fold(sum_of(&times), |sum, one| sum.wrapping_add(sum_of(&one.bytes)));
         let (clock, fields) = (self.clock.now, self.fields.table.len() > 0);
         let mut first = vec![head, [&[TIMES][..], &times].concat()];
         if !self.fields.ttl_index.is_empty() {
@@ -134,11 +137,12 @@ impl Partition {
                     snapshot_writer.next = Part::Sessions;
                 }
             }
-            Part::Sessions if !snapshot_writer.sessions.is_empty() => {
-                chunk.push(SESSION);
-                chunk.extend_from_slice(&snapshot_writer.sessions.pop().unwrap_or_default());
-            }
             Part::Sessions => {
+                if let Some(EncodedSession { has_slots, bytes }) = snapshot_writer.sessions.pop() {
+                    chunk.push(if has_slots { SESSION_WITH_SLOTS } else { SESSION });
+                    chunk.extend_from_slice(&bytes);
+                    return true;
+                }
                 let records = self.table.end_cursor().wrapping_add(self.fields.table.end_cursor());
                 let sum = records.wrapping_add(snapshot_writer.sessions_sum);
                 chunk.push(END);
@@ -211,8 +215,8 @@ impl Partition {
                 }
                 self.restoring = RestoreState::Records { sum };
             }
-            (SESSION, RestoreState::Records { sum }) => {
-                if !self.sessions.restore(rest) {
+            (SESSION | SESSION_WITH_SLOTS, RestoreState::Records { sum }) => {
+                if !self.sessions.restore(rest, kind == SESSION_WITH_SLOTS) {
                     return Err(RestoreError("malformed or duplicate session"));
                 }
                 self.restoring = RestoreState::Records { sum: sum.wrapping_add(sum_of(rest)) };

@@ -32,12 +32,8 @@ impl Partition {
     /// Takes all steps unless a watched key has changed. Every step has an answer of its own; one
     /// that fails does not undo the others.
     pub(super) fn transaction(&mut self, watched: List<'_>, steps: List<'_>, reply: &mut Vec<u8>) {
-        for (key, version) in watched.pairs() {
-            let place = self.table.place(key);
-            self.live(place, key);
-            if version != self.version_of(self.table.find(place, key), self.clock.now) {
-                return changed(reply);
-            }
+        if self.has_changed(watched) {
+            return changed(reply);
         }
         let bytes_max = self.bytes() + GROWTH_MAX;
         let mut answers = ArrayWriter::answers(reply);
@@ -63,6 +59,15 @@ impl Partition {
             too_much |= answers.bytes() + scanned > READ_BYTES_MAX;
         }
         answers.finish_array();
+    }
+
+    /// Whether a key has another version than the one that follows it in the list.
+    pub(super) fn has_changed(&mut self, watched: List<'_>) -> bool {
+        watched.pairs().any(|(key, version)| {
+            let place = self.table.place(key);
+            self.live(place, key);
+            version != self.version_of(self.table.find(place, key), self.clock.now)
+        })
     }
 
     /// Through how many fields a step may go, if it reads a hash that has dead ones. They are in no
@@ -112,7 +117,8 @@ impl Partition {
                     _,
                     Mutation::Write(
                         Write::Transaction { .. } | Write::Once { .. } | Write::Forget(_),
-                    ),
+                    )
+                    | Mutation::Checked(_),
                 ))
                 | None => {
                     error(answer, UNKNOWN_ENTRY);

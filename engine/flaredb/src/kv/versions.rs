@@ -12,7 +12,7 @@ use super::query;
 use super::types::Operation;
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 5;
+pub const COMMAND_VERSION: u8 = 6;
 
 /// The command version that introduced slot handoffs.
 pub(crate) const HANDOFF_VERSION: u8 = 2;
@@ -22,6 +22,9 @@ pub(crate) const TRANSACTION_VERSION: u8 = 3;
 
 /// The command version that introduced lists, sets, sorted sets, streams and scripts.
 pub(crate) const COLLECTION_VERSION: u8 = 5;
+
+/// The command version that introduced [checked entries](super::checked).
+pub(crate) const CHECKED_VERSION: u8 = 6;
 
 /// The version of what a later program has written.
 const LATER: u8 = u8::MAX;
@@ -34,6 +37,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::TIMER, query::READ_KEYS),
     (entry::REGISTER, query::HEARTBEAT),
     (entry::COLLECTION, query::COLLECTION),
+    (entry::CHECKED_ONCE, query::COLLECTION),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -53,8 +57,8 @@ pub(super) fn of_entry(bytes: &[u8]) -> u8 {
     let [version, operation, rest @ ..] = bytes else { return 0 };
     let own = since(*version, *operation, |last| last.0);
     let inner = match *operation {
-        entry::TRANSACTION => of_steps(rest),
-        entry::ONCE => of_once(rest),
+        entry::TRANSACTION | entry::CHECKED_TRANSACTION => of_steps(rest),
+        entry::ONCE | entry::CHECKED_ONCE => of_once(rest),
         entry::BEGIN => header(bytes).and_then(|(.., plan)| Reader(plan).bytes()).map(of_step),
         entry::LOGGED_READ => header(bytes).map(|(.., query)| of_query(query)),
         entry::COLLECTION if Operation::is_unknown(bytes) => return LATER,

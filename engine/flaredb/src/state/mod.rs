@@ -30,7 +30,9 @@ use self::totals::{Rates, Totals};
 use crate::config::settings::Settings;
 use crate::config::tuning::{Tunable, Tuning};
 use crate::kv::handoff::{NodeOwnership, Ownership};
-use crate::kv::{COLLECTION_VERSION, Kv, KvGauges, TRANSACTION_VERSION, session_number};
+use crate::kv::{
+    CHECKED_VERSION, COLLECTION_VERSION, Kv, KvGauges, TRANSACTION_VERSION, session_number,
+};
 use crate::resp::Limits;
 use crate::slots::{SlotMap, SlotTable};
 
@@ -224,6 +226,11 @@ impl Server {
         } else {
             node_below(view, COLLECTION_VERSION, None)
         }
+    }
+
+    /// Whether every node is known to support [checked entries](crate::kv::checked).
+    pub(crate) fn supports_checked_entries(&self, view: &NodeView) -> bool {
+        node_below(view, CHECKED_VERSION, None).is_none()
     }
 
     pub(crate) fn is_starting(&self) -> bool {

@@ -6,6 +6,7 @@ mod blocking;
 mod differential;
 mod job_backlog;
 mod jobs;
+mod long_replies;
 mod pubsub;
 mod rdb;
 mod scripts;

@@ -8,7 +8,7 @@ use crate::kv::answer::{changed, error};
 use crate::kv::codec::{put_bytes, put_value, start};
 use crate::kv::sessions::Numbered;
 use crate::kv::types::{Args, BLOCKS, Keys, Kind, Operation, is_null};
-use crate::kv::{Answer, Write, entry, query};
+use crate::kv::{Answer, entry, query};
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
@@ -30,10 +30,8 @@ impl BlockingCommand {
     /// Returns `None` if the request never blocks, and the error reply if it is invalid.
     pub(crate) fn new(op: &Op) -> Option<Result<Self, Bytes>> {
         let (Op::Write(request) | Op::Read(request)) = op else { return None };
-        let (data, once) = match Write::decode(request).filter(|_| matches!(op, Op::Write(_))) {
-            Some((_, Write::Once { session, write, first, entry })) => {
-                (request.slice_ref(entry), Some(Numbered { session, write, first }))
-            }
+        let (data, once) = match (op, Numbered::split(request)) {
+            (Op::Write(_), (once, inner)) => (request.slice_ref(inner), once),
             _ => (request.clone(), None),
         };
         let operation = Operation::of_request(&data).filter(|it| it.command().has(BLOCKS))?;
@@ -121,9 +119,7 @@ impl BlockingCommand {
 
     fn write(&self, entry: Bytes, stamp: u64) -> Op {
         Op::Write(match self.once {
-            Some(Numbered { session, write, first }) => {
-                Write::Once { session, write, first, entry: &entry }.encode(stamp)
-            }
+            Some(once) => once.wrap(&entry, stamp),
             None => entry,
         })
     }

@@ -26,11 +26,7 @@ impl<'a> Fetched<'a> {
     ///
     /// Deadlines keep their dates, unless two clocks are so far apart that one is wrong. They then
     /// keep their remaining time.
-    pub(super) fn new(
-        plan: &Plan<'a>,
-        mut votes: Vec<Reader<'_>>,
-        own: &Partition,
-    ) -> Option<Self> {
+    pub(super) fn new(plan: &Plan<'a>, votes: &mut [Reader<'_>], own: &Partition) -> Option<Self> {
         let (now, mut fetched) = (own.date_now(), Vec::new());
         let mut earliest = now;
         for key in plan.fetched.keys() {

@@ -1,8 +1,8 @@
 //! Distributed transactions: commands and `MULTI` blocks whose keys are in several slots.
 //!
 //! [`engine::Transactions`] runs the protocol. `plan` divides a request among groups, and
-//! `participant` executes the parts. `read` lets most read-only requests do without locks. This
-//! file makes all other requests wait for the locks.
+//! `participant` executes the parts. `read` lets most read-only requests do without locks. `trial`
+//! measures replies before the commit. This file makes all other requests wait for the locks.
 //!
 //! | entry | operands |
 //! |---|---|
@@ -18,6 +18,7 @@ mod participant;
 mod plan;
 mod probe;
 mod read;
+mod trial;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

@@ -1,7 +1,8 @@
 //! Executes a group's part of a distributed transaction, and decides it at the coordinator.
 //!
 //! A vote is one of the bytes below. `READY` is followed by the answer to each probe, then by the
-//! date and image of each fetched key. Work is a list of items: encoded steps, and the kinds below.
+//! date and image of each fetched key, then by the size from each trial. Work is a list of items:
+//! encoded steps, and the kinds below.
 
 use bytes::Bytes;
 use engine::{Decision, GroupId, Mailbox, Participant, Transactions};
@@ -9,6 +10,7 @@ use engine::{Decision, GroupId, Mailbox, Participant, Transactions};
 use super::fetch::Fetched;
 use super::plan::{FETCH_PRESENCE, FETCH_VALUE, Plan, READ_TOO_LONG};
 use super::probe::Decider;
+use super::trial::{ReplySizes, is_trial};
 use crate::kv::answer::{ArrayWriter, REROUTE, error};
 use crate::kv::apply::UNKNOWN_ENTRY;
 use crate::kv::codec::{Reader, header, put_bytes, put_varint, with_stamp};
@@ -70,8 +72,12 @@ pub(super) struct Runner {
 }
 
 impl Runner {
+    pub(super) fn read_bytes(&self) -> usize {
+        self.read_bytes
+    }
+
     /// Returns the answer to a step. A pinned key is seen at the time when it was checked.
-    fn run(&mut self, partition: &mut Partition, step: &[u8]) -> &[u8] {
+    pub(super) fn run(&mut self, partition: &mut Partition, step: &[u8]) -> &[u8] {
         let (now, mut time, is_write) = (partition.clock.now, partition.clock.now, is_write(step));
         self.answer.clear();
         if is_write && self.grown_bytes > GROWTH_MAX {
@@ -144,6 +150,18 @@ impl Runner {
     }
 }
 
+impl Partition {
+    /// Keeps a locked key as it is now until the commit.
+    pub(super) fn pin_if_expiring(&mut self, key: &[u8]) {
+        let expires = self.live_record(key).is_some_and(|record| {
+            record.deadline().is_some() || record.head().is_some_and(|head| head.has_ttl)
+        });
+        if expires && !Plant::LockedKeyExpires.is_enabled() {
+            self.pins.add(key, self.clock.now);
+        }
+    }
+}
+
 /// The data of a group, while its [`Transactions`] are borrowed separately.
 pub(super) struct Data<'a>(pub(super) &'a mut Kv);
 
@@ -152,10 +170,14 @@ impl Data<'_> {
         self.0.owner(slot_of(key)).map(|index| &mut self.0.partitions[index])
     }
 
-    /// Checks the watched keys, runs the probes and collects the fetched keys.
+    /// Checks the watched keys, runs the probes, collects the fetched keys and runs the trials.
     fn vote(&mut self, input: &[u8]) -> Option<Vec<u8>> {
-        let mut vote = vec![READY];
+        let (mut vote, mut trials) = (vec![READY], Vec::new());
         for (key, version) in Reader(input).list()?.pairs() {
+            if is_trial(version) {
+                trials.push((key, version));
+                continue;
+            }
             let partition = self.partition_of(key)?;
             let now = partition.clock.now;
             if [FETCH_PRESENCE, FETCH_VALUE].contains(&version) {
@@ -183,24 +205,23 @@ impl Data<'_> {
             } else if version != partition.version_of(record, now) {
                 return Some(vec![CHANGED]);
             }
-            let expires = record.is_some_and(|record| {
-                record.deadline().is_some() || record.head().is_some_and(|head| head.has_ttl)
-            });
-            if expires && !Plant::LockedKeyExpires.is_enabled() {
-                partition.pins.add(key, now);
-            }
+            partition.pin_if_expiring(key);
         }
+        self.0.run_trials(&trials, &mut vote);
         Some(vote)
     }
 
-    /// Returns the work of each group, and the reply if the work cannot affect it.
+    /// Returns the work of each group, and the reply if the work cannot affect it. An error is the
+    /// text with which the transaction aborts.
     fn divide(
         &mut self,
         plan: &Plan<'_>,
         votes: &[Option<&[u8]>],
-    ) -> Option<(Vec<Bytes>, Option<Vec<u8>>)> {
+    ) -> Result<(Vec<Bytes>, Option<Vec<u8>>), &'static str> {
         let mut work = vec![Vec::new(); votes.len()];
-        let (mut decider, mut fetched) = self.read_votes(plan, votes)?;
+        let (mut decider, mut fetched, rest) =
+            self.read_votes(plan, votes).ok_or(FETCHED_TOO_MUCH)?;
+        let mut sizes = ReplySizes::new(rest, votes.len());
         let (mut runner, mut known) = (Runner::default(), Some(Vec::new()));
         for step in &plan.steps {
             let answer = match fetched.as_mut().filter(|_| plan.fetched.contains_key(step.key)) {
@@ -213,6 +234,7 @@ impl Data<'_> {
                     answer
                 }),
             };
+            sizes.add(plan, step, answer.as_deref());
             let out = &mut work[plan.executor(step)];
             let answer = match answer {
                 Some(answer) => {
@@ -240,21 +262,24 @@ impl Data<'_> {
             item.extend_from_slice(&image);
             put_bytes(&mut work[plan.part_of(key)], &item);
         }
-        if work.iter().any(|work| work.len() > Transactions::PAYLOAD_BYTES_MAX) {
-            return None;
+        if let Some(refusal) = sizes.refusal(plan) {
+            return Err(refusal);
+        } else if work.iter().any(|work| work.len() > Transactions::PAYLOAD_BYTES_MAX) {
+            return Err(FETCHED_TOO_MUCH);
         }
         let reply = known.map(|all| plan.merge(&Vec::from_iter(all.iter().map(|a| Some(&a[..])))));
-        Some((work.into_iter().map(Bytes::from).collect(), reply))
+        Ok((work.into_iter().map(Bytes::from).collect(), reply))
     }
 
-    /// Returns `None` if the probed and fetched values are too large.
+    /// Also returns the rest of each vote. Returns `None` if the probed and fetched values are too
+    /// large.
     fn read_votes<'p, 'v>(
         &mut self,
         plan: &Plan<'p>,
         votes: &[Option<&'v [u8]>],
-    ) -> Option<(Decider<'v>, Option<Fetched<'p>>)> {
-        if plan.fetched.is_empty() && plan.probes.is_empty() {
-            return Some((Decider::new(Vec::new()), None));
+    ) -> Option<(Decider<'v>, Option<Fetched<'p>>, Vec<Reader<'v>>)> {
+        if plan.fetched.is_empty() && plan.probes.is_empty() && plan.limit.is_none() {
+            return Some((Decider::new(Vec::new()), None, Vec::new()));
         }
         let votes = votes.iter().map(|vote| (*vote)?.strip_prefix(&[READY]).map(Reader));
         let mut votes: Vec<_> = votes.collect::<Option<_>>()?;
@@ -264,24 +289,25 @@ impl Data<'_> {
         let answers = plan.probes.iter().map(|(key, _)| votes[plan.part_of(key)].bytes());
         let decider = Decider::new(answers.collect::<Option<_>>()?);
         if plan.fetched.is_empty() {
-            return Some((decider, None));
+            return Some((decider, None, votes));
         }
-        Some((decider, Some(Fetched::new(plan, votes, self.partition_of(plan.first_key()?)?)?)))
+        let fetched = Fetched::new(plan, &mut votes, self.partition_of(plan.first_key()?)?)?;
+        Some((decider, Some(fetched), votes))
     }
 
-    /// The partition that keeps the session of a plan.
-    fn session_partition(&mut self, plan: &Plan<'_>) -> Option<&mut Partition> {
+    /// The partition that keeps the session of a plan, and the slot that locates it.
+    fn session_partition(&mut self, plan: &Plan<'_>) -> Option<(&mut Partition, u16)> {
         let key = plan.first_key()?;
         let partition = self.partition_of(key)?;
         partition.track(|tracker| tracker.begin_entry(slot_of(key)));
-        Some(partition)
+        Some((partition, slot_of(key)))
     }
 
     /// Caches the reply of a `FLARE.ONCE` transaction, and returns it.
     fn conclude(&mut self, plan: &Plan<'_>, reply: Vec<u8>) -> Bytes {
         let once = plan.once.filter(|_| !plan.blocks_on(&reply));
-        if let Some((once, partition)) = once.zip(self.session_partition(plan)) {
-            partition.finish_write(once, &reply);
+        if let Some((once, (partition, slot))) = once.zip(self.session_partition(plan)) {
+            partition.finish_write(once, slot, &reply);
         }
         reply.into()
     }
@@ -305,9 +331,9 @@ impl Participant for Data<'_> {
     fn decide(&mut self, plan: &[u8], votes: &[Option<&[u8]>]) -> Decision {
         let Some(plan) = Plan::decode(plan) else { return Decision::abort(failure(UNKNOWN_ENTRY)) };
         // A retry locks the same first key, so it gets here after the first attempt has ended.
-        if let Some((once, partition)) = plan.once.zip(self.session_partition(&plan)) {
+        if let Some((once, (partition, slot))) = plan.once.zip(self.session_partition(&plan)) {
             let mut reply = Vec::new();
-            if !partition.is_new_write(once, &mut reply) {
+            if !partition.is_new_write(once, slot, &mut reply) {
                 return Decision::abort(reply.into());
             }
         }
@@ -318,16 +344,16 @@ impl Participant for Data<'_> {
             return Decision::abort(self.conclude(&plan, plan.changed_reply()));
         }
         match self.divide(&plan, votes) {
-            None => Decision::abort(self.conclude(&plan, failure(FETCHED_TOO_MUCH).into())),
-            Some((work, Some(reply))) => {
+            Err(text) => Decision::abort(self.conclude(&plan, failure(text).into())),
+            Ok((work, Some(reply))) => {
                 Decision::commit(work).with_reply(self.conclude(&plan, reply))
             }
-            Some((work, None))
+            Ok((work, None))
                 if plan.once.is_some() && !Plant::OnceRetryBeginsAgain.is_enabled() =>
             {
                 Decision::commit(work).keeping_own_locks()
             }
-            Some((work, None)) => Decision::commit(work),
+            Ok((work, None)) => Decision::commit(work),
         }
     }
 

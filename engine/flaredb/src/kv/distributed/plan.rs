@@ -13,14 +13,15 @@ use engine::{GroupId, Op, Part};
 
 use super::probe::{Probed, merge_streams};
 use crate::kv::answer::{ArrayWriter, changed, error, integer, status, written};
+use crate::kv::checked::{ReplyLimit, may_reply_long};
 use crate::kv::codec::{Reader, put_bytes, put_varint, start};
-use crate::kv::entry::{self, FieldAnswer, Life, Presence, SetAnswer, Step};
+use crate::kv::entry::{self, Life, Presence, SetAnswer, Step};
 use crate::kv::keys::Keys;
 use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use crate::kv::script::is_verdict;
 use crate::kv::sessions::Numbered;
 use crate::kv::transaction::TAKEN;
-use crate::kv::types::{Operation, RETURNS};
+use crate::kv::types::Operation;
 use crate::kv::{ABSENT, Answer, List, Query, Write, query};
 use crate::plant::{CollectionPlant, Plant};
 use crate::slots::slot_of;
@@ -47,6 +48,8 @@ pub(crate) fn is_over_limit(answer: &[u8]) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Plan<'a> {
     pub(super) once: Option<Numbered>,
+    /// Set if the request is checked and its reply may be long. Its steps are then tried first.
+    pub(super) limit: Option<ReplyLimit>,
     form: Form,
     /// Keys and their versions.
     watched: Vec<(&'a [u8], &'a [u8])>,
@@ -136,21 +139,11 @@ impl<'a> Plan<'a> {
             keys => matches!(keys, Keys::One(_)),
         };
         let Op::Write(entry) = op else { return has_one_key };
-        if let Some((_, operation)) = Operation::of_entry(entry) {
-            return has_one_key && !operation.command().has(RETURNS);
-        }
+        let write = Write::decode(entry).map(|(_, write)| write);
+        let is_float = matches!(write, Some(Write::AddFloat { .. } | Write::HashAddFloat { .. }));
         has_one_key
-            && !matches!(
-                Write::decode(entry).map(|(_, write)| write),
-                Some(
-                    Write::Set { answer: SetAnswer::Old, .. }
-                        | Write::HashExpire { answer: FieldAnswer::Value, .. }
-                        | Write::Take(_)
-                        | Write::GetExpire { .. }
-                        | Write::SetRange { .. }
-                        | Write::Once { .. }
-                )
-            )
+            && (is_float || !may_reply_long(Step::Write(entry)))
+            && !matches!(write, Some(Write::SetRange { .. } | Write::Once { .. }))
     }
 
     /// Plans a request, given the owner of each of its slots.
@@ -181,6 +174,9 @@ impl<'a> Plan<'a> {
 
     fn of(request: Step<'a>, routes: &[(u16, GroupId)]) -> Option<Self> {
         let mut plan = Self::default();
+        if let Step::Write(entry) = request {
+            plan.limit = ReplyLimit::of(entry).filter(|_| may_reply_long(request));
+        }
         plan.add_request(request)?;
         plan.use_probes();
         plan.groups = routes.iter().map(|(_, group)| *group).collect();
@@ -216,9 +212,9 @@ impl<'a> Plan<'a> {
         let Step::Write(entry) = request else { return self.add_command(request) };
         let Some((_, write)) = Write::decode(entry) else { return self.add_command(request) };
         match write {
-            Write::Once { session, write, first, entry } if self.once.is_none() => {
-                self.once = Some(Numbered { session, write, first });
-                self.add_request(Step::Write(entry))
+            Write::Once { entry: inner, .. } if self.once.is_none() => {
+                self.once = Numbered::split(entry).0;
+                self.add_request(Step::Write(inner))
             }
             Write::Transaction { watched, steps } => {
                 (self.form, self.watched) = (Form::Exec, watched.pairs().collect());
@@ -357,7 +353,8 @@ impl<'a> Plan<'a> {
     }
 
     /// What to lock in each group. The input lists its watched keys, each with its version, its
-    /// probed keys, each with its probe, and its fetched keys, each with what is wanted of it.
+    /// probed keys, each with its probe, its fetched keys, each with what is wanted of it, and then
+    /// its trials.
     pub(super) fn parts(&self) -> Vec<Part> {
         let mut parts = vec![(Vec::new(), Vec::new()); self.groups.len()];
         let mut lock = |key: &[u8]| parts[self.part_of(key)].0.push(Bytes::copy_from_slice(key));
@@ -371,7 +368,11 @@ impl<'a> Plan<'a> {
         }
         let fetched = self.fetched.iter().map(|(key, wanted)| (*key, *wanted));
         let probes = self.probes.iter().map(|(key, probe)| (*key, &probe[..]));
-        for (key, version) in self.watched.iter().copied().chain(probes).chain(fetched) {
+        let trials = self.trials();
+        let trials = trials.iter().map(|(key, trial)| (*key, &trial[..]));
+        for (key, version) in
+            self.watched.iter().copied().chain(probes).chain(fetched).chain(trials)
+        {
             let input = &mut parts[self.part_of(key)].1;
             put_bytes(input, key);
             put_bytes(input, version);

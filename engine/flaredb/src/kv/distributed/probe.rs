@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use super::plan::{KeyStep, Merge, Plan};
 use crate::kv::answer::{error, nil, written};
+use crate::kv::checked::may_reply_long;
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
@@ -63,16 +64,19 @@ fn shape_of<'a>(step: &KeyStep<'a>) -> Option<(Shape, Operation<'a>)> {
 
 impl<'a> Plan<'a> {
     /// Replaces the steps that have a [`Shape`]. A probe does not see earlier steps, and a fetched
-    /// key is not changed in place. Such a step is left as it is, so its keys are fetched.
+    /// key is not changed in place. Nor does the trial of a later step see a move or a pop for
+    /// certain. Such a step is left as it is, so its keys are fetched.
     pub(super) fn use_probes(&mut self) {
         if self.steps.iter().all(|step| shape_of(step).is_none()) {
             return;
         }
-        // The last step with several keys that names a key.
+        // For each key, the last step that has several keys or a reply to measure.
         let mut last_shared = BTreeMap::new();
         for (index, step) in self.steps.iter().enumerate() {
-            if let Some(keys) = step.several {
-                keys.for_each(&mut |key| _ = last_shared.insert(key, index));
+            let is_measured =
+                self.limit.is_some() && Step::decode(&step.encoded).is_some_and(may_reply_long);
+            if step.several.is_some() || is_measured {
+                step.keys().for_each(&mut |key| _ = last_shared.insert(key, index));
             }
         }
         let mut steps = std::mem::take(&mut self.steps).into_iter().enumerate();

@@ -1,10 +1,10 @@
 //! Decodes log entries.
 
 use super::{
-    ADD, ADD_FLOAT, ADVANCE, APPEND, CLEAR, COPY, DELETE, DELETE_IF, EXPIRE, ExpireIf, FORGET,
-    FieldAnswer, GET_EXPIRE, HASH_ADD, HASH_ADD_FLOAT, HASH_EXPIRE, HASH_REMOVE, HASH_SET,
-    HASH_SET_FOR, HashSet, Life, ONCE, PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE,
-    SetAnswer, TAKE, TRANSACTION, Write,
+    ADD, ADD_FLOAT, ADVANCE, APPEND, CHECKED_ONCE, CHECKED_TRANSACTION, CLEAR, COPY, DELETE,
+    DELETE_IF, EXPIRE, ExpireIf, FORGET, FieldAnswer, GET_EXPIRE, HASH_ADD, HASH_ADD_FLOAT,
+    HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, Life, ONCE, PERSIST, Presence,
+    RENAME, SET, SET_MANY, SET_RANGE, SetAnswer, TAKE, TRANSACTION, Write,
 };
 use crate::kv::codec::{Reader, VERSION};
 
@@ -124,12 +124,12 @@ impl<'a> Write<'a> {
                 let replace = flag(reader)?;
                 Self::Copy { replace, key: reader.bytes()?, to: reader.rest() }
             }
-            ONCE => {
+            ONCE | CHECKED_ONCE => {
                 let (session, write) = (reader.varint()?, reader.varint()?);
                 Self::Once { session, write, first: reader.varint()?, entry: reader.rest() }
             }
             FORGET => Self::Forget(reader.varint()?),
-            TRANSACTION => {
+            TRANSACTION | CHECKED_TRANSACTION => {
                 let watched = Reader(reader.bytes()?).list()?;
                 let steps = reader.list()?;
                 let whole = watched.len() % 2 == 0;

@@ -48,6 +48,9 @@ pub(super) const TIMER: u8 = 31;
 pub(super) const REGISTER: u8 = 32;
 // A command of a collection. It is an `Operation`, not a `Write`.
 pub(super) const COLLECTION: u8 = 33;
+// The forms of `TRANSACTION` and `ONCE` in `checked.rs`. They decode to the same `Write`.
+pub(super) const CHECKED_TRANSACTION: u8 = 34;
+pub(super) const CHECKED_ONCE: u8 = 35;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

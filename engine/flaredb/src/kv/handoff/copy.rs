@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::message::item;
 use crate::kv::codec::put_bytes;
 use crate::kv::partition::Partition;
+use crate::kv::session::EncodedSession;
 use crate::kv::{PLACE_BITS, hash};
 use crate::plant::Plant;
 use crate::slots::{SlotSet, slot_of};
@@ -50,6 +51,11 @@ impl BatchWriter {
         self.items.push(kind);
         put_bytes(&mut self.items, payload);
         self.spend(payload.len())
+    }
+
+    fn put_session(&mut self, session: &EncodedSession) -> ControlFlow<()> {
+        let kind = if session.has_slots { item::SESSION_WITH_SLOTS } else { item::SESSION };
+        self.put(kind, &session.bytes)
     }
 
     /// Breaks once the budget is spent.
@@ -180,8 +186,8 @@ impl Tracker {
                 item::SESSION => {
                     let word = |at| name.get(at..)?.first_chunk().copied().map(u64::from_le_bytes);
                     let found = word(0).zip(word(8));
-                    match found.and_then(|(id, write)| source.sessions.excerpt(id, write)) {
-                        Some(excerpt) => batch.put(item::SESSION, &excerpt),
+                    match found.and_then(|(id, write)| source.sessions.excerpt(id, Some(write))) {
+                        Some(excerpt) => batch.put_session(&excerpt),
                         None => batch.spend(0),
                     }
                 }
@@ -216,16 +222,19 @@ impl Tracker {
 
     fn send_session(&mut self, source: &Partition, from: u64, batch: &mut BatchWriter) {
         self.next_session = None;
-        let Some((session, writes)) = source.sessions.first_from(from) else { return };
+        let Some((session, writes)) = source.sessions.first_from(from, &self.slots) else { return };
         self.next_session = session.checked_add(1);
+        let Some(writes) = writes else {
+            let _ = batch.spend(0);
+            return;
+        };
         // A session without cached replies is sent too.
-        let mut writes = writes.peekable();
-        let none = writes.peek().is_none().then_some(0);
-        for write in writes.chain(none) {
-            if batch.budget == 0 {
+        let none = writes.is_empty().then_some(None);
+        for write in writes.into_iter().map(Some).chain(none) {
+            if let Some(write) = write.filter(|_| batch.budget == 0) {
                 self.mark_reply(session, write);
             } else if let Some(excerpt) = source.sessions.excerpt(session, write) {
-                let _ = batch.put(item::SESSION, &excerpt);
+                let _ = batch.put_session(&excerpt);
             }
         }
     }

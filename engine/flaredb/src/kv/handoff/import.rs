@@ -39,7 +39,8 @@ impl Partition {
                 }
                 item::DELETE_FIELD => self.fields.remove_by_name(payload),
                 item::CLOSE_SESSION => self.forget(id(payload)?),
-                item::SESSION => self.sessions.update(payload)?,
+                item::SESSION => self.sessions.update(payload, false)?,
+                item::SESSION_WITH_SLOTS => self.sessions.update(payload, true)?,
                 _ => return None,
             }
         }

@@ -101,4 +101,6 @@ pub(super) mod item {
     pub(crate) const CLOSE_SESSION: u8 = 6;
     /// A session with at most one cached reply.
     pub(crate) const SESSION: u8 = 7;
+    /// The same for a session with slots. Since command version 6.
+    pub(crate) const SESSION_WITH_SLOTS: u8 = 8;
 }

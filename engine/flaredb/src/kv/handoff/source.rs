@@ -257,7 +257,9 @@ impl Kv {
             Assignment::of(&rest, GroupId(old.group), old.epoch).collect::<Vec<_>>()
         });
         *released = older.chain(new).collect();
-        self.partition(out.partition).descriptor.retained = SlotSet::default();
+        let partition = self.partition(out.partition);
+        partition.descriptor.retained = SlotSet::default();
+        partition.sessions.retain(&partition.descriptor.slots);
         self.start_sweep(out.partition, out.job.batch_bytes.div_ceil(SWEEP_BYTES_PER_RECORD));
     }
 

@@ -1,5 +1,6 @@
 //! Tests handoffs between state machines, with the mail carried by hand.
 
+mod checked;
 mod collections;
 #[path = "../../../tests/common/mail.rs"]
 mod mail;

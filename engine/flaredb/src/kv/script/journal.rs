@@ -1,4 +1,4 @@
-//! The undo journal: lets the leader change a partition speculatively and restore it.
+//! The undo journal: lets a replica change a partition speculatively and restore it.
 //!
 //! A table saves each record before its first change. Rolling back goes through the functions that
 //! maintain the indexes, so only the counters need to be saved besides. A snapshot in progress is
@@ -31,7 +31,7 @@ impl Journal {
 
 /// The state of a partition that is not in its tables.
 #[derive(Debug)]
-pub(super) struct Savepoint {
+pub(in crate::kv) struct Savepoint {
     clock: GroupClock,
     hash_numbers: Vec<u64>,
     expired: u64,
@@ -44,7 +44,7 @@ pub(super) struct Savepoint {
 impl Partition {
     /// Starts journaling. Until the rollback, only keys of owned slots may be written, and neither
     /// sessions nor the partition as a whole.
-    pub(super) fn begin_speculation(&mut self) -> Savepoint {
+    pub(in crate::kv) fn begin_speculation(&mut self) -> Savepoint {
         self.table.begin_journal();
         self.fields.table.begin_journal();
         Savepoint {
@@ -58,16 +58,23 @@ impl Partition {
     }
 
     /// Applies an encoded write to keys. Only the steps of a transaction collect garbage.
-    pub(super) fn write_speculatively(&mut self, entry: &[u8], reply: &mut Vec<u8>) {
+    pub(in crate::kv) fn write_speculatively(&mut self, entry: &[u8], reply: &mut Vec<u8>) {
         match Mutation::decode(entry) {
             Some((_, Mutation::Write(Write::Clear | Write::Once { .. } | Write::Forget(_))))
+            | Some((_, Mutation::Checked(_)))
             | None => error(reply, UNKNOWN_ENTRY),
             Some((_, mutation)) => self.mutate(mutation, reply),
         }
     }
 
+    /// Stops journaling and keeps the changes. The partition must not have had a handoff.
+    pub(in crate::kv) fn keep_speculation(&mut self) {
+        self.table.end_journal();
+        self.fields.table.end_journal();
+    }
+
     /// Restores the state of `savepoint`.
-    pub(super) fn roll_back(&mut self, savepoint: Savepoint) {
+    pub(in crate::kv) fn roll_back(&mut self, savepoint: Savepoint) {
         let (Journal(keys), Journal(fields)) =
             (self.table.end_journal(), self.fields.table.end_journal());
         for (name, original) in fields {

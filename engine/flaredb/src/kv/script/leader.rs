@@ -14,6 +14,7 @@ use super::journal::Savepoint;
 use super::request::{Body, Request, is_evaluated};
 use super::store::{Scope, Store};
 use super::verdict::Verdict;
+use crate::kv::checked::ReplyLimit;
 use crate::kv::codec::header;
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
@@ -62,7 +63,8 @@ impl Speculation {
         let Some(once) = once else { return true };
         let is_latest = self.sessions.insert(once.session, once.write) < Some(once.write);
         self.cached_bytes += bytes;
-        is_latest && of.sessions.will_apply(once, of.clock.now, self.cached_bytes)
+        let fits = bytes <= ReplyLimit::SESSION.bytes;
+        is_latest && fits && of.sessions.will_apply(once, of.clock.now, self.cached_bytes)
     }
 }
 
@@ -116,7 +118,7 @@ impl Kv {
             None => Verdict::aborted(NO_RUNNER),
         };
         let once = Body::of(request.entry).once;
-        let effects = store.effects_entry(&verdict, once, stamp);
+        let effects = store.effects_entry(&verdict, request, stamp);
         let effects = effects.unwrap_or_else(|| unreachable!("the store has a first key"));
         let reply_bytes = effects.len() + store.answer_bytes();
         let is_certain = matches!(verdict, Verdict::Done { .. })
@@ -141,7 +143,10 @@ impl Kv {
         let partition = speculation.enter(&mut self.partitions, index, stamp);
         let mut reply = Vec::new();
         partition.copied = 0;
-        partition.write_speculatively(body.inner, &mut reply);
+        match ReplyLimit::of(write) {
+            Some(limit) => partition.try_write(body.inner, limit, &mut reply).then_some(())?,
+            None => partition.write_speculatively(body.inner, &mut reply),
+        }
         speculation.is_first_attempt(partition, body.once, reply.len()).then_some(())
     }
 

@@ -73,7 +73,9 @@ pub(in crate::kv) fn is_evaluated(entry: &[u8]) -> bool {
 #[inline]
 pub(crate) fn has_script(entry: &[u8]) -> bool {
     match entry.get(1) {
-        Some(&(entry::ONCE | entry::TRANSACTION)) => {
+        Some(
+            &(entry::ONCE | entry::TRANSACTION | entry::CHECKED_ONCE | entry::CHECKED_TRANSACTION),
+        ) => {
             let is_script = |step: Step<'_>| matches!(step, Step::Write(entry) if is_call(entry));
             Body::of(entry).steps().any(is_script)
         }
@@ -93,12 +95,7 @@ pub(super) struct Body<'a> {
 
 impl<'a> Body<'a> {
     pub(super) fn of(entry: &'a [u8]) -> Self {
-        let (once, inner) = match Write::decode(entry) {
-            Some((_, Write::Once { session, write, first, entry })) => {
-                (Some(Numbered { session, write, first }), entry)
-            }
-            _ => (None, entry),
-        };
+        let (once, inner) = Numbered::split(entry);
         let transaction = match Write::decode(inner) {
             Some((_, Write::Transaction { watched, steps })) => Some((watched, steps)),
             _ => None,

@@ -114,7 +114,7 @@ impl Scratch {
         let (mut partition, versions) = (Partition::scratch(0, now), Versions::new());
         let mut store = Store::new(&mut partition, Scope::Copies(&versions), ENTRY_BYTES_MAX);
         store.locate_at(first_key);
-        let entry = once.and_then(|_| store.effects_entry(&verdict, once, now));
+        let entry = once.and_then(|_| store.effects_entry(&verdict, request, now));
         entry.map_or(Evaluated::Final(verdict), Evaluated::Commit)
     }
 
@@ -136,7 +136,8 @@ impl Scratch {
             Verdict::Aborted { .. } => once.is_some(),
             Verdict::NeedsKeys(_) => false,
         };
-        let entry = commits.then(|| store.effects_entry(&verdict, once, store.unix_ms())).flatten();
+        let entry =
+            commits.then(|| store.effects_entry(&verdict, request, store.unix_ms())).flatten();
         entry.map_or(Evaluated::Final(verdict), Evaluated::Commit)
     }
 }

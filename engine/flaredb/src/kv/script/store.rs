@@ -10,12 +10,12 @@ use super::request::{Body, Request, ScriptCall};
 use super::verdict::{Message, Verdict, put_reference};
 use super::{Context, Runner, replay};
 use crate::kv::answer::{ArrayWriter, changed, error, written};
+use crate::kv::checked::{TRANSACTION_TOO_LONG, checked, is_checked, is_too_long};
 use crate::kv::entry::{self, Step};
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
-use crate::kv::sessions::Numbered;
 use crate::kv::transaction::GROWTH_MAX;
-use crate::kv::{ABSENT, Write, hash, query};
+use crate::kv::{ABSENT, hash, query};
 use crate::plant::ScriptPlant;
 use crate::slots::slot_of;
 
@@ -28,9 +28,15 @@ const ITEM_BYTES: usize = 16;
 /// The steps of an effects entry before its writes.
 const HEAD_STEPS: usize = 2;
 
+/// The answers to the writes. The reply to the effects entry has them too, and it can be forwarded
+/// only up to 64 MiB.
+const RETURNED_BYTES_MAX: usize = 56 << 20;
+
 const TOO_LARGE: &str = "ERR the script's writes and reply exceed the maximum log entry size; \
                          nothing was changed";
 const GROWS_TOO_MUCH: &str = "ERR the script adds more than 32 MiB of data; nothing was changed";
+const RETURNS_TOO_MUCH: &str =
+    "ERR the script's writes return more than 56 MiB of data; nothing was changed";
 const WHOLE_KEYSPACE: &str = "ERR This Redis command is not allowed from script";
 const OTHER_SLOT: &str = "ERR the key is in another slot";
 const MALFORMED: &str = "ERR internal error: malformed script request";
@@ -142,6 +148,13 @@ impl<'a> Store<'a> {
         // The effects entry must stay clear of the limit at which a transaction skips writes.
         if self.grown_bytes > GROWTH_MAX / 2 {
             self.failure = Some(GROWS_TOO_MUCH);
+        }
+        if self.answer_bytes > RETURNED_BYTES_MAX {
+            self.failure = Some(RETURNS_TOO_MUCH);
+        }
+        // It had no effect, and would make a checked entry fail.
+        if is_too_long(&answer[start..]) {
+            return;
         }
         self.dated.extend(replay::dated_key(entry, &self.dated).map(<[u8]>::to_vec));
         let is_copy = matches!(self.scope, Scope::Copies(_));
@@ -255,7 +268,12 @@ impl<'a> Store<'a> {
                 put_reference(answer, HEAD_STEPS + store.writes.len());
                 store.record(step);
             }
-            _ => store.execute(step, answer),
+            _ => {
+                store.execute(step, answer);
+                if is_too_long(answer) {
+                    store.failure = Some(TRANSACTION_TOO_LONG);
+                }
+            }
         };
         let (body, mut answer) = (Body::of(request.entry), Vec::new());
         match body.transaction {
@@ -309,7 +327,7 @@ impl<'a> Store<'a> {
     pub(super) fn effects_entry(
         &self,
         verdict: &Verdict,
-        once: Option<Numbered>,
+        request: Request<'_>,
         stamp: u64,
     ) -> Option<Bytes> {
         let first_key = self.first_key.as_deref()?;
@@ -323,9 +341,12 @@ impl<'a> Store<'a> {
         let watched = self.used.iter().filter(|_| is_watched);
         let watched = watched.flat_map(|(key, version)| [&key[..], version]);
         let entry = entry::transaction(stamp, watched, steps.map(Vec::as_slice));
+        let once = Body::of(request.entry).once;
         Some(match once.filter(|_| !matches!(verdict, Verdict::NeedsKeys(_))) {
-            Some(Numbered { session, write, first }) => {
-                Write::Once { session, write, first, entry: &entry }.encode(stamp)
+            Some(once) => once.wrap(&entry, stamp),
+            // The replies of the commands that run at the commit have not been measured.
+            None if is_checked(request.entry) && matches!(self.scope, Scope::Copies(_)) => {
+                checked(entry)
             }
             None => entry,
         })

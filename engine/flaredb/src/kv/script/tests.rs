@@ -11,7 +11,7 @@ use super::*;
 use crate::kv::entry::{self, ExpireIf, Life, Presence, SetAnswer, Step};
 use crate::kv::query::{FieldAsk, LifeUnit};
 use crate::kv::types::{CommandId, Operation};
-use crate::kv::{Answer, COMMAND_VERSION, Kv, Query, Write, hash};
+use crate::kv::{Answer, COLLECTION_VERSION, Kv, Query, Write, hash};
 use crate::slots::SlotRange;
 
 const NOW: u64 = 1_800_000_000_000;
@@ -260,7 +260,7 @@ fn no_version_may_log_a_request_and_effects_need_the_newest() {
         assert_eq!(kv.command_version(entry), u8::MAX);
     }
     let effects = evaluate(&mut kv, &[request(&call)], NOW).remove(0);
-    assert_eq!(kv.command_version(&effects), COMMAND_VERSION);
+    assert_eq!(kv.command_version(&effects), COLLECTION_VERSION);
 }
 
 #[test]
@@ -281,4 +281,17 @@ fn corrupt_requests_and_verdicts_do_not_panic_or_change_anything() {
         assert!(!is_evaluated(&entries[0]));
     }
     assert_eq!(describe(&kv), before);
+}
+
+#[test]
+fn a_script_whose_writes_return_too_much_to_forward_has_no_effect() {
+    let mut kv = kv();
+    apply(&mut kv, &set(b"{t}", &vec![0; 3 << 20], Life::Forever, NOW));
+    let digest = kv.digest();
+    let mut writes = vec![Write::GetExpire { key: b"{t}", life: Life::Keep }.encode(0); 21];
+    writes.push(Write::Take(b"{t}").encode(0));
+    let effects = evaluate(&mut kv, &[request(&call("", &writes))], NOW).remove(0);
+    let verdict = Verdict::of_reply(&apply(&mut kv, &effects));
+    assert!(matches!(verdict, Some(Verdict::Aborted { .. })));
+    assert_eq!(kv.digest(), digest);
 }

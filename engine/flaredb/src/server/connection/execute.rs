@@ -129,7 +129,7 @@ impl Connection {
         let out = if direct { context.output() } else { &mut self.scratch };
         let mut call = Call { args, spec, now, micros, view, session: &mut self.session, out };
         let executed = (spec.run)(&mut call).and_then(|action| match once {
-            Some(once) => once.wrap(action, now),
+            Some(once) => once.wrap(action, &call),
             None => Ok(action),
         });
         let words = args.len();

@@ -1,0 +1,199 @@
+//! Checked entries: transactions and session writes that have their whole reply, or no effect.
+//!
+//! They have the operands of the plain entries and an operation code of command version 6. A plain
+//! entry replaces a reply that is too long with an error, although its writes may have removed the
+//! data. A checked entry runs under the undo journal, and is rolled back instead. Across slots it
+//! is [tried before the commit](super::distributed). A checked session write also records its slot.
+
+use bytes::Bytes;
+
+use super::answer::{ArrayWriter, changed, error};
+use super::apply::UNKNOWN_ENTRY;
+use super::entry::{
+    CHECKED_ONCE, CHECKED_TRANSACTION, FieldAnswer, ONCE, SetAnswer, Step, TRANSACTION,
+};
+use super::keys::Keys;
+use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
+use super::sessions::{self, Numbered};
+use super::transaction::{GROWTH_MAX, TOO_LARGE, is_write};
+use super::types::{FAST, Operation, RETURNS};
+use super::{List, Partition, Query, Write};
+
+/// A request of this size has a reply of less than 4 MiB, unless it returns stored data.
+const SHORT_REQUEST_BYTES: usize = 64 << 10;
+/// The expired hash fields that the reads of a transaction may pass.
+const SCANNED_MAX: usize = 4 << 20;
+
+/// A limit on the size of a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ReplyLimit {
+    pub(super) bytes: usize,
+    /// Sessions cache it, so the text is replicated state and must not change.
+    pub(super) refusal: &'static str,
+}
+
+impl ReplyLimit {
+    const TRANSACTION: Self = Self { bytes: ANSWER_BYTES_MAX, refusal: TRANSACTION_TOO_LONG };
+    pub(super) const SESSION: Self = Self {
+        bytes: sessions::ANSWER_BYTES_MAX,
+        refusal: "ERR the reply would exceed the 4 MiB that a session keeps; nothing was changed. \
+                  Ask for less at once",
+    };
+
+    /// The limit of a checked entry.
+    pub(super) fn of(entry: &[u8]) -> Option<Self> {
+        match entry.get(1) {
+            Some(&CHECKED_TRANSACTION) => Some(Self::TRANSACTION),
+            Some(&CHECKED_ONCE) => Some(Self::SESSION),
+            _ => None,
+        }
+    }
+}
+
+pub(super) const TRANSACTION_TOO_LONG: &str = "ERR the replies of the transaction would exceed 32 \
+                                               MiB; nothing was changed. Ask for less at once";
+
+#[inline]
+pub(crate) fn is_checked(entry: &[u8]) -> bool {
+    ReplyLimit::of(entry).is_some()
+}
+
+/// Returns the checked form of a transaction or a session's write. Every node must support it.
+pub(crate) fn checked(entry: Bytes) -> Bytes {
+    let mut entry = Vec::from(entry);
+    match entry.get_mut(1) {
+        Some(operation @ &mut TRANSACTION) => *operation = CHECKED_TRANSACTION,
+        Some(operation @ &mut ONCE) => *operation = CHECKED_ONCE,
+        _ => {}
+    }
+    entry.into()
+}
+
+/// Whether the reply to a request may exceed a limit. Checked entries depend on the result, so it
+/// must not change for an existing command.
+pub(crate) fn may_reply_long(request: Step<'_>) -> bool {
+    let (data, is_large) = match request {
+        Step::Known(_) => return false,
+        Step::Write(data) | Step::Read(data) => (data, data.len() > SHORT_REQUEST_BYTES),
+    };
+    if let Step::Read(query) = request {
+        return match (Query::decode(query), Operation::of_query(query)) {
+            (Some((_, query)), _) => !matches!(
+                query,
+                Query::Length(_)
+                    | Query::Kind(_)
+                    | Query::HashSize(_)
+                    | Query::Life { .. }
+                    | Query::Count(_)
+            ),
+            (None, operation) => is_large || operation.is_none_or(|it| !it.1.command().has(FAST)),
+        };
+    }
+    match Write::decode(data).map(|(_, write)| write) {
+        None => Operation::of_entry(data).is_some_and(|(_, it)| it.command().has(RETURNS)),
+        Some(Write::Once { entry, .. }) => may_reply_long(Step::Write(entry)),
+        Some(Write::Transaction { steps, .. }) => {
+            is_large || steps.iter().filter_map(Step::decode).any(may_reply_long)
+        }
+        Some(Write::HashExpire { answer, .. }) => is_large || answer == FieldAnswer::Value,
+        Some(Write::Set { answer, .. }) => answer == SetAnswer::Old,
+        Some(Write::Take(_) | Write::GetExpire { .. }) => true,
+        // A float can have 5,000 digits.
+        Some(Write::AddFloat { .. } | Write::HashAddFloat { .. }) => true,
+        Some(_) => false,
+    }
+}
+
+/// Whether a command was refused because its own reply would be too long.
+pub(super) fn is_too_long(answer: &[u8]) -> bool {
+    answer.strip_prefix(b"-") == Some(TOO_LONG.as_bytes())
+}
+
+impl Partition {
+    pub(super) fn write_checked(&mut self, write: Write<'_>, reply: &mut Vec<u8>) {
+        match write {
+            Write::Once { session, write, first, entry } => {
+                self.once(Numbered { session, write, first, is_checked: true }, entry, reply);
+            }
+            Write::Transaction { watched, steps } => {
+                let limit = ReplyLimit::TRANSACTION;
+                self.all_or_nothing(limit, reply, |partition, reply| {
+                    partition.try_steps(watched, steps, limit, reply)
+                });
+            }
+            _ => unreachable!("no other write has a checked form"),
+        }
+    }
+
+    /// Applies a write if its reply is within the limit. Otherwise appends the refusal.
+    pub(super) fn write_within(&mut self, entry: &[u8], limit: ReplyLimit, reply: &mut Vec<u8>) {
+        self.all_or_nothing(limit, reply, |partition, out| partition.try_write(entry, limit, out));
+    }
+
+    /// Applies a write under the journal. Returns `false` if it must be rolled back.
+    pub(super) fn try_write(&mut self, entry: &[u8], limit: ReplyLimit, out: &mut Vec<u8>) -> bool {
+        if let Some((_, Write::Transaction { watched, steps })) = Write::decode(entry) {
+            return self.try_steps(watched, steps, limit, out);
+        }
+        let start = out.len();
+        self.write_speculatively(entry, out);
+        out.len() - start <= limit.bytes
+    }
+
+    fn all_or_nothing(
+        &mut self,
+        limit: ReplyLimit,
+        reply: &mut Vec<u8>,
+        run: impl Fn(&mut Self, &mut Vec<u8>) -> bool,
+    ) {
+        let (start, copied) = (reply.len(), self.copied);
+        let is_tracked = self.descriptor.tracker.is_some();
+        let savepoint = self.begin_speculation();
+        let fits = run(self, reply);
+        if fits && !is_tracked {
+            return self.keep_speculation();
+        }
+        self.roll_back(savepoint);
+        reply.truncate(start);
+        if fits {
+            // The handoff has not seen the first run.
+            self.copied = copied;
+            run(self, reply);
+        } else {
+            error(reply, limit.refusal);
+        }
+    }
+
+    /// Like [`Partition::transaction`], but returns `false` at the first reply that does not fit.
+    fn try_steps(
+        &mut self,
+        watched: List<'_>,
+        steps: List<'_>,
+        limit: ReplyLimit,
+        reply: &mut Vec<u8>,
+    ) -> bool {
+        if self.has_changed(watched) {
+            changed(reply);
+            return true;
+        }
+        let bytes_max = self.bytes() + GROWTH_MAX;
+        let (mut answers, mut answer, mut scanned) = (ArrayWriter::answers(reply), Vec::new(), 0);
+        for step in steps.iter() {
+            answer.clear();
+            if matches!(Keys::of_step(step), Keys::WritesAll) {
+                error(&mut answer, UNKNOWN_ENTRY);
+            } else if self.bytes() > bytes_max && is_write(step) {
+                error(&mut answer, TOO_LARGE);
+            } else {
+                scanned += self.fields_scanned(step).unwrap_or(0);
+                self.step(step, &mut answer);
+            }
+            answers.item(Some(&answer));
+            if is_too_long(&answer) || answers.bytes() >= limit.bytes || scanned > SCANNED_MAX {
+                return false;
+            }
+        }
+        answers.finish_array();
+        true
+    }
+}

@@ -1,0 +1,133 @@
+//! Measures the replies of a checked transaction before its commit, which cannot fail.
+//!
+//! Once a group has the locks, it *tries* its steps under the undo journal, and votes with the size
+//! of each answer. The locks and pins keep these sizes true. The coordinator adds up those of the
+//! steps that will run, and aborts if a limit would cut the reply.
+//!
+//! A trial is one of the bytes below, followed by the step. Its part of the vote is a varint.
+
+use std::collections::BTreeMap;
+
+use super::participant::{RESULT_BYTES_MAX, Runner};
+use super::plan::{KeyStep, Merge, Plan, is_over_limit};
+use super::probe::Probed;
+use crate::kv::checked::is_too_long;
+use crate::kv::codec::{Reader, put_varint};
+use crate::kv::keys::Keys;
+use crate::kv::{ABSENT, Kv};
+use crate::slots::slot_of;
+
+const TRY: u8 = 0x84;
+/// A further key of a pop. It is skipped if an earlier one in this group exists.
+const TRY_OTHERWISE: u8 = 0x85;
+
+/// Added to each answer for its framing, and for numbers that gain digits before the commit.
+const STEP_BYTES: usize = 32;
+
+// Sessions cache this reply, so the text is replicated state and must not change.
+const GROUP_TOO_LONG: &str = "ERR the replies from one group would exceed 12 MiB; nothing was \
+                              changed. Ask for less at once";
+
+/// Whether an item of a part's input is a trial, which is longer than a watched key's version.
+pub(super) fn is_trial(item: &[u8]) -> bool {
+    item.len() > ABSENT.len() && matches!(item[0], TRY | TRY_OTHERWISE)
+}
+
+impl<'a> Plan<'a> {
+    /// The coordinator itself has the answers to moves and to the steps on fetched keys.
+    fn is_tried(&self, step: &KeyStep<'_>) -> bool {
+        self.limit.is_some()
+            && !self.fetched.contains_key(step.key)
+            && !matches!(step.probed, Some(Probed::Move { .. }))
+    }
+
+    /// The trials, each with its key.
+    pub(super) fn trials(&self) -> Vec<(&'a [u8], Vec<u8>)> {
+        // The groups that have a key of the current pop.
+        let mut candidates = Vec::new();
+        let trial = |step: &KeyStep<'a>| {
+            let mut kind = TRY;
+            if let Some(Probed::Candidate { is_last, .. }) = step.probed {
+                match self.part_of(step.key) {
+                    part if candidates.contains(&part) => kind = TRY_OTHERWISE,
+                    part => candidates.push(part),
+                }
+                candidates.retain(|_| !is_last);
+            }
+            (step.key, [&[kind], &step.encoded[..]].concat())
+        };
+        self.steps.iter().filter(|step| self.is_tried(step)).map(trial).collect()
+    }
+}
+
+impl Kv {
+    /// Runs the trials of a part whose slots this group serves, and appends their sizes.
+    pub(super) fn run_trials(&mut self, trials: &[(&[u8], &[u8])], vote: &mut Vec<u8>) {
+        for (_, trial) in trials {
+            Keys::of_step(&trial[1..]).for_each(&mut |key| {
+                if let Some(index) = self.owner(slot_of(key)) {
+                    self.partitions[index].pin_if_expiring(key);
+                }
+            });
+        }
+        let (mut savepoints, mut runner, mut exists) = (BTreeMap::new(), Runner::default(), false);
+        for (key, trial) in trials {
+            let mut bytes = 0;
+            let owner = self.owner(slot_of(key)).filter(|_| trial[0] == TRY || !exists);
+            if let Some(index) = owner {
+                let partition = &mut self.partitions[index];
+                savepoints.entry(index).or_insert_with(|| {
+                    partition.copied = 0;
+                    partition.begin_speculation()
+                });
+                exists = partition.live_record(key).is_some();
+                let before = runner.read_bytes();
+                let answer = runner.run(partition, &trial[1..]);
+                let is_cut = is_over_limit(answer) || is_too_long(answer);
+                bytes = if is_cut { RESULT_BYTES_MAX } else { runner.read_bytes() - before };
+            }
+            put_varint(vote, bytes as u64);
+        }
+        for (index, savepoint) in savepoints {
+            self.partitions[index].roll_back(savepoint);
+        }
+    }
+}
+
+/// Adds up the answers of a plan at its coordinator.
+pub(super) struct ReplySizes<'v> {
+    /// The rest of each group's vote, which is the sizes from its trials.
+    votes: Vec<Reader<'v>>,
+    /// The size of each group's result.
+    results: Vec<usize>,
+}
+
+impl<'v> ReplySizes<'v> {
+    pub(super) fn new(votes: Vec<Reader<'v>>, groups: usize) -> Self {
+        Self { votes, results: vec![0; groups] }
+    }
+
+    /// Counts the next step. `answer` is set if the coordinator has it.
+    pub(super) fn add(&mut self, plan: &Plan<'_>, step: &KeyStep<'_>, answer: Option<&[u8]>) {
+        let tried = plan.is_tried(step).then(|| self.votes[plan.part_of(step.key)].varint());
+        let bytes = match answer {
+            Some(answer) if is_over_limit(answer) || is_too_long(answer) => RESULT_BYTES_MAX,
+            Some(answer) => answer.len(),
+            None => tried.flatten().map_or(RESULT_BYTES_MAX, |bytes| bytes as usize),
+        };
+        self.results[plan.executor(step)] += bytes + STEP_BYTES;
+    }
+
+    /// The error that ends a checked transaction whose reply would not be whole.
+    pub(super) fn refusal(&self, plan: &Plan<'_>) -> Option<&'static str> {
+        let limit = plan.limit?;
+        let known = plan.commands.iter().map(|(merge, _)| match merge {
+            Merge::Known(reply) => reply.len() + STEP_BYTES,
+            _ => 0,
+        });
+        if self.results.iter().copied().chain(known).sum::<usize>() > limit.bytes {
+            return Some(limit.refusal);
+        }
+        self.results.iter().any(|bytes| *bytes > RESULT_BYTES_MAX).then_some(GROUP_TOO_LONG)
+    }
+}
