@@ -4,7 +4,9 @@
 
 mod blocking;
 mod differential;
+mod job_backlog;
 mod jobs;
+mod long_replies;
 mod pubsub;
 mod rdb;
 mod scripts;
