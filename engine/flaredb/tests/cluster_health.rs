@@ -10,6 +10,8 @@ mod check;
 mod expiry;
 #[path = "cluster_health/readiness.rs"]
 mod readiness;
+#[path = "cluster_health/replay.rs"]
+mod replay;
 mod support;
 
 use std::io::{Read, Write};

@@ -25,14 +25,26 @@ impl<S: Storage> Shard<S> {
         let Some(core) = core.filter(|core| !replica.stopped && !core.is_stopped()) else {
             return ReplicaState::Stopped;
         };
+        // Until then, a leader serves no read, and a follower may have its whole log to replay.
+        let has_applied_term = replica.applied.term >= core.term();
+        let epoch = core.conf_index().0;
         match (core.role(), core.leader()) {
+            (Role::Leader, _) if !has_applied_term => {
+                // It has yet to learn how far its followers are.
+                let current = |member| Member { progress: Progress::Current, ..member };
+                let members = self.members(core).into_iter().map(current).collect();
+                ReplicaState::Leaderless { epoch, members }
+            }
             (Role::Leader, _) => {
                 ReplicaState::Leading { term: core.term().0, members: self.members(core) }
             }
-            (_, Some(_)) => ReplicaState::Following,
-            (_, None) => {
-                ReplicaState::Leaderless { epoch: core.conf_index().0, members: self.members(core) }
+            (_, Some(_)) => {
+                // An idle follower learns only from a heartbeat that its leader's no-op committed.
+                let is_idle = || core.status().last.index <= replica.applied.index.next();
+                let works = has_applied_term || is_idle() || self.persistence.is_full(self.now);
+                if works { ReplicaState::Following } else { ReplicaState::CatchingUp }
             }
+            (_, None) => ReplicaState::Leaderless { epoch, members: self.members(core) },
         }
     }
 

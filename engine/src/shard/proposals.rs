@@ -256,13 +256,13 @@ impl<S: Storage> Shard<S> {
     }
 
     fn expire_parked(&mut self, group: GroupId, io: &mut impl Effects) {
-        let now = self.now;
+        let (now, has_replay) = (self.now, self.replays.contains(group));
         while let Some(replica) = self.replica(group) {
             if replica.parked.front().is_none_or(|p| p.until > now) {
                 return;
             }
             let Some(parked) = replica.parked.pop_front() else { return };
-            let replaying = replica.is_replaying();
+            let replaying = replica.is_replaying() || replica.leading && has_replay;
             let error = if replaying { RequestError::Replaying } else { RequestError::NoLeader };
             self.parked_bytes -= parked.op.bytes();
             self.reject(group, parked.reply_to, error, io);

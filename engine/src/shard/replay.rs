@@ -9,6 +9,8 @@ use super::persist::ENTRY_OVERHEAD;
 
 /// A replay of up to this many entries is too short to report.
 pub(crate) const REPLAY_ENTRIES: u64 = 4096;
+/// A replay of fewer entries is still reported if it has more than this many bytes.
+const REPLAY_BYTES: u64 = 1 << 20;
 /// Election timeouts after which a leaderless group no longer counts as replaying: it is waiting
 /// for peers.
 const ELECTIONS: u64 = 5;
@@ -21,6 +23,12 @@ pub(crate) struct Replays {
     begun: Tick,
     /// When the `groups_replaying` metric was last updated.
     counted: Tick,
+}
+
+impl Replays {
+    pub(super) fn contains(&self, group: GroupId) -> bool {
+        self.by_group.contains_key(&group)
+    }
 }
 
 #[derive(Debug)]
@@ -39,7 +47,7 @@ impl<S: Storage> Shard<S> {
         let applied = replica.applied.index;
         let (end, payload) = log(applied);
         let entries = end.index.0.saturating_sub(applied.0);
-        if entries > REPLAY_ENTRIES {
+        if entries > REPLAY_ENTRIES || payload > REPLAY_BYTES {
             let bytes = payload + entries * ENTRY_OVERHEAD as u64;
             self.metrics.replay_bytes.add(bytes);
             self.replays.by_group.insert(group, Replay { end, bytes });

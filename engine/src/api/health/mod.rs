@@ -27,7 +27,7 @@ pub enum ReplicaFault {
     Stopped,
     /// The replica runs but has no contact with the leader.
     Isolated,
-    /// The replica needs a snapshot, or lacks many committed entries.
+    /// The replica needs a snapshot, lacks many committed entries, or is replaying its log.
     Behind,
     /// Its node's WAL is out of space.
     DiskFull,
@@ -52,7 +52,7 @@ impl fmt::Display for ReplicaFault {
 pub struct GroupHealth {
     /// The group.
     pub group: GroupId,
-    /// The leader, if one has replied.
+    /// The leader, if one has replied and can serve reads.
     pub leader: Option<NodeId>,
     /// Whether the voters without a fault are a majority, in both halves of a joint configuration.
     pub has_quorum: bool,
@@ -167,11 +167,14 @@ impl HealthReports {
             (None, ..) if !has_leader && !view.is_connected(member.node) => {
                 ReplicaFault::Unreachable
             }
+            // This node supports the request, so its shard is stalled.
+            (None, ..) if has_leader && member.node == view.node() => ReplicaFault::Unreachable,
             (Some(_), None, _) => ReplicaFault::Missing,
             (_, Some(ReplicaState::Stopped), _) => ReplicaFault::Stopped,
             (_, Some(ReplicaState::Leaderless { .. }), _) if has_leader => ReplicaFault::Isolated,
             (.., Progress::Silent) => ReplicaFault::Isolated,
             (.., Progress::Behind) => ReplicaFault::Behind,
+            (_, Some(ReplicaState::CatchingUp), _) if has_leader => ReplicaFault::Behind,
             (Some(shard), ..) if shard.is_disk_full => ReplicaFault::DiskFull,
             _ => return None,
         })

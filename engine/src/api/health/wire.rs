@@ -23,6 +23,9 @@ pub(crate) struct Member {
 pub(crate) enum ReplicaState {
     Following,
     Stopped,
+    /// It has applied no entry of its leader's term yet, or has no configuration. Encoded as
+    /// `Leaderless` without members, which earlier versions understand.
+    CatchingUp,
     /// `epoch` is the index of the configuration that has these members.
     Leaderless {
         epoch: u64,
@@ -51,8 +54,9 @@ impl ShardHealth {
             let (kind, details) = match state {
                 ReplicaState::Following => (0, None),
                 ReplicaState::Stopped => (1, None),
-                ReplicaState::Leaderless { epoch, members } => (2, Some((*epoch, members))),
-                ReplicaState::Leading { term, members } => (3, Some((*term, members))),
+                ReplicaState::CatchingUp => (2, Some((0, &[][..]))),
+                ReplicaState::Leaderless { epoch, members } => (2, Some((*epoch, &members[..]))),
+                ReplicaState::Leading { term, members } => (3, Some((*term, &members[..]))),
             };
             put(&mut out, [group.0, kind]);
             let Some((number, members)) = details else { continue };
@@ -76,7 +80,10 @@ impl ShardHealth {
             let state = match take(input)? {
                 0 => ReplicaState::Following,
                 1 => ReplicaState::Stopped,
-                2 => ReplicaState::Leaderless { epoch: take(input)?, members: members(input)? },
+                2 => match (take(input)?, members(input)?) {
+                    (0, members) if members.is_empty() => ReplicaState::CatchingUp,
+                    (epoch, members) => ReplicaState::Leaderless { epoch, members },
+                },
                 3 => ReplicaState::Leading { term: take(input)?, members: members(input)? },
                 _ => return None,
             };
@@ -130,6 +137,7 @@ mod tests {
         let replicas = vec![
             (GroupId(1), ReplicaState::Following),
             (GroupId(2), ReplicaState::Stopped),
+            (GroupId(5), ReplicaState::CatchingUp),
             (GroupId(3), ReplicaState::Leaderless { epoch: u64::MAX, members: Vec::new() }),
             (GroupId(4), ReplicaState::Leading { term: 7, members: vec![member] }),
         ];

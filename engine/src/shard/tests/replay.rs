@@ -1,6 +1,7 @@
 //! After a start: how long a shard says that it replays, and how far it has come.
 
 use super::*;
+use crate::api::health::wire::ReplicaState;
 
 /// A cluster in which everybody comes back with a long log and has applied nothing.
 fn restarted() -> Cluster {
@@ -41,6 +42,26 @@ fn a_shard_replays_until_it_has_applied_what_its_log_held() {
     cluster.settle();
     cluster.pass(30);
     assert_eq!([0, 1, 2].map(|place| replays(&cluster, place)), [(0, all, all); 3]);
+}
+
+#[test]
+fn a_replica_is_not_reported_as_working_before_it_has_replayed_its_log() {
+    let mut cluster = restarted();
+    let state =
+        |cluster: &Cluster, at: usize| cluster.members[at].shard.health().replicas.remove(0).1;
+    cluster.members[0].shard.campaign_where_preferred(|_| true);
+    let mut was_catching_up = false;
+    while replays(&cluster, 0).0 > 0 {
+        assert!(matches!(state(&cluster, 0), ReplicaState::Leaderless { .. }));
+        assert_ne!(state(&cluster, 2), ReplicaState::Following);
+        was_catching_up |= (1..3).any(|at| state(&cluster, at) == ReplicaState::CatchingUp);
+        cluster.turn_all();
+    }
+    assert!(was_catching_up);
+    cluster.settle();
+    cluster.pass(30);
+    assert!(matches!(state(&cluster, 0), ReplicaState::Leading { .. }));
+    assert_eq!(state(&cluster, 1), ReplicaState::Following);
 }
 
 #[test]

@@ -28,11 +28,16 @@ pub(super) fn run(
         return Err(AdminError::NoNode(node));
     }
     let mut seen = cluster.look();
-    let commit = |(group, seen): (&GroupId, &Seen)| Some((*group, seen.leader()?.1.commit));
-    let commits: BTreeMap<_, _> = seen.iter().filter_map(commit).collect();
+    let mut commits = BTreeMap::new();
     let (full_disks, started) = (full_disks(cluster), Instant::now());
     let obstacles = loop {
         let is_last = started.elapsed() >= CATCH_UP_TIME;
+        for (group, seen) in &seen {
+            // Until a leader is established, its commit index may be far behind its log.
+            if let Some((_, led)) = seen.leader().filter(|(_, led)| led.established) {
+                commits.entry(*group).or_insert(led.commit);
+            }
+        }
         let judge = |(group, seen): (&GroupId, &Seen)| {
             Some((*group, obstacle(seen, node, commits.get(group).copied(), &full_disks)?))
         };
@@ -97,8 +102,9 @@ fn obstacle(
             None => "is unreachable",
             Some(report) if report.stopped => "has a stopped replica",
             Some(_) if full_disks.contains(voter) => "has a full disk",
-            Some(_) if *voter == leader => return None,
-            Some(report) if !follows(*voter, report, leader, led) => "is isolated from the leader",
+            Some(report) if *voter != leader && !follows(*voter, report, leader, led) => {
+                "is isolated from the leader"
+            }
             Some(report) if report.applied < commit.unwrap_or(led.commit) => "is behind",
             Some(_) => return None,
         };
@@ -158,6 +164,13 @@ mod tests {
         }
         let full = obstacle(&seen("1,2,3", ""), NodeId(2), None, &[NodeId(1)].into());
         assert!(full.unwrap().ends_with("node 1 has a full disk"));
+    }
+
+    #[test]
+    fn a_leader_that_replays_its_log_does_not_count() {
+        let mut seen = seen("1,2,3", "");
+        seen.reports.get_mut(&NodeId(1)).unwrap().applied = Index(2);
+        assert_eq!(without(2, &seen).unwrap(), "only 1 of 3 voters would work; node 1 is behind");
     }
 
     #[test]
