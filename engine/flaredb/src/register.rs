@@ -1,4 +1,4 @@
-//! The autopilot's state in group 1: a compare-and-set register, and the exchange of heartbeats.
+//! The autopilot's state in its home group: a compare-and-set register, and the heartbeats.
 //!
 //! The state machine interprets neither the value nor the heartbeats. A heartbeat is a linearizable
 //! read, so only a leader that a quorum has confirmed can hand out orders.
@@ -6,15 +6,31 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use engine::{GroupId, NodeId};
+use engine::{GroupId, NodeId, NodeView};
 use serde::{Deserialize, Serialize};
 
 use crate::plant::AutopilotPlant;
 
-/// The group that holds the register.
-pub(crate) const HOME: GroupId = GroupId(1);
+/// The group that holds the register, unless it was destroyed.
+pub(crate) const FIRST_HOME: GroupId = GroupId(1);
+/// The group without slots that `autopilot on` then creates. A new group 1 would claim the initial
+/// slots of that number. This one is above every initial group, and splits skip it. It is no higher
+/// because a shard's table of replicas is indexed by number.
+pub(crate) const SECOND_HOME: GroupId = GroupId(20_000);
 /// The command version that introduced the register.
 pub(crate) const AUTOPILOT_VERSION: u8 = 4;
+
+/// Whether a group has one of the two numbers that may hold the register.
+pub(crate) fn may_be_home(group: GroupId) -> bool {
+    [FIRST_HOME.number(), SECOND_HOME.number()].contains(&group.number())
+}
+
+/// Returns the group that holds the register, with its generation, if this node knows one.
+pub(crate) fn home(view: &NodeView) -> Option<GroupId> {
+    let [first, second] = [FIRST_HOME, SECOND_HOME].map(|id| view.with_group(id, |spec| spec.id));
+    // Group 1 may have been created again after the second home took over.
+    first.filter(|id| id.generation() == 0).or(second).or(first)
+}
 
 /// A replicated value. A part of the log and snapshot formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,20 +63,22 @@ pub(crate) struct HeartbeatReply {
     pub(crate) orders: Option<String>,
 }
 
-/// Connects a node's replica of group 1 with its autopilot thread. Not replicated.
+/// Connects a node's replica of the home group with its autopilot thread. Not replicated.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
     state: Mutex<ExchangeState>,
     /// The node's `zone` setting.
     pub(crate) zone: OnceLock<String>,
-    /// Each state machine of group 1 holds a clone.
-    presence: Arc<()>,
+    /// Each state machine of the first and of the second home holds a clone.
+    presence: [Arc<()>; 2],
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct ExchangeState {
     /// The latest register that this node has seen.
     pub(crate) register: Register,
+    /// The group that it came from.
+    pub(crate) source: GroupId,
     /// The latest unread report of each node.
     pub(crate) reports: BTreeMap<NodeId, Vec<u8>>,
     /// The undelivered orders for each node, and the register version that they were planned for.
@@ -73,11 +91,15 @@ impl Exchange {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a register, unless a later one is known.
-    pub(crate) fn publish(&self, register: &Register) {
-        let known = &mut self.lock().register;
-        if register.version > known.version {
-            known.clone_from(register);
+    /// Notes the register of `group`, unless a later one is known. A group that succeeds a
+    /// destroyed home counts its versions from zero.
+    pub(crate) fn publish(&self, group: GroupId, register: &Register) {
+        let order = |group: GroupId, version| (group.number(), group.generation(), version);
+        let known = &mut *self.lock();
+        let is_later = order(group, register.version) > order(known.source, known.register.version);
+        if is_later && register.is_set() {
+            known.register.clone_from(register);
+            known.source = group;
         }
     }
 
@@ -97,14 +119,14 @@ impl Exchange {
         HeartbeatReply { register: register.clone(), orders: orders.map(|(_, orders)| orders) }
     }
 
-    /// Whether this node has a replica of group 1.
-    pub(crate) fn has_replica(&self) -> bool {
-        Arc::strong_count(&self.presence) > 1
+    /// Whether this node has a replica of `home`.
+    pub(crate) fn has_replica(&self, home: GroupId) -> bool {
+        Arc::strong_count(self.presence(home)) > 1
     }
 
-    /// Returns a token that a state machine of group 1 holds while it exists.
-    pub(crate) fn presence(&self) -> Arc<()> {
-        Arc::clone(&self.presence)
+    /// Returns the token of which a state machine of `home` holds a clone while it exists.
+    pub(crate) fn presence(&self, home: GroupId) -> &Arc<()> {
+        &self.presence[usize::from(home.number() == SECOND_HOME.number())]
     }
 }
 

@@ -5,6 +5,8 @@
 
 #[path = "../../../net/tests/support/authority.rs"]
 mod authority;
+#[path = "autopilot/home.rs"]
+mod home;
 mod support;
 
 use std::collections::BTreeMap;

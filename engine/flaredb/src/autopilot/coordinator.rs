@@ -1,4 +1,4 @@
-//! Runs on the node that leads group 1: records the planner's changes and orders their steps.
+//! Runs on the leader of the home group: records the planner's changes and orders their steps.
 //!
 //! Each round derives the orders from the record and the reports alone. What else it keeps are
 //! timers, so a successor loses only time.
@@ -13,12 +13,12 @@ use super::observer::{ABSENT_MS, Observer};
 use super::planner::{self, Observation, SETTLE_MS, Status};
 use super::record::{Move, Record};
 use super::reshard::Resharder;
+use super::version_for;
 use crate::placement::conductor::Conductor;
 use crate::placement::goals::Goals;
 use crate::placement::plan::{Seen, Step};
 use crate::placement::split::SlotBytesPage;
 use crate::plant::AutopilotPlant;
-use crate::register::AUTOPILOT_VERSION;
 
 /// The most moves that run at once. The conductor limits how many of them transfer state.
 const MOVES_MAX: usize = 16;
@@ -147,7 +147,7 @@ pub(super) struct Round {
     pub(super) record: Option<Record>,
 }
 
-/// The state of one period in which this node leads group 1.
+/// The state of one period in which this node leads the home group.
 #[derive(Debug, Default)]
 pub(super) struct Coordinator {
     observer: Observer,
@@ -284,7 +284,7 @@ fn note_nodes(
 
 /// A running node of an older version sends no heartbeats, and must not be taken for dead.
 fn outdated_node(view: &NodeView) -> Option<String> {
-    let is_old = |id| view.command_version(id).is_some_and(|version| version < AUTOPILOT_VERSION);
+    let is_old = |id| view.command_version(id).is_some_and(|version| version < version_for(view));
     let node =
         view.nodes().iter().map(|n| n.id).find(|id| view.is_connected(*id) && is_old(*id))?;
     Some(format!("paused: node {node} runs an older version; upgrade it"))

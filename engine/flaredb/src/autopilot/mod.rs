@@ -1,7 +1,7 @@
 //! The autopilot: replaces dead replicas, balances nodes, and splits and merges groups.
 //!
-//! Every node runs an [`Autopilot`]. While the [`Record`] in group 1 is active, it sends a report
-//! to that group's leader and executes the orders in the reply. The leader's node also runs the
+//! Every node runs an [`Autopilot`]. While the [`Record`] is active, it reports to the leader of
+//! its *home* group and executes the orders in the reply. The leader's node also runs the
 //! `coordinator`: `observer` turns the reports into an observation, `planner` chooses changes, and
 //! the coordinator records them and orders their steps. Nothing here performs I/O, so the simulator
 //! runs it too. See `engine/docs/AUTOPILOT.md`.
@@ -30,8 +30,8 @@ use self::message::{Command, Orders, Stamp};
 pub(crate) use self::message::{Report, Usage};
 use self::observer::ABSENT_MS;
 pub use self::record::{Move, Policy, Reason, Record, Reshard};
-use crate::kv::Answer;
-use crate::register::{AUTOPILOT_VERSION, HOME, HeartbeatReply, Register};
+use crate::kv::{Answer, COMMAND_VERSION};
+use crate::register::{AUTOPILOT_VERSION, FIRST_HOME, HeartbeatReply, Register, SECOND_HOME, home};
 use crate::state::Server;
 
 /// The interval between heartbeats.
@@ -46,6 +46,8 @@ const OFF_INTERVAL_MS: u64 = 2000;
 const ORDERS_VALID_MS: u64 = 2000;
 /// The same command is not executed again for this long. Reports need time to show its effect.
 const REPEAT_MS: u64 = 1000;
+/// The command version of the first nodes that know [`SECOND_HOME`].
+const SECOND_HOME_VERSION: u8 = 6;
 
 /// What to do with the outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +72,10 @@ pub struct Autopilot {
     requests: Vec<(u64, GroupId, Op)>,
     /// The latest record that this node knows, and its version.
     record: (u64, Record),
+    /// The group that it came from.
+    source: GroupId,
+    /// The group that the last heartbeat went to.
+    home: GroupId,
     /// The report that is being collected from the shards.
     report: Option<Report>,
     reply: Option<HeartbeatReply>,
@@ -100,7 +106,7 @@ impl Autopilot {
         now_ms: u64,
     ) -> Vec<(u64, GroupId, Op)> {
         let reply = self.reply.take();
-        reply.iter().for_each(|reply| server.exchange().publish(&reply.register));
+        reply.iter().for_each(|reply| server.exchange().publish(self.home, &reply.register));
         self.load_record(server);
         if let Some(reply) = reply {
             if let Some(orders) = reply.orders.and_then(|text| serde_json::from_str(&text).ok()) {
@@ -177,8 +183,10 @@ impl Autopilot {
     }
 
     fn load_record(&mut self, server: &Server) {
-        let register = &server.exchange().lock().register;
-        if register.version > self.record.0 {
+        let state = server.exchange().lock();
+        let register = &state.register;
+        if (state.source, register.version) != (self.source, self.record.0) {
+            self.source = state.source;
             let record = Record::parse(&register.value).unwrap_or_else(|error| {
                 tracing::error!(%error, "autopilot stopped on this node: its record is malformed");
                 Record::default()
@@ -193,11 +201,13 @@ impl Autopilot {
         {
             return;
         }
+        let home = home(view).unwrap_or(FIRST_HOME);
+        self.home = home;
         if let Some(report) = self.report.take() {
             let report = to_json(&Report { usage: Usage::of(server, view), ..report });
             self.report_bytes = report.len() as u64;
             let query = Register::heartbeat(view.node(), report.as_bytes());
-            return self.request(Purpose::Heartbeat, HOME, Op::Read(query));
+            return self.request(Purpose::Heartbeat, home, Op::Read(query));
         }
         if now_ms < self.due_at(now_ms) {
             return;
@@ -205,9 +215,9 @@ impl Autopilot {
         self.heartbeat_at = Some(now_ms);
         if !self.record.1.is_active() {
             self.coordinator = None;
-            if must_ask_for_record(server, view) {
+            if must_ask_for_record(server, view, home) {
                 let query = Register::heartbeat(view.node(), &[]);
-                self.request(Purpose::Heartbeat, HOME, Op::Read(query));
+                self.request(Purpose::Heartbeat, home, Op::Read(query));
             }
             return;
         }
@@ -241,7 +251,7 @@ impl Autopilot {
     fn coordinate(&mut self, server: &Server, view: &NodeView, now_ms: u64) {
         let reports = std::mem::take(&mut server.exchange().lock().reports);
         let is_leader = reports.contains_key(&view.node()) && self.record.1.is_active();
-        // Nodes cannot report while group 1 has no leader, so that time does not count as absence.
+        // Nodes cannot report while the home has no leader, so that time does not count as absence.
         let is_current = |running: &Coordinator| now_ms <= running.last_round() + ABSENT_MS;
         let Some(mut coordinator) = self.coordinator.take().filter(|c| is_leader && is_current(c))
         else {
@@ -266,19 +276,25 @@ impl Autopilot {
         }
         if let Some(record) = round.record {
             let write = Register { version: *version, value: record.encode() };
-            self.request(Purpose::Store, HOME, Op::Write(write.compare_and_set()));
+            self.request(Purpose::Store, self.source, Op::Write(write.compare_and_set()));
         }
         self.coordinator = Some(coordinator);
     }
 }
 
-/// Whether this node would miss that the autopilot is turned on, unless it asks group 1.
-fn must_ask_for_record(server: &Server, view: &NodeView) -> bool {
-    let votes = view.with_group(HOME, |group| group.replicas.contains(&view.node()));
+/// Returns the command version that a node needs to send heartbeats to the current home.
+pub(crate) fn version_for(view: &NodeView) -> u8 {
+    let is_second = home(view).is_some_and(|home| home.number() == SECOND_HOME.number());
+    if is_second { SECOND_HOME_VERSION.min(COMMAND_VERSION) } else { AUTOPILOT_VERSION }
+}
+
+/// Whether this node would miss that the autopilot is turned on, unless it asks `home`.
+fn must_ask_for_record(server: &Server, view: &NodeView, home: GroupId) -> bool {
+    let votes = view.with_group(home, |group| group.replicas.contains(&view.node()));
     let may_have_stopped = view.shards().iter().any(|shard| shard.groups_faulted.read() > 0);
-    let applies = votes == Some(true) && server.exchange().has_replica() && !may_have_stopped;
+    let applies = votes == Some(true) && server.exchange().has_replica(home) && !may_have_stopped;
     // A node without a replica may not know the leader. Forwarding then searches for it.
-    let leader_version = view.leader(HOME).and_then(|leader| view.command_version(leader));
+    let leader_version = view.leader(home).and_then(|leader| view.command_version(leader));
     !applies && votes.is_some() && leader_version.is_none_or(|known| known >= AUTOPILOT_VERSION)
 }
 

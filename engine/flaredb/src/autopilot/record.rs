@@ -109,9 +109,9 @@ pub struct Reshard {
     pub split: Option<(u16, Vec<u64>)>,
 }
 
-/// The value of the register in group 1, stored as JSON.
+/// The value of the register in the home group, stored as JSON.
 ///
-/// A change is recorded before its first step, so a new leader of group 1 continues it.
+/// A change is recorded before its first step, so a new leader of that group continues it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

@@ -1,13 +1,13 @@
 //! FLARE.ADMIN AUTOPILOT: reads and writes the autopilot's record. Any node accepts it.
 
-use engine::Op;
+use engine::{GroupId, Op};
 
 use super::admin::number;
 use super::{Action, Call, CommandError, CommandResult, Merge, Target};
-use crate::autopilot::{Record, Usage};
-use crate::register::{AUTOPILOT_VERSION, HOME, Register};
+use crate::autopilot::{Record, Usage, version_for};
+use crate::register::{Register, home};
 
-/// AUTOPILOT GET | SET version record | LOCAL | USAGE
+/// AUTOPILOT GET | SET version record | LOCAL | USAGE | HOME
 pub(super) fn autopilot(call: &mut Call<'_>) -> CommandResult {
     let text = match call.args.len() {
         3 if call.is(2, "get") => {
@@ -15,6 +15,9 @@ pub(super) fn autopilot(call: &mut Call<'_>) -> CommandResult {
         }
         5 if call.is(2, "set") => return set(call),
         3 if call.is(2, "local") => call.server().exchange().lock().register.value.clone(),
+        3 if call.is(2, "home") => {
+            home(call.view).map(|group| group.number().to_string()).unwrap_or_default()
+        }
         3 if call.is(2, "usage") => serde_json::to_string(&Usage::of(call.server(), call.view))
             .map_err(|error| CommandError::formatted(format!("ERR {error}")))?,
         _ => return Err(CommandError::SYNTAX),
@@ -35,11 +38,13 @@ fn set(call: &Call<'_>) -> CommandResult {
 }
 
 fn ask_home(call: &Call<'_>, op: Op) -> CommandResult {
-    if call.view.with_group(HOME, |_| ()).is_none() {
-        let text = "ERR the autopilot keeps its record in group 1, which does not exist";
+    let Some(home) = home(call.view) else {
+        // A node without a replica hears of a new home a moment after its first election.
+        let text = "TRYAGAIN this node knows no group for the autopilot's record; if group 1 was \
+                    removed, `flaredb admin autopilot on` creates one";
         return Err(CommandError::formatted(text.to_owned()));
-    }
-    Ok(Action::FanOut(Target::Leader(HOME), Merge::One, op))
+    };
+    Ok(Action::FanOut(Target::Leader(GroupId(home.number())), Merge::One, op))
 }
 
 /// A node of an older version could not apply the record, and would send no heartbeats.
@@ -47,7 +52,7 @@ fn check_versions(call: &Call<'_>) -> Result<(), CommandError> {
     let view = call.view;
     for node in view.nodes().iter().map(|node| node.id).filter(|node| *node != view.node()) {
         let text = match view.command_version(node) {
-            Some(version) if version >= AUTOPILOT_VERSION => continue,
+            Some(version) if version >= version_for(view) => continue,
             Some(_) => format!(
                 "ERR node {node} runs an older version that does not support the autopilot; \
                  upgrade it first"

@@ -169,9 +169,9 @@ pub struct Kv {
     throttled: Option<SlotSet>,
     /// Without it, scripts fail.
     script_runner: Option<Box<dyn script::Runner>>,
-    /// The autopilot's record. Only group 1 has one.
+    /// The autopilot's record. Only its home group has one.
     register: Register,
-    /// Tells the node that it has a replica of group 1.
+    /// Tells the node that it has a replica of that group.
     _presence: Option<Arc<()>>,
 }
 
@@ -205,8 +205,8 @@ impl Kv {
         let planted = Plant::NewGroupOwnsAllSlots.is_enabled().then_some(SlotRange::ALL);
         let seed = hash(group.0, &cluster_id.to_le_bytes());
         let mut kv = Self::create(group, initial.range_of(group).or(planted), seed, gauges);
-        let home = node.as_ref().filter(|_| group.number() == register::HOME.number());
-        kv._presence = home.map(|node| node.exchange.presence());
+        let home = node.as_ref().filter(|_| register::may_be_home(group));
+        kv._presence = home.map(|node| Arc::clone(node.exchange.presence(group)));
         kv.node = node;
         kv
     }

@@ -8,7 +8,7 @@ use engine::GroupId;
 use super::{GroupState, Observation, SETTLE_MS, Status};
 use crate::autopilot::record::{Move, Reason, Record};
 use crate::plant::AutopilotPlant;
-use crate::register::HOME;
+use crate::register::may_be_home;
 
 /// A smaller replica counts as this large, so that small groups are balanced by their number.
 const WEIGHT_MIN: u64 = 64 << 10;
@@ -320,8 +320,9 @@ impl<'a> Layout<'a> {
                     || self.neighbours(*group, to, from) <= self.neighbours(*group, from, from))
                 && self.accepts(to, groups[*group].bytes)
         };
-        // Moving group 1 may move the coordinator, which restarts its timers.
-        let rank = |g: &usize| (groups[*g].id == HOME.0, weight(&groups[*g]).abs_diff(ideal));
+        // Moving the home group may move the coordinator, which restarts its timers.
+        let rank =
+            |g: &usize| (may_be_home(GroupId(groups[*g].id)), weight(&groups[*g]).abs_diff(ideal));
         self.groups_on(from).filter(fits).min_by_key(rank)
     }
 

@@ -10,7 +10,7 @@ use engine::{GROUP_NUMBER_MAX, GroupId, shard_of};
 use super::layout::Layout;
 use super::{GroupState, Proposal, SETTLE_MS, Status};
 use crate::plant::AutopilotPlant;
-use crate::register::HOME;
+use crate::register::may_be_home;
 
 pub(super) fn propose(layout: &Layout<'_>) -> Option<Proposal> {
     remove_abandoned(layout).or_else(|| split(layout)).or_else(|| merge(layout))
@@ -44,7 +44,8 @@ fn remove_abandoned(layout: &Layout<'_>) -> Option<Proposal> {
     let is_abandoned = |group: &GroupState| layout.record.abandoned.contains(&group.id);
     let (_, group) =
         settled(layout, SETTLE_MS).find(|(_, g)| is_abandoned(g) && g.slots.is_empty())?;
-    Some(Proposal::Merge { from: group.id, to: HOME.0 })
+    let home = layout.observation.groups.iter().find(|group| may_be_home(GroupId(group.id)))?;
+    Some(Proposal::Merge { from: group.id, to: home.id })
 }
 
 fn split(layout: &Layout<'_>) -> Option<Proposal> {
@@ -86,6 +87,7 @@ fn new_number(layout: &Layout<'_>, group: usize) -> Option<u64> {
     let cores = voters.iter().map(|node| observation.nodes[*node].cores).max()?;
     let sharing = |id: &u64| voters.iter().map(|n| groups_on_core(layout, *n, *id)).sum::<usize>();
     let free = (first..=GROUP_NUMBER_MAX).filter(|number| !used.contains(number));
+    let free = free.filter(|number| !may_be_home(GroupId(*number)));
     free.take(cores as usize).min_by_key(sharing)
 }
 
@@ -102,7 +104,8 @@ fn merge(layout: &Layout<'_>) -> Option<Proposal> {
         for range in group.slots.ranges() {
             owners.extend([range.first, range.last].map(|slot| (slot, (index, group))));
         }
-        small.extend((group.bytes < policy.merge_bytes && group.id != HOME.0).then_some(index));
+        let is_small = group.bytes < policy.merge_bytes && !may_be_home(GroupId(group.id));
+        small.extend(is_small.then_some(index));
     }
     small.sort_by_key(|index| layout.observation.groups[*index].bytes);
     let is_within = |sum: u64, limit: u64| limit == 0 || sum <= limit / 2;

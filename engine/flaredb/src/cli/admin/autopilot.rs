@@ -1,13 +1,16 @@
 //! `flaredb admin autopilot`, and the hold that keeps the autopilot away from other commands.
 
+use std::collections::BTreeMap;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use engine::GroupId;
 
+use super::error::AdminError;
 use super::plan::Step;
-use super::remote::{AskError, Cluster, Remote};
+use super::remote::{AskError, Cluster, Me, Remote};
+use super::reshard::Resharder;
 use crate::autopilot::observer::Observer;
 use crate::autopilot::planner::{self, Observation, Proposal, Status};
 use crate::autopilot::{Policy, Record, Report};
@@ -96,23 +99,38 @@ impl Session {
     pub(super) fn run(
         &mut self,
         cluster: &mut Cluster,
-        initial_groups: usize,
+        me: &Me,
         command: &AutopilotCommand,
-    ) -> Result<(), AskError> {
+    ) -> Result<(), AdminError> {
+        let initial_groups = me.groups as usize;
+        let has_group_1 = self.remote.ask(&["AUTOPILOT", "HOME"]).is_ok_and(|home| home == "1");
+        let seen = if has_group_1 { BTreeMap::new() } else { cluster.look() };
+        let lacks_home =
+            !has_group_1 && Resharder::new(cluster, seen.clone(), me, self.timeout).lacks_home();
+        let current = |session: &mut Self| match lacks_home {
+            true => Ok(Record::default()),
+            false => session.read().map(|(_, record)| record),
+        };
         match command {
             AutopilotCommand::On(settings) => {
                 check_versions(cluster)?;
+                if lacks_home {
+                    settings.apply(&Policy::default())?;
+                    check_second_home(cluster)?;
+                    Resharder::new(cluster, seen, me, self.timeout).create_home()?;
+                }
                 let record = self.update(|record| {
                     (record.enabled, record.policy) = (true, settings.apply(&record.policy)?);
                     Ok(())
                 })?;
                 print_settings(&record);
             }
+            AutopilotCommand::Off { .. } if lacks_home => println!("autopilot: off"),
             AutopilotCommand::Off { now } => self.turn_off(*now)?,
-            AutopilotCommand::Status => print_status(cluster, &self.read()?.1, initial_groups),
+            AutopilotCommand::Status => print_status(cluster, &current(self)?, initial_groups),
             AutopilotCommand::Plan(settings) => {
                 check_versions(cluster)?;
-                let record = self.read()?.1;
+                let record = current(self)?;
                 let policy = settings.apply(&record.policy)?;
                 let record = Record { enabled: true, holds: 0, policy, ..record };
                 print_plan(cluster, &record, initial_groups);
@@ -133,7 +151,7 @@ impl Session {
             return Ok(None);
         }
         if let Err(error) = self.renew_hold() {
-            // Without a quorum in group 1, the autopilot does nothing.
+            // Without a quorum in the record's group, the autopilot does nothing.
             eprintln!("flaredb: failed to pause the autopilot: {error}");
         } else {
             self.wait_until_idle(Self::renew_hold)?;
@@ -252,6 +270,19 @@ fn check_versions(cluster: &mut Cluster) -> Result<(), AskError> {
             return Err(AskError::Refused(format!(
                 "node {node} runs an older version that does not support the autopilot; upgrade \
                  it first"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// An older node would look for the record only in group 1.
+fn check_second_home(cluster: &mut Cluster) -> Result<(), AskError> {
+    for node in cluster.nodes() {
+        if let Err(AskError::Refused(_)) = cluster.ask(node, &["AUTOPILOT", "HOME"]) {
+            return Err(AskError::Refused(format!(
+                "node {node} runs an older version whose autopilot needs group 1, which no longer \
+                 exists; upgrade it first"
             )));
         }
     }

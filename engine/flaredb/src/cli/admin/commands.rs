@@ -48,7 +48,7 @@ impl AdminSession {
     }
 
     pub(super) fn autopilot(&mut self, command: &autopilot::AutopilotCommand) -> AdminResult {
-        Ok(self.autopilot_session().run(&mut self.cluster, self.me.groups as usize, command)?)
+        self.autopilot_session().run(&mut self.cluster, &self.me, command)
     }
 
     /// Keeps the autopilot from starting anything until the result is dropped.

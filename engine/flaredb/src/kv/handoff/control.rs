@@ -155,7 +155,7 @@ impl Kv {
 
     pub(in crate::kv) fn publish_register(&self) {
         if let Some(node) = self.node.as_ref().filter(|_| self.register.is_set()) {
-            node.exchange.publish(&self.register);
+            node.exchange.publish(self.group, &self.register);
         }
     }
 

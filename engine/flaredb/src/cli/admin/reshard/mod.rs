@@ -5,6 +5,7 @@
 
 mod client;
 mod error;
+mod home;
 mod jobs;
 mod plan;
 mod report;
@@ -68,6 +69,9 @@ impl<'a> Resharder<'a> {
             println!("nothing to do: group {from} has already been removed");
             return Ok(());
         };
+        if self.holds_record(GroupId(source.group)) {
+            return self.merge_home(source, to, dry_run);
+        }
         let job = Job { from: GroupId(source.group), to, range: SlotRange::ALL, retire: true };
         self.check_jobs(to, &[(job, source)])?;
         if dry_run {

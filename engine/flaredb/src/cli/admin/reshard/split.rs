@@ -10,6 +10,7 @@ use super::plan::{self, Job};
 use super::{ReshardResult, Resharder, jobs};
 use crate::cli::admin::goals::{GoalError, voters};
 use crate::kv::handoff::Ownership;
+use crate::register::may_be_home;
 use crate::slots::{SlotRange, SlotSet};
 
 /// Time that a new group gets to elect a leader before it is asked to campaign again.
@@ -120,7 +121,10 @@ impl Resharder<'_> {
 
     /// Returns the voters of `group` once all nodes needed to create a group on them are reachable.
     /// A voter that missed the creation would stay without a replica.
-    fn wait_for_voters(&mut self, group: GroupId) -> Result<BTreeSet<NodeId>, ReshardError> {
+    pub(super) fn wait_for_voters(
+        &mut self,
+        group: GroupId,
+    ) -> Result<BTreeSet<NodeId>, ReshardError> {
         let poller = self.client.poller();
         let mut announced = None;
         loop {
@@ -153,6 +157,7 @@ impl Resharder<'_> {
             let reports = || seen.reports.values();
             let is_candidate = group.number() > initial
                 && *group != from
+                && !may_be_home(*group)
                 && table.slots_of(*group).is_empty()
                 && reports().all(|report| report.conf.voters.iter().eq(voters));
             if !is_candidate {
@@ -175,7 +180,7 @@ impl Resharder<'_> {
         loop {
             let number = plan::new_number(self.initial.groups(), self.cores, &used);
             let group = self.client.next_id(number.ok_or(ReshardError::NoNumber)?);
-            if group.next_generation().is_some() {
+            if group.next_generation().is_some() && !may_be_home(group) {
                 return Ok(group);
             }
             used.insert(group.number());
@@ -183,7 +188,11 @@ impl Resharder<'_> {
     }
 
     /// Creates the missing replicas of `group` and waits until it has a leader.
-    fn create_group(&mut self, group: GroupId, voters: &BTreeSet<NodeId>) -> ReshardResult {
+    pub(super) fn create_group(
+        &mut self,
+        group: GroupId,
+        voters: &BTreeSet<NodeId>,
+    ) -> ReshardResult {
         let id = group.to_string();
         let nodes: Vec<String> = voters.iter().map(NodeId::to_string).collect();
         let mut words = vec!["CREATE", &id];
