@@ -140,7 +140,10 @@ pub enum Refusal {
         node: NodeId,
     },
     /// The peer's incarnation is older than one already seen.
-    #[error("node {node} has stale incarnation {theirs}; incarnation {known} was already seen")]
+    #[error(
+        "node {node} has stale incarnation {theirs}; incarnation {known} was already seen. If a \
+         newer process runs as that node, stop the old one; otherwise restart the node"
+    )]
     OldIncarnation {
         /// The node.
         node: NodeId,

@@ -44,10 +44,12 @@ mod beats;
 mod bulk;
 mod error;
 mod inbox;
+mod inquiry;
 mod outbox;
 mod pairing;
 mod tls;
 mod uring;
+mod versions;
 
 pub use backoff::{BACKOFF_FIRST, BACKOFF_MAX, Backoff};
 pub use beats::{FEATURE_BEATS, decode_node_message, seal_node_message};
@@ -58,6 +60,7 @@ pub use bulk::{
 pub use error::{BindError, FrameError, RecordError, Refusal};
 pub use frame::FRAME_BYTES_MAX;
 pub use inbox::Inbox;
+pub use inquiry::{ask_versions, inquire};
 pub use outbox::{Outbox, OutboxLimits};
 pub use pairing::{
     FEATURE_UNEQUAL_SHARDS, PEER_CONNECTIONS_MAX, connection_count, shard_counts_fit,
@@ -71,3 +74,4 @@ pub use uring::{
     DIALED_KEEPALIVE, DIALED_SILENCE_MAX, SocketEvent, SocketId, SocketLimits, Sockets,
     bind_listener,
 };
+pub use versions::{FEATURE_VERSIONS, NodeVersions, VERSIONS_TAG, next_incarnation};

@@ -2,7 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "cluster_repair/clocks.rs"]
+mod clocks;
 mod support;
+#[path = "cluster_repair/versions.rs"]
+mod versions;
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;

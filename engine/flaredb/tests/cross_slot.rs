@@ -9,9 +9,9 @@ mod collections;
 mod common;
 
 use common::{Client, Host, OTHER};
-use engine::{GroupId, LogId, Op, StateMachine, Ticket};
+use engine::{GroupId, LogId, NodeId, NodeSpec, Op, StateMachine, Ticket};
 use flaredb::kv::handoff::Control;
-use flaredb::kv::{CutTransactions, Held};
+use flaredb::kv::{COMMAND_VERSION, CutTransactions, Held};
 use flaredb::slots::SlotRange;
 
 /// With two groups, `bar` is in the first and `foo` in the second.
@@ -55,6 +55,30 @@ fn keys_in_several_slots_need_every_node_upgraded() {
     let replies = host.connect_standalone().send(&mut host, "INCR foo\r\n".repeat(5).as_bytes());
     assert_eq!(replies, b":1\r\n:2\r\n:3\r\n:4\r\n:5\r\n");
     assert!(host.logs[1].iter().all(|(_, entry)| host.groups[1].command_version(entry) == 0));
+}
+
+#[test]
+fn a_command_waits_briefly_for_the_version_of_a_new_node() {
+    let (mut host, mut client) = two_groups();
+    let mut nodes = host.view.nodes().to_vec();
+    nodes.push(NodeSpec { id: NodeId(3), ..nodes[0].clone() });
+    host.view.note_nodes(nodes);
+    let mut impatient = host.connect();
+    let tick = |host: &mut Host, client: &mut Client| {
+        let (_, _, ticket) = client.requests.pop_front().expect("the connection is paused");
+        client.settle(host, ticket, Ok(Default::default()));
+    };
+    impatient.feed(&host, b"MSET foo 1 bar 2\r\n");
+    host.unix_ms += 3000;
+    tick(&mut host, &mut impatient);
+    assert!(impatient.send(&mut host, b"").starts_with(b"-CROSSSLOT"));
+
+    client.feed(&host, b"RPUSH list 1\r\nMSET foo 1 bar 2\r\n");
+    tick(&mut host, &mut client);
+    client.feed(&host, b"");
+    host.view.note_command_version(NodeId(3), COMMAND_VERSION);
+    tick(&mut host, &mut client);
+    assert_eq!(client.send(&mut host, b""), b":1\r\n+OK\r\n");
 }
 
 #[test]

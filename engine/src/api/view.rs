@@ -51,7 +51,7 @@ pub const GROUP_NUMBER_MAX: u64 = (CHUNK * CHUNKS) as u64;
 struct Nodes {
     specs: Arc<Vec<NodeSpec>>,
     connected: Vec<NodeId>,
-    /// The command version of each peer, from its last handshake.
+    /// The command version of each peer, as last known.
     command_versions: BTreeMap<NodeId, u8>,
     /// The shard count of each peer, from its last handshake.
     shards: BTreeMap<NodeId, usize>,
@@ -273,8 +273,8 @@ impl NodeView {
         write(&self.nodes).command_versions.insert(id, version);
     }
 
-    /// Returns the command version from a peer's last handshake, or `None` if the peer has not
-    /// connected since this node started.
+    /// Returns the last known command version of a peer, which may be down: from its handshake,
+    /// from the data directory or from another node. Returns `None` if none of them tells.
     #[must_use]
     pub fn command_version(&self, id: NodeId) -> Option<u8> {
         read(&self.nodes).command_versions.get(&id).copied()

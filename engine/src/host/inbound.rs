@@ -6,11 +6,12 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use multi_raft::PeerShard;
-use net::{Hello, SocketEvent, SocketId};
+use net::{Hello, NodeVersions, SocketEvent, SocketId};
 
 use super::Host;
 use super::listener::AcceptedClient;
 use super::mesh::ShardMessage;
+use crate::io::versions::KnownVersions;
 use crate::telemetry::events::Event;
 use crate::transport::client::WAKES_PER_TURN;
 use crate::transport::peer::PeerEvent;
@@ -81,7 +82,9 @@ impl Host {
         } else {
             let (own, peers) = (self.peers.own(), self.peers.peers());
             let now = self.work.now;
-            match self.handshakes.received(id, now, own, peers, &mut self.sockets) {
+            let unknown = NodeVersions::default();
+            let versions = self.versions.as_ref().map_or(&unknown, KnownVersions::table);
+            match self.handshakes.received(id, now, own, peers, versions, &mut self.sockets) {
                 HandshakeEvent::None => {}
                 HandshakeEvent::Refused => self.metrics.peers_refused.add(1),
                 HandshakeEvent::Ours(hello) => {
@@ -180,7 +183,9 @@ impl Host {
         self.view.note_shards(node, peer.shards() as usize);
         self.shard.peer_up(peer, self.peers.supports(node, net::FEATURE_BEATS));
         self.shard.open_forwarding(peer, self.peers.supports(node, net::FEATURE_FORWARDING));
-        self.view.note_command_version(node, self.peers.command_version(peer));
+        if let Some(hello) = self.peers.hello(peer) {
+            self.view.note_command_version(node, hello.command_version);
+        }
         if self.represents_node(peer) {
             self.open_node_messages(peer);
             self.view.note_connected(node, true);

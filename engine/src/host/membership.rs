@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use multi_raft::PeerShard;
+use net::NodeVersions;
 
 use super::Host;
 use super::mesh::{SendError, ShardMessage};
@@ -14,15 +16,34 @@ impl Host {
     pub(super) fn greet(&mut self, peer: PeerShard) {
         if self.represents_node(peer) {
             self.shard.send_node_updates(peer.node());
+            self.exchange_versions(peer);
         }
         self.shard.greet(peer);
         self.shard.open_repair(peer.node(), self.peers.supports(peer.node(), net::FEATURE_REPAIR));
+    }
+
+    /// Records the version of a newly connected peer, and sends it all known versions. If its
+    /// version is news, every peer gets them.
+    fn exchange_versions(&mut self, peer: PeerShard) {
+        let (Some(versions), Some(hello)) = (&mut self.versions, self.peers.hello(peer)) else {
+            return;
+        };
+        let is_news = versions.observe(&hello, &self.view);
+        let table = Bytes::from(versions.table().encode());
+        for node in if is_news { self.peers.up() } else { vec![peer.node()] } {
+            if self.peers.supports(node, net::FEATURE_VERSIONS) {
+                self.peers.push_note(node, |shard| shard.shard() == 0, || table.clone());
+            }
+        }
     }
 
     /// Decodes and processes a control message.
     pub(super) fn receive_control(&mut self, from: PeerShard, bytes: &[u8]) {
         if bytes.first() == Some(&crate::shard::bare::REPAIR_TAG) {
             return self.receive_repair(from.node(), bytes);
+        }
+        if let Some((versions, table)) = self.versions.as_mut().zip(NodeVersions::decode(bytes)) {
+            return versions.merge(&table, &self.view);
         }
         let for_shard_0 = |note: &ControlMessage| matches!(note, ControlMessage::Nodes(_));
         match ControlMessage::decode(bytes).filter(|note| self.index == 0 || !for_shard_0(note)) {

@@ -48,6 +48,7 @@ use crate::io::log::ShardLog;
 use crate::io::ring::{Completion, Ring, TAG_NET, TAG_WAL};
 use crate::io::runtime::{EventLoop, Pause};
 use crate::io::snapshot::worker::Worker;
+use crate::io::versions::KnownVersions;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::metrics::ShardMetrics;
 use crate::telemetry::timings::Timings;
@@ -71,6 +72,8 @@ pub(crate) struct Host {
     wal: ShardLog,
     sockets: Sockets,
     peers: PeerConnections,
+    /// On shard 0.
+    versions: Option<KnownVersions>,
     handshakes: Handshakes,
     worker: Worker,
     transfers: Transfers,

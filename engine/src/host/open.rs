@@ -32,6 +32,7 @@ use crate::io::ring::{Ring, TAG_WAL};
 use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::snapshot::restore::restore;
 use crate::io::snapshot::worker::Worker;
+use crate::io::versions::KnownVersions;
 use crate::shard::{InactiveReplica, Origin, Shard, core_config, limits};
 use crate::transport::client::Connections;
 use crate::transport::peer::PeerConnections;
@@ -47,6 +48,8 @@ pub(crate) struct ShardInit {
     pub(crate) config: Arc<EngineConfig>,
     pub(crate) identity: Identity,
     pub(crate) repair: NodeRepair,
+    /// For shard 0.
+    pub(crate) versions: Option<KnownVersions>,
     pub(crate) view: Arc<NodeView>,
     pub(crate) mesh: Mesh,
     pub(crate) receiver: MeshReceiver,
@@ -65,6 +68,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         config,
         identity,
         repair,
+        versions,
         view,
         mesh,
         receiver,
@@ -198,6 +202,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         catchup: CatchUp::default(),
         snapshots,
         peers,
+        versions,
         connections: Connections::new(
             index,
             config.limits.clone(),
@@ -269,7 +274,7 @@ fn wal_config(index: usize, config: &EngineConfig, identity: Identity) -> WalCon
     }
 }
 
-fn own_hello(index: usize, config: &EngineConfig, identity: Identity) -> Hello {
+pub(crate) fn own_hello(index: usize, config: &EngineConfig, identity: Identity) -> Hello {
     Hello {
         protocol_version: net::PROTOCOL_VERSION,
         cluster_id: config.cluster_id,
@@ -281,7 +286,8 @@ fn own_hello(index: usize, config: &EngineConfig, identity: Identity) -> Hello {
             | net::FEATURE_BEATS
             | net::FEATURE_NOTES
             | net::FEATURE_FORWARDING
-            | net::FEATURE_REPAIR,
+            | net::FEATURE_REPAIR
+            | net::FEATURE_VERSIONS,
         command_version: config.command_version,
         key_groups: config.key_groups,
     }

@@ -201,8 +201,8 @@ fn bootstrap_of(data: &Path) -> Option<u32> {
 }
 
 /// Creates or validates the data directory, brings it to the configured shard count, and records a
-/// new incarnation.
-pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
+/// new incarnation. That exceeds `latest`, the highest one known from other sources.
+pub(crate) fn open(config: &EngineConfig, mut latest: u64) -> Result<Identity, StartError> {
     check_data_directory(&config.data)?;
     let failed = |error| StartError::Folder { path: config.data.clone(), error };
     fs::create_dir_all(&config.data).map_err(failed)?;
@@ -229,12 +229,13 @@ pub(crate) fn open(config: &EngineConfig) -> Result<Identity, StartError> {
             keep_key_groups(config)?;
             layout::change(config, before.clone())?;
             record.store = before.store;
-            record.incarnation = clock.max(before.incarnation + 1);
+            latest = latest.max(before.incarnation);
         }
         // This comes first, because the `NODE` file marks the directory as initialized.
         Err(e) if e.kind() == io::ErrorKind::NotFound => keep_key_groups(config)?,
         Err(e) => return Err(failed(e)),
     }
+    record.incarnation = net::next_incarnation(clock, latest, random_id().map_err(failed)? as u32);
     record.write(&config.data).map_err(failed)?;
     let bootstrap_shards = bootstrap_of(&config.data).unwrap_or(0);
     Ok(Identity { store: record.store, incarnation: record.incarnation, bootstrap_shards })
@@ -275,6 +276,10 @@ mod tests {
 
     use super::*;
     use crate::api::config::EngineConfig;
+
+    fn open(config: &EngineConfig) -> Result<Identity, StartError> {
+        super::open(config, 0)
+    }
 
     #[test]
     fn a_record_survives_its_text() {

@@ -1,19 +1,23 @@
 //! The `INCARNATIONS` file of a data directory, which stores its [`IncarnationHistory`].
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
-use std::thread::{self, JoinHandle};
+use std::io;
+use std::path::Path;
 
+use super::state_file::StateFile;
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::shard::bare::{IncarnationHistory, Incarnations};
 
 const FILE: &str = "INCARNATIONS";
-/// The temporary file for replacing [`FILE`].
-const SPARE: &str = "INCARNATIONS.new";
 /// An operator creates this file to make the node run on an old copy of its directory.
 const ACCEPT: &str = "ACCEPT_ROLLBACK";
+
+/// Returns the highest incarnation that the stored history accounts for; zero if it is unreadable.
+pub(crate) fn latest(data: &Path) -> u64 {
+    let bytes = fs::read(data.join(FILE)).unwrap_or_default();
+    IncarnationHistory::decode(&bytes).map_or(0, |history| history.latest())
+}
 
 /// Reads the history of the data directory, or starts one.
 pub(crate) fn load(
@@ -70,57 +74,13 @@ pub(crate) fn begin_run(
     mut history: IncarnationHistory,
 ) -> Result<Incarnations, StartError> {
     history.add(incarnation);
-    let is_stored = match replace(&config.data, &history.encode()) {
+    let mut file = StateFile::new(&config.data, FILE, "a rollback of a peer may go undetected");
+    let is_stored = match file.replace(history.encode().as_bytes()) {
         Ok(()) => true,
         // A node must start on a full disk.
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => false,
         Err(error) => return Err(StartError::Folder { path: config.data.clone(), error }),
     };
-    let mut writer = Writer { data: config.data.clone(), last: None };
-    let store = move |text| writer.store(text);
+    let store = move |text: String| file.replace_in_background(text.into_bytes());
     Ok(Incarnations::new(incarnation, (history, is_stored), config.shards, store))
-}
-
-/// Replaces the file so that a crash leaves either the old or the new contents.
-fn replace(data: &Path, text: &str) -> io::Result<()> {
-    let mut file = File::create(data.join(SPARE))?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(data.join(SPARE), data.join(FILE))?;
-    File::open(data)?.sync_all()
-}
-
-/// Writes the file off the shards' threads. That happens about once per start of a peer, so each
-/// write gets a thread, which first waits for the previous one.
-struct Writer {
-    data: PathBuf,
-    last: Option<JoinHandle<()>>,
-}
-
-impl Writer {
-    fn store(&mut self, text: String) {
-        let (data, previous) = (self.data.clone(), self.last.take());
-        let write = move || {
-            wait_for(previous);
-            replace(&data, &text).unwrap_or_else(|error| warn_not_stored(&error));
-        };
-        let spawned = thread::Builder::new().name("incarnations".into()).spawn(write);
-        self.last = spawned.inspect_err(warn_not_stored).ok();
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        wait_for(self.last.take());
-    }
-}
-
-fn wait_for(write: Option<JoinHandle<()>>) {
-    if write.is_some_and(|write| write.join().is_err()) {
-        warn_not_stored(&io::Error::other("the writing thread panicked"));
-    }
-}
-
-fn warn_not_stored(error: &io::Error) {
-    tracing::warn!(%error, "failed to write {FILE}; a rollback of a peer may go undetected");
 }

@@ -9,6 +9,8 @@ pub(crate) mod quarantine;
 pub(crate) mod ring;
 pub(crate) mod runtime;
 pub(crate) mod snapshot;
+mod state_file;
+pub(crate) mod versions;
 
 /// Flushes a file or a directory to disk.
 fn sync(path: &std::path::Path) -> std::io::Result<()> {

@@ -9,6 +9,7 @@ use net::{ClientTlsFiles, TlsFiles};
 use raft_core::{GroupId, NodeId};
 
 use super::client::Client;
+use super::inquiry;
 use super::listeners::Listeners;
 use super::prometheus::Metrics;
 use crate::api::config::EngineConfig;
@@ -20,12 +21,13 @@ use crate::api::view::{GroupSpec, NodeView};
 use crate::host::handle::{ShardHandle, ShardTask};
 use crate::host::listener::{ClientListener, Service};
 use crate::host::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
-use crate::host::open::{ShardInit, open_shard};
+use crate::host::open::{ShardInit, open_shard, own_hello};
 use crate::host::repair::NodeRepair;
 use crate::host::tasks::{self, TaskError, TaskHandle};
 use crate::io::identity::Identity;
 use crate::io::runtime::{EventLoop, ShardThread};
-use crate::io::{identity, log, ring, runtime};
+use crate::io::versions::KnownVersions;
+use crate::io::{identity, incarnations, log, ring, runtime};
 use crate::telemetry::blocking;
 use crate::telemetry::events::Events;
 
@@ -151,6 +153,7 @@ impl EngineBuilder {
         let machines = machines.ok_or(StartError::Config("a state machine is required"))?;
         check_memlock(config.shards)?;
         ring::probe().map_err(StartError::Uring)?;
+        let reported = inquiry::ask_versions(&config);
         // Bind first, so that a port conflict leaves the data directory untouched.
         let listeners = Listeners::bind(&config, listen, protocol, listeners)?;
         let _lock = identity::StartLock::acquire(&config.data);
@@ -158,7 +161,8 @@ impl EngineBuilder {
             identity::record_bootstrap(&config)?;
         }
         let previous = identity::of(&config.data).map(|record| record.incarnation);
-        let identity = identity::open(&config)?;
+        let latest = reported.incarnation(config.node).max(incarnations::latest(&config.data));
+        let identity = identity::open(&config, latest)?;
         let repair = NodeRepair::open(&config, identity, previous, auto_repair)?;
         log::warn_of_known_faults(&config.data);
         let log_sync = log::resolve_sync(config.log_sync, &config.data)?;
@@ -180,10 +184,13 @@ impl EngineBuilder {
         );
         let view = view.with_listen_peer(listen.map(|(peer, _)| peer));
         let view = Arc::new(view.with_port_per_shard(config.client_port_per_shard));
+        let own = own_hello(0, &config, identity);
+        let versions = KnownVersions::open(&config.data, &own, previous, &reported, &view);
         let (mesh, receivers) =
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine { view, mesh, threads: Vec::new() };
-        engine.spawn(config, (identity, repair), receivers, machines, listeners, node_messages)?;
+        let stored = (identity, repair, versions);
+        engine.spawn(config, stored, receivers, machines, listeners, node_messages)?;
         Ok(engine)
     }
 }
@@ -336,7 +343,7 @@ impl Engine {
     fn spawn(
         &mut self,
         config: EngineConfig,
-        (identity, repair): (Identity, NodeRepair),
+        (identity, repair, versions): (Identity, NodeRepair, KnownVersions),
         receivers: Vec<MeshReceiver>,
         machines: Arc<MachineFactory>,
         mut listeners: Listeners,
@@ -346,6 +353,7 @@ impl Engine {
         let client_tls = config.client_tls.as_ref().map(ClientTlsFiles::load).transpose()?;
         let config = Arc::new(config);
         let processors = if config.pin { runtime::processors() } else { Vec::new() };
+        let mut versions = Some(versions);
         let (started, reports) = mpsc::channel();
         for (index, receiver) in receivers.into_iter().enumerate() {
             let doorbell = receiver.doorbell().try_clone_to_owned().map_err(StartError::Uring)?;
@@ -354,6 +362,7 @@ impl Engine {
                 config: Arc::clone(&config),
                 identity,
                 repair: repair.clone(),
+                versions: versions.take(),
                 view: Arc::clone(&self.view),
                 mesh: self.mesh.clone(),
                 receiver,

@@ -6,9 +6,8 @@ use super::replica::Replica;
 use super::{Effects, Shard};
 
 impl<S: Storage> Shard<S> {
-    /// Returns a member that is known not to support `command`. Members that have not connected
-    /// since this node started are ignored: they may never return, and if they do, their replicas
-    /// stop at the command.
+    /// Returns a member that is known not to support `command`. Members of unknown version are
+    /// ignored: they may never start, and if they do, their replicas stop at the command.
     pub(super) fn outdated_member(&mut self, group: GroupId, command: &[u8]) -> Option<NodeId> {
         let version = self.replica(group)?.machine.command_version(command);
         if version == 0 {

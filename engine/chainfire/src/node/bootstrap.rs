@@ -56,7 +56,7 @@ pub fn bootstrap_from_snapshot(
     if config.data.join("wal").exists() || config.data.join("snapshots").exists() {
         return Err(BootstrapError::InUse(config.data.clone()));
     }
-    let identity = identity::open(&config.data, config.cluster_id, config.node)?;
+    let identity = identity::open(&config.data, config.cluster_id, config.node, 0)?;
     let index = copy(config, snapshot, rewrite).inspect_err(|_| {
         // If cleanup fails, the next attempt reports the directory as in use.
         let _ = std::fs::remove_dir_all(config.data.join("snapshots"));

@@ -10,6 +10,7 @@ mod removal;
 mod scrub;
 mod snapshot;
 mod transfer;
+mod versions;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -145,11 +146,16 @@ impl<M: StateMachine> Host<M> {
     ) -> Result<(Self, watch::Receiver<NodeStatus>, watch::Receiver<NodeHealth>), StartError> {
         // Validate before writing: the first start binds the directory to this node permanently.
         let (address, _) = (options.listen.unwrap_or(config.address()?), config.core()?);
+        let peers = config.members.iter().map(|(member, address)| (*member, *address));
+        let reported =
+            net::ask_versions(config.cluster_id, config.node, peers, config.tls.as_ref());
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|error| StartError::Bind { address, error })?;
         let previous = identity::read(&config.data).ok().flatten().map(|found| found.incarnation);
-        let mut identity = identity::open(&config.data, config.cluster_id, config.node)?;
         let mut incarnations = Incarnations::read(&config.data);
+        let latest = reported.incarnation(config.node).max(incarnations.latest());
+        let mut identity = identity::open(&config.data, config.cluster_id, config.node, latest)?;
+        let versions = versions::resume(&config.data, &identity, previous, &reported);
         let Recovered { mut log, snapshot_dir, newest, core, machine } =
             recover(&config, options.on_log_damage, &mut identity, &incarnations, &*make)?;
         let started = incarnations.update(&config.data, |file| {
@@ -164,6 +170,7 @@ impl<M: StateMachine> Host<M> {
         let scrub = scrub.map_err(StartError::Thread)?;
         let (transport, inbound) =
             Transport::open(&identity, config.group, config.tls.clone(), listener);
+        transport.set_versions(versions);
         for (member, address) in &config.members {
             transport.set_peer_address(*member, *address);
             let name = options.host_names.get(member).cloned();
@@ -335,6 +342,8 @@ impl<M: StateMachine> Host<M> {
                 self.queries.cancel(peer);
                 self.health.forget(peer);
                 self.greet(peer);
+                self.io.transport.send_versions();
+                self.store_versions();
             }
         }
     }

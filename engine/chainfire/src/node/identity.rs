@@ -80,13 +80,19 @@ pub(crate) fn read(data: &Path) -> io::Result<Option<Identity>> {
     Ok(Identity::parse(&fs::read_to_string(data.join(FILE))?))
 }
 
-/// Creates or verifies the data directory and records a new incarnation.
-pub(crate) fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity, StartError> {
+/// Creates or verifies the data directory and records a new incarnation. That exceeds `latest`, the
+/// highest one known from other sources.
+pub(crate) fn open(
+    data: &Path,
+    cluster: u128,
+    node: NodeId,
+    latest: u64,
+) -> Result<Identity, StartError> {
     check_data_directory(data)?;
     let failed = |error| StartError::Folder { path: data.to_owned(), error };
     fs::create_dir_all(data).map_err(failed)?;
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
-    let mut identity = Identity { cluster, node, incarnation: clock, ..Identity::default() };
+    let mut identity = Identity { cluster, node, ..Identity::default() };
     match fs::read_to_string(data.join(FILE)) {
         Ok(text) => {
             let found = Identity::parse(&text);
@@ -96,13 +102,15 @@ pub(crate) fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity,
                 let (path, expected) = (data.to_owned(), identity.describe());
                 return Err(StartError::Foreign { path, found, expected });
             };
-            identity = Identity { incarnation: clock.max(before.incarnation + 1), ..before };
+            identity = before;
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             (identity.store, identity.new) = (random().map_err(failed)?, true);
         }
         Err(error) => return Err(failed(error)),
     }
+    let (latest, step) = (latest.max(identity.incarnation), random().map_err(failed)? as u32);
+    identity.incarnation = net::next_incarnation(clock, latest, step);
     write(data, &identity).map_err(failed)?;
     Ok(identity)
 }
@@ -119,14 +127,18 @@ pub(crate) fn mark_log_lost(data: &Path, identity: &mut Identity) -> io::Result<
 }
 
 pub(crate) fn write(data: &Path, identity: &Identity) -> io::Result<()> {
-    write_atomically(data, FILE, &identity.format())
+    write_atomically(data, FILE, identity.format())
 }
 
 /// Replaces a file so that a crash leaves either the old one or the new one.
-pub(crate) fn write_atomically(dir: &Path, name: &str, text: &str) -> io::Result<()> {
+pub(crate) fn write_atomically(
+    dir: &Path,
+    name: &str,
+    contents: impl AsRef<[u8]>,
+) -> io::Result<()> {
     let temp_path = dir.join(name).with_extension("new");
     let mut file = File::create(&temp_path)?;
-    file.write_all(text.as_bytes())?;
+    file.write_all(contents.as_ref())?;
     file.sync_all()?;
     fs::rename(&temp_path, dir.join(name))?;
     File::open(dir)?.sync_all()
@@ -141,6 +153,10 @@ fn random() -> io::Result<u128> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn open(data: &Path, cluster: u128, node: NodeId) -> Result<Identity, StartError> {
+        super::open(data, cluster, node, 0)
+    }
 
     #[test]
     fn data_directory_is_bound_to_its_node() {

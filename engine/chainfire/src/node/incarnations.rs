@@ -62,7 +62,7 @@ impl Incarnations {
             let own = next.own.iter().map(|incarnation| format!("own {incarnation}\n"));
             let seen = next.seen.iter().map(|(node, seen)| format!("seen {node} {seen}\n"));
             let redundant = next.is_redundant.map(|value| format!("redundant {value}\n"));
-            write_atomically(data, FILE, &own.chain(seen).chain(redundant).collect::<String>())?;
+            write_atomically(data, FILE, own.chain(seen).chain(redundant).collect::<String>())?;
             *self = next;
         }
         Ok(())
@@ -71,6 +71,11 @@ impl Incarnations {
     /// Returns whether a node has opened its WAL in this directory before.
     pub(super) fn has_run(&self) -> bool {
         !self.own.is_empty()
+    }
+
+    /// Returns the incarnation that peers record for the last run; zero if none.
+    pub(super) fn latest(&self) -> u64 {
+        self.own.last().copied().unwrap_or(0)
     }
 
     pub(super) fn record_start(&mut self, incarnation: u64) {

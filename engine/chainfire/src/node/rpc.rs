@@ -5,6 +5,7 @@
 //! arrives.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use net::NodeVersions;
 use raft_core::{ConfStep, Index, LogId, NodeId, Term};
 
 use super::error::ChangeRefusal;
@@ -96,6 +97,8 @@ pub(crate) enum Rpc {
         request_id: u64,
         data: Bytes,
     },
+    /// The versions that the sender knows. Sent only to peers with [`net::FEATURE_VERSIONS`].
+    Versions(NodeVersions),
 }
 
 /// The newest RPC and command version that this build supports.
@@ -179,6 +182,10 @@ impl Rpc {
                 put_header(out, 14, *request_id);
                 out.extend_from_slice(data);
             }
+            Self::Versions(table) => {
+                put_header(out, 15, 0);
+                out.append(&mut table.encode());
+            }
         }
         let length = (out.len() - start) as u32;
         out[start..start + 4].copy_from_slice(&length.to_le_bytes());
@@ -246,6 +253,7 @@ impl Rpc {
             }
             13 => return Some(Self::Query { request_id, data: item }),
             14 => return Some(Self::Answer { request_id, data: item }),
+            15 => return NodeVersions::decode(&item).map(Self::Versions),
             _ => return None,
         };
         item.is_empty().then_some(rpc)
@@ -281,6 +289,7 @@ mod tests {
             Rpc::Removed { conf: Index(14) },
             Rpc::Greeting { seen: 15 },
             Rpc::Incarnation(17),
+            Rpc::Versions(NodeVersions::default()),
             Rpc::Report { condition: Condition::DiskFull, commit: Index(18) },
             Rpc::Query { request_id: 19, data: Bytes::from_static(b"query") },
             Rpc::Answer { request_id: 19, data: Bytes::new() },

@@ -2,6 +2,8 @@
 //! protocol is the engine's (see PROTOCOL.md in `net`), with this node as shard 0 of 1. A node that
 //! is not dialled for a while dials too, because its address may have changed.
 
+mod versions;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -11,11 +13,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use net::{
-    Backoff, Bulk, FEATURE_NOTES, FEATURE_REVERSE_DIAL, FEATURE_SNAPSHOTS, HANDSHAKE_TIMEOUT,
-    Hello, Inbox, NOTE_BYTES_MAX, Outbox, OutboxLimits, PROTOCOL_VERSION, Peers, REVERSE_DIAL_WAIT,
-    Refusal, Session, SessionEvent, Tls, encode_hello, read_hello, validate,
+    Backoff, Bulk, FEATURE_NOTES, FEATURE_REVERSE_DIAL, FEATURE_SNAPSHOTS, FEATURE_VERSIONS,
+    HANDSHAKE_TIMEOUT, Hello, Inbox, NOTE_BYTES_MAX, NodeVersions, Outbox, OutboxLimits,
+    PROTOCOL_VERSION, Peers, REVERSE_DIAL_WAIT, Refusal, Session, SessionEvent, Tls, encode_hello,
+    read_hello, validate,
 };
-use raft_core::{ConfState, Entry, GroupId, Message, NodeId};
+use raft_core::{Entry, GroupId, Message, NodeId};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{JoinHandle, spawn_local};
@@ -59,6 +62,8 @@ struct PeerConnection {
     up: Cell<bool>,
     /// The newest RPC version the peer supports.
     version: Cell<u8>,
+    /// Whether the peer understands [`Rpc::Versions`].
+    takes_versions: Cell<bool>,
 }
 
 impl PeerConnection {
@@ -91,8 +96,24 @@ struct Shared {
     group: GroupId,
     tls: Option<Tls>,
     peers: RefCell<Peers>,
+    versions: RefCell<NodeVersions>,
+    versions_changed: Cell<bool>,
     connections: RefCell<BTreeMap<NodeId, Rc<PeerConnection>>>,
     inbound: mpsc::Sender<Inbound>,
+}
+
+pub(crate) fn own_hello(identity: &Identity) -> Hello {
+    Hello {
+        protocol_version: PROTOCOL_VERSION,
+        cluster_id: identity.cluster,
+        node: identity.node,
+        incarnation: identity.incarnation,
+        shard: 0,
+        shards: 1,
+        features: FEATURE_SNAPSHOTS | FEATURE_NOTES | FEATURE_VERSIONS,
+        command_version: VERSION,
+        key_groups: 0,
+    }
 }
 
 /// All peer connections. Their tasks run on the creating thread and stop with its runtime.
@@ -105,23 +126,14 @@ impl Transport {
         tls: Option<Tls>,
         listener: TcpListener,
     ) -> (Self, mpsc::Receiver<Inbound>) {
-        let own = Hello {
-            protocol_version: PROTOCOL_VERSION,
-            cluster_id: identity.cluster,
-            node: identity.node,
-            incarnation: identity.incarnation,
-            shard: 0,
-            shards: 1,
-            features: FEATURE_SNAPSHOTS | FEATURE_NOTES,
-            command_version: VERSION,
-            key_groups: 0,
-        };
         let (inbound, inbound_rx) = mpsc::channel(INBOUND_MAX);
         let shared = Rc::new(Shared {
-            own,
+            own: own_hello(identity),
             group,
             tls,
             peers: RefCell::default(),
+            versions: RefCell::default(),
+            versions_changed: Cell::new(false),
             connections: RefCell::default(),
             inbound,
         });
@@ -159,6 +171,7 @@ impl Transport {
             generation: Cell::new(0),
             up: Cell::new(false),
             version: Cell::new(0),
+            takes_versions: Cell::new(false),
         });
         shared.connections.borrow_mut().insert(peer, Rc::clone(&conn));
         spawn_local(dial(Rc::clone(shared), Rc::clone(&conn)));
@@ -175,15 +188,6 @@ impl Transport {
         self.with(to, |conn| {
             conn.outbox.borrow_mut().push(self.0.group, message);
         });
-    }
-
-    /// Returns the newest command version that all members are known to support.
-    pub(crate) fn command_version(&self, members: &ConfState) -> u8 {
-        let connections = self.0.connections.borrow();
-        let ids = [&members.voters, &members.voters_outgoing, &members.learners];
-        let others = ids.into_iter().flatten().filter(|id| **id != self.0.own.node);
-        let known = others.map(|id| connections.get(id).map_or(0, |conn| conn.version.get()));
-        known.min().unwrap_or(VERSION)
     }
 
     /// Queues an RPC. Returns `false` if the peer is disconnected or does not support it.
@@ -276,8 +280,7 @@ async fn connect(
     loop {
         match session.on_bytes(&mut input, &mut output).map_err(handshake_error)? {
             SessionEvent::Established(theirs) => {
-                shared.peers.borrow_mut().observe(&theirs);
-                conn.version.set(theirs.command_version);
+                shared.observe(conn, &theirs);
                 return Ok((stream, input));
             }
             SessionEvent::Waiting => {
@@ -343,6 +346,7 @@ async fn accept_handshake(
         let what = format!("peer certificate is not valid for node {node}");
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, what));
     }
+    shared.end_inquiry(&theirs, &mut stream).await?;
     validate(&theirs, &shared.own, &shared.peers.borrow()).map_err(handshake_error)?;
     let conn = shared.connections.borrow().get(&node).cloned();
     let conn = conn.ok_or_else(|| handshake_error(Refusal::UnknownNode { node }))?;
@@ -351,8 +355,7 @@ async fn accept_handshake(
         // A reverse dial that crossed this node's own, or was meant for another node.
         return Err(handshake_error(Refusal::Direction { node }));
     }
-    shared.peers.borrow_mut().observe(&theirs);
-    conn.version.set(theirs.command_version);
+    shared.observe(&conn, &theirs);
     let mut output = Vec::new();
     encode_hello(&shared.own.answer_to(&theirs), &mut output);
     stream.write(&mut output)?;

@@ -9,5 +9,6 @@ mod etcd_import;
 mod health;
 mod library;
 mod repair;
+mod restarts;
 #[path = "../support/mod.rs"]
 mod support;

@@ -455,7 +455,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// A node whose command version is below `wanted`, and whether its version is known. A node that
-/// has not connected yet counts as having version `unseen`.
+/// no node has met counts as having version `unseen`.
 fn node_below(view: &NodeView, wanted: u8, unseen: Option<u8>) -> Option<(NodeId, bool)> {
     let nodes = view.nodes();
     let others = nodes.iter().map(|node| node.id).filter(|node| *node != view.node());

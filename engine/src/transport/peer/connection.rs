@@ -58,8 +58,8 @@ pub(super) struct PeerConnection {
     pub(super) metrics: Arc<PeerMetrics>,
     /// The feature flags from the peer's hello.
     pub(super) features: u32,
-    /// The highest command version that the peer supports.
-    pub(super) command_version: u8,
+    /// The peer's latest hello.
+    pub(super) hello: Option<Hello>,
     /// A queued message expects a reply.
     pub(super) asking: bool,
     /// When the first request since the last received data was sent.
@@ -112,7 +112,7 @@ impl PeerConnection {
             recent_appends: RecentAppends::default(),
             metrics,
             features: 0,
-            command_version: 0,
+            hello: None,
             asking: false,
             unheard_since: None,
         }
@@ -183,7 +183,7 @@ impl PeerConnection {
         self.inbox = Inbox::new();
         self.bulk.clear();
         (self.beat, self.beat_reply) = (None, None);
-        (self.features, self.command_version) = (hello.features, hello.command_version);
+        (self.features, self.hello) = (hello.features, Some(*hello));
         (self.asking, self.unheard_since) = (false, None);
     }
 

@@ -2,13 +2,13 @@
 //!
 //! Each must send one hello, and nothing else, within five seconds. It then becomes a peer
 //! connection of this shard, moves to the shard that the hello names, or is rejected. A hello
-//! with zero shards is an inquiry from a node that is about to join: it only gets a hello back.
+//! with zero shards is an inquiry from a node that is about to start: it only gets a reply.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
-use net::{HANDSHAKE_TIMEOUT, Hello, Peers, Refusal, SocketId, Sockets, Tls};
+use net::{HANDSHAKE_TIMEOUT, Hello, NodeVersions, Peers, Refusal, SocketId, Sockets, Tls};
 
 use crate::telemetry::log_limiter::LogLimiter;
 
@@ -89,6 +89,7 @@ impl Handshakes {
         now: Instant,
         own: &Hello,
         peers: &Peers,
+        versions: &NodeVersions,
         sockets: &mut Sockets,
     ) -> HandshakeEvent {
         let Some(pending) = self.by_socket.get_mut(&id) else {
@@ -105,15 +106,13 @@ impl Handshakes {
             Ok(Some(hello)) if !sockets.speaks_for(id, hello.node) => {
                 Err(Refusal::Certificate { node: hello.node })
             }
-            Ok(Some(hello)) if hello.shards == 0 && hello.cluster_id == own.cluster_id => {
-                self.by_socket.remove(&id);
-                if let Some(output) = sockets.output(id) {
-                    net::encode_hello(own, output);
-                }
-                sockets.close(id, true);
-                return HandshakeEvent::None;
-            }
             Ok(Some(hello)) => {
+                if let Some(mut reply) = own.reply_to_inquiry(&hello, versions) {
+                    self.by_socket.remove(&id);
+                    sockets.output(id).into_iter().for_each(|out| out.append(&mut reply));
+                    sockets.close(id, true);
+                    return HandshakeEvent::None;
+                }
                 net::validate(&hello, own, peers).map(|()| hello).inspect_err(|refusal| {
                     // With the reply, the dialer finds and logs the same cause.
                     let output = sockets.output(id).filter(|_| is_explained(refusal));

@@ -201,9 +201,9 @@ impl PeerConnections {
         self.of_node(node).min_by_key(|c| !c.is_up()).is_some_and(|c| c.features & feature != 0)
     }
 
-    /// Returns the highest command version that a peer supports.
-    pub(crate) fn command_version(&self, peer: PeerShard) -> u8 {
-        self.connections.iter().find(|c| c.peer == peer).map_or(0, |c| c.command_version)
+    /// Returns the hello of the latest connection to a peer.
+    pub(crate) fn hello(&self, peer: PeerShard) -> Option<Hello> {
+        self.connections.iter().find(|c| c.peer == peer)?.hello
     }
 
     /// Takes the next coalesced heartbeat or reply. Call it after draining the Raft messages.

@@ -27,6 +27,7 @@ impl<M: StateMachine> Host<M> {
     }
 
     pub(super) fn handle_greeting(&mut self, from: NodeId, seen: u64) {
+        let is_starting = self.greeted.is_empty();
         self.greeted.insert(from);
         if self.incarnations.is_older_than(seen) && !self.replica.is_log_lost() {
             tracing::error!(
@@ -38,7 +39,12 @@ impl<M: StateMachine> Host<M> {
         }
         // The reply makes the peer overwrite its evidence.
         if self.record_lost_log() {
-            self.io.transport.send_rpc(from, &Rpc::Incarnation(self.identity.incarnation));
+            // The lost run had a clock that was ahead, and a copy from it accepts all lower
+            // incarnations. If this process has met peers before, the other one is its successor.
+            if is_starting && seen > self.incarnations.latest() {
+                self.update_incarnations(|file| file.record_start(seen.saturating_add(1)));
+            }
+            self.io.transport.send_rpc(from, &Rpc::Incarnation(self.incarnations.latest()));
         }
     }
 

@@ -45,6 +45,10 @@ impl<M: StateMachine> Host<M> {
             Rpc::Removed { conf } => self.is_removed |= self.leaderless_checks > 0 && conf >= known,
             Rpc::Greeting { seen } => self.handle_greeting(from, seen),
             Rpc::Incarnation(incarnation) => self.record_incarnation(from, incarnation),
+            Rpc::Versions(table) => {
+                self.io.transport.merge_versions(&table);
+                self.store_versions();
+            }
             Rpc::Report { condition, commit } => self.handle_report(from, condition, commit),
             Rpc::Query { request_id, data } => self.handle_query(from, request_id, &data),
             Rpc::Answer { request_id, data } => self.queries.complete(from, request_id, data),

@@ -59,13 +59,26 @@ impl Connection {
         let route = self.server.slot_table().route(slot.unwrap_or(0));
         let group = route.group();
         let mut here = false;
-        if span == Span::Many {
-            if let Some((node, is_known)) = self.server.node_without_transactions(view) {
+        let may_use_collections =
+            spec.collection.is_some() || spec.runs_script() || spec.name == "restore";
+        let outdated = match span {
+            Span::Many => self.server.node_without_transactions(view),
+            _ if may_use_collections => self.server.node_without_collections(view),
+            _ => None,
+        };
+        if let Some((node, is_known)) = outdated {
+            let words = args.len();
+            if !is_known && self.wait_for_version(context) {
+                return;
+            }
+            if span == Span::Many {
                 if spec.name == "exec" {
                     self.end_transaction();
                 }
                 return self.reject(&CommandError::cross_slot(node, is_known), context);
             }
+            args = self.parser.args(input);
+            args = args.after(args.len() - words);
         }
         // A script is redirected like other commands, and then takes the forwarding path.
         let (is_redirected, forwards) = (!forwards, forwards || self.submits_script(spec));

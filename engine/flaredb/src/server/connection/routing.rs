@@ -19,6 +19,10 @@ use crate::state::topology::remote_leader;
 pub(super) const WAIT_MS_MAX: u64 = 5000;
 /// A longer wait is probably for an election, so the connection then pauses between probes.
 pub(super) const EAGER_MS: u64 = 20;
+/// How long a connection waits to learn the version of a node. Covers a redial.
+const VERSION_WAIT_MS: u64 = 2000;
+/// After such a wait has failed, the connection does not wait again for this long.
+const VERSION_RETRY_MS: u64 = 60_000;
 /// The tickets of a probe and of the pause after it. No request number is this high.
 const PROBE: Ticket = Ticket(u64::MAX - 1);
 const PAUSE: Ticket = Ticket(u64::MAX - 2);
@@ -39,11 +43,15 @@ pub(super) struct Routing {
     unreachable: Option<u16>,
     /// The number of requests in [`State::Moved`].
     moved: usize,
+    /// When the last wait for the version of a node began.
+    version_wait: Option<u64>,
+    /// That wait has paused the connection until the next tick.
+    is_paused: bool,
 }
 
 impl Routing {
     pub(super) fn is_probing(&self) -> bool {
-        self.probe.is_some()
+        self.probe.is_some() || self.is_paused
     }
 
     /// Whether a command may use `route` without [`Connection::check_route`].
@@ -128,12 +136,31 @@ impl Connection {
         context.forward(route.group(), op, PROBE);
     }
 
+    /// Pauses parsing because a command needs the version of a node that has just been added, or
+    /// that this node has yet to hear of. Returns false once that has taken too long.
+    #[cold]
+    pub(super) fn wait_for_version(&mut self, context: &mut ProtocolContext<'_>) -> bool {
+        let now = context.unix_ms();
+        let wait = &mut self.routing.version_wait;
+        wait.take_if(|since| now.abs_diff(*since) > VERSION_RETRY_MS);
+        if now.abs_diff(*wait.get_or_insert(now)) > VERSION_WAIT_MS {
+            return false;
+        }
+        if !self.has_requests_in_flight() {
+            self.routing.is_paused = true;
+            context.wait_for_tick(PAUSE);
+        }
+        self.order.drain();
+        true
+    }
+
     pub(super) fn settle_probe(
         &mut self,
         ticket: Ticket,
         outcome: &Outcome,
         context: &mut ProtocolContext<'_>,
     ) {
+        self.routing.is_paused = false;
         let Some((slot, since)) = self.routing.probe.take() else { return };
         let table = self.server.slot_table();
         if let Ok(reply) = outcome {

@@ -50,6 +50,11 @@ impl IncarnationHistory {
         self.own.insert(incarnation);
     }
 
+    /// The highest incarnation that is accounted for. The next run needs a higher one.
+    pub(crate) fn latest(&self) -> u64 {
+        self.own.last().map_or(self.floor, |last| self.floor.max(*last))
+    }
+
     /// Takes account of the directory's last run. If an earlier release made that run, peers may
     /// have been given new disks without this history learning of it, so their records are dropped.
     pub(crate) fn follow_run(&mut self, previous: u64) {

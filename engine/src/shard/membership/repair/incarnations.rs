@@ -22,6 +22,8 @@ struct State {
     history: IncarnationHistory,
     /// Whether the stored history includes this run. If not, no peer may record the run.
     is_stored: bool,
+    /// What peers record for this run: its incarnation, unless a lost run had a higher one.
+    announced: u64,
     /// The incarnation of this node that each peer has reported in this run.
     reports: BTreeMap<NodeId, u64>,
     /// The shards that have not durably stopped their replicas after a rollback.
@@ -47,7 +49,8 @@ impl Incarnations {
         store: impl FnMut(String) + Send + 'static,
     ) -> Self {
         let (reports, store) = (BTreeMap::new(), Box::new(store));
-        let state = State { history, is_stored, reports, shards_left: shards, store };
+        let announced = incarnation;
+        let state = State { history, is_stored, announced, reports, shards_left: shards, store };
         Self { own: incarnation, is_rolled_back: AtomicBool::new(false), state: Mutex::new(state) }
     }
 
@@ -81,6 +84,7 @@ impl Incarnations {
     /// Checks the incarnation of this node that `peer` has recorded. `peers` are all other nodes.
     pub(super) fn check(&self, peer: NodeId, seen: u64, peers: &[NodeSpec]) {
         let mut state = self.state();
+        let is_starting = state.reports.is_empty() || state.history.is_founding;
         state.reports.insert(peer, seen);
         if self.is_rolled_back() {
             return;
@@ -95,6 +99,11 @@ impl Incarnations {
                  node, create the file ACCEPT_ROLLBACK in the data directory and restart to run \
                  on this data, which can lose acknowledged writes"
             );
+            // The lost run had a clock that was ahead, and a copy from it accepts all lower
+            // incarnations. If this process has met peers before, the other one is its successor.
+            if is_starting && seen > self.own {
+                state.announced = seen.saturating_add(1);
+            }
             return self.is_rolled_back.store(true, Ordering::Release);
         }
         // No peer will report an incarnation before the oldest report again.
@@ -126,10 +135,15 @@ impl Incarnations {
         let mut state = self.state();
         state.shards_left = state.shards_left.saturating_sub(1);
         if state.shards_left == 0 {
-            let floor = state.reports.values().copied().fold(self.own, u64::max);
+            let floor = state.reports.values().copied().fold(state.announced, u64::max);
             state.history.accept_until(floor);
             state.save();
         }
+    }
+
+    /// The incarnation that peers record for this run.
+    pub(super) fn announced(&self) -> u64 {
+        self.state().announced
     }
 
     /// Whether a peer whose report was checked may record this run. Doing so replaces its evidence

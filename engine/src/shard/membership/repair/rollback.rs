@@ -164,7 +164,7 @@ impl<S: Storage> Shard<S> {
         if repair.check.unannounced.is_empty() || !incarnations.may_announce() {
             return;
         }
-        let running = NodeNote::Running(incarnations.own());
+        let running = NodeNote::Running(incarnations.announced());
         for peer in std::mem::take(&mut repair.check.unannounced) {
             repair.send(peer, RepairMessage::Node(running));
         }

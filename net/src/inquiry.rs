@@ -1,0 +1,166 @@
+//! Asks running nodes a question before this node starts, with blocking I/O.
+//!
+//! An inquiry is a hello with zero shards, which no peer sends. The other node replies with its own
+//! hello and closes the connection, even if the asking node is not a member yet. Versions that
+//! predate inquiries reject such a hello.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use raft_core::NodeId;
+
+use crate::session::{
+    HANDSHAKE_TIMEOUT, HELLO_BYTES, Hello, PROTOCOL_VERSION, encode_hello, in_time, read_hello,
+};
+use crate::tls::Tls;
+use crate::versions::{FEATURE_VERSIONS, NodeVersions};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long [`ask_versions`] waits for the first reply, and then for the others.
+const REPLY_TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(250));
+
+impl Hello {
+    /// Returns the inquiry of `node`.
+    #[must_use]
+    pub const fn inquiry(cluster_id: u128, node: NodeId) -> Self {
+        Self {
+            protocol_version: PROTOCOL_VERSION,
+            cluster_id,
+            node,
+            incarnation: 0,
+            shard: 0,
+            shards: 0,
+            features: 0,
+            command_version: 0,
+            key_groups: 0,
+        }
+    }
+
+    /// Returns this node's reply if `theirs` is an inquiry from its cluster. Send it and close the
+    /// connection.
+    #[must_use]
+    pub fn reply_to_inquiry(&self, theirs: &Self, versions: &NodeVersions) -> Option<Vec<u8>> {
+        (theirs.shards == 0 && theirs.cluster_id == self.cluster_id).then(|| {
+            let mut reply = Vec::new();
+            encode_hello(self, &mut reply);
+            if self.features & theirs.features & FEATURE_VERSIONS != 0 {
+                reply.append(&mut versions.encode());
+            }
+            reply
+        })
+    }
+}
+
+/// Asks all `peers` at once for their [`NodeVersions`], and returns the merged replies. They hold
+/// the incarnation that `node` must exceed, whatever its clock says. Blocks for up to about two
+/// seconds if no peer replies.
+///
+/// Call it before listening, or nodes that start together wait for each other. Call it only at
+/// startup: a running process that raised its incarnation could displace its successor.
+#[must_use]
+pub fn ask_versions(
+    cluster_id: u128,
+    node: NodeId,
+    peers: impl IntoIterator<Item = (NodeId, SocketAddr)>,
+    tls: Option<&Tls>,
+) -> NodeVersions {
+    let inquiry = Hello { features: FEATURE_VERSIONS, ..Hello::inquiry(cluster_id, node) };
+    let (sender, replies) = mpsc::channel();
+    for (peer, addr) in peers.into_iter().filter(|(peer, _)| *peer != node) {
+        let (sender, tls) = (sender.clone(), tls.cloned());
+        let ask = move || match inquire(&inquiry, peer, addr, tls.as_ref()) {
+            // Fails only if the reply is too late.
+            Ok((_, versions)) => drop(sender.send(versions)),
+            Err(error) => {
+                tracing::debug!(%peer, %addr, %error, "failed to ask a peer for versions")
+            }
+        };
+        if let Err(error) = std::thread::Builder::new().name("inquiry".into()).spawn(ask) {
+            tracing::warn!(%peer, %error, "failed to start a thread to ask a peer for versions");
+        }
+    }
+    drop(sender);
+    let (mut all, mut until) = (NodeVersions::default(), Instant::now() + REPLY_TIMEOUTS.0);
+    while let Ok(reply) = replies.recv_timeout(until.saturating_duration_since(Instant::now())) {
+        all.merge(&reply, |_| false);
+        until = until.min(Instant::now() + REPLY_TIMEOUTS.1);
+    }
+    all
+}
+
+/// Sends `inquiry` to `peer`, and returns its hello and the versions that it knows. Blocks for up
+/// to a few seconds.
+///
+/// # Errors
+/// Fails if the peer is unreachable, rejects the inquiry or is another node.
+pub fn inquire(
+    inquiry: &Hello,
+    peer: NodeId,
+    addr: SocketAddr,
+    tls: Option<&Tls>,
+) -> io::Result<(Hello, NodeVersions)> {
+    let mut secure = tls.map(|tls| tls.dial(peer)).transpose().map_err(io::Error::other)?;
+    let mut stream = TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT)?;
+    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
+    stream.set_write_timeout(Some(HANDSHAKE_TIMEOUT))?;
+    let started = Instant::now();
+    let (mut output, mut input, mut chunk) = (Vec::new(), BytesMut::new(), [0; 4096]);
+    encode_hello(inquiry, &mut output);
+    loop {
+        if let Some(secure) = &mut secure {
+            secure.seal(&std::mem::take(&mut output), &mut output)?;
+        }
+        stream.write_all(&std::mem::take(&mut output))?;
+        let received = match stream.read(&mut chunk) {
+            Ok(0) => return Err(rejected()),
+            Ok(length) => &chunk[..length],
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            Err(error) => return Err(error),
+        };
+        match &mut secure {
+            Some(secure) => secure.open(received, &mut input).map_err(io::Error::other)?,
+            None => input.extend_from_slice(received),
+        }
+        match read_reply(inquiry, peer, &input)? {
+            Some(reply) => return Ok(reply),
+            None if input.len() > crate::NOTE_BYTES_MAX => {
+                return Err(io::Error::other("its reply is too long"));
+            }
+            None => in_time(started.elapsed()).map_err(io::Error::other)?,
+        }
+    }
+}
+
+/// Returns `None` if more bytes are needed.
+fn read_reply(
+    inquiry: &Hello,
+    peer: NodeId,
+    input: &[u8],
+) -> io::Result<Option<(Hello, NodeVersions)>> {
+    let (hello, rest) = input.split_at(input.len().min(HELLO_BYTES));
+    let Some(hello) = read_hello(&mut hello.into()).map_err(io::Error::other)? else {
+        return Ok(None);
+    };
+    if (hello.cluster_id, hello.node) != (inquiry.cluster_id, peer) {
+        return Err(io::Error::other("another node listens at this address"));
+    }
+    let versions = match hello.features & inquiry.features & FEATURE_VERSIONS {
+        0 => Some(NodeVersions::default()),
+        _ => NodeVersions::decode(rest),
+    };
+    Ok(versions.map(|mut versions| {
+        versions.observe(&hello);
+        (hello, versions)
+    }))
+}
+
+fn rejected() -> io::Error {
+    io::Error::other(
+        "it closed the connection (its cluster or TLS settings differ, or its version is older)",
+    )
+}
