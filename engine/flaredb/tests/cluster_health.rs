@@ -14,6 +14,8 @@ mod full_disks;
 mod memory;
 #[path = "cluster_health/readiness.rs"]
 mod readiness;
+#[path = "cluster_health/replay.rs"]
+mod replay;
 mod support;
 
 use std::io::{Read, Write};

@@ -2,9 +2,13 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "cluster_repair/clocks.rs"]
+mod clocks;
 #[path = "cluster_repair/split_groups.rs"]
 mod split_groups;
 mod support;
+#[path = "cluster_repair/versions.rs"]
+mod versions;
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;

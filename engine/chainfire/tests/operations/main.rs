@@ -10,5 +10,6 @@ mod health;
 mod library;
 mod repair;
 mod resources;
+mod restarts;
 #[path = "../support/mod.rs"]
 mod support;

@@ -111,14 +111,14 @@ impl NodeMemory {
 /// Returns whether `test` holds for a command of `entry`. The effects of a script have none: they
 /// were checked during its evaluation.
 fn has_command(entry: &[u8], test: &dyn Fn(Mutation<'_>) -> bool) -> bool {
-    match Mutation::decode(entry) {
-        Some((_, Mutation::Write(Write::Once { entry, .. }))) => has_command(entry, test),
-        Some((_, Mutation::Write(Write::Transaction { steps, .. }))) => {
+    match Write::decode(entry) {
+        Some((_, Write::Once { entry, .. })) => has_command(entry, test),
+        Some((_, Write::Transaction { steps, .. })) => {
             let mut steps = steps.iter().filter_map(Step::decode).peekable();
             !matches!(steps.peek(), Some(Step::Known(reply)) if is_verdict(reply))
                 && steps.any(|step| matches!(step, Step::Write(entry) if has_command(entry, test)))
         }
-        other => other.is_some_and(|(_, command)| test(command)),
+        _ => Mutation::decode(entry).is_some_and(|(_, command)| test(command)),
     }
 }
 
@@ -126,7 +126,7 @@ fn has_command(entry: &[u8], test: &dyn Fn(Mutation<'_>) -> bool) -> bool {
 pub(super) fn grows(entry: &[u8]) -> bool {
     has_command(entry, &|command| match command {
         Mutation::Collection(operation) => operation.command().has(GROWS),
-        Mutation::Write(write) => match write {
+        Mutation::Write(write) | Mutation::Checked(write) => match write {
             Write::Set { .. }
             | Write::SetMany { .. }
             | Write::SetRange { .. }
@@ -189,6 +189,7 @@ impl Kv {
                 let moves_to_full = |command: Mutation<'_>| {
                     let is_move = match command {
                         Mutation::Write(write) => matches!(write, Write::Rename { .. }),
+                        Mutation::Checked(_) => false,
                         Mutation::Collection(operation) => operation.command().name == "smove",
                     };
                     let (keys, mut full) = (Keys::of_mutation(command), Vec::new());

@@ -136,9 +136,9 @@ impl Sessions {
     /// Appends the reply to a write that would not be applied. Returns `false` for any other.
     pub(super) fn replay(&self, session: u64, write: u64, reply: &mut Vec<u8>) -> bool {
         let known = self.known.get(&session);
-        match (known, known.and_then(|known| known.answers.get(&write))) {
+        match (known, known.and_then(|known| known.answer(write))) {
             (_, Some(answer)) => reply.extend_from_slice(answer),
-            (Some(known), None) if write < known.first => error(reply, ACKNOWLEDGED),
+            (Some(known), None) if write < known.first() => error(reply, ACKNOWLEDGED),
             (None, _) if session <= self.forgotten => error(reply, LOST),
             _ => return false,
         }
