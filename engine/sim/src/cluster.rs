@@ -387,8 +387,9 @@ impl Cluster {
 fn is_listed(view: &NodeView, group: GroupId, conf: &ConfState) -> Broken {
     let (node, voters) = (view.node(), &conf.voters);
     let fits = |listed: &GroupSpec| {
-        listed.id > group
-            || listed.id == group && (listed.replicas == *voters || !voters.contains(&node))
+        let has_voters = listed.replicas.len() == voters.len()
+            && voters.iter().all(|voter| listed.replicas.contains(voter));
+        listed.id > group || listed.id == group && (has_voters || !voters.contains(&node))
     };
     if voters.is_empty() || view.with_group(group, fits) == Some(true) {
         return Ok(());

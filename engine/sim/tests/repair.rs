@@ -47,7 +47,7 @@ fn find_combined_seed(first: u64, is_wanted: impl Fn(u64) -> bool) -> Option<u64
 
 #[test]
 fn one_run_exercises_all_features() {
-    let found = find_combined_seed(3, |seed| {
+    let found = find_combined_seed(5, |seed| {
         let run = Scenario::default().combined().run(seed);
         assert_eq!(run.report.failure, None, "`sim run --combined --seed {seed}` shows the trace");
         println!("seed {seed}: {:?}", Vec::from_iter(run.features()));
@@ -60,8 +60,9 @@ fn one_run_exercises_all_features() {
 fn a_rebuilt_replica_that_the_view_lacks_is_found() {
     let mut scenario = Scenario::default().combined();
     scenario.repair_plant = Some(RepairPlant::RebuildNotPublished);
-    let found = find_combined_seed(3, |seed| {
-        scenario.run(seed).report.failure.is_some_and(|f| f.law() == "View Lists Replicas")
+    let found = find_combined_seed(4, |seed| {
+        let failure = scenario.run(seed).report.failure;
+        failure.is_some_and(|f| f.law() == "View Lists Replicas" && f.what.ends_with("has None"))
     });
     println!("found with seed {found:?}");
     assert!(found.is_some());

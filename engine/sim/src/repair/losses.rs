@@ -8,6 +8,7 @@ use super::{Backup, RepairPlant};
 use crate::NANOS_PER_MS;
 use crate::cluster::Cluster;
 use crate::disk::Disk;
+use crate::oracle::Broken;
 use crate::queue::Event;
 use crate::snapshots::Shelf;
 
@@ -76,6 +77,19 @@ impl Cluster {
         }
         let delay = if is_worst_case { LAG_MS + 1 } else { 0 };
         self.repair_after(delay, RepairEvent::Lose { node, is_worst_case });
+    }
+
+    /// Empties one more node. Most earlier losses precede the first split, and so affect only groups
+    /// that the configuration lists.
+    pub(crate) fn empty_after_healing(&mut self) -> Broken {
+        self.repair.backup = None;
+        if !self.is_witnessed() || !self.tolerates_loss() {
+            return Err("Repaired: the cluster does not tolerate another loss".to_owned());
+        }
+        let node = self.rng.place(self.plan.nodes);
+        self.kill(node, false);
+        self.empty(node);
+        Ok(())
     }
 
     /// Whether every node has been told of every other node, and of a run after the backup.

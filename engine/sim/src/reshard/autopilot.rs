@@ -36,7 +36,7 @@ enum Stage {
     Outage,
     /// That node has returned, and the cluster settles.
     Refill,
-    /// A replica has been deleted, and the cluster settles again.
+    /// A replica or a data directory has been deleted, and the cluster settles again.
     Repair,
 }
 
@@ -209,8 +209,10 @@ impl Cluster {
                 self.queue.push(now, crate::queue::Event::Start { node });
             }
             (Stage::Outage, None) => {}
-            // Such a run has lost replicas already.
-            (Stage::Refill, _) if self.repair.is_enabled() => return self.is_autopilot_settled(),
+            (Stage::Refill, _) if self.repair.is_enabled() => {
+                self.is_autopilot_settled()?;
+                self.empty_after_healing()?;
+            }
             (Stage::Refill, _) => {
                 self.is_autopilot_settled()?;
                 self.delete_replica();
