@@ -164,7 +164,7 @@ fn a_full_peer_stops_the_growth_of_its_groups_only() {
 
     host.server.receive_from_node(common::OTHER, &[3, 1, 2]);
     let undecided = client.text(&mut host, once);
-    assert!(undecided.starts_with("-TRYAGAIN "), "{undecided}");
+    assert!(undecided.starts_with("-UNCERTAIN "), "{undecided}");
     while host.deliver_mail() {}
     assert_eq!(client.text(&mut host, once), ":1");
     for words in ["SET a 2", "MSET b 2 a 2", "RENAME b a", "COPY b a REPLACE"] {

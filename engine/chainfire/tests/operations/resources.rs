@@ -18,7 +18,7 @@ fn with_a_full_disk_the_put_in_flight_fails_and_a_backup_works() {
     let launcher = ["unshare", "-rm", "sh", "-c", script, data.to_str().unwrap()];
     let probe = Command::new(launcher[0]).args(&launcher[1..]).arg("true").status();
     if !probe.is_ok_and(|status| status.success()) {
-        return println!("skipped: cannot mount a tmpfs in a user namespace");
+        return test_support::skip("cannot mount a tmpfs in a user namespace");
     }
     cluster.launcher = launcher.map(str::to_owned).to_vec();
     cluster.boot_all();

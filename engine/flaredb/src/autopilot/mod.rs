@@ -30,7 +30,7 @@ use self::message::{Command, Orders, Stamp};
 pub(crate) use self::message::{Report, Usage};
 use self::observer::ABSENT_MS;
 pub use self::record::{Move, Policy, Reason, Record, Reshard};
-use crate::kv::{Answer, COMMAND_VERSION};
+use crate::kv::Answer;
 use crate::register::{AUTOPILOT_VERSION, FIRST_HOME, HeartbeatReply, Register, SECOND_HOME, home};
 use crate::state::Server;
 
@@ -285,7 +285,7 @@ impl Autopilot {
 /// Returns the command version that a node needs to send heartbeats to the current home.
 pub(crate) fn version_for(view: &NodeView) -> u8 {
     let is_second = home(view).is_some_and(|home| home.number() == SECOND_HOME.number());
-    if is_second { SECOND_HOME_VERSION.min(COMMAND_VERSION) } else { AUTOPILOT_VERSION }
+    if is_second { SECOND_HOME_VERSION } else { AUTOPILOT_VERSION }
 }
 
 /// Whether this node would miss that the autopilot is turned on, unless it asks `home`.

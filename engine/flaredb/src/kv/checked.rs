@@ -6,6 +6,7 @@
 //! is [tried before the commit](super::distributed). A checked session write also records its slot.
 
 use bytes::Bytes;
+use engine::GroupId;
 
 use super::answer::{ArrayWriter, changed, error};
 use super::apply::UNKNOWN_ENTRY;
@@ -17,12 +18,16 @@ use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::sessions::{self, Numbered};
 use super::transaction::{GROWTH_MAX, TOO_LARGE, is_write};
 use super::types::{FAST, Operation, RETURNS};
-use super::{List, Partition, Query, Write};
+use super::{Kv, List, Partition, Query, Write};
 
 /// A request of this size has a reply of less than 4 MiB, unless it returns stored data.
 const SHORT_REQUEST_BYTES: usize = 64 << 10;
 /// The expired hash fields that the reads of a transaction may pass.
 const SCANNED_MAX: usize = 4 << 20;
+
+/// A mailbox message without effect, which precedes those that need command version 6. The
+/// receiver's leader logs its packet with that version, so that an older replica stops there.
+pub(super) const ANNOUNCEMENT: &[u8] = &[126];
 
 /// A limit on the size of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +112,15 @@ pub(crate) fn may_reply_long(request: Step<'_>) -> bool {
 /// Whether a command was refused because its own reply would be too long.
 pub(super) fn is_too_long(answer: &[u8]) -> bool {
     answer.strip_prefix(b"-") == Some(TOO_LONG.as_bytes())
+}
+
+impl Kv {
+    /// Call before mailing a trial or a session with slots.
+    pub(super) fn announce_checked_mail(&mut self, to: GroupId) {
+        self.use_mail();
+        // Fails only if the group was destroyed, and then the other messages are dropped too.
+        let _ = self.mailbox.send(to, ANNOUNCEMENT);
+    }
 }
 
 impl Partition {

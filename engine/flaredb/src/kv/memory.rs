@@ -33,7 +33,7 @@ const ACCURACY: u64 = 256;
 
 /// The text of the refusal.
 pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-const UNDECIDED: &str = "TRYAGAIN the memory limit is reached, and an earlier attempt of this \
+const UNDECIDED: &str = "UNCERTAIN the memory limit is reached, and an earlier attempt of this \
                          write may still be in progress";
 
 /// Returns whether `reply` refuses a whole request because of the memory limit.

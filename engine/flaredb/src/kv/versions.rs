@@ -37,7 +37,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::TIMER, query::READ_KEYS),
     (entry::REGISTER, query::HEARTBEAT),
     (entry::COLLECTION, query::COLLECTION),
-    (entry::CHECKED_ONCE, query::COLLECTION),
+    (entry::CHECKED_MAIL, query::COLLECTION),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {

@@ -16,7 +16,7 @@ fn fill_and_back_up(name: &str, first: usize, is_standalone: bool) {
     let folder = support::cluster::fresh_folder();
     let disk = match Disk::mount(folder.path(), "disk", 160 << 20) {
         Ok(disk) => disk,
-        Err(why) => return println!("skipped: cannot mount a small disk: {why}"),
+        Err(why) => return test_support::skip(format!("cannot mount a small disk: {why}")),
     };
     let mut cluster = Cluster::prepare(name).with_standalone();
     (cluster.layout.groups, cluster.layout.segment_bytes) = (1, Some(1 << 20));

@@ -96,11 +96,13 @@ pub(super) struct Source {
     initial: SlotMap,
     /// The groups whose committed transactions the file has recorded.
     recorded: BTreeSet<GroupId>,
+    /// Whether a node's disk was full at the start of this pass.
+    is_disk_full: bool,
 }
 
 impl Source {
     pub(super) fn new(cluster: Cluster, cluster_id: u128, initial: SlotMap) -> Self {
-        Self { cluster, cluster_id, initial, recorded: BTreeSet::new() }
+        Self { cluster, cluster_id, initial, recorded: BTreeSet::new(), is_disk_full: false }
     }
 
     /// Writes all keys to `out`. Retries across leader changes, node failures and handoffs
@@ -115,10 +117,10 @@ impl Source {
         let (mut until, mut progress) = (Instant::now() + timeout, Progress::new());
         loop {
             let mut failures = BTreeMap::new();
-            let (groups, is_disk_full) =
-                (self.cluster.look(), !full_disks(&mut self.cluster).is_empty());
+            let groups = self.cluster.look();
+            self.is_disk_full = !full_disks(&mut self.cluster).is_empty();
             for &group in groups.keys() {
-                match self.fetch(group, &groups, &mut file, is_disk_full, until) {
+                match self.fetch(group, &groups, &mut file, until) {
                     Ok(Some((kv, slots))) => {
                         file.write(&kv, &slots)?;
                         self.recorded.insert(group);
@@ -160,7 +162,6 @@ impl Source {
         group: GroupId,
         groups: &BTreeMap<GroupId, Seen>,
         file: &mut SlotWriter<'_>,
-        is_disk_full: bool,
         until: Instant,
     ) -> Result<Option<(Kv, SlotSet)>, Box<dyn Error>> {
         let leader_of = |group| groups.get(&group).and_then(Seen::leader).map(|(node, _)| node);
@@ -169,7 +170,7 @@ impl Source {
         let slots = before.slots().intersection(&file.unwritten);
         let Some(slot) = slots.first() else { return Ok(None) };
         // The read below may need a log entry, to advance the clock or to wait for a transaction.
-        let waits = !is_disk_full || !before.is_linearizable();
+        let waits = !self.is_disk_full || !before.is_linearizable();
         if waits {
             // Only the leader of the slot's owner replies, and only after applying all acknowledged
             // writes and transactions. The second read proves that this group was the owner.
@@ -209,12 +210,18 @@ impl Source {
     ) -> Result<Kv, Box<dyn Error>> {
         let (cluster, id) = (&mut self.cluster, group.0.to_string());
         let applied = decode(&AdminStep::status(), cluster.ask(leader, &["STATUS", &id])?)?.applied;
-        let empty = Kv::for_group(group, self.initial, self.cluster_id);
-        let node = (leader, cluster.shards_of(leader)?);
-        let mut gateway = Gateway { cluster, nodes: vec![leader] };
         // This needs no disk space. It fails if the node is older, or has a later snapshot by now.
-        if let Ok(kv) = CutReader::read_applied(&mut gateway, node, (group, applied), empty) {
-            return Ok(kv);
+        // A leader with a full disk may have applied entries that only its followers have stored.
+        let others = cluster.nodes().into_iter().filter(|node| *node != leader);
+        for node in std::iter::once(leader).chain(others.filter(|_| self.is_disk_full)) {
+            let Ok(shards) = cluster.shards_of(node) else { continue };
+            let empty = Kv::for_group(group, self.initial, self.cluster_id);
+            let mut gateway = Gateway { cluster, nodes: vec![node] };
+            let read =
+                CutReader::read_applied(&mut gateway, (node, shards), (group, applied), empty);
+            if let Ok(kv) = read {
+                return Ok(kv);
+            }
         }
         let index = loop {
             let newest = cluster.ask(leader, &["SNAPSHOT", &id, &applied.to_string()])?;

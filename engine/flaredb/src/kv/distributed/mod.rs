@@ -8,6 +8,7 @@
 //! |---|---|
 //! | begin | The request as a length-prefixed step, then slot and group ID pairs as varints |
 //! | stamped mail | A mailbox packet. Its receiver judges keys by its own leader's clock |
+//! | checked mail | The same, if the packet announces messages of command version 6 |
 //! | logged read | A query that has to wait for locks |
 //! | timer | None |
 
@@ -34,6 +35,7 @@ pub(crate) use self::read::ReadRound;
 pub(super) use self::read::WriteIndex;
 use super::answer::error;
 use super::apply::UNKNOWN_ENTRY;
+use super::checked::ANNOUNCEMENT;
 use super::codec::{Reader, VERSION, header, put_bytes, put_varint, start};
 use super::keys::Keys;
 use super::{Kv, Query, entry};
@@ -47,7 +49,7 @@ const TIMER: &[u8] = &[VERSION, entry::TIMER, 0, 0, 0, 0, 0, 0, 0, 0];
 /// Whether an entry is one of those above.
 #[inline]
 pub(super) fn is_distributed(data: &[u8]) -> bool {
-    data.get(1).is_some_and(|operation| (entry::BEGIN..=entry::TIMER).contains(operation))
+    matches!(data.get(1), Some(&(entry::BEGIN..=entry::TIMER | entry::CHECKED_MAIL)))
 }
 
 fn wrap(operation: u8, stamp: u64, inner: &[u8]) -> Bytes {
@@ -130,10 +132,15 @@ impl Kv {
         let unchanged = Admission::default();
         if let Op::Write(packet) = op {
             if packet.get(1) == Some(&entry::MAIL) {
-                let mut messages = self.mailbox.peek(packet).into_iter().flatten();
-                return match messages.any(|(_, message)| message.starts_with(TAG)) {
-                    true => unchanged.propose(wrap(entry::STAMPED_MAIL, unix_ms, packet)),
-                    false => unchanged,
+                let messages = self.mailbox.peek(packet).into_iter().flatten();
+                let operations =
+                    messages.filter_map(|(_, message)| match message == ANNOUNCEMENT {
+                        true => Some(entry::CHECKED_MAIL),
+                        false => message.starts_with(TAG).then_some(entry::STAMPED_MAIL),
+                    });
+                return match operations.max() {
+                    Some(operation) => unchanged.propose(wrap(operation, unix_ms, packet)),
+                    None => unchanged,
                 };
             }
         }
@@ -163,7 +170,7 @@ impl Kv {
                 let keys = Plan::decode(operands).map(|plan| plan.keys_in(group));
                 all.claim(id, Scope::Keys(&keys.unwrap_or_default()));
             }
-            Some((entry::STAMPED_MAIL, _, packet)) => {
+            Some((entry::STAMPED_MAIL | entry::CHECKED_MAIL, _, packet)) => {
                 let messages = self.mailbox.peek(&command.slice_ref(packet)).into_iter().flatten();
                 messages.for_each(|(_, message)| all.claim_message(id, &message));
             }
@@ -200,10 +207,14 @@ impl Kv {
                     return Some(());
                 };
                 self.advance_clocks(stamp);
+                let own = self.group;
+                for group in plan.groups().iter().filter(|g| plan.limit.is_some() && **g != own) {
+                    self.announce_checked_mail(*group);
+                }
                 let (parts, plan) = (plan.parts(), Bytes::copy_from_slice(operands));
                 self.transact(|all, data| all.begin(data, id, plan, parts));
             }
-            entry::STAMPED_MAIL => {
+            entry::STAMPED_MAIL | entry::CHECKED_MAIL => {
                 let messages = self.mailbox.receive(operands, reply)?;
                 self.advance_clocks(stamp);
                 self.use_transactions();

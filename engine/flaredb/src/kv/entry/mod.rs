@@ -51,6 +51,8 @@ pub(super) const COLLECTION: u8 = 33;
 // The forms of `TRANSACTION` and `ONCE` in `checked.rs`. They decode to the same `Write`.
 pub(super) const CHECKED_TRANSACTION: u8 = 34;
 pub(super) const CHECKED_ONCE: u8 = 35;
+// `STAMPED_MAIL` that announces messages of command version 6.
+pub(super) const CHECKED_MAIL: u8 = 36;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -103,4 +103,10 @@ pub(super) mod item {
     pub(crate) const SESSION: u8 = 7;
     /// The same for a session with slots. Since command version 6.
     pub(crate) const SESSION_WITH_SLOTS: u8 = 8;
+
+    /// Whether one of the encoded items is of this kind.
+    pub(crate) fn has_kind(items: &[u8], kind: u8) -> bool {
+        let mut reader = crate::kv::codec::Reader(items);
+        std::iter::from_fn(|| reader.u8().zip(reader.bytes())).any(|item| item.0 == kind)
+    }
 }

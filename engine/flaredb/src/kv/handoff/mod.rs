@@ -41,6 +41,7 @@ pub(crate) use report::{Inspect, NodeOwnership};
 pub(super) use snapshot::GroupSnapshot;
 
 use super::Kv;
+use super::checked::ANNOUNCEMENT;
 use super::codec::{put_value, take_value};
 use super::partition::{Descriptor, Partition};
 use crate::slots::{Assignment, SlotSet};
@@ -100,7 +101,7 @@ impl Kv {
         // Even a packet without a complete message changes the mailbox.
         self.use_mail();
         for (from, bytes) in messages {
-            if self.receive_transaction_message(from, &bytes) {
+            if bytes == ANNOUNCEMENT || self.receive_transaction_message(from, &bytes) {
                 continue;
             }
             match take_value(&bytes) {

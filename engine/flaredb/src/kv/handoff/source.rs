@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Tracker;
 use super::control::Job;
-use super::message::{Batch, Failure, Message, Offer, Release};
+use super::message::{Batch, Failure, Message, Offer, Release, item};
 use crate::kv::Kv;
 use crate::plant::Plant;
 use crate::slots::{Assignment, SlotSet};
@@ -183,6 +183,9 @@ impl Kv {
             out.lag = if is_lagging { out.lag.saturating_add(1) } else { 0 };
             out.catch_up_batches = out.catch_up_batches.saturating_add(catching_up.into());
             out.throttled = out.lag >= LAG_MAX || out.catch_up_batches >= CATCH_UP_BATCHES_MAX;
+            if item::has_kind(&items, item::SESSION_WITH_SLOTS) {
+                self.announce_checked_mail(out.to());
+            }
             self.send(out.to(), &Message::Batch(Batch { counts, release }), &items);
             if release.is_some() {
                 self.release(&mut out);

@@ -115,6 +115,12 @@ impl Connection {
                 return self.order.drain();
             }
         }
+        if spec.flags & command::MEMORY != 0
+            && once.is_none()
+            && self.server.must_refuse_growth(view)
+        {
+            return self.reject(&CommandError::FULL, context);
+        }
         if self.session.transaction.is_some() && spec.flags & command::NO_QUEUE == 0 {
             if once.is_some() {
                 return self.reject(&CommandError::NOT_ONCE, context);

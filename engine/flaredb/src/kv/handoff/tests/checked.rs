@@ -110,6 +110,10 @@ fn the_formats_of_version_6_do_not_change() {
     let [packet, _] = mail::packets(cluster.group(1), 1, 2, usize::MAX).unwrap();
     let item = [&[8, session.len() as u8][..], session].concat();
     assert!(contains(&packet, &item));
+    // An older replica of the target must stop at it, instead of dropping the partition.
+    let admission = cluster.group(2).admit(&engine::Op::Write(packet.clone()), 1);
+    assert_eq!(admission.command().unwrap(), &[&header(36, 1)[..], &packet].concat());
+    assert!(contains(&packet, b"\x01\0\0\0\x7e"));
     cluster.settle();
 
     // The trials of a transaction across slots, and the vote with their sizes.
@@ -126,6 +130,7 @@ fn the_formats_of_version_6_do_not_change() {
     assert!(contains(&lock, &[b"\x85\0", &candidate(b"m{foo}")[..]].concat()));
     assert!(contains(&lock, &[b"\x84", &steps[1][..]].concat()));
     let admission = cluster.group(2).admit(&engine::Op::Write(lock), 1);
+    assert_eq!(cluster.group(2).command_version(admission.command().unwrap()), 6);
     cluster.apply(2, admission.command().unwrap());
     let [vote, _] = mail::packets(cluster.group(2), 2, 1, usize::MAX).unwrap();
     assert!(vote.ends_with(b"\0\x05+none\x05+none\x06\x06\x02"), "{vote:?}");
