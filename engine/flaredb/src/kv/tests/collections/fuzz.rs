@@ -251,7 +251,7 @@ proptest! {
             .map(|operation| [codec::start(operation, 1, 0), operands.clone()].concat());
         let mut kv = kv();
         for data in arbitrary.into_iter().chain([damaged]) {
-            let _ = (kv.command_version(&data), Operation::is_unknown(&data));
+            let _ = (kv.command_version(&data), Operation::version(&data));
             let mut reply = Vec::new();
             kv.read(&data, &mut reply);
             prop_assert!(!reply.is_empty());
