@@ -75,18 +75,25 @@ impl Cluster {
             replicas.all(|replica| !(1..3).contains(&replica.conf().voters.len()))
         };
         let is_stable = self.lives.coming.is_empty() && self.lives.ending.is_empty();
-        is_stable && self.groups().into_iter().all(is_large) && self.are_splits_replicated()
+        is_stable
+            && self.groups().into_iter().all(is_large)
+            && self.tolerates_loss_while_resharding()
     }
 
-    /// Whether the groups that splits create can lose a replica. A founding member votes only for
-    /// empty logs until it has received entries.
-    fn are_splits_replicated(&self) -> bool {
+    /// Whether the groups that splits create and merges retire can lose a replica. A founding
+    /// member votes only for empty logs until it has received entries. A retired group is no longer
+    /// checked for redundancy, but needs its quorum until it is destroyed.
+    fn tolerates_loss_while_resharding(&self) -> bool {
         let is_replicated = |group| {
             let mut replicas = self.all_nodes().into_iter().filter_map(|n| self.healthy(n, group));
             self.is_redundant(group)
                 && replicas.all(|r| r.conf().voters.is_empty() || r.status().last.index.0 > 0)
         };
-        self.plan.reshard.is_none() || self.groups().into_iter().all(is_replicated)
+        let hosts = self.nodes.iter().filter_map(|node| node.host.as_ref());
+        let mut hosted = hosts.flat_map(|host| host.shard.raft().groups());
+        self.plan.reshard.is_none()
+            || hosted.all(|group| self.lives.has(group))
+                && self.groups().into_iter().all(is_replicated)
     }
 
     /// Whether a group must recover. It need not if it has lost a quorum, to the loss of a majority

@@ -79,8 +79,8 @@ impl Cluster {
         self.repair_after(delay, RepairEvent::Lose { node, is_worst_case });
     }
 
-    /// Empties one more node. Most earlier losses precede the first split, and so affect only groups
-    /// that the configuration lists.
+    /// Empties one more node. Most earlier losses precede the first split, and so affect only
+    /// groups that the configuration lists.
     pub(crate) fn empty_after_healing(&mut self) -> Broken {
         self.repair.backup = None;
         if !self.is_witnessed() || !self.tolerates_loss() {

@@ -1,6 +1,6 @@
 //! Keeps the list of groups in the node's view in step with the local replicas.
 //!
-//! Servers route by that list, and use it to decide which groups a command for the whole node covers.
+//! Servers route by that list, and use it to decide which groups a keyspace command covers.
 
 use raft_core::{GroupId, NodeId, Storage};
 
