@@ -11,7 +11,7 @@ use raft_core::NodeId;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{ServerConfig, SupportedProtocolVersion};
 
-use super::renewal::{CertificateError, Chain};
+use super::renewal::{self, Chain};
 use super::{ClientTls, NEWEST, Tls, TlsError, ends, name_of, server_config};
 
 /// The interval between checks for changed files.
@@ -163,7 +163,7 @@ impl<T: Send + Sync + 'static> Current<T> {
     fn of_files(
         files: ClientTlsFiles,
         build: impl Fn(&Pem) -> Result<T, TlsError> + Send + 'static,
-        check: impl Fn(&Pem, Option<&Pem>, UnixTime) -> Result<(), CertificateError> + Send + 'static,
+        check: impl Fn(&Pem, Option<&Pem>, UnixTime) -> renewal::Result<()> + Send + 'static,
     ) -> Result<Self, TlsError> {
         let mut in_use = files.read()?;
         let current = Self::new(build(&in_use)?);

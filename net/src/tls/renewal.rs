@@ -42,7 +42,7 @@ pub(super) enum CertificateError {
     Malformed(String),
 }
 
-type Result<T> = std::result::Result<T, CertificateError>;
+pub(super) type Result<T> = std::result::Result<T, CertificateError>;
 
 fn malformed(error: impl ToString) -> CertificateError {
     CertificateError::Malformed(error.to_string())

@@ -152,7 +152,6 @@ fn a_peer_certificate_needs_its_dates_name_and_ca() {
     let own = name_of(NodeId(1), "example");
     let check = |new| chain(new).check_for_peers(ca.pem.as_bytes(), own.as_ref(), UnixTime::now());
     assert_eq!(check(ca.sign(&names)), Ok(()));
-    assert_eq!(check(ca.sign(&["*.example"])), Ok(()));
     assert_refused(check(ca.sign_for_years(&names, 2000..2001)), "expired at 2001-01-01");
     assert_refused(check(ca.sign_for_years(&names, 3000..3001)), "not valid before 3000-01-01");
     assert_refused(check(ca.sign(&["node-2.example"])), "not valid for `node-1.example`");

@@ -15,7 +15,13 @@ const VALUE_BYTES: usize = 1_000_000;
 fn start(name: &str, groups: usize) -> Cluster {
     let mut cluster = Cluster::prepare(name).with_standalone();
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (groups, 1 << 30);
-    cluster.start_all();
+    // With one replica, a group keeps its leader while an unoptimised build makes a long reply.
+    for node in 1..=3 {
+        let mut command = cluster.command(node);
+        command.args(["--replicas", "1"]);
+        cluster.run(node, command);
+    }
+    cluster.wait_until_ready();
     for addr in &cluster.layout.standalone {
         let mut client = connect(*addr);
         wait_for("all nodes are connected", TIMEOUT, || {

@@ -214,6 +214,7 @@ fn a_follower_that_lacks_new_slots_redirects_to_its_leader() {
 fn a_restarted_node_refuses_keyspace_commands_until_it_knows_all_owners() {
     let (mut host, mut client) = start();
     host.view.note_gone(FOO);
+    host.view.note_leader(FOO, None);
     client.feed(&host, b"DBSIZE\r\nKEYS *\r\nSCAN 0\r\nFLUSHALL\r\n");
     assert_eq!(replies(&mut client, &mut host), "-LOADING -LOADING -LOADING -LOADING");
     // The group was destroyed with its slots.
