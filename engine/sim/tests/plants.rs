@@ -85,17 +85,17 @@ fn messaging_bugs_are_found() {
 fn handoff_bugs_are_found() {
     // The first seed detects the bug quickly. The others allow for changes to the traces.
     for (plant, first, invariant) in [
-        (ReshardPlant::OwnershipNotChecked, 1, "Linearizability"),
+        (ReshardPlant::OwnershipNotChecked, 0, "Linearizability"),
         (ReshardPlant::ServeBeforeRelease, 3, "One Owner"),
         (ReshardPlant::CancelAfterRelease, 23, "One Owner"),
         (ReshardPlant::DeletionNotTracked, 11, "Equal Contents"),
-        (ReshardPlant::RenameNotTracked, 2, "Copy Verified"),
+        (ReshardPlant::RenameNotTracked, 4, "Copy Verified"),
         (ReshardPlant::SessionsDropped, 2, "Once Replays"),
-        (ReshardPlant::ClockDropped, 22, "Equal Contents"),
-        (ReshardPlant::HiddenPartitionExpires, 4, "Equal Contents"),
+        (ReshardPlant::ClockDropped, 7, "Equal Contents"),
+        (ReshardPlant::HiddenPartitionExpires, 7, "Equal Contents"),
         (ReshardPlant::FailedImportAcknowledged, 3, "Equal Contents"),
-        (ReshardPlant::LeftoversRevive, 17, "Equal Contents"),
-        (ReshardPlant::ReroutedWriteOvertaken, 5, "Pipeline Order"),
+        (ReshardPlant::LeftoversRevive, 1, "Equal Contents"),
+        (ReshardPlant::ReroutedWriteOvertaken, 7, "Pipeline Order"),
         (ReshardPlant::NewGroupOwnsAllSlots, 4, "One Owner"),
     ] {
         let mut scenario = Scenario::default();
@@ -110,10 +110,10 @@ fn handoff_bugs_are_found() {
 fn collection_bugs_are_found() {
     use sim::CollectionPlant;
     for (plant, first, invariant) in [
-        (CollectionPlant::PageNotTracked, 1, "Equal Contents"),
+        (CollectionPlant::PageNotTracked, 2, "Equal Contents"),
         (CollectionPlant::ProbedKeyNotLocked, 0, "No Duplicates"),
         (CollectionPlant::CommitWakesNobody, 5, "Prompt Wake-up"),
-        (CollectionPlant::UncertainPopRetried, 46, "No Loss"),
+        (CollectionPlant::UncertainPopRetried, 64, "No Loss"),
     ] {
         let mut scenario = Scenario::default();
         scenario.collection_plant = Some(plant);
@@ -146,16 +146,16 @@ fn transaction_bugs_are_found() {
         (ReshardPlant::AbsentKeyNotLocked, 10, "Linearizability"),
         (ReshardPlant::WatchedKeyNotLocked, 2, "Strict Serializability"),
         (ReshardPlant::ParticipantTimesOut, 1, "Complete Keyspace"),
-        (ReshardPlant::AbortAfterCommit, 13, "Client Errors"),
+        (ReshardPlant::AbortAfterCommit, 12, "Client Errors"),
         (ReshardPlant::LocksNotRestored, 2, "Equal States"),
-        (ReshardPlant::LockedKeyExpires, 3, "Watched Expiry"),
+        (ReshardPlant::LockedKeyExpires, 7, "Watched Expiry"),
         (ReshardPlant::WaitsWithLaterLocks, 0, "Client Errors"),
         (ReshardPlant::SecondReadSkipped, 1, "Linearizability"),
         (ReshardPlant::ReadComparesValues, 21, "Linearizability"),
-        (ReshardPlant::ReleaseWithLockHeld, 2, "Once Replays"),
-        (ReshardPlant::OnceRetryBeginsAgain, 16, "Strict Serializability"),
-        (ReshardPlant::WaitingCommandOvertaken, 6, "Pipeline Order"),
-        (ReshardPlant::CutIgnoresCommits, 2, "Cut Contents"),
+        (ReshardPlant::ReleaseWithLockHeld, 4, "Once Replays"),
+        (ReshardPlant::OnceRetryBeginsAgain, 57, "Strict Serializability"),
+        (ReshardPlant::WaitingCommandOvertaken, 110, "Pipeline Order"),
+        (ReshardPlant::CutIgnoresCommits, 0, "Cut Contents"),
     ] {
         let mut scenario = Scenario::default().with_transactions(true);
         scenario.reshard_plant = Some(plant);
