@@ -67,3 +67,9 @@ fn a_rebuilt_replica_that_the_view_lacks_is_found() {
     println!("found with seed {found:?}");
     assert!(found.is_some());
 }
+
+#[test]
+fn a_split_finishes_although_an_operator_moves_slots_to_its_incomplete_group() {
+    let failure = Scenario::default().combined().run(42).report.failure;
+    assert_eq!(failure.map(|failure| failure.what), None);
+}

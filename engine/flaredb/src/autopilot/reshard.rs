@@ -124,6 +124,12 @@ impl Resharder {
         let leader = source.leader().filter(|(_, report)| report.established).map(|(id, _)| id);
         if let Some((leader, usage)) = leader.and_then(|id| Some((id, observer.usage(id, from)?))) {
             if usage.is_sending {
+                // An operator may have started a handoff to the new group before it was complete.
+                let is_new = !target.reports.is_empty()
+                    && target.reports.values().all(|report| report.last.0 == 0);
+                if let Some((_, voters)) = reshard.split.as_ref().filter(|_| is_new) {
+                    create(context, to, &target, voters);
+                }
                 self.started = Some(ids);
                 return None;
             }
