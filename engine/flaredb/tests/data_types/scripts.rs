@@ -16,6 +16,11 @@ fn start(name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name).with_standalone();
     cluster.layout.groups = 3;
     cluster.start_all();
+    // Otherwise the balancer transfers a leader during the test.
+    crate::support::node::wait_for("each node leads a group", TIMEOUT, || {
+        let groups = cluster.groups(1).unwrap();
+        (1..=3).all(|node| groups.values().any(|group| group.leader == node))
+    });
     cluster
 }
 
