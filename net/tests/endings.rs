@@ -138,11 +138,19 @@ fn a_dialed_connection_soon_asks_whether_its_other_end_exists() {
     let (_other_end, dialer) = listener.accept().unwrap();
     // The kernel's own list: addresses, state, queues, then which timer runs (2 is keep-alive) and
     // for how many hundredths of a second.
-    let list = std::fs::read_to_string("/proc/net/tcp").unwrap();
-    let port = format!(":{:04X}", dialer.port());
-    let lines = list.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let ours = lines.into_iter().find(|words| words[1].ends_with(&port)).unwrap();
-    let (timer, due) = ours[5].split_once(':').unwrap();
+    // Connections to other listeners, open or closed, may have the same local port.
+    let ends = [dialer, listener.local_addr().unwrap()].map(|end| format!(":{:04X}", end.port()));
+    let find_timer = |_| {
+        let list = std::fs::read_to_string("/proc/net/tcp").unwrap();
+        let mut lines = list.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let ours = lines.find(|words| {
+            words[1].ends_with(&ends[0]) && words[2].ends_with(&ends[1]) && words[3] == "01"
+        });
+        ours.map(|words| words[5].to_owned())
+    };
+    // The kernel may skip a line while other sockets are being closed.
+    let timer = (0..100).find_map(find_timer).unwrap();
+    let (timer, due) = timer.split_once(':').unwrap();
     assert_eq!(timer, "02", "nothing is unanswered, and something is to be asked");
     let due = Duration::from_millis(10 * u64::from_str_radix(due, 16).unwrap());
     assert!(due <= net::DIALED_KEEPALIVE, "{due:?}");
