@@ -219,8 +219,31 @@ impl Cluster {
 
     /// Calls the gateway, and returns the response or the error message.
     pub(crate) fn call(&self, member: usize, path: &str, request: &Value) -> Result<Value, String> {
-        let head = format!("POST /v3/{path} HTTP/1.0");
-        let (code, body) = self.http(member, &head, &request.to_string());
+        self.post(member, &format!("POST /v3/{path} HTTP/1.0"), request)
+    }
+
+    /// Calls a method of `cluster/member`. etcd drops a change without a reply if it arrives just
+    /// after the reply to the previous one, so there the call has a deadline and is repeated.
+    pub(crate) fn change_members(
+        &self,
+        member: usize,
+        verb: &str,
+        request: &Value,
+    ) -> Result<Value, String> {
+        let head = format!("POST /v3/cluster/member/{verb} HTTP/1.0");
+        if self.kind == Kind::ChainFire {
+            return self.post(member, &head, request);
+        }
+        let mut result = Err(String::new());
+        wait("etcd replies", || {
+            result = self.post(member, &format!("{head}\r\nGrpc-Timeout: 10S"), request);
+            !result.as_ref().is_err_and(|error| error.contains("deadline exceeded"))
+        });
+        result
+    }
+
+    fn post(&self, member: usize, head: &str, request: &Value) -> Result<Value, String> {
+        let (code, body) = self.http(member, head, &request.to_string());
         let response: Value = serde_json::from_str(&body).map_err(|_| body)?;
         if code == 200 { Ok(response) } else { Err(response["error"].as_str().unwrap().to_owned()) }
     }

@@ -20,7 +20,7 @@ fn membership_changes_that_endanger_the_quorum_are_refused() {
         let [leader, live, dead] = cluster.roles();
         let ids = [0, 1, 2].map(|member| cluster.id(member));
         let call = |cluster: &Cluster, verb, request| {
-            cluster.call(leader, &format!("cluster/member/{verb}"), &request).map(drop)
+            cluster.change_members(leader, verb, &request).map(drop)
         };
         let url = |address| json!([format!("http://{address}")]);
         let add = |peer_urls| json!({ "peerURLs": peer_urls });
