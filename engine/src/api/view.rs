@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
@@ -59,6 +59,14 @@ struct Nodes {
     peer_addrs: BTreeMap<NodeId, Vec<SocketAddr>>,
 }
 
+impl Nodes {
+    fn lowest_command_version(&self, except: NodeId) -> u8 {
+        let peers = self.specs.iter().filter(|spec| spec.id != except);
+        let versions = peers.map(|spec| self.command_versions.get(&spec.id).copied().unwrap_or(0));
+        versions.min().unwrap_or(u8::MAX)
+    }
+}
+
 /// A node's view of the cluster, and its metrics. Readable from any thread.
 #[derive(Debug)]
 pub struct NodeView {
@@ -66,6 +74,8 @@ pub struct NodeView {
     cluster_id: u128,
     peer_addr: Option<SocketAddr>,
     nodes: RwLock<Nodes>,
+    /// Derived from `nodes`, so that a request can read it without the lock.
+    lowest_peer_command_version: AtomicU8,
     groups: RwLock<Arc<Vec<GroupSpec>>>,
     /// Indexed by group number, starting at 1. Chunks are allocated on first use.
     leaders: Vec<OnceLock<Box<Leaders>>>,
@@ -89,17 +99,19 @@ impl NodeView {
         shards: usize,
         fsync: Option<Duration>,
     ) -> Self {
+        let nodes = Nodes {
+            specs: Arc::new(nodes),
+            connected: vec![node],
+            command_versions: BTreeMap::new(),
+            shards: BTreeMap::new(),
+            peer_addrs: BTreeMap::new(),
+        };
         Self {
             node,
             cluster_id,
-            peer_addr: nodes.iter().find(|spec| spec.id == node).map(|spec| spec.peer_addr),
-            nodes: RwLock::new(Nodes {
-                specs: Arc::new(nodes),
-                connected: vec![node],
-                command_versions: BTreeMap::new(),
-                shards: BTreeMap::new(),
-                peer_addrs: BTreeMap::new(),
-            }),
+            peer_addr: nodes.specs.iter().find(|spec| spec.id == node).map(|spec| spec.peer_addr),
+            lowest_peer_command_version: nodes.lowest_command_version(node).into(),
+            nodes: RwLock::new(nodes),
             groups: RwLock::new(Arc::new(groups)),
             leaders: (0..CHUNKS).map(|_| OnceLock::new()).collect(),
             shards: (0..shards).map(|_| Arc::new(ShardMetrics::default())).collect(),
@@ -192,6 +204,7 @@ impl NodeView {
         let mut all = write(&self.nodes);
         all.connected.retain(|id| nodes.iter().any(|node| node.id == *id));
         all.specs = Arc::new(nodes);
+        self.update_lowest_command_version(&all);
     }
 
     /// Returns the known groups in ascending order of number: those with a local replica and those
@@ -270,7 +283,22 @@ impl NodeView {
 
     /// Records the highest command version that a node supports.
     pub fn note_command_version(&self, id: NodeId, version: u8) {
-        write(&self.nodes).command_versions.insert(id, version);
+        let mut nodes = write(&self.nodes);
+        nodes.command_versions.insert(id, version);
+        self.update_lowest_command_version(&nodes);
+    }
+
+    fn update_lowest_command_version(&self, nodes: &Nodes) {
+        let lowest = nodes.lowest_command_version(self.node);
+        self.lowest_peer_command_version.store(lowest, Ordering::Relaxed);
+    }
+
+    /// Returns the highest command version that every peer is known to support: 0 if the version of
+    /// one is unknown, and `u8::MAX` if there is no peer. Takes no lock.
+    #[inline]
+    #[must_use]
+    pub fn lowest_peer_command_version(&self) -> u8 {
+        self.lowest_peer_command_version.load(Ordering::Relaxed)
     }
 
     /// Returns the last known command version of a peer, which may be down: from its handshake,

@@ -32,7 +32,8 @@ use crate::config::settings::Settings;
 use crate::config::tuning::{Tunable, Tuning};
 use crate::kv::handoff::{NodeOwnership, Ownership};
 use crate::kv::{
-    CHECKED_VERSION, COLLECTION_VERSION, Kv, KvGauges, TRANSACTION_VERSION, session_number,
+    CHECKED_VERSION, COLLECTION_VERSION, COMMAND_VERSION, Kv, KvGauges, TRANSACTION_VERSION,
+    session_number,
 };
 use crate::resp::Limits;
 use crate::slots::{SlotMap, SlotTable};
@@ -226,9 +227,16 @@ impl Server {
         }
     }
 
+    /// Returns the command version that every node is known to have.
+    #[inline]
+    pub(crate) fn command_version(&self, view: &NodeView) -> u8 {
+        view.lowest_peer_command_version().min(COMMAND_VERSION)
+    }
+
     /// Whether every node is known to support [checked entries](crate::kv::checked).
+    #[inline]
     pub(crate) fn supports_checked_entries(&self, view: &NodeView) -> bool {
-        node_below(view, CHECKED_VERSION, None).is_none()
+        self.command_version(view) >= CHECKED_VERSION
     }
 
     pub(crate) fn is_starting(&self) -> bool {
