@@ -121,6 +121,7 @@ impl Resharder {
         context.watch(&target);
         let (first, retire) = reshard.split.as_ref().map_or((0, true), |(slot, _)| (*slot, false));
         let range = SlotRange { first, last: SLOTS - 1 };
+        let idle = Condition::ReshardIdle(ids.0, ids.1);
         let leader = source.leader().filter(|(_, report)| report.established).map(|(id, _)| id);
         if let Some((leader, usage)) = leader.and_then(|id| Some((id, observer.usage(id, from)?))) {
             if usage.is_sending {
@@ -135,7 +136,12 @@ impl Resharder {
             }
             // An empty group that is not busy has yet to retire.
             if usage.slots.intersection(&range.into()).is_empty() && (usage.is_busy || !retire) {
-                return Some(true);
+                let usage = target.leader().and_then(|(leader, _)| observer.usage(leader, to));
+                if retire || usage.is_some_and(|usage| !usage.slots.is_empty()) {
+                    return Some(true);
+                }
+                // The target's report is late, or an operator has moved the slots elsewhere.
+                return context.has_lasted(idle, IDLE_MS).then_some(false);
             }
             if self.started == Some(ids) {
                 return Some(false);
@@ -149,7 +155,7 @@ impl Resharder {
         }
         // The nodes destroy a retired group by themselves.
         let is_merged = retire && source.reports.is_empty();
-        context.has_lasted(Condition::ReshardIdle(ids.0, ids.1), IDLE_MS).then_some(is_merged)
+        context.has_lasted(idle, IDLE_MS).then_some(is_merged)
     }
 }
 
