@@ -16,7 +16,7 @@ use super::run::reach;
 use super::status::{self, name};
 use super::{GroupCommand, NodeCommand, SlotsCommand, autopilot};
 use crate::cli::dial::Dialer;
-use crate::kv::HANDOFF_VERSION;
+use crate::kv::{CHECKED_VERSION, HANDOFF_VERSION};
 
 /// Interval between polls of group leadership.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -315,10 +315,11 @@ impl AdminSession {
 
     fn add(&mut self, node: NodeId, peer: &Address, client: SocketAddr) -> AdminResult {
         let found = self.cluster.who(client)?;
+        let version = self.cluster.command_version(client)?;
         // Versions without handoffs also need equal core counts.
         let cores_fit = found.cores == self.me.cores
             || engine::shard_counts_fit(found.cores as u32, self.me.cores as u32)
-                && self.cluster.command_version(client)? >= HANDOFF_VERSION;
+                && version >= HANDOFF_VERSION;
         if (found.node, &found.cluster) != (node, &self.me.cluster) || !cores_fit {
             let Me { node: found, cluster, cores, .. } = found;
             return Err(AdminError::Other { at: client, found, cluster, cores });
@@ -328,10 +329,12 @@ impl AdminSession {
         if groups > 0 && wanted > 0 && groups != wanted {
             return Err(AdminError::Groups { node, found: groups, wanted });
         }
-        if self.cluster.command_version(client)? < HANDOFF_VERSION
-            && !self.resharder().slot_table().is_initial()
-        {
+        if version < HANDOFF_VERSION && !self.resharder().slot_table().is_initial() {
             return Err(ReshardError::OldNode(node).into());
+        }
+        // As a leader, it would log mail that only the newer replicas can apply.
+        if version < CHECKED_VERSION && !self.cluster.has_member_below(CHECKED_VERSION) {
+            return Err(ReshardError::OlderThanCluster(node).into());
         }
         let addrs = peer.resolve();
         let chosen = found.peer.filter(|found| addrs.contains(found)).or(addrs.first().copied());

@@ -228,8 +228,13 @@ impl Cluster {
 
     /// Returns the command version of the node at a client address; zero if it reports none.
     pub(super) fn command_version(&self, at: SocketAddr) -> Result<u8, AskError> {
-        let text = Remote::new(at, self.dialer.clone()).ask(&["ME"])?;
-        Ok(words(&text).get("commands").and_then(|version| version.parse().ok()).unwrap_or(0))
+        Ok(parse_command_version(&Remote::new(at, self.dialer.clone()).ask(&["ME"])?))
+    }
+
+    /// Returns whether a member that replies has a command version below `version`.
+    pub(super) fn has_member_below(&mut self, version: u8) -> bool {
+        let is_older = |text: String| parse_command_version(&text) < version;
+        self.nodes().into_iter().any(|node| self.ask(node, &["ME"]).is_ok_and(is_older))
     }
 
     /// Sends a node record to all nodes and returns how many stored it. The rest receive it when
@@ -285,6 +290,10 @@ impl Cluster {
 /// Words of the form `name=value`.
 fn words(line: &str) -> BTreeMap<&str, &str> {
     line.split_whitespace().filter_map(|word| word.split_once('=')).collect()
+}
+
+fn parse_command_version(text: &str) -> u8 {
+    words(text).get("commands").and_then(|version| version.parse().ok()).unwrap_or(0)
 }
 
 fn parse_me(text: &str) -> Option<Me> {

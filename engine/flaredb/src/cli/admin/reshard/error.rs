@@ -100,6 +100,8 @@ pub(in crate::cli::admin) enum ReshardError {
     InitialNumber { group: u64, initial: u64 },
     #[error("cannot add node {0}: slots have moved and its version is too old; upgrade it first")]
     OldNode(NodeId),
+    #[error("cannot add node {0}: every other node runs a newer version; upgrade it first")]
+    OlderThanCluster(NodeId),
 }
 
 /// [`AdminError`] is public and exhaustive, so errors without a variant there become text.
