@@ -1,6 +1,7 @@
 //! The invariant checker. It observes all nodes during a run and never affects them.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use multi_raft::Tombstone;
 use raft_core::{AppendOutcome, ConfState, Entry, GroupId, Index, LogId, Message, NodeId, Term};
@@ -89,9 +90,13 @@ pub(crate) fn digest_of(entries: &[Entry]) -> Vec<(LogId, u64)> {
 }
 
 impl Oracle {
-    /// The node that has been seen leading a group in this term.
-    pub(crate) fn leader(&self, group: GroupId, term: Term) -> Option<usize> {
-        self.leaders.get(&(group, term)).copied()
+    /// The nodes that have led a group in these terms.
+    pub(crate) fn leaders(
+        &self,
+        group: GroupId,
+        terms: RangeInclusive<Term>,
+    ) -> impl Iterator<Item = usize> {
+        self.leaders.range((group, *terms.start())..=(group, *terms.end())).map(|(_, node)| *node)
     }
 
     /// The newest entry of a group known to be committed.

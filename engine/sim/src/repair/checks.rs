@@ -16,6 +16,11 @@ impl Repair {
         })
     }
 
+    /// Whether any shard of `node`, one of `nodes`, has ever lost its disk.
+    pub(crate) fn has_lost_a_disk(&self, node: usize, nodes: usize) -> bool {
+        self.lost.iter().any(|(place, ..)| place % nodes == node)
+    }
+
     /// Whether a node has a reason to stop its replica of a group.
     pub(crate) fn may_stop(&self, node: usize, group: GroupId) -> bool {
         let running = self.nodes.get(node).and_then(|state| state.running.as_ref());

@@ -106,7 +106,11 @@ impl Cluster {
             return Ok(());
         };
         let change = workload.record.moves.get(&group.0);
-        let may_lack = usize::from(change.is_some_and(|change| change.reason == Reason::Repair));
+        // Any move rebuilds its own new replica if that is lost.
+        let is_lost = |node: u64| self.repair.has_lost_a_disk(node as usize - 1, self.plan.nodes);
+        let may_lack = usize::from(change.is_some_and(|change| {
+            change.reason == Reason::Repair || change.add.is_some_and(is_lost)
+        }));
         let (voters, wanted) = (&raft.conf().voters, self.plan.replicas);
         if !voters.is_empty() && voters.len() + may_lack < wanted {
             return Err(format!("Voters Kept: group {group} has only the voters {voters:?}"));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engine::{Entry, GroupId, LogId, TransactionStats};
+use engine::{Entry, GroupId, LogId, Term, TransactionStats};
 use flaredb::kv::{Kv, Write};
 
 use super::{Count, TransactionCounts, TransactionPlant};
@@ -18,8 +18,8 @@ const FAULT_ODDS: u64 = 150;
 struct Findings {
     /// Each step that a group applied, and the count of crashes at it.
     steps: Vec<(GroupId, Count, Count)>,
-    /// The timestamps of client commands.
-    stamps: Vec<(GroupId, LogId, u64)>,
+    /// The timestamp of each client command, and the first term whose leader may have read it.
+    stamps: Vec<(GroupId, LogId, u64, Term)>,
     counts: TransactionCounts,
 }
 
@@ -66,8 +66,11 @@ impl LockCheck {
         ];
         let taken = steps.into_iter().filter(|(is_taken, ..)| *is_taken);
         self.findings.steps.extend(taken.map(|(_, step, crashes)| (group, step, crashes)));
-        let stamp = Write::decode(&entry.data).map(|(stamp, _)| (group, entry.id, stamp));
-        self.findings.stamps.extend(stamp);
+        if let Some((stamp, write)) = Write::decode(&entry.data) {
+            // A read advances the clock to the time of its reply, which an earlier leader may give.
+            let since = if write == Write::AdvanceClock { Term(0) } else { entry.id.term };
+            self.findings.stamps.push((group, entry.id, stamp, since));
+        }
     }
 
     /// A node has restored a snapshot.
@@ -95,10 +98,10 @@ impl Cluster {
     pub(in crate::reshard) fn check_locks(&mut self, place: usize) {
         let findings = std::mem::take(&mut self.reshard.ownership.borrow_mut().locks.findings);
         self.reshard.transactions.counts.merge(&findings.counts);
-        for (group, id, stamp) in findings.stamps {
-            let Some(leader) = self.oracle.leader(group, id.term) else { continue };
-            let ceiling = self.wall_ceiling_ms(leader);
-            if stamp > ceiling {
+        for (group, id, stamp, since) in findings.stamps {
+            let leaders = self.oracle.leaders(group, since..=id.term);
+            let ceiling = leaders.map(|leader| self.wall_ceiling_ms(leader)).max();
+            if let Some(ceiling) = ceiling.filter(|ceiling| stamp > *ceiling) {
                 self.fail(format!(
                     "Leader Stamp: entry {} of group {group} is {} ms ahead of its leader's clock",
                     id.index,
