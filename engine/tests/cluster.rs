@@ -128,12 +128,15 @@ fn an_idle_node_does_not_turn() {
         .unwrap();
     let client = engine.client();
     client.write(GroupId(1), vec![1]).wait().unwrap();
-    std::thread::sleep(Duration::from_millis(200));
     let view = engine.view();
-    let before = view.shards()[0].turns.read();
-    std::thread::sleep(Duration::from_millis(500));
-    let turns = view.shards()[0].turns.read() - before;
-    assert!(turns < 5, "an idle shard turned {turns} times in half a second");
+    let turns_in_half_a_second = |_| {
+        let before = view.shards()[0].turns.read();
+        std::thread::sleep(Duration::from_millis(500));
+        view.shards()[0].turns.read() - before
+    };
+    // On a slow disk, the preparation of WAL segments goes on for a while.
+    let mut turns = (0..60).map(turns_in_half_a_second).skip(1);
+    assert!(turns.any(|turns| turns < 5), "an idle shard keeps turning");
 }
 
 #[test]

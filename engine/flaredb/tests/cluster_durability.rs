@@ -12,7 +12,7 @@ use std::time::Duration;
 use support::cluster::{Cluster, fresh_folder, is_ready};
 use support::node::{PROGRAM, Process, cpu_seconds, info_number, wait_for};
 use support::ports::dev_port;
-use support::resp::{Connection, Reply, command, slot};
+use support::resp::{Connection, Reply, command};
 use support::tools;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -70,17 +70,6 @@ fn segments_are_opened_past_the_cache_and_written_through_the_ring() {
     println!("{}", direct.copied().next().unwrap_or_default());
 }
 
-/// Keys of slots that a node leads.
-fn keys_led_by(cluster: &Cluster, node: usize, count: usize) -> Vec<String> {
-    let groups = cluster.groups(node).unwrap();
-    let led = |key: &String| {
-        let slot = slot(key);
-        let mut groups = groups.values();
-        groups.any(|g| g.leader == node as u64 && (g.first_slot..=g.last_slot).contains(&slot))
-    };
-    (0..).map(|n| format!("grouped-{n}")).filter(led).take(count).collect()
-}
-
 #[test]
 fn many_commands_share_one_durable_write() {
     const BATCHES: usize = 40;
@@ -88,7 +77,7 @@ fn many_commands_share_one_durable_write() {
     let cluster = Cluster::start("grouping");
     let (node, _) = cluster.busiest_leader();
     let address = cluster.client(node);
-    let keys = keys_led_by(&cluster, node, BATCH);
+    let keys = Vec::from_iter(cluster.keys_led_by(node, "grouped").take(BATCH));
     let before = info_number(address, "wal_writes");
     let mut connection = Connection::open(address, PATIENCE).unwrap();
     for batch in 0..BATCHES {

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use support::client::{ClusterClient, Fate};
 use support::cluster::{Cluster, is_ready};
 use support::node::{info_number, peak_bytes, resident_bytes, wait_for};
-use support::resp::{Reply, command, slot};
+use support::resp::{Reply, command};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// What the hostile may cost a node, in bytes, beside some for each connection.
@@ -68,12 +68,7 @@ fn started(name: &str, connections: u64) -> Cluster {
 
 /// A key whose group node 1 leads.
 fn own_key(cluster: &Cluster) -> String {
-    let groups = cluster.groups(1).unwrap();
-    let led = |key: &String| {
-        let holds = |first, last| (first..=last).contains(&slot(key));
-        groups.values().any(|group| holds(group.first_slot, group.last_slot) && group.leader == 1)
-    };
-    (0..).map(|n| format!("good-{n}")).find(led).unwrap()
+    cluster.keys_led_by(1, "good").next().unwrap()
 }
 
 /// Tells the hostile to stop when dropped, also if the test fails.

@@ -15,7 +15,7 @@ use support::client::{ClusterClient, Fate};
 use support::cluster::{Cluster, fresh_folder};
 use support::disks::Disk;
 use support::node::{info, info_number, wait_for};
-use support::resp::{Connection, Reply, command, slot};
+use support::resp::{Connection, Reply, command};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -33,13 +33,7 @@ fn counted(address: SocketAddr, name: &str) -> u64 {
 
 /// A key that a node leads, different for every `number`.
 fn key_led_by(cluster: &Cluster, node: usize, number: usize) -> String {
-    let groups = cluster.groups(1).unwrap();
-    let led = |key: &String| {
-        let slot = slot(key);
-        let holds = |first, last| (first..=last).contains(&slot);
-        groups.values().any(|g| holds(g.first_slot, g.last_slot) && g.leader == node as u64)
-    };
-    (0..).map(|n| format!("key-{number}-{n}")).find(led).unwrap()
+    cluster.keys_led_by(node, &format!("key-{number}")).next().unwrap()
 }
 
 fn set(client: &mut ClusterClient, key: &str, value: &str) {
@@ -83,6 +77,7 @@ fn clients_that_flood_cost_bounded_memory_and_bother_nobody() {
 
     let get = command(&["GET", &large]).repeat(2000);
     let set_large = command(&["SET", &large, &"w".repeat(20_000)]).repeat(10);
+    let small = Vec::from_iter(cluster.keys_led_by(1, "small").take(20));
     let mut peak = before;
     thread::scope(|scope| {
         let floods: Vec<_> = (0..8)
@@ -94,7 +89,7 @@ fn clients_that_flood_cost_bounded_memory_and_bother_nobody() {
         // Meanwhile a client that asks one thing at a time gets its answers.
         let mut asked = 0;
         while floods.iter().any(|flood| !flood.is_finished()) {
-            set(&mut client, &key_led_by(&cluster, 1, asked % 20), "x");
+            set(&mut client, &small[asked % 20], "x");
             peak = peak.max(resident(address));
             asked += 1;
         }
@@ -105,7 +100,7 @@ fn clients_that_flood_cost_bounded_memory_and_bother_nobody() {
     println!("resident memory grew by {} KiB at most", (peak - before) >> 10);
     // Who floods with questions has 128 answers of 20 KB under way at most, and there are four.
     assert!(peak - before < 300 << 20, "floods cost {} bytes", peak - before);
-    assert_eq!(client.read(&["GET", &key_led_by(&cluster, 1, 1)], PATIENCE).text(), "x");
+    assert_eq!(client.read(&["GET", &small[1]], PATIENCE).text(), "x");
 }
 
 #[test]
@@ -189,14 +184,10 @@ fn a_follower_that_stands_still_costs_bounded_memory_and_catches_up() {
     keys.iter().for_each(|key| set(&mut client, key, "last"));
 }
 
-/// A small disk; only root can have one, and root must.
+/// Mounts a small disk, which needs root.
 fn small_disk(folder: &Path, bytes: u64) -> Option<Disk> {
-    // SAFETY: a plain system call that cannot fail.
-    if unsafe { libc::geteuid() } != 0 {
-        println!("not shown here: only root can mount a small disk");
-        return None;
-    }
-    Some(Disk::mount(folder, "disk", bytes).unwrap())
+    let skip = |why| test_support::skip(format!("cannot mount a small disk: {why}"));
+    Disk::mount(folder, "disk", bytes).map_err(skip).ok()
 }
 
 /// A cluster whose nodes from this one on have their data on a small disk.

@@ -26,10 +26,7 @@ fn start(name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name).with_standalone();
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (3, 64 << 20);
     cluster.start_all();
-    wait_for("each node leads a group", TIMEOUT, || {
-        let leaders = cluster.groups(1).unwrap().into_values().map(|group| group.leader);
-        BTreeSet::from_iter(leaders) == BTreeSet::from([1, 2, 3])
-    });
+    cluster.wait_until_each_node_leads();
     cluster
 }
 

@@ -17,10 +17,7 @@ fn start(name: &str) -> Cluster {
     cluster.layout.groups = 3;
     cluster.start_all();
     // Otherwise the balancer transfers a leader during the test.
-    crate::support::node::wait_for("each node leads a group", TIMEOUT, || {
-        let groups = cluster.groups(1).unwrap();
-        (1..=3).all(|node| groups.values().any(|group| group.leader == node))
-    });
+    cluster.wait_until_each_node_leads();
     cluster
 }
 

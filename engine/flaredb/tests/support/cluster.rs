@@ -13,7 +13,7 @@ use super::disks::Disks;
 use super::hosts::{Hosts, PASSWORD};
 use super::node::{PROGRAM, Process, ask, info, wait_for};
 use super::ports::addresses;
-use super::resp::Reply;
+use super::resp::{Reply, slot};
 
 /// How long a cluster may take to elect all its leaders on a busy machine.
 pub(crate) const READY_PATIENCE: Duration = Duration::from_secs(60);
@@ -301,6 +301,33 @@ impl Cluster {
     pub(crate) fn groups(&self, node: usize) -> Option<BTreeMap<u64, GroupInfo>> {
         let fields = info(self.client(node)).ok()?;
         Some(fields.iter().filter_map(|(n, v)| group_info(n, v)).collect())
+    }
+
+    /// Waits until each of the three nodes leads a group, so that the balancer of a cluster with
+    /// three groups has no more work.
+    pub(crate) fn wait_until_each_node_leads(&self) {
+        wait_for("each node leads a group", READY_PATIENCE, || {
+            let groups = self.groups(1).unwrap();
+            (1..=3).all(|node| groups.values().any(|group| group.leader == node))
+        });
+    }
+
+    /// Waits until a node leads a group, and returns the keys with this prefix that it leads.
+    pub(crate) fn keys_led_by(
+        &self,
+        node: usize,
+        prefix: &str,
+    ) -> impl Iterator<Item = String> + use<> {
+        let mut led = Vec::new();
+        wait_for(&format!("node {node} leads a group"), READY_PATIENCE, || {
+            let groups = self.groups(node).unwrap().into_values();
+            let own = groups.filter(|group| group.leader == node as u64);
+            led.extend(own.map(|group| group.first_slot..=group.last_slot));
+            !led.is_empty()
+        });
+        let prefix = prefix.to_owned();
+        let keys = (0..).map(move |number| format!("{prefix}-{number}"));
+        keys.filter(move |key| led.iter().any(|slots| slots.contains(&slot(key))))
     }
 
     /// The node that leads most groups, and those groups.
