@@ -131,7 +131,8 @@ impl Command {
         })
     }
 
-    pub(super) fn op(&self) -> Op {
+    /// Returns the request, for a cluster of this command version.
+    pub(super) fn op(&self, command_version: u8) -> Op {
         let step = |(role, node): &(Role, u64)| match role {
             Role::Voter => ConfStep::AddVoter(NodeId(*node)),
             Role::Learner => ConfStep::AddLearner(NodeId(*node)),
@@ -152,7 +153,8 @@ impl Command {
             Self::Campaign => AdminOp::Campaign,
             Self::Handoff { to, range, retire } => {
                 let (to, batch_bytes) = (GroupId(to), Control::BATCH_BYTES);
-                return Op::Write(Control::Start { to, range, retire, batch_bytes }.encode());
+                let start = Control::Start { to, range, retire, batch_bytes };
+                return Op::Write(start.encode_for(command_version));
             }
         }))
     }

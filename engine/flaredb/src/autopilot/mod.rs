@@ -110,7 +110,7 @@ impl Autopilot {
         self.load_record(server);
         if let Some(reply) = reply {
             if let Some(orders) = reply.orders.and_then(|text| serde_json::from_str(&text).ok()) {
-                self.execute(orders, now_ms);
+                self.execute(orders, server.command_version(view), now_ms);
             }
             self.coordinate(server, view, now_ms);
         }
@@ -231,7 +231,8 @@ impl Autopilot {
         }
     }
 
-    fn execute(&mut self, Orders { basis, commands, probe }: Orders, now_ms: u64) {
+    fn execute(&mut self, orders: Orders, command_version: u8, now_ms: u64) {
+        let Orders { basis, commands, probe } = orders;
         (self.busy_until, self.probe) = (now_ms + HEARTBEAT_MS, probe);
         // An earlier process may have had a disk that is gone.
         if basis.process != self.process || now_ms.saturating_sub(basis.at_ms) > ORDERS_VALID_MS {
@@ -241,7 +242,7 @@ impl Autopilot {
         for (group, command) in commands.into_iter().map(|(id, command)| (GroupId(id), command)) {
             let is_repeat = self.executed.get(&group).is_some_and(|(last, _)| *last == command);
             if !is_repeat && !self.awaits(Purpose::Command(group)) {
-                self.request(Purpose::Command(group), group, command.op());
+                self.request(Purpose::Command(group), group, command.op(command_version));
                 self.executed.insert(group, (command, now_ms));
             }
         }

@@ -82,7 +82,8 @@ fn control(call: &Call<'_>, control: Control) -> CommandResult {
     if !(control == Control::Cancel && is_active) {
         check_versions(call)?;
     }
-    ask_leader(call, Op::Write(control.encode()))
+    let version = call.server().command_version(call.view);
+    ask_leader(call, Op::Write(control.encode_for(version)))
 }
 
 fn ask_leader(call: &Call<'_>, op: Op) -> CommandResult {

@@ -426,7 +426,7 @@ impl StateMachine for Kv {
     }
 
     fn digest(&self) -> u64 {
-        let state = self.encode_handoff_state().map_or(0, |state| hash(3, &state));
+        let state = self.handoff_digest();
         let state = state ^ self.register.digest();
         self.partitions.iter().fold(state, |sum, p| sum.rotate_left(1).wrapping_add(p.digest()))
     }

@@ -160,6 +160,9 @@ impl Kv {
         }
         match header(data)? {
             (entry::CONTROL, _, operands) => self.apply_control(take_value(operands)?.0, reply),
+            (entry::BOUNDED_JOB, _, operands) => {
+                self.apply_bounded_job(take_value(operands)?.0, reply);
+            }
             (entry::REGISTER, _, operands) => self.apply_register(take_value(operands)?.0, reply),
             (entry::CLEAR_SLOTS, stamp, operands) => {
                 let slots = take_value::<SlotSet>(operands)?.0.intersection(&self.slots());

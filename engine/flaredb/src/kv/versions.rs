@@ -26,6 +26,9 @@ pub(crate) const COLLECTION_VERSION: u8 = 5;
 /// The command version that introduced [checked entries](super::checked).
 pub(crate) const CHECKED_VERSION: u8 = 6;
 
+/// The command version that introduced bounded handoff jobs.
+pub(crate) const BOUNDED_JOB_VERSION: u8 = 6;
+
 /// The version of what a later program has written.
 const LATER: u8 = u8::MAX;
 
@@ -37,7 +40,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::TIMER, query::READ_KEYS),
     (entry::REGISTER, query::HEARTBEAT),
     (entry::COLLECTION, query::COLLECTION),
-    (entry::CHECKED_MAIL, query::COLLECTION),
+    (entry::BOUNDED_JOB, query::COLLECTION),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use engine::{GroupId, NodeId, Op};
+use flaredb::kv::COMMAND_VERSION;
 use flaredb::kv::handoff::{Control, Ownership};
 use flaredb::slots::{SLOTS, SlotRange, SlotSet};
 
@@ -203,7 +204,8 @@ impl Cluster {
             format!("OPERATOR through node {}, group {group}: {control:?}", node + 1)
         });
         if self.reshard.operator.awaits_reply || !self.rng.one_in(5) {
-            self.forward_from(node, group, Op::Write(control.encode()), Caller::Operator);
+            let entry = control.encode_for(COMMAND_VERSION);
+            self.forward_from(node, group, Op::Write(entry), Caller::Operator);
         } else {
             self.send_admin_command(node, command);
         }

@@ -53,6 +53,8 @@ pub(super) const CHECKED_TRANSACTION: u8 = 34;
 pub(super) const CHECKED_ONCE: u8 = 35;
 // `STAMPED_MAIL` that announces messages of command version 6.
 pub(super) const CHECKED_MAIL: u8 = 36;
+// Starts a handoff job that leaves out the slots that arrive later.
+pub(super) const BOUNDED_JOB: u8 = 37;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

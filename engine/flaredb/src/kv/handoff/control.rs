@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::message::Failure;
 use crate::kv::answer::{bulk, error, status};
 use crate::kv::codec::{Reader, put_value, put_varint, start};
+use crate::kv::versions::{BOUNDED_JOB_VERSION, HANDOFF_VERSION};
 use crate::kv::{Kv, entry, hash, query};
 use crate::register::Register;
 use crate::slots::{SlotRange, SlotSet};
@@ -64,9 +65,18 @@ impl Control {
     /// The default batch size. Two batches fit in one mailbox packet.
     pub const BATCH_BYTES: u32 = 120 << 10;
 
-    /// Encodes the log entry.
+    /// Encodes the log entry of command version 2.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        self.encode_for(HANDOFF_VERSION)
+    }
+
+    /// Encodes the log entry for a cluster whose nodes all have this command version.
+    ///
+    /// From version 6, a job leaves out the slots that the group starts to receive after it.
+    /// Before, two opposite jobs can pass the same slots back and forth until one is cancelled.
+    #[must_use]
+    pub fn encode_for(&self, command_version: u8) -> Bytes {
         let command = match *self {
             Self::Start { to, range, retire, batch_bytes } => {
                 Command::Start(Job { to: to.0, range, retire, batch_bytes })
@@ -75,35 +85,54 @@ impl Control {
             Self::Adopt { range, epoch } => Command::Adopt { range, epoch },
             Self::PeerDestroyed(peer) => Command::PeerDestroyed(peer.0),
         };
-        let mut out = start(entry::CONTROL, 0, 32);
-        put_value(&mut out, &command);
-        out.into()
+        match command {
+            Command::Start(job) if command_version >= BOUNDED_JOB_VERSION => {
+                encode(entry::BOUNDED_JOB, &job)
+            }
+            command => encode(entry::CONTROL, &command),
+        }
     }
+}
+
+fn encode(operation: u8, operands: &impl Serialize) -> Bytes {
+    let mut out = start(operation, 0, 32);
+    put_value(&mut out, operands);
+    out.into()
+}
+
+pub(super) fn slots_of(range: SlotRange) -> Result<SlotSet, String> {
+    range.is_valid().then(|| range.into()).ok_or_else(|| "invalid slot range".to_owned())
 }
 
 impl Kv {
     pub(in crate::kv) fn apply_control(&mut self, command: Command, reply: &mut Vec<u8>) {
         let result = match command {
-            Command::Start(Job { range, .. }) | Command::Adopt { range, .. }
-                if !range.is_valid() =>
-            {
-                Err("invalid slot range".to_owned())
-            }
-            Command::Start(job) => self.start_job(job),
+            Command::Start(job) => self.start_job(job, None),
             Command::Cancel => self.cancel_job(),
-            Command::Adopt { range, epoch } => self.adopt(range.into(), epoch),
+            Command::Adopt { range, epoch } => self.adopt(range, epoch),
             Command::PeerDestroyed(peer) => {
                 self.peer_destroyed(GroupId(peer));
                 Ok(())
             }
         };
+        self.reply_to_control(result, reply);
+    }
+
+    pub(in crate::kv) fn apply_bounded_job(&mut self, job: Job, reply: &mut Vec<u8>) {
+        let newest = self.partitions.iter().map(|partition| partition.descriptor.id).max();
+        let result = self.start_job(job, Some(newest.unwrap_or(0)));
+        self.reply_to_control(result, reply);
+    }
+
+    fn reply_to_control(&self, result: Result<(), String>, reply: &mut Vec<u8>) {
         match result {
             Ok(()) => status(reply, "OK"),
             Err(cause) => error(reply, &format!("ERR group {}: {cause}", self.group.number())),
         }
     }
 
-    fn adopt(&mut self, slots: SlotSet, epoch: u32) -> Result<(), String> {
+    fn adopt(&mut self, range: SlotRange, epoch: u32) -> Result<(), String> {
+        let slots = slots_of(range)?;
         self.check_can_receive(&slots).map_err(|failure| failure.to_string())?;
         if let Some(id) = self.add_partition(self.seed, &slots, epoch) {
             self.activate(id, slots);
@@ -122,9 +151,7 @@ impl Kv {
 impl Register {
     /// Encodes an entry that stores this value if the register still has this version.
     pub(crate) fn compare_and_set(&self) -> Bytes {
-        let mut out = start(entry::REGISTER, 0, self.value.len() + 16);
-        put_value(&mut out, self);
-        out.into()
+        encode(entry::REGISTER, self)
     }
 
     /// Encodes a query that delivers the report of `node` and returns a `HeartbeatReply`. With an

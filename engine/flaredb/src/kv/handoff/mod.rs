@@ -16,6 +16,8 @@
 //! - At most one group serves a slot.
 //! - The source serves a slot until the release, and afterwards refuses it without any effect.
 //! - Before the release, either side can cancel. After it, neither can.
+//! - A *bounded* job takes only partitions that existed at its start, so it ends although other
+//!   jobs bring its slots back.
 
 mod control;
 mod copy;

@@ -9,6 +9,7 @@
 //! | 8 | handoff state | a part of the state; more follows |
 //! | 9 | end of the handoff state | its last part |
 //! | 10 | register | the autopilot's record, if it was ever written; precedes all other chunks |
+//! | 13 | job bound | the bound of a running bounded job; precedes the handoff state |
 //!
 //! The state is `Handoffs` and the list of partition descriptors, in the postcard format, followed
 //! by the mailbox, and by the transaction state once the group has had a transaction across slots.
@@ -19,20 +20,23 @@ use bytes::{Buf, Bytes};
 use engine::RestoreError;
 
 use super::Handoffs;
-use crate::kv::Kv;
 use crate::kv::codec::{put_value, take_value};
 use crate::kv::partition::{Descriptor, Partition};
 use crate::kv::snapshot::RestoreState;
+use crate::kv::{Kv, hash};
 
 const STATE: u8 = 8;
 const STATE_END: u8 = 9;
 const REGISTER: u8 = 10;
+const JOB_BOUND: u8 = 13;
 
 /// The progress of writing or restoring a group's snapshot.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct GroupSnapshot {
     /// The register, until it is written.
     register: Option<crate::register::Register>,
+    /// The job's bound, until it is written or the restored job has it.
+    job_bound: Option<u64>,
     /// The part of the handoff state that is not written yet.
     unwritten: Bytes,
     /// The IDs of the partitions that are not written completely.
@@ -44,7 +48,7 @@ pub(in crate::kv) struct GroupSnapshot {
 }
 
 impl Kv {
-    pub(in crate::kv) fn encode_handoff_state(&self) -> Option<Vec<u8>> {
+    fn encode_handoff_state(&self) -> Option<Vec<u8>> {
         let handoffs = self.handoffs.as_ref()?;
         let descriptors: Vec<_> = self.partitions.iter().map(|p| &p.descriptor).collect();
         let mut state = Vec::new();
@@ -52,6 +56,15 @@ impl Kv {
         self.mailbox.encode(&mut state);
         self.encode_transactions(&mut state);
         Some(state)
+    }
+
+    pub(in crate::kv) fn handoff_digest(&self) -> u64 {
+        let state = self.encode_handoff_state().map_or(0, |state| hash(3, &state));
+        self.job_bound().map_or(state, |bound| hash(state, &bound.to_le_bytes()))
+    }
+
+    fn job_bound(&self) -> Option<u64> {
+        self.outgoing()?.bound
     }
 
     /// Frees a part of the removed partitions that no snapshot needs. Returns whether more remains.
@@ -71,6 +84,7 @@ impl Kv {
         self.partitions.iter_mut().for_each(Partition::start_snapshot);
         self.snapshot = GroupSnapshot {
             register: self.register.is_set().then(|| self.register.clone()),
+            job_bound: self.job_bound(),
             unwritten: self.encode_handoff_state().unwrap_or_default().into(),
             partitions: self.partitions.iter().map(|p| p.descriptor.id).collect(),
             ..GroupSnapshot::default()
@@ -82,6 +96,11 @@ impl Kv {
         if let Some(register) = self.snapshot.register.take() {
             chunk.push(REGISTER);
             put_value(chunk, &register);
+            return true;
+        }
+        if let Some(bound) = self.snapshot.job_bound.take() {
+            chunk.push(JOB_BOUND);
+            put_value(chunk, &bound);
             return true;
         }
         let GroupSnapshot { unwritten, partitions, .. } = &mut self.snapshot;
@@ -111,6 +130,11 @@ impl Kv {
             self.register = take_value(register).ok_or(RestoreError("malformed register"))?.0;
             return Ok(());
         }
+        if let ([JOB_BOUND, bound @ ..], true) = (chunk, is_fresh) {
+            let (bound, _) = take_value(bound).ok_or(RestoreError("malformed job bound"))?;
+            self.snapshot.job_bound = Some(bound);
+            return Ok(());
+        }
         if let ([tag @ (STATE | STATE_END), part @ ..], true) = (chunk, is_fresh) {
             self.snapshot.received.extend_from_slice(part);
             return if *tag == STATE { Ok(()) } else { self.load_handoff_state() };
@@ -132,7 +156,7 @@ impl Kv {
     fn load_handoff_state(&mut self) -> Result<(), RestoreError> {
         const MALFORMED: RestoreError = RestoreError("malformed handoff state");
         let state = std::mem::take(&mut self.snapshot.received);
-        let ((handoffs, descriptors), rest) =
+        let ((mut handoffs, descriptors), rest) =
             take_value::<(Handoffs, Vec<Descriptor>)>(&state).ok_or(MALFORMED)?;
         let exists = |id: u64| descriptors.iter().any(|descriptor| descriptor.id == id);
         let rest = self.mailbox.restore(rest)?;
@@ -142,6 +166,8 @@ impl Kv {
         if !is_valid {
             return Err(MALFORMED);
         }
+        let bound = self.snapshot.job_bound.take();
+        handoffs.outgoing.iter_mut().for_each(|outgoing| outgoing.bound = bound);
         let create = |descriptor| Partition::new(descriptor, self.gauges.clone());
         self.partitions = descriptors.into_iter().map(create).collect();
         self.handoffs = Some(Box::new(handoffs));

@@ -4,7 +4,7 @@ use engine::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::Tracker;
-use super::control::Job;
+use super::control::{Job, slots_of};
 use super::message::{Batch, Failure, Message, Offer, Release, item};
 use crate::kv::Kv;
 use crate::plant::Plant;
@@ -57,6 +57,9 @@ pub(super) struct Outgoing {
     throttle_timeouts: u32,
     /// The job ends with this partition.
     cancelled: bool,
+    /// The ID of the newest partition that a bounded job takes. Has its own snapshot chunk.
+    #[serde(skip)]
+    pub(super) bound: Option<u64>,
 }
 
 impl Outgoing {
@@ -84,12 +87,18 @@ impl Kv {
         self.outgoing().is_some_and(|out| out.released)
     }
 
-    /// The owned slots that a job has yet to release.
-    fn slots_left(&self, job: &Job) -> SlotSet {
-        self.slots().intersection(&job.range.into())
+    /// The ID of the first partition that a job has yet to release, and its slots in the range.
+    fn next_of_job(&self, job: &Job, bound: Option<u64>) -> Option<(u64, SlotSet)> {
+        let range = SlotSet::from(job.range);
+        let descriptors = self.partitions.iter().map(|partition| &partition.descriptor);
+        descriptors
+            .filter(|descriptor| bound.is_none_or(|bound| descriptor.id <= bound))
+            .map(|descriptor| (descriptor.id, descriptor.slots.intersection(&range)))
+            .find(|(_, slots)| !slots.is_empty())
     }
 
-    pub(super) fn start_job(&mut self, mut job: Job) -> Result<(), String> {
+    pub(super) fn start_job(&mut self, mut job: Job, bound: Option<u64>) -> Result<(), String> {
+        let range = slots_of(job.range)?;
         job.batch_bytes = job.batch_bytes.clamp(*BATCH_BYTES.start(), *BATCH_BYTES.end());
         if let Some(running) = self.outgoing() {
             let to = running.to().number();
@@ -100,7 +109,7 @@ impl Kv {
                 }
             };
         }
-        let (slots, range) = (self.slots_left(&job), SlotSet::from(job.range));
+        let slots = self.slots().intersection(&range);
         if GroupId(job.to).number() == self.group.number() {
             return Err("the source and the target are the same group".to_owned());
         } else if self.mailbox.is_closed(GroupId(job.to)) {
@@ -116,22 +125,16 @@ impl Kv {
         }
         let handoffs = self.handoffs();
         (handoffs.retiring, handoffs.failure) = (job.retire, None);
-        self.offer_next(job, 0);
+        self.offer_next(job, bound, 0);
         Ok(())
     }
 
     /// Starts the handoff of the job's next partition, if it has one.
-    fn offer_next(&mut self, job: Job, copied_bytes: u64) {
-        let range = SlotSet::from(job.range);
-        let Some((descriptor, slots)) = self.partitions.iter_mut().find_map(|partition| {
-            let slots = partition.descriptor.slots.intersection(&range);
-            (!slots.is_empty()).then_some((&mut partition.descriptor, slots))
-        }) else {
-            return;
-        };
+    fn offer_next(&mut self, job: Job, bound: Option<u64>, copied_bytes: u64) {
+        let Some((partition, slots)) = self.next_of_job(&job, bound) else { return };
+        let descriptor = &mut self.partition(partition).descriptor;
         descriptor.tracker = Some(Box::new(Tracker::new(slots.clone())));
-        let (partition, seed) = (descriptor.id, descriptor.seed);
-        let epoch = descriptor.epoch.saturating_add(1);
+        let (seed, epoch) = (descriptor.seed, descriptor.epoch.saturating_add(1));
         let id = self.handoffs().next_id();
         tracing::info!(group = %self.group, to = %GroupId(job.to), %slots, "slot handoff started");
         let offer = Offer { id, seed, slots: slots.clone(), epoch };
@@ -152,6 +155,7 @@ impl Kv {
             silent_since: None,
             throttle_timeouts: 0,
             cancelled: false,
+            bound,
         });
     }
 
@@ -244,7 +248,7 @@ impl Kv {
         if out.cancelled {
             self.fail_job(Failure::Cancelled);
         } else {
-            self.offer_next(out.job, out.copied_bytes);
+            self.offer_next(out.job, out.bound, out.copied_bytes);
         }
     }
 
@@ -282,7 +286,7 @@ impl Kv {
     pub(super) fn cancel_job(&mut self) -> Result<(), String> {
         let out = self.outgoing().ok_or("no handoff is running")?;
         let takes_back = out.released && Plant::CancelAfterRelease.is_enabled();
-        if self.slots_left(&out.job).is_empty() && !takes_back {
+        if self.next_of_job(&out.job, out.bound).is_none() && !takes_back {
             return Err("the handoff is committed and can no longer be cancelled".to_owned());
         }
         match self.handoffs().outgoing.take() {

@@ -1,5 +1,6 @@
 //! Tests handoffs between state machines, with the mail carried by hand.
 
+mod bounded;
 mod checked;
 mod collections;
 #[path = "../../../tests/common/mail.rs"]
@@ -11,7 +12,7 @@ use engine::{ApplyBatch, Entry, GroupId, LogId, Replies, StateMachine};
 
 use super::Control;
 use crate::kv::entry::{HashSet, Life, Presence, SetAnswer, hash_set};
-use crate::kv::{Answer, Kv, Query, Write, codec, hash, routing};
+use crate::kv::{Answer, COMMAND_VERSION, Kv, Query, Write, codec, hash, routing};
 use crate::slots::{SlotMap, SlotRange, slot_of};
 
 const GROUPS: u64 = 3;
@@ -74,7 +75,7 @@ impl Cluster {
 
     /// Returns the error, or an empty string.
     fn control(&mut self, group: u64, control: Control) -> String {
-        match Answer::decode(&self.apply(group, &control.encode())) {
+        match Answer::decode(&self.apply(group, &control.encode_for(COMMAND_VERSION))) {
             Some(Answer::Error(text)) => String::from_utf8_lossy(text).into_owned(),
             Some(Answer::Status(b"OK")) => String::new(),
             other => panic!("{other:?}"),
@@ -295,7 +296,7 @@ fn the_formats_do_not_change() {
     let pairs = [&b"field"[..], b"value"].into_iter();
     let entry = hash_set(1, b"foo", pairs, HashSet::Count);
     cluster.apply(1, &Write::Once { session: 9, write: 1, first: 1, entry: &entry }.encode(1));
-    cluster.control(1, start);
+    cluster.apply(1, &start.encode());
     let mut checksum = 0;
     loop {
         cluster.apply(1, &set("foo2", b"", 2));
