@@ -9,7 +9,8 @@ use super::{GRACE, QUIET, SECOND};
 use crate::Nanos;
 use crate::cluster::Cluster;
 use crate::oracle::Broken;
-use crate::reshard::Count;
+use crate::reshard::connection::Peer;
+use crate::reshard::{Count, ReshardEvent};
 
 /// The longest time between a decision of the coordinator and the commit of its record.
 const COMMIT_MAX: Nanos = 8 * SECOND;
@@ -67,6 +68,10 @@ impl Cluster {
         workload.late_moves += balancing * usize::from(self.healed.is_some());
         if workload.late_moves > self.plan.replicas * workload.groups.len() + 2 {
             return Err("Autopilot Settles: it has made more moves than there are replicas".into());
+        }
+        if old.enabled && !new.enabled && self.healed.is_some() {
+            // A command with an unknown outcome was applied late.
+            self.schedule(now, ReshardEvent::Send(Peer::Operator));
         }
         let counts = &mut self.reshard.counts;
         for (_, change) in new.moves.iter().filter(|(id, _)| !old.moves.contains_key(id)) {
