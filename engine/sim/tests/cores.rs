@@ -1,5 +1,7 @@
 //! Unequal and changing shard counts. `sim swarm --cores` runs more seeds.
 
+mod seeds;
+
 use sim::{CORES_PLANT_SEEDS, CoresPlant, Options, Scenario, ScenarioReport};
 
 fn scenario() -> Scenario {
@@ -28,21 +30,16 @@ fn forwarding_mail_and_cuts_work_between_unequal_nodes() {
 
 #[test]
 fn planted_bugs_are_found() {
-    for (plant, seed, law) in [
-        (CoresPlant::RewriteLosesVote, 1, "Core Change Keeps State"),
-        (CoresPlant::RewriteLosesTombstone, 1, "Core Change Keeps State"),
-        (CoresPlant::RewriteLosesMark, 1, "Core Change Keeps State"),
-        (CoresPlant::CommitBeforeSync, 1, "Core Change Keeps State"),
-        (CoresPlant::BeatOnOtherConnection, 1, "Idle Groups Quiesce"),
-        (CoresPlant::FormerCountKept, 2, "Equal States"),
+    for (plant, invariant) in [
+        (CoresPlant::RewriteLosesVote, "Core Change Keeps State"),
+        (CoresPlant::RewriteLosesTombstone, "Core Change Keeps State"),
+        (CoresPlant::RewriteLosesMark, "Core Change Keeps State"),
+        (CoresPlant::CommitBeforeSync, "Core Change Keeps State"),
+        (CoresPlant::BeatOnOtherConnection, "Idle Groups Quiesce"),
+        (CoresPlant::FormerCountKept, "Equal States"),
     ] {
         let mut planted = scenario();
         planted.cores_plant = Some(plant);
-        // Start with a seed that is known to find it, to save time.
-        let mut seeds = [seed].into_iter().chain(0..CORES_PLANT_SEEDS);
-        let finds = |seed| planted.run(seed).report.failure.is_some_and(|f| f.what.contains(law));
-        let found = seeds.find(|seed| finds(*seed));
-        assert!(found.is_some(), "{plant:?} does not break {law}");
-        println!("{plant:?}: seed {found:?} breaks {law}");
+        seeds::assert_found(plant, planted, CORES_PLANT_SEEDS, invariant);
     }
 }

@@ -1,19 +1,16 @@
 //! Checks that a few seeds detect selected planted bugs through the expected invariant. `sim
 //! plants` checks all of them.
 
+mod seeds;
+
 use sim::{
     CutPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, ReshardPlant, Scenario,
     TRANSACTION_PLANT_SEEDS, TransactionPlant, run, run_elsewhere,
 };
 
-/// The seeds that are tried, the quickest first.
-const SEEDS: [u64; 7] = [1, 4, 10, 13, 5, 3, 44];
-
-fn assert_found(plant: Plant, law: &str) {
-    let failure = |seed| run(seed, Options { plant: Some(plant), ..Options::default() }).failure;
-    let found: Vec<String> =
-        SEEDS.into_iter().filter_map(failure).take(1).map(|f| f.what).collect();
-    assert!(found.iter().any(|what| what.contains(law)), "{plant:?} breaks {found:?}, not {law}");
+fn assert_found(plant: Plant, invariant: &str) {
+    let scenario = Scenario::from(Options { plant: Some(plant), ..Options::default() });
+    seeds::assert_found(plant, scenario, 50, invariant);
 }
 
 #[test]
@@ -60,108 +57,95 @@ fn careless_readers_are_found() {
 
 #[test]
 fn messaging_bugs_are_found() {
-    // The first seed detects the bug quickly. The others allow for changes to the traces.
-    for (plant, first, invariant) in [
-        (MessagingPlant::SendBeforeCommit, 1, "Mail Committed"),
-        (MessagingPlant::AcceptGap, 1, "Mail Order"),
-        (MessagingPlant::AcceptDuplicate, 1, "Mail Order"),
-        (MessagingPlant::TrimOnSend, 1, "Mail Drains"),
-        (MessagingPlant::MailboxNotInSnapshot, 3, "Equal States"),
-        (MessagingPlant::NewLeaderNoResend, 1, "Mail Drains"),
-        (MessagingPlant::WrongGeneration, 4, "Mail Address"),
-        (MessagingPlant::ResendLostWrite, 4, "Write Once"),
-        (MessagingPlant::PipelineNotFenced, 4, "Pipeline Fence"),
-        (MessagingPlant::ReplyAcrossReconnect, 8, "True Outcome"),
+    for (plant, invariant) in [
+        (MessagingPlant::SendBeforeCommit, "Mail Committed"),
+        (MessagingPlant::AcceptGap, "Mail Order"),
+        (MessagingPlant::AcceptDuplicate, "Mail Order"),
+        (MessagingPlant::TrimOnSend, "Mail Drains"),
+        (MessagingPlant::MailboxNotInSnapshot, "Equal States"),
+        (MessagingPlant::NewLeaderNoResend, "Mail Drains"),
+        (MessagingPlant::WrongGeneration, "Mail Address"),
+        (MessagingPlant::ResendLostWrite, "Write Once"),
+        (MessagingPlant::PipelineNotFenced, "Pipeline Fence"),
+        (MessagingPlant::ReplyAcrossReconnect, "True Outcome"),
     ] {
         let mut scenario = Scenario::default();
         scenario.messaging_plant = Some(plant);
-        let seeds = [first].into_iter().chain(0..plant.seeds());
-        let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
-        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+        seeds::assert_found(plant, scenario, plant.seeds(), invariant);
     }
 }
 
 #[test]
 fn handoff_bugs_are_found() {
-    // The first seed detects the bug quickly. The others allow for changes to the traces.
-    for (plant, first, invariant) in [
-        (ReshardPlant::OwnershipNotChecked, 0, "Linearizability"),
-        (ReshardPlant::ServeBeforeRelease, 3, "One Owner"),
-        (ReshardPlant::CancelAfterRelease, 23, "One Owner"),
-        (ReshardPlant::DeletionNotTracked, 11, "Equal Contents"),
-        (ReshardPlant::RenameNotTracked, 4, "Copy Verified"),
-        (ReshardPlant::SessionsDropped, 2, "Once Replays"),
-        (ReshardPlant::ClockDropped, 7, "Equal Contents"),
-        (ReshardPlant::HiddenPartitionExpires, 7, "Equal Contents"),
-        (ReshardPlant::FailedImportAcknowledged, 3, "Equal Contents"),
-        (ReshardPlant::LeftoversRevive, 1, "Equal Contents"),
-        (ReshardPlant::ReroutedWriteOvertaken, 7, "Pipeline Order"),
-        (ReshardPlant::NewGroupOwnsAllSlots, 4, "One Owner"),
+    for (plant, invariant) in [
+        (ReshardPlant::OwnershipNotChecked, "Linearizability"),
+        (ReshardPlant::ServeBeforeRelease, "One Owner"),
+        (ReshardPlant::CancelAfterRelease, "One Owner"),
+        (ReshardPlant::DeletionNotTracked, "Equal Contents"),
+        (ReshardPlant::RenameNotTracked, "Copy Verified"),
+        (ReshardPlant::SessionsDropped, "Once Replays"),
+        (ReshardPlant::ClockDropped, "Equal Contents"),
+        (ReshardPlant::HiddenPartitionExpires, "Equal Contents"),
+        (ReshardPlant::FailedImportAcknowledged, "Equal Contents"),
+        (ReshardPlant::LeftoversRevive, "Equal Contents"),
+        (ReshardPlant::ReroutedWriteOvertaken, "Pipeline Order"),
+        (ReshardPlant::NewGroupOwnsAllSlots, "One Owner"),
     ] {
         let mut scenario = Scenario::default();
         scenario.reshard_plant = Some(plant);
-        let seeds = [first].into_iter().chain(0..RESHARD_PLANT_SEEDS);
-        let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
-        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+        seeds::assert_found(plant, scenario, RESHARD_PLANT_SEEDS, invariant);
     }
 }
 
 #[test]
 fn collection_bugs_are_found() {
     use sim::CollectionPlant;
-    for (plant, first, invariant) in [
-        (CollectionPlant::PageNotTracked, 2, "Equal Contents"),
-        (CollectionPlant::ProbedKeyNotLocked, 0, "No Duplicates"),
-        (CollectionPlant::CommitWakesNobody, 5, "Prompt Wake-up"),
-        (CollectionPlant::UncertainPopRetried, 64, "No Loss"),
+    for (plant, invariant) in [
+        (CollectionPlant::PageNotTracked, "Equal Contents"),
+        (CollectionPlant::ProbedKeyNotLocked, "No Duplicates"),
+        (CollectionPlant::CommitWakesNobody, "Prompt Wake-up"),
+        (CollectionPlant::UncertainPopRetried, "No Loss"),
     ] {
         let mut scenario = Scenario::default();
         scenario.collection_plant = Some(plant);
-        let seeds = [first].into_iter().chain(0..sim::COLLECTION_PLANT_SEEDS);
-        let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
-        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+        seeds::assert_found(plant, scenario, sim::COLLECTION_PLANT_SEEDS, invariant);
     }
 }
 
 #[test]
 fn cut_bugs_are_found() {
-    for (plant, first, invariant) in [
-        (CutPlant::CutWithoutPause, 0, "Cut Instant"),
-        (CutPlant::ExpiredPauseAccepted, 0, "Cut Instant"),
-        (CutPlant::UnsettledCutAccepted, 2, "Cut Settled"),
+    for (plant, invariant) in [
+        (CutPlant::CutWithoutPause, "Cut Instant"),
+        (CutPlant::ExpiredPauseAccepted, "Cut Instant"),
+        (CutPlant::UnsettledCutAccepted, "Cut Settled"),
     ] {
         let mut scenario = Scenario::default();
         scenario.cut_plant = Some(plant);
-        let seeds = [first].into_iter().chain(0..RESHARD_PLANT_SEEDS);
-        let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
-        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+        seeds::assert_found(plant, scenario, RESHARD_PLANT_SEEDS, invariant);
     }
 }
 
 #[test]
 fn transaction_bugs_are_found() {
-    // The first seed detects the bug quickly. The others allow for changes to the traces.
-    for (plant, first, invariant) in [
-        (ReshardPlant::ReadIgnoresLock, 1, "Complete Keyspace"),
-        (ReshardPlant::AbsentKeyNotLocked, 10, "Linearizability"),
-        (ReshardPlant::WatchedKeyNotLocked, 2, "Strict Serializability"),
-        (ReshardPlant::ParticipantTimesOut, 1, "Complete Keyspace"),
-        (ReshardPlant::AbortAfterCommit, 12, "Client Errors"),
-        (ReshardPlant::LocksNotRestored, 2, "Equal States"),
-        (ReshardPlant::LockedKeyExpires, 7, "Watched Expiry"),
-        (ReshardPlant::WaitsWithLaterLocks, 0, "Client Errors"),
-        (ReshardPlant::SecondReadSkipped, 1, "Linearizability"),
-        (ReshardPlant::ReadComparesValues, 21, "Linearizability"),
-        (ReshardPlant::ReleaseWithLockHeld, 4, "Once Replays"),
-        (ReshardPlant::OnceRetryBeginsAgain, 57, "Strict Serializability"),
-        (ReshardPlant::WaitingCommandOvertaken, 110, "Pipeline Order"),
-        (ReshardPlant::CutIgnoresCommits, 0, "Cut Contents"),
+    for (plant, invariant) in [
+        (ReshardPlant::ReadIgnoresLock, "Complete Keyspace"),
+        (ReshardPlant::AbsentKeyNotLocked, "Linearizability"),
+        (ReshardPlant::WatchedKeyNotLocked, "Strict Serializability"),
+        (ReshardPlant::ParticipantTimesOut, "Complete Keyspace"),
+        (ReshardPlant::AbortAfterCommit, "Client Errors"),
+        (ReshardPlant::LocksNotRestored, "Equal States"),
+        (ReshardPlant::LockedKeyExpires, "Watched Expiry"),
+        (ReshardPlant::WaitsWithLaterLocks, "Client Errors"),
+        (ReshardPlant::SecondReadSkipped, "Linearizability"),
+        (ReshardPlant::ReadComparesValues, "Linearizability"),
+        (ReshardPlant::ReleaseWithLockHeld, "Once Replays"),
+        (ReshardPlant::OnceRetryBeginsAgain, "Strict Serializability"),
+        (ReshardPlant::WaitingCommandOvertaken, "Pipeline Order"),
+        (ReshardPlant::CutIgnoresCommits, "Cut Contents"),
     ] {
         let mut scenario = Scenario::default().with_transactions(true);
         scenario.reshard_plant = Some(plant);
-        let seeds = [first].into_iter().chain(0..TRANSACTION_PLANT_SEEDS);
-        let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
-        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+        seeds::assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, invariant);
     }
 }
 
@@ -175,17 +159,14 @@ fn script_bugs_are_found() {
     ] {
         let mut scenario = Scenario::default();
         scenario.script_plant = Some(plant);
-        let mut failures =
-            (0..TRANSACTION_PLANT_SEEDS).filter_map(|seed| scenario.run(seed).report.failure);
-        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
+        seeds::assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, invariant);
     }
 }
 
 #[test]
 fn a_kept_origin_stamp_is_found() {
     let mut scenario = Scenario::default();
-    scenario.transaction_plant = Some(TransactionPlant::OriginStampKept);
-    let mut failures =
-        (0..TRANSACTION_PLANT_SEEDS).filter_map(|seed| scenario.run(seed).report.failure);
-    assert!(failures.any(|failure| failure.law() == "Leader Stamp"));
+    let plant = TransactionPlant::OriginStampKept;
+    scenario.transaction_plant = Some(plant);
+    seeds::assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, "Leader Stamp");
 }

@@ -1,5 +1,7 @@
 //! Runs the repair scenario, and checks that it detects each planted bug.
 
+mod seeds;
+
 use sim::{RepairCounts, RepairPlant, Scenario};
 
 /// Together these have every kind of loss.
@@ -22,54 +24,47 @@ fn lost_disks_are_repaired_and_a_lost_majority_loses_no_write() {
 #[test]
 fn repair_bugs_are_found() {
     let silent = "Lost Replicas Are Silent";
-    // The first seed detects the bug quickly. The others allow for changes to the traces.
-    for (plant, first, invariant) in [
-        (RepairPlant::RebuildInSameTerm, 2, "Sound Nodes Serve"),
-        (RepairPlant::RolledBackReplicaVotes, 1, silent),
-        (RepairPlant::EmptyDirectoryFounds, 32, silent),
-        (RepairPlant::QuarantineRestartsEmpty, 35, silent),
-        (RepairPlant::PeerIncarnationNotStored, 3, silent),
-        (RepairPlant::IncarnationsComparedByOrder, 3, silent),
+    for (plant, invariant) in [
+        (RepairPlant::RebuildInSameTerm, "Sound Nodes Serve"),
+        (RepairPlant::RolledBackReplicaVotes, silent),
+        (RepairPlant::EmptyDirectoryFounds, silent),
+        (RepairPlant::QuarantineRestartsEmpty, silent),
+        (RepairPlant::PeerIncarnationNotStored, silent),
+        (RepairPlant::IncarnationsComparedByOrder, silent),
     ] {
         let mut scenario = Scenario::default();
         scenario.repair_plant = Some(plant);
-        let seeds = [first].into_iter().chain(0..RepairPlant::SEEDS);
-        let mut failures = seeds.filter_map(|seed| scenario.run(seed).report.failure);
-        assert!(failures.any(|f| f.law() == invariant), "{plant:?} never violates {invariant}");
-        println!("{plant:?} violates {invariant}");
+        seeds::assert_found(plant, scenario, RepairPlant::SEEDS, invariant);
     }
 }
 
-/// Returns the first seed for which `is_wanted` holds. `first` is known to, which saves time.
-fn find_combined_seed(first: u64, is_wanted: impl Fn(u64) -> bool) -> Option<u64> {
-    [first].into_iter().chain(0..20).find(|seed| is_wanted(*seed))
-}
+const COMBINED_SEEDS: u64 = 50;
 
 #[test]
 fn one_run_exercises_all_features() {
-    let found = find_combined_seed(5, |seed| {
-        let run = Scenario::default().combined().run(seed);
+    let scenario = Scenario::default().combined();
+    seeds::assert_any("combined has all features", scenario, COMBINED_SEEDS, |run| {
+        let seed = run.report.seed;
         assert_eq!(run.report.failure, None, "`sim run --combined --seed {seed}` shows the trace");
-        println!("seed {seed}: {:?}", Vec::from_iter(run.features()));
         run.features().all(|(_, count)| count > 0)
     });
-    assert!(found.is_some());
 }
 
 #[test]
 fn a_rebuilt_replica_that_the_view_lacks_is_found() {
     let mut scenario = Scenario::default().combined();
     scenario.repair_plant = Some(RepairPlant::RebuildNotPublished);
-    let found = find_combined_seed(4, |seed| {
-        let failure = scenario.run(seed).report.failure;
+    seeds::assert_any("RebuildNotPublished hides a group", scenario, COMBINED_SEEDS, |run| {
+        let failure = run.report.failure.as_ref();
         failure.is_some_and(|f| f.law() == "View Lists Replicas" && f.what.ends_with("has None"))
     });
-    println!("found with seed {found:?}");
-    assert!(found.is_some());
 }
 
+/// An operator moves slots to the incomplete group of a split (42), or empties its source (341).
 #[test]
-fn a_split_finishes_although_an_operator_moves_slots_to_its_incomplete_group() {
-    let failure = Scenario::default().combined().run(42).report.failure;
-    assert_eq!(failure.map(|failure| failure.what), None);
+fn a_split_ends_although_an_operator_interferes() {
+    for seed in [42, 341] {
+        let failure = Scenario::default().combined().run(seed).report.failure;
+        assert_eq!(failure.map(|failure| failure.what), None, "seed {seed}");
+    }
 }
