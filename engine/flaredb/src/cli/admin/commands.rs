@@ -333,7 +333,9 @@ impl AdminSession {
             return Err(ReshardError::OldNode(node).into());
         }
         // As a leader, it would log mail that only the newer replicas can apply.
-        if version < CHECKED_VERSION && !self.cluster.has_member_below(CHECKED_VERSION) {
+        let is_member = self.me.node != node && self.known(node.0).is_ok();
+        let is_old = version < CHECKED_VERSION && !is_member;
+        if is_old && !self.cluster.has_member_below(CHECKED_VERSION, node) {
             return Err(ReshardError::OlderThanCluster(node).into());
         }
         let addrs = peer.resolve();

@@ -231,10 +231,11 @@ impl Cluster {
         Ok(parse_command_version(&Remote::new(at, self.dialer.clone()).ask(&["ME"])?))
     }
 
-    /// Returns whether a member that replies has a command version below `version`.
-    pub(super) fn has_member_below(&mut self, version: u8) -> bool {
+    /// Returns whether a reachable member besides `except` has a command version below `version`.
+    pub(super) fn has_member_below(&mut self, version: u8, except: NodeId) -> bool {
         let is_older = |text: String| parse_command_version(&text) < version;
-        self.nodes().into_iter().any(|node| self.ask(node, &["ME"]).is_ok_and(is_older))
+        let mut others = self.nodes().into_iter().filter(|node| *node != except);
+        others.any(|node| self.ask(node, &["ME"]).is_ok_and(is_older))
     }
 
     /// Sends a node record to all nodes and returns how many stored it. The rest receive it when

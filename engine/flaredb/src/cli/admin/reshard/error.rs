@@ -100,7 +100,7 @@ pub(in crate::cli::admin) enum ReshardError {
     InitialNumber { group: u64, initial: u64 },
     #[error("cannot add node {0}: slots have moved and its version is too old; upgrade it first")]
     OldNode(NodeId),
-    #[error("cannot add node {0}: every other node runs a newer version; upgrade it first")]
+    #[error("cannot add node {0}: every reachable member runs a newer version; upgrade it first")]
     OlderThanCluster(NodeId),
 }
 

@@ -41,9 +41,13 @@ impl Tracker {
                 let before = std::mem::replace(&mut self.progress, progress);
                 Ok(before != self.progress)
             }
-            JobState::NotRunning | JobState::Blocked(_) if self.started => {
+            state @ (JobState::NotRunning | JobState::Blocked(_)) if self.started => {
+                let usual = match state {
+                    JobState::NotRunning => "the group received more slots after its start",
+                    _ => "it was cancelled",
+                };
                 let remaining = self.job.remaining(&source);
-                let reason = source.failure.unwrap_or_else(|| "it was cancelled".into());
+                let reason = source.failure.unwrap_or_else(|| usual.into());
                 Err(ReshardError::Ended { group: from.number(), reason, remaining })
             }
             JobState::NotRunning | JobState::Blocked(_) => {

@@ -220,7 +220,9 @@ impl<'a> Resharder<'a> {
             }
         }
         let after = jobs::wait_for(&mut self.client, group, |source| !is_running(source))?;
-        let kept = after.map(|source| job.remaining(&source)).unwrap_or_default();
+        // A job that has finished may leave slots that arrived after its start.
+        let cancelled = after.filter(|source| source.failure.is_some());
+        let kept = cancelled.map(|source| job.remaining(&source)).unwrap_or_default();
         if kept.is_empty() {
             let reason = "the handoff has passed its commit point; to undo it, move the slots back";
             return Err(ReshardError::Rejected { group: number, reason: reason.into() });
