@@ -60,6 +60,11 @@ fn a_rebuilt_replica_that_the_view_lacks_is_found() {
     });
 }
 
+#[test]
+fn a_rerouted_write_gets_the_time_of_its_new_leader() {
+    assert_eq!(Scenario::default().combined().run(1404).report.failure, None);
+}
+
 /// An operator moves slots to the incomplete group of a split (42), or empties its source (341).
 #[test]
 fn a_split_ends_although_an_operator_interferes() {

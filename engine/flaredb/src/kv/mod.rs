@@ -370,15 +370,7 @@ impl StateMachine for Kv {
     }
 
     fn restamp(&self, op: Op, unix_ms: u64) -> Op {
-        // Only the outermost stamp counts: nested entries and queries run at the group clock.
-        match op {
-            Op::Write(entry) => Op::Write(codec::with_stamp(entry, unix_ms)),
-            // The stamp of `Recent` is a staleness bound, not a clock reading.
-            Op::Read(query) if !matches!(Query::decode(&query), Some((_, Query::Recent(_)))) => {
-                Op::Read(codec::with_stamp(query, unix_ms))
-            }
-            other => other,
-        }
+        routing::restamp(op, unix_ms)
     }
 
     fn mailbox(&self) -> Option<&Mailbox> {

@@ -10,7 +10,7 @@ use engine::{LogId, Op};
 
 use super::answer::{COVERED, MOVED, behind, bulk_or_nil, error, integer, old, status};
 use super::apply::{LOOK_AHEAD, UNKNOWN_ENTRY};
-use super::codec::{header, put_value, start, take_value};
+use super::codec::{header, put_value, start, take_value, with_stamp};
 use super::distributed::is_distributed;
 use super::entry;
 use super::keys::Keys;
@@ -35,6 +35,19 @@ pub(crate) fn for_slots(op: &Op, slots: &SlotSet) -> Op {
         Op::Write(entry) => Op::Write(wrap(entry::CLEAR_SLOTS, entry)),
         Op::Read(query) => Op::Read(wrap(query::READ_SLOTS, query)),
         other => other.clone(),
+    }
+}
+
+/// Gives a request that another node has stamped the time of this node.
+pub(crate) fn restamp(op: Op, unix_ms: u64) -> Op {
+    // Only the outermost stamp counts: nested entries and queries run at the group clock.
+    match op {
+        Op::Write(entry) => Op::Write(with_stamp(entry, unix_ms)),
+        // The stamp of `Recent` is a staleness bound, not a clock reading.
+        Op::Read(query) if !matches!(Query::decode(&query), Some((_, Query::Recent(_)))) => {
+            Op::Read(with_stamp(query, unix_ms))
+        }
+        other => other,
     }
 }
 

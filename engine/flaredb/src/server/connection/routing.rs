@@ -270,7 +270,9 @@ impl Connection {
                 // The old group does not know the owner: it was destroyed, or not heard of yet.
                 Err(RequestError::NoLeader)
             } else {
-                return context.submit(route.group(), moved.op, ticket);
+                // The echo may have the time of the old group's leader.
+                let op = routing::restamp(moved.op, context.unix_ms());
+                return context.submit(route.group(), op, ticket);
             };
         self.complete(ticket, outcome, context);
     }
