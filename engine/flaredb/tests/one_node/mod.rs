@@ -29,6 +29,7 @@ pub fn config(folder: &Path, clients: &[SocketAddr], more: Partial) -> Result<Co
         cores: Some(NumberOrWord::Number(2)),
         groups: Some(4),
         pin: Some(false),
+        segment_bytes: Some(16 << 20),
         ..Partial::default()
     };
     Config::merge(&usual, &Partial::default(), &more)

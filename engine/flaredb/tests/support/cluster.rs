@@ -34,7 +34,7 @@ pub(crate) struct Layout {
     pub(crate) groups: usize,
     /// Small, so that what happens around snapshots happens in tests.
     pub(crate) snapshot_log_bytes: u64,
-    /// Of the log; what the program takes by itself if nothing is said.
+    /// The size of a WAL segment; `None` for the default.
     pub(crate) segment_bytes: Option<u64>,
     pub(crate) read_leases: bool,
     pub(crate) connections_max: Option<u64>,
@@ -54,7 +54,8 @@ impl Layout {
             cores: 1,
             groups: 6,
             snapshot_log_bytes: 64 << 10,
-            segment_bytes: None,
+            // The least that allows commands of full size. Each node zeroes four segments at first.
+            segment_bytes: Some(16 << 20),
             read_leases: false,
             connections_max: None,
             peers: addresses,
