@@ -181,7 +181,8 @@ fn acknowledged_writes_are_applied_exactly_once() {
     cluster.program = old.clone();
     cluster.start_all();
     let about = ask(cluster.client(1), &["FLARE.ADMIN", "ME"]).unwrap();
-    let is_first_release = about.text().split_whitespace().any(|field| field == "commands=1");
+    // The first release does not report its command version.
+    let is_first_release = !about.text().contains(" commands=");
     let session = || ask(cluster.client(1), &["FLARE.SESSION", "OPEN"]).unwrap().integer();
     let writer = |id| Writer::start(&cluster, id, (id % 2 == 0).then(|| session().to_string()));
     let writers: Vec<_> = (0..4).map(writer).collect();
