@@ -99,6 +99,9 @@ fn a_node_without_replicas_cannot_exceed_the_limit_of_the_others() {
     }
     assert!(call(client, "BLMOVE list other LEFT LEFT 0").contains("OOM"));
     assert!(call(client, "BLPOP list 0").contains("\"1\""));
+    // A script without keys that declares writes depends on the node that runs it.
+    let reply = ask(nodes.cluster.client(3), &["EVAL", "#!lua\nreturn 1", "0"]).unwrap();
+    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("OOM ")), "{reply:?}");
 }
 
 #[test]

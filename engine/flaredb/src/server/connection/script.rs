@@ -15,6 +15,7 @@ use crate::kv::entry::Step;
 use crate::kv::script::{Context, Message, Runner, ScriptCall, Store, is_call};
 use crate::kv::{Answer, Kv};
 use crate::resp::{KeptArgs, Version, Writer};
+use crate::state::memory::MemoryState;
 use crate::state::{DoorCounters, Server};
 
 /// No further script of a transaction starts once its scripts have run for this long.
@@ -129,7 +130,11 @@ impl Runner for ScriptRunner {
             return false;
         }
         let flags = script.flags().unwrap_or_default();
-        let is_full = !flags.allow_oom && self.is_full(context.view, &mut store.slots());
+        let is_full = match store.slots().next() {
+            _ if flags.allow_oom => false,
+            None => flags.declared && self.0.memory_state() == MemoryState::Full,
+            Some(_) => self.is_full(context.view, &mut store.slots()),
+        };
         // A script with a shebang declares whether it writes.
         if flags.declared && !flags.no_writes && (call.is_read_only || is_full) {
             let full = CommandError::FULL;
