@@ -1,8 +1,8 @@
 //! Three nodes of one cluster, each a process of its own on a folder of its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -127,6 +127,8 @@ pub(crate) struct Cluster {
     pub(crate) disks: Option<Disks>,
     folder: TempDir,
     starts: usize,
+    /// The nodes that were killed and have not been started since.
+    killed: BTreeSet<usize>,
 }
 
 impl Cluster {
@@ -162,6 +164,7 @@ impl Cluster {
             folder: fresh_folder(),
             nodes: vec![None, None, None],
             starts: 0,
+            killed: BTreeSet::new(),
         }
     }
 
@@ -261,6 +264,13 @@ impl Cluster {
 
     /// Runs a command as a node.
     pub(crate) fn run(&mut self, node: usize, command: Command) {
+        // The kernel tears down the io_uring of a killed process later. Until then its listener
+        // accepts connections, which a test would take for those of the new process.
+        if self.killed.remove(&node) {
+            wait_for("the listener of the killed node closes", READY_PATIENCE, || {
+                TcpStream::connect_timeout(&self.client(node), Duration::from_secs(1)).is_err()
+            });
+        }
         self.starts += 1;
         let log = format!("node-{node}-{}.log", self.starts);
         let log = self.folder.path().join(log);
@@ -285,6 +295,7 @@ impl Cluster {
     /// `kill -9`.
     pub(crate) fn kill(&mut self, node: usize) {
         self.nodes[node - 1].take().unwrap().kill();
+        self.killed.insert(node);
     }
 
     /// Waits until all three nodes say that every slot has a leader that can be reached.
