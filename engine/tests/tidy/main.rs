@@ -35,6 +35,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ),
     ("sim", &["raft-core", "multi-raft", "wal", "net", "engine", "flaredb", "linearizability"]),
     ("bench", &["raft-core", "multi-raft", "wal", "net", "engine", "flaredb"]),
+    ("bench-cost", &["engine", "flaredb"]),
 ];
 
 /// The pure crates may depend on these foreign crates and no others.
