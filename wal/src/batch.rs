@@ -5,7 +5,7 @@ use raft_core::{Entry, GroupId, Index, LogId};
 use crate::checksum;
 use crate::record::{
     BATCH_HEADER_BYTES, BATCH_MAGIC, BLOCK_BYTES, BatchHeader, GroupState, RECORD_HEADER_BYTES,
-    RecordHeader, RecordKind, whole_blocks,
+    RecordHeader, RecordKind, record_bytes, whole_blocks,
 };
 
 /// What the next batch of a segment must say about itself.
@@ -47,6 +47,7 @@ impl Builder {
     }
 
     /// Adds an entry. `batch` must have room for it.
+    #[inline]
     pub fn push_entry(&mut self, batch: &mut [u8], group: GroupId, entry: &Entry) {
         let what = (RecordKind::Entry, entry.kind as u8);
         self.push(batch, group, entry.id, what, &entry.data);
@@ -89,6 +90,7 @@ impl Builder {
         self.push(batch, group, id, (kind, 0), data);
     }
 
+    #[inline(always)]
     fn push(
         &mut self,
         batch: &mut [u8],
@@ -97,17 +99,29 @@ impl Builder {
         (kind, flags): (RecordKind, u8),
         data: &[u8],
     ) {
-        let data_at = self.used + RECORD_HEADER_BYTES;
-        let padded = data_at + data.len().next_multiple_of(8);
+        let record = &mut batch[self.used..][..record_bytes(data.len())];
+        // The padding lies in the last word, which the data or the header then overwrites.
+        if let Some(word) = record.last_chunk_mut::<8>() {
+            *word = [0; 8];
+        }
+        let Some((head, body)) = record.split_first_chunk_mut::<RECORD_HEADER_BYTES>() else {
+            unreachable!("a record starts with its header");
+        };
         // The checksum is taken of the copy: that is aligned, and near.
-        let copy = &mut batch[data_at..data_at + data.len()];
+        let copy = &mut body[..data.len()];
         copy.copy_from_slice(data);
-        let header = RecordHeader::new(group, id, kind, flags, copy);
-        let head = bytemuck::bytes_of(&header);
-        batch[self.used..data_at].copy_from_slice(head);
-        batch[data_at + data.len()..padded].fill(0);
-        self.body_crc = checksum::crc32c_append(self.body_crc, head);
-        self.used = padded;
+        let header = RecordHeader::unsealed(group, id, kind, flags, data.len());
+        let body_crc = self.body_crc;
+        self.body_crc = checksum::with_fastest(
+            data.len(),
+            #[inline(always)]
+            |checksum| {
+                let header = header.sealed(copy, checksum);
+                head.copy_from_slice(bytemuck::bytes_of(&header));
+                checksum.extend(body_crc, bytemuck::bytes_of(&header))
+            },
+        );
+        self.used += record.len();
         self.n_records += 1;
     }
 
@@ -222,7 +236,7 @@ pub fn records(batch: &[u8]) -> impl Iterator<Item = (usize, RecordHeader, &[u8]
         let head = RecordHeader::read(rest)?;
         let data = rest.get(RECORD_HEADER_BYTES..)?.get(..head.data_len as usize)?;
         let offset = at;
-        at += crate::record::record_bytes(data.len());
+        at += record_bytes(data.len());
         Some((offset, head, data))
     })
 }

@@ -5,6 +5,7 @@
 //! with small entries mostly checksums headers.
 
 /// Input length in bytes from which the `crc32c` crate interleaves.
+#[cfg(any(target_arch = "x86_64", test))]
 const LONG: usize = 768;
 
 /// CRC32C of `data`.
@@ -14,28 +15,67 @@ pub(crate) fn crc32c(data: &[u8]) -> u32 {
 
 /// Extends the checksum `crc` over `data`.
 pub(crate) fn crc32c_append(crc: u32, data: &[u8]) -> u32 {
+    with_fastest(
+        data.len(),
+        #[inline(always)]
+        |checksum| checksum.extend(crc, data),
+    )
+}
+
+/// A way to compute checksums. Only [`with_fastest`] creates one.
+#[derive(Clone, Copy)]
+pub(crate) struct Checksum {
+    /// The CPU supports SSE 4.2.
     #[cfg(target_arch = "x86_64")]
-    if data.len() < LONG && std::arch::is_x86_feature_detected!("sse4.2") {
+    uses_sse42: bool,
+}
+
+/// Calls `compute` with the fastest way to checksum inputs of up to `bytes` bytes. Its checksums
+/// share one feature test, and those of a constant length become a few instructions.
+#[inline(always)]
+pub(crate) fn with_fastest<R>(bytes: usize, compute: impl FnOnce(Checksum) -> R) -> R {
+    #[cfg(target_arch = "x86_64")]
+    if bytes < LONG && std::arch::is_x86_feature_detected!("sse4.2") {
         // SAFETY: SSE 4.2 was just detected.
-        return unsafe { short(crc, data) };
+        return unsafe { with_sse42(compute) };
     }
-    crc32c::crc32c_append(crc, data)
+    let _ = bytes;
+    compute(Checksum {
+        #[cfg(target_arch = "x86_64")]
+        uses_sse42: false,
+    })
 }
 
 /// # Safety
 /// The CPU must support SSE 4.2.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "sse4.2")]
-#[allow(unused_unsafe, reason = "the intrinsics are unsafe in Rust 1.85, safe in newer versions")]
-unsafe fn short(crc: u32, data: &[u8]) -> u32 {
-    use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u64};
-    let words = data.chunks_exact(8);
-    let rest = words.remainder();
-    let word = |bytes: &[u8]| bytes.try_into().map_or(0, u64::from_le_bytes);
-    // SAFETY: the caller guarantees SSE 4.2.
-    unsafe {
-        let crc = words.fold(u64::from(!crc), |crc, bytes| _mm_crc32_u64(crc, word(bytes)));
-        !rest.iter().fold(crc as u32, |crc, &byte| _mm_crc32_u8(crc, byte))
+unsafe fn with_sse42<R>(compute: impl FnOnce(Checksum) -> R) -> R {
+    compute(Checksum { uses_sse42: true })
+}
+
+impl Checksum {
+    /// Extends the checksum `crc` over `data`.
+    #[inline(always)]
+    pub(crate) fn extend(self, crc: u32, data: &[u8]) -> u32 {
+        #[cfg(target_arch = "x86_64")]
+        if self.uses_sse42 {
+            use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u64};
+            let words = data.chunks_exact(8);
+            let (mut crc, rest) = (u64::from(!crc), words.remainder());
+            for word in words {
+                let word = word.try_into().map_or(0, u64::from_le_bytes);
+                // SAFETY: `uses_sse42` is set only after SSE 4.2 was detected.
+                crc = unsafe { _mm_crc32_u64(crc, word) };
+            }
+            let mut crc = crc as u32;
+            for &byte in rest {
+                // SAFETY: as above.
+                crc = unsafe { _mm_crc32_u8(crc, byte) };
+            }
+            return !crc;
+        }
+        crc32c::crc32c_append(crc, data)
     }
 }
 

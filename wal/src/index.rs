@@ -12,6 +12,7 @@ use crate::record::{BatchHeader, GroupState, PURGE_RESTART, RecordHeader, Record
 use crate::relocate::Relocation;
 
 mod group;
+mod places;
 mod usage;
 
 use group::Appended;
@@ -22,8 +23,6 @@ use usage::Usage;
 
 /// The indexes of more groups are unlikely to stay in the CPU cache.
 const CACHED_GROUPS: usize = 256;
-/// The number of groups that are loaded into the CPU cache together.
-const LOADED_AT_ONCE: usize = 32;
 /// A data length that does not fit into a place: read it from the record header.
 const LEN_UNKNOWN: u32 = 0xFF_FFFF;
 
@@ -172,18 +171,26 @@ impl LogIndex {
 
     /// First and next index of a group with what is not durable yet.
     #[must_use]
+    #[inline]
     pub fn appended(&self, group: GroupId) -> (Index, Index) {
         let end = self.groups.get(&group).map(|log| log.appended);
         end.map_or((Index(1), Index(1)), |end| (end.first, end.next))
     }
 
     /// Says how far a group has been appended.
+    #[inline]
     pub fn set_appended(&mut self, group: GroupId, first: Index, next: Index) {
-        if let (None, Some(born)) = (self.groups.get(&group), &mut self.born) {
-            born.push(group);
+        let appended = Appended { first, next, gone: false };
+        match self.groups.get_mut(&group) {
+            Some(log) => log.appended = appended,
+            None => self.insert(group, appended),
         }
-        let log = self.groups.entry(group).or_default();
-        log.appended = Appended { first, next, gone: false };
+    }
+
+    #[cold]
+    fn insert(&mut self, group: GroupId, appended: Appended) {
+        self.born.iter_mut().for_each(|born| born.push(group));
+        self.groups.entry(group).or_default().appended = appended;
     }
 
     /// All groups there are; from now on [`LogIndex::born`] tells of new ones.
@@ -247,26 +254,32 @@ impl LogIndex {
         if self.groups.len() > CACHED_GROUPS {
             self.load_logs(batch);
         }
+        // The group of the previous record, if that was an entry.
+        let mut current: Option<(u64, &mut GroupLog)> = None;
         for (at, head, data) in records(batch) {
             let place = Place::new(slot, offset + at as u64, head.data_len);
+            if head.kind == RecordKind::Entry as u8 {
+                if current.as_ref().is_none_or(|(group, _)| *group != head.group) {
+                    current = self
+                        .groups
+                        .get_mut(&GroupId(head.group))
+                        .map(|log| (head.group, &mut **log));
+                }
+                if let Some((_, log)) = &mut current {
+                    push_entry(log, at, &head, place, &mut self.usage)?;
+                    continue;
+                }
+            }
+            current = None;
             self.apply_record(Mark(seq), at, &head, data, place)?;
         }
         Ok(())
     }
 
-    /// Reads the memory that the records of a batch change. Each pass follows one pointer in many
-    /// groups, so that their cache misses overlap.
+    /// Reads the logs that the records of a batch change, so that their cache misses overlap.
     fn load_logs(&self, batch: &[u8]) {
-        let mut groups = records(batch).map(|(_, head, _)| GroupId(head.group)).peekable();
-        while groups.peek().is_some() {
-            let mut logs = [None; LOADED_AT_ONCE];
-            for (log, group) in logs.iter_mut().zip(groups.by_ref()) {
-                *log = self.group(group);
-            }
-            for word in [GroupLog::own_word, GroupLog::chunk_word, GroupLog::place_word] {
-                std::hint::black_box(logs.iter().flatten().fold(0, |all, log| all ^ word(log)));
-            }
-        }
+        let logs = records(batch).filter_map(|(_, head, _)| self.group(GroupId(head.group)));
+        std::hint::black_box(logs.fold(0, |all, log| all ^ log.hot_word()));
     }
 
     /// One record of the batch `seq`.
@@ -302,10 +315,7 @@ impl LogIndex {
         let (log, usage) = (self.groups.entry(group).or_default(), &mut self.usage);
         let id = head.id();
         match kind {
-            RecordKind::Entry => {
-                let kind = head.entry_kind().ok_or(unknown)?;
-                log.push(id, kind, place, usage).map_err(|due| hole(due, id.index))
-            }
+            RecordKind::Entry => push_entry(log, offset, head, place, usage),
             RecordKind::GroupState => {
                 let state = GroupState::read(data).ok_or(unknown)?;
                 log.hard = state.hard_state();
@@ -364,6 +374,21 @@ impl LogIndex {
             log.settle();
         }
     }
+}
+
+/// Indexes the entry record at `offset` of its batch.
+#[inline(always)]
+fn push_entry(
+    log: &mut GroupLog,
+    offset: usize,
+    head: &RecordHeader,
+    place: Place,
+    usage: &mut Usage,
+) -> Result<(), Misfit> {
+    let (group, id) = (GroupId(head.group), head.id());
+    let kind = head.entry_kind().ok_or(Misfit::Unknown { offset, kind: head.kind })?;
+    let hole = |expected| Misfit::Hole { offset, group, expected, found: id.index };
+    log.push(id, kind, place, usage).map_err(hole)
 }
 
 #[cfg(test)]

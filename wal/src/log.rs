@@ -89,6 +89,7 @@ impl Log {
     ///
     /// # Errors
     /// [`AppendError`]; state is unchanged.
+    #[inline]
     pub fn append(
         &mut self,
         group: GroupId,
@@ -99,8 +100,13 @@ impl Log {
         if hard_state.is_none() && entries.is_empty() {
             return Ok(self.writer.appended());
         }
-        let (first, next) = self.appended_after(group, self.index.appended(group), entries)?;
-        self.unit(group, None, hard_state, entries, (first, next))
+        let before = self.index.appended(group);
+        let after = self.appended_after(group, before, entries)?;
+        let mark = self.unit(group, None, hard_state, entries, after)?;
+        if entries.first().is_some_and(|head| head.id.index < before.1) {
+            self.index.set_changed(group, mark);
+        }
+        Ok(mark)
     }
 
     /// Resets a group's log to start after `snapshot`; see [`crate::Wal::restart`].
@@ -124,7 +130,9 @@ impl Log {
             let found = entries.first().map_or(first, |head| head.id.index);
             return Err(AppendError::Gap { group, expected: first, found });
         }
-        self.unit(group, Some(snapshot), hard_state, entries, (first, next))
+        let mark = self.unit(group, Some(snapshot), hard_state, entries, (first, next))?;
+        self.index.set_changed(group, mark);
+        Ok(mark)
     }
 
     /// Discards a group's entries up to and including `up_to`; see [`crate::Wal::purge`].
@@ -168,6 +176,7 @@ impl Log {
     }
 
     /// Appends a unit after which the group's log is `first..next`.
+    #[inline(always)]
     fn unit(
         &mut self,
         group: GroupId,
@@ -197,8 +206,6 @@ impl Log {
             self.stats.refused += 1;
             return Err(AppendError::StorageFull { pending: self.writer.pending_bytes() });
         }
-        let end = self.index.appended(group).1;
-        let replaces = restart.is_some() || entries.first().is_some_and(|head| head.id.index < end);
         self.index.set_appended(group, first, next);
         let state = hard_state.map(|hard| GroupState::new(hard, first, next.prev()));
         let mark = self.writer.append(bytes, |open, batch| {
@@ -212,9 +219,6 @@ impl Log {
                 open.push_state(batch, group, &state);
             }
         });
-        if replaces {
-            self.index.set_changed(group, mark);
-        }
         Ok(mark)
     }
 
@@ -224,6 +228,7 @@ impl Log {
     }
 
     /// First and next index of a log `first..next` once `entries` are appended.
+    #[inline(always)]
     fn appended_after(
         &self,
         group: GroupId,

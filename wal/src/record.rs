@@ -4,7 +4,7 @@
 use bytemuck::{Pod, Zeroable};
 use raft_core::{Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};
 
-use crate::checksum;
+use crate::checksum::{self, Checksum};
 
 /// The unit of every write: offsets and lengths on disk are multiples of it, in bytes.
 pub const BLOCK_BYTES: usize = 4096;
@@ -183,21 +183,39 @@ impl RecordHeader {
     /// The header of `data` under this identity.
     #[must_use]
     pub fn new(group: GroupId, id: LogId, kind: RecordKind, flags: u8, data: &[u8]) -> Self {
-        let mut header = Self {
+        let header = Self::unsealed(group, id, kind, flags, data.len());
+        checksum::with_fastest(data.len(), |checksum| header.sealed(data, checksum))
+    }
+
+    /// A header whose checksums are still zero.
+    #[inline]
+    pub(crate) const fn unsealed(
+        group: GroupId,
+        id: LogId,
+        kind: RecordKind,
+        flags: u8,
+        data_len: usize,
+    ) -> Self {
+        Self {
             group: group.0,
             index: id.index.0,
             term: id.term.0,
             // Callers bound a unit by the segment, which is far below 4 GiB.
-            data_len: data.len() as u32,
+            data_len: data_len as u32,
             kind: kind as u8,
             flags,
             zero: 0,
             hdr_crc: 0,
             data_crc: 0,
-        };
-        header.hdr_crc = header.crc();
-        header.data_crc = checksum::crc32c_append(header.hdr_crc, data);
-        header
+        }
+    }
+
+    /// Fills in the checksums.
+    #[inline(always)]
+    pub(crate) fn sealed(mut self, data: &[u8], checksum: Checksum) -> Self {
+        self.hdr_crc = checksum.extend(0, &bytemuck::bytes_of(&self)[..32]);
+        self.data_crc = checksum.extend(self.hdr_crc, data);
+        self
     }
 
     /// Whether the identity is as written.

@@ -207,12 +207,13 @@ impl Writer {
 
     /// Appends one unit of `bytes` bytes, which must fit into [`Setup::batch_room`] with the
     /// batch header; `fill` adds its records.
+    #[inline(always)]
     pub(crate) fn append(
         &mut self,
         bytes: usize,
         fill: impl FnOnce(&mut Builder, &mut [u8]),
     ) -> Mark {
-        if !self.open.is_empty() && self.open.used + bytes > self.open_bytes_max() {
+        if self.open.used + bytes > self.open_bytes_max() && !self.open.is_empty() {
             self.end_batch(flags::NORMAL);
         }
         self.arena.reserve(self.open.used, self.open.used + bytes);
@@ -223,6 +224,7 @@ impl Writer {
 
     /// How far the open batch may grow. With nothing on its way it is the first of two that will be
     /// written side by side, and should be half of what comes: as much as last time, as a rule.
+    #[inline]
     fn open_bytes_max(&self) -> usize {
         let half = self.lately.iter().sum::<usize>() / 2;
         let halves = self.is_first() && self.setup.depth > 1;

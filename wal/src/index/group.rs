@@ -1,16 +1,14 @@
 //! The durable log of one group: where its entries lie, in chunks of eight bytes an entry.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
-use raft_core::{EntryKind, HardState, Index, LogId, Term};
+use raft_core::{EntryKind, HardState, Index, LogId, Prefetcher, Term};
 
 use super::Place;
+use super::places::Places;
 use super::usage::Usage;
 use crate::op::{Mark, NUMBER_END};
 use crate::record::GroupState;
-
-/// Entries of one chunk.
-const CHUNK: usize = 256;
 
 /// How far a group has been appended, with what is not durable yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,21 +31,21 @@ pub(crate) struct Restored {
 
 /// The durable log of one group, and how far it has been appended.
 #[derive(Debug)]
+// The fields that every append touches come first, so that they share cache lines.
+#[repr(C)]
 pub struct GroupLog {
-    pub(super) hard: HardState,
+    pub(super) appended: Appended,
     first: u64,
-    /// Full chunks but the first and the last.
-    places: VecDeque<Vec<u64>>,
-    /// Places at the start of the first chunk that are purged.
-    skip: usize,
-    len: usize,
+    /// The term of the last entry, if there is one.
+    last_term: u64,
+    places: Places,
+    pub(super) hard: HardState,
     /// First index and term of each run of equal terms.
     terms: Vec<(u64, u64)>,
     /// The entries that are [`EntryKind::ConfChange`], in ascending order.
     confs: Vec<u64>,
     /// The term of the entry before the first; zero when nobody knows.
     purged_term: u64,
-    pub(super) appended: Appended,
     /// The newest append that replaces entries or deletes the group. A purge does no harm to a copy
     /// behind it: what is below the first index stays there.
     pub(super) changed: Mark,
@@ -59,9 +57,8 @@ impl Default for GroupLog {
         Self {
             hard: HardState::default(),
             first: 1,
-            places: VecDeque::new(),
-            skip: 0,
-            len: 0,
+            last_term: 0,
+            places: Places::default(),
             terms: Vec::new(),
             confs: Vec::new(),
             purged_term: 0,
@@ -77,13 +74,15 @@ impl GroupLog {
         let mut log = Self {
             hard: found.state.hard_state(),
             first: found.state.first_index,
-            len: found.places.len(),
+            last_term: found.terms.last().copied().unwrap_or(0),
             confs: found.confs.iter().copied().collect(),
             purged_term: found.state.purged_term,
             ..Self::default()
         };
-        log.places = found.places.chunks(CHUNK).map(<[u64]>::to_vec).collect();
-        found.places.iter().for_each(|&place| usage.add(Place(place)));
+        for place in found.places.iter().copied().map(Place) {
+            log.places.push(place);
+            usage.add(place);
+        }
         for (index, &term) in (log.first..).zip(&found.terms) {
             if log.terms.last().is_none_or(|&(_, last)| last != term) {
                 log.terms.push((index, term));
@@ -98,19 +97,14 @@ impl GroupLog {
         GroupState { purged_term: self.purged_term, ..state }
     }
 
-    /// Reads this value, for prefetching.
-    pub(super) fn own_word(&self) -> u64 {
-        self.hard.commit.0 ^ self.appended.next.0 ^ (self.places.len() ^ self.terms.len()) as u64
+    /// Reads both ends of the fields that an append touches, for prefetching.
+    pub(super) fn hot_word(&self) -> u64 {
+        self.appended.next.0 ^ self.places.len() as u64
     }
 
-    /// Reads the lists that this value points to, for prefetching.
-    pub(super) fn chunk_word(&self) -> u64 {
-        self.places.back().map_or(0, Vec::len) as u64 ^ self.terms.last().map_or(0, |run| run.1)
-    }
-
-    /// Reads the place of the last entry, for prefetching.
-    pub(super) fn place_word(&self) -> u64 {
-        self.places.back().and_then(|chunk| chunk.last()).copied().unwrap_or(0)
+    /// Starts loading how far the group has been appended.
+    pub(crate) fn prefetch_appended(&self, cache: Prefetcher) {
+        cache.load(&self.appended);
     }
 
     pub(super) fn is_blank(&self) -> bool {
@@ -132,14 +126,14 @@ impl GroupLog {
     /// The last index; one before the first when the log is empty.
     #[must_use]
     pub const fn last(&self) -> Index {
-        Index(self.first + self.len as u64 - 1)
+        Index(self.first + self.places.len() as u64 - 1)
     }
 
     /// The last entry. When the log is empty the one before its first: what a snapshot holds, or
     /// term zero when nothing is known of it.
     #[must_use]
     pub fn last_id(&self) -> LogId {
-        let term = if self.len == 0 { self.purged_term() } else { self.term(self.last()) };
+        let term = if self.places.len() == 0 { self.purged_term() } else { self.term(self.last()) };
         LogId::new(term.unwrap_or_default(), self.last())
     }
 
@@ -152,14 +146,13 @@ impl GroupLog {
     /// Where the entry at `index` lies.
     #[must_use]
     pub fn place(&self, index: Index) -> Option<Place> {
-        let i = self.skip + usize::try_from(index.0.checked_sub(self.first)?).ok()?;
-        self.places.get(i / CHUNK)?.get(i % CHUNK).copied().map(Place)
+        self.places.get(usize::try_from(index.0.checked_sub(self.first)?).ok()?)
     }
 
     /// The term of the entry at `index`.
     #[must_use]
     pub fn term(&self, index: Index) -> Option<Term> {
-        if self.len == 0 || index < self.first() || index > self.last() {
+        if self.places.len() == 0 || index < self.first() || index > self.last() {
             return None;
         }
         let run = self.terms.partition_point(|&(first, _)| first <= index.0).checked_sub(1)?;
@@ -174,13 +167,13 @@ impl GroupLog {
 
     /// Memory this log takes outside of itself, in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
-        let places: usize = self.places.iter().map(Vec::capacity).sum();
-        (places + self.confs.capacity()) * size_of::<u64>()
+        self.places.heap_bytes()
+            + self.confs.capacity() * size_of::<u64>()
             + self.terms.capacity() * size_of::<(u64, u64)>()
-            + self.places.capacity() * size_of::<Vec<u64>>()
     }
 
     /// Takes in an entry; it replaces what is there from its index on.
+    #[inline]
     pub(super) fn push(
         &mut self,
         id: LogId,
@@ -188,10 +181,24 @@ impl GroupLog {
         place: Place,
         usage: &mut Usage,
     ) -> Result<(), Index> {
+        let continues = id == LogId::new(Term(self.last_term), Index(self.last().0 + 1))
+            && id.index.0 < NUMBER_END
+            && self.places.len() > 0;
+        if !continues || kind == EntryKind::ConfChange {
+            self.prepare(id, kind, usage)?;
+        }
+        self.places.push(place);
+        usage.add(place);
+        Ok(())
+    }
+
+    /// Removes the entries that `id` replaces, and records its term and kind.
+    #[cold]
+    fn prepare(&mut self, id: LogId, kind: EntryKind, usage: &mut Usage) -> Result<(), Index> {
         let index = id.index.0;
         let due = self.last().next();
         // Only a log of which nothing is known may begin anywhere.
-        let unborn = self.len == 0 && self.first == 1;
+        let unborn = self.places.len() == 0 && self.first == 1;
         if !(1..NUMBER_END).contains(&index) || index > due.0 && !unborn {
             return Err(due);
         }
@@ -200,21 +207,11 @@ impl GroupLog {
         } else if index < due.0 {
             self.truncate((index - self.first) as usize, usage);
         }
-        if (self.skip + self.len) % CHUNK == 0 {
-            // Small groups grow as they go, large ones take a chunk at once.
-            let room = if self.places.is_empty() { 0 } else { CHUNK };
-            if room == 0 {
-                // Most logs never need a second one, nor a second term.
-                self.places.reserve_exact(1);
-                self.terms.reserve_exact(1);
-            }
-            self.places.push_back(Vec::with_capacity(room));
+        if self.terms.capacity() == 0 {
+            // Most logs never need a second term.
+            self.terms.reserve_exact(1);
         }
-        if let Some(chunk) = self.places.back_mut() {
-            chunk.push(place.0);
-            usage.add(place);
-        }
-        self.len += 1;
+        self.last_term = id.term.0;
         if self.terms.last().is_none_or(|&(_, term)| term != id.term.0) {
             self.terms.push((index, id.term.0));
         }
@@ -226,27 +223,19 @@ impl GroupLog {
 
     /// Drops all but the first `len` entries.
     fn truncate(&mut self, len: usize, usage: &mut Usage) {
-        while self.len > len {
-            let Some(chunk) = self.places.back_mut() else { break };
-            if let Some(place) = chunk.pop() {
-                usage.remove(Place(place));
-                self.len -= 1;
-            }
-            if chunk.is_empty() {
-                self.places.pop_back();
-            }
+        while self.places.len() > len {
+            self.places.pop_back().into_iter().for_each(|place| usage.remove(place));
         }
-        if self.len == 0 {
+        if self.places.len() == 0 {
             // The run of the first entry may begin before it, and what comes next before the run.
             self.terms.clear();
             self.confs.clear();
-            self.places.clear();
-            self.skip = 0;
             return;
         }
-        let end = self.first + self.len as u64;
+        let end = self.first + self.places.len() as u64;
         let runs = self.terms.partition_point(|&(first, _)| first < end);
         self.terms.truncate(runs);
+        self.last_term = self.terms.last().map_or(0, |&(_, term)| term);
         let confs = self.confs.partition_point(|&index| index < end);
         self.confs.truncate(confs);
     }
@@ -256,12 +245,10 @@ impl GroupLog {
         if self.term(id.index) != Some(id.term) {
             return;
         }
-        let i = self.skip + (id.index.0 - self.first) as usize;
-        let slot = self.places.get_mut(i / CHUNK).and_then(|chunk| chunk.get_mut(i % CHUNK));
-        if let Some(slot) = slot {
-            usage.remove(Place(*slot));
+        if let Some(slot) = self.places.get_mut((id.index.0 - self.first) as usize) {
+            usage.remove(*slot);
             usage.add(place);
-            *slot = place.0;
+            *slot = place;
         }
     }
 
@@ -283,14 +270,9 @@ impl GroupLog {
             return self.restart(last.0 + 1, term, usage);
         }
         while self.first <= last.0 {
-            let Some(chunk) = self.places.front() else { break };
-            usage.remove(Place(chunk[self.skip]));
-            self.skip += 1;
-            if self.skip == chunk.len() {
-                self.places.pop_front();
-                self.skip = 0;
-            }
-            (self.first, self.len) = (self.first + 1, self.len - 1);
+            let Some(place) = self.places.pop_front() else { break };
+            usage.remove(place);
+            self.first += 1;
         }
         self.purged_term = term;
         let runs = self.terms.partition_point(|&(first, _)| first <= self.first);

@@ -40,13 +40,19 @@ impl Usage {
         self.total
     }
 
+    #[inline]
     pub(super) fn add(&mut self, place: Place) {
         let slot = usize::from(place.slot());
         if self.slots.len() <= slot {
-            self.slots.resize(slot + 1, Live::default());
+            self.grow(slot);
         }
         self.slots[slot].add(bytes(place));
         self.total.add(bytes(place));
+    }
+
+    #[cold]
+    fn grow(&mut self, slot: usize) {
+        self.slots.resize(slot + 1, Live::default());
     }
 
     pub(super) fn remove(&mut self, place: Place) {

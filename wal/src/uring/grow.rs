@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::arena::{Arena, Blocks};
 use crate::op::Mark;
+use crate::record::BLOCK_BYTES;
 
 /// A log that nobody has written to for so long keeps its newest entries on the disk alone.
 pub(super) const REST_AFTER: Duration = Duration::from_secs(5);
@@ -46,8 +47,9 @@ impl Grow {
     }
 }
 
+/// Returns zeroed memory whose pages are mapped. Writing one byte of a page is enough for that.
 fn touched(bytes: usize) -> Blocks {
     let mut blocks = Blocks::zeroed(bytes);
-    blocks.bytes_mut().fill(0);
+    blocks.bytes_mut().iter_mut().step_by(BLOCK_BYTES).for_each(|byte| *byte = 0);
     blocks
 }

@@ -17,7 +17,8 @@ impl Wal {
     /// Starts loading the in-memory state of groups that are appended to next into the CPU cache.
     pub fn prefetch(&self, groups: impl Iterator<Item = GroupId>, cache: Prefetcher) {
         let log = self.shared.log.borrow();
-        groups.filter_map(|group| log.index().group(group)).for_each(|log| cache.load(log));
+        let logs = groups.filter_map(|group| log.index().group(group));
+        logs.for_each(|log| log.prefetch_appended(cache));
     }
 
     /// Returns when to call [`Wal::submit`] again if nothing else happens: to write a BEACON, check

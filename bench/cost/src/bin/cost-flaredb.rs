@@ -19,7 +19,8 @@ const USAGE: &str = "usage: cost-flaredb GROUPS TICK_MS DIR PEER_PORTS CLIENT_PO
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn start(settings: &str, tick: Duration) -> Result<Engine, Box<dyn Error>> {
-    let config = Config::merge(&toml::from_str(settings)?, &Partial::default(), &Partial::default())?;
+    let config =
+        Config::merge(&toml::from_str(settings)?, &Partial::default(), &Partial::default())?;
     let (server, cluster_id) = (Server::new(config.settings()), config.cluster_id());
     let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
     let engine = Engine::builder(EngineConfig { tick, ..config.engine() })
