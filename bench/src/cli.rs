@@ -9,6 +9,7 @@ use crate::suites::all::AllArgs;
 use crate::suites::catchup::CatchupArgs;
 use crate::suites::cluster::ClusterArgs;
 use crate::suites::core::{BareArgs, CoreArgs};
+use crate::suites::cost::CostArgs;
 use crate::suites::faults::FaultsArgs;
 use crate::suites::reshard::ReshardArgs;
 use crate::suites::scale::{FailoverArgs, IdleArgs, NodeArgs, ScaleArgs};
@@ -50,6 +51,8 @@ pub(crate) enum Suite {
     Cluster(ClusterArgs),
     /// Measure the rate and cost of writes by active groups, data size and value size.
     Scale(ScaleArgs),
+    /// Count instructions and cache misses per write and per read, with valgrind.
+    Cost(CostArgs),
     /// Measure write latency while a restarted node catches up.
     Catchup(CatchupArgs),
     /// Measure write latency while a node is killed or paused.

@@ -54,6 +54,11 @@ fn run(cli: Cli) -> Result<bool, BenchError> {
             found.save_charts(args.svg.as_deref())?;
             found.is_valid()
         }
+        Suite::Cost(args) => {
+            let found = suites::cost::run(&args)?;
+            write_json(args.json, &found)?;
+            found.is_valid()
+        }
         Suite::Catchup(args) => {
             let found = suites::catchup::run(&args)?;
             write_json(args.json, &found)?;

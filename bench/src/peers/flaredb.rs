@@ -97,7 +97,8 @@ pub(super) fn is_ready(address: SocketAddr) -> bool {
     info.is_ok_and(|reply| reply.text().is_some_and(|text| text.contains("cluster_state:ok")))
 }
 
-pub(super) fn target(address: SocketAddr) -> Result<Target, BenchError> {
+/// Returns the leaders of all slots, or an error if a slot has none.
+pub(crate) fn target(address: SocketAddr) -> Result<Target, BenchError> {
     let reply = ask(address, &[b"CLUSTER", b"SLOTS"])?;
     let (endpoints, leaders) =
         leaders(&reply).ok_or_else(|| BenchError::Answer(format!("CLUSTER SLOTS: {reply:?}")))?;

@@ -17,7 +17,9 @@ use crate::load::Target;
 use crate::process::Server;
 use crate::report::Role;
 
-pub(crate) use flaredb::{find as flaredb_program, metrics as flaredb_metrics};
+pub(crate) use flaredb::{
+    find as flaredb_program, metrics as flaredb_metrics, target as flaredb_target,
+};
 
 /// How often leaders may move before that is an answer in itself, and how long they get to settle.
 const MOVES_MAX: usize = 5;

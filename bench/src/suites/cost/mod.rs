@@ -1,0 +1,121 @@
+//! `bench cost`: instructions and simulated cache misses per request, counted by cachegrind.
+
+mod cachegrind;
+mod report;
+mod runs;
+
+use std::fmt;
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum, value_parser};
+use serde::{Deserialize, Serialize};
+
+use crate::error::BenchError;
+use crate::machine::Machine;
+use report::CostReport;
+use runs::{MEASURED, Runner};
+
+const EXAMPLES: &str = "Examples:
+  bench cost --dir /var/lib/flaredb --json cost.json
+  bench cost --system library --request write --groups 3000 --functions 40
+  bench cost --check bench/cost/recorded.json
+
+Build first: cargo build --release -p bench -p bench-cost";
+
+/// The system under test. Both run three nodes with one shard each, in one process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum System {
+    /// The engine with a counter as its state machine.
+    Library,
+    /// FlareDB, loaded by Redis clients whose own work is not counted.
+    Flaredb,
+}
+
+/// The kind of request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum Request {
+    /// A durable write of 128 bytes; SET in FlareDB.
+    Write,
+    /// A linearizable read; GET in FlareDB.
+    Read,
+}
+
+/// One row of the results.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct Point {
+    system: System,
+    request: Request,
+    groups: u64,
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = match (self.system, self.request) {
+            (System::Library, Request::Write) => "library write",
+            (System::Library, Request::Read) => "library read",
+            (System::Flaredb, Request::Write) => "FlareDB SET",
+            (System::Flaredb, Request::Read) => "FlareDB GET",
+        };
+        f.pad(&format!("{name}, {} groups", self.groups))
+    }
+}
+
+/// Arguments of `bench cost`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct CostArgs {
+    /// Systems to measure, comma-separated.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "library,flaredb")]
+    system: Vec<System>,
+    /// Requests to measure, comma-separated.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "write,read")]
+    request: Vec<Request>,
+    /// Group counts, comma-separated.
+    #[arg(long, value_delimiter = ',', default_value = "6,300,3000")]
+    #[arg(value_parser = value_parser!(u64).range(3..=16_384))]
+    groups: Vec<u64>,
+    /// Number of runs of each measurement; the median is reported.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..))]
+    runs: u64,
+    /// Number of functions to list for each measurement.
+    #[arg(long, default_value_t = 12)]
+    functions: usize,
+    /// Exit with code 2 if a count is more than 5% above the one in this file from --json.
+    #[arg(long, value_name = "FILE")]
+    check: Option<PathBuf>,
+    /// Directory of cost-library and cost-flaredb [default: that of this executable].
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    /// Directory for temporary data, on a disk (not tmpfs).
+    #[arg(long, default_value = ".")]
+    dir: PathBuf,
+    /// Also write the results to this file as JSON.
+    #[arg(long)]
+    pub(crate) json: Option<PathBuf>,
+}
+
+/// Measures and prints.
+pub(crate) fn run(args: &CostArgs) -> Result<CostReport, BenchError> {
+    let recorded = args.check.as_deref().map(report::read_rows).transpose()?;
+    let runner = Runner::new(args.programs.as_deref(), &args.dir)?;
+    let machine = Machine::look();
+    machine.print();
+    let mut report = CostReport::new(machine);
+    for run in 1..=args.runs {
+        for &system in &args.system {
+            for &groups in &args.groups {
+                let base = runner.run(system, groups, None)?;
+                for &request in &args.request {
+                    let profile = runner.run(system, groups, Some(request))?;
+                    let point = Point { system, request, groups };
+                    let functions = if run == 1 { args.functions } else { 0 };
+                    report.add(point, &profile.per_request(&base, MEASURED), functions);
+                }
+            }
+        }
+    }
+    report.finish(recorded.as_deref());
+    Ok(report)
+}

@@ -1,0 +1,140 @@
+//! The tables of `bench cost`, and the comparison with recorded counts.
+
+use std::fs;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::Point;
+use super::cachegrind::{Counts, Profile};
+use crate::error::{BenchError, Tried};
+use crate::machine::Machine;
+
+/// The factor by which a count may exceed the recorded one.
+const TOLERANCE: f64 = 1.05;
+
+/// A named count.
+type Quantity = (&'static str, fn(&Counts) -> f64);
+
+const QUANTITIES: [Quantity; 2] =
+    [("instructions", |counts| counts.instructions), ("misses", |counts| counts.misses)];
+
+/// The counts per request of each run of one point.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Row {
+    #[serde(flatten)]
+    point: Point,
+    runs: Vec<Counts>,
+}
+
+impl Row {
+    /// Returns the median of a count, and its range as a percentage of the median.
+    fn summary(&self, count: fn(&Counts) -> f64) -> (f64, f64) {
+        let mut values = Vec::from_iter(self.runs.iter().map(count));
+        values.sort_by(f64::total_cmp);
+        let (Some(least), Some(most)) = (values.first(), values.last()) else { return (0.0, 0.0) };
+        let median = values[values.len() / 2];
+        (median, 100.0 * (most - least) / median)
+    }
+
+    /// Describes the counts that are too far above the recorded ones.
+    fn regressions(&self, recorded: &[Self]) -> Vec<String> {
+        let point = self.point;
+        let Some(recorded) = recorded.iter().find(|row| row.point == point) else {
+            return vec![format!("{point}: no count is recorded")];
+        };
+        let regression = |(name, count): Quantity| {
+            let (now, before) = (self.summary(count).0, recorded.summary(count).0);
+            (now > before * TOLERANCE)
+                .then(|| format!("{point}: {now:.0} {name}, recorded {before:.0}"))
+        };
+        QUANTITIES.into_iter().filter_map(regression).collect()
+    }
+}
+
+/// The results of `bench cost`.
+#[derive(Debug, Serialize)]
+pub(crate) struct CostReport {
+    machine: Machine,
+    rows: Vec<Row>,
+    #[serde(skip)]
+    regressions: Vec<String>,
+}
+
+/// Reads the rows of a saved report.
+pub(super) fn read_rows(path: &Path) -> Result<Vec<Row>, BenchError> {
+    #[derive(Deserialize)]
+    struct Saved {
+        rows: Vec<Row>,
+    }
+    let text = fs::read_to_string(path).tried(format!("reading {}", path.display()))?;
+    let invalid = |error| BenchError::Usage(format!("parsing {}: {error}", path.display()));
+    serde_json::from_str(&text).map(|saved: Saved| saved.rows).map_err(invalid)
+}
+
+impl CostReport {
+    pub(super) fn new(machine: Machine) -> Self {
+        Self { machine, rows: Vec::new(), regressions: Vec::new() }
+    }
+
+    /// Adds and prints one run, with its most expensive functions.
+    pub(super) fn add(&mut self, point: Point, profile: &Profile, functions: usize) {
+        let Counts { instructions, misses } = profile.total();
+        println!("\n{instructions:>8.0} {misses:>6.1}  instructions and misses: {point}");
+        for (name, counts) in profile.functions().into_iter().take(functions) {
+            println!("{:>8.0} {:>6.1}    {name}", counts.instructions, counts.misses);
+        }
+        let rounded =
+            Counts { instructions: instructions.round(), misses: (misses * 10.0).round() / 10.0 };
+        match self.rows.iter_mut().find(|row| row.point == point) {
+            Some(row) => row.runs.push(rounded),
+            None => self.rows.push(Row { point, runs: vec![rounded] }),
+        }
+    }
+
+    /// Prints the summary, and compares it with the `recorded` rows.
+    pub(super) fn finish(&mut self, recorded: Option<&[Row]>) {
+        println!("\n{:<28} instructions  spread  misses  spread", "per request, three replicas");
+        for row in &self.rows {
+            let [(a, a_spread), (b, b_spread)] = QUANTITIES.map(|(_, count)| row.summary(count));
+            println!("{:<28} {a:>12.0} {a_spread:>6.1}% {b:>7.1} {b_spread:>6.1}%", row.point);
+        }
+        let Some(recorded) = recorded else { return };
+        self.regressions = self.rows.iter().flat_map(|row| row.regressions(recorded)).collect();
+        self.regressions.iter().for_each(|line| println!("REGRESSION {line}"));
+        if self.is_valid() {
+            println!("no count is more than 5% above the recorded one");
+        }
+    }
+
+    /// Whether no count has regressed.
+    pub(crate) fn is_valid(&self) -> bool {
+        self.regressions.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Request, System};
+    use super::*;
+
+    fn row(groups: u64, runs: &[(f64, f64)]) -> Row {
+        let runs = runs.iter().map(|&(instructions, misses)| Counts { instructions, misses });
+        let point = Point { system: System::Library, request: Request::Write, groups };
+        Row { point, runs: runs.collect() }
+    }
+
+    #[test]
+    fn the_median_may_rise_by_five_percent() {
+        let recorded = [row(6, &[(2000.0, 100.0), (990.0, 100.0), (1000.0, 100.0)])];
+        assert!(row(6, &[(1049.0, 104.9)]).regressions(&recorded).is_empty());
+        assert_eq!(
+            row(6, &[(1051.0, 106.0)]).regressions(&recorded),
+            [
+                "library write, 6 groups: 1051 instructions, recorded 1000",
+                "library write, 6 groups: 106 misses, recorded 100"
+            ]
+        );
+        assert_eq!(row(7, &[(1.0, 1.0)]).regressions(&recorded).len(), 1);
+    }
+}
