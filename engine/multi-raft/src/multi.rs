@@ -4,13 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use raft_core::{
-    Config, GroupId, NodeId, Prefetcher, RaftCore, Ready, SharedConfs, Status, Storage, Tick,
+    Config, GroupId, NodeId, Prefetcher, RaftCore, SharedConfs, Status, Storage, Tick,
 };
 
 use crate::covered::{Cover, Covers, before};
 use crate::dirty::Dirty;
 use crate::error::{CreateError, UnknownGroup, Untouched};
-use crate::ready::MultiReady;
+use crate::ready::{GroupSink, MultiReady};
 use crate::receipts::{Receipt, Receipts, Tenant};
 use crate::router::Router;
 use crate::timers::Timers;
@@ -63,7 +63,6 @@ pub struct MultiRaft<S: Storage> {
     /// The settings of the groups, each once: nearly all groups have the same.
     configs: Vec<Arc<Config>>,
     pub(crate) confs: SharedConfs,
-    ready: Ready,
     visits: Vec<u32>,
     touched: u64,
 }
@@ -88,7 +87,6 @@ impl<S: Storage> MultiRaft<S> {
             prefetcher: Prefetcher::NONE,
             configs: Vec::new(),
             confs: SharedConfs::default(),
-            ready: Ready::default(),
             visits: Vec::new(),
             touched: 0,
         }
@@ -269,11 +267,11 @@ impl<S: Storage> MultiRaft<S> {
                 before(self.covers.as_deref(), core, (slot, *cover), self.now, false);
             }
             core.handle_time(self.now);
-            core.poll_ready(&mut self.ready);
-            if let Some(receipt) = self.ready.receipt.take() {
+            let mut sink = GroupSink { out, group: *group, receipt: None };
+            core.poll_into(&mut sink);
+            if let Some(receipt) = sink.receipt {
                 self.receipts.add(slot, *tenant, receipt);
             }
-            out.gather(*group, &mut self.ready);
             self.settle(slot);
         }
         self.visits = visits;

@@ -7,20 +7,27 @@ use crate::ready::PeerBatch;
 /// How many emptied lists are kept: as many as a cluster plausibly has nodes.
 const SPARE_MAX: usize = 64;
 
-/// Adds a message to the batch of its node.
-pub(crate) fn push(
+/// Returns the batch of a node. Adds it if there is none.
+#[inline(always)]
+pub(crate) fn batch_of<'a>(
+    batches: &'a mut Vec<PeerBatch>,
+    spare: &mut Vec<Vec<(GroupId, Message)>>,
+    to: NodeId,
+) -> &'a mut Vec<(GroupId, Message)> {
+    let known = batches.iter().position(|batch| batch.to == to);
+    let at = known.unwrap_or_else(|| add_batch(batches, spare, to));
+    &mut batches[at].messages
+}
+
+#[cold]
+fn add_batch(
     batches: &mut Vec<PeerBatch>,
     spare: &mut Vec<Vec<(GroupId, Message)>>,
     to: NodeId,
-    group: GroupId,
-    message: Message,
-) {
-    let at = batches.partition_point(|b| b.to < to);
-    if batches.get(at).is_none_or(|b| b.to != to) {
-        let messages = spare.pop().unwrap_or_default();
-        batches.insert(at, PeerBatch { to, messages });
-    }
-    batches[at].messages.push((group, message));
+) -> usize {
+    let at = batches.partition_point(|batch| batch.to < to);
+    batches.insert(at, PeerBatch { to, messages: spare.pop().unwrap_or_default() });
+    at
 }
 
 /// Empties the batches and keeps the memory of their lists.

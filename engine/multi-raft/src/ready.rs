@@ -2,7 +2,7 @@
 
 use raft_core::{
     Entries, Event, GroupId, HardState, Message, NodeId, NodeMessage, ReadId, ReadOutcome,
-    SnapshotMeta,
+    ReadySink, SnapshotMeta,
 };
 
 use crate::outbox;
@@ -92,17 +92,54 @@ impl MultiReady {
             _ => self.peer_shards.push((to, message)),
         }
     }
+}
 
-    /// Moves one group's output in.
-    pub(crate) fn gather(&mut self, group: GroupId, ready: &mut raft_core::Ready) {
-        for (to, message) in ready.messages.drain(..) {
-            outbox::push(&mut self.messages, &mut self.spare, to, group, message);
+/// Adds the output of one group to a [`MultiReady`].
+pub(crate) struct GroupSink<'a> {
+    pub(crate) out: &'a mut MultiReady,
+    pub(crate) group: GroupId,
+    /// The receipt of the group's persist batch, if it has one.
+    pub(crate) receipt: Option<raft_core::Receipt>,
+}
+
+impl ReadySink for GroupSink<'_> {
+    #[inline(always)]
+    fn send(&mut self, to: NodeId, message: Message) {
+        outbox::batch_of(&mut self.out.messages, &mut self.out.spare, to)
+            .push((self.group, message));
+    }
+
+    #[inline(always)]
+    fn persist(&mut self, entries: Entries) {
+        self.out.entries_to_persist.push((self.group, entries));
+    }
+
+    #[inline(always)]
+    fn end_batch(
+        &mut self,
+        hard_state: Option<HardState>,
+        snapshot: Option<SnapshotMeta>,
+        receipt: raft_core::Receipt,
+    ) {
+        if let Some(hard_state) = hard_state {
+            self.out.hard_states.push((self.group, hard_state));
         }
-        self.hard_states.extend(ready.hard_state.take().map(|hard| (group, hard)));
-        self.snapshots.extend(ready.snapshot.take().map(|snapshot| (group, snapshot)));
-        self.entries_to_persist.extend(ready.entries_to_persist.drain().map(|part| (group, part)));
-        self.committed_entries.extend(ready.committed_entries.drain().map(|part| (group, part)));
-        self.reads.extend(ready.reads.drain(..).map(|(id, outcome)| (group, id, outcome)));
-        self.events.extend(ready.events.drain(..).map(|event| (group, event)));
+        if let Some(snapshot) = snapshot {
+            self.out.snapshots.push((self.group, snapshot));
+        }
+        self.receipt = Some(receipt);
+    }
+
+    #[inline(always)]
+    fn apply(&mut self, entries: Entries) {
+        self.out.committed_entries.push((self.group, entries));
+    }
+
+    fn read(&mut self, id: ReadId, outcome: ReadOutcome) {
+        self.out.reads.push((self.group, id, outcome));
+    }
+
+    fn event(&mut self, event: Event) {
+        self.out.events.push((self.group, event));
     }
 }

@@ -11,6 +11,7 @@ use crate::error::BootError;
 use crate::ids::{Index, LogId, NodeId, TERM_END, Tick};
 use crate::leader::Lead;
 use crate::log::Log;
+use crate::outbox::Outbox;
 use crate::persist::Persist;
 use crate::proposed::Proposed;
 use crate::quiet::Quiet;
@@ -101,7 +102,7 @@ impl<S: Storage> RaftCore<S> {
             lead: Lead::default(),
             reads: Reads::default(),
             proposed: Proposed::default(),
-            outbox: Vec::new(),
+            outbox: Outbox::default(),
             events: Vec::new(),
             fetching: false,
             installing,

@@ -92,7 +92,7 @@ impl<S: Storage> RaftCore<S> {
     #[cold]
     fn let_pass(&mut self, gated: Gated) {
         match gated {
-            Gated::Message(to, message) => self.outbox.push((to, *message)),
+            Gated::Message(to, message) => self.outbox.push(to, *message),
             Gated::OwnVote(term) => self.own_vote_durable(term),
         }
     }

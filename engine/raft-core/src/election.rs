@@ -100,7 +100,7 @@ impl<S: Storage> RaftCore<S> {
             self.votes.record(position, true);
         }
         for to in self.other_voters() {
-            self.outbox.push((to, Message::PreVote(ask)));
+            self.outbox.push(to, Message::PreVote(ask));
         }
         self.count_votes();
     }

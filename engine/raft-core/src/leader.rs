@@ -330,7 +330,7 @@ impl<S: Storage> RaftCore<S> {
                 progress.told_all = (commit, lead.round);
             }
             let heartbeat = Heartbeat { term: self.term, commit, round: lead.round };
-            self.outbox.push((to, Message::Heartbeat(heartbeat)));
+            self.outbox.push(to, Message::Heartbeat(heartbeat));
         }
     }
 }

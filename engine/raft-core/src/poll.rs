@@ -1,7 +1,5 @@
 //! What the outside takes: polls, and the short forms that do one input and one poll.
 
-use alloc::vec::Vec;
-
 use bytes::Bytes;
 
 use crate::conf_change::ConfChange;
@@ -11,6 +9,7 @@ use crate::ids::{Index, LogId, NodeId};
 use crate::message::Message;
 use crate::raft::RaftCore;
 use crate::ready::{Applied, ReadId, Ready, Receipt};
+use crate::sink::ReadySink;
 use crate::state::{HardState, Role};
 use crate::storage::{Storage, StorageError};
 
@@ -56,28 +55,28 @@ impl<S: Storage> RaftCore<S> {
     /// each batch of inputs, and again while [`RaftCore::has_ready`] is true.
     pub fn poll_ready(&mut self, out: &mut Ready) {
         out.clear();
-        self.fill_ready(out);
+        self.poll_into(out);
     }
 
     /// [`RaftCore::poll_ready`] into an output that is empty, if there is anything.
     #[inline(always)]
     pub(crate) fn take_ready(&mut self, out: &mut Ready) -> bool {
         if self.has_more_than_messages() {
-            self.fill_ready(out);
+            self.poll_into(out);
             return true;
         }
         // All that follows from most batches of a follower is that it may say so.
         let has_messages = !self.outbox.is_empty();
         if has_messages {
             self.polled = true;
-            hand_out(&mut self.outbox, &mut out.messages);
+            self.outbox.flush(out);
         }
         has_messages
     }
 
-    /// Takes everything that is to be done into an output that is empty.
+    /// Like [`RaftCore::poll_ready`], but passes the output to `out`.
     #[inline(always)]
-    fn fill_ready(&mut self, out: &mut Ready) {
+    pub fn poll_into(&mut self, out: &mut impl ReadySink) {
         self.polled = true;
         if !self.stopped {
             if self.is_send_due() {
@@ -87,7 +86,7 @@ impl<S: Storage> RaftCore<S> {
                 if self.lead.heartbeat_due {
                     self.send_heartbeats();
                 }
-                self.send_appends();
+                self.send_appends(out);
             }
             // Reading the log may stop the replica: then nothing of it may be relied on.
             if self.is_apply_due() && !self.stopped {
@@ -98,48 +97,48 @@ impl<S: Storage> RaftCore<S> {
             }
         }
         if self.reads.has_outcome(self.log.applied) {
-            self.reads.deliver(self.log.applied, &mut out.reads);
+            self.reads.deliver(self.log.applied, out);
         }
-        if !self.outbox.is_empty() {
-            hand_out(&mut self.outbox, &mut out.messages);
-        }
+        self.outbox.flush(out);
         if !self.events.is_empty() {
-            hand_out(&mut self.events, &mut out.events);
+            self.hand_out_events(out);
         }
     }
 
+    #[cold]
+    fn hand_out_events(&mut self, out: &mut impl ReadySink) {
+        self.events.drain(..).for_each(|event| out.event(event));
+    }
+
     #[inline(always)]
-    fn hand_out_committed(&mut self, out: &mut Ready) {
+    fn hand_out_committed(&mut self, out: &mut impl ReadySink) {
         let (from, to) = (self.log.delivered.next(), self.log.appliable());
         let bytes_max = self.config.committed_bytes_max;
-        let entries = &mut out.committed_entries;
-        match self.log.take_committed(&self.storage, from, to, bytes_max, entries) {
+        match self.log.take_committed(&self.storage, from, to, bytes_max, |part| out.apply(part)) {
             Ok(last) => self.log.delivered = last,
             Err(StorageError::Pending) => {
-                entries.clear();
                 self.fetching = true;
                 self.events.push(Event::Fetch { from, to });
             }
             Err(error) => {
-                entries.clear();
                 self.stop(Fault::Storage { index: from, error });
             }
         }
     }
 
     #[inline(always)]
-    fn hand_out_batch(&mut self, out: &mut Ready) {
-        self.log.take_unpersisted(&mut out.entries_to_persist);
+    fn hand_out_batch(&mut self, out: &mut impl ReadySink) {
+        self.log.take_unpersisted(|part| out.persist(part));
         // Never beyond what is durable already: whatever of this batch survives a crash, the stored
         // commit index lies within the stored log.
         let commit = self.commit_to_store();
         let hard = HardState { term: self.term, vote: self.vote, commit };
         let (seq, hard_state) = self.persist.hand_out(hard, self.log.handed, self.timers.now());
         if self.is_installing() {
-            out.snapshot = self.hand_out_snapshot(seq);
+            out.end_batch(hard_state, self.hand_out_snapshot(seq), Receipt(seq));
+        } else {
+            out.end_batch(hard_state, None, Receipt(seq));
         }
-        out.hard_state = hard_state;
-        out.receipt = Some(Receipt(seq));
     }
 
     /// On a crowded host, a hard state with every entry would nearly double the bytes of the log.
@@ -233,44 +232,5 @@ impl<S: Storage> RaftCore<S> {
     pub fn advance(&mut self, applied: Applied) -> Ready {
         self.handle_applied(applied);
         self.polled()
-    }
-}
-
-/// Moves a list into one that is empty. The lists themselves change hands, unless the other one is
-/// larger: a host of many groups has one output for all of them, and what one group once needed
-/// would stay with every other.
-#[inline]
-fn hand_out<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
-    if to.capacity() <= from.capacity() {
-        core::mem::swap(from, to);
-    } else {
-        copy_out(from, to);
-    }
-}
-
-#[inline(never)]
-fn copy_out<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
-    to.append(from);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::hand_out;
-    use alloc::vec::Vec;
-
-    #[test]
-    fn who_hands_out_a_short_list_does_not_get_a_long_one() {
-        let mut large = Vec::with_capacity(1000);
-        for round in 0..3 {
-            let mut small = Vec::with_capacity(4);
-            small.push(round);
-            hand_out(&mut small, &mut large);
-            assert_eq!((&large[..], small.len()), (&[round][..], 0));
-            assert!(small.capacity() < 1000 && large.capacity() >= 1000);
-            large.clear();
-        }
-        let (mut from, mut to) = (alloc::vec![1, 2], Vec::new());
-        hand_out(&mut from, &mut to);
-        assert_eq!((from, to), (Vec::new(), alloc::vec![1, 2]));
     }
 }

@@ -42,7 +42,6 @@ impl<S: Storage> RaftCore<S> {
     #[inline]
     pub fn prefetch_direct(&self, cache: Prefetcher) {
         cache.load(&*self.lead);
-        cache.load_end(&self.outbox);
         self.persist.prefetch(cache);
         self.proposed.prefetch(cache);
         self.log.prefetch_chunks(cache);

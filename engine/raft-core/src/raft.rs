@@ -3,7 +3,6 @@
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::iter;
 
 use crate::conf_change::ConfHistory;
 use crate::config::Config;
@@ -13,6 +12,7 @@ use crate::ids::{Index, LogId, NodeId, Term, Tick};
 use crate::leader::Lead;
 use crate::log::Log;
 use crate::message::{AppendEntriesReply, AppendOutcome, Message};
+use crate::outbox::Outbox;
 use crate::persist::{Gated, Persist};
 use crate::proposed::Proposed;
 use crate::quiet::Quiet;
@@ -69,7 +69,7 @@ pub struct RaftCore<S: Storage> {
     pub(crate) lead: Lead,
     pub(crate) reads: Reads,
     pub(crate) proposed: Proposed,
-    pub(crate) outbox: Vec<(NodeId, Message)>,
+    pub(crate) outbox: Outbox,
     pub(crate) events: Vec<Event>,
     /// Committed entries wait for the storage to fetch them.
     pub(crate) fetching: bool,
@@ -208,7 +208,7 @@ impl<S: Storage> RaftCore<S> {
     /// Sends a message once the term and the vote are durable.
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
         if self.persist.is_hard_durable() {
-            self.outbox.push((to, message));
+            self.outbox.push(to, message);
         } else {
             self.persist.close(Gated::Message(to, Box::new(message)));
         }
@@ -227,10 +227,7 @@ impl<S: Storage> RaftCore<S> {
     /// Of the current term: nothing that waits for the disk outlives its term.
     #[inline]
     pub(crate) fn send_acceptance(&mut self, to: NodeId, matched: Index) {
-        let (term, outcome) = (self.term, AppendOutcome::Accepted { matched });
-        queue(&mut self.outbox, to, || {
-            Message::AppendEntriesReply(AppendEntriesReply { term, outcome })
-        });
+        self.outbox.accept(to, self.term, matched);
     }
 
     /// Of what was proposed here and lies beyond `known` nothing more will be learned.
@@ -254,7 +251,7 @@ impl<S: Storage> RaftCore<S> {
         self.reads.fail_all();
         self.abandon_proposals(self.log.delivered);
         self.lead = Lead::default();
-        self.outbox.clear();
+        self.outbox = Outbox::default();
         self.events.push(Event::Fault(fault));
     }
 
@@ -278,15 +275,4 @@ impl<S: Storage> RaftCore<S> {
         #[cfg(debug_assertions)]
         self.check_laws();
     }
-}
-
-/// Queues a message that is made where it will lie: what is pushed is made elsewhere and copied,
-/// which takes longer than everything else about a small message.
-#[inline(always)]
-pub(crate) fn queue(
-    outbox: &mut Vec<(NodeId, Message)>,
-    to: NodeId,
-    make: impl FnOnce() -> Message,
-) {
-    outbox.extend(iter::once_with(|| (to, make())));
 }

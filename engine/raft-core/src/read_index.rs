@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use crate::ids::Index;
 use crate::raft::RaftCore;
 use crate::ready::{ReadId, ReadOutcome};
+use crate::sink::ReadySink;
 use crate::storage::Storage;
 
 /// How many reads wait at most: while no quorum answers, callers go on asking.
@@ -110,13 +111,13 @@ impl Reads {
 
     /// Hands out reads whose index is applied, and those that failed.
     #[inline(never)]
-    pub(crate) fn deliver(&mut self, applied: Index, out: &mut Vec<(ReadId, ReadOutcome)>) {
+    pub(crate) fn deliver(&mut self, applied: Index, sink: &mut impl ReadySink) {
         let Some(q) = &mut self.0 else { return };
         while let Some((index, id)) = q.confirmed.front().copied().filter(|r| r.0 <= applied) {
-            out.push((id, ReadOutcome::Ready { index }));
+            sink.read(id, ReadOutcome::Ready { index });
             q.confirmed.pop_front();
         }
-        out.extend(q.failed.drain(..).map(|id| (id, ReadOutcome::Lost)));
+        q.failed.drain(..).for_each(|id| sink.read(id, ReadOutcome::Lost));
     }
 
     /// Gives the lists back, if nothing is in them.

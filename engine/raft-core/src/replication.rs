@@ -7,29 +7,38 @@ use crate::ids::{Index, LogId};
 use crate::log::Entries;
 use crate::message::{AppendEntries, Message};
 use crate::progress::ProgressState;
-use crate::raft::{RaftCore, queue};
+use crate::raft::RaftCore;
+use crate::sink::ReadySink;
 use crate::storage::{Storage, StorageError};
 
 impl<S: Storage> RaftCore<S> {
     /// Queues what every follower may be sent now. Called once per poll, so that any number of
     /// proposals between two polls leaves as one message per follower.
-    pub(crate) fn send_appends(&mut self) {
+    #[inline(always)]
+    pub(crate) fn send_appends(&mut self, sink: &mut impl ReadySink) {
         let lead = &mut *self.lead;
         if !mem::take(&mut lead.sends_due) {
             return;
         }
         let notice = mem::take(&mut lead.notice_due);
-        for position in self.send_newest()..self.lead.progress.len() {
-            if Some(position) != self.position && !self.stopped {
+        let last = self.log.last_index();
+        let is_direct = self.log.handed < last && self.outbox.is_empty();
+        let first = if is_direct { self.send_newest(sink) } else { 0 };
+        for position in first..self.lead.progress.len() {
+            if Some(position) == self.position {
+                continue;
+            }
+            let progress = &self.lead.progress[position];
+            if (notice || progress.poke || progress.next <= last) && !self.stopped {
                 self.send_appends_to(position, notice);
             }
         }
     }
 
-    /// Followers that keep up all lack the same: what was proposed since the last poll. Queues that
-    /// for one after the other, and returns the position of the first that needs anything else.
+    /// Followers that keep up all lack the same: what was proposed since the last poll. Sends that
+    /// to one after the other, and returns the position of the first that needs anything else.
     #[inline(always)]
-    fn send_newest(&mut self) -> usize {
+    fn send_newest(&mut self, sink: &mut impl ReadySink) -> usize {
         let (term, commit, config) = (self.term, self.log.commit, &*self.config);
         let newest = self.log.newest().filter(|(_, c)| c.payload <= config.message_bytes_max);
         let Some((prev, chunk)) = newest else { return 0 };
@@ -43,10 +52,8 @@ impl<S: Storage> RaftCore<S> {
             }
             progress.sent(Some(chunk.last.index), chunk.payload);
             progress.told_commit = commit;
-            queue(&mut self.outbox, to, || {
-                let entries = Entries::sharing(chunk);
-                Message::AppendEntries(AppendEntries { term, prev, commit, entries })
-            });
+            let entries = Entries::sharing(chunk);
+            sink.send(to, Message::AppendEntries(AppendEntries { term, prev, commit, entries }));
         }
         usize::MAX
     }
@@ -124,9 +131,7 @@ impl<S: Storage> RaftCore<S> {
     #[inline]
     fn same_again(&self, prev: Index) -> Option<(LogId, Entries)> {
         match self.outbox.last() {
-            Some((_, Message::AppendEntries(m)))
-                if m.prev.index == prev && !m.entries.is_empty() =>
-            {
+            Some(Message::AppendEntries(m)) if m.prev.index == prev && !m.entries.is_empty() => {
                 Some((m.prev, m.entries.clone()))
             }
             _ => None,
@@ -142,8 +147,6 @@ impl<S: Storage> RaftCore<S> {
         progress.sent(with_entries.then_some(last), entries.payload_bytes());
         progress.told_commit = commit;
         let to = self.members.id(position);
-        queue(&mut self.outbox, to, || {
-            Message::AppendEntries(AppendEntries { term, prev, commit, entries })
-        });
+        self.outbox.push(to, Message::AppendEntries(AppendEntries { term, prev, commit, entries }));
     }
 }

@@ -95,7 +95,7 @@ impl<S: Storage> RaftCore<S> {
         progress.sent_snapshot(last, until);
         self.timers.set_earlier(Timer::Snapshot, until);
         let message = InstallSnapshot { term: self.term, snapshot: Box::new(snapshot) };
-        self.outbox.push((self.members.id(position), Message::InstallSnapshot(message)));
+        self.outbox.push(self.members.id(position), Message::InstallSnapshot(message));
         true
     }
 

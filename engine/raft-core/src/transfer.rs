@@ -59,7 +59,7 @@ impl<S: Storage> RaftCore<S> {
             // From here on another may be elected at any time while this replica knows nothing of
             // it: the request may be late, so the lease never comes back in this term.
             self.lead.lease.void();
-            self.outbox.push((to, Message::TimeoutNow(TimeoutNow { term: self.term })));
+            self.outbox.push(to, Message::TimeoutNow(TimeoutNow { term: self.term }));
         }
     }
 

@@ -205,7 +205,7 @@ impl<S: Storage> RaftCore<S> {
         let best = voters.max_by_key(|p| (progress[*p].matched, progress[*p].heard));
         if let Some(position) = best {
             let to = self.members.id(position);
-            self.outbox.push((to, Message::TimeoutNow(TimeoutNow { term: self.term })));
+            self.outbox.push(to, Message::TimeoutNow(TimeoutNow { term: self.term }));
         }
     }
 

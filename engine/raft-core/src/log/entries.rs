@@ -162,7 +162,7 @@ impl EntryParts {
     }
 
     #[inline(always)]
-    pub(super) fn push(&mut self, part: Entries) {
+    pub(crate) fn push(&mut self, part: Entries) {
         if !part.is_empty() {
             self.0.push(part);
         }

@@ -204,7 +204,8 @@ impl Log {
     }
 
     /// Hands out what was not handed out to be persisted yet. It is always in memory.
-    pub(crate) fn take_unpersisted(&mut self, out: &mut EntryParts) {
+    #[inline(always)]
+    pub(crate) fn take_unpersisted(&mut self, out: impl FnMut(Entries)) {
         let last = self.last_index();
         if self.handed < last && self.handed.next() >= self.tail.first() {
             self.tail.share(self.handed.next(), last, usize::MAX, out);
@@ -217,20 +218,21 @@ impl Log {
     ///
     /// # Errors
     /// As [`Log::read`].
+    #[inline(always)]
     pub(crate) fn take_committed<S: Storage>(
         &mut self,
         storage: &S,
         from: Index,
         to: Index,
         bytes_max: usize,
-        out: &mut EntryParts,
+        mut out: impl FnMut(Entries),
     ) -> Result<Index, StorageError> {
         if from >= self.tail.first() {
             return Ok(self.tail.share(from, to, bytes_max, out));
         }
         let entries = self.fetch(storage, from, to, bytes_max)?;
         let last = Index(from.0 + entries.len() as u64 - 1);
-        out.push(entries);
+        out(entries);
         Ok(last)
     }
 

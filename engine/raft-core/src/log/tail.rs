@@ -3,7 +3,7 @@
 use alloc::collections::VecDeque;
 
 use super::chunk::{Chunk, OVERHEAD, Shared, payload};
-use super::entries::{Entries, EntryParts};
+use super::entries::Entries;
 use crate::entry::Entry;
 use crate::ids::Index;
 use crate::prefetch::Prefetcher;
@@ -201,7 +201,7 @@ impl Tail {
         }
     }
 
-    /// Appends to `out` the entries `from..=to`, all of them held, as many as fit into `bytes_max`
+    /// Passes to `out` the entries `from..=to`, all of them held, as many as fit into `bytes_max`
     /// of payload, and at least one. Returns the index of the last.
     #[inline(always)]
     pub(crate) fn share(
@@ -209,11 +209,11 @@ impl Tail {
         from: Index,
         to: Index,
         bytes_max: usize,
-        out: &mut EntryParts,
+        mut out: impl FnMut(Entries),
     ) -> Index {
         match self.just(from, to) {
             Some(chunk) if chunk.payload <= bytes_max => {
-                out.push(Entries::sharing(chunk));
+                out(Entries::sharing(chunk));
                 to
             }
             _ => self.share_pieces(from, to, bytes_max, out),
@@ -226,18 +226,21 @@ impl Tail {
         from: Index,
         to: Index,
         mut room: usize,
-        out: &mut EntryParts,
+        mut out: impl FnMut(Entries),
     ) -> Index {
+        let mut last = from.prev();
         for (chunk, piece) in self.pieces(from, to) {
             let fits = if chunk.payload <= room { piece.len() } else { fitting(piece, room) };
-            let taken = part(chunk, &piece[..fits.max(usize::from(out.is_empty()))]);
-            room = room.saturating_sub(taken.payload_bytes());
-            out.push(taken);
+            let taken = &piece[..fits.max(usize::from(last < from))];
+            let Some(entry) = taken.last() else { break };
+            let taken = part(chunk, taken);
+            (last, room) = (entry.id.index, room.saturating_sub(taken.payload_bytes()));
+            out(taken);
             if fits < piece.len() {
                 break;
             }
         }
-        out.last_index().unwrap_or(from.prev())
+        last
     }
 
     /// The payload of the entries `from..=to` that are held.

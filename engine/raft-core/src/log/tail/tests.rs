@@ -30,7 +30,7 @@ fn indices<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Vec<u64> {
 
 fn share(tail: &mut Tail, from: u64, to: u64, bytes_max: usize) -> Vec<u64> {
     let mut out = EntryParts::default();
-    let last = tail.share(Index(from), Index(to), bytes_max, &mut out);
+    let last = tail.share(Index(from), Index(to), bytes_max, |part| out.push(part));
     assert_eq!(out.last().map(|e| e.id.index), Some(last));
     assert!(out.parts().iter().all(|part| !part.is_empty()));
     assert_eq!(out.len(), out.iter().count());
@@ -114,7 +114,7 @@ fn what_is_proposed_at_once_leaves_in_messages_without_a_copy() {
     let mut tail = Tail::new(Index(1));
     (1..=7).for_each(|index| tail.push(entry(index), 17));
     let mut held = EntryParts::default();
-    tail.share(Index(1), Index(7), usize::MAX, &mut held);
+    tail.share(Index(1), Index(7), usize::MAX, |part| held.push(part));
     assert_eq!(held.parts().iter().map(|part| part.len()).collect::<Vec<_>>(), [3, 3, 1]);
     for part in held.parts() {
         assert_eq!(tail.read(part[0].id.index, Index(7), 17).as_ptr(), part.as_ptr());
