@@ -92,7 +92,7 @@ fn free_base_port() -> Result<u16, BenchError> {
 }
 
 /// Whether every slot has a leader that can be reached.
-pub(super) fn is_ready(address: SocketAddr) -> bool {
+pub(crate) fn is_ready(address: SocketAddr) -> bool {
     let info = ask(address, &[b"CLUSTER", b"INFO"]);
     info.is_ok_and(|reply| reply.text().is_some_and(|text| text.contains("cluster_state:ok")))
 }

@@ -18,7 +18,8 @@ use crate::process::Server;
 use crate::report::Role;
 
 pub(crate) use flaredb::{
-    find as flaredb_program, metrics as flaredb_metrics, target as flaredb_target,
+    find as flaredb_program, is_ready as is_flaredb_ready, metrics as flaredb_metrics,
+    target as flaredb_target,
 };
 
 /// How often leaders may move before that is an answer in itself, and how long they get to settle.

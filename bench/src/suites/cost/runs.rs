@@ -1,7 +1,6 @@
 //! Runs the programs of `bench/cost` under cachegrind, with a fixed number of requests.
 
 use std::fs::{self, File};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +11,7 @@ use super::cachegrind::{self, Profile};
 use super::{Request, System};
 use crate::error::{BenchError, Tried};
 use crate::load::{Conversation, Reply, Routing, Target, command, key, slot};
-use crate::peers::flaredb_target;
+use crate::peers::{flaredb_target, is_flaredb_ready};
 use crate::process::{Scratch, free_ports, local};
 use crate::random::next_random;
 
@@ -75,7 +74,7 @@ impl Runner {
         let mut child = command.spawn().tried("starting valgrind")?;
         let loaded = match system {
             System::Library => Ok(()),
-            System::Flaredb => load_flaredb(&mut child, local(clients[0]), request),
+            System::Flaredb => load_flaredb(&mut child, clients, request),
         };
         // This closes standard input, which stops cost-flaredb.
         let status = child.wait().tried("waiting for valgrind")?;
@@ -91,24 +90,25 @@ impl Runner {
 }
 
 /// Waits until every slot has a leader. Each attempt is counted, so they are far apart.
-fn wait_for_leaders(child: &mut Child, node: SocketAddr) -> Result<Target, BenchError> {
+fn wait_for_leaders(child: &mut Child, ports: &[u16]) -> Result<Target, BenchError> {
     let started = Instant::now();
-    loop {
-        thread::sleep(Duration::from_secs(2));
-        let is_running = child.try_wait().tried("checking whether valgrind is running")?.is_none();
-        match flaredb_target(node) {
-            Err(_) if is_running && started.elapsed() < TIMEOUT => {}
-            result => return result,
+    while !ports.iter().all(|&port| is_flaredb_ready(local(port))) {
+        let has_exited = child.try_wait().tried("checking whether valgrind is running")?.is_some();
+        if has_exited || started.elapsed() > TIMEOUT {
+            return Err(BenchError::Usage("cost-flaredb did not elect its leaders".to_owned()));
         }
+        thread::sleep(Duration::from_secs(2));
     }
+    flaredb_target(local(ports[0]))
 }
 
 fn load_flaredb(
     child: &mut Child,
-    node: SocketAddr,
+    ports: &[u16],
     request: Option<Request>,
 ) -> Result<(), BenchError> {
-    let Target { endpoints, routing: Routing::Slots(leaders), .. } = wait_for_leaders(child, node)?
+    let Target { endpoints, routing: Routing::Slots(leaders), .. } =
+        wait_for_leaders(child, ports)?
     else {
         unreachable!("FlareDB is routed by slot");
     };
