@@ -4,6 +4,9 @@ use raft_core::{GroupId, Prefetcher, Storage};
 
 use crate::multi::MultiRaft;
 
+/// The number of replicas whose cache misses are overlapped.
+pub(crate) const PREFETCHED_SLOTS: usize = 32;
+
 impl<S: Storage> MultiRaft<S> {
     /// Returns whether so many groups are active that their state is unlikely to be in the CPU
     /// cache. The replicas are then [told so](raft_core::RaftCore::set_crowded).
@@ -20,26 +23,33 @@ impl<S: Storage> MultiRaft<S> {
 
     /// Prefetches the groups that get inputs next, if the shard is crowded.
     pub fn prefetch(&self, groups: impl Iterator<Item = GroupId> + Clone) {
-        self.prefetch_slots(groups.filter_map(|group| self.router.slot(group)));
+        let mut slots = groups.filter_map(|group| self.router.slot(group));
+        while self.prefetch_slots(&mut slots) {}
     }
 
-    pub(crate) fn prefetch_slots(&self, slots: impl Iterator<Item = u32> + Clone) {
+    /// Prefetches up to [`PREFETCHED_SLOTS`] slots. Returns whether more may follow.
+    #[inline]
+    pub(crate) fn prefetch_slots(&self, slots: impl Iterator<Item = u32>) -> bool {
         if !self.is_crowded {
-            return;
+            return false;
         }
         let cache = self.prefetcher;
-        for slot in slots.clone() {
-            cache.load(&self.slots[slot as usize]);
-            self.timers.prefetch(slot, cache);
+        let (mut batch, mut count) = ([None; PREFETCHED_SLOTS], 0);
+        for (place, slot) in batch.iter_mut().zip(slots) {
+            *place = self.slots[slot as usize].core.as_ref();
+            place.iter().for_each(|core| core.prefetch(cache));
+            count += 1;
         }
-        let cores = slots.filter_map(|slot| self.slots[slot as usize].core.as_ref());
+        let cores = batch[..count].iter().flatten();
         cores.clone().for_each(|core| core.prefetch_direct(cache));
         cores.for_each(|core| core.prefetch_indirect(cache));
+        count == PREFETCHED_SLOTS
     }
 
     pub(crate) fn prefetch_next_expired(&self) {
-        if let Some(slot) = self.timers.peek_expired().filter(|_| self.is_crowded) {
-            self.prefetcher.load(&self.slots[slot as usize]);
+        let next = self.timers.peek_expired().filter(|_| self.is_crowded);
+        if let Some(core) = next.and_then(|slot| self.slots[slot as usize].core.as_ref()) {
+            core.prefetch(self.prefetcher);
         }
     }
 }

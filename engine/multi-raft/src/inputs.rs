@@ -15,6 +15,7 @@ impl<S: Storage> MultiRaft<S> {
     ///
     /// # Errors
     /// [`StepError`] if the group is unknown or rejects the message. State is unchanged.
+    #[inline]
     pub fn step(
         &mut self,
         group: GroupId,
@@ -22,8 +23,12 @@ impl<S: Storage> MultiRaft<S> {
         message: Message,
     ) -> Result<(), StepError> {
         let answer = matches!(message, Message::HeartbeatReply(_));
-        self.touch(group, |core| core.handle_message(from, message))?
-            .map_err(StepError::Refused)?;
+        self.touch(
+            group,
+            #[inline(always)]
+            |core| core.handle_message(from, message),
+        )?
+        .map_err(StepError::Refused)?;
         if answer && self.covers.is_some() {
             self.heartbeat_answered(group, from);
         }
@@ -133,6 +138,7 @@ impl<S: Storage> MultiRaft<S> {
     }
 
     /// Gives a group an input that a replica never refuses; one that has stopped ignores it.
+    #[inline]
     pub(crate) fn tell(
         &mut self,
         group: GroupId,

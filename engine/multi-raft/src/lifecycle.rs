@@ -25,7 +25,7 @@ impl<S: Storage> MultiRaft<S> {
         // One that was stopped may have promised more than it has.
         let known = core.filter(|_| !stopped);
         let last = known.map_or(LogId::end_of(term), |core| core.promised());
-        self.timers.cancel(slot);
+        self.cancel_timer(slot);
         self.vacant.push(slot);
         let tombstone = Tombstone { group, term, last, gone };
         self.tombstones.add(tombstone);

@@ -8,12 +8,13 @@ use raft_core::{
 };
 
 use crate::covered::{Cover, Covers, before};
+use crate::crowded::PREFETCHED_SLOTS;
 use crate::dirty::Dirty;
 use crate::error::{CreateError, UnknownGroup, Untouched};
 use crate::ready::{GroupSink, MultiReady};
 use crate::receipts::{Receipt, Receipts, Tenant};
 use crate::router::Router;
-use crate::timers::Timers;
+use crate::timers::{NEVER, Timers};
 use crate::tombstones::Tombstones;
 
 /// Elections that are put off come back at so many per tick.
@@ -25,17 +26,23 @@ const CROWDED_TIMERS: u64 = 16;
 const SLOTS_SPARE: usize = 16;
 
 /// One replica and its name.
+// The fields before the core share a cache line with its most used ones.
+#[repr(C, align(64))]
 pub(crate) struct Slot<S: Storage> {
     pub(crate) group: GroupId,
-    /// None once it was destroyed, until the slot has its next tenant.
-    pub(crate) core: Option<RaftCore<S>>,
-    /// By the host; a replica that stopped by itself knows.
-    pub(crate) stopped: bool,
-    pub(crate) tenant: Tenant,
-    /// Counted among the elections under way.
-    electing: bool,
+    /// The deadline in the timer wheel, or any later tick.
+    scheduled: Tick,
     /// Its part in the heartbeats of whole nodes.
     pub(crate) cover: Cover,
+    pub(crate) tenant: Tenant,
+    /// By the host; a replica that stopped by itself knows.
+    pub(crate) stopped: bool,
+    /// Counted among the elections under way.
+    electing: bool,
+    /// Marked for the next poll.
+    is_dirty: bool,
+    /// None once it was destroyed, until the slot has its next tenant.
+    pub(crate) core: Option<RaftCore<S>>,
 }
 
 /// The Raft replicas of one shard. See the [crate docs](crate) for the event loop.
@@ -139,9 +146,18 @@ impl<S: Storage> MultiRaft<S> {
             self.slots.reserve_exact((self.slots.len() / SLOTS_SPARE).max(SLOTS_SPARE));
         }
         let (core, cover) = (Some(core), Cover::None);
-        let (stopped, electing, tenant) = (false, false, 0);
-        self.slots.push(Slot { group, core, stopped, tenant, electing, cover });
-        self.dirty.grow();
+        let (stopped, electing, is_dirty, tenant, scheduled) = (false, false, false, 0, NEVER);
+        self.slots.push(Slot {
+            group,
+            scheduled,
+            cover,
+            tenant,
+            stopped,
+            electing,
+            is_dirty,
+            core,
+        });
+        self.dirty.grow(self.slots.len());
         self.timers.grow();
         slot
     }
@@ -171,6 +187,7 @@ impl<S: Storage> MultiRaft<S> {
         let mut elections = [0, 0];
         while let Some(slot) = self.timers.pop_expired(self.now) {
             self.prefetch_next_expired();
+            self.slots[slot as usize].scheduled = NEVER;
             let Slot { group, core: Some(core), .. } = &mut self.slots[slot as usize] else {
                 continue;
             };
@@ -230,13 +247,14 @@ impl<S: Storage> MultiRaft<S> {
     /// Reports that the receipt's batch and all earlier batches are durable. The next poll returns
     /// the output that this releases in any group.
     pub fn persisted(&mut self, receipt: Receipt) {
-        while let Some(mut batch) = self.receipts.next_durable(&receipt) {
-            self.prefetch_slots(batch.iter().map(|(slot, ..)| *slot));
-            for (slot, tenant, receipt) in batch.drain(..) {
-                if self.slots[slot as usize].tenant != tenant {
-                    continue;
+        while let Some(batch) = self.receipts.next_durable(&receipt) {
+            for part in batch.chunks(PREFETCHED_SLOTS) {
+                self.prefetch_slots(part.iter().map(|(slot, ..)| *slot));
+                for (slot, tenant, receipt) in part {
+                    if self.slots[*slot as usize].tenant == *tenant {
+                        self.touch_slot(*slot, |core| core.handle_persisted_through(receipt.seq()));
+                    }
                 }
-                self.touch_slot(slot, |core| core.handle_persisted(receipt));
             }
             self.receipts.recycle(batch);
         }
@@ -254,25 +272,20 @@ impl<S: Storage> MultiRaft<S> {
         out.clear();
         let mut visits = std::mem::take(&mut self.visits);
         self.dirty.take(&mut visits);
-        // In ascending order of group, so that whoever merges the lists can tell who has no
-        // entries.
+        // The output is in ascending order of group. Slots usually are too, which the sort detects.
         visits.sort_unstable_by_key(|slot| self.slots[*slot as usize].group);
         for slot in visits.drain(..) {
-            self.touched += 1;
-            let Slot { group, core, stopped, tenant, cover, .. } = &mut self.slots[slot as usize];
-            let Some(core) = core.as_mut().filter(|_| !*stopped) else {
-                continue;
-            };
-            if *cover != Cover::None {
-                before(self.covers.as_deref(), core, (slot, *cover), self.now, false);
-            }
-            core.handle_time(self.now);
-            let mut sink = GroupSink { out, group: *group, receipt: None };
-            core.poll_into(&mut sink);
+            self.slots[slot as usize].is_dirty = false;
+            let mut sink = GroupSink { out, group: self.slots[slot as usize].group, receipt: None };
+            self.visit(
+                slot,
+                false,
+                #[inline(always)]
+                |core| core.poll_into(&mut sink),
+            );
             if let Some(receipt) = sink.receipt {
-                self.receipts.add(slot, *tenant, receipt);
+                self.receipts.add(slot, self.slots[slot as usize].tenant, receipt);
             }
-            self.settle(slot);
         }
         self.visits = visits;
         if let Some(covers) = &mut self.covers {
@@ -332,6 +345,7 @@ impl<S: Storage> MultiRaft<S> {
     }
 
     /// Gives a group's replica an input.
+    #[inline(always)]
     pub(crate) fn touch<R>(
         &mut self,
         group: GroupId,
@@ -343,6 +357,7 @@ impl<S: Storage> MultiRaft<S> {
 
     /// Gives a replica an input, once its clock is brought to the present. `None` if the host has
     /// stopped it.
+    #[inline(always)]
     pub(crate) fn touch_slot<R>(
         &mut self,
         slot: u32,
@@ -352,31 +367,62 @@ impl<S: Storage> MultiRaft<S> {
     }
 
     /// [`MultiRaft::touch_slot`]; with `nudge` a leader that slept lets everybody hear of it.
+    #[inline(always)]
     pub(crate) fn touch_or_nudge<R>(
         &mut self,
         slot: u32,
         nudge: bool,
         input: impl FnOnce(&mut RaftCore<S>) -> R,
     ) -> Option<R> {
+        let is_crowded = self.is_crowded;
+        self.visit(
+            slot,
+            nudge,
+            #[inline(always)]
+            |core| {
+                core.set_crowded(is_crowded);
+                input(core)
+            },
+        )
+    }
+
+    /// Updates a replica's clock, calls `act` and settles the slot.
+    #[inline(always)]
+    fn visit<R>(
+        &mut self,
+        slot: u32,
+        nudge: bool,
+        act: impl FnOnce(&mut RaftCore<S>) -> R,
+    ) -> Option<R> {
         self.touched += 1;
-        let Slot { core, stopped, cover, .. } = &mut self.slots[slot as usize];
+        let Slot { core, stopped, cover, scheduled, electing, is_dirty, .. } =
+            &mut self.slots[slot as usize];
         let core = core.as_mut().filter(|_| !*stopped)?;
         if *cover != Cover::None {
             before(self.covers.as_deref(), core, (slot, *cover), self.now, nudge);
         }
         core.handle_time(self.now);
-        core.set_crowded(self.is_crowded);
-        let result = input(core);
-        self.settle(slot);
+        let result = act(core);
+        let is_steady = cover.fits(core)
+            && *electing == core.is_electing()
+            && core.next_deadline().unwrap_or(NEVER) >= *scheduled;
+        if !is_steady {
+            self.settle(slot);
+        } else if !*is_dirty && core.has_ready() {
+            *is_dirty = true;
+            self.dirty.mark(slot);
+        }
         Some(result)
     }
 
-    /// The end of every touch: note what the group waits for and whether it has output.
+    /// Records what a group waits for and whether it has output.
+    #[inline(never)]
     pub(crate) fn settle(&mut self, slot: u32) {
         if self.slots[slot as usize].cover != Cover::None {
             self.check_cover(slot);
         }
-        let Slot { core: Some(core), electing, stopped, .. } = &mut self.slots[slot as usize]
+        let Slot { core: Some(core), electing, stopped, scheduled, is_dirty, .. } =
+            &mut self.slots[slot as usize]
         else {
             return;
         };
@@ -385,9 +431,17 @@ impl<S: Storage> MultiRaft<S> {
             self.electing = if now { self.electing + 1 } else { self.electing - 1 };
         }
         self.timers.schedule(slot, core.next_deadline());
+        *scheduled = core.next_deadline().unwrap_or(NEVER).min(*scheduled);
         if core.has_ready() {
+            *is_dirty = true;
             self.dirty.mark(slot);
         }
+    }
+
+    /// Removes a slot from the timer wheel.
+    pub(crate) fn cancel_timer(&mut self, slot: u32) {
+        self.slots[slot as usize].scheduled = NEVER;
+        self.timers.cancel(slot);
     }
 }
 

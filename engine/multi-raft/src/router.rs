@@ -22,6 +22,7 @@ impl Router {
 
     /// The slot of a group.
     #[must_use]
+    #[inline]
     pub fn slot(&self, group: GroupId) -> Option<u32> {
         if self.table.is_empty() {
             return None;
@@ -88,6 +89,7 @@ impl Router {
 
     /// Where the group is, or where it would be put. The table is never more than three quarters
     /// full.
+    #[inline]
     fn place(&self, group: GroupId) -> usize {
         let mask = self.table.len() - 1;
         let mut place = Self::home(group, mask);

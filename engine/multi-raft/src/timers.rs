@@ -1,8 +1,8 @@
 //! When which group waits for the clock: a hierarchical wheel.
 
-use raft_core::{Prefetcher, Tick};
+use raft_core::Tick;
 
-const NEVER: Tick = Tick(u64::MAX);
+pub(crate) const NEVER: Tick = Tick(u64::MAX);
 /// No slot.
 const NONE: u32 = u32::MAX;
 /// Places of a level.
@@ -116,10 +116,6 @@ impl Timers {
     /// The slot that expires next, if its deadline is known to have passed.
     pub(crate) fn peek_expired(&self) -> Option<u32> {
         Some(self.lists[DUE].first).filter(|slot| *slot != NONE)
-    }
-
-    pub(crate) fn prefetch(&self, slot: u32, cache: Prefetcher) {
-        cache.load(&self.nodes[slot as usize]);
     }
 
     /// No slot has to be looked at before this tick.

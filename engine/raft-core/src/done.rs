@@ -11,6 +11,7 @@ use crate::storage::Storage;
 impl<S: Storage> RaftCore<S> {
     /// Reports that the receipt's batch and all earlier batches are durable. Poll afterwards for
     /// the messages and committed entries that this releases.
+    #[inline(always)]
     pub fn handle_persisted(&mut self, receipt: Receipt) {
         self.handle_persisted_through(receipt.seq());
     }
@@ -19,6 +20,7 @@ impl<S: Storage> RaftCore<S> {
     ///
     /// # Panics
     /// If batch `seq` has not been issued.
+    #[inline(always)]
     pub fn handle_persisted_through(&mut self, seq: PersistSeq) {
         self.note_persisted(seq);
         self.evict();
@@ -30,6 +32,7 @@ impl<S: Storage> RaftCore<S> {
     /// Before the first poll, a durable state machine may report its index from before the restart,
     /// and those entries count as committed. At any other time an index beyond the delivered
     /// entries stops the replica, as an index beyond the durable log always does.
+    #[inline(always)]
     pub fn handle_applied(&mut self, applied: Applied) {
         self.note_applied(applied.0);
         self.evict();
@@ -126,11 +129,13 @@ impl<S: Storage> RaftCore<S> {
     /// A leader keeps some of its entries in memory, for followers that lag.
     #[inline(always)]
     fn evict(&mut self) {
-        let leads = self.role == Role::Leader;
-        if leads && self.quiet.is_crowded {
+        if self.role != Role::Leader {
+            return self.log.discard_applied();
+        }
+        if self.quiet.is_crowded && self.log.holds_applied() {
             self.evict_replicated();
         }
-        self.log.evict(if leads { self.config.log_cache_bytes_max } else { 0 });
+        self.log.evict(self.config.log_cache_bytes_max);
     }
 
     /// Drops the entries that every follower has, so that the next ones reuse their memory.

@@ -21,6 +21,8 @@ use crate::transfer::Transfer;
 
 /// The state of one leadership; empty on everyone else.
 #[derive(Clone, Debug, Default)]
+// Steady replication uses only the first cache line.
+#[repr(C, align(64))]
 pub(crate) struct Leadership {
     /// One per member, in the order of the members. The own one is not used.
     pub(crate) progress: Vec<Progress>,
@@ -28,11 +30,6 @@ pub(crate) struct Leadership {
     pub(crate) start: Index,
     /// Payload proposed in this leadership and not yet committed.
     pub(crate) uncommitted_bytes: usize,
-    /// The newest round of heartbeats that an answer confirms.
-    pub(crate) round: u64,
-    /// The last index when the heartbeat timer last fired.
-    pub(crate) last_at_heartbeat: Index,
-    pub(crate) lease: Lease,
     pub(crate) transfer: Option<Transfer>,
     /// Something may have become sendable since the last poll.
     pub(crate) sends_due: bool,
@@ -40,7 +37,14 @@ pub(crate) struct Leadership {
     pub(crate) heartbeat_due: bool,
     /// Followers that do not know the commit index are told with the next poll.
     pub(crate) notice_due: bool,
+    /// The newest round of heartbeats that an answer confirms.
+    pub(crate) round: u64,
+    /// The last index when the heartbeat timer last fired.
+    pub(crate) last_at_heartbeat: Index,
+    pub(crate) lease: Lease,
 }
+
+const _: () = assert!(core::mem::offset_of!(Leadership, notice_due) < 64);
 
 /// The state of the leadership there is, if any. Most replicas follow, and hold nothing.
 #[derive(Clone, Debug, Default)]
@@ -235,7 +239,7 @@ impl<S: Storage> RaftCore<S> {
         let progress = &mut lead.progress[position];
         progress.heard = self.timers.now();
         lead.sends_due = true;
-        if progress.accepted(matched, self.log.base().index) {
+        if progress.accepted(matched, || self.log.base().index) {
             if lead.transfer.is_some() {
                 self.hand_over();
             }

@@ -2,11 +2,9 @@
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 
 use crate::ids::{Index, NodeId, Term, Tick};
 use crate::message::Message;
-use crate::prefetch::Prefetcher;
 use crate::ready::PersistSeq;
 use crate::state::HardState;
 
@@ -40,15 +38,17 @@ struct Batch {
 /// Batches in flight, and what waits for them.
 #[derive(Clone, Debug)]
 pub(crate) struct Persist {
-    /// Oldest first; hardly ever more than a few.
-    batches: Vec<Batch>,
+    /// The last batch handed out. It is in flight while `durable` is below its number.
+    newest: Batch,
+    /// The batches in flight before it, oldest first. Most replicas never have any.
+    #[expect(clippy::box_collection, reason = "usually None; boxing keeps the struct small")]
+    older: Option<Box<VecDeque<Batch>>>,
     /// What waits for the term and the vote, oldest first.
     #[expect(clippy::box_collection, reason = "usually None; boxing keeps the struct small")]
     gates: Option<Box<VecDeque<Gated>>>,
     /// Who leads, and up to where the log equals its own: it hears of what is durable of that. Zero
     /// if it has heard everything.
     owed: (NodeId, Index),
-    issued: PersistSeq,
     durable: PersistSeq,
     /// The batch that holds the newest term and vote.
     hard: PersistSeq,
@@ -59,10 +59,10 @@ pub(crate) struct Persist {
 impl Persist {
     pub(crate) fn new(stored: HardState) -> Self {
         Self {
-            batches: Vec::new(),
+            newest: Batch { seq: PersistSeq(0), last: Index(0), since: Tick(0) },
+            older: None,
             gates: None,
             owed: NOTHING,
-            issued: PersistSeq(0),
             durable: PersistSeq(0),
             hard: PersistSeq(0),
             commit: stored.commit,
@@ -72,12 +72,12 @@ impl Persist {
     /// The number the next batch will have.
     #[inline]
     fn coming(&self) -> PersistSeq {
-        PersistSeq(self.issued.0 + 1)
+        PersistSeq(self.newest.seq.0 + 1)
     }
 
     /// The newest batch handed out.
     pub(crate) fn issued(&self) -> PersistSeq {
-        self.issued
+        self.newest.seq
     }
 
     /// The term or the vote changed: promises about them wait for the coming batch.
@@ -89,7 +89,7 @@ impl Persist {
     /// counts: losing it costs nothing, and a batch of its own would cost a flush.
     #[inline]
     pub(crate) fn is_hard_due(&self) -> bool {
-        self.hard > self.issued
+        self.hard > self.newest.seq
     }
 
     /// Whether the newest term and vote are durable.
@@ -100,7 +100,13 @@ impl Persist {
 
     /// Since when the oldest batch has been on its way to the disk.
     pub(crate) fn waiting_since(&self) -> Option<Tick> {
-        self.batches.first().map(|batch| batch.since)
+        let oldest = self.older.as_ref().and_then(|older| older.front()).unwrap_or(&self.newest);
+        self.is_in_flight().then_some(oldest.since)
+    }
+
+    #[inline]
+    fn is_in_flight(&self) -> bool {
+        self.newest.seq > self.durable
     }
 
     /// Lets something wait for the term and the vote. Messages beyond a limit are dropped.
@@ -150,12 +156,7 @@ impl Persist {
     /// Whether no batch is on its way and nothing waits for one.
     pub(crate) fn is_idle(&self) -> bool {
         let waits = self.gates.is_some() || self.owed != NOTHING;
-        self.batches.is_empty() && !waits && !self.is_hard_due()
-    }
-
-    #[inline]
-    pub(crate) fn prefetch(&self, cache: Prefetcher) {
-        cache.load_end(&self.batches);
+        !self.is_in_flight() && !waits && !self.is_hard_due()
     }
 
     /// The commit index of the last hard state handed out.
@@ -166,7 +167,7 @@ impl Persist {
 
     /// Gives memory back that only work needs.
     pub(crate) fn shrink_to_fit(&mut self) {
-        self.batches.shrink_to_fit();
+        self.older.take_if(|older| older.is_empty());
     }
 
     /// Promises made in a term that is over are not kept waiting: nobody needs them.
@@ -177,7 +178,8 @@ impl Persist {
 
     /// The log was truncated: batches in flight no longer vouch for `from` and beyond.
     pub(crate) fn truncate(&mut self, from: Index) {
-        for batch in &mut self.batches {
+        for batch in self.older.iter_mut().flat_map(|older| &mut **older).chain([&mut self.newest])
+        {
             batch.last = batch.last.min(from.prev());
         }
     }
@@ -191,31 +193,41 @@ impl Persist {
         last: Index,
         now: Tick,
     ) -> (PersistSeq, Option<HardState>) {
-        self.issued = self.coming();
-        self.batches.push(Batch { seq: self.issued, last, since: now });
-        let changed = self.hard == self.issued || hard.commit != self.commit;
+        if self.is_in_flight() {
+            self.keep_newest();
+        }
+        self.newest = Batch { seq: self.coming(), last, since: now };
+        let changed = self.hard == self.newest.seq || hard.commit != self.commit;
         self.commit = hard.commit;
-        (self.issued, changed.then_some(hard))
+        (self.newest.seq, changed.then_some(hard))
+    }
+
+    #[inline(never)]
+    fn keep_newest(&mut self) {
+        self.older.get_or_insert_default().push_back(self.newest);
     }
 
     /// Everything up to `seq` is durable. Returns how far the log is durable by that.
     #[inline]
     pub(crate) fn confirm(&mut self, seq: PersistSeq) -> Index {
-        self.durable = self.durable.max(seq);
-        match self.batches[..] {
-            [] => Index(0),
-            [batch] if batch.seq <= seq => {
-                self.batches.clear();
-                batch.last
-            }
-            _ => self.confirm_some(seq),
+        if seq <= self.durable {
+            return Index(0);
         }
+        let has_older = self.durable.0 + 1 < self.newest.seq.0;
+        self.durable = seq;
+        let older = if has_older { self.confirm_older(seq) } else { Index(0) };
+        if self.is_in_flight() { older } else { older.max(self.newest.last) }
     }
 
     #[inline(never)]
-    fn confirm_some(&mut self, seq: PersistSeq) -> Index {
-        let count = self.batches.iter().take_while(|b| b.seq <= seq).count();
-        self.batches.drain(..count).map(|b| b.last).max().unwrap_or(Index(0))
+    fn confirm_older(&mut self, seq: PersistSeq) -> Index {
+        let mut last = Index(0);
+        let Some(older) = &mut self.older else { return last };
+        while let Some(batch) = older.front().filter(|batch| batch.seq <= seq) {
+            last = last.max(batch.last);
+            older.pop_front();
+        }
+        last
     }
 }
 

@@ -1,6 +1,11 @@
 //! Names the memory that a replica uses next, so that a host can load it into the CPU cache.
 
+use core::mem::offset_of;
+use core::ptr;
+
+use crate::ids::Index;
 use crate::raft::RaftCore;
+use crate::state::Role;
 use crate::storage::Storage;
 
 /// A function that starts loading memory into the CPU cache and returns without waiting.
@@ -23,7 +28,7 @@ impl Prefetcher {
     /// Starts loading `value`, but not the memory that it points to.
     #[inline]
     pub fn load<T: ?Sized>(self, value: &T) {
-        (self.0)(core::ptr::from_ref(value).cast(), size_of_val(value));
+        (self.0)(ptr::from_ref(value).cast(), size_of_val(value));
     }
 
     /// Starts loading the last element of a list and the place of the next one.
@@ -35,22 +40,34 @@ impl Prefetcher {
 }
 
 impl<S: Storage> RaftCore<S> {
+    /// The bytes at the start of this value that steady replication uses.
+    const HOT_BYTES: usize = offset_of!(Self, conf) + size_of::<Index>();
+
+    /// Starts loading the part of this value that most inputs need.
+    #[inline]
+    pub fn prefetch(&self, cache: Prefetcher) {
+        (cache.0)(ptr::from_ref(self).cast(), Self::HOT_BYTES);
+    }
+
     /// Starts loading the memory that this value points to and that most inputs need.
     ///
-    /// To overlap the cache misses of several replicas, load the replicas first, then call this
-    /// method on each, and then [`RaftCore::prefetch_indirect`] on each.
+    /// To overlap the cache misses of several replicas, call [`RaftCore::prefetch`] on each, then
+    /// this method on each, and then [`RaftCore::prefetch_indirect`] on each.
     #[inline]
     pub fn prefetch_direct(&self, cache: Prefetcher) {
-        cache.load(&*self.lead);
-        self.persist.prefetch(cache);
-        self.proposed.prefetch(cache);
+        if self.role == Role::Leader {
+            cache.load(&self.lead.progress);
+            self.proposed.prefetch(cache);
+        }
         self.log.prefetch_chunks(cache);
     }
 
     /// Starts loading the memory that is reached through that of [`RaftCore::prefetch_direct`].
     #[inline]
     pub fn prefetch_indirect(&self, cache: Prefetcher) {
-        cache.load(&self.lead.progress[..]);
-        self.log.prefetch_entries(cache);
+        if self.role == Role::Leader {
+            cache.load(&self.lead.progress[..]);
+            self.log.prefetch_entries(cache);
+        }
     }
 }

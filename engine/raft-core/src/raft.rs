@@ -31,57 +31,64 @@ use crate::timer::{Timer, Timers};
 /// collects. Convenience methods such as [`RaftCore::tick`] do both. See the [crate docs](crate)
 /// for the event loop.
 #[derive(Debug)]
+// The fields are ordered by use, so that an input touches few cache lines.
+#[repr(C)]
 pub struct RaftCore<S: Storage> {
+    // Used by every input.
+    pub(crate) role: Role,
+    /// The role of the last [`Event::Changed`].
+    pub(crate) noted_role: Role,
+    pub(crate) stopped: bool,
+    /// Committed entries wait for the storage to fetch them.
+    pub(crate) fetching: bool,
+    pub(crate) quiet: Quiet,
+    pub(crate) term: Term,
+    /// The term and the leader (zero for none) of the last [`Event::Changed`].
+    pub(crate) noted_term: Term,
+    pub(crate) noted_leader: NodeId,
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) installing: Option<Box<Installing>>,
+    pub(crate) lead: Lead,
+    pub(crate) reads: Reads,
     /// Shared with the other groups of a host that have the same.
     pub(crate) config: Arc<Config>,
-    pub(crate) storage: S,
-    /// The configurations of the log; the newest is in force.
-    pub(crate) conf: ConfHistory,
+    pub(crate) events: Vec<Event>,
+    pub(crate) timers: Timers,
+    pub(crate) outbox: Outbox,
+    pub(crate) persist: Persist,
+    pub(crate) log: Log,
+
+    // Used in steady replication.
+    /// Something was handed out: from then on the core knows what is applied.
+    pub(crate) polled: bool,
+    /// When the leader was heard last; meaningless without one.
+    pub(crate) leader_heard: Tick,
+    /// Until when a leader's lease may rest on this replica, if leases are on.
+    pub(crate) quiet_until: Tick,
+    /// The most that any leader that sent entries here knew as committed, which may be more than
+    /// this log has.
+    pub(crate) leader_commit: Index,
     /// Those of the newest; shared as it is.
     pub(crate) members: Arc<Members>,
     /// This replica's place among the members.
     pub(crate) position: Option<usize>,
-    pub(crate) term: Term,
+    pub(crate) proposed: Proposed,
+    /// The configurations of the log; the newest is in force.
+    pub(crate) conf: ConfHistory,
+
+    // Used by elections, catch-up and configuration changes.
     pub(crate) vote: Option<NodeId>,
-    pub(crate) role: Role,
-    pub(crate) leader: Option<NodeId>,
-    /// When the leader was heard last; meaningless without one.
-    pub(crate) leader_heard: Tick,
     /// The host wants an election unless a leader is heard after this; the last tick of all if it
     /// does not want one.
     pub(crate) summoned: Tick,
     /// For how long it may be silent: drawn anew for every wait.
     pub(crate) patience: u64,
-    /// Until when a leader's lease may rest on this replica, if leases are on.
-    pub(crate) quiet_until: Tick,
-    pub(crate) quiet: Quiet,
-    /// The most that any leader that sent entries here knew as committed, which may be more than
-    /// this log has.
-    pub(crate) leader_commit: Index,
     /// How the log of the replica that was here before ended, which had promised to keep it; zero
     /// if there was none, and the last of all if nobody knows.
     pub(crate) predecessor: LogId,
-    pub(crate) log: Log,
-    pub(crate) persist: Persist,
-    pub(crate) timers: Timers,
     pub(crate) rng: Rng,
     pub(crate) votes: Votes,
-    pub(crate) lead: Lead,
-    pub(crate) reads: Reads,
-    pub(crate) proposed: Proposed,
-    pub(crate) outbox: Outbox,
-    pub(crate) events: Vec<Event>,
-    /// Committed entries wait for the storage to fetch them.
-    pub(crate) fetching: bool,
-    pub(crate) installing: Option<Box<Installing>>,
-    pub(crate) stopped: bool,
-    /// Something was handed out: from then on the core knows what is applied.
-    pub(crate) polled: bool,
-    /// The last change that was reported, the leader zero for none. Not one value, which would take
-    /// more memory.
-    pub(crate) noted_role: Role,
-    pub(crate) noted_term: Term,
-    pub(crate) noted_leader: NodeId,
+    pub(crate) storage: S,
     #[cfg(debug_assertions)]
     pub(crate) watch: crate::invariants::Watch,
 }
@@ -92,11 +99,19 @@ impl<S: Storage> RaftCore<S> {
     ///
     /// After a process pause, pass the real time before any other input, so that a leader that was
     /// paused too long steps down first (thesis 6.2).
+    #[inline(always)]
     pub fn handle_time(&mut self, now: Tick) {
-        if self.stopped || now <= self.timers.now() {
+        if now <= self.timers.now() || self.stopped {
             return;
         }
         self.timers.advance(now);
+        if self.timers.has_expired() {
+            self.fire_timers();
+        }
+    }
+
+    #[inline(never)]
+    fn fire_timers(&mut self) {
         if self.role == Role::Leader {
             self.lead_on();
         } else if self.timers.fire(Timer::Election) && !self.waits_on() {

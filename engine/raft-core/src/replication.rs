@@ -65,10 +65,9 @@ impl<S: Storage> RaftCore<S> {
         let mut wanted = mem::take(&mut progress.poke)
             || notice && follows && progress.told_commit < self.log.commit;
         // Who was sent a snapshot is only asked whether it is there.
-        let asked = match progress.state {
-            ProgressState::Snapshot { last, .. } => wanted && self.log.term_at(last).is_some(),
-            _ => false,
-        };
+        let asked = progress.state == ProgressState::Snapshot
+            && wanted
+            && self.log.term_at(progress.snapshot_last).is_some();
         loop {
             let progress = &self.lead.progress[position];
             let open = progress.may_send(&self.config) && !progress.fetching;

@@ -40,9 +40,9 @@ impl<S: Storage> RaftCore<S> {
         let Some(progress) = self.progress_of(to) else {
             return;
         };
-        if let ProgressState::Snapshot { last, .. } = progress.state {
+        if progress.state == ProgressState::Snapshot {
             match status {
-                SnapshotStatus::Moving => progress.state = ProgressState::Snapshot { last, until },
+                SnapshotStatus::Moving => progress.snapshot_deadline = until,
                 SnapshotStatus::Failed => progress.probe(true),
             }
         }
@@ -57,7 +57,7 @@ impl<S: Storage> RaftCore<S> {
                 ProgressState::Replicate => progress.probe(false),
                 // It would wait for the answer to what is lost.
                 ProgressState::Probe { sent } => *sent = false,
-                ProgressState::Snapshot { .. } => {}
+                ProgressState::Snapshot => {}
             }
             self.lead.sends_due = true;
         }
@@ -106,7 +106,8 @@ impl<S: Storage> RaftCore<S> {
         let mut next: Option<Tick> = None;
         let lead = &mut *self.lead;
         for progress in &mut lead.progress {
-            if let ProgressState::Snapshot { until, .. } = progress.state {
+            if progress.state == ProgressState::Snapshot {
+                let until = progress.snapshot_deadline;
                 if until <= now {
                     progress.probe(false);
                     lead.sends_due = true;

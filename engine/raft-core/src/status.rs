@@ -11,6 +11,7 @@ use crate::storage::Storage;
 impl<S: Storage> RaftCore<S> {
     /// Returns the tick at which to call [`RaftCore::handle_time`] next; `None` if no timer is set.
     #[must_use]
+    #[inline]
     pub fn next_deadline(&self) -> Option<Tick> {
         self.timers.next()
     }
@@ -52,7 +53,7 @@ impl<S: Storage> RaftCore<S> {
                 state: match progress.state {
                     ProgressState::Probe { .. } => PeerState::Probe,
                     ProgressState::Replicate => PeerState::Replicate,
-                    ProgressState::Snapshot { .. } => PeerState::Snapshot,
+                    ProgressState::Snapshot => PeerState::Snapshot,
                 },
                 matched: progress.matched,
                 next: progress.next,

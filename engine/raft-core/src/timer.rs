@@ -29,6 +29,8 @@ pub(crate) const NEVER: Tick = Tick(u64::MAX);
 #[derive(Clone, Debug)]
 pub(crate) struct Timers {
     now: Tick,
+    /// The earliest deadline.
+    next: Tick,
     election: Tick,
     /// Comes with the first of them: most replicas follow, and wait for one thing only.
     of_leader: Option<Box<[Tick; OF_LEADER]>>,
@@ -36,7 +38,7 @@ pub(crate) struct Timers {
 
 impl Timers {
     pub(crate) const fn new(now: Tick) -> Self {
-        Self { now, election: NEVER, of_leader: None }
+        Self { now, next: NEVER, election: NEVER, of_leader: None }
     }
 
     pub(crate) const fn now(&self) -> Tick {
@@ -73,24 +75,30 @@ impl Timers {
 
     pub(crate) fn set(&mut self, timer: Timer, at: Tick) {
         // The last tick of all is never, and would not be waited for.
-        *self.deadline_mut(timer) = at.min(Tick(NEVER.0 - 1));
+        self.replace(timer, at.min(Tick(NEVER.0 - 1)));
+    }
+
+    fn replace(&mut self, timer: Timer, at: Tick) {
+        *self.deadline_mut(timer) = at;
+        let of_leader = self.of_leader.as_ref().and_then(|all| all.iter().copied().min());
+        self.next = self.election.min(of_leader.unwrap_or(NEVER));
     }
 
     /// Sets the deadline unless an earlier one stands.
     pub(crate) fn set_earlier(&mut self, timer: Timer, at: Tick) {
         let deadline = self.deadline_mut(timer);
         *deadline = (*deadline).min(at);
+        self.next = self.next.min(at);
     }
 
     pub(crate) fn stop(&mut self, timer: Timer) {
         if self.is_set(timer) {
-            *self.deadline_mut(timer) = NEVER;
+            self.replace(timer, NEVER);
         }
     }
 
     pub(crate) fn stop_all(&mut self) {
-        self.election = NEVER;
-        self.of_leader = None;
+        *self = Self::new(self.now);
     }
 
     /// Whether the deadline will have passed by then.
@@ -111,9 +119,15 @@ impl Timers {
         fired
     }
 
+    /// Whether any deadline has passed.
+    #[inline]
+    pub(crate) fn has_expired(&self) -> bool {
+        self.next <= self.now
+    }
+
     /// The earliest deadline.
+    #[inline]
     pub(crate) fn next(&self) -> Option<Tick> {
-        let of_leader = self.of_leader.iter().flat_map(|all| all.iter().copied());
-        of_leader.chain([self.election]).min().filter(|t| *t != NEVER)
+        Some(self.next).filter(|next| *next != NEVER)
     }
 }

@@ -49,6 +49,23 @@ pub(crate) enum Cover {
     Hangs { peer: u32, term: Term },
 }
 
+impl Cover {
+    /// Whether a running replica still has this part. A term has one leader, so a follower that
+    /// knows a leader in the same term still follows the same peer.
+    #[inline(always)]
+    pub(crate) fn fits<S: Storage>(self, core: &RaftCore<S>) -> bool {
+        match self {
+            Self::None => true,
+            Self::Leads { conf, term } => {
+                core.role() == Role::Leader
+                    && core.term() == term
+                    && core.conf_index().0 as u32 == conf
+            }
+            Self::Hangs { term, .. } => core.leader().is_some_and(|node| core.follows(node, term)),
+        }
+    }
+}
+
 /// Settings for coalesced heartbeats; see [`MultiRaft::share_beats`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BeatConfig {
@@ -220,12 +237,12 @@ impl<S: Storage> MultiRaft<S> {
             && core.try_sleep(|node| covers.reach(slot, *group, node, now))
         {
             core.share_conf(&mut self.confs);
-            self.timers.cancel(slot);
             let patience = covers.config.patience_ticks;
             for peer in covers.peers.iter_mut().filter(|p| p.id.holds(*group)) {
                 peer.missed |=
                     !peer.leading.is_alive(now, patience) && core.conf().contains(peer.id.node());
             }
+            self.cancel_timer(slot);
         }
     }
 
@@ -296,7 +313,7 @@ impl<S: Storage> MultiRaft<S> {
                 core.shrink_to_fit();
                 core.share_conf(&mut self.confs);
                 *cover = Cover::Hangs { peer: at as u32, term };
-                self.timers.cancel(slot);
+                self.cancel_timer(slot);
                 return self.settle(slot);
             }
         }
@@ -417,24 +434,19 @@ impl<S: Storage> MultiRaft<S> {
         else {
             return;
         };
-        let (group, stopped) = (*group, *stopped);
-        match *cover {
+        if !*stopped && cover.fits(core) {
+            return;
+        }
+        match std::mem::take(cover) {
             Cover::None => {}
-            Cover::Leads { conf, term } => {
-                let leads = core.role() == Role::Leader && !core.is_stopped() && !stopped;
-                if !leads || core.term() != term || core.conf_index().0 as u32 != conf {
-                    *cover = Cover::None;
-                    covers.peers.iter_mut().for_each(|p| p.leading.uncover(slot, group));
-                }
+            Cover::Leads { .. } => {
+                covers.peers.iter_mut().for_each(|p| p.leading.uncover(slot, *group));
             }
-            Cover::Hangs { peer, term } => {
-                let Peer { id, following, .. } = &mut covers.peers[peer as usize];
-                if stopped || !core.follows(id.node(), term) {
-                    *cover = Cover::None;
-                    following.hanging -= 1;
-                    following.leave(group);
-                    core.unhang((0, 1));
-                }
+            Cover::Hangs { peer, .. } => {
+                let following = &mut covers.peers[peer as usize].following;
+                following.hanging -= 1;
+                following.leave(*group);
+                core.unhang((0, 1));
             }
         }
     }

@@ -9,64 +9,72 @@ use crate::ids::Index;
 /// The configurations of the log, oldest first: the one it began with, and one per entry that
 /// changed it. Never empty. Groups of a host may share what is equal.
 #[derive(Clone, Debug)]
-pub(crate) struct ConfHistory(Vec<(Index, Arc<ConfState>)>);
+#[repr(C)]
+pub(crate) struct ConfHistory {
+    /// A copy of the last index in `confs`, which every commit reads.
+    newest_index: Index,
+    confs: Vec<(Index, Arc<ConfState>)>,
+}
 
 impl ConfHistory {
     pub(crate) fn new(index: Index, conf: ConfState) -> Self {
-        Self(alloc::vec![(index, Arc::new(conf))])
+        Self { newest_index: index, confs: alloc::vec![(index, Arc::new(conf))] }
     }
 
     pub(crate) fn newest(&self) -> &ConfState {
-        &self.0[self.0.len() - 1].1
+        &self.confs[self.confs.len() - 1].1
     }
 
     /// Takes another copy of the newest configuration, which is equal.
     pub(crate) fn share(&mut self, conf: &Arc<ConfState>) {
-        if let Some((_, newest)) = self.0.last_mut() {
+        if let Some((_, newest)) = self.confs.last_mut() {
             *newest = Arc::clone(conf);
         }
     }
 
     /// The newest configuration, to be shared.
     pub(crate) fn shared(&self) -> Arc<ConfState> {
-        Arc::clone(&self.0[self.0.len() - 1].1)
+        Arc::clone(&self.confs[self.confs.len() - 1].1)
     }
 
     /// The entry of the newest configuration; of the first one, where the log began.
+    #[inline]
     pub(crate) fn newest_index(&self) -> Index {
-        self.0[self.0.len() - 1].0
+        self.newest_index
     }
 
     /// The configuration in force at `index`; `None` before the oldest one known.
     pub(crate) fn at(&self, index: Index) -> Option<&ConfState> {
-        let after = self.0.partition_point(|(i, _)| *i <= index);
-        after.checked_sub(1).map(|i| &*self.0[i].1)
+        let after = self.confs.partition_point(|(i, _)| *i <= index);
+        after.checked_sub(1).map(|i| &*self.confs[i].1)
     }
 
     /// The configuration in force at `index`, and every later one, each with its entry.
     pub(crate) fn since(&self, index: Index) -> impl Iterator<Item = (Index, &ConfState)> {
-        let after = self.0.partition_point(|(i, _)| *i <= index);
-        self.0[after.saturating_sub(1)..].iter().map(|(i, conf)| (*i, &**conf))
+        let after = self.confs.partition_point(|(i, _)| *i <= index);
+        self.confs[after.saturating_sub(1)..].iter().map(|(i, conf)| (*i, &**conf))
     }
 
     pub(crate) fn push(&mut self, index: Index, conf: ConfState) {
         assert!(index > self.newest_index(), "configuration indexes must increase");
-        self.0.push((index, Arc::new(conf)));
+        self.confs.push((index, Arc::new(conf)));
+        self.newest_index = index;
     }
 
     /// The log lost `from` and everything after it. Returns whether the newest configuration went
     /// with it.
     pub(crate) fn truncate(&mut self, from: Index) -> bool {
-        let kept = self.0.partition_point(|(i, _)| *i < from).max(1);
-        let fell = kept < self.0.len();
-        self.0.truncate(kept);
+        let kept = self.confs.partition_point(|(i, _)| *i < from).max(1);
+        let fell = kept < self.confs.len();
+        self.confs.truncate(kept);
+        self.newest_index = self.confs[kept - 1].0;
         fell
     }
 
     /// The log before `base`, and `base` itself, will not be asked about any more.
     pub(crate) fn compact(&mut self, base: Index) {
-        let after = self.0.partition_point(|(i, _)| *i <= base);
-        self.0.drain(..after.saturating_sub(1));
+        let after = self.confs.partition_point(|(i, _)| *i <= base);
+        self.confs.drain(..after.saturating_sub(1));
     }
 }
 

@@ -5,17 +5,90 @@ pub(crate) use alloc::rc::Rc as Shared;
 #[cfg(feature = "send")]
 pub(crate) use alloc::sync::Arc as Shared;
 use alloc::vec::Vec;
+use core::ops::Deref;
+use core::{mem, slice};
 
 use crate::entry::{Entry, EntryKind};
 use crate::ids::{Index, LogId};
+use crate::prefetch::Prefetcher;
 
 /// What an entry costs in memory beside its payload.
 pub(super) const OVERHEAD: usize = size_of::<Entry>();
 
+/// The entries of a chunk. With many active groups most chunks have one, which is stored inline.
+#[derive(Clone, Debug)]
+pub(crate) enum EntryList {
+    One(Entry),
+    Many(Vec<Entry>),
+}
+
+impl Default for EntryList {
+    fn default() -> Self {
+        Self::Many(Vec::new())
+    }
+}
+
+impl Deref for EntryList {
+    type Target = [Entry];
+
+    #[inline(always)]
+    fn deref(&self) -> &[Entry] {
+        match self {
+            Self::One(entry) => slice::from_ref(entry),
+            Self::Many(entries) => entries,
+        }
+    }
+}
+
+impl EntryList {
+    #[inline(always)]
+    fn push(&mut self, entry: Entry) {
+        match self {
+            Self::Many(entries) if entries.capacity() > 0 => entries.push(entry),
+            Self::Many(_) => *self = Self::One(entry),
+            Self::One(_) => self.spill(entry),
+        }
+    }
+
+    /// Moves the inline entry to the heap, followed by `second`.
+    #[cold]
+    fn spill(&mut self, second: Entry) {
+        if let Self::One(first) = mem::take(self) {
+            *self = Self::Many(alloc::vec![first, second]);
+        }
+    }
+
+    /// Removes all entries and keeps any heap memory.
+    #[inline]
+    fn clear(&mut self) {
+        match self {
+            Self::One(_) => *self = Self::default(),
+            Self::Many(entries) => entries.clear(),
+        }
+    }
+
+    /// The number of entries that its heap memory can hold.
+    #[inline]
+    pub(super) fn capacity(&self) -> usize {
+        match self {
+            Self::One(_) => 0,
+            Self::Many(entries) => entries.capacity(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self, cache: Prefetcher) {
+        match self {
+            Self::Many(entries) if entries.capacity() > 0 => cache.load_end(entries),
+            _ => {}
+        }
+    }
+}
+
 /// What was proposed between two polls, or came in one message. One that is shared is never empty.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Chunk {
-    pub(crate) entries: Vec<Entry>,
+    pub(crate) entries: EntryList,
     pub(crate) first: LogId,
     pub(crate) last: LogId,
     /// In bytes.
@@ -38,8 +111,21 @@ impl Chunk {
             payload: payload(&entries),
             has_conf: entries.iter().any(|e| e.kind == EntryKind::ConfChange),
             broken: !entries.windows(2).all(follows),
-            entries,
+            entries: EntryList::Many(entries),
         }))
+    }
+
+    /// A chunk of one entry, in a single allocation.
+    #[inline(always)]
+    pub(super) fn single(entry: Entry) -> Shared<Self> {
+        Shared::new(Self {
+            first: entry.id,
+            last: entry.id,
+            payload: entry.data.len(),
+            has_conf: entry.kind == EntryKind::ConfChange,
+            broken: false,
+            entries: EntryList::One(entry),
+        })
     }
 
     /// Adds the next entry of a log, which follows the last one.

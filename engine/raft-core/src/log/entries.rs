@@ -14,6 +14,13 @@ use crate::ids::Index;
 pub struct Entries(Option<Shared<Chunk>>);
 
 impl Entries {
+    /// Holds one entry, with one allocation less than a `Vec` of it takes.
+    #[inline]
+    #[must_use]
+    pub fn single(entry: Entry) -> Self {
+        Self(Some(Chunk::single(entry)))
+    }
+
     /// Whether there are none.
     #[inline]
     #[must_use]

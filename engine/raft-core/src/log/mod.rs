@@ -19,9 +19,8 @@ use terms::TermRuns;
 
 /// The log. `applied <= delivered <= min(commit, durable)` and `commit, durable, handed <= last`.
 #[derive(Clone, Debug)]
+#[repr(C)]
 pub(crate) struct Log {
-    terms: TermRuns,
-    tail: Tail,
     /// The last index handed out to be persisted.
     pub(crate) handed: Index,
     /// The last index known to be durable here.
@@ -32,6 +31,8 @@ pub(crate) struct Log {
     pub(crate) delivered: Index,
     /// The last index applied.
     pub(crate) applied: Index,
+    terms: TermRuns,
+    tail: Tail,
 }
 
 impl Log {
@@ -176,7 +177,20 @@ impl Log {
         self.tail.evict(self.applied, kept);
     }
 
+    /// Whether any applied entry is in memory.
+    #[inline]
+    pub(crate) fn holds_applied(&self) -> bool {
+        self.tail.first() <= self.applied
+    }
+
+    /// Drops all applied entries from memory, and keeps none of it for proposals.
+    #[inline(always)]
+    pub(crate) fn discard_applied(&mut self) {
+        self.tail.discard(self.applied);
+    }
+
     /// Drops the applied entries up to `until` from memory.
+    #[inline]
     pub(crate) fn evict_through(&mut self, until: Index) {
         self.tail.evict(self.applied.min(until), 0);
     }

@@ -14,6 +14,7 @@ const SPARE_ENTRIES_MAX: usize = 256;
 /// The newest entries, consecutive, ending at the end of the log. In chunks that are shared with
 /// messages, batches for the disk and the state machine. Only who wants a part of one gets a copy.
 #[derive(Clone, Debug)]
+#[repr(C)]
 pub(crate) struct Tail {
     /// The first index held.
     first: Index,
@@ -57,18 +58,18 @@ impl Tail {
     }
 
     /// Opens a chunk in new memory.
-    #[cold]
+    #[inline(never)]
     fn begin(&mut self, entry: Entry) {
         self.seal();
-        let mut chunk = Chunk::default();
-        chunk.push(entry);
-        self.open = Some(Shared::new(chunk));
+        self.open = Some(Chunk::single(entry));
     }
 
     /// Appends entries that came together.
     #[inline(always)]
     pub(crate) fn push_all(&mut self, chunk: Shared<Chunk>) {
-        self.seal();
+        if let Some(open) = self.open.take().filter(|open| !open.entries.is_empty()) {
+            self.hold(open);
+        }
         self.bytes += chunk.bytes();
         self.hold(chunk);
     }
@@ -111,23 +112,35 @@ impl Tail {
     #[inline(always)]
     pub(crate) fn evict(&mut self, until: Index, bytes_max: usize) {
         while self.first <= until && self.bytes > bytes_max {
-            let Some(chunk) = self.older.pop_front().or_else(|| self.take_last(until)) else {
-                return;
-            };
-            if chunk.last.index > until {
-                return self.older.push_front(chunk);
-            }
-            self.bytes -= chunk.bytes();
-            self.first = Index(chunk.last.index.0 + 1);
+            let Some(chunk) = self.pop_front(until) else { return };
             self.recycle(chunk);
         }
     }
 
+    /// Frees the chunks up to `until`. A follower has no use for their memory.
+    #[inline(always)]
+    pub(crate) fn discard(&mut self, until: Index) {
+        while self.first <= until && self.pop_front(until).is_some() {}
+    }
+
+    /// Removes the first chunk, if it ends by `until`.
+    #[inline(always)]
+    fn pop_front(&mut self, until: Index) -> Option<Shared<Chunk>> {
+        let chunk = match self.older.front() {
+            Some(chunk) if chunk.last.index > until => return None,
+            Some(_) => self.older.pop_front()?,
+            None => self.take_last(until)?,
+        };
+        self.bytes -= chunk.bytes();
+        self.first = Index(chunk.last.index.0 + 1);
+        Some(chunk)
+    }
+
     /// The first chunk when there are no older ones, if it ends by `until`.
-    #[inline(never)]
+    #[inline(always)]
     fn take_last(&mut self, until: Index) -> Option<Shared<Chunk>> {
         let first = if self.newest.is_some() { &mut self.newest } else { &mut self.open };
-        first.take_if(|chunk| chunk.last.index <= until)
+        first.take_if(|chunk| chunk.last.index <= until && !chunk.entries.is_empty())
     }
 
     /// Keeps the memory of a chunk that nobody else looks at.
@@ -147,15 +160,16 @@ impl Tail {
 
     #[inline]
     pub(crate) fn prefetch_chunks(&self, cache: Prefetcher) {
-        self.newest.iter().chain(&self.open).for_each(|chunk| cache.load(&**chunk));
-        if self.older.capacity() > 0 {
-            cache.load_end(self.older.as_slices().0);
+        if let Some(chunk) = self.newest.as_ref().or(self.open.as_ref()) {
+            cache.load(&**chunk);
         }
     }
 
     #[inline]
     pub(crate) fn prefetch_entries(&self, cache: Prefetcher) {
-        self.newest.iter().chain(&self.open).for_each(|chunk| cache.load_end(&chunk.entries));
+        if let Some(chunk) = self.newest.as_ref().or(self.open.as_ref()) {
+            chunk.entries.prefetch(cache);
+        }
     }
 
     /// Gives memory back that only the next entries need.

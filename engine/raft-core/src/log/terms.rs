@@ -9,12 +9,13 @@ use crate::storage::{Storage, StorageError};
 
 /// The terms of the log from its base (the entry just before the first) to its end.
 #[derive(Clone, Debug)]
+#[repr(C)]
 pub(crate) struct TermRuns {
+    last: Index,
+    /// A copy of the last run: nearly all questions are about it.
+    newest: LogId,
     /// Where each term starts, ascending in both; the first is the base. Never empty.
     runs: Vec<LogId>,
-    /// The newest of them once more: nearly all questions are about it.
-    newest: LogId,
-    last: Index,
 }
 
 impl TermRuns {

@@ -17,38 +17,41 @@ pub(crate) enum ProgressState {
     /// It follows: messages leave without waiting, up to the limit in flight.
     Replicate,
     /// What it needs was compacted: a snapshot is on its way, and nothing else until it answers.
-    Snapshot {
-        /// Where it ends.
-        last: Index,
-        /// When to stop waiting.
-        until: Tick,
-    },
+    Snapshot,
 }
 
 /// A leader's view of one follower. `matched < next` always.
 #[derive(Clone, Debug)]
+// Steady replication uses only the first cache line.
+#[repr(C, align(64))]
 pub(crate) struct Progress {
-    pub(crate) state: ProgressState,
     /// The highest index known to be durable there and equal to ours.
     pub(crate) matched: Index,
     /// The next index to send.
     pub(crate) next: Index,
     /// When it last answered in this term.
     pub(crate) heard: Tick,
-    /// The newest round of reads it has confirmed.
-    pub(crate) round: u64,
     /// The highest commit index sent to it.
     pub(crate) told_commit: Index,
-    /// The last entry of a log all of which is committed, and the first heartbeat that told it so.
-    pub(crate) told_all: (Index, u64),
+    inflights: Inflights,
+    pub(crate) state: ProgressState,
     /// Send something at the next poll, whatever the window says: find out what was lost.
     pub(crate) poke: bool,
     /// It has not been suspected of losses since the last regular heartbeat.
     pub(crate) trusted: bool,
     /// What it needs next is being fetched from the disk.
     pub(crate) fetching: bool,
-    inflights: Inflights,
+    /// The newest round of reads it has confirmed.
+    pub(crate) round: u64,
+    /// The last entry of a log all of which is committed, and the first heartbeat that told it so.
+    pub(crate) told_all: (Index, u64),
+    /// In [`ProgressState::Snapshot`], the last index of the snapshot.
+    pub(crate) snapshot_last: Index,
+    /// In [`ProgressState::Snapshot`], when the transfer times out.
+    pub(crate) snapshot_deadline: Tick,
 }
+
+const _: () = assert!(core::mem::offset_of!(Progress, fetching) < 64);
 
 impl Progress {
     /// A follower of which nothing is known but that it has had time to answer since `now`.
@@ -64,6 +67,8 @@ impl Progress {
             poke: false,
             trusted: true,
             fetching: false,
+            snapshot_last: Index(0),
+            snapshot_deadline: Tick(0),
             inflights: Inflights::default(),
         }
     }
@@ -88,7 +93,7 @@ impl Progress {
         match self.state {
             ProgressState::Probe { sent } => !sent,
             ProgressState::Replicate => !self.inflights.is_full(config),
-            ProgressState::Snapshot { .. } => false,
+            ProgressState::Snapshot => false,
         }
     }
 
@@ -110,13 +115,14 @@ impl Progress {
                     self.inflights.push(last, bytes);
                 }
             }
-            ProgressState::Snapshot { .. } => {}
+            ProgressState::Snapshot => {}
         }
     }
 
     /// A snapshot that ends at `last` has left.
     pub(crate) fn sent_snapshot(&mut self, last: Index, until: Tick) {
-        self.state = ProgressState::Snapshot { last, until };
+        self.state = ProgressState::Snapshot;
+        (self.snapshot_last, self.snapshot_deadline) = (last, until);
         self.next = self.next.max(last.next());
         self.inflights.clear();
     }
@@ -133,7 +139,7 @@ impl Progress {
 
     /// An acceptance arrived; the log goes back to `base`. Returns whether the match index rose.
     #[inline(always)]
-    pub(crate) fn accepted(&mut self, matched: Index, base: Index) -> bool {
+    pub(crate) fn accepted(&mut self, matched: Index, base: impl FnOnce() -> Index) -> bool {
         let rose = matched > self.matched;
         if rose {
             self.matched = matched;
@@ -141,7 +147,7 @@ impl Progress {
         }
         self.inflights.free_to(matched);
         if self.state != ProgressState::Replicate {
-            self.resume(matched, rose, base);
+            self.resume(matched, rose, base());
         }
         rose
     }
@@ -156,14 +162,13 @@ impl Progress {
             }
             // No longer needed once the log can go on from what matches, wherever the follower had
             // it from.
-            ProgressState::Snapshot { .. } => self.matched >= base,
+            ProgressState::Snapshot => self.matched >= base,
             ProgressState::Replicate => false,
         };
         if over {
             self.state = ProgressState::Replicate;
             self.next = self.matched.next();
-        } else if matches!(self.state, ProgressState::Snapshot { last, .. } if self.matched >= last)
-        {
+        } else if self.state == ProgressState::Snapshot && self.matched >= self.snapshot_last {
             // It arrived, and what comes after it is gone as well: the next one.
             self.probe(false);
         }
@@ -187,7 +192,7 @@ impl Progress {
                 // At least one step back, never into what is known to match.
                 self.next = resume.next().min(prev).max(self.matched.next());
             }
-            ProgressState::Snapshot { .. } => return false,
+            ProgressState::Snapshot => return false,
         }
         self.state = ProgressState::Probe { sent: false };
         true
@@ -212,8 +217,8 @@ impl Progress {
             ProgressState::Probe { sent } => *sent = false,
             ProgressState::Replicate => self.poke = true,
             // It may be there, and the answer lost: an empty message that follows it finds out.
-            ProgressState::Snapshot { last, .. } => {
-                self.next = last.next();
+            ProgressState::Snapshot => {
+                self.next = self.snapshot_last.next();
                 self.poke = true;
             }
         }

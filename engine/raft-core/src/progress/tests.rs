@@ -8,7 +8,7 @@ fn config(inflight_messages_max: usize) -> Config {
 
 fn replicating(matched: u64, next: u64) -> Progress {
     let mut p = Progress::new(Index(matched), Tick(0));
-    p.accepted(Index(matched), Index(0));
+    p.accepted(Index(matched), || Index(0));
     assert_eq!(p.state, ProgressState::Replicate);
     for i in matched + 1..next {
         p.sent(Some(Index(i)), 1);
@@ -23,7 +23,7 @@ fn a_probe_waits_for_its_answer() {
     p.sent(Some(Index(9)), 1);
     assert!(!p.may_send(&config(8)));
     assert_eq!(p.next, Index(6), "a probe does not run ahead");
-    assert!(p.accepted(Index(9), Index(0)));
+    assert!(p.accepted(Index(9), || Index(0)));
     assert_eq!((p.state, p.next), (ProgressState::Replicate, Index(10)));
 }
 
@@ -64,10 +64,10 @@ fn a_refusal_at_or_below_the_match_is_stale_in_replication() {
 fn the_window_fills_and_empties() {
     let mut p = replicating(5, 8);
     assert!(!p.may_send(&config(2)));
-    assert!(p.accepted(Index(6), Index(0)));
+    assert!(p.accepted(Index(6), || Index(0)));
     assert!(p.may_send(&config(2)));
-    assert!(!p.accepted(Index(6), Index(0)), "a duplicate is no news");
-    assert!(p.accepted(Index(20), Index(0)), "matched runs ahead of what was sent");
+    assert!(!p.accepted(Index(6), || Index(0)), "a duplicate is no news");
+    assert!(p.accepted(Index(20), || Index(0)), "matched runs ahead of what was sent");
     assert_eq!(p.next, Index(21));
 }
 
@@ -76,9 +76,9 @@ fn an_old_acceptance_does_not_end_a_probe() {
     let mut p = replicating(5, 9);
     assert!(p.rejected(Index(8), Index(0)));
     p.sent(Some(Index(9)), 1);
-    assert!(!p.accepted(Index(4), Index(0)));
+    assert!(!p.accepted(Index(4), || Index(0)));
     assert_eq!(p.state, ProgressState::Probe { sent: true });
-    assert!(!p.accepted(Index(5), Index(0)), "the answer to an empty message at the match");
+    assert!(!p.accepted(Index(5), || Index(0)), "the answer to an empty message at the match");
     assert_eq!((p.state, p.next), (ProgressState::Replicate, Index(6)));
 }
 
@@ -88,12 +88,12 @@ fn the_window_counts_bytes() {
     let mut p = replicating(5, 6);
     p.sent(Some(Index(6)), 99);
     assert!(!p.may_send(&limits), "an oversize message goes, and goes alone");
-    p.accepted(Index(6), Index(0));
+    p.accepted(Index(6), || Index(0));
     p.sent(Some(Index(7)), 9);
     assert!(p.may_send(&limits));
     p.sent(Some(Index(8)), 1);
     assert!(!p.may_send(&limits));
-    p.accepted(Index(7), Index(0));
+    p.accepted(Index(7), || Index(0));
     assert!(p.may_send(&limits));
 }
 
@@ -103,17 +103,17 @@ fn a_snapshot_ends_when_the_log_can_go_on_however_the_follower_got_there() {
     p.sent_snapshot(Index(30), Tick(9));
     assert!(!p.may_send(&config(8)));
     assert!(!p.rejected(Index(5), Index(0)), "an answer to something older");
-    p.accepted(Index(10), Index(20));
+    p.accepted(Index(10), || Index(20));
     assert_eq!(
-        p.state,
-        ProgressState::Snapshot { last: Index(30), until: Tick(9) },
+        (p.state, p.snapshot_last, p.snapshot_deadline),
+        (ProgressState::Snapshot, Index(30), Tick(9)),
         "10 is compacted here"
     );
     let mut late = p.clone();
     late.probe(false);
-    assert!(late.accepted(Index(30), Index(20)), "late, after the time-out");
+    assert!(late.accepted(Index(30), || Index(20)), "late, after the time-out");
     assert_eq!((late.state, late.next), (ProgressState::Replicate, Index(31)));
-    p.accepted(Index(20), Index(20));
+    p.accepted(Index(20), || Index(20));
     assert_eq!((p.state, p.next), (ProgressState::Replicate, Index(21)));
 }
 
@@ -121,6 +121,6 @@ fn a_snapshot_ends_when_the_log_can_go_on_however_the_follower_got_there() {
 fn a_snapshot_that_came_too_late_is_followed_by_the_next() {
     let mut p = Progress::new(Index(5), Tick(0));
     p.sent_snapshot(Index(30), Tick(9));
-    assert!(p.accepted(Index(30), Index(50)), "the log begins after 50 by now");
+    assert!(p.accepted(Index(30), || Index(50)), "the log begins after 50 by now");
     assert_eq!((p.state, p.next), (ProgressState::Probe { sent: false }, Index(31)));
 }
