@@ -276,6 +276,7 @@ pub struct Replies {
 
 impl Replies {
     /// Removes all replies and retains up to 1 MiB of capacity.
+    #[inline]
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(BYTES_KEPT);
@@ -283,6 +284,11 @@ impl Replies {
         self.deferred.clear();
         self.completed.clear();
         self.renewed.clear();
+    }
+
+    /// Whether any reply was deferred, completed or renewed.
+    pub(crate) fn has_deferrals(&self) -> bool {
+        self.deferred.len() | self.completed.len() | self.renewed.len() != 0
     }
 
     /// Returns the entries passed to [`ApplyBatch::defer`].

@@ -364,7 +364,7 @@ impl Host {
     fn turn_shard(&mut self) -> bool {
         let mut requests = std::mem::take(&mut self.work.requests);
         self.handle.take_requests(&mut requests);
-        self.shard.prefetch_groups(requests.iter().map(|request| request.group));
+        self.shard.prefetch_requests(requests.iter().map(|request| request.group));
         for request in requests.drain(..) {
             self.dispatch(request);
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use multi_raft::MultiReady;
 use raft_core::{Applied, Entry, EntryKind, GroupId, LogId, Storage};
 
-use super::persist::weight;
+use super::persist::{part_weight, weight};
 use super::prefetch::APPLY_BATCH;
 use super::replica::Replica;
 use super::{Effects, Shard};
@@ -22,6 +22,7 @@ impl<S: Storage> Shard<S> {
             return;
         }
         let begun = io.clock();
+        self.timed.take_if(|(.., since)| begun.saturating_sub(*since) > TIMED_MAX);
         self.apply(ready, io);
         self.metrics.stages.apply.record(io.clock().saturating_sub(begun));
     }
@@ -35,13 +36,9 @@ impl<S: Storage> Shard<S> {
 
     /// Ends the commit latency sample if its write is committed with `last`.
     fn note_commit(&mut self, group: GroupId, last: LogId, io: &mut impl Effects) {
-        let Some((of, id, since)) = self.timed else { return };
-        let took = io.clock().saturating_sub(since);
-        if of == group && id.index <= last.index {
-            self.metrics.stages.commit.record(took);
-            self.timed = None;
-        } else if took > TIMED_MAX {
-            self.timed = None;
+        let sample = self.timed.take_if(|(of, id, _)| *of == group && id.index <= last.index);
+        if let Some((.., since)) = sample {
+            self.metrics.stages.commit.record(io.clock().saturating_sub(since));
         }
     }
 
@@ -60,7 +57,8 @@ impl<S: Storage> Shard<S> {
             if let Some(last) = known.last().map(|entry| entry.id) {
                 self.note_commit(group, last, io);
                 self.apply_part(group, known, io);
-                let bytes = weight(known) as u64;
+                let bytes =
+                    if unknown.is_none() { part_weight(&part) } else { weight(known) } as u64;
                 // Releasing the entries lets the group's log reuse their memory.
                 drop(part);
                 self.finish_part(group, last, bytes, io);
@@ -92,60 +90,97 @@ impl<S: Storage> Shard<S> {
 
     /// Records that `bytes` more bytes of log, up to `last`, are applied.
     fn finish_part(&mut self, group: GroupId, last: LogId, bytes: u64, io: &mut impl Effects) {
-        // Writes still pending at or below this index were replaced, for example by a no-op.
-        let claimed = self.claim(group, last, io);
-        debug_assert!(claimed.is_none(), "an applied entry was claimed twice");
-        let is_catching_up = |replica: &mut Replica| replica.is_catching_up();
-        let was_catching_up = self.replica(group).is_some_and(is_catching_up);
+        let Some(replica) = self.replicas.get(group) else { return };
+        let (is_leading, was_catching_up) = (replica.leading, replica.is_catching_up());
+        let has_reads = !replica.reads_asked.is_empty();
+        if replica.writes.front().is_some_and(|write| write.id.index <= last.index) {
+            // Writes still pending at or below this index were replaced, for example by a no-op.
+            let claimed = self.claim(group, last, io);
+            debug_assert!(claimed.is_none(), "an applied entry was claimed twice");
+        }
         self.note_applied(group, last, bytes);
-        self.check_mailbox(group);
-        self.check_timer(group);
-        self.check_deadline(group);
-        self.serve_reads(group, last.index, None, io);
+        if is_leading {
+            self.check_mailbox(group);
+            self.check_timer(group);
+            self.check_deadline(group);
+        }
+        if has_reads {
+            self.serve_reads(group, last.index, None, io);
+        }
         if self.raft.applied(group, Applied(last.index)).is_err() {
             tracing::error!(%group, "applied entries of an unknown group");
         }
-        if was_catching_up && !self.replica(group).is_some_and(is_catching_up) {
+        if was_catching_up && !self.replicas.get(group).is_some_and(Replica::is_catching_up) {
             self.unpark(group, io);
         }
     }
 
     /// Applies commands to one group, and serves pending reads at their positions in between.
     fn apply_commands(&mut self, group: GroupId, mut rest: &[Entry], io: &mut impl Effects) {
-        let mut replies = std::mem::take(&mut self.replies);
         self.metrics.entries_applied.add(rest.len() as u64);
-        while let Some(next) = rest.first().map(|entry| entry.id) {
-            for read in self.pipelines.take_held(group, next) {
-                self.serve_read(group, read, false, io);
-            }
-            let before_held = self.pipelines.entries_before_held(group, rest);
-            let before_reads = self.entries_before_reads(group, &rest[..before_held]);
-            if before_reads == 0 {
-                self.serve_reads(group, next.index.prev(), Some(next), io);
-                continue;
-            }
-            let Some(replica) = self.replica(group) else { break };
-            let mut batch = ApplyBatch::new(&rest[..before_reads], &mut replies);
-            replica.machine.apply(&mut batch);
-            let (now, later) = rest.split_at(batch.taken().max(1));
-            rest = later;
-            let now = if replica.writes.is_empty() { &[] } else { now };
-            // Consecutive writes usually have equal replies, which share one allocation.
-            let mut reply = Bytes::new();
-            for (place, entry) in now.iter().enumerate() {
-                if let Some(reply_to) = self.claim(group, entry.id, io) {
-                    if replies.deferred().binary_search(&entry.id).is_ok() {
-                        self.defer(group, entry.id, reply_to);
-                        continue;
-                    }
-                    if reply != replies.reply(place) {
-                        reply = Bytes::copy_from_slice(replies.reply(place));
-                    }
-                    let is_repeated = reply == replies.reply(place + 1);
-                    let own = if is_repeated { reply.clone() } else { std::mem::take(&mut reply) };
-                    self.reply(reply_to, Ok(own), io);
+        while !rest.is_empty() {
+            let Some(mut replica) = self.replicas.get_mut(group) else { return };
+            let mut count = rest.len();
+            if self.pipelines.has_held() || !replica.reads_asked.is_empty() {
+                count = self.serve_reads_before(group, rest, io);
+                match self.replicas.get_mut(group) {
+                    Some(again) if count > 0 => replica = again,
+                    _ => continue,
                 }
             }
+            let mut batch = ApplyBatch::new(&rest[..count], &mut self.replies);
+            replica.machine.apply(&mut batch);
+            let applied;
+            (applied, rest) = rest.split_at(batch.taken().max(1));
+            if !replica.writes.is_empty() {
+                self.reply_to_applied(group, applied, io);
+            } else if self.replies.has_deferrals() {
+                self.reply_to_applied(group, &[], io);
+            }
+        }
+    }
+
+    /// Serves the reads that precede `entries`. Returns how many entries precede the next read.
+    #[inline(never)]
+    fn serve_reads_before(
+        &mut self,
+        group: GroupId,
+        entries: &[Entry],
+        io: &mut impl Effects,
+    ) -> usize {
+        let next = entries[0].id;
+        for read in self.pipelines.take_held(group, next) {
+            self.serve_read(group, read, false, io);
+        }
+        let before_held = self.pipelines.entries_before_held(group, entries);
+        let before_reads = self.entries_before_reads(group, &entries[..before_held]);
+        if before_reads == 0 {
+            self.serve_reads(group, next.index.prev(), Some(next), io);
+        }
+        before_reads
+    }
+
+    /// Delivers the replies of the last batch, which has applied these entries.
+    #[inline(never)]
+    fn reply_to_applied(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Effects) {
+        let replies = std::mem::take(&mut self.replies);
+        // Consecutive writes usually have equal replies, which share one allocation.
+        let mut shared: Option<Bytes> = None;
+        for (place, entry) in entries.iter().enumerate() {
+            let Some(reply_to) = self.claim(group, entry.id, io) else { continue };
+            if replies.deferred().binary_search(&entry.id).is_ok() {
+                self.defer(group, entry.id, reply_to);
+                continue;
+            }
+            let bytes = replies.reply(place);
+            let reply = shared.take().filter(|shared| shared == bytes);
+            let reply = reply.unwrap_or_else(|| Bytes::copy_from_slice(bytes));
+            if place + 1 < entries.len() && bytes == replies.reply(place + 1) {
+                shared = Some(reply.clone());
+            }
+            self.reply(reply_to, Ok(reply), io);
+        }
+        if replies.has_deferrals() {
             self.complete_deferred(group, &replies, io);
         }
         self.replies = replies;

@@ -70,11 +70,13 @@ impl Deferred {
     }
 
     /// Keeps a request that must wait for an earlier one, and returns any other.
-    #[inline]
+    #[inline(always)]
     pub(super) fn pass(&mut self, group: GroupId, op: Op, to: ReplyTo) -> Option<(Op, ReplyTo)> {
-        if self.holds.is_empty() {
-            return Some((op, to));
-        }
+        if self.holds.is_empty() { Some((op, to)) } else { self.pass_holds(group, op, to) }
+    }
+
+    #[inline(never)]
+    fn pass_holds(&mut self, group: GroupId, op: Op, to: ReplyTo) -> Option<(Op, ReplyTo)> {
         let hold = pipelined(&to).and_then(|(source, ticket)| {
             self.holds.get_mut(&(source, group)).filter(|hold| hold.ticket != ticket)
         });
@@ -221,7 +223,7 @@ impl<S: Storage> Shard<S> {
 
     /// Starts the timer of a group that this shard leads, if its state machine needs one.
     pub(super) fn check_timer(&mut self, group: GroupId) {
-        if !self.deferred.armed.contains(&group) && self.timer_packet(group).is_some() {
+        if self.timer_packet(group).is_some() && !self.deferred.armed.contains(&group) {
             self.deferred.armed.insert(group);
             self.deferred.timers.push_back((self.after_timeouts(TIMER_TIMEOUTS), group));
         }

@@ -64,7 +64,7 @@ impl<S: Storage> Shard<S> {
 
     /// Also true if nothing is left to wait for, so that the group is forgotten.
     fn is_evaluation_ready(&self, group: GroupId) -> bool {
-        let replica = self.replica_of_number(group).filter(|replica| replica.id == group);
+        let replica = self.replicas.get(group);
         let waits = replica.is_some_and(|r| r.leading && !r.parked.is_empty() && !r.is_drained());
         !waits && !self.cuts.is_paused()
     }

@@ -82,8 +82,9 @@ impl Mail {
 }
 
 impl<S: Storage> Shard<S> {
+    #[inline]
     pub(super) fn led_machine(&self, group: GroupId) -> Option<&dyn StateMachine> {
-        Some(&*self.replica_of_number(group).filter(|r| r.id == group && r.leading)?.machine)
+        Some(&*self.replicas.get(group).filter(|r| r.leading)?.machine)
     }
 
     fn led_mailbox(&self, group: GroupId) -> Option<&Mailbox> {
@@ -91,10 +92,15 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Looks for messages to send. Called when `group` has applied entries or is newly led here.
+    #[inline]
     pub(super) fn check_mailbox(&mut self, group: GroupId) {
-        if self.led_mailbox(group).is_none_or(|mailbox| mailbox.pending_bytes() == 0) {
-            return;
+        if self.led_mailbox(group).is_some_and(|mailbox| mailbox.pending_bytes() > 0) {
+            self.schedule_mail(group);
         }
+    }
+
+    #[inline(never)]
+    fn schedule_mail(&mut self, group: GroupId) {
         let mut mail = std::mem::take(&mut self.mail);
         for to in self.led_mailbox(group).into_iter().flat_map(Mailbox::destinations) {
             let known = mail.progress.get(&(group, to)).copied();

@@ -29,6 +29,7 @@ mod raft_events;
 mod reads;
 mod replay;
 mod replica;
+mod replicas;
 mod snapshot;
 mod stalls;
 mod stop;
@@ -59,6 +60,7 @@ use self::pipeline::Pipelines;
 use self::queue::Queue;
 use self::replay::Replays;
 use self::replica::Replica;
+use self::replicas::Replicas;
 use self::snapshot::Snapshots;
 pub(crate) use self::snapshot::jobs::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
 use crate::api::config::EngineConfig;
@@ -83,8 +85,7 @@ pub(crate) struct Shard<S: Storage> {
     node: NodeId,
     raft: MultiRaft<S>,
     ready: MultiReady,
-    /// Indexed by group number divided by the shard count.
-    replicas: Vec<Option<Replica>>,
+    replicas: Replicas,
     shards: u64,
     limits: ShardLimits,
     now: Tick,
@@ -142,7 +143,7 @@ impl<S: Storage> Shard<S> {
             node: view.node(),
             raft,
             ready: MultiReady::default(),
-            replicas: Vec::new(),
+            replicas: Replicas::new(shards),
             shards: shards as u64,
             limits,
             now: Tick(0),
@@ -213,11 +214,7 @@ impl<S: Storage> Shard<S> {
         applied: LogId,
         machine: Box<dyn StateMachine>,
     ) {
-        let place = (group.number() / self.shards) as usize;
-        if self.replicas.len() <= place {
-            self.replicas.resize_with(place + 1, || None);
-        }
-        self.replicas[place] = Some(Replica {
+        self.replicas.insert(Replica {
             id: group,
             machine,
             leader: None,
@@ -241,9 +238,9 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Returns the replica of a group, if this shard has one.
+    #[inline]
     pub(crate) fn replica(&mut self, group: GroupId) -> Option<&mut Replica> {
-        let place = usize::try_from(group.number() / self.shards).ok()?;
-        self.replicas.get_mut(place)?.as_mut().filter(|r| r.id == group)
+        self.replicas.get_mut(group)
     }
 
     /// Returns the voters of the latest local configuration; empty if there is none.
@@ -253,7 +250,7 @@ impl<S: Storage> Shard<S> {
 
     /// All replicas of this shard, in ascending order of group.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = &Replica> {
-        self.replicas.iter().flatten()
+        self.replicas.iter()
     }
 
     /// Enables coalesced heartbeats for the groups created after this call.

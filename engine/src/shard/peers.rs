@@ -22,11 +22,39 @@ impl ControlMessage {
 
 impl<S: Storage> Shard<S> {
     /// Processes a Raft message from a peer.
+    #[inline]
     pub(crate) fn step(&mut self, group: GroupId, from: NodeId, message: Message) {
-        let Some(message) = self.admit_message(group, from, message) else { return };
+        if self.holds_messages_from(from) {
+            return self.hold_message(group, from, message);
+        }
         self.metrics.messages_received.add(1);
+        let is_usual = match &message {
+            Message::AppendEntries(_) => !self.is_disk_behind(),
+            Message::AppendEntriesReply(_) | Message::Heartbeat(_) | Message::HeartbeatReply(_) => {
+                true
+            }
+            _ => false,
+        };
+        let is_running = self.replicas.get(group).is_some_and(|replica| !replica.stopped);
+        if !(is_usual && is_running) && !self.admit_message(group, from, &message) {
+            return;
+        }
+        if let Err(error) = self.raft.step(group, from, message) {
+            self.metrics.peers_refused.add(1);
+            tracing::debug!(%group, %from, %error, "Raft message rejected");
+        }
+    }
+
+    fn is_disk_behind(&self) -> bool {
+        self.persistence.bytes() > 2 * self.limits.log_fill_bytes_max
+    }
+
+    /// Returns whether Raft should get a message, and otherwise handles it here.
+    #[cold]
+    fn admit_message(&mut self, group: GroupId, from: NodeId, message: &Message) -> bool {
         if self.replica(group).is_none() {
-            return self.step_unknown(group, from, &message);
+            self.step_unknown(group, from, message);
+            return false;
         }
         if matches!(message, Message::PreVote(_) | Message::RequestVote(_)) {
             self.check_membership(group, from);
@@ -38,24 +66,23 @@ impl<S: Storage> Shard<S> {
                 self.view.note_leader(group, Some(from));
                 self.request_snapshot(group, from);
             }
-            return;
+            return false;
         }
         if matches!(message, Message::InstallSnapshot(_)) {
             // Snapshots arrive as chunks, and this message is rebuilt locally from the complete
             // file.
             self.metrics.peers_refused.add(1);
-            return tracing::debug!(%group, %from, "rejected InstallSnapshot without snapshot data");
+            tracing::debug!(%group, %from, "rejected InstallSnapshot without snapshot data");
+            return false;
         }
-        if self.persistence.bytes() > 2 * self.limits.log_fill_bytes_max
-            && matches!(&message, Message::AppendEntries(m) if !m.entries.is_empty())
+        if self.is_disk_behind()
+            && matches!(message, Message::AppendEntries(m) if !m.entries.is_empty())
         {
             // The disk is behind. The leader resends the entries after this node's next reply.
-            return self.metrics.entries_deferred.add(1);
+            self.metrics.entries_deferred.add(1);
+            return false;
         }
-        if let Err(error) = self.raft.step(group, from, message) {
-            self.metrics.peers_refused.add(1);
-            tracing::debug!(%group, %from, %error, "Raft message rejected");
-        }
+        true
     }
 
     /// Processes a coalesced heartbeat or its reply.

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::slice;
 
 use multi_raft::{MultiReady, Receipt};
-use raft_core::{Entry, GroupId, HardState, LogId, Storage, Tick};
+use raft_core::{Entries, Entry, GroupId, HardState, LogId, Storage, Tick};
 
 use super::effects::Persisted;
 use super::membership::Ack;
@@ -33,6 +33,12 @@ pub(crate) fn weight(entries: &[Entry]) -> usize {
     entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum()
 }
 
+/// Returns the [`weight`] of a whole part, without reading its entries.
+#[inline]
+pub(super) fn part_weight(part: &Entries) -> usize {
+    part.payload_bytes() + part.len() * ENTRY_OVERHEAD
+}
+
 /// Returns how many entries fit into `bytes_max`. The first entry always fits.
 fn fitting(entries: &[Entry], bytes_max: usize) -> usize {
     let mut bytes = 0;
@@ -41,6 +47,22 @@ fn fitting(entries: &[Entry], bytes_max: usize) -> usize {
         bytes > bytes_max
     };
     entries.iter().position(overflows).map_or(entries.len(), |place| place.max(1))
+}
+
+fn first_group<T>(list: &[(GroupId, T)]) -> Option<GroupId> {
+    list.first().map(|(group, _)| *group)
+}
+
+/// Returns the lower of two groups, or the only one.
+fn lower(one: Option<GroupId>, other: Option<GroupId>) -> Option<GroupId> {
+    one.zip(other).map(|(one, other)| one.min(other)).or(one).or(other)
+}
+
+/// Removes the first item of `list` if it belongs to `group`.
+fn take_first<'a, T>(list: &mut &'a [(GroupId, T)], group: GroupId) -> Option<&'a T> {
+    let ((_, item), rest) = list.split_first().filter(|((of, _), _)| *of == group)?;
+    *list = rest;
+    Some(item)
 }
 
 /// Ticks between retries while the WAL has no space.
@@ -132,6 +154,7 @@ impl Persistence {
     }
 
     /// Appends or queues a unit. Returns false if the WAL has failed.
+    #[inline(always)]
     fn add(
         &mut self,
         group: GroupId,
@@ -270,28 +293,24 @@ impl<S: Storage> Shard<S> {
         let log = &mut self.persistence;
         // A batch that appends nothing is durable with the previous batch.
         let mut mark = log.in_flight.back().and_then(|batch| batch.at).unwrap_or(0);
-        let mut states = ready.hard_states.drain(..).peekable();
-        let mut entries = ready.entries_to_persist.drain(..).peekable();
+        let (mut states, mut parts) = (&ready.hard_states[..], &ready.entries_to_persist[..]);
         let mut bytes_in_all = 0;
         loop {
             // All lists are in ascending order of group; any may skip a group.
-            let next = [
-                states.peek().map(|(group, _)| *group),
-                entries.peek().map(|(group, _)| *group),
-                log.restarts.front().map(|(group, _)| *group),
-            ];
-            let Some(group) = next.into_iter().flatten().min() else {
-                break;
-            };
+            let (with_state, with_part) = (first_group(states), first_group(parts));
+            let with_restart = log.restarts.front().map(|(group, _)| *group);
+            let Some(group) = lower(lower(with_state, with_restart), with_part) else { break };
             let mut restart = log.take_restart(group);
-            let mut state = states.next_if(|(g, _)| *g == group).map(|(_, state)| state);
+            let mut state = take_first(&mut states, group).copied();
             // Later iterations append the group's other parts as separate units.
-            let part = entries.next_if(|(g, _)| *g == group).unwrap_or_default().1;
-            bytes_in_all += weight(&part);
-            let mut rest = &part[..];
+            let part = take_first(&mut parts, group);
+            let (mut rest, bytes) = part.map_or((&[][..], 0), |part| (&**part, part_weight(part)));
+            bytes_in_all += bytes;
             loop {
+                let fits = bytes <= unit_bytes_max;
                 let unit;
-                (unit, rest) = rest.split_at(fitting(rest, unit_bytes_max));
+                (unit, rest) =
+                    rest.split_at(if fits { rest.len() } else { fitting(rest, unit_bytes_max) });
                 if !log.add(group, restart.take(), state.take(), unit, &mut mark, io) {
                     return false;
                 }
@@ -300,6 +319,7 @@ impl<S: Storage> Shard<S> {
                 }
             }
         }
+        ready.entries_to_persist.clear();
         let at = match log.backlog.back_mut() {
             None => Some(mark),
             Some(unit) => {

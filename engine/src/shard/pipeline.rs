@@ -66,6 +66,11 @@ impl Pipelines {
             .retain(|key, _| !matches!(key.0, Source::Node { session, .. } if session == ended));
     }
 
+    /// Whether any read is held.
+    pub(super) fn has_held(&self) -> bool {
+        !self.held.is_empty()
+    }
+
     /// How many of `entries` may be applied before a held read must be served.
     pub(super) fn entries_before_held(&self, group: GroupId, entries: &[Entry]) -> usize {
         if self.held.is_empty() {

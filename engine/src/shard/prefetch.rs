@@ -18,9 +18,13 @@ pub(super) const CACHE: Prefetcher = Prefetcher::new(load);
 
 #[inline]
 fn load(start: *const u8, bytes: usize) {
-    let before = start.addr() % CACHE_LINE_BYTES;
-    let lines = if bytes == 0 { 0 } else { (before + bytes).div_ceil(CACHE_LINE_BYTES) };
-    (0..lines).for_each(|line| load_line(start.wrapping_add(line * CACHE_LINE_BYTES)));
+    // An empty value has a dangling address, and loading that would walk the page tables.
+    let end = if bytes == 0 { 0 } else { start.addr().wrapping_add(bytes) };
+    let mut line = start.wrapping_sub(start.addr() % CACHE_LINE_BYTES);
+    while line.addr() < end {
+        load_line(line);
+        line = line.wrapping_add(CACHE_LINE_BYTES);
+    }
 }
 
 #[inline]
@@ -40,18 +44,24 @@ fn load_line(address: *const u8) {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Prefetches the groups that get requests or messages next.
+    /// Prefetches the groups that get messages next.
     pub(crate) fn prefetch_groups(&self, groups: impl Iterator<Item = GroupId> + Clone) {
+        if self.raft.is_crowded() {
+            let replicas = groups.clone().filter_map(|group| self.replicas.entry(group));
+            replicas.for_each(|replica| CACHE.load(replica));
+            self.raft.prefetch(groups);
+        }
+    }
+
+    /// Prefetches the groups that get requests next.
+    pub(crate) fn prefetch_requests(&self, groups: impl Iterator<Item = GroupId> + Clone) {
         if !self.raft.is_crowded() {
             return;
         }
-        self.load_replicas(groups.clone());
-        self.raft.prefetch(groups.clone());
-        for replica in groups.filter_map(|group| self.replica_of_number(group)) {
-            if replica.leading {
-                CACHE.load(&*replica.machine);
-                CACHE.load(&*replica.writes);
-            }
+        self.prefetch_groups(groups.clone());
+        for replica in groups.filter_map(|group| self.replicas.of_number(group)) {
+            CACHE.load(&*replica.machine);
+            CACHE.load(&*replica.writes);
         }
     }
 
@@ -60,31 +70,27 @@ impl<S: Storage> Shard<S> {
         if !self.raft.is_crowded() {
             return;
         }
-        self.load_replicas(parts.iter().map(|(group, _)| *group));
         let mut batch = [None; APPLY_BATCH];
-        for (place, (group, part)) in batch.iter_mut().zip(parts) {
-            let command = part.first().filter(|entry| entry.kind == EntryKind::Normal);
-            *place = self.replica_of_number(*group).zip(command);
-        }
-        for (replica, entry) in batch.iter().flatten() {
+        let commands = parts.iter().filter_map(|(group, part)| {
+            let entry = part.first().filter(|entry| entry.kind == EntryKind::Normal)?;
+            Some((self.replicas.get(*group)?, &entry.data[..]))
+        });
+        let mut count = 0;
+        for (place, (replica, command)) in batch.iter_mut().zip(commands) {
             CACHE.load(&*replica.machine);
-            CACHE.load(&entry.data[..entry.data.len().min(COMMAND_BYTES)]);
+            CACHE.load(&command[..command.len().min(COMMAND_BYTES)]);
             replica.writes.front().into_iter().for_each(|write| CACHE.load(write));
+            (*place, count) = (Some((&*replica.machine, command)), count + 1);
         }
         for step in 0.. {
-            for place in &mut batch {
-                place.take_if(|(replica, entry)| {
-                    !replica.machine.prefetch_apply(&entry.data, step, CACHE)
-                });
+            let mut has_more = false;
+            for place in &mut batch[..count] {
+                place.take_if(|(machine, command)| !machine.prefetch_apply(command, step, CACHE));
+                has_more |= place.is_some();
             }
-            if batch.iter().all(Option::is_none) {
+            if !has_more {
                 break;
             }
         }
-    }
-
-    fn load_replicas(&self, groups: impl Iterator<Item = GroupId>) {
-        let places = groups.map(|group| (group.number() / self.shards) as usize);
-        places.filter_map(|place| self.replicas.get(place)).for_each(|place| CACHE.load(place));
     }
 }

@@ -305,6 +305,7 @@ impl<S: Storage> Shard<S> {
 
     /// Returns the caller of the applied entry, if any. Fails the other pending writes up to its
     /// index: their entries were replaced and can never be applied.
+    #[inline]
     pub(super) fn claim(
         &mut self,
         group: GroupId,

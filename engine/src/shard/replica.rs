@@ -45,9 +45,11 @@ pub(crate) struct Parked {
 }
 
 /// This node's replica of a group.
+// The fields are ordered by use: a message reads up to `machine`, and an applied entry up to
+// `newest`.
+#[repr(C)]
 pub(crate) struct Replica {
     pub(super) id: GroupId,
-    pub(super) machine: Box<dyn StateMachine>,
     pub(super) leader: Option<NodeId>,
     pub(super) leading: bool,
     pub(super) stopped: bool,
@@ -55,21 +57,22 @@ pub(crate) struct Replica {
     pub(super) has_old_writes: bool,
     /// Campaigns first when the cluster starts.
     pub(super) preferred: bool,
-    /// The last entry proposed in this node's term as leader.
-    pub(super) newest: LogId,
-    pub(super) applied: LogId,
-    /// The last index of the newest snapshot.
-    pub(super) snapshot: Index,
-    /// Bytes of log applied since the last snapshot began.
-    pub(super) log_bytes: u64,
     /// The size of the last snapshot, in KiB.
     pub(super) snapshot_kib: u32,
+    pub(super) machine: Box<dyn StateMachine>,
     /// Sorted by index, then term: writes from several terms may wait at one index.
     pub(super) writes: Queue<WaitingWrite>,
+    pub(super) reads_asked: Queue<ReadBatch>,
+    pub(super) applied: LogId,
+    /// Bytes of log applied since the last snapshot began.
+    pub(super) log_bytes: u64,
+    pub(super) parked: Queue<Parked>,
+    /// The last entry proposed in this node's term as leader.
+    pub(super) newest: LogId,
+    /// The last index of the newest snapshot.
+    pub(super) snapshot: Index,
     /// The reads received in this turn, which share one confirmation.
     pub(super) reads_open: VecDeque<WaitingRead>,
-    pub(super) reads_asked: Queue<ReadBatch>,
-    pub(super) parked: Queue<Parked>,
     /// The targets and callers of pending leadership transfers.
     pub(super) transfer_waiters: Queue<(NodeId, ReplyTo)>,
 }

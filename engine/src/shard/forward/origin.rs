@@ -407,7 +407,7 @@ impl<S: Storage> Shard<S> {
             _ => stream.leader.filter(|_| stream.failures % 2 == 0),
         };
         let hinted = nodes.clone().find(|node| Some(*node) == hint);
-        let runs = self.replica_of_number(group).is_some_and(|replica| !replica.stopped);
+        let runs = self.replicas.of_number(group).is_some_and(|replica| !replica.stopped);
         let votes = runs && self.voters(self.resolve(group)).contains(&self.node);
         let turn = if votes { 0 } else { (stream.failures / 2) as usize % nodes.clone().count() };
         hinted.or_else(|| nodes.clone().nth(turn)).unwrap_or(self.node)

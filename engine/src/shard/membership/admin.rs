@@ -72,7 +72,7 @@ impl<S: Storage> Shard<S> {
                 }
             },
             AdminOp::Life => {
-                let there = self.replica_of_number(group).map_or(group, |replica| replica.id);
+                let there = self.replicas.of_number(group).map_or(group, |replica| replica.id);
                 // The last generation has no successor; creating it again is refused.
                 let next = |t: multi_raft::Tombstone| {
                     if t.gone { t.group.next_generation().unwrap_or(t.group) } else { t.group }
@@ -195,7 +195,7 @@ impl<S: Storage> Shard<S> {
         if !conf.voters.contains(&self.node) || !conf.voters.iter().all(known) {
             return self.refuse_admin(to, AdminError::Voters, io);
         }
-        if let Some(there) = self.replica_of_number(group).map(|r| r.id) {
+        if let Some(there) = self.replicas.of_number(group).map(|r| r.id) {
             let same = self.raft.replica(there).is_some_and(|core| *core.conf() == conf);
             if there == group && same {
                 return self.reply_when_durable(to, text("ok"), io);
@@ -213,7 +213,7 @@ impl<S: Storage> Shard<S> {
     }
 
     fn join(&mut self, group: GroupId, to: ReplyTo, io: &mut impl Effects) {
-        let there = self.replica_of_number(group).map(|r| r.id);
+        let there = self.replicas.of_number(group).map(|r| r.id);
         if let Some(there) = there.filter(|there| *there >= group) {
             if there == group {
                 // A retry. The current term is at least the initial term.

@@ -131,7 +131,7 @@ impl<S: Storage> Shard<S> {
     /// Returns the generation of a group number that is not known to be destroyed: that of the
     /// local replica, or else the latest from a removed replica or a leader hint.
     pub(super) fn current_generation(&self, group: GroupId) -> Option<GroupId> {
-        let there = self.replica_of_number(group).map(|replica| replica.id);
+        let there = self.replicas.of_number(group).map(|replica| replica.id);
         let left = self.raft.tombstone(group).filter(|tombstone| !tombstone.gone);
         let led = self.membership.leader_hints.get(&group.number()).map(|hint| hint.group);
         there.or(led.max(left.map(|tombstone| tombstone.group)))

@@ -8,31 +8,21 @@ use super::catalogue::{CATALOGUE, Catalogue, Record};
 use super::control::ControlMessage;
 use crate::api::admin::AdminError;
 use crate::api::view::{GROUP_NUMBER_MAX, shard_of};
-use crate::shard::replica::Replica;
 use crate::shard::snapshot::jobs::SnapshotJob;
 use crate::shard::{Effects, Shard};
 
 impl<S: Storage> Shard<S> {
     /// Removes a stopped replica. Its state machine is freed incrementally.
     pub(in crate::shard) fn remove_replica(&mut self, group: GroupId) {
-        let place = (group.number() / self.shards) as usize;
-        let there = self.replicas.get_mut(place);
-        if let Some(replica) = there.and_then(|there| there.take_if(|r| r.id == group)) {
+        if let Some(replica) = self.replicas.remove(group) {
             self.snapshots.retire(replica.machine);
             self.metrics.groups.set(self.metrics.groups.read().saturating_sub(1));
         }
     }
 
-    /// Returns the local replica with this group number, in any generation.
-    pub(in crate::shard) fn replica_of_number(&self, group: GroupId) -> Option<&Replica> {
-        let place = usize::try_from(group.number() / self.shards).ok()?;
-        let there = self.replicas.get(place)?.as_ref();
-        there.filter(|r| r.id.number() == group.number())
-    }
-
     /// Maps an ID of generation 0 to the local replica that currently has its number.
     pub(in crate::shard) fn resolve(&self, group: GroupId) -> GroupId {
-        let there = self.replica_of_number(group).filter(|_| group.generation() == 0);
+        let there = self.replicas.of_number(group).filter(|_| group.generation() == 0);
         there.map_or(group, |replica| replica.id)
     }
 

@@ -53,7 +53,7 @@ impl<S: Storage> Shard<S> {
         }
         let shards = self.shards as usize;
         let last = self.raft.last_tombstone().map_or(0, |t| t.group.number() as usize / shards + 1);
-        let end = last.max(self.replicas.len());
+        let end = last.max(self.replicas.places());
         let next = (place + RENEWED_AT_ONCE).min(end);
         for place in place..next {
             let number = GroupId((place * shards + self.index) as u64);
@@ -74,7 +74,7 @@ impl<S: Storage> Shard<S> {
 
     /// Returns the record of the replica at this position in the replica list.
     fn record_of(&self, place: usize) -> Option<Record> {
-        let group = self.replicas.get(place)?.as_ref()?.id;
+        let group = self.replicas.at(place)?.id;
         let (hard, conf) = match self.membership.inactive.get(&group) {
             Some(inactive) => (inactive.hard, inactive.origin.clone()),
             None => {
@@ -89,7 +89,7 @@ impl<S: Storage> Shard<S> {
 
 impl<S: Storage> Shard<S> {
     fn mark_of(&self, place: usize) -> Option<Record> {
-        let group = self.replicas.get(place)?.as_ref()?.id;
+        let group = self.replicas.at(place)?.id;
         let mark = *self.membership.marks.get(&group)?;
         Some(Record::Marked { group, mark })
     }

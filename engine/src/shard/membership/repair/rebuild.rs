@@ -70,7 +70,7 @@ impl<S: Storage> Shard<S> {
         if !self.repairs_automatically() || self.failed || !self.may_hold(group) {
             return false;
         }
-        match self.replica_of_number(group) {
+        match self.replicas.of_number(group) {
             Some(replica) => replica.id == group && self.is_lost(group),
             None => {
                 let is_destroyed = |t: Tombstone| t.group > group || t.group == group && t.gone;
@@ -109,7 +109,7 @@ impl<S: Storage> Shard<S> {
     /// The groups whose leaders expect a replica here that does not exist yet, with each leader.
     pub(in crate::shard) fn missing_replicas(&self) -> impl Iterator<Item = (GroupId, NodeId)> {
         let attempts = self.membership.repair.rebuilds.attempts.iter();
-        let missing = attempts.filter(|(group, _)| self.replica_of_number(**group).is_none());
+        let missing = attempts.filter(|(group, _)| self.replicas.of_number(**group).is_none());
         missing.map(|(group, attempt)| (*group, attempt.leader))
     }
 
@@ -242,7 +242,7 @@ impl<S: Storage> Shard<S> {
 impl<S: Storage> Shard<S> {
     /// Returns the local replica if it is the established leader of a group that includes `member`.
     fn leader_of_member(&self, group: GroupId, member: NodeId) -> Option<&RaftCore<S>> {
-        let is_running = self.replica_of_number(group).is_some_and(|replica| !replica.stopped);
+        let is_running = self.replicas.of_number(group).is_some_and(|replica| !replica.stopped);
         let core = self.raft.replica(group).filter(|_| is_running && member != self.node)?;
         (core.status().established && core.conf().contains(member)).then_some(core)
     }

@@ -102,22 +102,25 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Returns a Raft message if it may be processed now, and otherwise keeps it for later.
+    /// Whether the Raft messages of a node must wait for the rollback check.
     #[inline]
-    pub(in crate::shard) fn admit_message(
+    pub(in crate::shard) fn holds_messages_from(&self, node: NodeId) -> bool {
+        let check = &self.membership.repair.check;
+        check.founding.is_some() || !check.unchecked.is_empty() && check.unchecked.contains(&node)
+    }
+
+    /// Keeps a Raft message until the rollback check has ended.
+    #[cold]
+    pub(in crate::shard) fn hold_message(
         &mut self,
         group: GroupId,
         from: NodeId,
         message: Message,
-    ) -> Option<Message> {
-        let check = &mut self.membership.repair.check;
-        if check.founding.is_none() && !check.unchecked.contains(&from) {
-            return Some(message);
+    ) {
+        let held = &mut self.membership.repair.check.held;
+        if held.len() < HELD_MAX {
+            held.push((group, from, message));
         }
-        if check.held.len() < HELD_MAX {
-            check.held.push((group, from, message));
-        }
-        None
     }
 
     pub(super) fn advance_rollback_check(&mut self, io: &mut impl Effects) {
