@@ -7,9 +7,9 @@
 use bytemuck::{Pod, Zeroable};
 use bytes::{Buf, Bytes};
 use raft_core::{
-    AppendEntries, AppendEntriesReply, AppendOutcome, ConfState, Entry, EntryKind, GroupId,
-    Heartbeat, HeartbeatReply, Index, InstallSnapshot, LogId, Message, PreVote, PreVoteReply,
-    RequestVote, RequestVoteReply, SnapshotMeta, Term, TimeoutNow,
+    AppendEntries, AppendEntriesReply, AppendOutcome, ConfState, Entries, Entry, EntryKind,
+    GroupId, Heartbeat, HeartbeatReply, Index, InstallSnapshot, LogId, Message, PreVote,
+    PreVoteReply, RequestVote, RequestVoteReply, SnapshotMeta, Term, TimeoutNow,
 };
 
 use crate::error::RecordError;
@@ -104,11 +104,12 @@ const fn payload_bytes_of(kind: u8) -> Option<usize> {
 
 /// The size of the record of `message`, header included, in bytes.
 #[must_use]
+#[inline]
 pub fn encoded_bytes(message: &Message) -> usize {
     let fixed = payload_bytes_of(kind_of(message)).unwrap_or_default();
     let rest = match message {
         Message::AppendEntries(m) => {
-            m.entries.iter().map(|entry| ENTRY_HEADER_BYTES + entry.data.len()).sum()
+            m.entries.len() * ENTRY_HEADER_BYTES + m.entries.payload_bytes()
         }
         Message::InstallSnapshot(m) => conf_bytes(&m.snapshot.conf),
         _ => 0,
@@ -125,6 +126,7 @@ fn conf_bytes(conf: &ConfState) -> usize {
 /// Whether the message can be written: a configuration that contradicts itself cannot, for nobody
 /// would read it.
 #[must_use]
+#[inline]
 pub fn is_encodable(message: &Message) -> bool {
     match message {
         Message::InstallSnapshot(m) => m.snapshot.conf.is_valid(),
@@ -141,7 +143,12 @@ pub fn is_encodable(message: &Message) -> bool {
 /// # Panics
 /// If the record is 4 GiB or longer, or the message is not [encodable](is_encodable).
 pub fn encode(group: GroupId, message: &Message, out: &mut Vec<u8>) {
-    let bytes = encoded_bytes(message);
+    encode_sized(group, message, encoded_bytes(message), out);
+}
+
+/// [`encode`] for a caller that already has the [`encoded_bytes`].
+#[inline(always)]
+pub(crate) fn encode_sized(group: GroupId, message: &Message, bytes: usize, out: &mut Vec<u8>) {
     let payload_bytes = bytes - RECORD_HEADER_BYTES;
     assert!(payload_bytes <= u32::MAX as usize, "record length overflows u32");
     out.reserve(bytes);
@@ -163,6 +170,7 @@ pub fn encode(group: GroupId, message: &Message, out: &mut Vec<u8>) {
     debug_assert_eq!(out.len() - start, bytes, "encoded size differs from the computed size");
 }
 
+#[inline(always)]
 fn encode_payload(message: &Message, out: &mut Vec<u8>) {
     match message {
         Message::PreVote(m) => words(out, [m.term.0, m.last.term.0, m.last.index.0]),
@@ -188,10 +196,10 @@ fn encode_payload(message: &Message, out: &mut Vec<u8>) {
     }
 }
 
+#[inline(always)]
 fn encode_entries(m: &AppendEntries, out: &mut Vec<u8>) {
-    words(out, [m.term.0, m.prev.term.0, m.prev.index.0, m.commit.0]);
     // The record is below 4 GiB, so both the count and every length fit.
-    words(out, [m.entries.len() as u64]);
+    words(out, [m.term.0, m.prev.term.0, m.prev.index.0, m.commit.0, m.entries.len() as u64]);
     let mut index = m.prev.index;
     for entry in &m.entries {
         index = index.next();
@@ -206,6 +214,7 @@ fn encode_entries(m: &AppendEntries, out: &mut Vec<u8>) {
     }
 }
 
+#[inline(always)]
 fn words<const N: usize>(out: &mut Vec<u8>, words: [u64; N]) {
     out.extend_from_slice(bytemuck::cast_slice(&words.map(u64::to_le)));
 }
@@ -218,6 +227,7 @@ fn words<const N: usize>(out: &mut Vec<u8>, words: [u64; N]) {
 ///
 /// # Errors
 /// Any [`RecordError`]; `body` is then of no further use.
+#[inline(always)]
 pub fn decode(body: &mut Bytes) -> Result<(GroupId, Message), RecordError> {
     let front = body.get(..RECORD_HEADER_BYTES).ok_or(RecordError::Truncated)?;
     let raw: RawRecord = bytemuck::pod_read_unaligned(front);
@@ -235,18 +245,18 @@ pub fn decode(body: &mut Bytes) -> Result<(GroupId, Message), RecordError> {
     if raw.reserved != 0 || flags > FLAG || (flags == FLAG && !flaggable) {
         return Err(RecordError::UnknownValue { kind });
     }
-    body.advance(RECORD_HEADER_BYTES);
+    let end = RECORD_HEADER_BYTES + payload_bytes;
     let message = if kind == kind::APPEND_ENTRIES {
-        Message::AppendEntries(decode_entries(body.split_to(payload_bytes))?)
+        Message::AppendEntries(decode_entries(body, end)?)
     } else {
-        let message = decode_words(kind, flags == FLAG, &mut &body[..payload_bytes])?;
-        body.advance(payload_bytes);
-        message
+        decode_words(kind, flags == FLAG, &mut &body[RECORD_HEADER_BYTES..end])?
     };
+    body.advance(end);
     Ok((GroupId(u64::from_le(raw.group)), message))
 }
 
 /// Decodes the payload of any kind but `AppendEntries`; its fixed part is there.
+#[inline(always)]
 fn decode_words(kind: u8, flag: bool, words: &mut &[u8]) -> Result<Message, RecordError> {
     let term = Term(words.get_u64_le());
     Ok(match kind {
@@ -296,42 +306,54 @@ fn log_id(words: &mut &[u8]) -> LogId {
     LogId::new(Term(words.get_u64_le()), Index(words.get_u64_le()))
 }
 
-/// Decodes the payload of an `AppendEntries`, at least [`APPEND_FIXED_BYTES`] long.
-fn decode_entries(mut payload: Bytes) -> Result<AppendEntries, RecordError> {
-    let kind = kind::APPEND_ENTRIES;
-    let term = Term(payload.get_u64_le());
-    let prev = LogId::new(Term(payload.get_u64_le()), Index(payload.get_u64_le()));
-    let commit = Index(payload.get_u64_le());
-    let count = payload.get_u64_le();
+/// Decodes the `AppendEntries` in the first `end` bytes of `body`. Its fixed part is there.
+#[inline(always)]
+fn decode_entries(body: &Bytes, end: usize) -> Result<AppendEntries, RecordError> {
+    let wrong_length = RecordError::Length { kind: kind::APPEND_ENTRIES };
+    let payload = &body[RECORD_HEADER_BYTES..end];
+    let (fixed, mut rest) =
+        payload.split_first_chunk::<APPEND_FIXED_BYTES>().ok_or(wrong_length)?;
+    let [term, prev_term, prev_index, commit, count] =
+        bytemuck::pod_read_unaligned::<[u64; 5]>(fixed).map(u64::from_le);
     // Every entry takes at least its header, so the bytes at hand bound the list.
-    if count > (payload.len() / ENTRY_HEADER_BYTES) as u64 {
-        return Err(RecordError::Length { kind });
+    if count > (rest.len() / ENTRY_HEADER_BYTES) as u64 {
+        return Err(wrong_length);
     }
-    if prev.index.0.checked_add(count).is_none() {
+    if prev_index.checked_add(count).is_none() {
         return Err(RecordError::IndexOverflow);
     }
-    let mut entries = Vec::with_capacity(count as usize);
-    let mut index = prev.index;
-    for _ in 0..count {
-        index = index.next();
-        let front = payload.get(..ENTRY_HEADER_BYTES).ok_or(RecordError::Length { kind })?;
-        let raw: RawEntry = bytemuck::pod_read_unaligned(front);
-        let data_bytes = u32::from_le(raw.data_bytes) as usize;
-        if data_bytes > payload.len() - ENTRY_HEADER_BYTES {
-            return Err(RecordError::Length { kind });
+    let entries = if count == 1 {
+        Entries::single(decode_entry(body, &mut rest, Index(prev_index + 1))?)
+    } else {
+        let mut entries = Vec::with_capacity(count as usize);
+        for before in prev_index..prev_index + count {
+            entries.push(decode_entry(body, &mut rest, Index(before + 1))?);
         }
-        let entry_kind = EntryKind::from_u8(raw.kind).filter(|_| raw.reserved == [0; 3]);
-        payload.advance(ENTRY_HEADER_BYTES);
-        entries.push(Entry {
-            id: LogId::new(Term(u64::from_le(raw.term)), index),
-            kind: entry_kind.ok_or(RecordError::UnknownValue { kind })?,
-            data: payload.split_to(data_bytes),
-        });
+        entries.into()
+    };
+    if !rest.is_empty() {
+        return Err(wrong_length);
     }
-    if !payload.is_empty() {
-        return Err(RecordError::Length { kind });
-    }
-    Ok(AppendEntries { term, prev, commit, entries: entries.into() })
+    let prev = LogId::new(Term(prev_term), Index(prev_index));
+    Ok(AppendEntries { term: Term(term), prev, commit: Index(commit), entries })
+}
+
+/// Decodes the entry at the front of `rest`, which is a part of `body`, and advances `rest`.
+#[inline(always)]
+fn decode_entry(body: &Bytes, rest: &mut &[u8], index: Index) -> Result<Entry, RecordError> {
+    let kind = kind::APPEND_ENTRIES;
+    let wrong_length = RecordError::Length { kind };
+    let (front, after) = rest.split_first_chunk::<ENTRY_HEADER_BYTES>().ok_or(wrong_length)?;
+    let raw: RawEntry = bytemuck::cast(*front);
+    let data;
+    (data, *rest) =
+        after.split_at_checked(u32::from_le(raw.data_bytes) as usize).ok_or(wrong_length)?;
+    let entry_kind = EntryKind::from_u8(raw.kind).filter(|_| raw.reserved == [0; 3]);
+    Ok(Entry {
+        id: LogId::new(Term(u64::from_le(raw.term)), index),
+        kind: entry_kind.ok_or(RecordError::UnknownValue { kind })?,
+        data: body.slice_ref(data),
+    })
 }
 
 #[cfg(test)]

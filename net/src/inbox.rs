@@ -64,10 +64,26 @@ impl Inbox {
     /// Any [`FrameError`]. Later calls return the same error; close the connection.
     #[expect(clippy::should_implement_trait, reason = "more messages may come after a None")]
     pub fn next(&mut self) -> Result<Option<(GroupId, Message)>, FrameError> {
+        let mut next = None;
+        self.decode(1, |group, message| next = Some((group, message)))?;
+        Ok(next)
+    }
+
+    /// Passes up to `max` messages to `receive`, and returns their number. It is less than `max`
+    /// only if more bytes are needed.
+    ///
+    /// # Errors
+    /// As [`Inbox::next`]. The messages before the error have been passed.
+    #[inline]
+    pub fn decode(
+        &mut self,
+        max: usize,
+        receive: impl FnMut(GroupId, Message),
+    ) -> Result<usize, FrameError> {
         if let Some(error) = self.error {
             return Err(error);
         }
-        self.try_next().inspect_err(|error| {
+        self.try_decode(max, receive).inspect_err(|error| {
             self.error = Some(*error);
             self.bytes = BytesMut::new();
             self.body = Bytes::new();
@@ -90,13 +106,39 @@ impl Inbox {
         self.bytes.len() + self.body.len()
     }
 
-    fn try_next(&mut self) -> Result<Option<(GroupId, Message)>, FrameError> {
+    #[inline]
+    fn try_decode(
+        &mut self,
+        max: usize,
+        mut receive: impl FnMut(GroupId, Message),
+    ) -> Result<usize, FrameError> {
+        for count in 0..max {
+            if self.records == 0 && !self.open_frame()? {
+                return Ok(count);
+            }
+            if self.body.is_empty() {
+                return Err(FrameError::RecordCount);
+            }
+            let (group, message) = codec::decode(&mut self.body)?;
+            receive(group, message);
+            self.records -= 1;
+            if self.records == 0 && self.body.is_empty() {
+                // Lets go of the frame's memory now, not when the next frame comes.
+                self.body = Bytes::new();
+            }
+        }
+        Ok(max)
+    }
+
+    /// Takes frames until one holds messages. Returns false if more bytes are needed.
+    #[inline(never)]
+    fn open_frame(&mut self) -> Result<bool, FrameError> {
         while self.records == 0 {
             if !self.body.is_empty() {
                 return Err(FrameError::RecordCount);
             }
             let Some((header, body)) = frame::take(&mut self.bytes)? else {
-                return Ok(None);
+                return Ok(false);
             };
             match header.kind {
                 FrameKind::Messages => (self.body, self.records) = (body, header.records),
@@ -113,16 +155,7 @@ impl Inbox {
                 self.shared = false;
             }
         }
-        if self.body.is_empty() {
-            return Err(FrameError::RecordCount);
-        }
-        let message = codec::decode(&mut self.body)?;
-        self.records -= 1;
-        if self.records == 0 && self.body.is_empty() {
-            // Lets go of the frame's memory now, not when the next frame comes.
-            self.body = Bytes::new();
-        }
-        Ok(Some(message))
+        Ok(true)
     }
 
     /// Once the header of an unfinished frame is known to be whole, its memory is taken at once.

@@ -48,6 +48,7 @@ impl Outbox {
     ///
     /// An empty outbox accepts a message above its limit, to guarantee progress. A message that
     /// exceeds a frame or is not [encodable](codec::is_encodable) is always dropped.
+    #[inline]
     pub fn push(&mut self, group: GroupId, message: &Message) -> bool {
         let record_bytes = codec::encoded_bytes(message);
         let fits_frame = record_bytes <= FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
@@ -70,7 +71,7 @@ impl Outbox {
         if self.frame_records == 0 {
             self.bytes.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
         }
-        codec::encode(group, message, &mut self.bytes);
+        codec::encode_sized(group, message, record_bytes, &mut self.bytes);
         self.frame_records += 1;
         true
     }

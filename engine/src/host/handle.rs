@@ -1,7 +1,6 @@
 //! Requests from code that runs on a shard, without a thread hop or a lock.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -10,6 +9,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use raft_core::GroupId;
+use slab::Slab;
 
 use super::awaited::Awaited;
 use super::tasks::{Scheduler, TaskHandle};
@@ -51,9 +51,8 @@ struct Inner {
 
 #[derive(Default)]
 struct Queue {
-    next: u64,
     requests: Vec<Request>,
-    callbacks: BTreeMap<u64, Callback>,
+    callbacks: Slab<Callback>,
     awaited: Awaited,
     /// A write was submitted since the handle last had no request in flight.
     wrote: bool,
@@ -154,10 +153,8 @@ impl ShardHandle {
 
     fn submit(&self, group: GroupId, op: Op, then: Callback) {
         let mut queue = self.inner.queue.borrow_mut();
-        let key = queue.next;
-        queue.next += 1;
         queue.note(&op);
-        queue.callbacks.insert(key, then);
+        let key = queue.callbacks.insert(then) as u64;
         self.push(&mut queue, key, group, op);
     }
 
@@ -198,7 +195,8 @@ impl ShardHandle {
     /// middle of a sweep.
     pub(super) fn take_requests(&self, out: &mut Vec<Request>) {
         if self.inner.tasks.release_requests() {
-            out.append(&mut self.inner.queue.borrow_mut().requests);
+            let requests = &mut self.inner.queue.borrow_mut().requests;
+            if out.is_empty() { std::mem::swap(out, requests) } else { out.append(requests) }
         }
     }
 
@@ -209,7 +207,7 @@ impl ShardHandle {
             let waker = self.inner.queue.borrow_mut().awaited.complete(slot, outcome);
             return waker.into_iter().for_each(std::task::Waker::wake);
         }
-        let then = self.inner.queue.borrow_mut().callbacks.remove(&key);
+        let then = self.inner.queue.borrow_mut().callbacks.try_remove(key as usize);
         if let Some(then) = then {
             then(outcome);
         }

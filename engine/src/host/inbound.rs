@@ -120,15 +120,13 @@ impl Host {
 
     fn step_messages(&mut self, id: SocketId, from: PeerShard) {
         let end = loop {
-            match self.peers.next_message(from) {
-                Ok(Some(message)) => self.work.messages.push(message),
-                end => break end,
-            }
-            if self.work.messages.len() == MESSAGES_AT_ONCE {
-                self.step_decoded(from);
+            let decoded = self.peers.take_messages(from, MESSAGES_AT_ONCE, &mut self.work.messages);
+            let has_more = decoded.is_ok() && self.work.messages.len() == MESSAGES_AT_ONCE;
+            self.step_decoded(from);
+            if !has_more {
+                break decoded;
             }
         };
-        self.step_decoded(from);
         if let Err(error) = end {
             self.peers.log_refusal(from.node(), &error, self.work.now);
             return self.refuse(id);

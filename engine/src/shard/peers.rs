@@ -117,10 +117,11 @@ impl<S: Storage> Shard<S> {
         self.close_forwarding(peer);
     }
 
-    /// Reports that entries of `group` sent to `node` may have been lost.
+    /// Reports that entries of `group` sent to `node` may have been lost. Generation 0 stands for
+    /// the current one.
     pub(crate) fn report_unreachable(&mut self, group: GroupId, node: NodeId) {
         // Fails only if the group has been removed since.
-        let _ = self.raft.unreachable(group, node);
+        let _ = self.raft.unreachable(self.resolve(group), node);
     }
 
     /// Reports the progress of a snapshot transfer to `node`.

@@ -138,6 +138,7 @@ impl PeerConnection {
     }
 
     /// Queues a message. Returns false if it was dropped.
+    #[inline]
     pub(super) fn push(&mut self, group: GroupId, message: &Message) -> bool {
         if matches!(message, Message::AppendEntries(m) if !m.entries.is_empty()) {
             // Record it even while disconnected, so that the loss is reported on reconnect.

@@ -157,18 +157,21 @@ impl PeerConnections {
     }
 
     /// Queues a Raft message. Returns false if it was dropped.
+    #[inline]
     pub(crate) fn push(&mut self, to: NodeId, group: GroupId, message: &Message) -> bool {
         let Some(connection) = self.connections.iter_mut().find(|c| c.peer.serves(to, group))
         else {
             return false;
         };
         let pushed = connection.push(group, message);
-        connection.metrics.messages_dropped.add(u64::from(!pushed));
+        if !pushed {
+            connection.metrics.messages_dropped.add(1);
+        }
         pushed
     }
 
     /// The groups whose entries may have been lost with the last connection to a node, in ascending
-    /// order, each once.
+    /// order, each once. Their IDs have generation 0.
     pub(crate) fn take_recent_appends(&mut self, to: PeerShard) -> Vec<GroupId> {
         let connection = self.connections.iter_mut().find(|c| c.peer == to);
         connection.map(|c| c.recent_appends.take()).unwrap_or_default()
@@ -293,19 +296,19 @@ impl PeerConnections {
         }
     }
 
-    /// Takes the next Raft message received from a peer.
-    pub(crate) fn next_message(
+    /// Appends up to `max` Raft messages received from a peer to `out`, which must be empty.
+    pub(crate) fn take_messages(
         &mut self,
         from: PeerShard,
-    ) -> Result<Option<(GroupId, Message)>, net::FrameError> {
-        match self.connections.iter_mut().find(|c| c.peer == from) {
-            Some(connection) => {
-                let next = connection.inbox.next()?;
-                connection.metrics.messages_received.add(u64::from(next.is_some()));
-                Ok(next)
-            }
-            None => Ok(None),
-        }
+        max: usize,
+        out: &mut Vec<(GroupId, Message)>,
+    ) -> Result<(), net::FrameError> {
+        let Some(connection) = self.connections.iter_mut().find(|c| c.peer == from) else {
+            return Ok(());
+        };
+        let decoded = connection.inbox.decode(max, |group, message| out.push((group, message)));
+        connection.metrics.messages_received.add(out.len() as u64);
+        decoded.map(drop)
     }
 
     /// Handles a closed socket. Returns the peer if the connection was established.

@@ -10,32 +10,27 @@ use raft_core::GroupId;
 
 /// How long entries count as in flight. Equal to the silence timeout of a connection.
 const KEPT: Duration = Duration::from_secs(4);
-/// The list length at which group IDs are first deduplicated.
-const NAMES: usize = 1024;
+const BITS: usize = u64::BITS as usize;
 
 /// At least the groups that sent entries to one peer within the last [`KEPT`].
 #[derive(Debug, Default)]
 pub(crate) struct RecentAppends {
-    groups: Vec<GroupId>,
+    /// One bit per group number. Numbers are dense, as the shard's list of replicas requires too.
+    groups: Vec<u64>,
     /// The groups of the previous period.
-    older: Vec<GroupId>,
+    older: Vec<u64>,
     since: Option<Instant>,
-    /// The list length that triggers the next deduplication.
-    merge_at: usize,
 }
 
 impl RecentAppends {
     /// Records that a group sent entries.
+    #[inline]
     pub(crate) fn note(&mut self, group: GroupId) {
-        if self.groups.last() == Some(&group) {
-            return;
+        let (word, bit) = (group.number() as usize / BITS, group.number() as usize % BITS);
+        if self.groups.len() <= word {
+            self.groups.resize(word + 1, 0);
         }
-        if self.groups.len() >= self.merge_at.max(NAMES) {
-            self.groups.sort_unstable();
-            self.groups.dedup();
-            self.merge_at = 2 * self.groups.len();
-        }
-        self.groups.push(group);
+        self.groups[word] |= 1 << bit;
     }
 
     /// Starts a new period every [`KEPT`] and drops the oldest one.
@@ -49,14 +44,15 @@ impl RecentAppends {
         }
     }
 
-    /// Takes all groups, sorted and deduplicated.
+    /// Takes all groups in ascending order, as IDs of generation 0.
     pub(crate) fn take(&mut self) -> Vec<GroupId> {
-        let mut all = std::mem::take(&mut self.groups);
-        all.append(&mut self.older);
-        all.sort_unstable();
-        all.dedup();
-        *self = Self::default();
-        all
+        let Self { groups, older, .. } = std::mem::take(self);
+        let has = |words: &[u64], number: usize| {
+            words.get(number / BITS).is_some_and(|word| word >> (number % BITS) & 1 == 1)
+        };
+        let numbers = 0..groups.len().max(older.len()) * BITS;
+        let recent = numbers.filter(|number| has(&groups, *number) || has(&older, *number));
+        recent.map(|number| GroupId(number as u64)).collect()
     }
 }
 
@@ -71,7 +67,6 @@ mod tests {
         for round in 0..50_000 {
             lately.note(GroupId(round % 7));
         }
-        assert!(lately.groups.len() <= 2 * NAMES, "{} names", lately.groups.len());
         assert_eq!(lately.take(), (0..7).map(GroupId).collect::<Vec<_>>());
         assert_eq!(lately.take(), []);
     }
@@ -84,8 +79,7 @@ mod tests {
         lately.forget(start + KEPT);
         lately.note(GroupId(2));
         lately.forget(start + KEPT * 3 / 2);
-        assert_eq!(lately.groups, [GroupId(2)]);
-        assert_eq!(lately.older, [GroupId(1)]);
+        assert_eq!((&lately.groups[..], &lately.older[..]), (&[1 << 2][..], &[1 << 1][..]));
         lately.forget(start + 2 * KEPT);
         assert_eq!(lately.take(), [GroupId(2)]);
     }
@@ -96,7 +90,7 @@ mod tests {
         for _ in 0..3 {
             (0..100_000).for_each(|group| lately.note(GroupId(group)));
         }
-        assert!(lately.groups.len() <= 2 * 100_000);
+        assert!(lately.groups.len() <= 100_000 / BITS + 1);
         assert_eq!(lately.take().len(), 100_000);
     }
 }
