@@ -120,6 +120,9 @@ pub(crate) fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
 
 /// A figure as people read it: three digits that matter, thousands apart.
 pub(crate) fn shown(figure: f64) -> String {
+    if figure.is_nan() {
+        return "-".to_owned();
+    }
     let size = figure.abs();
     if size == 0.0 {
         return "0".to_owned();

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 
 use super::node::Stats;
+use super::writer::Job;
 use crate::error::{BenchError, Tried};
 use crate::machine;
 use crate::process::free_ports;
@@ -77,12 +78,37 @@ impl Drop for Node {
     }
 }
 
+/// The program that a node runs.
+#[derive(Clone, Debug)]
+pub(super) enum Program {
+    /// The engine, with state machines that keep nothing.
+    Empty,
+    /// The engine, with state machines that store what is written.
+    Store,
+    /// The program in `bench/dragonboat`, with this many workers.
+    Dragonboat { path: PathBuf, workers: u64 },
+}
+
+impl Program {
+    fn command(&self) -> Result<Command, BenchError> {
+        if let Self::Dragonboat { path, workers } = self {
+            let mut command = Command::new(path);
+            command.arg("--workers").arg(workers.to_string());
+            return Ok(command);
+        }
+        let own = std::env::current_exe().tried("locating the bench executable")?;
+        let mut command = Command::new(own);
+        command.arg("node").args(matches!(self, Self::Store).then_some("--store"));
+        Ok(command)
+    }
+}
+
 /// A cluster of three.
 #[derive(Debug)]
 pub(super) struct Nodes {
     pub(super) nodes: Vec<Node>,
     groups: u64,
-    store: bool,
+    program: Program,
     folder: PathBuf,
     ports: Vec<u16>,
 }
@@ -90,17 +116,13 @@ pub(super) struct Nodes {
 impl Nodes {
     /// Starts three nodes with so many groups, and waits until they run.
     pub(super) fn start(folder: &Path, groups: u64) -> Result<Self, BenchError> {
-        Self::launch(folder, groups, false)
+        Self::launch(folder, groups, Program::Empty)
     }
 
-    /// Like [`Nodes::start`], but the state machines store what is written.
-    pub(super) fn start_with_store(folder: &Path, groups: u64) -> Result<Self, BenchError> {
-        Self::launch(folder, groups, true)
-    }
-
-    fn launch(folder: &Path, groups: u64, store: bool) -> Result<Self, BenchError> {
+    /// Like [`Nodes::start`], with another program.
+    pub(super) fn launch(folder: &Path, groups: u64, program: Program) -> Result<Self, BenchError> {
         let (folder, ports) = (folder.to_owned(), free_ports(NODES)?);
-        let mut cluster = Self { nodes: Vec::new(), groups, store, folder, ports };
+        let mut cluster = Self { nodes: Vec::new(), groups, program, folder, ports };
         for at in 0..NODES {
             let node = cluster.spawn(at)?;
             cluster.nodes.push(node);
@@ -112,15 +134,13 @@ impl Nodes {
     }
 
     fn spawn(&self, at: usize) -> Result<Node, BenchError> {
-        let program = std::env::current_exe().tried("locating the bench executable")?;
         let ports: Vec<String> = self.ports.iter().map(u16::to_string).collect();
         let log = self.folder.join(format!("node{at}.log"));
         let file = File::create(&log).tried(format!("creating {}", log.display()))?;
-        let mut command = Command::new(program);
-        command.arg("node").arg("--id").arg((at + 1).to_string());
+        let mut command = self.program.command()?;
+        command.arg("--id").arg((at + 1).to_string());
         command.arg("--ports").arg(ports.join(",")).arg("--groups").arg(self.groups.to_string());
         command.arg("--dir").arg(self.folder.join(format!("node{at}")));
-        command.args(self.store.then_some("--store"));
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(file);
         let mut child = pipes.spawn().tried("starting a node")?;
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
@@ -140,6 +160,16 @@ impl Nodes {
     pub(super) fn restart(&mut self, at: usize) -> Result<(), BenchError> {
         self.nodes[at] = self.spawn(at)?;
         self.nodes[at].stats().map(drop)
+    }
+
+    /// Starts a job on all nodes.
+    pub(super) fn start_job(&mut self, job: Job) -> Result<(), BenchError> {
+        let mut json = serde_json::json!(job);
+        if matches!(self.program, Program::Dragonboat { .. }) {
+            json["keys"] = job.draw_keys().into();
+            json["repeats"] = job.access.is_some().into();
+        }
+        self.ask_all::<()>(&format!("write {json}")).map(drop)
     }
 
     pub(super) fn stats(&mut self) -> Result<Vec<Stats>, BenchError> {

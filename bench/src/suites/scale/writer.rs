@@ -28,6 +28,18 @@ pub(super) struct Job {
     pub(super) in_flight: usize,
 }
 
+impl Job {
+    /// Returns the keys in the order of writing.
+    pub(super) fn draw_keys(&self) -> Vec<u64> {
+        match self.access {
+            Some(access) => {
+                sample_keys(access, self.keys).take(self.keys as usize * DRAWS_PER_KEY).collect()
+            }
+            None => (0..self.keys).collect(),
+        }
+    }
+}
+
 /// The outcomes since the previous report.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Progress {
@@ -66,12 +78,7 @@ impl Writer {
     pub(super) fn start(engine: &Engine, job: &Job) -> Result<Self, BenchError> {
         let view = engine.view();
         let groups = view.groups().len() as u64;
-        let keys: Vec<u64> = match job.access {
-            Some(access) => {
-                sample_keys(access, job.keys).take(job.keys as usize * DRAWS_PER_KEY).collect()
-            }
-            None => (0..job.keys).collect(),
-        };
+        let keys = job.draw_keys();
         let all = keys.into_iter().map(|key| (GroupId(key % groups + 1), key / groups));
         let targets = all.filter(|(group, _)| view.leader(*group) == Some(view.node())).collect();
         let (chains, repeats, value) =

@@ -1,17 +1,17 @@
-//! The sweeps' measurements of the engine as a library.
+//! The sweeps' measurements of a Raft library: the engine, or dragonboat.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use super::super::nodes::{NODES, Node, Nodes, sum};
+use super::super::nodes::{NODES, Node, Nodes, Program, sum};
 use super::super::writer::{Job, Progress};
 use super::point::{Counters, Point, Run, System};
 use super::{CLIENTS, PIPELINE, ScaleArgs};
 use crate::error::BenchError;
 use crate::load::{Access, histogram};
-use crate::process::Scratch;
+use crate::process::{Scratch, on_path};
 
 /// A write fails if its leader moves, so a failed job is repeated.
 const ATTEMPTS: usize = 3;
@@ -19,11 +19,29 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(50);
 
 /// Starts and fills one cluster, and measures these points on it.
-pub(super) fn measure(args: &ScaleArgs, points: &[Point]) -> Result<Vec<Run>, BenchError> {
+pub(super) fn measure(
+    args: &ScaleArgs,
+    system: System,
+    points: &[Point],
+) -> Result<Vec<Run>, BenchError> {
     let scratch = Scratch::new(&args.dir, "scale")?;
-    let mut nodes = Nodes::start_with_store(scratch.path(), points[0].groups)?;
+    let mut nodes = Nodes::launch(scratch.path(), points[0].groups, program(args, system)?)?;
     at_rest(&mut nodes, |nodes| fill(nodes, points[0]))?;
-    points.iter().map(|&point| at_rest(&mut nodes, |nodes| run(args, nodes, point))).collect()
+    points
+        .iter()
+        .map(|&point| at_rest(&mut nodes, |nodes| run(args, nodes, (system, point))))
+        .collect()
+}
+
+fn program(args: &ScaleArgs, system: System) -> Result<Program, BenchError> {
+    if system != System::Dragonboat {
+        return Ok(Program::Store);
+    }
+    let path = on_path("dragonboat-node").ok_or(BenchError::Missing {
+        program: "dragonboat-node",
+        install: "go build -C bench/dragonboat -o ~/go/bin/dragonboat-node",
+    })?;
+    Ok(Program::Dragonboat { path, workers: args.dragonboat_workers })
 }
 
 /// Runs a job once all groups have quiesced, and stops its writes afterwards.
@@ -49,7 +67,7 @@ fn at_rest<T>(
 fn start(nodes: &mut Nodes, point: Point, access: Option<Access>) -> Result<(), BenchError> {
     let Point { keys, value_bytes, .. } = point;
     let job = Job { keys, value_bytes, access, in_flight: (CLIENTS * PIPELINE).div_ceil(NODES) };
-    nodes.ask_all::<()>(&format!("write {}", serde_json::json!(job))).map(drop)
+    nodes.start_job(job)
 }
 
 /// Returns the latencies since the previous call, and whether all nodes have finished.
@@ -82,7 +100,11 @@ fn fill(nodes: &mut Nodes, point: Point) -> Result<(), BenchError> {
     Ok(())
 }
 
-fn run(args: &ScaleArgs, nodes: &mut Nodes, point: Point) -> Result<Run, BenchError> {
+fn run(
+    args: &ScaleArgs,
+    nodes: &mut Nodes,
+    (system, point): (System, Point),
+) -> Result<Run, BenchError> {
     let plan = args.plan(point);
     start(nodes, point, Some(point.access))?;
     thread::sleep(plan.warmup);
@@ -91,7 +113,7 @@ fn run(args: &ScaleArgs, nodes: &mut Nodes, point: Point) -> Result<Run, BenchEr
     thread::sleep(plan.measured);
     let (after, seconds) = (counters(nodes)?, started.elapsed().as_secs_f64());
     let (latency, _) = progress(nodes)?;
-    Run::new((System::Library, point), &latency, seconds, [before, after])
+    Run::new((system, point), &latency, seconds, [before, after])
 }
 
 fn counters(nodes: &mut Nodes) -> Result<Counters, BenchError> {

@@ -22,6 +22,7 @@ use report::ScaleReport;
 const EXAMPLES: &str = "Examples:
   bench scale --dir /var/lib/flaredb --json scale.json --svg charts
   bench scale --part groups --system server --groups 6,3000 --access uniform --rounds 5
+  bench scale --part groups --system library,dragonboat --groups 48,3000 --access uniform
   bench scale --part overwrite,footprint --overwrite-keys 150000";
 
 /// The group count of the data and value sweeps, and the baseline of the group sweep.
@@ -53,6 +54,9 @@ pub(crate) struct ScaleArgs {
     /// Systems to sweep, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "server,library")]
     system: Vec<System>,
+    /// Workers per stage and log shards of dragonboat; 0 for its default, 16.
+    #[arg(long, default_value_t = 0)]
+    dragonboat_workers: u64,
     /// Group counts of the groups part, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "6,48,300,3000,15000")]
     #[arg(value_parser = value_parser!(u64).range(3..=16_384))]
@@ -172,7 +176,7 @@ pub(crate) fn run(args: &ScaleArgs) -> Result<ScaleReport, BenchError> {
             for &system in &args.system {
                 let runs = match system {
                     System::Server => server::measure(args, points),
-                    System::Library => library::measure(args, points),
+                    System::Library | System::Dragonboat => library::measure(args, system, points),
                 };
                 report.add_runs(&format!("round {round}  {system}, {}", points[0]), round, runs);
             }

@@ -8,9 +8,9 @@ use serde::Serialize;
 
 use crate::error::BenchError;
 use crate::load::Access;
-use crate::report::Better;
+use crate::report::{Better, Role};
 
-/// The system under test. Both have three nodes with one shard each.
+/// The system under test. Each has three nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum System {
@@ -18,6 +18,18 @@ pub(super) enum System {
     Server,
     /// Three processes that embed the engine and write through its API.
     Library,
+    /// The same with dragonboat, from `dragonboat-node` on PATH.
+    Dragonboat,
+}
+
+impl System {
+    /// Returns its role and name in figures.
+    pub(super) fn who(self) -> (Role, &'static str) {
+        match self {
+            Self::Server | Self::Library => (Role::Ours, "FlareDB"),
+            Self::Dragonboat => (Role::Peer, "dragonboat"),
+        }
+    }
 }
 
 impl fmt::Display for System {
@@ -25,6 +37,7 @@ impl fmt::Display for System {
         f.pad(match self {
             Self::Server => "server",
             Self::Library => "library",
+            Self::Dragonboat => "dragonboat",
         })
     }
 }
@@ -123,6 +136,8 @@ impl Run {
         let writes = latency.len() as f64;
         let per_write =
             |of: fn(Counters) -> u64| of(after).saturating_sub(of(before)) as f64 / writes;
+        // Dragonboat does not count its traffic.
+        let traffic = |of| if system == System::Dragonboat { f64::NAN } else { per_write(of) };
         Ok(Self {
             system,
             point,
@@ -131,8 +146,8 @@ impl Run {
             p99_millis: latency.value_at_quantile(0.99) as f64 / 1e6,
             cpu_micros_per_write: (after.cpu_seconds - before.cpu_seconds) * 1e6 / writes,
             disk_bytes_per_write: per_write(|counters| counters.disk_bytes),
-            wire_bytes_per_write: per_write(|counters| counters.wire_bytes),
-            messages_per_write: per_write(|counters| counters.messages),
+            wire_bytes_per_write: traffic(|counters| counters.wire_bytes),
+            messages_per_write: traffic(|counters| counters.messages),
         })
     }
 }

@@ -20,6 +20,9 @@ const OURS: (Role, &str) = (Role::Ours, "FlareDB");
 /// The server's goals at this many groups, relative to the baseline.
 const GOAL_GROUPS: u64 = 3_000;
 const GROUP_GOALS: [(Quantity, f64); 2] = [(RATE, 0.7), (CPU, 1.7)];
+/// The factors by which the library should beat dragonboat, at these group counts.
+const PEER_GOALS: [(Quantity, f64); 2] = [(RATE, 3.0), (CPU, 5.0)];
+const PEER_GOAL_GROUPS: [u64; 2] = [48, 3_000];
 const AMPLIFICATION_MAX: f64 = 4.0;
 /// The longest wait must not grow with the data. Single maxima vary by about this factor.
 const WAIT_GROWTH_MAX: f64 = 1.5;
@@ -66,8 +69,8 @@ impl ScaleReport {
     pub(super) fn add_runs(&mut self, what: &str, round: u64, runs: Result<Vec<Run>, BenchError>) {
         for run in self.valid(what, runs).into_iter().flatten() {
             let Run { system, point, per_second, p99_millis, .. } = run;
-            let what = format!("round {round}  {system:<8} {point}");
-            println!("{what:<62} {per_second:>9.0}/s  p99 {p99_millis:>7.2} ms");
+            let what = format!("round {round}  {system:<10} {point}");
+            println!("{what:<64} {per_second:>9.0}/s  p99 {p99_millis:>7.2} ms");
             self.runs.push(Run { round, ..run });
         }
     }
@@ -141,12 +144,12 @@ impl ScaleReport {
         if series.is_empty() {
             return;
         }
-        print!("\n{:<18} {:>13}", "median of rounds", sweep.names().1);
+        print!("\n{:<20} {:>13}", "median of rounds", sweep.names().1);
         QUANTITIES.iter().for_each(|quantity| print!(" {:>14}", quantity.unit));
         println!();
         for (system, points) in series {
             for point in points {
-                print!("{:<18} {:>13}", line_name(system, point), sweep.x(point));
+                print!("{:<20} {:>13}", line_name(system, point), sweep.x(point));
                 for quantity in QUANTITIES {
                     print!(" {:>14}", shown(self.median(system, point, quantity)));
                 }
@@ -192,17 +195,18 @@ impl ScaleReport {
             for quantity in QUANTITIES.into_iter().filter(|_| !series.is_empty()) {
                 let line = |(system, points): &(System, Vec<Point>)| Line {
                     name: line_name(*system, points[0]),
-                    role: Role::Ours,
+                    role: system.who().0,
                     points: points
                         .iter()
                         .map(|&p| (sweep.x(p), self.median(*system, p, quantity)))
+                        .filter(|(_, y)| y.is_finite())
                         .collect(),
                 };
                 let chart = Chart {
                     title: format!("{} by {x_title}, three replicas", quantity.unit),
                     x: Axis::log(x_title),
                     y: Axis::even(quantity.unit),
-                    lines: series.iter().map(line).collect(),
+                    lines: series.iter().map(line).filter(|line| !line.points.is_empty()).collect(),
                     events: Vec::new(),
                 };
                 charts.push((format!("{name}-{}.svg", quantity.name), chart));
@@ -213,12 +217,13 @@ impl ScaleReport {
 
     fn sweep_figures(&mut self, base: Point) -> Vec<Goal> {
         let (mut figures, mut goals) = (Figures::default(), Vec::new());
-        for &Run { system, point, .. } in &self.runs {
-            for quantity in QUANTITIES {
+        for run @ &Run { system, point, .. } in &self.runs {
+            for quantity in QUANTITIES.into_iter().filter(|quantity| (quantity.of)(run).is_finite())
+            {
                 let what = format!("{system}, {point}, {}", quantity.name);
-                if figures.of(&what, OURS.1).is_none() {
+                if figures.of(&what, system.who().1).is_none() {
                     let rounds = self.runs_at(system, point).map(quantity.of).collect();
-                    figures.add(what, OURS, (quantity.unit, quantity.better), rounds);
+                    figures.add(what, system.who(), (quantity.unit, quantity.better), rounds);
                 }
             }
         }
@@ -231,6 +236,24 @@ impl ScaleReport {
             let what = format!("server, {GOAL_GROUPS} groups against {}, {name}", base.groups);
             figures.add(&what, OURS, ("×", better), ratios.collect());
             goals.push(Goal { what, who: OURS.1, asked: Asked::Figure(target) });
+        }
+        for (quantity, target) in PEER_GOALS {
+            for groups in PEER_GOAL_GROUPS {
+                let point = Point { groups, ..base };
+                let ratios = self.runs_at(System::Library, point).filter_map(|run| {
+                    let mut peers = self.runs_at(System::Dragonboat, point);
+                    let ratio = (quantity.of)(run)
+                        / (quantity.of)(peers.find(|peer| peer.round == run.round)?);
+                    Some(if quantity.better == Better::More { ratio } else { ratio.recip() })
+                });
+                let ratios: Vec<f64> = ratios.collect();
+                if !ratios.is_empty() {
+                    let what =
+                        format!("library over dragonboat, {groups} groups, {}", quantity.name);
+                    figures.add(&what, OURS, ("×", Better::More), ratios);
+                    goals.push(Goal { what, who: OURS.1, asked: Asked::Figure(target) });
+                }
+            }
         }
         self.figures.0.extend(figures.0);
         goals
