@@ -462,6 +462,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// A node whose command version is below `wanted`, and whether its version is known. A node that
 /// no node has met counts as having version `unseen`.
 fn node_below(view: &NodeView, wanted: u8, unseen: Option<u8>) -> Option<(NodeId, bool)> {
+    if view.lowest_peer_command_version() >= wanted {
+        return None;
+    }
     let nodes = view.nodes();
     let others = nodes.iter().map(|node| node.id).filter(|node| *node != view.node());
     let mut versions = others.map(|node| (node, view.command_version(node).or(unseen)));
