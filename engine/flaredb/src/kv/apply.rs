@@ -37,12 +37,9 @@ pub(super) fn has_head(found: Option<Found>) -> bool {
 }
 
 /// The key of the most common writes.
+#[inline]
 pub(super) fn key_to_prefetch(command: &[u8]) -> Option<&[u8]> {
-    match Write::decode(command) {
-        Some((_, Write::Set { key, .. } | Write::Add { key, .. })) => Some(key),
-        Some(_) => None,
-        None => Operation::of_entry(command)?.1.only_key(),
-    }
+    Write::peek_key(command).or_else(|| Operation::of_entry(command)?.1.only_key())
 }
 
 impl Partition {

@@ -101,7 +101,15 @@ impl<'a> Reader<'a> {
         self.u64().map(|word| word as i64)
     }
 
+    #[inline]
     pub(super) fn varint(&mut self) -> Option<u64> {
+        match self.0 {
+            [0..0x80, ..] => self.u8().map(u64::from),
+            _ => self.long_varint(),
+        }
+    }
+
+    fn long_varint(&mut self) -> Option<u64> {
         let mut n = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self.u8()?;
@@ -117,6 +125,7 @@ impl<'a> Reader<'a> {
         None
     }
 
+    #[inline]
     pub(super) fn bytes(&mut self) -> Option<&'a [u8]> {
         let length = usize::try_from(self.varint()?).ok()?;
         let (bytes, rest) = self.0.split_at_checked(length)?;

@@ -311,7 +311,7 @@ impl Drop for Kv {
 impl StateMachine for Kv {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         for nth in 0.. {
-            if nth % LOOK_AHEAD == 0 {
+            if nth % LOOK_AHEAD == 0 && batch.remaining() > 1 {
                 let upcoming = batch.upcoming().take(LOOK_AHEAD);
                 self.prefetch(upcoming.filter_map(|command| key_to_prefetch(command)));
             }

@@ -6,8 +6,9 @@ use super::{
     HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, Life, ONCE, PERSIST, Presence,
     RENAME, SET, SET_MANY, SET_RANGE, SetAnswer, TAKE, TRANSACTION, Write,
 };
-use crate::kv::codec::{Reader, VERSION};
+use crate::kv::codec::{Reader, VERSION, header};
 
+#[inline(always)]
 fn life(reader: &mut Reader<'_>) -> Option<Life> {
     Some(match reader.u8()? {
         0 => Life::Forever,
@@ -19,6 +20,18 @@ fn life(reader: &mut Reader<'_>) -> Option<Life> {
 }
 
 impl<'a> Write<'a> {
+    /// Returns the key of a [`Write::Set`] or a [`Write::Add`], without decoding the rest.
+    #[inline]
+    pub(in crate::kv) fn peek_key(bytes: &'a [u8]) -> Option<&'a [u8]> {
+        let (operation, _, operands) = header(bytes)?;
+        let mut reader = Reader(operands);
+        match operation {
+            SET => reader.u8().and_then(|_flags| life(&mut reader)).and_then(|_| reader.bytes()),
+            ADD => reader.i64().map(|_delta| reader.rest()),
+            _ => None,
+        }
+    }
+
     /// Decodes a log entry into its timestamp and write. Returns `None` if the entry is malformed
     /// or has an unsupported version.
     #[must_use]
