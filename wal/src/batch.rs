@@ -47,7 +47,7 @@ impl Builder {
     }
 
     /// Adds an entry. `batch` must have room for it.
-    #[inline]
+    #[inline(always)]
     pub fn push_entry(&mut self, batch: &mut [u8], group: GroupId, entry: &Entry) {
         let what = (RecordKind::Entry, entry.kind as u8);
         self.push(batch, group, entry.id, what, &entry.data);

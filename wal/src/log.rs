@@ -208,17 +208,21 @@ impl Log {
         }
         self.index.set_appended(group, first, next);
         let state = hard_state.map(|hard| GroupState::new(hard, first, next.prev()));
-        let mark = self.writer.append(bytes, |open, batch| {
-            if let Some(snapshot) = restart {
-                open.push_mark(batch, group, snapshot, RecordKind::Purge, PURGE_RESTART);
-            }
-            for entry in entries {
-                open.push_entry(batch, group, entry);
-            }
-            if let Some(state) = state {
-                open.push_state(batch, group, &state);
-            }
-        });
+        let mark = self.writer.append(
+            bytes,
+            #[inline(always)]
+            |open, batch| {
+                if let Some(snapshot) = restart {
+                    open.push_mark(batch, group, snapshot, RecordKind::Purge, PURGE_RESTART);
+                }
+                for entry in entries {
+                    open.push_entry(batch, group, entry);
+                }
+                if let Some(state) = state {
+                    open.push_state(batch, group, &state);
+                }
+            },
+        );
         Ok(mark)
     }
 

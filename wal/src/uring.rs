@@ -123,14 +123,15 @@ impl Wal {
         entries: &[Entry],
     ) -> Result<Mark, AppendError> {
         let mut log = self.shared.log.borrow_mut();
-        let pending = log.writer().pending_bytes();
-        let starved = pending > STARVED_BYTES_MAX && log.writer().is_starved();
-        let appended = if starved {
-            Err(AppendError::StorageFull { pending })
-        } else {
-            log.append(group, hard_state, entries)
+        let pending = log.writer().is_starved().then(|| log.writer().pending_bytes());
+        let appended = match pending.filter(|pending| *pending > STARVED_BYTES_MAX) {
+            Some(pending) => Err(AppendError::StorageFull { pending }),
+            None => log.append(group, hard_state, entries),
         };
         drop(log);
+        if let Ok(mark) = appended {
+            return Ok(mark);
+        }
         let os_error = self.no_spare.unwrap_or(libc::EAGAIN);
         match appended {
             Err(AppendError::StorageFull { pending })

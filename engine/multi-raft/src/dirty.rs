@@ -18,7 +18,7 @@ impl Dirty {
         self.summary.resize(self.words.len().div_ceil(BITS), 0);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn mark(&mut self, slot: u32) {
         let (word, bit) = (slot as usize / BITS, slot as usize % BITS);
         self.words[word] |= 1 << bit;

@@ -19,12 +19,12 @@ const STORED_COMMIT_LAG: u64 = 16;
 impl<S: Storage> RaftCore<S> {
     /// Returns whether [`RaftCore::poll_ready`] has work to do.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn has_ready(&self) -> bool {
         !self.outbox.is_empty() || self.has_more_than_messages()
     }
 
-    #[inline]
+    #[inline(always)]
     fn has_more_than_messages(&self) -> bool {
         let queued = !self.events.is_empty() || self.reads.has_outcome(self.log.applied);
         queued
@@ -39,7 +39,7 @@ impl<S: Storage> RaftCore<S> {
 
     #[inline]
     fn is_apply_due(&self) -> bool {
-        !self.fetching && !self.is_installing() && self.log.delivered < self.log.appliable()
+        self.log.delivered < self.log.appliable() && !self.fetching && !self.is_installing()
     }
 
     #[inline]

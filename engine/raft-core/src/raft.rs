@@ -39,8 +39,8 @@ pub struct RaftCore<S: Storage> {
     /// The role of the last [`Event::Changed`].
     pub(crate) noted_role: Role,
     pub(crate) stopped: bool,
-    /// Committed entries wait for the storage to fetch them.
-    pub(crate) fetching: bool,
+    /// Something was handed out: from then on the core knows what is applied.
+    pub(crate) polled: bool,
     pub(crate) quiet: Quiet,
     pub(crate) term: Term,
     /// The term and the leader (zero for none) of the last [`Event::Changed`].
@@ -59,8 +59,8 @@ pub struct RaftCore<S: Storage> {
     pub(crate) log: Log,
 
     // Used in steady replication.
-    /// Something was handed out: from then on the core knows what is applied.
-    pub(crate) polled: bool,
+    /// Committed entries wait for the storage to fetch them.
+    pub(crate) fetching: bool,
     /// When the leader was heard last; meaningless without one.
     pub(crate) leader_heard: Tick,
     /// Until when a leader's lease may rest on this replica, if leases are on.

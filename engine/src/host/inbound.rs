@@ -11,6 +11,7 @@ use net::{Hello, NodeVersions, SocketEvent, SocketId};
 use super::Host;
 use super::listener::AcceptedClient;
 use super::mesh::ShardMessage;
+use super::short_turns::INPUTS_PER_TURN;
 use crate::io::versions::KnownVersions;
 use crate::telemetry::events::Event;
 use crate::transport::client::WAKES_PER_TURN;
@@ -19,8 +20,6 @@ use crate::transport::peer::handshake::HandshakeEvent;
 
 /// Maximum new clients per turn.
 const ACCEPTS_PER_TURN: usize = 16;
-/// Messages that are decoded before they are handled, so that their groups are prefetched together.
-const MESSAGES_AT_ONCE: usize = 32;
 
 impl Host {
     pub(super) fn socket_event(&mut self, event: SocketEvent, now: Instant) {
@@ -120,11 +119,14 @@ impl Host {
 
     fn step_messages(&mut self, id: SocketId, from: PeerShard) {
         let end = loop {
-            let decoded = self.peers.take_messages(from, MESSAGES_AT_ONCE, &mut self.work.messages);
-            let has_more = decoded.is_ok() && self.work.messages.len() == MESSAGES_AT_ONCE;
+            let decoded = self.peers.take_messages(from, INPUTS_PER_TURN, &mut self.work.messages);
+            let has_more = decoded.is_ok() && self.work.messages.len() == INPUTS_PER_TURN;
             self.step_decoded(from);
             if !has_more {
                 break decoded;
+            }
+            if self.runs_during_input() {
+                self.short_turn();
             }
         };
         if let Err(error) = end {

@@ -16,6 +16,7 @@ pub(crate) mod open;
 mod recovery;
 pub(crate) mod repair;
 mod scrub;
+mod short_turns;
 mod shutdown;
 mod sleep;
 mod snapshots;
@@ -302,7 +303,7 @@ impl Host {
         self.digest_completions();
         let durable = self.wal.durable().0;
         self.work.timings.durable(durable, now, &self.metrics.stages);
-        self.shard.durable(durable);
+        self.report_durable(durable);
         while let Some(group) = self.wal.take_fetched() {
             self.metrics.wal_fetches.add(1);
             self.catchup.read(group, now);
@@ -364,10 +365,7 @@ impl Host {
     fn turn_shard(&mut self) -> bool {
         let mut requests = std::mem::take(&mut self.work.requests);
         self.handle.take_requests(&mut requests);
-        self.shard.prefetch_requests(requests.iter().map(|request| request.group));
-        for request in requests.drain(..) {
-            self.dispatch(request);
-        }
+        self.dispatch_all(&mut requests);
         self.work.requests = requests;
         let more = self.with_shard(|shard, io| shard.turn(io));
         while let Some(packet) = self.shard.take_mail() {

@@ -49,6 +49,10 @@ fn fitting(entries: &[Entry], bytes_max: usize) -> usize {
     entries.iter().position(overflows).map_or(entries.len(), |place| place.max(1))
 }
 
+fn is_durable(at: Option<u64>, mark: u64) -> bool {
+    at.is_some_and(|at| at <= mark)
+}
+
 fn first_group<T>(list: &[(GroupId, T)]) -> Option<GroupId> {
     list.first().map(|(group, _)| *group)
 }
@@ -95,6 +99,8 @@ struct Batch {
     receipt: Receipt,
     /// Its size in bytes.
     bytes: usize,
+    /// The number of its lists of entries, which is about the number of its groups.
+    parts: usize,
 }
 
 /// The batches and catalogue records that are not durable yet.
@@ -267,19 +273,40 @@ impl Persistence {
 impl<S: Storage> Shard<S> {
     /// Reports that the WAL is durable up to position `mark`.
     pub(crate) fn durable(&mut self, mark: u64) {
-        let is_durable = |at: Option<u64>| at.is_some_and(|at| at <= mark);
         let log = &mut self.persistence;
-        let records = log.records.iter().take_while(|(at, _)| is_durable(*at)).count();
+        let records = log.records.iter().take_while(|(at, _)| is_durable(*at, mark)).count();
         self.membership.ack(log.records.drain(..records).flat_map(|(_, acks)| acks));
-        let batches = log.in_flight.iter().take_while(|batch| is_durable(batch.at)).count();
-        let mut newest = None;
-        for batch in log.in_flight.drain(..batches) {
+        self.release_batches(mark, usize::MAX);
+    }
+
+    /// Like [`Shard::durable`], but stops after the batches of about `groups` groups. Returns
+    /// whether it has stopped early.
+    pub(crate) fn durable_in_part(&mut self, mark: u64, groups: usize) -> bool {
+        // A catalogue record must not be overtaken by the batches behind it.
+        if self.persistence.records.is_empty() {
+            return self.release_batches(mark, groups);
+        }
+        self.durable(mark);
+        false
+    }
+
+    /// Returns the receipts of durable batches to Raft, until they hold `parts_max` parts. Returns
+    /// whether a durable batch remains.
+    fn release_batches(&mut self, mark: u64, parts_max: usize) -> bool {
+        let log = &mut self.persistence;
+        let has_durable = |log: &Persistence| {
+            log.in_flight.front().is_some_and(|batch| is_durable(batch.at, mark))
+        };
+        let (mut newest, mut parts) = (None, 0);
+        while parts < parts_max && has_durable(log) {
+            let Some(batch) = log.in_flight.pop_front() else { break };
             log.bytes -= batch.bytes;
-            newest = Some(batch.receipt);
+            (newest, parts) = (Some(batch.receipt), parts + batch.parts);
         }
         if let Some(receipt) = newest {
             self.raft.persisted(receipt);
         }
+        has_durable(log)
     }
 
     /// Appends the state in `ready` to the WAL as atomic units. Returns false if the WAL has
@@ -319,6 +346,7 @@ impl<S: Storage> Shard<S> {
                 }
             }
         }
+        let parts = ready.entries_to_persist.len();
         ready.entries_to_persist.clear();
         let at = match log.backlog.back_mut() {
             None => Some(mark),
@@ -327,7 +355,7 @@ impl<S: Storage> Shard<S> {
                 None
             }
         };
-        log.in_flight.push_back(Batch { at, receipt, bytes: bytes_in_all });
+        log.in_flight.push_back(Batch { at, receipt, bytes: bytes_in_all, parts });
         log.bytes += bytes_in_all;
         true
     }

@@ -173,7 +173,7 @@ impl GroupLog {
     }
 
     /// Takes in an entry; it replaces what is there from its index on.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(
         &mut self,
         id: LogId,

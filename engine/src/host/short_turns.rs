@@ -1,0 +1,47 @@
+//! Runs a crowded shard after every few inputs, while their groups are still in the CPU cache.
+//!
+//! To the shard these are ordinary turns with little input. Their WAL appends, messages and replies
+//! are still submitted together, at the end of the host's turn.
+
+use super::Host;
+use crate::api::reply::Request;
+
+/// The number of requests, messages or durable groups per short turn.
+pub(super) const INPUTS_PER_TURN: usize = 32;
+
+impl Host {
+    /// Whether the shard should run during the input phase. With leases it must not, because it
+    /// may serve a read only after the clock has been read behind that input.
+    pub(super) fn runs_during_input(&self) -> bool {
+        self.lease_ticks == 0 && self.shard.prefers_short_turns() && self.wal.poisoned().is_none()
+    }
+
+    /// Runs the shard once. A regular turn always follows, and finds any remaining work.
+    pub(super) fn short_turn(&mut self) {
+        self.with_shard(|shard, io| shard.turn(io));
+    }
+
+    /// Reports that the WAL is durable up to position `mark`.
+    pub(super) fn report_durable(&mut self, mark: u64) {
+        while self.runs_during_input() && self.shard.durable_in_part(mark, INPUTS_PER_TURN) {
+            self.short_turn();
+        }
+        self.shard.durable(mark);
+    }
+
+    /// Drains `requests` into the shards that own their groups.
+    pub(super) fn dispatch_all(&mut self, requests: &mut Vec<Request>) {
+        let mut rest = requests.drain(..);
+        loop {
+            let next = rest.as_slice().iter().take(INPUTS_PER_TURN);
+            self.shard.prefetch_requests(next.map(|request| request.group));
+            rest.by_ref().take(INPUTS_PER_TURN).for_each(|request| self.dispatch(request));
+            if rest.as_slice().is_empty() {
+                return;
+            }
+            if self.shard.prefers_short_turns() {
+                self.short_turn();
+            }
+        }
+    }
+}
