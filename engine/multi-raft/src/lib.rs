@@ -65,7 +65,6 @@
 
 mod covered;
 mod crowded;
-mod dirty;
 mod error;
 mod inputs;
 mod lifecycle;

@@ -9,7 +9,6 @@ use raft_core::{
 
 use crate::covered::{Cover, Covers, before};
 use crate::crowded::PREFETCHED_SLOTS;
-use crate::dirty::Dirty;
 use crate::error::{CreateError, UnknownGroup, Untouched};
 use crate::ready::{GroupSink, MultiReady};
 use crate::receipts::{Receipt, Receipts, Tenant};
@@ -39,7 +38,7 @@ pub(crate) struct Slot<S: Storage> {
     pub(crate) stopped: bool,
     /// Counted among the elections under way.
     electing: bool,
-    /// Marked for the next poll.
+    /// Listed for the next poll.
     is_dirty: bool,
     /// None once it was destroyed, until the slot has its next tenant.
     pub(crate) core: Option<RaftCore<S>>,
@@ -57,7 +56,8 @@ pub struct MultiRaft<S: Storage> {
     pub(crate) vacant: Vec<u32>,
     pub(crate) router: Router,
     pub(crate) tombstones: Tombstones,
-    dirty: Dirty,
+    /// The slots that the next poll must visit, each once.
+    dirty: Vec<(GroupId, u32)>,
     pub(crate) timers: Timers,
     /// The heartbeats of whole nodes, if groups share any.
     pub(crate) covers: Option<Box<Covers>>,
@@ -70,7 +70,8 @@ pub struct MultiRaft<S: Storage> {
     /// The settings of the groups, each once: nearly all groups have the same.
     configs: Vec<Arc<Config>>,
     pub(crate) confs: SharedConfs,
-    visits: Vec<u32>,
+    /// An empty list, which a poll exchanges with `dirty`.
+    visits: Vec<(GroupId, u32)>,
     touched: u64,
 }
 
@@ -85,7 +86,7 @@ impl<S: Storage> MultiRaft<S> {
             vacant: Vec::new(),
             router: Router::new(),
             tombstones: Tombstones::default(),
-            dirty: Dirty::default(),
+            dirty: Vec::new(),
             timers: Timers::default(),
             covers: None,
             receipts: Receipts::default(),
@@ -138,6 +139,10 @@ impl<S: Storage> MultiRaft<S> {
             let place = &mut self.slots[slot as usize];
             place.tenant = place.tenant.wrapping_add(1);
             (place.group, place.core, place.stopped) = (group, Some(core), false);
+            if std::mem::take(&mut place.is_dirty) {
+                // It is listed under the ID of its former group.
+                self.dirty.retain(|(_, listed)| *listed != slot);
+            }
             return slot;
         }
         let slot = self.slots.len() as u32;
@@ -157,7 +162,6 @@ impl<S: Storage> MultiRaft<S> {
             is_dirty,
             core,
         });
-        self.dirty.grow(self.slots.len());
         self.timers.grow();
         slot
     }
@@ -270,18 +274,18 @@ impl<S: Storage> MultiRaft<S> {
     /// Returns whether there is any. Call it after each batch of inputs.
     pub fn poll_ready(&mut self, out: &mut MultiReady) -> bool {
         out.clear();
-        let mut visits = std::mem::take(&mut self.visits);
-        self.dirty.take(&mut visits);
-        // The output is in ascending order of group. Slots usually are too, which the sort detects.
-        visits.sort_unstable_by_key(|slot| self.slots[*slot as usize].group);
-        for slot in visits.drain(..) {
+        let mut visits = std::mem::replace(&mut self.dirty, std::mem::take(&mut self.visits));
+        // The output is in ascending order of group. Inputs often are too, which the sort detects.
+        visits.sort_unstable_by_key(|(group, _)| *group);
+        for (group, slot) in visits.drain(..) {
             self.slots[slot as usize].is_dirty = false;
-            let mut sink = GroupSink { out, group: self.slots[slot as usize].group, receipt: None };
+            let mut sink = GroupSink { out, group, receipt: None };
             self.visit(
                 slot,
                 false,
                 #[inline(always)]
                 |core| core.poll_into(&mut sink),
+                |_, has_more| *has_more,
             );
             if let Some(receipt) = sink.receipt {
                 self.receipts.add(slot, self.slots[slot as usize].tenant, receipt);
@@ -383,19 +387,23 @@ impl<S: Storage> MultiRaft<S> {
                 core.set_crowded(is_crowded);
                 input(core)
             },
+            #[inline(always)]
+            |core, _| core.has_ready(),
         )
     }
 
-    /// Updates a replica's clock, calls `act` and settles the slot.
+    /// Updates a replica's clock, calls `act` and settles the slot. `has_ready` tells whether the
+    /// replica then has output.
     #[inline(always)]
     fn visit<R>(
         &mut self,
         slot: u32,
         nudge: bool,
         act: impl FnOnce(&mut RaftCore<S>) -> R,
+        has_ready: impl FnOnce(&RaftCore<S>, &R) -> bool,
     ) -> Option<R> {
         self.touched += 1;
-        let Slot { core, stopped, cover, scheduled, electing, is_dirty, .. } =
+        let Slot { group, core, stopped, cover, scheduled, electing, is_dirty, .. } =
             &mut self.slots[slot as usize];
         let core = core.as_mut().filter(|_| !*stopped)?;
         if *cover != Cover::None {
@@ -408,9 +416,9 @@ impl<S: Storage> MultiRaft<S> {
             && core.next_deadline().unwrap_or(NEVER) >= *scheduled;
         if !is_steady {
             self.settle(slot);
-        } else if !*is_dirty && core.has_ready() {
+        } else if !*is_dirty && has_ready(core, &result) {
             *is_dirty = true;
-            self.dirty.mark(slot);
+            self.dirty.push((*group, slot));
         }
         Some(result)
     }
@@ -421,7 +429,7 @@ impl<S: Storage> MultiRaft<S> {
         if self.slots[slot as usize].cover != Cover::None {
             self.check_cover(slot);
         }
-        let Slot { core: Some(core), electing, stopped, scheduled, is_dirty, .. } =
+        let Slot { group, core: Some(core), electing, stopped, scheduled, is_dirty, .. } =
             &mut self.slots[slot as usize]
         else {
             return;
@@ -432,9 +440,9 @@ impl<S: Storage> MultiRaft<S> {
         }
         self.timers.schedule(slot, core.next_deadline());
         *scheduled = core.next_deadline().unwrap_or(NEVER).min(*scheduled);
-        if core.has_ready() {
+        if !*is_dirty && core.has_ready() {
             *is_dirty = true;
-            self.dirty.mark(slot);
+            self.dirty.push((*group, slot));
         }
     }
 

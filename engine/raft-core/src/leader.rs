@@ -238,14 +238,19 @@ impl<S: Storage> RaftCore<S> {
         let lead = &mut *self.lead;
         let progress = &mut lead.progress[position];
         progress.heard = self.timers.now();
-        lead.sends_due = true;
-        if progress.accepted(matched, || self.log.base().index) {
-            if lead.transfer.is_some() {
-                self.hand_over();
-            }
-            if matched > self.log.commit {
-                self.count_commit();
-            }
+        if !progress.accepted(matched, || self.log.base().index) {
+            lead.sends_due = true;
+            return;
+        }
+        // If all entries have been sent, this reply alone needs no poll.
+        let (last, own) = (self.log.last_index(), self.position);
+        let mut members = lead.progress.iter().enumerate();
+        lead.sends_due |= members.any(|(position, p)| Some(position) != own && p.awaits(last));
+        if lead.transfer.is_some() {
+            self.hand_over();
+        }
+        if matched > self.log.commit {
+            self.count_commit();
         }
     }
 

@@ -42,7 +42,7 @@ impl<S: Storage> RaftCore<S> {
         self.log.delivered < self.log.appliable() && !self.fetching && !self.is_installing()
     }
 
-    #[inline]
+    #[inline(always)]
     fn is_send_due(&self) -> bool {
         let lead = &self.lead;
         self.role == Role::Leader
@@ -74,10 +74,13 @@ impl<S: Storage> RaftCore<S> {
         has_messages
     }
 
-    /// Like [`RaftCore::poll_ready`], but passes the output to `out`.
+    /// Like [`RaftCore::poll_ready`], but passes the output to `out`. Returns
+    /// [`RaftCore::has_ready`] as it is afterwards.
     #[inline(always)]
-    pub fn poll_into(&mut self, out: &mut impl ReadySink) {
+    pub fn poll_into(&mut self, out: &mut impl ReadySink) -> bool {
         self.polled = true;
+        // Only committed entries are handed out in limited amounts.
+        let mut has_more = false;
         if !self.stopped {
             if self.is_send_due() {
                 if self.reads.is_waiting() {
@@ -91,6 +94,7 @@ impl<S: Storage> RaftCore<S> {
             // Reading the log may stop the replica: then nothing of it may be relied on.
             if self.is_apply_due() && !self.stopped {
                 self.hand_out_committed(out);
+                has_more = self.is_apply_due();
             }
             if self.is_persist_due() && !self.stopped {
                 self.hand_out_batch(out);
@@ -103,6 +107,8 @@ impl<S: Storage> RaftCore<S> {
         if !self.events.is_empty() {
             self.hand_out_events(out);
         }
+        debug_assert_eq!(has_more && !self.stopped, self.has_ready());
+        has_more && !self.stopped
     }
 
     #[cold]

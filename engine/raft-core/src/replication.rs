@@ -28,8 +28,7 @@ impl<S: Storage> RaftCore<S> {
             if Some(position) == self.position {
                 continue;
             }
-            let progress = &self.lead.progress[position];
-            if (notice || progress.poke || progress.next <= last) && !self.stopped {
+            if (notice || self.lead.progress[position].awaits(last)) && !self.stopped {
                 self.send_appends_to(position, notice);
             }
         }

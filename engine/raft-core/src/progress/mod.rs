@@ -97,6 +97,12 @@ impl Progress {
         }
     }
 
+    /// Whether anything of a log that ends at `last` has yet to be sent, or a probe is due.
+    #[inline(always)]
+    pub(crate) fn awaits(&self, last: Index) -> bool {
+        self.next <= last || self.poke
+    }
+
     /// Whether entries leave as they come, and nothing else is to be done for it.
     #[inline(always)]
     pub(crate) fn keeps_up(&self, config: &Config) -> bool {
