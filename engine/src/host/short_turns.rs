@@ -7,7 +7,7 @@ use super::Host;
 use crate::api::reply::Request;
 
 /// The number of requests, messages or durable groups per short turn.
-pub(super) const INPUTS_PER_TURN: usize = 32;
+pub(super) const INPUTS_PER_TURN: usize = 64;
 
 impl Host {
     /// Whether the shard should run during the input phase. With leases it must not, because it

@@ -16,6 +16,7 @@ mod submit;
 use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::num::NonZeroU32;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
@@ -253,6 +254,14 @@ impl Sockets {
         if let Some(socket) = self.get_mut(id) {
             socket.shares = true;
             self.touch(id);
+        }
+    }
+
+    /// Sets the maximum bytes per receive of a connection that has its own buffer, in place of
+    /// [`SocketLimits::recv_bytes`]. It applies from the next receive on.
+    pub fn set_recv_bytes(&mut self, id: SocketId, bytes: NonZeroU32) {
+        if let Some(socket) = self.get_mut(id) {
+            socket.recv_bytes = Some(bytes);
         }
     }
 

@@ -1,6 +1,7 @@
 //! One socket of the slab: what it is, what it wants, what the kernel holds of it.
 
 use std::io;
+use std::num::NonZeroU32;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use bytes::BytesMut;
@@ -62,6 +63,8 @@ pub(super) struct Socket {
     pub(super) ended: bool,
     /// The kernel's while a receive is in flight; empty before the first, and if it is shared.
     pub(super) receive_buffer: Box<[u8]>,
+    /// The length of that buffer, if it differs from the limit of all sockets.
+    pub(super) recv_bytes: Option<NonZeroU32>,
     /// Whether it receives into buffers that it shares with others.
     pub(super) shares: bool,
     /// Whether it waits for one of these.
@@ -96,6 +99,7 @@ impl Socket {
             held: false,
             ended: false,
             receive_buffer: Box::default(),
+            recv_bytes: None,
             shares: false,
             starved: false,
             has_more: false,

@@ -181,7 +181,9 @@ fn arm_receive(
         let receive = receive.buf_group(u16::from(q.tag)).ioprio(first).flags(at_once);
         receive.build().flags(squeue::Flags::BUFFER_SELECT)
     } else {
-        if socket.receive_buffer.is_empty() {
+        let recv_bytes = socket.recv_bytes.map_or(recv_bytes, |bytes| bytes.get() as usize);
+        // No receive is in flight, so the kernel does not hold the old buffer.
+        if socket.receive_buffer.len() != recv_bytes {
             socket.receive_buffer = vec![0; recv_bytes].into_boxed_slice();
         }
         let buffer = &mut socket.receive_buffer;

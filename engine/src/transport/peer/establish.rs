@@ -1,5 +1,6 @@
 //! Opens peer connections, and adapts their set to the shard count in a peer's hello.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,8 @@ use crate::telemetry::metrics::ShardMetrics;
 
 /// The connect timeout.
 const DIAL_WAIT: Duration = Duration::from_secs(1);
+/// Bytes per receive. Most frames then arrive whole, and need not be copied together.
+const RECV_BYTES: NonZeroU32 = NonZeroU32::new(64 << 10).unwrap();
 
 /// The reason a peer's hello was rejected.
 #[derive(Debug, thiserror::Error)]
@@ -212,6 +215,7 @@ impl PeerConnections {
         if let Some(old) = self.connections[place].socket().filter(|old| *old != socket) {
             sockets.close(old, false);
         }
+        sockets.set_recv_bytes(socket, RECV_BYTES);
         self.connections[place].up(socket, hello);
         self.connections[place].metrics.up.set(self.is_up(hello.node).into());
         if self.own.node < hello.node {
