@@ -127,17 +127,11 @@ impl Arena {
     }
 
     /// Makes room for an open batch of `len` bytes, `used` of which are written already.
-    #[inline]
     pub(crate) fn reserve(&mut self, used: usize, len: usize) {
-        // The cursor and the slab's length are whole blocks, so `len` need not be rounded up.
-        if self.slabs.back().is_none_or(|slab| self.cursor + len > slab.blocks.len()) {
-            self.start_slab(used, whole_blocks(len));
+        let len = whole_blocks(len);
+        if self.slabs.back().is_some_and(|slab| self.cursor + len <= slab.blocks.len()) {
+            return;
         }
-    }
-
-    /// Moves the open batch to a new slab with room for `len` bytes.
-    #[cold]
-    fn start_slab(&mut self, used: usize, len: usize) {
         let mut blocks = self.fresh(len);
         if let Some(open) = self.open().get(..used) {
             blocks.bytes_mut()[..used].copy_from_slice(open);
@@ -237,6 +231,7 @@ impl Arena {
     }
 
     /// The memory of the open batch, to write.
+    #[inline]
     pub(crate) fn open_mut(&mut self) -> &mut [u8] {
         match self.slabs.back_mut() {
             Some(slab) => &mut slab.blocks.bytes_mut()[self.cursor..],

@@ -216,8 +216,12 @@ impl Writer {
         if self.open.used + bytes > self.open_bytes_max() && !self.open.is_empty() {
             self.end_batch(flags::NORMAL);
         }
-        self.arena.reserve(self.open.used, self.open.used + bytes);
-        fill(&mut self.open, self.arena.open_mut());
+        let mut batch = self.arena.open_mut();
+        if batch.len() < self.open.used + bytes {
+            self.arena.reserve(self.open.used, self.open.used + bytes);
+            batch = self.arena.open_mut();
+        }
+        fill(&mut self.open, batch);
         self.appended = Mark(self.open_seq);
         self.appended
     }

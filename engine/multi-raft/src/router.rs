@@ -24,11 +24,15 @@ impl Router {
     #[must_use]
     #[inline]
     pub fn slot(&self, group: GroupId) -> Option<u32> {
-        if self.table.is_empty() {
-            return None;
+        let mask = self.table.len().wrapping_sub(1);
+        let mut place = Self::home(group, mask);
+        loop {
+            match *self.table.get(place)? {
+                (_, FREE) => return None,
+                (id, slot) if id == group => return Some(slot),
+                _ => place = (place + 1) & mask,
+            }
         }
-        let (_, slot) = self.table[self.place(group)];
-        (slot != FREE).then_some(slot)
     }
 
     /// Notes the slot of a group. Returns whether the group is new; a known one keeps its slot.
@@ -89,7 +93,6 @@ impl Router {
 
     /// Where the group is, or where it would be put. The table is never more than three quarters
     /// full.
-    #[inline]
     fn place(&self, group: GroupId) -> usize {
         let mask = self.table.len() - 1;
         let mut place = Self::home(group, mask);

@@ -365,7 +365,10 @@ impl Host {
     fn turn_shard(&mut self) -> bool {
         let mut requests = std::mem::take(&mut self.work.requests);
         self.handle.take_requests(&mut requests);
-        self.dispatch_all(&mut requests);
+        self.shard.prefetch_requests(requests.iter().map(|request| request.group));
+        for request in requests.drain(..) {
+            self.dispatch(request);
+        }
         self.work.requests = requests;
         let more = self.with_shard(|shard, io| shard.turn(io));
         while let Some(packet) = self.shard.take_mail() {

@@ -1,12 +1,12 @@
 //! Runs a crowded shard after every few inputs, while their groups are still in the CPU cache.
 //!
 //! To the shard these are ordinary turns with little input. Their WAL appends, messages and replies
-//! are still submitted together, at the end of the host's turn.
+//! are still submitted together, at the end of the host's turn. Requests get no short turns, so
+//! that the writes of one group share a message and a WAL append.
 
 use super::Host;
-use crate::api::reply::Request;
 
-/// The number of requests, messages or durable groups per short turn.
+/// The number of messages or durable groups per short turn.
 pub(super) const INPUTS_PER_TURN: usize = 64;
 
 impl Host {
@@ -27,21 +27,5 @@ impl Host {
             self.short_turn();
         }
         self.shard.durable(mark);
-    }
-
-    /// Drains `requests` into the shards that own their groups.
-    pub(super) fn dispatch_all(&mut self, requests: &mut Vec<Request>) {
-        let mut rest = requests.drain(..);
-        loop {
-            let next = rest.as_slice().iter().take(INPUTS_PER_TURN);
-            self.shard.prefetch_requests(next.map(|request| request.group));
-            rest.by_ref().take(INPUTS_PER_TURN).for_each(|request| self.dispatch(request));
-            if rest.as_slice().is_empty() {
-                return;
-            }
-            if self.shard.prefers_short_turns() {
-                self.short_turn();
-            }
-        }
     }
 }
