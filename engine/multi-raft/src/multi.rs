@@ -23,10 +23,12 @@ const ELECTIONS_SPREAD: u64 = 64;
 const CROWDED_TIMERS: u64 = 16;
 /// The list of groups grows by one part in so many.
 const SLOTS_SPARE: usize = 16;
+/// The capacity that a list of slots to visit keeps after a poll.
+const VISITS_KEPT: usize = 1024;
 
 /// One replica and its name.
-// The fields before the core share a cache line with its most used ones.
-#[repr(C, align(64))]
+// The fields before the core are adjacent to its most used ones.
+#[repr(C)]
 pub(crate) struct Slot<S: Storage> {
     pub(crate) group: GroupId,
     /// The deadline in the timer wheel, or any later tick.
@@ -291,6 +293,7 @@ impl<S: Storage> MultiRaft<S> {
                 self.receipts.add(slot, self.slots[slot as usize].tenant, receipt);
             }
         }
+        visits.shrink_to(VISITS_KEPT);
         self.visits = visits;
         if let Some(covers) = &mut self.covers {
             covers.take_output(self.now, out);

@@ -10,6 +10,7 @@ use crate::entry::EntryKind;
 use crate::error::BootError;
 use crate::ids::{Index, LogId, NodeId, TERM_END, Tick};
 use crate::leader::Lead;
+use crate::lists::LazyVec;
 use crate::log::Log;
 use crate::outbox::Outbox;
 use crate::persist::Persist;
@@ -103,7 +104,7 @@ impl<S: Storage> RaftCore<S> {
             reads: Reads::default(),
             proposed: Proposed::default(),
             outbox: Outbox::default(),
-            events: Vec::new(),
+            events: LazyVec::default(),
             fetching: false,
             installing,
             stopped: false,

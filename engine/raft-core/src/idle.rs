@@ -43,9 +43,7 @@ impl<S: Storage> RaftCore<S> {
         self.log.shrink_to_fit();
         self.persist.shrink_to_fit();
         self.reads.shrink_to_fit();
-        self.proposed.shrink_to_fit();
         self.outbox.shrink_to_fit();
-        self.events.shrink_to_fit();
         if self.role == Role::Leader {
             self.lead.lease.shrink_to_fit();
             self.lead.progress.shrink_to_fit();

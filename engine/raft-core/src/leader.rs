@@ -21,8 +21,8 @@ use crate::transfer::Transfer;
 
 /// The state of one leadership; empty on everyone else.
 #[derive(Clone, Debug, Default)]
-// Steady replication uses only the first cache line.
-#[repr(C, align(64))]
+// Steady replication uses only the first 64 bytes.
+#[repr(C)]
 pub(crate) struct Leadership {
     /// One per member, in the order of the members. The own one is not used.
     pub(crate) progress: Vec<Progress>,

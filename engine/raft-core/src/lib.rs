@@ -99,6 +99,7 @@ mod ids;
 mod invariants;
 mod leader;
 mod lease;
+mod lists;
 mod log;
 mod mem_storage;
 mod message;

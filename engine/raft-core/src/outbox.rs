@@ -1,6 +1,7 @@
 //! The messages that wait for the next poll.
 
 use alloc::vec::Vec;
+use core::num::NonZeroU64;
 
 use crate::ids::{Index, NodeId, Term};
 use crate::message::{AppendEntriesReply, AppendOutcome, Message};
@@ -9,6 +10,8 @@ use crate::sink::ReadySink;
 /// A successful `AppendEntries` reply.
 #[derive(Clone, Copy, Debug)]
 struct Acceptance {
+    /// The ID of the leader. No node has ID zero.
+    to: NonZeroU64,
     term: Term,
     matched: Index,
 }
@@ -17,7 +20,7 @@ struct Acceptance {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     /// Precedes `messages`.
-    acceptance: Option<(NodeId, Acceptance)>,
+    acceptance: Option<Acceptance>,
     messages: Vec<(NodeId, Message)>,
 }
 
@@ -34,11 +37,9 @@ impl Outbox {
     /// Queues a reply that accepts the log up to `matched`.
     #[inline]
     pub(crate) fn accept(&mut self, to: NodeId, term: Term, matched: Index) {
-        let acceptance = Acceptance { term, matched };
-        if self.is_empty() {
-            self.acceptance = Some((to, acceptance));
-        } else {
-            self.push(to, acceptance.into());
+        match NonZeroU64::new(to.0).filter(|_| self.is_empty()) {
+            Some(to) => self.acceptance = Some(Acceptance { to, term, matched }),
+            None => self.push(to, accepted(term, matched)),
         }
     }
 
@@ -50,8 +51,8 @@ impl Outbox {
     /// Moves all messages to `sink`.
     #[inline(always)]
     pub(crate) fn flush(&mut self, sink: &mut impl ReadySink) {
-        if let Some((to, acceptance)) = self.acceptance.take() {
-            sink.send(to, acceptance.into());
+        if let Some(Acceptance { to, term, matched }) = self.acceptance.take() {
+            sink.send(NodeId(to.get()), accepted(term, matched));
         }
         if !self.messages.is_empty() {
             self.flush_messages(sink);
@@ -68,12 +69,10 @@ impl Outbox {
     }
 }
 
-impl From<Acceptance> for Message {
-    #[inline]
-    fn from(Acceptance { term, matched }: Acceptance) -> Self {
-        let outcome = AppendOutcome::Accepted { matched };
-        Self::AppendEntriesReply(AppendEntriesReply { term, outcome })
-    }
+#[inline]
+fn accepted(term: Term, matched: Index) -> Message {
+    let outcome = AppendOutcome::Accepted { matched };
+    Message::AppendEntriesReply(AppendEntriesReply { term, outcome })
 }
 
 #[cfg(test)]

@@ -113,7 +113,7 @@ impl<S: Storage> RaftCore<S> {
 
     #[cold]
     fn hand_out_events(&mut self, out: &mut impl ReadySink) {
-        self.events.drain(..).for_each(|event| out.event(event));
+        self.events.take().into_iter().for_each(|event| out.event(event));
     }
 
     #[inline(always)]

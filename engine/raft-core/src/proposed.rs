@@ -1,9 +1,10 @@
 //! The fate of proposals made here: each ends as committed or as lost, never as both.
 
-use alloc::vec::Vec;
+use alloc::boxed::Box;
 
 use crate::event::Event;
 use crate::ids::{Index, LogId, Term};
+use crate::lists::edit;
 use crate::prefetch::Prefetcher;
 
 /// Proposals of one leadership in consecutive places: what the leader itself puts in between is no
@@ -20,7 +21,7 @@ struct Run {
 /// Truncation decides nothing: an entry overwritten here may survive elsewhere and be committed
 /// after all (thesis figure 3.7). Only a committed entry in its place proves that it is lost.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Proposed(Vec<Run>);
+pub(crate) struct Proposed(Box<[Run]>);
 
 impl Proposed {
     #[inline]
@@ -33,7 +34,7 @@ impl Proposed {
 
     #[cold]
     fn begin(&mut self, id: LogId) {
-        self.0.push(Run { term: id.term, first: id.index, last: id.index });
+        edit(&mut self.0, |runs| runs.push(Run { term: id.term, first: id.index, last: id.index }));
     }
 
     #[inline]
@@ -46,11 +47,6 @@ impl Proposed {
         if let Some(run) = self.0.last() {
             cache.load(run);
         }
-    }
-
-    /// Gives memory back that only proposals need.
-    pub(crate) fn shrink_to_fit(&mut self) {
-        self.0.shrink_to_fit();
     }
 
     /// The commit index rose from `old` to `new`: reports every proposal in whose place something
@@ -103,7 +99,7 @@ impl Proposed {
                 run.last = run.last.min(new);
             }
         }
-        self.0.retain(|run| run.last > delivered && run.last >= run.first);
+        edit(&mut self.0, |runs| runs.retain(|run| run.last > delivered && run.last >= run.first));
     }
 
     /// Reports every proposal beyond `known` whose fate is open, and forgets it: nothing more will
@@ -124,7 +120,7 @@ impl Proposed {
             }
             run.last = run.last.min(known);
         }
-        self.0.retain(|run| run.last >= run.first);
+        edit(&mut self.0, |runs| runs.retain(|run| run.last >= run.first));
     }
 
     /// The log gives way to a snapshot that ends at `last`: reports what became of every proposal,
@@ -156,7 +152,7 @@ impl Proposed {
             }
             run.first = run.first.max(to.next());
         }
-        self.0.retain(|run| run.last >= run.first);
+        edit(&mut self.0, |runs| runs.retain(|run| run.last >= run.first));
     }
 }
 

@@ -2,7 +2,6 @@
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 
 use crate::conf_change::ConfHistory;
 use crate::config::Config;
@@ -10,6 +9,7 @@ use crate::error::{ReadError, StepError};
 use crate::event::{Event, Fault};
 use crate::ids::{Index, LogId, NodeId, Term, Tick};
 use crate::leader::Lead;
+use crate::lists::LazyVec;
 use crate::log::Log;
 use crate::message::{AppendEntriesReply, AppendOutcome, Message};
 use crate::outbox::Outbox;
@@ -52,7 +52,7 @@ pub struct RaftCore<S: Storage> {
     pub(crate) reads: Reads,
     /// Shared with the other groups of a host that have the same.
     pub(crate) config: Arc<Config>,
-    pub(crate) events: Vec<Event>,
+    pub(crate) events: LazyVec<Event>,
     pub(crate) timers: Timers,
     pub(crate) outbox: Outbox,
     pub(crate) persist: Persist,

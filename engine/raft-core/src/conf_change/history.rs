@@ -1,10 +1,11 @@
 //! Which configuration was in force where in the log.
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 
 use super::ConfState;
 use crate::ids::Index;
+use crate::lists::edit;
 
 /// The configurations of the log, oldest first: the one it began with, and one per entry that
 /// changed it. Never empty. Groups of a host may share what is equal.
@@ -13,12 +14,12 @@ use crate::ids::Index;
 pub(crate) struct ConfHistory {
     /// A copy of the last index in `confs`, which every commit reads.
     newest_index: Index,
-    confs: Vec<(Index, Arc<ConfState>)>,
+    confs: Box<[(Index, Arc<ConfState>)]>,
 }
 
 impl ConfHistory {
     pub(crate) fn new(index: Index, conf: ConfState) -> Self {
-        Self { newest_index: index, confs: alloc::vec![(index, Arc::new(conf))] }
+        Self { newest_index: index, confs: Box::new([(index, Arc::new(conf))]) }
     }
 
     pub(crate) fn newest(&self) -> &ConfState {
@@ -57,7 +58,7 @@ impl ConfHistory {
 
     pub(crate) fn push(&mut self, index: Index, conf: ConfState) {
         assert!(index > self.newest_index(), "configuration indexes must increase");
-        self.confs.push((index, Arc::new(conf)));
+        edit(&mut self.confs, |confs| confs.push((index, Arc::new(conf))));
         self.newest_index = index;
     }
 
@@ -66,7 +67,7 @@ impl ConfHistory {
     pub(crate) fn truncate(&mut self, from: Index) -> bool {
         let kept = self.confs.partition_point(|(i, _)| *i < from).max(1);
         let fell = kept < self.confs.len();
-        self.confs.truncate(kept);
+        edit(&mut self.confs, |confs| confs.truncate(kept));
         self.newest_index = self.confs[kept - 1].0;
         fell
     }
@@ -74,7 +75,7 @@ impl ConfHistory {
     /// The log before `base`, and `base` itself, will not be asked about any more.
     pub(crate) fn compact(&mut self, base: Index) {
         let after = self.confs.partition_point(|(i, _)| *i <= base);
-        self.confs.drain(..after.saturating_sub(1));
+        edit(&mut self.confs, |confs| drop(confs.drain(..after.saturating_sub(1))));
     }
 }
 

@@ -22,8 +22,8 @@ pub(crate) enum ProgressState {
 
 /// A leader's view of one follower. `matched < next` always.
 #[derive(Clone, Debug)]
-// Steady replication uses only the first cache line.
-#[repr(C, align(64))]
+// Steady replication uses only the first 64 bytes.
+#[repr(C)]
 pub(crate) struct Progress {
     /// The highest index known to be durable there and equal to ours.
     pub(crate) matched: Index,

@@ -1,8 +1,7 @@
 //! The answers of an election (thesis 3.4).
 
-use alloc::boxed::Box;
-
 use super::{Members, majority};
+use crate::lists::LazyVec;
 
 /// How an election stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,16 +13,17 @@ pub(crate) enum Tally {
 
 /// The answers of one election, by position among the members.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Votes(Box<[Option<bool>]>);
+pub(crate) struct Votes(LazyVec<Option<bool>>);
 
 impl Votes {
     pub(crate) fn start(&mut self, members: usize) {
-        self.0 = core::iter::repeat_n(None, members).collect();
+        self.0 = LazyVec::default();
+        (0..members).for_each(|_| self.0.push(None));
     }
 
     /// Forgets the election.
     pub(crate) fn shrink_to_fit(&mut self) {
-        self.0 = Box::default();
+        self.0 = LazyVec::default();
     }
 
     /// Notes an answer. A grant stands; a refusal may have answered a question of an older term,
