@@ -35,6 +35,8 @@ const REST_MAX: Duration = Duration::from_secs(10);
 pub(crate) enum Peer {
     /// `flaredb dev`: three nodes in one process, every write durable on a majority.
     Flaredb,
+    /// `flaredb dev` with one node, not replicated.
+    FlaredbSingle,
     /// One redis-server, not replicated, `appendfsync always`.
     Redis,
     /// The same with `appendfsync everysec`: it answers before a write is durable.
@@ -76,8 +78,9 @@ pub(crate) struct FlaredbOptions {
 
 impl Peer {
     /// All of them, ours first.
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Flaredb,
+        Self::FlaredbSingle,
         Self::Chainfire,
         Self::Redis,
         Self::RedisEverysec,
@@ -96,6 +99,7 @@ impl Peer {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Flaredb => "FlareDB",
+            Self::FlaredbSingle => "one FlareDB",
             Self::Chainfire => "ChainFire",
             Self::Redis => "one Redis",
             Self::RedisEverysec => "one Redis, everysec",
@@ -110,7 +114,7 @@ impl Peer {
     /// Where it stands in a comparison.
     pub(crate) fn role(self) -> Role {
         match self {
-            Self::Flaredb | Self::Chainfire => Role::Ours,
+            Self::Flaredb | Self::FlaredbSingle | Self::Chainfire => Role::Ours,
             _ => Role::Peer,
         }
     }
@@ -119,6 +123,7 @@ impl Peer {
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::Flaredb => "flaredb x3",
+            Self::FlaredbSingle => "flaredb x1 (not replicated)",
             Self::Redis => "redis x1 (not replicated)",
             Self::RedisEverysec => "redis x1 (not durable)",
             Self::RedisCluster => "redis x3 (not replicated)",
@@ -138,6 +143,9 @@ impl Peer {
     ) -> Result<Running, BenchError> {
         match self {
             Self::Flaredb => flaredb::start(folder, options),
+            Self::FlaredbSingle => {
+                flaredb::start(folder, &FlaredbOptions { single: true, ..options.clone() })
+            }
             Self::Redis => redis::start(folder, "always"),
             Self::RedisEverysec => redis::start(folder, "everysec"),
             Self::RedisCluster => redis::start_cluster(folder),

@@ -95,11 +95,12 @@ fn verdict(figures: &Figures, goal: &Goal) -> Option<Verdict> {
         })
     };
     // Two of ours may be asked the same thing.
-    let whose = if [Peer::Chainfire.name(), OURS_NEW].contains(&goal.who) {
-        format!("{}, ", goal.who)
-    } else {
-        String::new()
-    };
+    let whose =
+        if [Peer::Chainfire.name(), Peer::FlaredbSingle.name(), OURS_NEW].contains(&goal.who) {
+            format!("{}, ", goal.who)
+        } else {
+            String::new()
+        };
     Some(Verdict {
         what: format!("{whose}{}", goal.what),
         asked,

@@ -25,6 +25,8 @@ const EXAMPLES: &str = "Examples:
 enum TargetName {
     /// Three FlareDB nodes in one process (`flaredb dev`).
     Flaredb,
+    /// One FlareDB node without replicas (`flaredb dev --nodes 1`).
+    FlaredbSingle,
     /// One Redis server with `appendfsync always`.
     Redis,
     /// One Redis server with `appendfsync everysec`.
@@ -119,6 +121,7 @@ impl ClusterArgs {
         let wanted = |name, peer| self.target.contains(&name) || all(name) || replicated(peer);
         let peers = [
             (TargetName::Flaredb, Peer::Flaredb),
+            (TargetName::FlaredbSingle, Peer::FlaredbSingle),
             (TargetName::Chainfire, Peer::Chainfire),
             (TargetName::Redis, Peer::Redis),
             (TargetName::RedisEverysec, Peer::RedisEverysec),

@@ -56,6 +56,7 @@ fn is_lone_write(shape: Shape) -> bool {
 pub(super) fn goals(runs: &[Run], figures: &Figures) -> Vec<Goal> {
     let (flaredb, chainfire) = (Peer::Flaredb.name(), Peer::Chainfire.name());
     let (redis, etcd) = (Peer::Redis.name(), Peer::Etcd.name());
+    let single = Peer::FlaredbSingle.name();
     let mut goals = Vec::new();
     for shape in shapes(runs).into_iter().filter(|shape| shape.rate.is_none()) {
         let mut ask = |who, what: &str, times, whom| {
@@ -75,10 +76,14 @@ pub(super) fn goals(runs: &[Run], figures: &Figures) -> Vec<Goal> {
             }
             (Workload::Set, _, 2..) => {
                 ask(flaredb, "", 1.2, redis);
-                ask(flaredb, ", cost", 0.8, redis);
+                ask(single, "", 2.0, redis);
+                ask(flaredb, ", cost", 0.7, redis);
                 ask(flaredb, ", cost", 4.0, etcd);
             }
-            (Workload::Get, _, 2..) => ask(flaredb, "", 1.0, redis),
+            (Workload::Get, _, 2..) => {
+                ask(flaredb, "", 1.0, redis);
+                ask(single, "", 1.5, redis);
+            }
             _ => {}
         }
         if (shape.workload, shape.clients) == (Workload::Set, 256) {

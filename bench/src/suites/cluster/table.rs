@@ -10,7 +10,7 @@ use crate::report::median;
 pub(super) fn print(runs: &[Run], disk: &[DiskRate]) {
     println!();
     println!(
-        "{:<34} {:<26} {:>10} {:>19} {:>9} {:>9} {:>7} {:>10} {:>7} {:>6} {:>6} {:>8}",
+        "{:<34} {:<28} {:>10} {:>19} {:>9} {:>9} {:>7} {:>10} {:>7} {:>6} {:>6} {:>8}",
         "load",
         "system",
         "ops/s",
@@ -36,7 +36,7 @@ pub(super) fn print(runs: &[Run], disk: &[DiskRate]) {
         };
         let rate = of(|r| r.per_second);
         let (low, high) = rate.iter().fold((f64::MAX, 0f64), |(l, h), &r| (l.min(r), h.max(r)));
-        print!("{:<34} {:<26} ", shape.to_string(), peer.title());
+        print!("{:<34} {:<28} ", shape.to_string(), peer.title());
         print!("{:>10.0} ", median(rate.iter().copied()));
         print!("{:>19} ", format!("{low:.0}..{high:.0}"));
         print!("{:>9.3} ", median(of(|r| r.p50_millis)));
