@@ -36,7 +36,9 @@ impl<S: Storage> MultiRaft<S> {
         let cache = self.prefetcher;
         let (mut batch, mut count) = ([None; PREFETCHED_SLOTS], 0);
         for (place, slot) in batch.iter_mut().zip(slots) {
-            *place = self.slots[slot as usize].core.as_ref();
+            let slot = &self.slots[slot as usize];
+            cache.load(&slot.group);
+            *place = slot.core.as_ref();
             place.iter().for_each(|core| core.prefetch(cache));
             count += 1;
         }
