@@ -7,6 +7,7 @@ mod commands;
 mod common;
 mod data;
 mod interface;
+mod many_groups;
 #[path = "../../../tests/release/mod.rs"]
 mod release;
 #[path = "../support/mod.rs"]
