@@ -273,16 +273,23 @@ impl Kv {
     }
 
     fn publish(&mut self) {
-        let sum =
-            |of: fn(&Partition) -> usize| self.partitions.iter().map(of).sum::<usize>() as u64;
-        self.gauges.keys.set(sum(Partition::keys));
-        self.gauges.keys_with_deadline.set(sum(|p| p.deadlines.len().min(p.keys())));
-        let bytes = sum(Partition::memory);
+        let (mut keys, mut with_deadline, mut bytes, mut clock) = (0, 0, 0, None);
+        let mut expired = self.handoffs.as_ref().map_or(0, |handoffs| handoffs.expired());
+        for partition in &self.partitions {
+            keys += partition.keys() as u64;
+            with_deadline += partition.deadlines.len().min(partition.keys()) as u64;
+            bytes += partition.memory() as u64;
+            expired += partition.expired;
+            if partition.is_serving() {
+                let date = partition.clock.date_of(partition.clock.now);
+                clock = Some(date.min(clock.unwrap_or(date)));
+            }
+        }
+        self.gauges.keys.set(keys);
+        self.gauges.keys_with_deadline.set(with_deadline);
         self.gauges.bytes.set(bytes);
-        let earlier = self.handoffs.as_ref().map_or(0, |handoffs| handoffs.expired());
-        self.gauges.keys_expired.set(earlier + sum(|p| p.expired as usize));
-        let dates = self.serving().map(|p| p.clock.date_of(p.clock.now));
-        self.gauges.clock.set(dates.min().unwrap_or(0));
+        self.gauges.keys_expired.set(expired);
+        self.gauges.clock.set(clock.unwrap_or(0));
         self.count_memory(bytes);
         if let Some(node) = self.node.as_ref().filter(|node| !node.has_collections()) {
             if self.partitions.iter().any(|partition| partition.had_collections) {

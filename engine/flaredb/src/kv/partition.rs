@@ -303,7 +303,15 @@ impl Partition {
     }
 
     /// Removes up to `limit` expired hash fields.
+    #[inline]
     pub(super) fn remove_expired_fields(&mut self, limit: usize) {
+        if !self.fields.ttl_index.is_empty() {
+            self.remove_expired_fields_now(limit);
+        }
+    }
+
+    #[inline(never)]
+    fn remove_expired_fields_now(&mut self, limit: usize) {
         for _ in 0..limit {
             let now = self.pins.limit(self.clock.now);
             let Some((hash, name)) = self.fields.remove_expired(now) else { return };

@@ -187,6 +187,7 @@ impl Record {
     }
 
     /// The key.
+    #[inline(always)]
     pub(crate) fn key(&self) -> &[u8] {
         let packed = self.packed();
         let (_, key, value) = places(packed);
@@ -227,6 +228,7 @@ impl Record {
     }
 
     /// The header of the hash or collection; none if the value is a string.
+    #[inline]
     pub(crate) fn head(&self) -> Option<Head> {
         self.has_head().then(|| Head::from_bytes(self.value())).flatten()
     }
@@ -240,6 +242,7 @@ impl Record {
     }
 
     /// The millisecond after which the key is dead, if it ever dies.
+    #[inline(always)]
     pub(crate) fn deadline(&self) -> Option<u64> {
         let packed = self.packed();
         if packed[0] & 1 == 0 {
@@ -256,6 +259,7 @@ impl Record {
 
     /// Puts a string and a deadline in place of the present ones if the record's size stays the
     /// same and nobody else may hold it; says whether it did.
+    #[inline]
     pub(crate) fn overwrite(&mut self, value: &[u8], deadline: Option<u64>) -> bool {
         let Memory::Own(bytes) = &mut self.0 else { return false };
         let (at, _, start) = places(bytes);
@@ -299,6 +303,7 @@ fn word(packed: &[u8]) -> u32 {
     u32::from_le_bytes([packed[1], packed[2], packed[3], packed[4]])
 }
 
+#[inline(always)]
 fn has_head(packed: &[u8]) -> bool {
     usize::from(packed[0] >> 1) == LONG_KEY && word(packed) & HASH != 0
 }

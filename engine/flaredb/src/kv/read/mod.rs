@@ -283,6 +283,7 @@ impl Partition {
     }
 
     /// Whether a key is alive: a hash is not when all its fields are dead.
+    #[inline]
     pub(super) fn is_live(&self, record: &Record, clock: u64) -> bool {
         let ttl_index = &self.fields.ttl_index;
         let dies =
