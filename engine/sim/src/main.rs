@@ -105,6 +105,9 @@ struct One {
     /// Shorthand for --repair --autopilot --cores --transactions --scripts.
     #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at", "collections"])]
     combined: bool,
+    /// Run short turns between inputs, as crowded shards do; no effect with leases.
+    #[arg(long)]
+    short_turns: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -118,6 +121,7 @@ impl One {
         scenario.collections = self.collections;
         scenario.autopilot = self.autopilot;
         scenario.scripts = self.scripts;
+        scenario.short_turns = self.short_turns;
         let scenario = scenario
             .with_repair(self.repair)
             .with_messaging(messaging)
@@ -177,6 +181,9 @@ struct Many {
     /// Shorthand for --repair --autopilot --cores --transactions --scripts.
     #[arg(long, conflicts_with_all = ["messaging", "collections"])]
     combined: bool,
+    /// Run short turns between inputs, as crowded shards do; no effect with leases.
+    #[arg(long)]
+    short_turns: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

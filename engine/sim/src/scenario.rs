@@ -52,6 +52,9 @@ pub struct Scenario {
     pub collections: bool,
     /// The bug to plant in collections or blocking, if any. Implies `collections`.
     pub collection_plant: Option<crate::CollectionPlant>,
+    /// Run short turns between messages and between durable batches, as crowded shards do. Has no
+    /// effect with leases.
+    pub short_turns: bool,
 }
 
 /// The outcome and statistics of a [`Scenario`].

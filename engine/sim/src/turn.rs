@@ -154,8 +154,23 @@ impl Cluster {
         let writer = log.writer();
         let early = self.plant == Some(Plant::AckBeforeDurable);
         let mark = if early { writer.appended() } else { writer.durable() };
+        let is_poisoned = writer.poisoned().is_some();
+        drop(log);
+        while self.has_short_turns && host.shard.durable_in_part(mark.0, 1) {
+            self.maybe_short_turn(host, own, effect);
+        }
         host.shard.durable(mark.0);
-        writer.poisoned().is_some()
+        is_poisoned
+    }
+
+    fn maybe_short_turn(&mut self, host: &mut Host, own: NodeId, effect: &mut Effect) {
+        let is_allowed = self.has_short_turns && !self.plan.leases;
+        if is_allowed
+            && host.log.log.borrow().writer().poisoned().is_none()
+            && self.rng.below(2) == 0
+        {
+            with_shard(host, own, self.plant, effect, |shard, io| shard.short_turn(io));
+        }
     }
 
     fn lane_bytes(
@@ -191,6 +206,7 @@ impl Cluster {
                     for (from, group, message) in host.shuffle.pass(self.now, letter, &mut self.rng)
                     {
                         self.step(host, own, from, group, message);
+                        self.maybe_short_turn(host, own, effect);
                     }
                 }
                 Ok(None) => break,

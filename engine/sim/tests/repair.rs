@@ -61,6 +61,15 @@ fn a_rebuilt_replica_that_the_view_lacks_is_found() {
 }
 
 #[test]
+fn all_features_hold_with_short_turns() {
+    let (whole, mut short) = (Scenario::default().combined(), Scenario::default().combined());
+    short.short_turns = true;
+    let runs = [0, 1].map(|seed| short.run(seed).report);
+    runs.iter().for_each(|run| assert_eq!(run.failure, None, "seed {}", run.seed));
+    assert_ne!(runs[0].hash, whole.run(0).report.hash, "no short turn ran");
+}
+
+#[test]
 fn a_rerouted_write_gets_the_time_of_its_new_leader() {
     assert_eq!(Scenario::default().combined().run(1404).report.failure, None);
 }

@@ -1,8 +1,7 @@
-//! Runs a crowded shard after every few inputs, while their groups are still in the CPU cache.
+//! Runs a crowded shard during the input phase, while the groups are still in the CPU cache.
 //!
-//! To the shard these are ordinary turns with little input. Their WAL appends, messages and replies
-//! are still submitted together, at the end of the host's turn. Requests get no short turns, so
-//! that the writes of one group share a message and a WAL append.
+//! WAL appends, messages and replies are still submitted together, at the end of the host's turn.
+//! Requests get no short turns, so that the writes of one group share a message and a WAL append.
 
 use super::Host;
 
@@ -16,9 +15,9 @@ impl Host {
         self.lease_ticks == 0 && self.shard.prefers_short_turns() && self.wal.poisoned().is_none()
     }
 
-    /// Runs the shard once. A regular turn always follows, and finds any remaining work.
+    /// Runs a short turn. A full turn always follows, and finds any remaining work.
     pub(super) fn short_turn(&mut self) {
-        self.with_shard(|shard, io| shard.turn(io));
+        self.with_shard(|shard, io| shard.short_turn(io));
     }
 
     /// Reports that the WAL is durable up to position `mark`.

@@ -99,6 +99,7 @@ impl<S: Storage> Shard<S> {
             debug_assert!(claimed.is_none(), "an applied entry was claimed twice");
         }
         self.note_applied(group, last, bytes);
+        self.short_turn_bytes += bytes as usize;
         if is_leading {
             self.check_mailbox(group);
             self.check_timer(group);

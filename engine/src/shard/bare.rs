@@ -271,6 +271,12 @@ impl<S: Storage> BareShard<S> {
         self.shard.durable(mark);
     }
 
+    /// Like [`BareShard::durable`], but stops after the batches of about `groups` groups. Returns
+    /// whether it has stopped early.
+    pub fn durable_in_part(&mut self, mark: u64, groups: usize) -> bool {
+        self.shard.durable_in_part(mark, groups)
+    }
+
     /// Processes the result of a snapshot job.
     pub fn snapshot_news(&mut self, event: SnapshotEvent, io: &mut impl ShardIo) {
         self.shard.snapshot_news(event, &mut Bridge(io));
@@ -320,6 +326,12 @@ impl<S: Storage> BareShard<S> {
     /// Runs one turn and passes its effects to `io`. Returns whether more work is ready.
     pub fn turn(&mut self, io: &mut impl ShardIo) -> bool {
         self.shard.turn(&mut Bridge(io))
+    }
+
+    /// Polls Raft once and carries out its output, as the host does between the inputs of a shard
+    /// with many active groups. A full [`BareShard::turn`] must follow. Do not use it with leases.
+    pub fn short_turn(&mut self, io: &mut impl ShardIo) {
+        self.shard.short_turn(&mut Bridge(io));
     }
 
     /// Stops all replicas after a permanent WAL failure, and fails their pending requests.

@@ -33,6 +33,7 @@ mod replicas;
 mod snapshot;
 mod stalls;
 mod stop;
+mod turn;
 mod versions;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -73,9 +74,6 @@ use crate::api::state_machine::{Replies, StateMachine};
 use crate::api::view::NodeView;
 use crate::telemetry::metrics::ShardMetrics;
 
-/// Maximum Raft polls per turn. One poll can make more work ready: applying releases reads.
-const POLLS_PER_TURN: usize = 4;
-
 /// Maximum preferred groups that campaign immediately.
 const CAMPAIGNS_AT_ONCE: usize = 64;
 
@@ -95,6 +93,8 @@ pub(crate) struct Shard<S: Storage> {
     next_read: u64,
     /// Bytes of read replies in this turn.
     answer_bytes: usize,
+    /// Bytes of entries applied since the polls of the last full turn.
+    short_turn_bytes: usize,
     /// A reusable buffer for read replies.
     answer_scratch: Vec<u8>,
     /// Groups that received reads in this turn.
@@ -151,6 +151,7 @@ impl<S: Storage> Shard<S> {
             requests: 0,
             next_read: 0,
             answer_bytes: 0,
+            short_turn_bytes: 0,
             answer_scratch: Vec::new(),
             reads_open: Vec::new(),
             parked: BTreeSet::new(),
@@ -318,27 +319,6 @@ impl<S: Storage> Shard<S> {
         .min()
     }
 
-    /// Installs the snapshots that the cores accepted. If one is not staged, its replica stops: the
-    /// state that depends on it is neither persisted nor reported as persisted.
-    fn install_snapshots(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
-        for (group, snapshot) in ready.snapshots.drain(..) {
-            self.hold_pending_reads(group);
-            if self.install_snapshot(group, &snapshot, io) {
-                self.persistence.restart(group, snapshot.last);
-                continue;
-            }
-            let last = snapshot.last;
-            tracing::error!(%group, %last, "replica stopped: the snapshot to install is missing");
-            if self.raft.stop(group).is_err() {
-                tracing::error!(%group, "cannot install a snapshot for an unknown group");
-            }
-            self.note_fault(group);
-            self.stop_replica(group, io);
-            ready.hard_states.retain(|(of, _)| *of != group);
-            ready.entries_to_persist.retain(|(of, _)| *of != group);
-        }
-    }
-
     /// Campaigns in the leaderless groups that prefer this node and have a connected quorum. This
     /// cannot disrupt a leader, because its followers reject the pre-vote.
     pub(crate) fn campaign_where_preferred(&mut self, connected: impl Fn(NodeId) -> bool) {
@@ -358,78 +338,6 @@ impl<S: Storage> Shard<S> {
             } else {
                 // Schedule the rest, to avoid a thundering herd of elections.
                 let _ = self.raft.campaign_at(group, Tick(self.now.0 + 1));
-            }
-        }
-    }
-
-    /// Runs one turn and passes its effects to `io`. Returns whether more work is ready.
-    pub(crate) fn turn(&mut self, io: &mut impl Effects) -> bool {
-        if self.failed {
-            return false;
-        }
-        self.metrics.turns.add(1);
-        self.answer_bytes = 0;
-        self.settle_acks(io);
-        if !self.persist_backlog(io) {
-            self.fail(io);
-            return false;
-        }
-        self.advance_repair(io);
-        self.advance_forwarding(io);
-        self.evaluate(io);
-        self.request_read_indexes(io);
-        let mut ready = std::mem::take(&mut self.ready);
-        let mut more = true;
-        for _ in 0..POLLS_PER_TURN {
-            more = !self.is_founding() && self.raft.poll_ready(&mut ready);
-            if !more {
-                break;
-            }
-            self.send(&mut ready, io);
-            self.mark_successors(&ready, io);
-            self.install_snapshots(&mut ready, io);
-            if !self.persist(&mut ready, io) {
-                self.fail(io);
-                more = false;
-                break;
-            }
-            self.apply_timed(&mut ready, io);
-            self.observe(&mut ready, io);
-            self.settle_reads(&mut ready, io);
-        }
-        self.ready = ready;
-        // Writes that a pause has held back are proposed in the next turn.
-        let was_paused = self.cuts.is_paused();
-        self.advance_cuts(io);
-        more |= was_paused && !self.cuts.is_paused();
-        self.report_disk_space();
-        self.watch_replays();
-        self.drop_unwanted(io);
-        more |= self.take_snapshots(io) | self.snapshots.free_retired();
-        self.expire(io);
-        self.expire_deferred(io);
-        self.expire_stalled(io);
-        self.expire_fences();
-        self.balance_leaders();
-        self.flush_control(io);
-        more || !self.reads_open.is_empty()
-            || self.has_evaluation_ready()
-            || self.next_forwarding().is_some_and(|at| at <= self.now)
-    }
-
-    fn send(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
-        for (to, message) in ready.nodes.drain(..) {
-            self.metrics.beats_sent.add(1);
-            io.send_to_node(to, message);
-        }
-        for (to, message) in ready.peer_shards.drain(..) {
-            self.metrics.beats_sent.add(1);
-            io.send_to_shard(to, message);
-        }
-        for batch in &ready.messages {
-            self.metrics.messages_sent.add(batch.messages.len() as u64);
-            for (group, message) in &batch.messages {
-                io.send(batch.to, *group, message);
             }
         }
     }

@@ -11,8 +11,6 @@ use super::Shard;
 pub(super) const APPLY_BATCH: usize = 16;
 /// Bytes of a command to load; the processor itself detects longer sequential reads.
 const COMMAND_BYTES: usize = 256;
-/// Short turns end once one has used more than this fraction of the budget for read replies.
-const SHORT_TURN_SHARE: usize = 64;
 const CACHE_LINE_BYTES: usize = 64;
 
 /// Prefetches with this processor's instruction.
@@ -46,14 +44,6 @@ fn load_line(address: *const u8) {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Whether a turn after a few inputs is cheaper than one after all: they concern different
-    /// groups, whose state would leave the CPU cache in between. Each turn has its own budget for
-    /// read replies, so large replies rule this out.
-    pub(crate) fn prefers_short_turns(&self) -> bool {
-        self.raft.is_crowded()
-            && self.answer_bytes <= self.limits.answer_bytes_max / SHORT_TURN_SHARE
-    }
-
     /// Prefetches the groups that get messages next.
     pub(crate) fn prefetch_groups(&self, groups: impl Iterator<Item = GroupId> + Clone) {
         if self.raft.is_crowded() {

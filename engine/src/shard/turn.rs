@@ -1,0 +1,142 @@
+//! The turns of a shard, in which it acts on its input.
+//!
+//! A *short turn* only polls Raft once and carries out that output. A crowded shard runs one after
+//! every few inputs, while their groups are still in the CPU cache.
+
+use multi_raft::MultiReady;
+use raft_core::Storage;
+
+use super::{Effects, Shard};
+
+/// Maximum Raft polls per turn. One poll can make more work ready: applying releases reads.
+const POLLS_PER_TURN: usize = 4;
+/// Short turns stop until the next full turn once they have applied this many bytes. Nothing is
+/// sent meanwhile, so a backlog must not delay heartbeats.
+const SHORT_TURN_BYTES: usize = 1 << 20;
+
+impl<S: Storage> Shard<S> {
+    /// Runs one turn and passes its effects to `io`. Returns whether more work is ready.
+    pub(crate) fn turn(&mut self, io: &mut impl Effects) -> bool {
+        if self.failed {
+            return false;
+        }
+        self.metrics.turns.add(1);
+        self.answer_bytes = 0;
+        if !self.prepare_poll(io) {
+            return false;
+        }
+        self.advance_forwarding(io);
+        self.evaluate(io);
+        self.request_read_indexes(io);
+        let mut ready = std::mem::take(&mut self.ready);
+        let mut more = (0..POLLS_PER_TURN).all(|_| self.poll(&mut ready, io));
+        self.ready = ready;
+        self.short_turn_bytes = 0;
+        // Writes that a pause has held back are proposed in the next turn.
+        let was_paused = self.cuts.is_paused();
+        self.advance_cuts(io);
+        more |= was_paused && !self.cuts.is_paused();
+        self.report_disk_space();
+        self.watch_replays();
+        self.drop_unwanted(io);
+        more |= self.take_snapshots(io) | self.snapshots.free_retired();
+        self.expire(io);
+        self.expire_deferred(io);
+        self.expire_stalled(io);
+        self.expire_fences();
+        self.balance_leaders();
+        self.flush_control(io);
+        more || !self.reads_open.is_empty()
+            || self.has_evaluation_ready()
+            || self.next_forwarding().is_some_and(|at| at <= self.now)
+    }
+
+    /// Whether short turns pay: the inputs concern different groups, whose state would leave the
+    /// CPU cache before a full turn. They share the last full turn's budget for read replies.
+    pub(crate) fn prefers_short_turns(&self) -> bool {
+        self.raft.is_crowded()
+            && self.short_turn_bytes < SHORT_TURN_BYTES
+            && self.answer_bytes <= self.limits.answer_bytes_max / 2
+    }
+
+    /// Runs a short turn. A full turn must follow, for scripts, snapshots, timeouts and any
+    /// remaining output. With leases, advance the time first, as for a full turn.
+    pub(crate) fn short_turn(&mut self, io: &mut impl Effects) {
+        if self.failed || !self.prepare_poll(io) {
+            return;
+        }
+        // A read must be registered before a write that was proposed after it is applied.
+        self.request_read_indexes(io);
+        let mut ready = std::mem::take(&mut self.ready);
+        self.poll(&mut ready, io);
+        self.ready = ready;
+    }
+
+    /// Does what must precede any output of Raft. Returns false if the WAL has failed.
+    fn prepare_poll(&mut self, io: &mut impl Effects) -> bool {
+        self.settle_acks(io);
+        if !self.persist_backlog(io) {
+            self.fail(io);
+            return false;
+        }
+        self.advance_repair(io);
+        true
+    }
+
+    /// Polls Raft and carries out its output. Returns false if there was none or the WAL failed.
+    #[inline(never)]
+    fn poll(&mut self, ready: &mut MultiReady, io: &mut impl Effects) -> bool {
+        if self.is_founding() || !self.raft.poll_ready(ready) {
+            return false;
+        }
+        self.send(ready, io);
+        self.mark_successors(ready, io);
+        self.install_snapshots(ready, io);
+        if !self.persist(ready, io) {
+            self.fail(io);
+            return false;
+        }
+        self.apply_timed(ready, io);
+        self.observe(ready, io);
+        self.settle_reads(ready, io);
+        true
+    }
+
+    fn send(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
+        for (to, message) in ready.nodes.drain(..) {
+            self.metrics.beats_sent.add(1);
+            io.send_to_node(to, message);
+        }
+        for (to, message) in ready.peer_shards.drain(..) {
+            self.metrics.beats_sent.add(1);
+            io.send_to_shard(to, message);
+        }
+        for batch in &ready.messages {
+            self.metrics.messages_sent.add(batch.messages.len() as u64);
+            for (group, message) in &batch.messages {
+                io.send(batch.to, *group, message);
+            }
+        }
+    }
+
+    /// Installs the snapshots that the cores accepted. If one is not staged, its replica stops: the
+    /// state that depends on it is neither persisted nor reported as persisted.
+    fn install_snapshots(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
+        for (group, snapshot) in ready.snapshots.drain(..) {
+            self.hold_pending_reads(group);
+            if self.install_snapshot(group, &snapshot, io) {
+                self.persistence.restart(group, snapshot.last);
+                continue;
+            }
+            let last = snapshot.last;
+            tracing::error!(%group, %last, "replica stopped: the snapshot to install is missing");
+            if self.raft.stop(group).is_err() {
+                tracing::error!(%group, "cannot install a snapshot for an unknown group");
+            }
+            self.note_fault(group);
+            self.stop_replica(group, io);
+            ready.hard_states.retain(|(of, _)| *of != group);
+            ready.entries_to_persist.retain(|(of, _)| *of != group);
+        }
+    }
+}
