@@ -36,7 +36,8 @@ impl<S: Storage> Shard<S> {
             _ => false,
         };
         let is_running = self.replicas.get(group).is_some_and(|replica| !replica.stopped);
-        if !(is_usual && is_running) && !self.admit_message(group, from, &message) {
+        let is_admitted = is_usual && is_running || self.admit_message(group, from, &message);
+        if !is_admitted {
             return;
         }
         if let Err(error) = self.raft.step(group, from, message) {

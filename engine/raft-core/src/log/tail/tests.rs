@@ -126,5 +126,5 @@ fn a_commit_between_two_proposals_does_not_part_them() {
     let mut tail = tail();
     assert_eq!(tail.payload(Index(2), Index(6)), 25);
     tail.push(entry(10), usize::MAX);
-    assert_eq!(indices(&tail.newest().unwrap().entries), [9, 10]);
+    assert_eq!(indices(&*tail.newest().unwrap().entries), [9, 10]);
 }
