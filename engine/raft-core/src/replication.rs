@@ -25,17 +25,18 @@ impl<S: Storage> RaftCore<S> {
         let is_direct = self.log.handed < last && self.outbox.is_empty();
         let first = if is_direct { self.send_newest(sink) } else { 0 };
         for position in first..self.lead.progress.len() {
-            if Some(position) == self.position {
+            // A failed read for an earlier follower stops the replica and drops all progress.
+            if Some(position) == self.position || self.stopped {
                 continue;
             }
-            if (notice || self.lead.progress[position].awaits(last)) && !self.stopped {
+            if notice || self.lead.progress[position].awaits(last) {
                 self.send_appends_to(position, notice);
             }
         }
     }
 
-    /// Followers that keep up all lack the same: what was proposed since the last poll. Sends that
-    /// to one after the other, and returns the position of the first that needs anything else.
+    /// Sends the entries proposed since the last poll to each follower that lacks only those.
+    /// Returns the position of the first follower that needs anything else.
     #[inline(always)]
     fn send_newest(&mut self, sink: &mut impl ReadySink) -> usize {
         let (term, commit, config) = (self.term, self.log.commit, &*self.config);

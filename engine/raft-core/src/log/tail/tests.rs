@@ -99,12 +99,13 @@ fn eviction_goes_by_whole_chunks() {
 fn the_memory_of_a_chunk_is_used_again() {
     let mut tail = Tail::new(Index(1));
     tail.push(entry(1), usize::MAX);
-    tail.evict(Index(1), 0);
+    tail.push(entry(2), usize::MAX);
+    tail.evict(Index(2), 0);
     let kept = tail.open.as_ref().map(|chunk| (chunk.entries.len(), chunk.entries.capacity() > 0));
     assert_eq!(kept, Some((0, true)));
-    tail.push(entry(2), usize::MAX);
-    let shared = tail.read(Index(2), Index(2), 99);
-    tail.evict(Index(2), 0);
+    tail.push(entry(3), usize::MAX);
+    let shared = tail.read(Index(3), Index(3), 99);
+    tail.evict(Index(3), 0);
     assert_eq!(shared.len(), 1, "what is still looked at stays");
     assert!(tail.open.is_none());
 }
