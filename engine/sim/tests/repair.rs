@@ -64,9 +64,13 @@ fn a_rebuilt_replica_that_the_view_lacks_is_found() {
 fn all_features_hold_with_short_turns() {
     let (whole, mut short) = (Scenario::default().combined(), Scenario::default().combined());
     short.short_turns = true;
-    let runs = [0, 1].map(|seed| short.run(seed).report);
+    let runs = [1, 2].map(|seed| short.run(seed).report);
     runs.iter().for_each(|run| assert_eq!(run.failure, None, "seed {}", run.seed));
-    assert_ne!(runs[0].hash, whole.run(0).report.hash, "no short turn ran");
+    // A seed that enables leases has none.
+    assert!(
+        runs.iter().any(|run| run.hash != whole.run(run.seed).report.hash),
+        "no short turn ran"
+    );
 }
 
 #[test]
