@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
+use std::hint::black_box;
 
 use raft_core::{GroupId, Index};
 
@@ -23,6 +24,8 @@ use usage::Usage;
 
 /// The indexes of more groups are unlikely to stay in the CPU cache.
 const CACHED_GROUPS: usize = 256;
+/// The number of groups that are loaded into the CPU cache together.
+const LOADED_AT_ONCE: usize = 32;
 /// A data length that does not fit into a place: read it from the record header.
 const LEN_UNKNOWN: u32 = 0xFF_FFFF;
 
@@ -276,10 +279,22 @@ impl LogIndex {
         Ok(())
     }
 
-    /// Reads the logs that the records of a batch change, so that their cache misses overlap.
+    /// Reads the memory that the records of a batch change. Each pass follows one pointer in many
+    /// groups, so that their cache misses overlap.
     fn load_logs(&self, batch: &[u8]) {
-        let logs = records(batch).filter_map(|(_, head, _)| self.group(GroupId(head.group)));
-        std::hint::black_box(logs.fold(0, |all, log| all ^ log.hot_word()));
+        let mut groups = records(batch).map(|(_, head, _)| GroupId(head.group));
+        loop {
+            let (mut logs, mut count) = ([None; LOADED_AT_ONCE], 0);
+            for (log, group) in logs.iter_mut().zip(groups.by_ref()) {
+                (*log, count) = (self.group(group), count + 1);
+            }
+            let logs = logs[..count].iter().flatten();
+            black_box(logs.clone().fold(0, |all, log| all ^ log.hot_word()));
+            black_box(logs.fold(0, |all, log| all ^ log.place_word()));
+            if count < LOADED_AT_ONCE {
+                return;
+            }
+        }
     }
 
     /// One record of the batch `seq`.

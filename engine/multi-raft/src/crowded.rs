@@ -1,8 +1,10 @@
 //! Prefetching for a shard with more active groups than fit into the CPU cache.
 
-use raft_core::{GroupId, Prefetcher, Storage};
+use std::mem::offset_of;
 
-use crate::multi::MultiRaft;
+use raft_core::{GroupId, Prefetcher, RaftCore, Storage};
+
+use crate::multi::{MultiRaft, Slot};
 
 /// The number of replicas whose cache misses are overlapped.
 pub(crate) const PREFETCHED_SLOTS: usize = 32;
@@ -33,25 +35,28 @@ impl<S: Storage> MultiRaft<S> {
         if !self.is_crowded {
             return false;
         }
-        let cache = self.prefetcher;
-        let (mut batch, mut count) = ([None; PREFETCHED_SLOTS], 0);
+        // Each pass follows one pointer in all replicas, so that their cache misses overlap.
+        let (cache, mut batch, mut count) = (self.prefetcher, [0; PREFETCHED_SLOTS], 0);
         for (place, slot) in batch.iter_mut().zip(slots) {
-            let slot = &self.slots[slot as usize];
-            cache.load(&slot.group);
-            *place = slot.core.as_ref();
-            place.iter().for_each(|core| core.prefetch(cache));
-            count += 1;
+            (*place, count) = (slot, count + 1);
         }
-        let cores = batch[..count].iter().flatten();
+        batch[..count].iter().for_each(|slot| self.load_slot(*slot));
+        let cores =
+            batch[..count].iter().filter_map(|slot| self.slots[*slot as usize].core.as_ref());
         cores.clone().for_each(|core| core.prefetch_direct(cache));
         cores.for_each(|core| core.prefetch_indirect(cache));
         count == PREFETCHED_SLOTS
     }
 
+    #[inline]
+    fn load_slot(&self, slot: u32) {
+        let bytes = offset_of!(Slot<S>, core) + RaftCore::<S>::HOT_BYTES;
+        self.prefetcher.load_start(&self.slots[slot as usize], bytes);
+    }
+
     pub(crate) fn prefetch_next_expired(&self) {
-        let next = self.timers.peek_expired().filter(|_| self.is_crowded);
-        if let Some(core) = next.and_then(|slot| self.slots[slot as usize].core.as_ref()) {
-            core.prefetch(self.prefetcher);
+        if let Some(slot) = self.timers.peek_expired().filter(|_| self.is_crowded) {
+            self.load_slot(slot);
         }
     }
 }

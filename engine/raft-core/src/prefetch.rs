@@ -4,6 +4,8 @@ use core::mem::offset_of;
 use core::ptr;
 
 use crate::ids::Index;
+use crate::leader::Leadership;
+use crate::progress::Progress;
 use crate::raft::RaftCore;
 use crate::state::Role;
 use crate::storage::Storage;
@@ -31,6 +33,12 @@ impl Prefetcher {
         (self.0)(ptr::from_ref(value).cast(), size_of_val(value));
     }
 
+    /// Like [`Prefetcher::load`], for at most the first `bytes` bytes.
+    #[inline]
+    pub fn load_start<T: ?Sized>(self, value: &T, bytes: usize) {
+        (self.0)(ptr::from_ref(value).cast(), size_of_val(value).min(bytes));
+    }
+
     /// Starts loading the last element of a list and the place of the next one.
     #[inline]
     pub fn load_end<T>(self, list: &[T]) {
@@ -41,22 +49,16 @@ impl Prefetcher {
 
 impl<S: Storage> RaftCore<S> {
     /// The bytes at the start of this value that steady replication uses.
-    const HOT_BYTES: usize = offset_of!(Self, conf) + size_of::<Index>();
-
-    /// Starts loading the part of this value that most inputs need.
-    #[inline]
-    pub fn prefetch(&self, cache: Prefetcher) {
-        (cache.0)(ptr::from_ref(self).cast(), Self::HOT_BYTES);
-    }
+    pub const HOT_BYTES: usize = offset_of!(Self, conf) + size_of::<Index>();
 
     /// Starts loading the memory that this value points to and that most inputs need.
     ///
-    /// To overlap the cache misses of several replicas, call [`RaftCore::prefetch`] on each, then
-    /// this method on each, and then [`RaftCore::prefetch_indirect`] on each.
+    /// To overlap the cache misses of several replicas, load [`RaftCore::HOT_BYTES`] of each,
+    /// then call this method on each, and then [`RaftCore::prefetch_indirect`] on each.
     #[inline]
     pub fn prefetch_direct(&self, cache: Prefetcher) {
         if self.role == Role::Leader {
-            cache.load(&self.lead.progress);
+            cache.load_start(&*self.lead, offset_of!(Leadership, round));
             self.proposed.prefetch(cache);
         }
         self.log.prefetch_chunks(cache);
@@ -66,7 +68,10 @@ impl<S: Storage> RaftCore<S> {
     #[inline]
     pub fn prefetch_indirect(&self, cache: Prefetcher) {
         if self.role == Role::Leader {
-            cache.load(&self.lead.progress[..]);
+            let members = self.lead.progress.iter().enumerate();
+            for (_, progress) in members.filter(|(position, _)| Some(*position) != self.position) {
+                cache.load_start(progress, offset_of!(Progress, round));
+            }
             self.log.prefetch_entries(cache);
         }
     }

@@ -3,9 +3,12 @@
 //! Each step follows one pointer in every group of a batch, so that the groups' cache misses
 //! overlap.
 
+use std::mem::offset_of;
+
 use raft_core::{Entries, EntryKind, GroupId, Prefetcher, Storage};
 
 use super::Shard;
+use super::replica::Replica;
 
 /// The number of groups whose committed entries are prefetched together.
 pub(super) const APPLY_BATCH: usize = 16;
@@ -48,7 +51,7 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn prefetch_groups(&self, groups: impl Iterator<Item = GroupId> + Clone) {
         if self.raft.is_crowded() {
             let replicas = groups.clone().filter_map(|group| self.replicas.entry(group));
-            replicas.for_each(|replica| CACHE.load(replica));
+            replicas.for_each(|replica| CACHE.load_start(replica, offset_of!(Replica, snapshot)));
             self.raft.prefetch(groups);
         }
     }

@@ -97,9 +97,14 @@ impl GroupLog {
         GroupState { purged_term: self.purged_term, ..state }
     }
 
-    /// Reads both ends of the fields that an append touches, for prefetching.
+    /// Reads both ends of the fields that a new entry changes, for prefetching.
     pub(super) fn hot_word(&self) -> u64 {
-        self.appended.next.0 ^ self.places.len() as u64
+        self.first ^ self.places.last_chunk().len() as u64
+    }
+
+    /// Reads the place of the last entry, for prefetching.
+    pub(super) fn place_word(&self) -> u64 {
+        self.places.last_chunk().last().map_or(0, |place| place.0)
     }
 
     /// Starts loading how far the group has been appended.

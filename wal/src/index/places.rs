@@ -26,6 +26,10 @@ impl Places {
         self.len
     }
 
+    pub(super) fn last_chunk(&self) -> &[Place] {
+        &self.last
+    }
+
     pub(super) fn get(&self, position: usize) -> Option<Place> {
         let at = self.skip + Some(position).filter(|position| *position < self.len)?;
         Some(self.full.get(at / CHUNK).unwrap_or(&self.last)[at % CHUNK])

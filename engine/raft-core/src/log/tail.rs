@@ -160,8 +160,9 @@ impl Tail {
 
     #[inline]
     pub(crate) fn prefetch_chunks(&self, cache: Prefetcher) {
-        if let Some(chunk) = self.newest.as_ref().or(self.open.as_ref()) {
-            cache.load(&**chunk);
+        self.newest.iter().chain(&self.open).for_each(|chunk| cache.load(&**chunk));
+        if self.older.capacity() > 0 {
+            cache.load_end(self.older.as_slices().0);
         }
     }
 
@@ -169,6 +170,9 @@ impl Tail {
     pub(crate) fn prefetch_entries(&self, cache: Prefetcher) {
         if let Some(chunk) = self.newest.as_ref().or(self.open.as_ref()) {
             chunk.entries.prefetch(cache);
+        }
+        if let Some(chunk) = self.older.front() {
+            cache.load(&**chunk);
         }
     }
 

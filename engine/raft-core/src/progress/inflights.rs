@@ -6,14 +6,16 @@ use alloc::collections::VecDeque;
 use crate::config::Config;
 use crate::ids::Index;
 
-/// No message: entries begin at one.
-const NONE: (Index, usize) = (Index(0), 0);
-
 /// The last index and the payload of each message in flight. Memory grows with use, not with the
 /// limit: a follower that answers each message before the next leaves costs none.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inflights {
-    newest: (Index, usize),
+    /// The last index of the newest message; zero if there is none.
+    newest: Index,
+    /// Its payload. A larger one counts as 4 GiB.
+    newest_bytes: u32,
+    /// Whether `older` holds a message, so that an empty list is not read.
+    has_older: bool,
     older: Option<Box<Older>>,
 }
 
@@ -27,7 +29,12 @@ struct Older {
 impl Inflights {
     #[inline]
     fn is_empty(&self) -> bool {
-        self.newest.0 == NONE.0
+        self.newest == Index(0)
+    }
+
+    #[inline]
+    fn older(&self) -> Option<&Older> {
+        self.older.as_deref().filter(|_| self.has_older)
     }
 
     #[inline]
@@ -38,11 +45,11 @@ impl Inflights {
     }
 
     pub(crate) fn messages(&self) -> usize {
-        usize::from(!self.is_empty()) + self.older.as_ref().map_or(0, |o| o.messages.len())
+        usize::from(!self.is_empty()) + self.older().map_or(0, |o| o.messages.len())
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.newest.1 + self.older.as_ref().map_or(0, |o| o.bytes)
+        self.newest_bytes as usize + self.older().map_or(0, |o| o.bytes)
     }
 
     #[inline]
@@ -50,40 +57,42 @@ impl Inflights {
         if !self.is_empty() {
             self.keep_newest();
         }
-        self.newest = (last, bytes);
+        (self.newest, self.newest_bytes) = (last, u32::try_from(bytes).unwrap_or(u32::MAX));
     }
 
     #[inline(never)]
     fn keep_newest(&mut self) {
         let older = self.older.get_or_insert_default();
-        older.messages.push_back(self.newest);
-        older.bytes += self.newest.1;
+        older.messages.push_back((self.newest, self.newest_bytes as usize));
+        older.bytes += self.newest_bytes as usize;
+        self.has_older = true;
     }
 
     /// Everything up to `matched` has arrived.
     #[inline(always)]
     pub(crate) fn free_to(&mut self, matched: Index) {
-        if self.newest.0 <= matched {
+        if self.newest <= matched {
             return self.clear();
         }
-        let Some(older) = &mut self.older else { return };
+        let Some(older) = self.older.as_mut().filter(|_| self.has_older) else { return };
         while let Some((_, bytes)) = older.messages.front().filter(|(last, _)| *last <= matched) {
             older.bytes -= bytes;
             older.messages.pop_front();
         }
+        self.has_older = !older.messages.is_empty();
     }
 
     /// Gives memory back that only messages on their way need.
     pub(crate) fn shrink_to_fit(&mut self) {
-        self.older.take_if(|older| older.messages.is_empty());
+        self.older.take_if(|_| !self.has_older);
     }
 
     #[inline]
     pub(crate) fn clear(&mut self) {
-        self.newest = NONE;
-        if let Some(older) = &mut self.older {
+        if let Some(older) = self.older.as_mut().filter(|_| self.has_older) {
             older.messages.clear();
             older.bytes = 0;
         }
+        (self.newest, self.newest_bytes, self.has_older) = (Index(0), 0, false);
     }
 }
