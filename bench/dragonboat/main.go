@@ -17,9 +17,8 @@ import (
 	"github.com/lni/dragonboat/v3/logger"
 )
 
-// The timing of dragonboat's examples: a heartbeat every 200 ms, and an election after 2 s.
+// The timing of dragonboat's examples.
 const (
-	tickMillis     = 200
 	heartbeatTicks = 1
 	electionTicks  = 10
 )
@@ -40,7 +39,7 @@ type stats struct {
 	Metrics     map[string]uint64 `json:"metrics"`
 }
 
-func start(id uint64, ports []string, groups uint64, dir string, workers uint64) (*node, error) {
+func start(id uint64, ports []string, groups uint64, dir string, workers, tickMillis uint64) (*node, error) {
 	members := make(map[uint64]dragonboat.Target)
 	for place, port := range ports {
 		members[uint64(place+1)] = "127.0.0.1:" + port
@@ -131,11 +130,12 @@ func run() error {
 	groups := flag.Uint64("groups", 0, "number of groups")
 	dir := flag.String("dir", "", "data directory")
 	workers := flag.Uint64("workers", 0, "workers per stage and log shards; 0 for the default, 16")
+	tickMillis := flag.Uint64("tick-millis", 200, "heartbeat interval; an election takes ten")
 	flag.Parse()
 	for _, name := range []string{"raft", "rsm", "transport", "logdb", "dragonboat", "config"} {
 		logger.GetLogger(name).SetLevel(logger.ERROR)
 	}
-	n, err := start(*id, strings.Split(*ports, ","), *groups, *dir, *workers)
+	n, err := start(*id, strings.Split(*ports, ","), *groups, *dir, *workers, *tickMillis)
 	if err != nil {
 		return err
 	}
