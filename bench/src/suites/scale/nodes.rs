@@ -85,15 +85,16 @@ pub(super) enum Program {
     Empty,
     /// The engine, with state machines that store what is written.
     Store,
-    /// The program in `bench/dragonboat`, with this many workers.
-    Dragonboat { path: PathBuf, workers: u64 },
+    /// The program in `bench/dragonboat`, with this many workers and this heartbeat interval.
+    Dragonboat { path: PathBuf, workers: u64, tick_millis: u64 },
 }
 
 impl Program {
     fn command(&self) -> Result<Command, BenchError> {
-        if let Self::Dragonboat { path, workers } = self {
+        if let Self::Dragonboat { path, workers, tick_millis } = self {
             let mut command = Command::new(path);
             command.arg("--workers").arg(workers.to_string());
+            command.arg("--tick-millis").arg(tick_millis.to_string());
             return Ok(command);
         }
         let own = std::env::current_exe().tried("locating the bench executable")?;
@@ -212,6 +213,26 @@ impl Nodes {
             thread::sleep(LOOK);
         }
         Err(BenchError::Stalled { seconds: REST_MAX.as_secs(), waiting: self.groups as usize })
+    }
+}
+
+/// Waits until the engine's leader balancer has finished, because a write fails if its leader
+/// moves. `led` returns the number of groups that each node leads.
+pub(super) fn await_balance(
+    mut led: impl FnMut() -> Result<Vec<u64>, BenchError>,
+) -> Result<(), BenchError> {
+    let began = Instant::now();
+    loop {
+        let mut led = led()?;
+        led.sort_unstable();
+        let [least, .., most] = led[..] else { return Ok(()) };
+        if most - least < (most / 64).max(2) {
+            return Ok(());
+        } else if began.elapsed() > REST_MAX {
+            let waiting = (most - least) as usize;
+            return Err(BenchError::Stalled { seconds: REST_MAX.as_secs(), waiting });
+        }
+        thread::sleep(LOOK);
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use super::super::nodes::{NODES, Node, Nodes, Program, sum};
+use super::super::nodes::{NODES, Node, Nodes, Program, await_balance, sum};
 use super::super::writer::{Job, Progress};
 use super::point::{Counters, Point, Run, System};
 use super::{CLIENTS, PIPELINE, ScaleArgs};
@@ -26,6 +26,12 @@ pub(super) fn measure(
 ) -> Result<Vec<Run>, BenchError> {
     let scratch = Scratch::new(&args.dir, "scale")?;
     let mut nodes = Nodes::launch(scratch.path(), points[0].groups, program(args, system)?)?;
+    if system == System::Library {
+        nodes.rest()?;
+        await_balance(|| {
+            Ok(nodes.stats()?.chunks(1).map(|node| sum(node, "groups_led")).collect())
+        })?;
+    }
     at_rest(&mut nodes, |nodes| fill(nodes, points[0]))?;
     points
         .iter()
@@ -41,7 +47,11 @@ fn program(args: &ScaleArgs, system: System) -> Result<Program, BenchError> {
         program: "dragonboat-node",
         install: "go build -C bench/dragonboat -o ~/go/bin/dragonboat-node",
     })?;
-    Ok(Program::Dragonboat { path, workers: args.dragonboat_workers })
+    Ok(Program::Dragonboat {
+        path,
+        workers: args.dragonboat_workers,
+        tick_millis: args.dragonboat_tick_millis,
+    })
 }
 
 /// Runs a job once all groups have quiesced, and stops its writes afterwards.

@@ -57,6 +57,9 @@ pub(crate) struct ScaleArgs {
     /// Workers per stage and log shards of dragonboat; 0 for its default, 16.
     #[arg(long, default_value_t = 0)]
     dragonboat_workers: u64,
+    /// Heartbeat interval of dragonboat in milliseconds; its election timeout is ten times this.
+    #[arg(long, default_value_t = 200)]
+    dragonboat_tick_millis: u64,
     /// Group counts of the groups part, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "6,48,300,3000,15000")]
     #[arg(value_parser = value_parser!(u64).range(3..=16_384))]

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use super::super::nodes::await_balance;
 use super::ScaleArgs;
 use super::point::{Counters, Point, Run, System};
 use crate::error::BenchError;
@@ -13,6 +14,8 @@ use crate::process::Scratch;
 pub(super) fn measure(args: &ScaleArgs, points: &[Point]) -> Result<Vec<Run>, BenchError> {
     let scratch = Scratch::new(&args.dir, "scale")?;
     let mut running = Peer::Flaredb.start(scratch.path(), &args.flaredb(points[0].groups))?;
+    let led = |&node| total(&flaredb_metrics(node)?, "flaredb_groups_led");
+    await_balance(|| running.target.endpoints.iter().map(led).collect())?;
     running.steadily(|running| load::fill(&running.target, &args.plan(points[0])))?;
     running.come_to_rest();
     points.iter().map(|&point| running.steadily(|running| run(args, running, point))).collect()
