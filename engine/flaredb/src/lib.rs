@@ -52,6 +52,7 @@ mod register;
 pub mod resp;
 pub mod server;
 pub mod slots;
+mod spec;
 mod state;
 
 pub use server::connection::Connection;

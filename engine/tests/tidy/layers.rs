@@ -25,6 +25,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "register",
             "rdb",
             "slots",
+            "spec",
             "plant",
         ],
     ),

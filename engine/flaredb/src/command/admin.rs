@@ -8,36 +8,114 @@ use engine::{
     Op,
 };
 
-use super::{Action, Call, CommandError, CommandResult, Merge, Sub, Target, autopilot, handoffs};
+use super::{
+    Action, Call, CommandError, CommandResult, Merge, Spec, Target, autopilot, dispatch, handoffs,
+};
 use crate::kv::COMMAND_VERSION;
+use crate::spec::{DANGEROUS, Keys, LOADING, Meta, NO_SCRIPT, STALE};
 
-pub(super) static ADMIN: [Sub; 26] = [
-    Sub { name: "me", arity: 2, run: me },
-    Sub { name: "groups", arity: 2, run: groups },
-    Sub { name: "nodes", arity: 2, run: nodes },
-    Sub { name: "status", arity: 3, run: status },
-    Sub { name: "change", arity: -4, run: change },
-    Sub { name: "transfer", arity: 4, run: transfer },
-    Sub { name: "life", arity: 3, run: life },
-    Sub { name: "create", arity: -4, run: create },
-    Sub { name: "join", arity: 3, run: join },
-    Sub { name: "drop", arity: 4, run: drop_replica },
-    Sub { name: "destroy", arity: 3, run: destroy },
-    Sub { name: "campaign", arity: 3, run: campaign },
-    Sub { name: "node", arity: -6, run: node },
-    Sub { name: "drain", arity: 3, run: drain },
-    Sub { name: "snapshot", arity: 4, run: snapshot },
-    Sub { name: "part", arity: 5, run: part },
-    Sub { name: "cut", arity: 4, run: cut },
-    Sub { name: "slots", arity: 2, run: handoffs::slots },
-    Sub { name: "sync", arity: 3, run: handoffs::sync },
-    Sub { name: "upgraded", arity: 2, run: handoffs::upgraded },
-    Sub { name: "ownership", arity: 3, run: handoffs::ownership },
-    Sub { name: "slotbytes", arity: 4, run: handoffs::slot_bytes },
-    Sub { name: "handoff", arity: -6, run: handoffs::handoff },
-    Sub { name: "cancel", arity: 3, run: handoffs::cancel },
-    Sub { name: "adopt", arity: 6, run: handoffs::adopt },
-    Sub { name: "autopilot", arity: -3, run: autopilot::autopilot },
+pub(super) const COMMANDS: &[Spec] =
+    &[Meta::new("flare.admin", -2, Keys::None, NO_SCRIPT | LOADING | STALE | DANGEROUS)
+        .docs("", "Runs the low-level cluster operations used by flaredb admin.")
+        .run(dispatch)
+        .subcommands(ADMIN)];
+
+const ADMIN: &[Spec] = &[
+    Meta::sub("me", 2)
+        .docs(
+            "",
+            "Returns the node ID, cluster ID, core and group counts, peer address and command \
+             version.",
+        )
+        .run(me),
+    Meta::sub("groups", 2).docs("", "Reports the status of every local replica.").run(groups),
+    Meta::sub("nodes", 2).docs("", "Lists the known nodes.").run(nodes),
+    Meta::sub("status", 3)
+        .docs("group", "Reports the status of a group's local replica.")
+        .run(status),
+    Meta::sub("change", -4)
+        .docs(
+            "group {LEAVE | {role node} ...}",
+            "Changes a group's membership. LEAVE exits joint consensus.",
+        )
+        .run(change),
+    Meta::sub("transfer", 4)
+        .docs("group node", "Transfers a group's leadership to another node.")
+        .run(transfer),
+    Meta::sub("life", 3)
+        .docs("group", "Returns the full group ID, including its generation.")
+        .run(life),
+    Meta::sub("create", -4)
+        .docs(
+            "group node ...",
+            "Creates the local replica of a new group with these voters. Run it on every voter.",
+        )
+        .run(create),
+    Meta::sub("join", 3)
+        .docs("group", "Creates an empty local replica for the leader to add.")
+        .run(join),
+    Meta::sub("drop", 4)
+        .docs(
+            "group epoch",
+            "Deletes the local replica, unless it is a member at log index epoch or later.",
+        )
+        .run(drop_replica),
+    Meta::sub("destroy", 3)
+        .docs(
+            "group",
+            "Deletes the local replica and marks the group as destroyed. Run it on every node.",
+        )
+        .run(destroy),
+    Meta::sub("campaign", 3)
+        .docs("group", "Starts an election with this node as the candidate.")
+        .run(campaign),
+    Meta::sub("node", -6)
+        .docs(
+            "id version peer client [REMOVED]",
+            "Records a node's addresses or marks it as removed.",
+        )
+        .run(node),
+    Meta::sub("drain", 3)
+        .docs(
+            "{ON | OFF}",
+            "Moves all leadership off this node (ON) or allows it to lead again (OFF).",
+        )
+        .run(drain),
+    Meta::sub("snapshot", 4)
+        .docs("group entry", "Requests a snapshot that covers a log index.")
+        .run(snapshot),
+    Meta::sub("part", 5)
+        .docs("group index offset", "Returns a chunk of a snapshot file.")
+        .run(part),
+    Meta::sub("cut", 4).docs("address request", "Runs one step of a consistent backup.").run(cut),
+    Meta::sub("slots", 2).docs("", "Returns this node's slot table as JSON.").run(handoffs::slots),
+    Meta::sub("sync", 3)
+        .docs("group", "Updates this node's slot table from the group's leader.")
+        .run(handoffs::sync),
+    Meta::sub("upgraded", 2)
+        .docs("", "Checks that every node supports slot handoffs.")
+        .run(handoffs::upgraded),
+    Meta::sub("ownership", 3)
+        .docs("group", "Returns a group's slots and handoffs as JSON.")
+        .run(handoffs::ownership),
+    Meta::sub("slotbytes", 4)
+        .docs("group cursor", "Returns one page of a group's memory use by slot.")
+        .run(handoffs::slot_bytes),
+    Meta::sub("handoff", -6)
+        .docs(
+            "group first last target [RETIRE]",
+            "Starts moving a group's slots within a range to another group.",
+        )
+        .run(handoffs::handoff),
+    Meta::sub("cancel", 3)
+        .docs("group", "Cancels the slot handoff from a group, unless it is committed.")
+        .run(handoffs::cancel),
+    Meta::sub("adopt", 6)
+        .docs("group first last epoch", "Makes a group serve slots without an owner.")
+        .run(handoffs::adopt),
+    Meta::sub("autopilot", -3)
+        .docs("operation [argument ...]", "Reads or writes the autopilot record.")
+        .run(autopilot::autopilot),
 ];
 
 /// Who answers here, for programs that must not mistake one cluster for another.

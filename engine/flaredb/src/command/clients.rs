@@ -1,28 +1,59 @@
 //! CLIENT: lists, names and closes client connections.
 
 use super::connection::checked_name;
-use super::{Action, Call, CommandError, CommandResult, Sub};
+use super::{Action, Call, CommandError, CommandResult, Spec, dispatch};
 use crate::kv::number::parse_i64;
+use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 use crate::state::{ClientEntry, Server};
+
+pub(super) const COMMANDS: &[Spec] =
+    &[Meta::new("client", -2, Keys::None, NO_SCRIPT | LOADING | STALE)
+        .docs("", "Inspects and manages client connections.")
+        .run(dispatch)
+        .subcommands(CLIENT)];
+
+const CLIENT: &[Spec] = &[
+    Meta::sub("id", 2).docs("", "Returns this connection's ID.").run(client_id),
+    Meta::sub("setname", 3)
+        .docs("name", "Sets this connection's name.")
+        .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
+        .run(client_setname),
+    Meta::sub("getname", 2).docs("", "Returns this connection's name.").run(client_getname),
+    Meta::sub("setinfo", 4)
+        .docs("{LIB-NAME name | LIB-VER version}", "Records the client library's name or version.")
+        .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
+        .run(client_setinfo),
+    Meta::sub("list", -2)
+        .docs("[TYPE type] [ID number ...]", "Lists this node's client connections.")
+        .tips(&[tip::VARIES])
+        .run(client_list),
+    Meta::sub("info", 2)
+        .docs("", "Describes this connection.")
+        .tips(&[tip::VARIES])
+        .run(client_info),
+    Meta::sub("kill", -3)
+        .docs(
+            "[address] [ID number] [TYPE type] [USER username] [ADDR address] [LADDR address] \
+             [MAXAGE seconds] [SKIPME yesno]",
+            "Closes the client connections that match all filters.",
+        )
+        .run(client_kill),
+    Meta::sub("no-evict", 3)
+        .docs("{ON | OFF}", "Does nothing; accepted for compatibility.")
+        .run(on_or_off),
+    Meta::sub("no-touch", 3)
+        .docs("{ON | OFF}", "Does nothing; key access times are not tracked.")
+        .run(on_or_off),
+    Meta::sub("unblock", -3)
+        .docs("client-id [TIMEOUT | ERROR]", "Ends the wait of a blocked client.")
+        .run(super::unblock::client_unblock),
+];
 
 pub(super) fn rename(call: &mut Call<'_>, name: &[u8]) {
     call.session.name = name.to_vec();
     let text = String::from_utf8_lossy(name).into_owned();
     call.session.note(|entry| entry.name = text);
 }
-
-pub(super) static CLIENT: [Sub; 10] = [
-    Sub { name: "id", arity: 2, run: client_id },
-    Sub { name: "setname", arity: 3, run: client_setname },
-    Sub { name: "getname", arity: 2, run: client_getname },
-    Sub { name: "setinfo", arity: 4, run: client_setinfo },
-    Sub { name: "list", arity: -2, run: client_list },
-    Sub { name: "info", arity: 2, run: client_info },
-    Sub { name: "kill", arity: -3, run: client_kill },
-    Sub { name: "no-evict", arity: 3, run: on_or_off },
-    Sub { name: "no-touch", arity: 3, run: on_or_off },
-    Sub { name: "unblock", arity: -3, run: super::unblock::client_unblock },
-];
 
 fn client_id(call: &mut Call<'_>) -> CommandResult {
     let id = call.session.id as i64;

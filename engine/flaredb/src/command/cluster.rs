@@ -6,30 +6,58 @@ use std::fmt::Write as _;
 use engine::Op;
 
 use super::connection::check_cluster_port;
-use super::{Action, Call, CommandError, CommandResult, KeyScan, Sub, dispatch};
+use super::{Action, Call, CommandError, CommandResult, KeyScan, Spec, dispatch};
 use crate::kv::Query;
 use crate::kv::query::Only;
 use crate::resp::Writer;
 use crate::slots::{SLOTS, slot_of};
+use crate::spec::{KEYSPACE, Keys, LOADING, Meta, STALE, tip};
 use crate::state::topology::{Endpoint, Health, OwnedRange, endpoints, owners, remote_leader};
 
 /// The gap between a client port and the bus port that Redis would have.
 const BUS_PORT_GAP: u16 = 10_000;
 
-pub(super) static CLUSTER: [Sub; 10] = [
-    Sub { name: "slots", arity: 2, run: slots },
-    Sub { name: "shards", arity: 2, run: shards },
-    Sub { name: "nodes", arity: 2, run: nodes },
-    Sub { name: "info", arity: 2, run: info },
-    Sub { name: "keyslot", arity: 3, run: keyslot },
-    Sub { name: "myid", arity: 2, run: myid },
-    Sub { name: "myshardid", arity: 2, run: myshardid },
-    Sub { name: "countkeysinslot", arity: 3, run: countkeysinslot },
-    Sub { name: "getkeysinslot", arity: 4, run: getkeysinslot },
-    Sub { name: "links", arity: 2, run: links },
+pub(super) const COMMANDS: &[Spec] = &[Meta::new("cluster", -2, Keys::None, LOADING | STALE)
+    .docs("", "Reports the topology.")
+    .run(run)
+    .subcommands(CLUSTER)];
+
+const CLUSTER: &[Spec] = &[
+    Meta::sub("slots", 2)
+        .docs("", "Lists each slot range with its leader.")
+        .tips(&[tip::VARIES])
+        .run(slots),
+    Meta::sub("shards", 2)
+        .docs("", "Lists each node with the slot ranges it leads.")
+        .tips(&[tip::VARIES])
+        .run(shards),
+    Meta::sub("nodes", 2)
+        .docs("", "Lists the nodes with their addresses and slots, one per line.")
+        .tips(&[tip::VARIES])
+        .run(nodes),
+    Meta::sub("info", 2)
+        .docs("", "Reports cluster health as seen by this node.")
+        .tips(&[tip::VARIES])
+        .run(info),
+    Meta::sub("keyslot", 3).docs("key", "Returns the slot that a key hashes to.").run(keyslot),
+    Meta::sub("myid", 2).docs("", "Returns this endpoint's Redis Cluster node ID.").run(myid),
+    Meta::sub("myshardid", 2)
+        .docs("", "Returns this endpoint's Redis Cluster shard ID.")
+        .tips(&[tip::VARIES])
+        .run(myshardid),
+    Meta::sub("countkeysinslot", 3)
+        .with_flags(KEYSPACE)
+        .docs("slot", "Counts the keys of a slot, if this node leads it.")
+        .run(countkeysinslot),
+    Meta::sub("getkeysinslot", 4)
+        .with_flags(KEYSPACE)
+        .docs("slot count", "Returns keys in a slot, if this node leads it.")
+        .tips(&[tip::VARIES])
+        .run(getkeysinslot),
+    Meta::sub("links", 2).docs("", "Lists the peer connections.").tips(&[tip::VARIES]).run(links),
 ];
 
-pub(super) fn run(call: &mut Call<'_>) -> CommandResult {
+fn run(call: &mut Call<'_>) -> CommandResult {
     // As in Redis, an unknown subcommand is reported first.
     call.spec.sub(&call.args)?;
     check_cluster_port(call)?;

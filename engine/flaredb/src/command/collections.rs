@@ -2,34 +2,22 @@
 
 use engine::Op;
 
-use super::spec::{self, Category, Spec};
-use super::{Action, Call, CommandError, CommandResult};
+use super::{Action, Call, Category, CommandError, CommandResult, Spec};
 use crate::kv::Answer;
-use crate::kv::types::{self, CommandId, Keys, Kind, Operation};
+use crate::kv::types::{CommandId, Kind, Operation};
 use crate::resp::Version;
 
-/// The row of the command table for a collection command.
-pub(super) const fn spec_of(id: CommandId) -> Spec {
-    const FLAGS: [(u8, u16); 4] = [
-        (types::GROWS, spec::MEMORY),
-        (types::FAST, spec::FAST),
-        (types::RETURNS, spec::RETURNS),
-        (types::BLOCKS, spec::BLOCKING),
-    ];
-    let command = id.command();
-    let (mut flags, mut at) = (if command.writes() { spec::WRITE } else { spec::READ }, 0);
-    while at < FLAGS.len() {
-        flags |= if command.has(FLAGS[at].0) { FLAGS[at].1 } else { 0 };
-        at += 1;
-    }
+/// Returns a collection command's category, and its row with the handler that encodes it.
+pub(super) const fn row(id: CommandId) -> (Category, Spec) {
     let category = match id.kind() {
         Kind::List => Category::List,
         Kind::Set => Category::Set,
         Kind::SortedSet => Category::SortedSet,
         Kind::Stream => Category::Stream,
     };
-    let spec = Spec::new(category, command.name, command.arity, flags, command.summary, run);
-    Spec { collection: Some(id), ..spec.with_keys(command.keys) }
+    let mut spec = id.command().meta().run(run);
+    spec.collection = Some(id);
+    (category, spec)
 }
 
 fn run(call: &mut Call<'_>) -> CommandResult {
@@ -38,8 +26,7 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     let (is_resp3, now) = (call.session.version == Version::Three, call.now);
     let seed = || call.session.next_seed(call.micros);
     let data = Operation::encode(id, is_resp3, seed, now, call.args.from(1));
-    let has_fixed_keys = matches!(id.command().keys, Keys::Range { .. });
-    if !has_fixed_keys && call.spec.key_positions(&call.args).next().is_none() {
+    if call.spec.keys.are_movable() && call.spec.key_positions(&call.args).next().is_none() {
         return Err(malformed_keys(&data));
     }
     Ok(Action::Keyed(if id.command().writes() { Op::Write(data) } else { Op::Read(data) }))

@@ -1,14 +1,29 @@
 //! CONFIG: the Redis parameters that apply to FlareDB. A few can be changed at runtime; the rest
 //! are fixed or come from the configuration file.
 
-use super::{Action, Call, CommandError, CommandResult, Sub};
+use super::{Action, Call, CommandError, CommandResult, Spec, dispatch};
 use crate::config::tuning::Tuning;
 use crate::kv::glob::matches;
+use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
-pub(super) static CONFIG: [Sub; 3] = [
-    Sub { name: "get", arity: -3, run: get },
-    Sub { name: "set", arity: -4, run: set },
-    Sub { name: "resetstat", arity: 2, run: resetstat },
+pub(super) const COMMANDS: &[Spec] =
+    &[Meta::new("config", -2, Keys::None, NO_SCRIPT | LOADING | STALE)
+        .docs("", "Reads and changes this node's runtime parameters.")
+        .run(dispatch)
+        .subcommands(CONFIG)];
+
+const CONFIG: &[Spec] = &[
+    Meta::sub("get", -3)
+        .docs("pattern ...", "Returns the parameters that match a pattern.")
+        .run(get),
+    Meta::sub("set", -4)
+        .docs("{setting value} ...", "Changes parameters on this node until it restarts.")
+        .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
+        .run(set),
+    Meta::sub("resetstat", 2)
+        .docs("", "Resets the command, error and traffic statistics in INFO.")
+        .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
+        .run(resetstat),
 ];
 
 /// Every setting and its value. A password is not shown to anyone.

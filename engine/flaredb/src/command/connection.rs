@@ -1,33 +1,81 @@
 //! Connection commands: PING, ECHO, HELLO, AUTH, SELECT, RESET, QUIT and the cluster modes.
 
-use super::{Action, Call, CommandError, CommandResult, clients};
+use super::{Action, Call, CommandError, CommandResult, Role, Spec, clients};
 use crate::kv::number::parse_i64;
 use crate::rdb::REDIS_VERSION;
 use crate::resp::Version;
+use crate::spec::{
+    BUSY, FAST, Flags, Keys, LOADING, Meta, NO_AUTH, NO_QUEUE, NO_SCRIPT, STALE, tip,
+};
+
+const SESSION: Flags = NO_SCRIPT | LOADING | STALE | FAST | NO_AUTH | BUSY;
+
+pub(super) const COMMANDS: &[Spec] = &[
+    Meta::new("ping", -1, Keys::None, FAST)
+        .docs("[message]", "Returns PONG or the given message.")
+        .tips(&[tip::ALL_SHARDS, tip::ALL_SUCCEEDED])
+        .run(ping)
+        .role(Role::Ping),
+    Meta::new("echo", 2, Keys::None, LOADING | STALE | FAST)
+        .docs("message", "Returns its argument.")
+        .run(echo),
+    Meta::new("hello", -1, Keys::None, SESSION)
+        .docs(
+            "[version [AUTH username password] [SETNAME name]]",
+            "Selects the RESP version and optionally authenticates.",
+        )
+        .run(hello),
+    Meta::new("auth", -2, Keys::None, SESSION)
+        .docs("[username] password", "Authenticates with a password.")
+        .run(auth),
+    Meta::new("quit", -1, Keys::None, SESSION | NO_QUEUE)
+        .docs("", "Closes the connection.")
+        .run(quit)
+        .role(Role::Quit),
+    Meta::new("reset", 1, Keys::None, SESSION | NO_QUEUE)
+        .docs("", "Restores the connection's initial state.")
+        .run(reset)
+        .role(Role::Reset),
+    Meta::new("select", 2, Keys::None, LOADING | STALE | FAST)
+        .docs("database", "Selects a database. Only database 0 exists.")
+        .run(select),
+];
+
+pub(super) const CLUSTER_COMMANDS: &[Spec] = &[
+    Meta::new("readonly", 1, Keys::None, LOADING | STALE | FAST)
+        .docs("", "Allows follower reads with bounded staleness on this connection.")
+        .run(readonly),
+    Meta::new("readwrite", 1, Keys::None, LOADING | STALE | FAST)
+        .docs("", "Restores linearizable reads from the leader on this connection.")
+        .run(readwrite),
+    Meta::new("asking", 1, Keys::None, FAST)
+        .docs("", "Accepted for compatibility; no effect.")
+        .run(asking),
+];
 
 /// Refuses a cluster command on the standalone port.
 pub(super) fn check_cluster_port(call: &Call<'_>) -> Result<(), CommandError> {
     if call.session.standalone { Err(CommandError::CLUSTER_DISABLED) } else { Ok(()) }
 }
 
-pub(super) fn asking(call: &mut Call<'_>) -> CommandResult {
+fn asking(call: &mut Call<'_>) -> CommandResult {
     check_cluster_port(call)?;
     call.status("OK")
 }
 
-pub(super) fn readonly(call: &mut Call<'_>) -> CommandResult {
+fn readonly(call: &mut Call<'_>) -> CommandResult {
     check_cluster_port(call)?;
     call.session.read_only = true;
     call.status("OK")
 }
 
-pub(super) fn readwrite(call: &mut Call<'_>) -> CommandResult {
+fn readwrite(call: &mut Call<'_>) -> CommandResult {
     check_cluster_port(call)?;
     call.session.read_only = false;
     call.status("OK")
 }
 
-pub(super) fn ping(call: &mut Call<'_>) -> CommandResult {
+fn ping(call: &mut Call<'_>) -> CommandResult {
     match call.args.len() {
         1 => call.status("PONG"),
         2 => echo(call),
@@ -35,23 +83,23 @@ pub(super) fn ping(call: &mut Call<'_>) -> CommandResult {
     }
 }
 
-pub(super) fn echo(call: &mut Call<'_>) -> CommandResult {
+fn echo(call: &mut Call<'_>) -> CommandResult {
     let word = call.args.at(1);
     call.writer().bulk(word);
     Ok(Action::Replied)
 }
 
-pub(super) fn quit(call: &mut Call<'_>) -> CommandResult {
+fn quit(call: &mut Call<'_>) -> CommandResult {
     call.writer().status("OK");
     Ok(Action::Close)
 }
 
-pub(super) fn reset(call: &mut Call<'_>) -> CommandResult {
+fn reset(call: &mut Call<'_>) -> CommandResult {
     call.session.reset();
     call.status("RESET")
 }
 
-pub(super) fn select(call: &mut Call<'_>) -> CommandResult {
+fn select(call: &mut Call<'_>) -> CommandResult {
     match call.database(1)? {
         0 => call.status("OK"),
         _ if call.session.standalone => Err(CommandError::BAD_DB),
@@ -59,7 +107,7 @@ pub(super) fn select(call: &mut Call<'_>) -> CommandResult {
     }
 }
 
-pub(super) fn auth(call: &mut Call<'_>) -> CommandResult {
+fn auth(call: &mut Call<'_>) -> CommandResult {
     let (user, password) = match call.args.len() {
         2 if call.server().settings().password.is_none() => {
             return Err(CommandError::NO_PASSWORD_SET);
@@ -74,7 +122,7 @@ pub(super) fn auth(call: &mut Call<'_>) -> CommandResult {
     call.status("OK")
 }
 
-pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
+fn hello(call: &mut Call<'_>) -> CommandResult {
     let mut version = None;
     if call.args.len() > 1 {
         version = match parse_i64(call.args.at(1)) {

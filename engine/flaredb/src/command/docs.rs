@@ -1,9 +1,7 @@
 //! COMMAND DOCS and HELP, generated from the syntax strings.
 
 use super::lookup::{SPECS, find, find_sub};
-use super::spec::{Category, Spec};
-use super::syntax::{COMMANDS, SUBCOMMANDS};
-use super::{Action, Call, CommandResult};
+use super::{Action, Call, Category, CommandResult, Spec};
 use crate::resp::Writer;
 
 /// The first version with these commands.
@@ -186,19 +184,11 @@ fn take_word<'s>(text: &mut &'s str) -> &'s str {
     word
 }
 
-fn syntax_of(spec: &Spec) -> Option<&'static str> {
-    let listed = COMMANDS.iter().find(|(name, _)| *name == spec.name).map(|(_, syntax)| *syntax);
-    listed.or(spec.collection.map(|id| id.command().syntax))
-}
-
-/// The name of a subcommand, without its command's, its syntax, and what it does.
-type SubcommandDoc = (&'static str, &'static str, &'static str);
-
-fn subcommands(name: &str) -> impl Iterator<Item = SubcommandDoc> {
-    SUBCOMMANDS.iter().filter_map(move |(full, syntax, summary)| {
-        let (command, sub) = full.split_once('|')?;
-        (command == name).then_some((sub, *syntax, *summary))
-    })
+/// Returns the subcommands in the order of their names.
+fn subcommands(spec: &Spec) -> Vec<&'static Spec> {
+    let mut subs = Vec::from_iter(spec.subs);
+    subs.sort_unstable_by_key(|sub| sub.name);
+    subs
 }
 
 impl Category {
@@ -221,48 +211,34 @@ impl Category {
     }
 }
 
-fn explain(
-    summary: &str,
-    category: Category,
-    syntax: &str,
-    has_subs: bool,
-    writer: &mut Writer<'_>,
-) {
-    let arguments = parse(&mut &*syntax);
-    writer.map(3 + usize::from(!arguments.is_empty()) + usize::from(has_subs));
-    field(writer, "summary", summary);
+/// Writes the name and documentation of a command, or of one of its subcommands.
+fn explain(spec: &Spec, sub: Option<&Spec>, writer: &mut Writer<'_>) {
+    let name = sub.map_or(spec.name.to_owned(), |sub| format!("{}|{}", spec.name, sub.name));
+    writer.bulk(name.as_bytes());
+    let row = sub.unwrap_or(spec);
+    let (arguments, subs) = (parse(&mut &*row.syntax), subcommands(row));
+    writer.map(3 + usize::from(!arguments.is_empty()) + usize::from(!subs.is_empty()));
+    field(writer, "summary", row.summary);
     field(writer, "since", SINCE);
-    field(writer, "group", category.name());
+    field(writer, "group", spec.category.name());
     if !arguments.is_empty() {
         writer.bulk(b"arguments");
         write_all(&arguments, writer);
     }
-}
-
-fn explain_command(spec: &Spec, writer: &mut Writer<'_>) {
-    let subs = subcommands(spec.name).count();
-    writer.bulk(spec.name.as_bytes());
-    explain(spec.summary, spec.category, syntax_of(spec).unwrap_or_default(), subs > 0, writer);
-    if subs > 0 {
+    if !subs.is_empty() {
         writer.bulk(b"subcommands");
-        writer.map(subs);
-        subcommands(spec.name).for_each(|doc| explain_sub(spec, doc, writer));
+        writer.map(subs.len());
+        subs.into_iter().for_each(|sub| explain(spec, Some(sub), writer));
     }
 }
 
-fn explain_sub(spec: &Spec, (sub, syntax, summary): SubcommandDoc, writer: &mut Writer<'_>) {
-    writer.bulk(format!("{}|{sub}", spec.name).as_bytes());
-    explain(summary, spec.category, syntax, false, writer);
-}
-
-/// A command, and what is told of its subcommand if the name is like `config|get`.
-fn named(name: &[u8]) -> Option<(&'static Spec, Option<SubcommandDoc>)> {
+/// Returns a command, with its subcommand if the name is like `config|get`.
+fn named(name: &[u8]) -> Option<(&'static Spec, Option<&'static Spec>)> {
     if let Some(spec) = find(name) {
         return Some((spec, None));
     }
-    let (spec, sub) = find_sub(name)?;
-    let doc = subcommands(spec.name).find(|(name, ..)| *name == sub.name)?;
-    Some((spec, Some(doc)))
+    let (spec, sub) = find_sub(name).filter(|(_, sub)| !sub.summary.is_empty())?;
+    Some((spec, Some(sub)))
 }
 
 /// COMMAND DOCS [command ...]
@@ -275,12 +251,7 @@ pub(super) fn docs(call: &mut Call<'_>) -> CommandResult {
     };
     let mut writer = call.writer();
     writer.map(found.len());
-    for (spec, doc) in found {
-        match doc {
-            Some(doc) => explain_sub(spec, doc, &mut writer),
-            None => explain_command(spec, &mut writer),
-        }
-    }
+    found.into_iter().for_each(|(spec, sub)| explain(spec, sub, &mut writer));
     Ok(Action::Replied)
 }
 
@@ -288,9 +259,10 @@ pub(super) fn docs(call: &mut Call<'_>) -> CommandResult {
 pub(super) fn help(call: &mut Call<'_>) -> CommandResult {
     let name = call.spec.name;
     let mut lines = vec![format!("{} <subcommand> ...", name.to_ascii_uppercase())];
-    for (sub, syntax, summary) in subcommands(name) {
-        lines.push(format!("{} {syntax}", sub.to_ascii_uppercase()).trim_end().to_owned());
-        lines.push(format!("    {summary}"));
+    for sub in subcommands(call.spec) {
+        let usage = format!("{} {}", sub.name.to_ascii_uppercase(), sub.syntax);
+        lines.push(usage.trim_end().to_owned());
+        lines.push(format!("    {}", sub.summary));
     }
     let mut writer = call.writer();
     writer.array(lines.len());
@@ -326,24 +298,18 @@ mod tests {
     #[test]
     fn every_command_is_explained_and_its_arity_agrees() {
         for spec in &SPECS {
-            let mut syntax = syntax_of(spec).unwrap_or_else(|| panic!("{spec:?} has no syntax"));
-            let doc: Vec<_> = subcommands(spec.name).map(|(sub, ..)| sub).collect();
-            let mut known: Vec<_> = spec.subs.iter().map(|sub| sub.name).collect();
-            known.sort_unstable();
-            assert_eq!(doc, known, "{}", spec.name);
-            if !known.is_empty() {
+            assert!(!spec.summary.is_empty(), "{}", spec.name);
+            for sub in spec.subs {
+                let least = i8::try_from(words(&parse(&mut &*sub.syntax)).0 + 2).unwrap();
+                assert!(!sub.summary.is_empty() && sub.arity.abs() >= least, "{spec:?}|{sub:?}");
+            }
+            if !spec.subs.is_empty() {
                 continue;
             }
-            let (least, open) = words(&parse(&mut syntax));
+            let (least, open) = words(&parse(&mut &*spec.syntax));
             let least = i8::try_from(least + 1).unwrap();
             assert_eq!(spec.arity.abs(), least, "{}", spec.name);
             assert!(open == (spec.arity < 0) || spec.name == "quit", "{}", spec.name);
-        }
-        for sub in SPECS.iter().flat_map(|spec| spec.subs.iter().map(move |sub| (spec, sub))) {
-            let (spec, sub) = sub;
-            let syntax = subcommands(spec.name).find(|(name, ..)| *name == sub.name).unwrap().1;
-            let least = i8::try_from(words(&parse(&mut &*syntax)).0 + 2).unwrap();
-            assert!(sub.arity.abs() >= least, "{}|{}", spec.name, sub.name);
         }
     }
 

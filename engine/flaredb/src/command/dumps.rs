@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use engine::Op;
 
-use super::{Action, Call, CommandError, CommandResult, Transform, collections};
+use super::{Action, Call, CommandError, CommandResult, Spec, Transform, collections};
 use crate::command::session::Transaction;
 use crate::kv::entry::{
     ExpireIf, FieldAnswer, HashSet, Life, Presence, SetAnswer, Step, delete, hash_expire, hash_set,
@@ -12,14 +12,29 @@ use crate::kv::entry::{
 use crate::kv::types::{CommandId, Operation};
 use crate::kv::{ABSENT, Query, Write};
 use crate::rdb::{Object, Value, parse_object};
+use crate::spec::{COLLECTIONS, DENY_OOM, Keys, Meta, READ, WRITE, tip};
 
-pub(super) fn dump(call: &mut Call<'_>) -> CommandResult {
+pub(super) const COMMANDS: &[Spec] = &[
+    Meta::new("dump", 2, Keys::FIRST, READ)
+        .docs("key", "Serializes a value in the Redis format.")
+        .tips(&[tip::VARIES])
+        .run(dump),
+    Meta::new("restore", -4, Keys::FIRST, WRITE | DENY_OOM | COLLECTIONS)
+        .docs(
+            "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
+            "Creates a key from a DUMP payload.",
+        )
+        .key_use(&["OW update"])
+        .run(restore),
+];
+
+fn dump(call: &mut Call<'_>) -> CommandResult {
     call.read(&Query::Dump(call.args.at(1)))
 }
 
 /// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]: nobody notes how
 /// often a key is used, so the last two only have to be right.
-pub(super) fn restore(call: &mut Call<'_>) -> CommandResult {
+fn restore(call: &mut Call<'_>) -> CommandResult {
     let (mut replace, mut absolute, mut place) = (false, false, 4);
     while place < call.args.len() {
         if call.is(place, "replace") {

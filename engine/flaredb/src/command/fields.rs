@@ -3,13 +3,82 @@
 use std::ops::Range;
 
 use super::strings::ExpiryUnit;
-use super::{Call, CommandError, CommandResult};
+use super::{Call, CommandError, CommandResult, Spec};
 use crate::kv::entry::{ExpireIf, FieldAnswer, Life, hash_expire, hash_set_for};
 use crate::kv::number::parse_i64;
 use crate::kv::query::{LifeUnit, hash_lives, hash_many};
+use crate::spec::{DENY_OOM, FAST, Keys, Meta, READ, WRITE, tip};
 
 /// Redis takes no deadline of a field behind this millisecond since 1970.
 const DEADLINE_MAX: u64 = (1 << 46) - 1;
+
+pub(super) const COMMANDS: &[Spec] = &[
+    Meta::new("hexpire", -6, Keys::FIRST, WRITE | FAST)
+        .docs(
+            "key seconds [NX | XX | GT | LT] FIELDS numfields field ...",
+            "Sets hash field TTLs in seconds.",
+        )
+        .key_use(&["RW update"])
+        .run(hexpire),
+    Meta::new("hpexpire", -6, Keys::FIRST, WRITE | FAST)
+        .docs(
+            "key milliseconds [NX | XX | GT | LT] FIELDS numfields field ...",
+            "Sets hash field TTLs in milliseconds.",
+        )
+        .key_use(&["RW update"])
+        .run(hpexpire),
+    Meta::new("hexpireat", -6, Keys::FIRST, WRITE | FAST)
+        .docs(
+            "key unix-time [NX | XX | GT | LT] FIELDS numfields field ...",
+            "Sets field expiry in Unix seconds.",
+        )
+        .key_use(&["RW update"])
+        .run(hexpireat),
+    Meta::new("hpexpireat", -6, Keys::FIRST, WRITE | FAST)
+        .docs(
+            "key unix-time [NX | XX | GT | LT] FIELDS numfields field ...",
+            "Sets field expiry in Unix milliseconds.",
+        )
+        .key_use(&["RW update"])
+        .run(hpexpireat),
+    Meta::new("hpersist", -5, Keys::FIRST, WRITE | FAST)
+        .docs("key FIELDS numfields field ...", "Removes the expiry of hash fields.")
+        .key_use(&["RW update"])
+        .run(hpersist),
+    Meta::new("httl", -5, Keys::FIRST, READ | FAST)
+        .docs("key FIELDS numfields field ...", "Returns hash field TTLs in seconds.")
+        .tips(&[tip::VARIES])
+        .run(httl),
+    Meta::new("hpttl", -5, Keys::FIRST, READ | FAST)
+        .docs("key FIELDS numfields field ...", "Returns hash field TTLs in milliseconds.")
+        .tips(&[tip::VARIES])
+        .run(hpttl),
+    Meta::new("hexpiretime", -5, Keys::FIRST, READ | FAST)
+        .docs("key FIELDS numfields field ...", "Returns field expiry in Unix seconds.")
+        .run(hexpiretime),
+    Meta::new("hpexpiretime", -5, Keys::FIRST, READ | FAST)
+        .docs("key FIELDS numfields field ...", "Returns field expiry in Unix milliseconds.")
+        .run(hpexpiretime),
+    Meta::new("hgetdel", -5, Keys::FIRST, WRITE | FAST)
+        .docs("key FIELDS numfields field ...", "Returns and deletes hash fields.")
+        .key_use(&["RW access delete"])
+        .run(hgetdel),
+    Meta::new("hgetex", -5, Keys::FIRST, WRITE | FAST)
+        .docs(
+            "key [EX seconds | PX milliseconds | EXAT unix-time | PXAT unix-time | PERSIST] \
+             FIELDS numfields field ...",
+            "Returns hash fields and sets their expiry.",
+        )
+        .run(hgetex),
+    Meta::new("hsetex", -6, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs(
+            "key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time | PXAT unix-time | \
+             KEEPTTL] FIELDS numfields {field value} ...",
+            "Sets hash fields with an optional expiry.",
+        )
+        .key_use(&["RW update"])
+        .run(hsetex),
+];
 
 /// The command whose options are being parsed.
 #[derive(Clone, Copy, PartialEq)]
@@ -150,19 +219,19 @@ fn expire(call: &mut Call<'_>, unit: i64, absolute: bool) -> CommandResult {
     put(call, fields, life, when, FieldAnswer::Fate)
 }
 
-pub(super) fn hexpire(call: &mut Call<'_>) -> CommandResult {
+fn hexpire(call: &mut Call<'_>) -> CommandResult {
     expire(call, 1000, false)
 }
 
-pub(super) fn hpexpire(call: &mut Call<'_>) -> CommandResult {
+fn hpexpire(call: &mut Call<'_>) -> CommandResult {
     expire(call, 1, false)
 }
 
-pub(super) fn hexpireat(call: &mut Call<'_>) -> CommandResult {
+fn hexpireat(call: &mut Call<'_>) -> CommandResult {
     expire(call, 1000, true)
 }
 
-pub(super) fn hpexpireat(call: &mut Call<'_>) -> CommandResult {
+fn hpexpireat(call: &mut Call<'_>) -> CommandResult {
     expire(call, 1, true)
 }
 
@@ -179,13 +248,13 @@ fn only_fields(call: &Call<'_>) -> Result<Range<usize>, CommandError> {
     }
 }
 
-pub(super) fn hpersist(call: &mut Call<'_>) -> CommandResult {
+fn hpersist(call: &mut Call<'_>) -> CommandResult {
     let fields = only_fields(call)?;
     put(call, fields, Life::Forever, ExpireIf::default(), FieldAnswer::Fate)
 }
 
 /// A field that dies at once is removed.
-pub(super) fn hgetdel(call: &mut Call<'_>) -> CommandResult {
+fn hgetdel(call: &mut Call<'_>) -> CommandResult {
     let fields = only_fields(call)?;
     put(call, fields, Life::At(0), ExpireIf::default(), FieldAnswer::Value)
 }
@@ -196,24 +265,24 @@ fn lives(call: &mut Call<'_>, millis: bool, absolute: bool) -> CommandResult {
     call.read_encoded(hash_lives(call.now, call.args.at(1), unit, names))
 }
 
-pub(super) fn httl(call: &mut Call<'_>) -> CommandResult {
+fn httl(call: &mut Call<'_>) -> CommandResult {
     lives(call, false, false)
 }
 
-pub(super) fn hpttl(call: &mut Call<'_>) -> CommandResult {
+fn hpttl(call: &mut Call<'_>) -> CommandResult {
     lives(call, true, false)
 }
 
-pub(super) fn hexpiretime(call: &mut Call<'_>) -> CommandResult {
+fn hexpiretime(call: &mut Call<'_>) -> CommandResult {
     lives(call, false, true)
 }
 
-pub(super) fn hpexpiretime(call: &mut Call<'_>) -> CommandResult {
+fn hpexpiretime(call: &mut Call<'_>) -> CommandResult {
     lives(call, true, true)
 }
 
 /// HGETEX key [EX seconds | ... | PERSIST] FIELDS count field ...
-pub(super) fn hgetex(call: &mut Call<'_>) -> CommandResult {
+fn hgetex(call: &mut Call<'_>) -> CommandResult {
     let Options { life, fields, .. } = options(call, 2, FieldCommand::Get)?;
     match life {
         Some(life) => put(call, fields, life, ExpireIf::default(), FieldAnswer::Value),
@@ -225,7 +294,7 @@ pub(super) fn hgetex(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// HSETEX key [FNX | FXX] [EX seconds | ... | KEEPTTL] FIELDS count {field value} ...
-pub(super) fn hsetex(call: &mut Call<'_>) -> CommandResult {
+fn hsetex(call: &mut Call<'_>) -> CommandResult {
     let Options { life, present, fields, .. } = options(call, 2, FieldCommand::Set)?;
     let (key, pairs) = (call.args.at(1), call.args.from(fields.start).take(fields.len()));
     let life = life.unwrap_or(Life::Forever);

@@ -3,11 +3,78 @@
 use engine::Op;
 
 use super::keys::scan_options;
-use super::{Action, Call, CommandError, CommandResult, Transform};
+use super::{Action, Call, CommandError, CommandResult, Spec, Transform};
 use crate::kv::entry::{HashSet, hash_remove, hash_set};
 use crate::kv::number::parse_u64;
 use crate::kv::query::{Drawn, FieldAsk, HashPart, hash_many};
 use crate::kv::{Query, Write, hash};
+use crate::spec::{DENY_OOM, FAST, Keys, Meta, READ, WRITE, tip};
+
+pub(super) const COMMANDS: &[Spec] = &[
+    Meta::new("hset", -4, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key {field value} ...", "Sets fields of a hash.")
+        .key_use(&["RW update"])
+        .run(hset),
+    Meta::new("hmset", -4, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key {field value} ...", "Sets fields of a hash.")
+        .key_use(&["RW update"])
+        .run(hmset),
+    Meta::new("hsetnx", 4, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key field value", "Sets a field of a hash if it is absent.")
+        .key_use(&["RW insert"])
+        .run(hsetnx),
+    Meta::new("hget", 3, Keys::FIRST, READ | FAST)
+        .docs("key field", "Returns the value of a hash field.")
+        .run(hget),
+    Meta::new("hmget", -3, Keys::FIRST, READ | FAST)
+        .docs("key field ...", "Returns the values of several hash fields.")
+        .run(hmget),
+    Meta::new("hgetall", 2, Keys::FIRST, READ)
+        .docs("key", "Returns a hash's field names and values.")
+        .tips(&[tip::UNORDERED])
+        .run(hgetall),
+    Meta::new("hkeys", 2, Keys::FIRST, READ)
+        .docs("key", "Returns a hash's field names.")
+        .tips(&[tip::UNORDERED])
+        .run(hkeys),
+    Meta::new("hvals", 2, Keys::FIRST, READ)
+        .docs("key", "Returns a hash's field values.")
+        .tips(&[tip::UNORDERED])
+        .run(hvals),
+    Meta::new("hlen", 2, Keys::FIRST, READ | FAST)
+        .docs("key", "Counts the fields of a hash.")
+        .key_use(&["RO"])
+        .run(hlen),
+    Meta::new("hexists", 3, Keys::FIRST, READ | FAST)
+        .docs("key field", "Checks whether a hash field exists.")
+        .key_use(&["RO"])
+        .run(hexists),
+    Meta::new("hstrlen", 3, Keys::FIRST, READ | FAST)
+        .docs("key field", "Returns a field value's length in bytes.")
+        .key_use(&["RO"])
+        .run(hstrlen),
+    Meta::new("hdel", -3, Keys::FIRST, WRITE | FAST)
+        .docs("key field ...", "Deletes fields from a hash.")
+        .key_use(&["RW delete"])
+        .run(hdel),
+    Meta::new("hincrby", 4, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key field increment", "Increments an integer hash field.")
+        .run(hincrby),
+    Meta::new("hincrbyfloat", 4, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key field float", "Increments a float hash field.")
+        .run(hincrbyfloat),
+    Meta::new("hrandfield", -2, Keys::FIRST, READ)
+        .docs("key [count [WITHVALUES]]", "Returns a random sample of hash fields.")
+        .tips(&[tip::VARIES])
+        .run(hrandfield),
+    Meta::new("hscan", -3, Keys::FIRST, READ)
+        .docs(
+            "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
+            "Iterates over a hash with a cursor.",
+        )
+        .tips(&[tip::VARIES])
+        .run(hscan),
+];
 
 fn set_fields(call: &mut Call<'_>, how: HashSet) -> CommandResult {
     if call.args.len() % 2 == 1 {
@@ -16,15 +83,15 @@ fn set_fields(call: &mut Call<'_>, how: HashSet) -> CommandResult {
     call.write_encoded(hash_set(call.now, call.args.at(1), call.args.from(2), how))
 }
 
-pub(super) fn hset(call: &mut Call<'_>) -> CommandResult {
+fn hset(call: &mut Call<'_>) -> CommandResult {
     set_fields(call, HashSet::Count)
 }
 
-pub(super) fn hmset(call: &mut Call<'_>) -> CommandResult {
+fn hmset(call: &mut Call<'_>) -> CommandResult {
     set_fields(call, HashSet::Status)
 }
 
-pub(super) fn hsetnx(call: &mut Call<'_>) -> CommandResult {
+fn hsetnx(call: &mut Call<'_>) -> CommandResult {
     set_fields(call, HashSet::Absent)
 }
 
@@ -32,19 +99,19 @@ fn ask_field(call: &mut Call<'_>, ask: FieldAsk) -> CommandResult {
     call.read(&Query::HashField { key: call.args.at(1), field: call.args.at(2), ask })
 }
 
-pub(super) fn hget(call: &mut Call<'_>) -> CommandResult {
+fn hget(call: &mut Call<'_>) -> CommandResult {
     ask_field(call, FieldAsk::Value)
 }
 
-pub(super) fn hexists(call: &mut Call<'_>) -> CommandResult {
+fn hexists(call: &mut Call<'_>) -> CommandResult {
     ask_field(call, FieldAsk::Presence)
 }
 
-pub(super) fn hstrlen(call: &mut Call<'_>) -> CommandResult {
+fn hstrlen(call: &mut Call<'_>) -> CommandResult {
     ask_field(call, FieldAsk::Length)
 }
 
-pub(super) fn hmget(call: &mut Call<'_>) -> CommandResult {
+fn hmget(call: &mut Call<'_>) -> CommandResult {
     call.read_encoded(hash_many(call.now, call.args.at(1), call.args.from(2)))
 }
 
@@ -52,38 +119,38 @@ fn ask_all(call: &mut Call<'_>, part: HashPart) -> CommandResult {
     call.read(&Query::HashAll { key: call.args.at(1), part })
 }
 
-pub(super) fn hgetall(call: &mut Call<'_>) -> CommandResult {
+fn hgetall(call: &mut Call<'_>) -> CommandResult {
     ask_all(call, HashPart::Both)
 }
 
-pub(super) fn hkeys(call: &mut Call<'_>) -> CommandResult {
+fn hkeys(call: &mut Call<'_>) -> CommandResult {
     ask_all(call, HashPart::Names)
 }
 
-pub(super) fn hvals(call: &mut Call<'_>) -> CommandResult {
+fn hvals(call: &mut Call<'_>) -> CommandResult {
     ask_all(call, HashPart::Values)
 }
 
-pub(super) fn hlen(call: &mut Call<'_>) -> CommandResult {
+fn hlen(call: &mut Call<'_>) -> CommandResult {
     call.read(&Query::HashSize(call.args.at(1)))
 }
 
-pub(super) fn hdel(call: &mut Call<'_>) -> CommandResult {
+fn hdel(call: &mut Call<'_>) -> CommandResult {
     call.write_encoded(hash_remove(call.now, call.args.at(1), call.args.from(2)))
 }
 
-pub(super) fn hincrby(call: &mut Call<'_>) -> CommandResult {
+fn hincrby(call: &mut Call<'_>) -> CommandResult {
     let delta = call.integer(3)?;
     call.write(&Write::HashAdd { key: call.args.at(1), field: call.args.at(2), delta })
 }
 
-pub(super) fn hincrbyfloat(call: &mut Call<'_>) -> CommandResult {
+fn hincrbyfloat(call: &mut Call<'_>) -> CommandResult {
     let (key, field, delta) = (call.args.at(1), call.args.at(2), call.args.at(3));
     call.write(&Write::HashAddFloat { key, field, delta })
 }
 
 /// HRANDFIELD key [count [WITHVALUES]]; a negative count may give the same field twice.
-pub(super) fn hrandfield(call: &mut Call<'_>) -> CommandResult {
+fn hrandfield(call: &mut Call<'_>) -> CommandResult {
     let (mut drawn, words) = (Drawn::One, call.args.len());
     if words > 2 {
         let count = call.integer(2)?;
@@ -104,7 +171,7 @@ pub(super) fn hrandfield(call: &mut Call<'_>) -> CommandResult {
     call.read(&Query::HashRandom { key: call.args.at(1), drawn, values: words == 4, seed })
 }
 
-pub(super) fn hscan(call: &mut Call<'_>) -> CommandResult {
+fn hscan(call: &mut Call<'_>) -> CommandResult {
     let from = parse_u64(call.args.at(2)).ok_or(CommandError::BAD_CURSOR)?;
     let options = scan_options(call, 3, false)?;
     let (count, pattern) = (options.count, options.pattern);

@@ -1,123 +1,38 @@
 //! Key specifications and command tips, in Redis's terms. COMMAND returns them to clients and
 //! proxies that do their own routing.
 
-use super::spec::{READ, Spec};
-use crate::kv::types::Keys;
+use super::Spec;
 use crate::resp::{Args, Writer};
+use crate::spec::Keys;
 
-/// How a command uses its keys; one that uses its first key in another way than the next has two.
-fn uses(spec: &Spec) -> &'static [&'static str] {
-    let own = spec.collection.map_or(&[][..], |id| id.command().key_use);
-    match spec.name {
-        _ if !own.is_empty() => own,
-        "exists" | "touch" | "watch" | "type" | "strlen" | "hlen" | "hexists" | "hstrlen"
-        | "object" | "memory" => &["RO"],
-        "set" | "flare.once" => &["RW access update variable_flags"],
-        "ssubscribe" | "sunsubscribe" | "spublish" => &["not_key"],
-        "setnx" | "msetnx" => &["OW insert"],
-        "setex" | "psetex" | "mset" | "restore" => &["OW update"],
-        "append" | "hsetnx" => &["RW insert"],
-        "hdel" => &["RW delete"],
-        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" | "hsetex" => {
-            &["RW update"]
-        }
-        "del" | "unlink" | "delifeq" => &["RM delete"],
-        "getdel" | "hgetdel" => &["RW access delete"],
-        "delex" => &["RW delete variable_flags"],
-        "copy" => &["RO access", "OW update"],
-        "rename" => &["RW access delete", "OW update"],
-        "renamenx" => &["RW access delete", "OW insert"],
-        "setrange" | "hset" | "hmset" | "persist" | "expire" | "pexpire" | "expireat"
-        | "pexpireat" => &["RW update"],
-        _ if spec.flags & READ != 0 => &["RO access"],
-        _ => &["RW access update"],
-    }
+/// Returns the flags of the key with this index, in a command with these words.
+pub(super) fn use_of(spec: &Spec, args: &Args<'_>, index: usize) -> &'static str {
+    let uses = spec.key_flags();
+    spec.key_use_by.map_or(uses[index.min(uses.len() - 1)], |key_use| key_use(args))
 }
 
-/// What a command does to its first key, or the next, with these options.
-pub(super) fn use_of(spec: &Spec, args: &Args<'_>, place: usize) -> &'static str {
-    let has = |word: &str| args.from(3).any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
-    match spec.name {
-        "set" if has("get") => "RW access update",
-        "set" if has("ifeq") => "RW update",
-        "set" => "OW update",
-        "delex" if args.len() > 2 => "RW delete",
-        "delex" => "RM delete",
-        _ => {
-            let uses = uses(spec);
-            uses.get(place).or(uses.last()).copied().unwrap_or_default()
-        }
+/// Writes the tips and key specifications of `row`, which is `spec` or one of its subcommands.
+pub(super) fn describe(spec: &Spec, row: &Spec, writer: &mut Writer<'_>) {
+    writer.set(row.tips.len());
+    row.tips.iter().for_each(|tip| writer.bulk(tip.as_bytes()));
+    let uses = spec.key_flags();
+    if spec.keys.are_movable() {
+        return describe_movable(spec.keys, uses, writer);
     }
-}
-
-/// How a command, or a subcommand by both names, goes to several nodes, and what to expect of its
-/// answer.
-fn tips(name: &str) -> &'static [&'static str] {
-    const VARIES: &str = "nondeterministic_output";
-    const SHUFFLED: &str = "nondeterministic_output_order";
-    const ALL_NODES: &str = "request_policy:all_nodes";
-    const ALL_SHARDS: &str = "request_policy:all_shards";
-    const BY_SLOT: &str = "request_policy:multi_shard";
-    const ALL_SUCCEEDED: &str = "response_policy:all_succeeded";
-    const SUM: &str = "response_policy:agg_sum";
-    const LEAST: &str = "response_policy:agg_min";
-    const SPECIAL: &str = "response_policy:special";
-    match name {
-        "mget" => &[BY_SLOT],
-        "mset" => &[BY_SLOT, ALL_SUCCEEDED],
-        "del" | "unlink" | "exists" | "touch" => &[BY_SLOT, SUM],
-        "dbsize" => &[ALL_SHARDS, SUM],
-        "script|load" | "script|flush" => &[ALL_NODES, ALL_SUCCEEDED],
-        "script|kill" => &[ALL_SHARDS, "response_policy:one_succeeded"],
-        "script|exists" => &[ALL_SHARDS, "response_policy:agg_logical_and"],
-        "flushall" | "flushdb" | "ping" => &[ALL_SHARDS, ALL_SUCCEEDED],
-        "wait" | "waitaof" => &[ALL_SHARDS, LEAST],
-        "keys" => &[ALL_SHARDS, SHUFFLED],
-        "randomkey" => &[ALL_SHARDS, SPECIAL, VARIES],
-        "scan" => &[VARIES, "request_policy:special", SPECIAL],
-        "info" => &[VARIES, ALL_SHARDS, SPECIAL],
-        "config|set" | "config|resetstat" | "slowlog|reset" | "client|setname"
-        | "client|setinfo" => &[ALL_NODES, ALL_SUCCEEDED],
-        "latency|reset" => &[ALL_NODES, SUM],
-        "slowlog|get" => &[ALL_NODES, VARIES],
-        "slowlog|len" => &[ALL_NODES, SUM, VARIES],
-        "latency|latest" | "latency|history" | "latency|histogram" => &[VARIES, ALL_NODES, SPECIAL],
-        "command" | "command|docs" | "command|info" | "command|list" | "module|list" | "hkeys"
-        | "hvals" | "hgetall" | "smembers" | "sinter" | "sunion" | "sdiff" => &[SHUFFLED],
-        "dump" | "ttl" | "pttl" | "httl" | "hpttl" | "hrandfield" | "hscan" | "client|list"
-        | "client|info" | "time" | "spop" | "srandmember" | "sscan" | "zrandmember" | "zscan"
-        | "xadd" | "xtrim" => &[VARIES],
-        _ => match name.split_once('|') {
-            Some(("cluster", "keyslot" | "countkeysinslot" | "myid")) => &[],
-            Some(("cluster" | "object", _)) => &[VARIES],
-            _ => &[],
-        },
-    }
-}
-
-/// Writes the tips for a command, then what it does to which keys.
-pub(super) fn describe(spec: &Spec, name: &str, writer: &mut Writer<'_>) {
-    let tips = tips(name);
-    writer.set(tips.len());
-    tips.iter().for_each(|tip| writer.bulk(tip.as_bytes()));
-    let is_family = name == spec.name && !spec.subs.is_empty();
-    if let Some(keys) = spec.movable_keys {
-        return describe_movable(keys, uses(spec), writer);
-    } else if spec.first_key == 0 || is_family {
+    let Some((first, last, step)) = spec.keys.fixed().filter(|_| row.subs.is_empty()) else {
         return writer.set(0);
-    }
-    let uses = uses(spec);
+    };
     writer.set(uses.len());
     for (place, flags) in uses.iter().enumerate() {
         // The last key from the first one on, or from the end.
-        let last = match spec.last_key as i64 {
+        let last = match last as i64 {
             _ if place + 1 < uses.len() => 0,
             last @ ..0 => last,
-            last => last - (spec.first_key + place) as i64,
+            last => last - (first + place) as i64,
         };
         begin_key_spec(flags, writer);
-        found_by(writer, "index", &[("index", (spec.first_key + place) as i64)]);
-        let range = [("lastkey", last), ("keystep", spec.key_step as i64), ("limit", 0)];
+        found_by(writer, "index", &[("index", (first + place) as i64)]);
+        let range = [("lastkey", last), ("keystep", step as i64), ("limit", 0)];
         writer.bulk(b"find_keys");
         found_by(writer, "range", &range);
     }

@@ -1,21 +1,46 @@
 //! COMMAND: exposes the command table to clients.
 
 use super::lookup::{SPECS, find, find_sub};
-use super::spec::{Category, FLAG_NAMES, Spec, arity_allows};
-use super::{Action, Call, CommandError, CommandResult, Sub, dispatch, docs, hints};
+use super::{Action, Call, Category, CommandError, CommandResult, Spec, dispatch, docs, hints};
 use crate::kv::glob::matches;
 use crate::resp::{Args, Writer};
+use crate::spec::{FLAG_NAMES, Keys, LOADING, Meta, STALE, tip};
 
-pub(super) static COMMAND: [Sub; 6] = [
-    Sub { name: "count", arity: 2, run: count },
-    Sub { name: "list", arity: -2, run: list },
-    Sub { name: "info", arity: -2, run: info },
-    Sub { name: "docs", arity: -2, run: docs::docs },
-    Sub { name: "getkeys", arity: -4, run: getkeys },
-    Sub { name: "getkeysandflags", arity: -4, run: getkeysandflags },
+pub(super) const COMMANDS: &[Spec] = &[Meta::new("command", -1, Keys::None, LOADING | STALE)
+    .docs("", "Describes the supported commands.")
+    .tips(&[tip::UNORDERED])
+    .run(command)
+    .subcommands(COMMAND)];
+
+const COMMAND: &[Spec] = &[
+    Meta::sub("count", 2).docs("", "Returns the number of supported commands.").run(count),
+    Meta::sub("list", -2)
+        .docs(
+            "[FILTERBY {MODULE name | ACLCAT category | PATTERN pattern}]",
+            "Lists command names.",
+        )
+        .tips(&[tip::UNORDERED])
+        .run(list),
+    Meta::sub("info", -2)
+        .docs("[command ...]", "Returns the arity, flags and key positions of commands.")
+        .tips(&[tip::UNORDERED])
+        .run(info),
+    Meta::sub("docs", -2)
+        .docs("[command ...]", "Returns command summaries and argument syntax.")
+        .tips(&[tip::UNORDERED])
+        .run(docs::docs),
+    Meta::sub("getkeys", -4)
+        .docs("command [argument ...]", "Returns the key arguments of a command.")
+        .run(getkeys),
+    Meta::sub("getkeysandflags", -4)
+        .docs(
+            "command [argument ...]",
+            "Returns the key arguments of a command with their access flags.",
+        )
+        .run(getkeysandflags),
 ];
 
-pub(super) fn command(call: &mut Call<'_>) -> CommandResult {
+fn command(call: &mut Call<'_>) -> CommandResult {
     if call.args.len() > 1 {
         return dispatch(call);
     }
@@ -85,17 +110,17 @@ fn info(call: &mut Call<'_>) -> CommandResult {
 /// A command and its keys.
 fn keys_of<'c>(args: &Args<'c>) -> Result<(&'static Spec, Vec<&'c [u8]>), CommandError> {
     let spec = find(args.at(0)).ok_or(CommandError::BAD_COMMAND)?;
-    let mut arity = spec.arity;
+    let mut row = spec;
     if !spec.subs.is_empty() && args.len() > 1 {
-        arity = spec.sub_named(args.at(1)).ok_or(CommandError::BAD_COMMAND)?.arity;
+        row = spec.sub_named(args.at(1)).ok_or(CommandError::BAD_COMMAND)?;
     }
-    if spec.first_key == 0 && spec.movable_keys.is_none() {
+    if spec.keys == Keys::None {
         return Err(CommandError::NO_KEYS);
     }
     let keys: Vec<_> = spec.key_positions(args).map(|at| args.at(at)).collect();
     // A script may have no keys.
     let is_missing = keys.is_empty() && spec.category != Category::Scripting;
-    if is_missing || !arity_allows(arity, args.len()) {
+    if is_missing || !row.allows(args.len()) {
         return Err(CommandError::BAD_KEYS);
     }
     Ok((spec, keys))
@@ -126,28 +151,29 @@ fn getkeysandflags(call: &mut Call<'_>) -> CommandResult {
 fn describe(spec: &Spec, writer: &mut Writer<'_>) {
     writer.array(10);
     writer.bulk(spec.name.as_bytes());
-    describe_words(spec, spec.name, spec.arity, writer);
+    describe_words(spec, spec, writer);
     writer.set(spec.subs.len());
     spec.subs.iter().for_each(|sub| describe_sub(spec, sub, writer));
 }
 
-fn describe_sub(spec: &Spec, sub: &Sub, writer: &mut Writer<'_>) {
+fn describe_sub(spec: &Spec, sub: &Spec, writer: &mut Writer<'_>) {
     writer.array(10);
     let name = format!("{}|{}", spec.name, sub.name);
     writer.bulk(name.as_bytes());
-    describe_words(spec, &name, sub.arity, writer);
+    describe_words(spec, sub, writer);
     writer.set(0);
 }
 
-fn describe_words(spec: &Spec, name: &str, arity: i8, writer: &mut Writer<'_>) {
-    writer.integer(i64::from(arity));
-    let flags = FLAG_NAMES.iter().filter(|(flag, _)| spec.flags & flag != 0);
+fn describe_words(spec: &Spec, row: &Spec, writer: &mut Writer<'_>) {
+    writer.integer(i64::from(row.arity));
+    let flags = FLAG_NAMES.iter().filter(|(flag, _)| spec.has(*flag));
     writer.set(flags.clone().count());
     flags.for_each(|(_, name)| writer.status(name));
-    writer.integer(spec.first_key as i64);
-    writer.integer(spec.last_key as i64);
-    writer.integer(spec.key_step as i64);
+    let (first, last, step) = spec.keys.fixed().unwrap_or_default();
+    writer.integer(first as i64);
+    writer.integer(last as i64);
+    writer.integer(step as i64);
     writer.set(spec.categories().count());
     spec.categories().for_each(|name| writer.status(name));
-    hints::describe(spec, name, writer);
+    hints::describe(spec, row, writer);
 }

@@ -2,27 +2,131 @@
 
 use engine::Op;
 
-use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge, Target};
+use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge, Spec, Target};
 use crate::kv::entry::{ExpireIf, Life, delete};
 use crate::kv::number::parse_u64;
 use crate::kv::query::{KeyKind, LifeUnit, Only, count};
 use crate::kv::types::Kind;
 use crate::kv::{Query, Write, hash};
+use crate::spec::{DANGEROUS, DENY_OOM, FAST, KEYSPACE, Keys, Meta, READ, WRITE, tip};
 use crate::state::scans::ScanPage;
 use crate::state::topology::local_slots;
 
 /// So many databases a Redis has if nothing else is said; all but the first are refused.
 const DATABASES: i64 = 16;
 
-pub(super) fn del(call: &mut Call<'_>) -> CommandResult {
+pub(super) const COMMANDS: &[Spec] = &[
+    Meta::new("rename", 3, Keys::TWO, WRITE)
+        .docs("key newkey", "Renames a key.")
+        .key_use(&["RW access delete", "OW update"])
+        .run(rename),
+    Meta::new("renamenx", 3, Keys::TWO, WRITE | FAST)
+        .docs("key newkey", "Renames a key if the destination does not exist.")
+        .key_use(&["RW access delete", "OW insert"])
+        .run(renamenx),
+    Meta::new("copy", -3, Keys::TWO, WRITE | DENY_OOM)
+        .docs("key newkey [DB database] [REPLACE]", "Copies a key.")
+        .key_use(&["RO access", "OW update"])
+        .run(copy),
+    Meta::new("move", 3, Keys::FIRST, WRITE | FAST)
+        .docs("key database", "Always fails: there is one database.")
+        .run(move_key),
+    Meta::new("randomkey", 1, Keys::None, READ | KEYSPACE)
+        .docs("", "Returns a random key led by this node.")
+        .tips(&[tip::ALL_SHARDS, tip::SPECIAL_REPLY, tip::VARIES])
+        .run(randomkey),
+    Meta::new("del", -2, Keys::ALL, WRITE)
+        .docs("key ...", "Deletes keys.")
+        .key_use(&["RM delete"])
+        .tips(&[tip::BY_SLOT, tip::SUM])
+        .run(del),
+    Meta::new("unlink", -2, Keys::ALL, WRITE | FAST)
+        .docs("key ...", "Deletes keys.")
+        .key_use(&["RM delete"])
+        .tips(&[tip::BY_SLOT, tip::SUM])
+        .run(del),
+    Meta::new("exists", -2, Keys::ALL, READ | FAST)
+        .docs("key ...", "Counts the given keys that exist.")
+        .key_use(&["RO"])
+        .tips(&[tip::BY_SLOT, tip::SUM])
+        .run(exists),
+    Meta::new("touch", -2, Keys::ALL, READ | FAST)
+        .docs("key ...", "Counts the given keys that exist.")
+        .key_use(&["RO"])
+        .tips(&[tip::BY_SLOT, tip::SUM])
+        .run(exists),
+    Meta::new("type", 2, Keys::FIRST, READ | FAST)
+        .docs("key", "Returns the type of a value.")
+        .key_use(&["RO"])
+        .run(kind),
+    Meta::new("ttl", 2, Keys::FIRST, READ | FAST)
+        .docs("key", "Returns a key's TTL in seconds.")
+        .tips(&[tip::VARIES])
+        .run(ttl),
+    Meta::new("pttl", 2, Keys::FIRST, READ | FAST)
+        .docs("key", "Returns a key's TTL in milliseconds.")
+        .tips(&[tip::VARIES])
+        .run(pttl),
+    Meta::new("expiretime", 2, Keys::FIRST, READ | FAST)
+        .docs("key", "Returns a key's expiry in Unix seconds.")
+        .run(expiretime),
+    Meta::new("pexpiretime", 2, Keys::FIRST, READ | FAST)
+        .docs("key", "Returns a key's expiry in Unix milliseconds.")
+        .run(pexpiretime),
+    Meta::new("expire", -3, Keys::FIRST, WRITE | FAST)
+        .docs("key seconds [NX | XX | GT | LT]", "Sets a key's TTL in seconds.")
+        .key_use(&["RW update"])
+        .run(expire),
+    Meta::new("pexpire", -3, Keys::FIRST, WRITE | FAST)
+        .docs("key milliseconds [NX | XX | GT | LT]", "Sets a key's TTL in milliseconds.")
+        .key_use(&["RW update"])
+        .run(pexpire),
+    Meta::new("expireat", -3, Keys::FIRST, WRITE | FAST)
+        .docs("key unix-time [NX | XX | GT | LT]", "Sets a key's expiry in Unix seconds.")
+        .key_use(&["RW update"])
+        .run(expireat),
+    Meta::new("pexpireat", -3, Keys::FIRST, WRITE | FAST)
+        .docs("key unix-time [NX | XX | GT | LT]", "Sets a key's expiry in Unix milliseconds.")
+        .key_use(&["RW update"])
+        .run(pexpireat),
+    Meta::new("persist", 2, Keys::FIRST, WRITE | FAST)
+        .docs("key", "Removes a key's expiry.")
+        .key_use(&["RW update"])
+        .run(persist),
+    Meta::new("dbsize", 1, Keys::None, READ | FAST | KEYSPACE)
+        .docs("", "Counts keys in slots this node leads.")
+        .tips(&[tip::ALL_SHARDS, tip::SUM])
+        .run(dbsize),
+    Meta::new("scan", -2, Keys::None, READ | KEYSPACE)
+        .docs(
+            "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+            "Iterates over keys in slots this node leads.",
+        )
+        .tips(&[tip::VARIES, tip::SPECIAL_REQUEST, tip::SPECIAL_REPLY])
+        .run(scan),
+    Meta::new("keys", 2, Keys::None, READ | DANGEROUS | KEYSPACE)
+        .docs("pattern", "Returns the keys that match a pattern, in slots this node leads.")
+        .tips(&[tip::ALL_SHARDS, tip::UNORDERED])
+        .run(keys),
+    Meta::new("flushall", -1, Keys::None, WRITE | DANGEROUS | KEYSPACE)
+        .docs("[ASYNC | SYNC]", "Deletes all keys in slots this node leads.")
+        .tips(&[tip::ALL_SHARDS, tip::ALL_SUCCEEDED])
+        .run(flush),
+    Meta::new("flushdb", -1, Keys::None, WRITE | DANGEROUS | KEYSPACE)
+        .docs("[ASYNC | SYNC]", "Deletes all keys in slots this node leads.")
+        .tips(&[tip::ALL_SHARDS, tip::ALL_SUCCEEDED])
+        .run(flush),
+];
+
+fn del(call: &mut Call<'_>) -> CommandResult {
     call.write_encoded(delete(call.now, call.args.from(1)))
 }
 
-pub(super) fn exists(call: &mut Call<'_>) -> CommandResult {
+fn exists(call: &mut Call<'_>) -> CommandResult {
     call.read_encoded(count(call.now, call.args.from(1)))
 }
 
-pub(super) fn kind(call: &mut Call<'_>) -> CommandResult {
+fn kind(call: &mut Call<'_>) -> CommandResult {
     call.read(&Query::Kind(call.args.at(1)))
 }
 
@@ -30,19 +134,19 @@ fn life(call: &Call<'_>, millis: bool, absolute: bool) -> CommandResult {
     call.read(&Query::Life { key: call.args.at(1), unit: LifeUnit { millis, absolute } })
 }
 
-pub(super) fn ttl(call: &mut Call<'_>) -> CommandResult {
+fn ttl(call: &mut Call<'_>) -> CommandResult {
     life(call, false, false)
 }
 
-pub(super) fn pttl(call: &mut Call<'_>) -> CommandResult {
+fn pttl(call: &mut Call<'_>) -> CommandResult {
     life(call, true, false)
 }
 
-pub(super) fn expiretime(call: &mut Call<'_>) -> CommandResult {
+fn expiretime(call: &mut Call<'_>) -> CommandResult {
     life(call, false, true)
 }
 
-pub(super) fn pexpiretime(call: &mut Call<'_>) -> CommandResult {
+fn pexpiretime(call: &mut Call<'_>) -> CommandResult {
     life(call, true, true)
 }
 
@@ -74,23 +178,23 @@ fn expire_if(call: &Call<'_>) -> Result<ExpireIf, CommandError> {
     Ok(when)
 }
 
-pub(super) fn expire(call: &mut Call<'_>) -> CommandResult {
+fn expire(call: &mut Call<'_>) -> CommandResult {
     expire_in(call, 1000, false)
 }
 
-pub(super) fn pexpire(call: &mut Call<'_>) -> CommandResult {
+fn pexpire(call: &mut Call<'_>) -> CommandResult {
     expire_in(call, 1, false)
 }
 
-pub(super) fn expireat(call: &mut Call<'_>) -> CommandResult {
+fn expireat(call: &mut Call<'_>) -> CommandResult {
     expire_in(call, 1000, true)
 }
 
-pub(super) fn pexpireat(call: &mut Call<'_>) -> CommandResult {
+fn pexpireat(call: &mut Call<'_>) -> CommandResult {
     expire_in(call, 1, true)
 }
 
-pub(super) fn persist(call: &mut Call<'_>) -> CommandResult {
+fn persist(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::Persist(call.args.at(1)))
 }
 
@@ -98,16 +202,16 @@ fn rename_key(call: &mut Call<'_>, only_if_absent: bool) -> CommandResult {
     call.write(&Write::Rename { key: call.args.at(1), to: call.args.at(2), only_if_absent })
 }
 
-pub(super) fn rename(call: &mut Call<'_>) -> CommandResult {
+fn rename(call: &mut Call<'_>) -> CommandResult {
     rename_key(call, false)
 }
 
-pub(super) fn renamenx(call: &mut Call<'_>) -> CommandResult {
+fn renamenx(call: &mut Call<'_>) -> CommandResult {
     rename_key(call, true)
 }
 
 /// COPY key to [DB n] [REPLACE]
-pub(super) fn copy(call: &mut Call<'_>) -> CommandResult {
+fn copy(call: &mut Call<'_>) -> CommandResult {
     let (mut replace, mut database, mut place) = (false, 0, 3);
     while place < call.args.len() {
         if call.is(place, "replace") {
@@ -130,7 +234,7 @@ pub(super) fn copy(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// MOVE key db
-pub(super) fn move_key(call: &mut Call<'_>) -> CommandResult {
+fn move_key(call: &mut Call<'_>) -> CommandResult {
     if !call.session.standalone {
         return Err(CommandError::MOVE);
     }
@@ -146,25 +250,25 @@ pub(super) fn check_slots_known(call: &Call<'_>) -> Result<(), CommandError> {
 }
 
 /// Asks all groups: nobody else knows in which of them a key is alive.
-pub(super) fn randomkey(call: &mut Call<'_>) -> CommandResult {
+fn randomkey(call: &mut Call<'_>) -> CommandResult {
     check_slots_known(call)?;
     let random = hash(call.now, &call.session.id.to_le_bytes());
     let query = Query::Random(random >> 16).encode(call.now);
     Ok(Action::FanOut(Target::LocalGroups, Merge::Any(random), Op::Read(query)))
 }
 
-pub(super) fn dbsize(call: &mut Call<'_>) -> CommandResult {
+fn dbsize(call: &mut Call<'_>) -> CommandResult {
     check_slots_known(call)?;
     Ok(Action::FanOut(Target::LocalSlots, Merge::Sum, Op::Read(Query::Size.encode(call.now))))
 }
 
-pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
+fn keys(call: &mut Call<'_>) -> CommandResult {
     check_slots_known(call)?;
     let pattern = call.args.at(1).to_vec();
     Ok(Action::KeyScan(KeyScan { only: Only::All, pattern, limit: usize::MAX, stamp: call.now }))
 }
 
-pub(super) fn flush(call: &mut Call<'_>) -> CommandResult {
+fn flush(call: &mut Call<'_>) -> CommandResult {
     let mode = call.args.len() == 1 || call.is(1, "async") || call.is(1, "sync");
     if call.args.len() > 2 || !mode {
         return Err(CommandError::SYNTAX);
@@ -219,7 +323,7 @@ pub(super) fn scan_options<'c>(
     Ok(options)
 }
 
-pub(super) fn scan(call: &mut Call<'_>) -> CommandResult {
+fn scan(call: &mut Call<'_>) -> CommandResult {
     let cursor = parse_u64(call.args.at(1)).ok_or(CommandError::BAD_CURSOR)?;
     let ScanOptions { count, pattern, only, .. } = scan_options(call, 2, true)?;
     let (Some(page), Some(only)) = (scan_page(call, cursor)?, only) else {

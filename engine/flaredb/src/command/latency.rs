@@ -6,7 +6,8 @@ use engine::Durations;
 
 use super::lookup::SPECS;
 use super::lookup::find;
-use super::{Action, Call, CommandError, CommandResult, Sub};
+use super::{Action, Call, CommandError, CommandResult, Spec, dispatch};
+use crate::spec::{DANGEROUS, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
 /// Slow commands given if no number is.
 const SLOW_COMMANDS_GIVEN: usize = 10;
@@ -15,10 +16,49 @@ const POWERS: u32 = 30;
 /// What LATENCY calls the only thing it watches.
 const EVENT: &str = "command";
 
-pub(super) static SLOWLOG: [Sub; 3] = [
-    Sub { name: "get", arity: -2, run: slow_get },
-    Sub { name: "len", arity: 2, run: slow_len },
-    Sub { name: "reset", arity: 2, run: slow_reset },
+pub(super) const COMMANDS: &[Spec] = &[
+    Meta::new("slowlog", -2, Keys::None, LOADING | STALE | DANGEROUS)
+        .docs("", "Reads or clears the log of slow commands.")
+        .run(dispatch)
+        .subcommands(SLOWLOG),
+    Meta::new("latency", -2, Keys::None, NO_SCRIPT | LOADING | STALE | DANGEROUS)
+        .docs("", "Reports command latency.")
+        .run(dispatch)
+        .subcommands(LATENCY),
+];
+
+const SLOWLOG: &[Spec] = &[
+    Meta::sub("get", -2)
+        .docs("[count]", "Returns the most recent slow commands (default 10, -1 for all).")
+        .tips(&[tip::ALL_NODES, tip::VARIES])
+        .run(slow_get),
+    Meta::sub("len", 2)
+        .docs("", "Returns the number of slow log entries.")
+        .tips(&[tip::ALL_NODES, tip::SUM, tip::VARIES])
+        .run(slow_len),
+    Meta::sub("reset", 2)
+        .docs("", "Clears the slow log.")
+        .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
+        .run(slow_reset),
+];
+
+const LATENCY: &[Spec] = &[
+    Meta::sub("latest", 2)
+        .docs("", "Returns the latest and the highest latency spike in milliseconds.")
+        .tips(&[tip::VARIES, tip::ALL_NODES, tip::SPECIAL_REPLY])
+        .run(latest),
+    Meta::sub("history", 3)
+        .docs("event", "Returns recent latency spikes in milliseconds, at most one per second.")
+        .tips(&[tip::VARIES, tip::ALL_NODES, tip::SPECIAL_REPLY])
+        .run(history),
+    Meta::sub("reset", -2)
+        .docs("[event ...]", "Clears the recorded latency spikes.")
+        .tips(&[tip::ALL_NODES, tip::SUM])
+        .run(reset),
+    Meta::sub("histogram", -2)
+        .docs("[command ...]", "Returns cumulative latency histograms in microseconds.")
+        .tips(&[tip::VARIES, tip::ALL_NODES, tip::SPECIAL_REPLY])
+        .run(histogram),
 ];
 
 fn slow_get(call: &mut Call<'_>) -> CommandResult {
@@ -56,13 +96,6 @@ fn slow_reset(call: &mut Call<'_>) -> CommandResult {
     call.server().slow().clear_commands();
     call.status("OK")
 }
-
-pub(super) static LATENCY: [Sub; 4] = [
-    Sub { name: "latest", arity: 2, run: latest },
-    Sub { name: "history", arity: 3, run: history },
-    Sub { name: "reset", arity: -2, run: reset },
-    Sub { name: "histogram", arity: -2, run: histogram },
-];
 
 fn latest(call: &mut Call<'_>) -> CommandResult {
     let (last, worst) = {
@@ -104,7 +137,7 @@ fn reset(call: &mut Call<'_>) -> CommandResult {
 fn histogram(call: &mut Call<'_>) -> CommandResult {
     let times = call.server().times();
     let args = call.args;
-    let of = |number: u8| times.get(usize::from(number)).filter(|times| times.count() > 0);
+    let of = |number: u16| times.get(usize::from(number)).filter(|times| times.count() > 0);
     let known: Vec<(&str, &Durations)> = if args.len() == 2 {
         SPECS.iter().filter_map(|spec| Some((spec.name, of(spec.number)?))).collect()
     } else {

@@ -1,12 +1,33 @@
 //! The table of all commands, and lookup by name.
 
-use super::spec::Spec;
-use super::{Sub, collections, table};
+use super::{Category, Spec, collections};
 use crate::kv::types::{CommandId, Kind};
 use crate::state::command_stats::COMMANDS_MAX;
 
 /// The tables of all commands but those of collections.
-const FAMILIES: &[&[Spec]] = &[table::BASIC, super::pubsub::COMMANDS, super::scripts::COMMANDS];
+const FAMILIES: &[(Category, &[Spec])] = &[
+    (Category::String, super::strings::COMMANDS),
+    (Category::Hash, super::hashes::COMMANDS),
+    (Category::Hash, super::fields::COMMANDS),
+    (Category::Transactions, super::transactions::COMMANDS),
+    (Category::Transactions, super::once::COMMANDS),
+    (Category::Generic, super::keys::COMMANDS),
+    (Category::Generic, super::objects::COMMANDS),
+    (Category::Generic, super::dumps::COMMANDS),
+    (Category::Connection, super::connection::COMMANDS),
+    (Category::Connection, super::clients::COMMANDS),
+    (Category::Connection, super::introspection::COMMANDS),
+    (Category::Connection, super::server::CONNECTION_COMMANDS),
+    (Category::Server, super::server::COMMANDS),
+    (Category::Server, super::config::COMMANDS),
+    (Category::Server, super::objects::SERVER_COMMANDS),
+    (Category::Server, super::latency::COMMANDS),
+    (Category::Cluster, super::cluster::COMMANDS),
+    (Category::Cluster, super::connection::CLUSTER_COMMANDS),
+    (Category::Cluster, super::admin::COMMANDS),
+    (Category::PubSub, super::pubsub::COMMANDS),
+    (Category::Scripting, super::scripts::COMMANDS),
+];
 
 const COUNT: usize = all_specs().1;
 
@@ -18,11 +39,12 @@ pub(crate) static SPECS: [Spec; COUNT] = match all_specs().0.first_chunk() {
 
 /// Concatenates and numbers the tables. Also returns the number of commands.
 const fn all_specs() -> ([Spec; COMMANDS_MAX], usize) {
-    let (mut all, mut count) = ([table::BASIC[0]; COMMANDS_MAX], 0);
+    let (mut all, mut count) = ([FAMILIES[0].1[0]; COMMANDS_MAX], 0);
     let (mut family, mut at) = (0, 0);
     while family < FAMILIES.len() + Kind::ALL.len() {
-        if let Some(spec) = spec_at(family, at) {
-            all[count] = Spec { number: count as u8, ..spec };
+        if let Some((category, spec)) = spec_at(family, at) {
+            all[count] = spec;
+            (all[count].number, all[count].category) = (count as u16, category);
             (count, at) = (count + 1, at + 1);
         } else {
             (family, at) = (family + 1, 0);
@@ -32,12 +54,13 @@ const fn all_specs() -> ([Spec; COMMANDS_MAX], usize) {
 }
 
 /// The collection types count as further families.
-const fn spec_at(family: usize, at: usize) -> Option<Spec> {
+const fn spec_at(family: usize, at: usize) -> Option<(Category, Spec)> {
     if family < FAMILIES.len() {
-        return if at < FAMILIES[family].len() { Some(FAMILIES[family][at]) } else { None };
+        let (category, specs) = FAMILIES[family];
+        return if at < specs.len() { Some((category, specs[at])) } else { None };
     }
     match CommandId::new(Kind::ALL[family - FAMILIES.len()], at as u8) {
-        Some(id) => Some(collections::spec_of(id)),
+        Some(id) => Some(collections::row(id)),
         None => None,
     }
 }
@@ -56,24 +79,25 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
 }
 
 /// The subcommand that a name like `config|get` means, and its command.
-pub(crate) fn find_sub(name: &[u8]) -> Option<(&'static Spec, &'static Sub)> {
+pub(crate) fn find_sub(name: &[u8]) -> Option<(&'static Spec, &'static Spec)> {
     let bar = name.iter().position(|byte| *byte == b'|')?;
     let spec = find(&name[..bar])?;
     Some((spec, spec.sub_named(&name[bar + 1..])?))
 }
 
 /// For each place of a hash table, the number of the command there, from 1; 0 if there is none.
-static INDEX: [u8; 512] = index();
+static INDEX: [u16; INDEX_LEN] = index();
+const INDEX_LEN: usize = (2 * COUNT).next_power_of_two();
 
-const fn index() -> [u8; 512] {
-    let mut index = [0; 512];
+const fn index() -> [u16; INDEX_LEN] {
+    let mut index = [0; INDEX_LEN];
     let mut number = 0;
     while number < SPECS.len() {
-        let mut at = place(SPECS[number].name.as_bytes());
+        let mut at = place(SPECS[number].meta().name.as_bytes());
         while index[at] != 0 {
             at = (at + 1) % index.len();
         }
-        index[at] = number as u8 + 1;
+        index[at] = number as u16 + 1;
         number += 1;
     }
     index
@@ -86,5 +110,5 @@ const fn place(name: &[u8]) -> usize {
         hash = hash.wrapping_mul(31).wrapping_add((name[at] | 0x20) as usize);
         at += 1;
     }
-    hash % 512
+    hash % INDEX_LEN
 }

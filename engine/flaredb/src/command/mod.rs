@@ -28,29 +28,24 @@ mod server;
 pub(crate) mod session;
 mod spec;
 mod strings;
-mod syntax;
-mod table;
 mod transactions;
 mod unblock;
 
 use bytes::Bytes;
 use engine::{GroupId, NodeView, Op};
 
-use crate::command::session::{Session, Span};
+use crate::command::session::Session;
 use crate::kv::number::parse_i64;
 use crate::kv::query::Only;
 use crate::kv::{Query, Write, names_of, restored};
 use crate::resp::{Args, Writer};
-use crate::slots::slot_of;
 use crate::state::Server;
 use crate::state::scans::ScanPage;
 
 pub(crate) use error::CommandError;
 pub(crate) use lookup::{SPECS, find};
 pub(crate) use once::Once;
-pub(crate) use spec::{
-    BLOCKING, Category, MEMORY, NO_AUTH, NO_QUEUE, NO_SCRIPT, READ, Spec, WRITE,
-};
+pub(crate) use spec::{Category, Role, Spec};
 
 /// Keys that a group looks at before others on its core have their turn.
 const SCAN_PAGE_KEYS: u64 = 2000;
@@ -175,6 +170,11 @@ pub(crate) enum Merge {
 pub(crate) type CommandResult = Result<Action, CommandError>;
 
 impl Call<'_> {
+    /// Runs the command's handler, for a connection, a transaction or a script.
+    pub(crate) fn invoke(&mut self) -> CommandResult {
+        (self.spec.handler)(self)
+    }
+
     pub(crate) fn server(&self) -> &Server {
         self.session.server()
     }
@@ -226,59 +226,10 @@ impl Call<'_> {
     }
 }
 
-/// The slots of a command's keys.
-pub(crate) fn slots(spec: &Spec, args: &Args<'_>) -> Span {
-    fn span(mut slots: impl Iterator<Item = u16>) -> Span {
-        let Some(first) = slots.next() else { return Span::None };
-        if slots.all(|slot| slot == first) { Span::One(first) } else { Span::Many }
-    }
-    let slot = |position| slot_of(args.at(position));
-    match spec.key_range(args.len()) {
-        _ if spec.movable_keys.is_some() => span(spec.key_positions(args).map(slot)),
-        Some((first, last)) if first == last => Span::One(slot(first)),
-        Some((first, last)) => span((first..=last).step_by(spec.key_step).map(slot)),
-        None => Span::None,
-    }
-}
-
-/// The name and arity of a subcommand, and what it does.
-pub(crate) struct Sub {
-    pub(crate) name: &'static str,
-    /// As of [`Spec::arity`], the command's own name included.
-    pub(crate) arity: i8,
-    pub(crate) run: fn(&mut Call<'_>) -> CommandResult,
-}
-
-/// What every command has that has subcommands.
-static HELP: Sub = Sub { name: "help", arity: 2, run: docs::help };
-
-impl Spec {
-    /// The subcommand of this name, whatever its case.
-    fn sub_named(&self, name: &[u8]) -> Option<&'static Sub> {
-        let help = (!self.subs.is_empty()).then_some(&HELP);
-        let mut subs = self.subs.iter().chain(help);
-        subs.find(|sub| name.eq_ignore_ascii_case(sub.name.as_bytes()))
-    }
-
-    /// The subcommand that the second of these words names; none if none is asked for.
-    pub(crate) fn sub(&self, args: &Args<'_>) -> Result<Option<&'static Sub>, CommandError> {
-        if self.subs.is_empty() || args.len() == 1 {
-            return Ok(None);
-        }
-        let Some(sub) = self.sub_named(args.at(1)) else {
-            return Err(CommandError::unknown_subcommand(self.name, args.at(1)));
-        };
-        if !spec::arity_allows(sub.arity, args.len()) {
-            return Err(CommandError::sub_arity(self.name, sub.name));
-        }
-        Ok(Some(sub))
-    }
-}
-
 /// Executes the subcommand that the second word names.
 fn dispatch(call: &mut Call<'_>) -> CommandResult {
     match call.spec.sub(&call.args)? {
-        Some(sub) => (sub.run)(call),
+        Some(sub) => (sub.handler)(call),
         None => Err(CommandError::arity(call.spec.name)),
     }
 }

@@ -1,18 +1,47 @@
 //! OBJECT and MEMORY: the encoding and memory usage of a value.
 
-use super::{Call, CommandError, CommandResult, Sub};
+use super::{Call, CommandError, CommandResult, Spec, dispatch};
 use crate::kv::Query;
 use crate::kv::query::KeyFact;
+use crate::spec::{Keys, Meta, READ, tip};
 
 /// Fields of a hash that are looked at if no number is given.
 const SAMPLES: u64 = 5;
 
-pub(super) static OBJECT: [Sub; 4] = [
-    Sub { name: "encoding", arity: 3, run: encoding },
-    Sub { name: "refcount", arity: 3, run: refcount },
-    Sub { name: "idletime", arity: 3, run: idletime },
-    Sub { name: "freq", arity: 3, run: freq },
+pub(super) const COMMANDS: &[Spec] = &[Meta::new("object", -2, Keys::at(2), READ)
+    .docs("", "Inspects how a value is stored.")
+    .key_use(&["RO"])
+    .run(dispatch)
+    .subcommands(OBJECT)];
+
+pub(super) const SERVER_COMMANDS: &[Spec] = &[Meta::new("memory", -2, Keys::at(2), READ)
+    .docs("", "Reports a key's memory usage.")
+    .key_use(&["RO"])
+    .run(dispatch)
+    .subcommands(MEMORY)];
+
+const OBJECT: &[Spec] = &[
+    Meta::sub("encoding", 3)
+        .docs("key", "Returns the encoding that Redis would use.")
+        .tips(&[tip::VARIES])
+        .run(encoding),
+    Meta::sub("refcount", 3)
+        .docs("key", "Returns the reference count, which is always 1.")
+        .tips(&[tip::VARIES])
+        .run(refcount),
+    Meta::sub("idletime", 3)
+        .docs("key", "Returns an error; idle time is not tracked.")
+        .tips(&[tip::VARIES])
+        .run(idletime),
+    Meta::sub("freq", 3)
+        .docs("key", "Returns an error; access frequency is not tracked.")
+        .tips(&[tip::VARIES])
+        .run(freq),
 ];
+
+const MEMORY: &[Spec] = &[Meta::sub("usage", -3)
+    .docs("key [SAMPLES count]", "Estimates a key's memory usage in bytes.")
+    .run(usage)];
 
 fn ask(call: &mut Call<'_>, fact: KeyFact) -> CommandResult {
     call.read(&Query::Fact { key: call.args.at(2), fact })
@@ -34,8 +63,6 @@ fn idletime(call: &mut Call<'_>) -> CommandResult {
 fn freq(call: &mut Call<'_>) -> CommandResult {
     ask(call, KeyFact::Frequency)
 }
-
-pub(super) static MEMORY: [Sub; 1] = [Sub { name: "usage", arity: -3, run: usage }];
 
 fn usage(call: &mut Call<'_>) -> CommandResult {
     let mut samples = SAMPLES;

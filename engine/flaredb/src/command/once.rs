@@ -3,15 +3,37 @@
 use bytes::Bytes;
 use engine::Op;
 
-use super::{Action, Call, CommandError, CommandResult, Merge, Sub, Target};
+use super::{Action, Call, CommandError, CommandResult, Merge, Spec, Target, dispatch};
 use crate::kv::Write;
 use crate::kv::checked::{checked, is_checked};
 use crate::kv::number::parse_u64;
 use crate::resp::Args;
+use crate::spec::{DENY_OOM, FAST, Keys, Meta, NO_SCRIPT, WRITE};
 
 /// Words before the command itself: the name, the session, the write's number, and the first write
 /// whose answer the client does not have yet.
 const HEAD_WORDS: usize = 4;
+
+pub(super) const COMMANDS: &[Spec] = &[
+    Meta::new("flare.session", -2, Keys::None, NO_SCRIPT | FAST)
+        .docs("", "Opens or closes a session for FLARE.ONCE.")
+        .run(dispatch)
+        .subcommands(SESSION),
+    Meta::new("flare.once", -5, Keys::at(5), WRITE | DENY_OOM)
+        .docs(
+            "session number first command [argument ...]",
+            "Deduplicates a write, given session, sequence number and first unacknowledged number.",
+        )
+        .key_use(&["RW access update variable_flags"])
+        .run(once),
+];
+
+const SESSION: &[Spec] = &[
+    Meta::sub("open", 2).docs("", "Returns a new session ID for FLARE.ONCE.").run(open),
+    Meta::sub("close", 3)
+        .docs("session", "Closes a session in the groups that this node leads.")
+        .run(close),
+];
 
 /// What stands before a command that is to take effect once.
 #[derive(Clone, Copy, Debug)]
@@ -60,9 +82,6 @@ impl Once {
     }
 }
 
-pub(super) static SESSION: [Sub; 2] =
-    [Sub { name: "open", arity: 2, run: open }, Sub { name: "close", arity: 3, run: close }];
-
 fn open(call: &mut Call<'_>) -> CommandResult {
     let number = call.server().new_session(call.now, call.view.node());
     call.reply_integer(number as i64)
@@ -80,6 +99,6 @@ fn close(call: &mut Call<'_>) -> CommandResult {
 
 /// The head was taken off before the command was looked up: it comes here only if it stood there
 /// twice.
-pub(super) fn once(_: &mut Call<'_>) -> CommandResult {
+fn once(_: &mut Call<'_>) -> CommandResult {
     Err(CommandError::NOT_ONCE)
 }

@@ -3,56 +3,84 @@
 //! The connection runs most of them itself, because they wait or change what it sends. The handlers
 //! here give the replies that need only this node, as inside EXEC.
 
-use super::spec::{Category, FAST, LOADING, NO_SCRIPT, PUBSUB, STALE, Spec};
-use super::{Action, Call, CommandError, CommandResult, Sub, dispatch};
-use crate::kv::types::Keys;
+use super::{Action, Call, CommandError, CommandResult, Role, Spec, dispatch};
 use crate::resp::{Args, Writer};
+use crate::spec::{FAST, Flags, Keys, LOADING, Meta, NO_SCRIPT, PUBSUB, STALE};
 use crate::state::pubsub::{
     Kind, LONG_PATTERN, Message, Operation, PATTERN_BYTES_MAX, Tally, channel_kind,
 };
 
-const ALWAYS: u16 = PUBSUB | LOADING | STALE;
-const ALL_CHANNELS: Keys = Keys::Range { first: 1, last: -1 };
-
-const fn subscription(name: &'static str, arity: i8, summary: &'static str) -> Spec {
-    let run = |_: &mut Call<'_>| Err(CommandError::NOT_IN_MULTI);
-    Spec::new(Category::PubSub, name, arity, ALWAYS | NO_SCRIPT, summary, run)
-}
-
-const fn publication(name: &'static str, summary: &'static str) -> Spec {
-    Spec::new(Category::PubSub, name, 3, ALWAYS | FAST, summary, count_receivers)
-}
+const ALWAYS: Flags = PUBSUB | LOADING | STALE;
 
 /// Sharded channels are declared as keys, by which cluster clients choose a node. Any node serves
 /// them.
 pub(super) const COMMANDS: &[Spec] = &[
-    subscription("subscribe", -2, "Subscribes to channels."),
-    subscription("unsubscribe", -1, "Unsubscribes from some or all channels."),
-    subscription("psubscribe", -2, "Subscribes to the channels that match patterns."),
-    subscription("punsubscribe", -1, "Unsubscribes from some or all patterns."),
-    subscription("ssubscribe", -2, "Subscribes to sharded channels.").with_keys(ALL_CHANNELS),
-    subscription("sunsubscribe", -1, "Unsubscribes from some or all sharded channels.")
-        .with_keys(ALL_CHANNELS),
-    publication("publish", "Sends a message to the subscribers of a channel."),
-    publication("spublish", "Sends a message to the subscribers of a sharded channel.")
-        .with_keys(Keys::FIRST),
-    Spec {
-        subs: &SUBCOMMANDS,
-        ..Spec::new(Category::PubSub, "pubsub", -2, ALWAYS, "Inspects subscriptions.", dispatch)
-    },
+    Meta::new("subscribe", -2, Keys::None, ALWAYS | NO_SCRIPT)
+        .docs("channel ...", "Subscribes to channels.")
+        .run(not_in_multi)
+        .role(Role::Subscribe(Kind::Channel)),
+    Meta::new("unsubscribe", -1, Keys::None, ALWAYS | NO_SCRIPT)
+        .docs("[channel ...]", "Unsubscribes from some or all channels.")
+        .run(not_in_multi)
+        .role(Role::Unsubscribe(Kind::Channel)),
+    Meta::new("psubscribe", -2, Keys::None, ALWAYS | NO_SCRIPT)
+        .docs("pattern ...", "Subscribes to the channels that match patterns.")
+        .run(not_in_multi)
+        .role(Role::Subscribe(Kind::Pattern)),
+    Meta::new("punsubscribe", -1, Keys::None, ALWAYS | NO_SCRIPT)
+        .docs("[pattern ...]", "Unsubscribes from some or all patterns.")
+        .run(not_in_multi)
+        .role(Role::Unsubscribe(Kind::Pattern)),
+    Meta::new("ssubscribe", -2, Keys::ALL, ALWAYS | NO_SCRIPT)
+        .docs("channel ...", "Subscribes to sharded channels.")
+        .key_use(&["not_key"])
+        .run(not_in_multi)
+        .role(Role::Subscribe(Kind::Shard)),
+    Meta::new("sunsubscribe", -1, Keys::ALL, ALWAYS | NO_SCRIPT)
+        .docs("[channel ...]", "Unsubscribes from some or all sharded channels.")
+        .key_use(&["not_key"])
+        .run(not_in_multi)
+        .role(Role::Unsubscribe(Kind::Shard)),
+    Meta::new("publish", 3, Keys::None, ALWAYS | FAST)
+        .docs("channel message", "Sends a message to the subscribers of a channel.")
+        .run(count_receivers)
+        .role(Role::Publish(Kind::Channel)),
+    Meta::new("spublish", 3, Keys::FIRST, ALWAYS | FAST)
+        .docs("channel message", "Sends a message to the subscribers of a sharded channel.")
+        .key_use(&["not_key"])
+        .run(count_receivers)
+        .role(Role::Publish(Kind::Shard)),
+    Meta::new("pubsub", -2, Keys::None, ALWAYS)
+        .docs("", "Inspects subscriptions.")
+        .run(dispatch)
+        .subcommands(SUBCOMMANDS),
 ];
 
-static SUBCOMMANDS: [Sub; 5] = [
-    Sub { name: "channels", arity: -2, run: inspect },
-    Sub { name: "numpat", arity: 2, run: inspect },
-    Sub { name: "numsub", arity: -2, run: inspect },
-    Sub { name: "shardchannels", arity: -2, run: inspect },
-    Sub { name: "shardnumsub", arity: -2, run: inspect },
+const SUBCOMMANDS: &[Spec] = &[
+    Meta::sub("channels", -2)
+        .docs("[pattern]", "Lists the channels that have subscribers.")
+        .run(inspect),
+    Meta::sub("numpat", 2)
+        .docs("", "Returns the number of distinct patterns that have subscribers.")
+        .run(inspect),
+    Meta::sub("numsub", -2)
+        .docs("[channel ...]", "Returns the number of subscribers of each channel.")
+        .run(inspect),
+    Meta::sub("shardchannels", -2)
+        .docs("[pattern]", "Lists the sharded channels that have subscribers.")
+        .run(inspect),
+    Meta::sub("shardnumsub", -2)
+        .docs("[channel ...]", "Counts the subscribers of each sharded channel.")
+        .run(inspect),
 ];
+
+fn not_in_multi(_: &mut Call<'_>) -> CommandResult {
+    Err(CommandError::NOT_IN_MULTI)
+}
 
 /// The reply to a PUBLISH in a transaction. The connection publishes after the commit.
 fn count_receivers(call: &mut Call<'_>) -> CommandResult {
-    let receivers = call.server().receivers(call.args.at(1), call.spec.name == "spublish");
+    let receivers = call.server().receivers(call.args.at(1), call.spec.publishes_to_shard());
     call.reply_integer(receivers as i64)
 }
 

@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use flaredb_lua::{self as lua, Script};
 
-use super::spec::{Category, NO_SCRIPT, READ, RETURNS, STALE, Spec};
-use super::{Action, Call, CommandError, CommandResult, Sub, dispatch};
+use super::{Action, Call, CommandError, CommandResult, Role, Spec, dispatch};
 use crate::kv::script::ScriptCall;
-use crate::kv::types::Keys;
 use crate::resp::Version;
+use crate::spec::{COLLECTIONS, Flags, Keys, Meta, NO_SCRIPT, READ, RETURNS, STALE, tip};
 
 const NO_SUCH_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const NEGATIVE_KEYS: &str = "ERR Number of keys can't be negative";
@@ -15,60 +14,78 @@ const MISSING_KEYS: &str = "ERR Number of keys can't be greater than number of a
 const FLUSH_OPTION: &str = "ERR SCRIPT FLUSH only support SYNC|ASYNC option";
 const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
 
-const fn evaluation(name: &'static str, flags: u16, summary: &'static str) -> Spec {
-    let flags = flags | NO_SCRIPT | STALE | RETURNS;
-    Spec::new(Category::Scripting, name, -3, flags, summary, eval)
-        .with_keys(Keys::Counted { destination: false, count_at: 2 })
-}
+const EVAL: Flags = NO_SCRIPT | STALE | RETURNS | COLLECTIONS;
 
 pub(super) const COMMANDS: &[Spec] = &[
-    evaluation("eval", 0, "Runs a Lua script."),
-    evaluation("evalsha", 0, "Runs a cached Lua script."),
-    evaluation("eval_ro", READ, "Runs a Lua script that only reads."),
-    evaluation("evalsha_ro", READ, "Runs a cached Lua script that only reads."),
-    Spec {
-        subs: &SUBCOMMANDS,
-        ..Spec::new(Category::Scripting, "script", -2, NO_SCRIPT, "Manages scripts.", dispatch)
-    },
+    Meta::new("eval", -3, Keys::counted(2), EVAL)
+        .docs("script numkeys [key ...] [arg ...]", "Runs a Lua script.")
+        .run(eval)
+        .role(Role::Script),
+    Meta::new("evalsha", -3, Keys::counted(2), EVAL)
+        .docs("sha1 numkeys [key ...] [arg ...]", "Runs a cached Lua script.")
+        .run(evalsha)
+        .role(Role::Script),
+    Meta::new("eval_ro", -3, Keys::counted(2), EVAL | READ)
+        .docs("script numkeys [key ...] [arg ...]", "Runs a Lua script that only reads.")
+        .run(eval)
+        .role(Role::Script),
+    Meta::new("evalsha_ro", -3, Keys::counted(2), EVAL | READ)
+        .docs("sha1 numkeys [key ...] [arg ...]", "Runs a cached Lua script that only reads.")
+        .run(evalsha)
+        .role(Role::Script),
+    Meta::new("script", -2, Keys::None, NO_SCRIPT)
+        .docs("", "Manages scripts.")
+        .run(dispatch)
+        .subcommands(SUBCOMMANDS),
 ];
 
-static SUBCOMMANDS: [Sub; 4] = [
-    Sub { name: "exists", arity: -3, run: exists },
-    Sub { name: "flush", arity: -2, run: flush },
-    Sub { name: "kill", arity: 2, run: |_| Err(error(NOT_BUSY)) },
-    Sub { name: "load", arity: 3, run: load },
+const SUBCOMMANDS: &[Spec] = &[
+    Meta::sub("exists", -3)
+        .docs("sha1 ...", "Tells whether each script is in this node's cache.")
+        .tips(&[tip::ALL_SHARDS, tip::AND])
+        .run(exists),
+    Meta::sub("flush", -2)
+        .docs("[ASYNC | SYNC]", "Empties this node's script cache.")
+        .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
+        .run(flush),
+    Meta::sub("kill", 2)
+        .docs("", "Always fails: a script ends by itself at its time limit.")
+        .tips(&[tip::ALL_SHARDS, tip::ONE_SUCCEEDED])
+        .run(|_| Err(error(NOT_BUSY))),
+    Meta::sub("load", 3)
+        .docs("script", "Adds a script to this node's cache and returns its SHA-1.")
+        .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
+        .run(load),
 ];
-
-impl Spec {
-    /// Whether this is EVAL or one of its variants.
-    #[inline]
-    pub(crate) fn runs_script(&self) -> bool {
-        self.category == Category::Scripting && self.subs.is_empty()
-    }
-}
 
 fn error(text: &str) -> CommandError {
     CommandError::formatted(text.to_owned())
 }
 
 fn eval(call: &mut Call<'_>) -> CommandResult {
+    let count = key_count(call)?;
+    submit(call, &cache(call, call.args.at(1), false)?, count)
+}
+
+fn evalsha(call: &mut Call<'_>) -> CommandResult {
+    let count = key_count(call)?;
+    let script = call.server().scripts().get(call.args.at(1));
+    submit(call, &script.ok_or_else(|| error(NO_SUCH_SCRIPT))?, count)
+}
+
+fn key_count(call: &Call<'_>) -> Result<usize, CommandError> {
     let count = usize::try_from(call.integer(2)?).map_err(|_| error(NEGATIVE_KEYS))?;
-    if count > call.args.len() - 3 {
-        return Err(error(MISSING_KEYS));
-    }
-    let script = match call.spec.name.starts_with("evalsha") {
-        true => {
-            call.server().scripts().get(call.args.at(1)).ok_or_else(|| error(NO_SUCH_SCRIPT))?
-        }
-        false => cache(call, call.args.at(1), false)?,
-    };
+    if count > call.args.len() - 3 { Err(error(MISSING_KEYS)) } else { Ok(count) }
+}
+
+fn submit(call: &Call<'_>, script: &Script, count: usize) -> CommandResult {
     let script_call = ScriptCall {
         sha: script.sha(),
         source: script.source(),
         keys: call.args.from(3).take(count).collect(),
         args: call.args.from(3 + count).collect(),
         is_resp3: call.session.version == Version::Three,
-        is_read_only: call.spec.flags & READ != 0,
+        is_read_only: call.spec.has(READ),
     };
     call.write_encoded(script_call.encode())
 }

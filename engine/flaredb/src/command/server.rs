@@ -1,9 +1,50 @@
 //! Server commands: INFO, ROLE, TIME, MODULE, WAIT and WAITAOF.
 
-use super::{Action, Call, CommandError, CommandResult, Sub};
+use super::{Action, Call, CommandError, CommandResult, Spec, dispatch};
 use crate::command::info;
+use crate::spec::{DANGEROUS, FAST, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
-pub(super) static MODULE: [Sub; 1] = [Sub { name: "list", arity: 2, run: modules }];
+pub(super) const COMMANDS: &[Spec] = &[
+    Meta::new("info", -1, Keys::None, LOADING | STALE | DANGEROUS)
+        .docs("[section ...]", "Returns this node's status and statistics.")
+        .tips(&[tip::VARIES, tip::ALL_SHARDS, tip::SPECIAL_REPLY])
+        .run(info),
+    Meta::new("time", 1, Keys::None, LOADING | STALE | FAST)
+        .docs("", "Returns this node's Unix time.")
+        .tips(&[tip::VARIES])
+        .run(time),
+    Meta::new("role", 1, Keys::None, NO_SCRIPT | LOADING | STALE | FAST)
+        .docs("", "Returns the replication role, which is master on every node.")
+        .run(role),
+    Meta::new("module", -2, Keys::None, NO_SCRIPT)
+        .docs("", "Lists modules (always empty).")
+        .run(dispatch)
+        .subcommands(MODULE),
+];
+
+pub(super) const CONNECTION_COMMANDS: &[Spec] = &[
+    Meta::new("wait", 3, Keys::None, 0)
+        .docs(
+            "replicas timeout",
+            "Returns at once the number of followers guaranteed to have each \
+             acknowledged write.",
+        )
+        .tips(&[tip::ALL_SHARDS, tip::MIN])
+        .run(wait),
+    Meta::new("waitaof", 4, Keys::None, 0)
+        .docs(
+            "local replicas timeout",
+            "Returns at once the local and follower counts of durable copies of \
+             acknowledged writes.",
+        )
+        .tips(&[tip::ALL_SHARDS, tip::MIN])
+        .run(waitaof),
+];
+
+const MODULE: &[Spec] = &[Meta::sub("list", 2)
+    .docs("", "Returns an empty list; modules are not supported.")
+    .tips(&[tip::UNORDERED])
+    .run(modules)];
 
 fn modules(call: &mut Call<'_>) -> CommandResult {
     call.writer().array(0);
@@ -11,7 +52,7 @@ fn modules(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// Nobody is called a replica, as in INFO: every node leads some groups and follows in others.
-pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
+fn role(call: &mut Call<'_>) -> CommandResult {
     let mut writer = call.writer();
     writer.array(3);
     writer.bulk(b"master");
@@ -20,7 +61,7 @@ pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Replied)
 }
 
-pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
+fn info(call: &mut Call<'_>) -> CommandResult {
     let sections: Vec<Vec<u8>> = call.args.from(1).map(<[u8]>::to_ascii_lowercase).collect();
     // Monitoring depends on the other sections, so they are served in any state.
     if sections == [b"keyspace"] {
@@ -31,7 +72,7 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Replied)
 }
 
-pub(super) fn time(call: &mut Call<'_>) -> CommandResult {
+fn time(call: &mut Call<'_>) -> CommandResult {
     let (seconds, micros) = (call.micros / 1_000_000, call.micros % 1_000_000);
     let mut writer = call.writer();
     writer.array(2);
@@ -50,7 +91,7 @@ fn check_timeout(call: &Call<'_>, number: usize) -> Result<(), CommandError> {
 
 /// A write is answered when a majority has it, so all that was answered is on so many other nodes:
 /// no need to wait.
-pub(super) fn wait(call: &mut Call<'_>) -> CommandResult {
+fn wait(call: &mut Call<'_>) -> CommandResult {
     call.integer(1)?;
     check_timeout(call, 2)?;
     let replicas = call.server().settings().replicas.max(1);
@@ -58,7 +99,7 @@ pub(super) fn wait(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// The same: what was answered is durable here and there.
-pub(super) fn waitaof(call: &mut Call<'_>) -> CommandResult {
+fn waitaof(call: &mut Call<'_>) -> CommandResult {
     if !(0..=1).contains(&call.integer(1)?) {
         return Err(CommandError::BAD_WAIT_LOCAL);
     }

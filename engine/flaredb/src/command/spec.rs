@@ -1,44 +1,15 @@
-//! Command metadata: arity, flags and key positions.
+//! A row of a command table: a [`Meta`] and its handler.
 
-use super::{Call, CommandResult, Sub};
-use crate::kv::types::{CommandId, Keys};
+use std::ops::Deref;
+
+use super::session::Span;
+use super::{Call, CommandError, CommandResult, docs};
+use crate::kv::types::CommandId;
 use crate::resp::Args;
-
-pub(crate) const WRITE: u16 = 1;
-pub(crate) const READ: u16 = 1 << 1;
-pub(crate) const MEMORY: u16 = 1 << 2;
-pub(crate) const NO_SCRIPT: u16 = 1 << 3;
-pub(crate) const LOADING: u16 = 1 << 4;
-pub(crate) const STALE: u16 = 1 << 5;
-pub(crate) const FAST: u16 = 1 << 6;
-pub(crate) const NO_AUTH: u16 = 1 << 7;
-pub(crate) const BUSY: u16 = 1 << 8;
-pub(crate) const DANGEROUS: u16 = 1 << 9;
-/// Runs immediately inside MULTI instead of being queued.
-pub(crate) const NO_QUEUE: u16 = 1 << 10;
-/// A write that may return a stored value.
-pub(crate) const RETURNS: u16 = 1 << 11;
-/// May make the client wait for a key.
-pub(crate) const BLOCKING: u16 = 1 << 12;
-/// The positions of its keys depend on its arguments.
-const MOVABLE_KEYS: u16 = 1 << 13;
-pub(crate) const PUBSUB: u16 = 1 << 14;
-
-/// The flags that COMMAND shows, in the order Redis shows them.
-pub(crate) const FLAG_NAMES: [(u16, &str); 12] = [
-    (WRITE, "write"),
-    (READ, "readonly"),
-    (MEMORY, "denyoom"),
-    (PUBSUB, "pubsub"),
-    (NO_SCRIPT, "noscript"),
-    (BLOCKING, "blocking"),
-    (LOADING, "loading"),
-    (STALE, "stale"),
-    (FAST, "fast"),
-    (NO_AUTH, "no_auth"),
-    (MOVABLE_KEYS, "movablekeys"),
-    (BUSY, "allow_busy"),
-];
+use crate::slots::slot_of;
+use crate::spec::{BLOCKING, DANGEROUS, DENY_OOM, FAST, KEYSPACE, Meta, NO_SCRIPT};
+use crate::spec::{READ, RETURNS, WRITE};
+use crate::state::pubsub::Kind;
 
 /// The command group reported by COMMAND DOCS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,35 +29,63 @@ pub(crate) enum Category {
     Cluster,
 }
 
-/// A command.
+/// What the connection does for a command besides calling its handler.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    None,
+    Exec,
+    Watch,
+    /// EVAL or one of its variants.
+    Script,
+    Publish(Kind),
+    Subscribe(Kind),
+    Unsubscribe(Kind),
+    Ping,
+    Reset,
+    Quit,
+}
+
+/// A command or subcommand.
 #[derive(Clone, Copy)]
 pub(crate) struct Spec {
-    /// Its place in the table.
-    pub(crate) number: u8,
-    /// Its name in lower case.
-    pub(crate) name: &'static str,
-    /// How many words it has, its name included; at least so many if negative.
-    pub(crate) arity: i8,
-    /// Its flags.
-    pub(crate) flags: u16,
-    /// The place of the first key; 0 if there is none.
-    pub(crate) first_key: usize,
-    /// The place of the last key; counted from the end if negative.
-    pub(crate) last_key: isize,
-    /// From one key to the next.
-    pub(crate) key_step: usize,
-    /// Set if the three fields above do not describe all keys.
-    pub(crate) movable_keys: Option<Keys>,
-    /// Set for the commands of lists, sets, sorted sets and streams.
-    pub(crate) collection: Option<CommandId>,
-    /// What it is about.
+    meta: Meta,
+    /// Its index in [`SPECS`](super::SPECS), which assigns it.
+    pub(crate) number: u16,
+    /// The category of its table, also assigned by [`SPECS`](super::SPECS).
     pub(crate) category: Category,
-    /// One sentence about it.
-    pub(crate) summary: &'static str,
-    /// Its subcommands.
-    pub(crate) subs: &'static [Sub],
-    /// What it does.
-    pub(crate) run: fn(&mut Call<'_>) -> CommandResult,
+    pub(crate) role: Role,
+    /// Set for the commands of lists, sets, sorted sets and streams.
+    pub(super) collection: Option<CommandId>,
+    pub(super) subs: &'static [Spec],
+    pub(super) key_use_by: Option<fn(&Args<'_>) -> &'static str>,
+    pub(super) handler: fn(&mut Call<'_>) -> CommandResult,
+}
+
+/// The subcommand of every command that has subcommands.
+static HELP: Spec = Meta::sub("help", 2).run(docs::help);
+
+impl Meta {
+    /// Completes the row of a command that the connection parses.
+    pub(super) const fn run(self, handler: fn(&mut Call<'_>) -> CommandResult) -> Spec {
+        Spec {
+            meta: self,
+            number: 0,
+            category: Category::Generic,
+            role: Role::None,
+            collection: None,
+            subs: &[],
+            key_use_by: None,
+            handler,
+        }
+    }
+}
+
+impl Deref for Spec {
+    type Target = Meta;
+
+    fn deref(&self) -> &Meta {
+        &self.meta
+    }
 }
 
 impl std::fmt::Debug for Spec {
@@ -96,81 +95,87 @@ impl std::fmt::Debug for Spec {
 }
 
 impl Spec {
-    /// A command without keys or subcommands.
-    pub(super) const fn new(
-        category: Category,
-        name: &'static str,
-        arity: i8,
-        flags: u16,
-        summary: &'static str,
-        run: fn(&mut Call<'_>) -> CommandResult,
-    ) -> Self {
-        Self {
-            number: 0,
-            name,
-            arity,
-            flags,
-            first_key: 0,
-            last_key: 0,
-            key_step: 0,
-            movable_keys: None,
-            collection: None,
-            category,
-            summary,
-            subs: &[],
-            run,
-        }
+    pub(super) const fn role(self, role: Role) -> Self {
+        Self { role, ..self }
     }
 
-    pub(super) const fn with_keys(self, keys: Keys) -> Self {
-        let movable = Self { flags: self.flags | MOVABLE_KEYS, movable_keys: Some(keys), ..self };
-        match keys {
-            Keys::Range { first, last } => {
-                Self { first_key: first, last_key: last, key_step: 1, ..self }
-            }
-            Keys::Counted { destination: true, .. } => {
-                Self { first_key: 1, last_key: 1, key_step: 1, ..movable }
-            }
-            Keys::Counted { .. } | Keys::Streams => movable,
-        }
+    pub(super) const fn subcommands(self, subs: &'static [Self]) -> Self {
+        Self { subs, ..self }
+    }
+
+    /// Sets the function that gives the key flags, if they depend on the arguments.
+    pub(super) const fn key_use_by(self, key_use: fn(&Args<'_>) -> &'static str) -> Self {
+        Self { key_use_by: Some(key_use), ..self }
+    }
+
+    /// Like [`Deref::deref`], for constants.
+    pub(super) const fn meta(&self) -> &Meta {
+        &self.meta
     }
 
     /// The positions of all keys among the words of a command.
     pub(crate) fn key_positions(&self, args: &Args<'_>) -> impl Iterator<Item = usize> + use<> {
-        let movable = self.movable_keys.map(|keys| keys.positions(args.len(), &|at| args.at(at)));
-        let fixed = self.key_range(args.len()).filter(|_| movable.is_none());
-        let fixed = fixed.map(|(first, last)| (first..=last).step_by(self.key_step));
-        fixed.into_iter().flatten().chain(movable.into_iter().flatten())
+        self.keys.positions(args.len(), &|at| args.at(at))
     }
 
-    /// Whether the command may have so many words.
-    pub(crate) fn allows(&self, words: usize) -> bool {
-        arity_allows(self.arity, words)
-    }
-
-    /// The places of the first and the last key in a command of so many words.
-    pub(crate) fn key_range(&self, words: usize) -> Option<(usize, usize)> {
-        if self.first_key == 0 || words <= self.first_key {
-            return None;
+    /// The slots of a command's keys.
+    pub(crate) fn slots(&self, args: &Args<'_>) -> Span {
+        let fixed = self.keys.fixed_range(args.len());
+        if fixed.len() == 1 && !self.keys.are_movable() {
+            return Span::One(slot_of(args.at(fixed.start)));
         }
-        let last = match usize::try_from(self.last_key) {
-            Ok(last) => last,
-            Err(_) => words.checked_sub(self.last_key.unsigned_abs())?,
-        };
-        (last >= self.first_key && last < words).then_some((self.first_key, last))
+        let mut slots = self.key_positions(args).map(|position| slot_of(args.at(position)));
+        let Some(first) = slots.next() else { return Span::None };
+        if slots.all(|slot| slot == first) { Span::One(first) } else { Span::Many }
     }
 
-    /// How many values a command of so many words may give at most.
+    /// The most stored values that a command of this many words may return.
     pub(crate) fn values(&self, words: usize) -> usize {
-        // SET gives the old value only if it is told to.
-        let plain = self.flags & MEMORY != 0 && self.arity < 0 && !self.allows(words - 1);
-        let gives = self.flags & READ != 0 || self.flags & RETURNS != 0 && !plain;
-        if gives { self.keys(words).max(self.movable_keys.is_some().into()) } else { 0 }
+        // SET returns the old value only with an option.
+        let is_plain = self.has(DENY_OOM) && self.arity < 0 && !self.allows(words - 1);
+        if !self.has(READ) && (!self.has(RETURNS) || is_plain) {
+            return 0;
+        }
+        let keys = self.keys.fixed_range(words).step_by(self.keys.step()).len();
+        keys.max(self.keys.are_movable().into())
     }
 
-    /// How many keys there are in a command of so many words.
-    pub(crate) fn keys(&self, words: usize) -> usize {
-        self.key_range(words).map_or(0, |(first, last)| (last - first) / self.key_step.max(1) + 1)
+    pub(crate) fn publishes(&self) -> bool {
+        matches!(self.role, Role::Publish(_))
+    }
+
+    pub(crate) fn publishes_to_shard(&self) -> bool {
+        self.role == Role::Publish(Kind::Shard)
+    }
+
+    /// Whether a script may call the command with these words.
+    pub(crate) fn is_allowed_in_script(&self, args: &Args<'_>) -> bool {
+        match self.sub(args) {
+            Ok(Some(sub)) if std::ptr::eq(sub, &raw const HELP) => true,
+            Ok(Some(sub)) if sub.has(KEYSPACE) => false,
+            _ => !self.has(NO_SCRIPT | KEYSPACE),
+        }
+    }
+
+    /// The subcommand of this name, in any case.
+    pub(super) fn sub_named(&self, name: &[u8]) -> Option<&'static Self> {
+        let help = (!self.subs.is_empty()).then_some(&HELP);
+        let mut subs = self.subs.iter().chain(help);
+        subs.find(|sub| name.eq_ignore_ascii_case(sub.name.as_bytes()))
+    }
+
+    /// The subcommand that the second word names, if there are both.
+    pub(crate) fn sub(&self, args: &Args<'_>) -> Result<Option<&'static Self>, CommandError> {
+        if self.subs.is_empty() || args.len() == 1 {
+            return Ok(None);
+        }
+        let Some(sub) = self.sub_named(args.at(1)) else {
+            return Err(CommandError::unknown_subcommand(self.name, args.at(1)));
+        };
+        if !sub.allows(args.len()) {
+            return Err(CommandError::sub_arity(self.name, sub.name));
+        }
+        Ok(Some(sub))
     }
 
     /// The access control categories, as COMMAND shows them.
@@ -189,16 +194,10 @@ impl Spec {
             Category::Connection => "@connection",
             Category::Server | Category::Cluster => "",
         };
-        let has = |flag: u16, name: &'static str| if self.flags & flag != 0 { name } else { "" };
-        let speed = if self.flags & FAST != 0 { "@fast" } else { "@slow" };
+        let has = |flag, name: &'static str| if self.has(flag) { name } else { "" };
+        let speed = if self.has(FAST) { "@fast" } else { "@slow" };
         let all = [has(WRITE, "@write"), has(READ, "@read"), category, speed];
         let rare = [has(BLOCKING, "@blocking"), has(DANGEROUS, "@dangerous")];
         all.into_iter().chain(rare).filter(|name| !name.is_empty())
     }
-}
-
-/// Whether an arity allows so many words.
-pub(crate) fn arity_allows(arity: i8, words: usize) -> bool {
-    let stated = usize::from(arity.unsigned_abs());
-    if arity < 0 { words >= stated } else { words == stated }
 }

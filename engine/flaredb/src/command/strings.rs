@@ -1,24 +1,121 @@
 //! String commands.
 
-use super::{Action, Call, CommandError, CommandResult};
+use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::kv::entry::{Life, Presence, SetAnswer, delete, set_many};
 use crate::kv::query::many;
 use crate::kv::{Query, Write};
+use crate::resp::Args;
+use crate::spec::{DENY_OOM, FAST, Keys, Meta, READ, RETURNS, WRITE, tip};
 
-pub(super) fn get(call: &mut Call<'_>) -> CommandResult {
+pub(super) const COMMANDS: &[Spec] = &[
+    Meta::new("get", 2, Keys::FIRST, READ | FAST)
+        .docs("key", "Returns the string stored at a key.")
+        .run(get),
+    Meta::new("set", -3, Keys::FIRST, WRITE | DENY_OOM | RETURNS)
+        .docs(
+            "key value [NX | XX | IFEQ comparison] [GET] [EX seconds | PX milliseconds | EXAT \
+             unix-time | PXAT unix-time | KEEPTTL]",
+            "Stores a string, with an optional condition and expiry.",
+        )
+        .key_use(&["RW access update variable_flags"])
+        .run(set)
+        .key_use_by(set_key_use),
+    Meta::new("setnx", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key value", "Sets a key if it does not exist.")
+        .key_use(&["OW insert"])
+        .run(setnx),
+    Meta::new("setex", 4, Keys::FIRST, WRITE | DENY_OOM)
+        .docs("key seconds value", "Sets a key with a TTL in seconds.")
+        .key_use(&["OW update"])
+        .run(setex),
+    Meta::new("psetex", 4, Keys::FIRST, WRITE | DENY_OOM)
+        .docs("key milliseconds value", "Sets a key with a TTL in milliseconds.")
+        .key_use(&["OW update"])
+        .run(psetex),
+    Meta::new("getset", 3, Keys::FIRST, WRITE | DENY_OOM | FAST | RETURNS)
+        .docs("key value", "Sets a key and returns its previous value.")
+        .run(getset),
+    Meta::new("getdel", 2, Keys::FIRST, WRITE | FAST | RETURNS)
+        .docs("key", "Deletes a key and returns its value.")
+        .key_use(&["RW access delete"])
+        .run(getdel),
+    Meta::new("getex", -2, Keys::FIRST, WRITE | FAST | RETURNS)
+        .docs(
+            "key [EX seconds | PX milliseconds | EXAT unix-time | PXAT unix-time | PERSIST]",
+            "Returns a key's value and optionally changes its expiry.",
+        )
+        .run(getex),
+    Meta::new("delex", -2, Keys::FIRST, WRITE | FAST)
+        .docs("key [IFEQ comparison | IFNE comparison]", "Deletes a key conditionally.")
+        .key_use(&["RW delete variable_flags"])
+        .run(delex)
+        .key_use_by(delex_key_use),
+    Meta::new("delifeq", 3, Keys::FIRST, WRITE | FAST)
+        .docs("key comparison", "Deletes a key if its value matches.")
+        .key_use(&["RM delete"])
+        .run(delifeq),
+    Meta::new("append", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key value", "Appends bytes to a string.")
+        .key_use(&["RW insert"])
+        .run(append),
+    Meta::new("strlen", 2, Keys::FIRST, READ | FAST)
+        .docs("key", "Returns a string's length in bytes.")
+        .key_use(&["RO"])
+        .run(strlen),
+    Meta::new("getrange", 4, Keys::FIRST, READ)
+        .docs("key start end", "Returns a byte range of a string.")
+        .run(getrange),
+    Meta::new("substr", 4, Keys::FIRST, READ)
+        .docs("key start end", "Returns a byte range of a string.")
+        .run(getrange),
+    Meta::new("setrange", 4, Keys::FIRST, WRITE | DENY_OOM)
+        .docs("key offset value", "Overwrites a byte range of a string.")
+        .key_use(&["RW update"])
+        .run(setrange),
+    Meta::new("incr", 2, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key", "Increments an integer by one.")
+        .run(incr),
+    Meta::new("decr", 2, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key", "Decrements an integer by one.")
+        .run(decr),
+    Meta::new("incrby", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key increment", "Adds an amount to an integer.")
+        .run(incrby),
+    Meta::new("decrby", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key decrement", "Subtracts from an integer.")
+        .run(decrby),
+    Meta::new("incrbyfloat", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
+        .docs("key float", "Increments a float.")
+        .run(incrbyfloat),
+    Meta::new("mget", -2, Keys::ALL, READ | FAST)
+        .docs("key ...", "Returns the values of keys.")
+        .tips(&[tip::BY_SLOT])
+        .run(mget),
+    Meta::new("mset", -3, Keys::Pairs, WRITE | DENY_OOM)
+        .docs("{key value} ...", "Sets keys atomically.")
+        .key_use(&["OW update"])
+        .tips(&[tip::BY_SLOT, tip::ALL_SUCCEEDED])
+        .run(mset),
+    Meta::new("msetnx", -3, Keys::Pairs, WRITE | DENY_OOM)
+        .docs("{key value} ...", "Sets keys if none of them exists.")
+        .key_use(&["OW insert"])
+        .run(msetnx),
+];
+
+fn get(call: &mut Call<'_>) -> CommandResult {
     call.read(&Query::Get(call.args.at(1)))
 }
 
-pub(super) fn strlen(call: &mut Call<'_>) -> CommandResult {
+fn strlen(call: &mut Call<'_>) -> CommandResult {
     call.read(&Query::Length(call.args.at(1)))
 }
 
-pub(super) fn getrange(call: &mut Call<'_>) -> CommandResult {
+fn getrange(call: &mut Call<'_>) -> CommandResult {
     let (start, end) = (call.integer(2)?, call.integer(3)?);
     call.read(&Query::Range { key: call.args.at(1), start, end })
 }
 
-pub(super) fn mget(call: &mut Call<'_>) -> CommandResult {
+fn mget(call: &mut Call<'_>) -> CommandResult {
     call.read_encoded(many(call.now, call.args.from(1)))
 }
 
@@ -107,7 +204,7 @@ impl ExpiryUnit {
     }
 }
 
-pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
+fn set(call: &mut Call<'_>) -> CommandResult {
     let (key, value) = (call.args.at(1), call.args.at(2));
     let (mut life, mut presence, mut answer) = (Life::Forever, Presence::Any, SetAnswer::Status);
     if call.args.len() > 3 {
@@ -119,7 +216,7 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::Set { key, value, life, presence, answer })
 }
 
-pub(super) fn setnx(call: &mut Call<'_>) -> CommandResult {
+fn setnx(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::Set {
         key: call.args.at(1),
         value: call.args.at(2),
@@ -129,11 +226,11 @@ pub(super) fn setnx(call: &mut Call<'_>) -> CommandResult {
     })
 }
 
-pub(super) fn setex(call: &mut Call<'_>) -> CommandResult {
+fn setex(call: &mut Call<'_>) -> CommandResult {
     set_for(call, 1000)
 }
 
-pub(super) fn psetex(call: &mut Call<'_>) -> CommandResult {
+fn psetex(call: &mut Call<'_>) -> CommandResult {
     set_for(call, 1)
 }
 
@@ -147,7 +244,7 @@ fn set_for(call: &mut Call<'_>, unit: i64) -> CommandResult {
     })
 }
 
-pub(super) fn getset(call: &mut Call<'_>) -> CommandResult {
+fn getset(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::Set {
         key: call.args.at(1),
         value: call.args.at(2),
@@ -157,12 +254,12 @@ pub(super) fn getset(call: &mut Call<'_>) -> CommandResult {
     })
 }
 
-pub(super) fn getdel(call: &mut Call<'_>) -> CommandResult {
+fn getdel(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::Take(call.args.at(1)))
 }
 
 /// DELEX key [IFEQ value | IFNE value]: how a lock is given up by who holds it.
-pub(super) fn delex(call: &mut Call<'_>) -> CommandResult {
+fn delex(call: &mut Call<'_>) -> CommandResult {
     let args = call.args;
     let equal = match args.len() {
         2 => return call.write_encoded(delete(call.now, args.from(1))),
@@ -175,11 +272,11 @@ pub(super) fn delex(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// What Valkey has for the same.
-pub(super) fn delifeq(call: &mut Call<'_>) -> CommandResult {
+fn delifeq(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::DeleteIf { key: call.args.at(1), value: call.args.at(2), equal: true })
 }
 
-pub(super) fn getex(call: &mut Call<'_>) -> CommandResult {
+fn getex(call: &mut Call<'_>) -> CommandResult {
     let key = call.args.at(1);
     match options(call, 2, false)?.life {
         None => call.read(&Query::Get(key)),
@@ -187,12 +284,12 @@ pub(super) fn getex(call: &mut Call<'_>) -> CommandResult {
     }
 }
 
-pub(super) fn append(call: &mut Call<'_>) -> CommandResult {
+fn append(call: &mut Call<'_>) -> CommandResult {
     let bytes_max = call.server().settings().value_bytes_max as u64;
     call.write(&Write::Append { key: call.args.at(1), tail: call.args.at(2), bytes_max })
 }
 
-pub(super) fn setrange(call: &mut Call<'_>) -> CommandResult {
+fn setrange(call: &mut Call<'_>) -> CommandResult {
     let offset = u64::try_from(call.integer(2)?).map_err(|_| CommandError::BAD_OFFSET)?;
     let (key, part) = (call.args.at(1), call.args.at(3));
     let bytes_max = call.server().settings().value_bytes_max as u64;
@@ -203,33 +300,33 @@ fn add(call: &mut Call<'_>, delta: i64) -> CommandResult {
     call.write(&Write::Add { key: call.args.at(1), delta })
 }
 
-pub(super) fn incr(call: &mut Call<'_>) -> CommandResult {
+fn incr(call: &mut Call<'_>) -> CommandResult {
     add(call, 1)
 }
 
-pub(super) fn decr(call: &mut Call<'_>) -> CommandResult {
+fn decr(call: &mut Call<'_>) -> CommandResult {
     add(call, -1)
 }
 
-pub(super) fn incrby(call: &mut Call<'_>) -> CommandResult {
+fn incrby(call: &mut Call<'_>) -> CommandResult {
     let delta = call.integer(2)?;
     add(call, delta)
 }
 
-pub(super) fn decrby(call: &mut Call<'_>) -> CommandResult {
+fn decrby(call: &mut Call<'_>) -> CommandResult {
     let delta = call.integer(2)?.checked_neg().ok_or(CommandError::DECREMENT)?;
     add(call, delta)
 }
 
-pub(super) fn incrbyfloat(call: &mut Call<'_>) -> CommandResult {
+fn incrbyfloat(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::AddFloat { key: call.args.at(1), delta: call.args.at(2) })
 }
 
-pub(super) fn mset(call: &mut Call<'_>) -> CommandResult {
+fn mset(call: &mut Call<'_>) -> CommandResult {
     set_pairs(call, false)
 }
 
-pub(super) fn msetnx(call: &mut Call<'_>) -> CommandResult {
+fn msetnx(call: &mut Call<'_>) -> CommandResult {
     set_pairs(call, true)
 }
 
@@ -238,4 +335,17 @@ fn set_pairs(call: &mut Call<'_>, only_if_none: bool) -> Result<Action, CommandE
         return Err(CommandError::arity(call.spec.name));
     }
     call.write_encoded(set_many(call.now, call.args.from(1), only_if_none))
+}
+
+fn set_key_use(args: &Args<'_>) -> &'static str {
+    let has = |word: &[u8]| args.from(3).any(|arg| arg.eq_ignore_ascii_case(word));
+    match (has(b"get"), has(b"ifeq")) {
+        (true, _) => "RW access update",
+        (false, true) => "RW update",
+        (false, false) => "OW update",
+    }
+}
+
+fn delex_key_use(args: &Args<'_>) -> &'static str {
+    if args.len() > 2 { "RW delete" } else { "RM delete" }
 }

@@ -2,17 +2,39 @@
 
 use engine::Op;
 
-use super::{Action, Call, CommandError, CommandResult, Spec};
+use super::{Action, Call, CommandError, CommandResult, Role, Spec};
 use crate::command::session::{Queued, Span, Transaction, Watched};
 use crate::kv::checked::{checked, may_reply_long};
 use crate::kv::entry::{Step, transaction};
 use crate::kv::query::versions;
 use crate::resp::{Args, Writer};
+use crate::spec::{BUSY, FAST, Flags, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE};
 
 /// Watched keys go into the entry of the transaction: they may take so many bytes.
 const WATCHED_BYTES_MAX: usize = 2 << 20;
 
-pub(super) fn multi(call: &mut Call<'_>) -> CommandResult {
+const MULTI: Flags = NO_SCRIPT | LOADING | STALE | FAST | BUSY;
+
+pub(super) const COMMANDS: &[Spec] = &[
+    Meta::new("multi", 1, Keys::None, MULTI | NO_QUEUE)
+        .docs("", "Begins a transaction.")
+        .run(multi),
+    Meta::new("exec", 1, Keys::None, MULTI | NO_QUEUE)
+        .docs("", "Runs the queued commands.")
+        .run(exec)
+        .role(Role::Exec),
+    Meta::new("discard", 1, Keys::None, MULTI | NO_QUEUE)
+        .docs("", "Aborts a transaction.")
+        .run(discard),
+    Meta::new("watch", -2, Keys::ALL, MULTI | NO_QUEUE)
+        .docs("key ...", "Makes the next EXEC abort if any of these keys changes.")
+        .key_use(&["RO"])
+        .run(watch)
+        .role(Role::Watch),
+    Meta::new("unwatch", 1, Keys::None, MULTI).docs("", "Stops watching all keys.").run(unwatch),
+];
+
+fn multi(call: &mut Call<'_>) -> CommandResult {
     if call.session.transaction.is_some() {
         return Err(CommandError::NESTED);
     }
@@ -21,7 +43,7 @@ pub(super) fn multi(call: &mut Call<'_>) -> CommandResult {
     call.status("OK")
 }
 
-pub(super) fn discard(call: &mut Call<'_>) -> CommandResult {
+fn discard(call: &mut Call<'_>) -> CommandResult {
     if call.session.transaction.take().is_none() {
         return Err(CommandError::DISCARD_ALONE);
     }
@@ -29,7 +51,7 @@ pub(super) fn discard(call: &mut Call<'_>) -> CommandResult {
     call.status("OK")
 }
 
-pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
+fn exec(call: &mut Call<'_>) -> CommandResult {
     let Some(Transaction { span, steps, failed, .. }) = call.session.transaction.take() else {
         return Err(CommandError::EXEC_ALONE);
     };
@@ -82,7 +104,7 @@ fn reply(call: &mut Call<'_>, spec: &'static Spec, args: Args<'_>) -> Vec<u8> {
     let Call { now, micros, view, .. } = *call;
     let mut out = Vec::new();
     let session = &mut *call.session;
-    let executed = (spec.run)(&mut Call { args, spec, now, micros, view, session, out: &mut out });
+    let executed = Call { args, spec, now, micros, view, session, out: &mut out }.invoke();
     let error = match executed {
         Ok(Action::Replied) => return out,
         Ok(Action::Close) => {
@@ -96,7 +118,7 @@ fn reply(call: &mut Call<'_>, spec: &'static Spec, args: Args<'_>) -> Vec<u8> {
     out
 }
 
-pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
+fn watch(call: &mut Call<'_>) -> CommandResult {
     if call.session.transaction.is_some() {
         return Err(CommandError::WATCH_INSIDE);
     }
@@ -108,7 +130,7 @@ pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Watch(keys, Op::Read(versions(call.now, call.args.from(1)))))
 }
 
-pub(super) fn unwatch(call: &mut Call<'_>) -> CommandResult {
+fn unwatch(call: &mut Call<'_>) -> CommandResult {
     call.session.watched = Watched::default();
     call.status("OK")
 }

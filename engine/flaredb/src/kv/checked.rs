@@ -17,8 +17,9 @@ use super::keys::Keys;
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::sessions::{self, Numbered};
 use super::transaction::{GROWTH_MAX, TOO_LARGE, is_write};
-use super::types::{FAST, Operation, RETURNS};
+use super::types::Operation;
 use super::{Kv, List, Partition, Query, Write};
+use crate::spec::{FAST, RETURNS};
 
 /// A request of this size has a reply of less than 4 MiB, unless it returns stored data.
 const SHORT_REQUEST_BYTES: usize = 64 << 10;

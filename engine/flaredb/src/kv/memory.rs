@@ -19,9 +19,9 @@ use super::entry::{self, Step};
 use super::keys::Keys;
 use super::mutation::Mutation;
 use super::script::is_verdict;
-use super::types::GROWS;
 use super::{Kv, Write};
 use crate::slots::slot_of;
+use crate::spec::DENY_OOM;
 
 /// The operation of a refusal query. No command version includes it. Its operands are empty, or the
 /// session and write numbers as varints, and the key that locates the session.
@@ -125,7 +125,7 @@ fn has_command(entry: &[u8], test: &dyn Fn(Mutation<'_>) -> bool) -> bool {
 /// Returns whether `entry` has a command with Redis's `denyoom` flag.
 pub(super) fn grows(entry: &[u8]) -> bool {
     has_command(entry, &|command| match command {
-        Mutation::Collection(operation) => operation.command().has(GROWS),
+        Mutation::Collection(operation) => operation.command().has(DENY_OOM),
         Mutation::Write(write) | Mutation::Checked(write) => match write {
             Write::Set { .. }
             | Write::SetMany { .. }

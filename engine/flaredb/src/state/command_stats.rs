@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use engine::{Durations, Histogram};
 
 /// The most commands that the command table may have. The compiler checks it.
-pub(crate) const COMMANDS_MAX: usize = 255;
+pub(crate) const COMMANDS_MAX: usize = 512;
 
 /// Per-command latency histograms of one shard. Written only by the shard's thread.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ impl Default for CommandTimes {
 
 impl CommandTimes {
     /// Counts one command, by its number in the table.
-    pub(crate) fn record(&self, command: u8, micros: u64) {
+    pub(crate) fn record(&self, command: u16, micros: u64) {
         if let Some(place) = self.0.get(usize::from(command)) {
             let took = std::time::Duration::from_micros(micros);
             place.get_or_init(Histogram::default).record(took);

@@ -7,8 +7,9 @@ use super::table::{WaiterId, Wanted};
 use crate::kv::answer::{changed, error};
 use crate::kv::codec::{put_bytes, put_value, start};
 use crate::kv::sessions::Numbered;
-use crate::kv::types::{Args, BLOCKS, Keys, Kind, Operation, is_null};
+use crate::kv::types::{Args, Kind, Operation, is_null};
 use crate::kv::{Answer, entry, query};
+use crate::spec::{BLOCKING, Keys};
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
@@ -34,7 +35,7 @@ impl BlockingCommand {
             (Op::Write(_), (once, inner)) => (request.slice_ref(inner), once),
             _ => (request.clone(), None),
         };
-        let operation = Operation::of_request(&data).filter(|it| it.command().has(BLOCKS))?;
+        let operation = Operation::of_request(&data).filter(|it| it.command().has(BLOCKING))?;
         let (args, mut positions) = (operation.args(), operation.key_positions());
         let (timeout_ms, mut ids) = (timeout_of(&operation, &args)?, Vec::new());
         let reply = operation.reply_without_keys();
@@ -151,7 +152,7 @@ impl BlockingCommand {
 /// the command itself reports it.
 fn timeout_of(operation: &Operation<'_>, args: &Args<'_>) -> Option<u64> {
     let position = match operation.command().keys {
-        Keys::Range { .. } => args.len() - 1,
+        Keys::None | Keys::Range { .. } | Keys::Pairs => args.len() - 1,
         Keys::Counted { .. } => 1,
         Keys::Streams => {
             let options = (1..args.len()).step_by(2).take_while(|at| !args.is(*at, "streams"));

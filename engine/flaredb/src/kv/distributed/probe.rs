@@ -20,9 +20,10 @@ use crate::kv::checked::may_reply_long;
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
-use crate::kv::types::{self, Operation, is_null, split_line};
+use crate::kv::types::{Operation, is_null, split_line};
 use crate::kv::{Answer, Query, WRONG_TYPE};
 use crate::slots::slot_of;
+use crate::spec;
 
 /// The words that every step repeats may have this many bytes. Only contrived options have more.
 const SHARED_BYTES_MAX: usize = 256;
@@ -130,10 +131,10 @@ impl<'a> Plan<'a> {
         let (first, count) = (positions[0], positions.len());
         let mut words = args.from(0)[..=first].to_vec();
         match operation.command().keys {
-            types::Keys::Streams => words.push(b""),
+            spec::Keys::Streams => words.push(b""),
             _ => words.extend(args.from(first + count)),
         }
-        if let types::Keys::Counted { count_at, .. } = operation.command().keys {
+        if let spec::Keys::Counted { count_at, .. } = operation.command().keys {
             words[count_at] = b"1";
         }
         words[first] = b"";

@@ -25,7 +25,7 @@ mod zset;
 
 pub(crate) use args::Args;
 use command::Id;
-pub(crate) use command::{BLOCKS, Command, CommandId, FAST, GROWS, Keys, RANDOM, RETURNS};
+pub(crate) use command::{Command, CommandId};
 pub use contents::Contents;
 pub(crate) use db::{Db, DbMut};
 pub(crate) use error::{Error, Result};

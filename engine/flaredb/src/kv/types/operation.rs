@@ -8,9 +8,10 @@ use std::iter::once;
 use bytes::Bytes;
 
 use super::command::Run;
-use super::{Args, Command, CommandId, Db, DbMut, Error, Keys, Kind, RANDOM, Reply};
+use super::{Args, Command, CommandId, Db, DbMut, Error, Kind, Reply};
 use crate::kv::codec::{Reader, bytes_size, header, put_bytes, put_varint, start};
 use crate::kv::{COLLECTION_VERSION, List, Partition, entry, query};
+use crate::spec::{Keys, RANDOM};
 
 /// A decoded collection command.
 #[derive(Clone, Copy, Debug)]
@@ -65,9 +66,7 @@ impl<'a> Operation<'a> {
         let id = id_of(reader.u8()?, reader.u8()?)?;
         let is_resp3 = reader.u8().filter(|version| matches!(version, 2 | 3))? == 3;
         let (seed, args) = (reader.varint()?, reader.list()?);
-        let (arity, words) = (id.command().arity, args.len() + 1);
-        let least = usize::from(arity.unsigned_abs());
-        let is_valid = words == least || arity < 0 && words > least;
+        let is_valid = id.command().allows(args.len() + 1);
         is_valid.then_some((stamp, Self { id, is_resp3, seed, args }))
     }
 

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
-use super::{BLOCKS, Collection, CommandId, Operation, stream};
+use super::{Collection, CommandId, Operation, stream};
 use crate::kv::Answer;
+use crate::spec::BLOCKING;
 
 impl<'a> Operation<'a> {
     /// Decodes an entry or a query.
@@ -32,7 +33,7 @@ impl<'a> Operation<'a> {
     /// Whether `reply` makes the client wait. A session does not cache it, because the connection
     /// submits the same write again.
     pub(in crate::kv) fn blocks_on(&self, reply: &[u8]) -> bool {
-        self.command().has(BLOCKS) && is_null(reply)
+        self.command().has(BLOCKING) && is_null(reply)
     }
 }
 

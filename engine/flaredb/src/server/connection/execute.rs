@@ -6,11 +6,12 @@ use super::Connection;
 use super::routing::RouteCheck;
 use super::timing::CommandTrace;
 use crate::command::session::Span;
-use crate::command::{self, Action, Call, Category, CommandError, Once, Transform};
+use crate::command::{self, Action, Call, Category, CommandError, Once, Role, Transform};
 use crate::kv::later;
 use crate::kv::query::Only;
 use crate::server::fan_out::FanOut;
 use crate::slots::SlotRange;
+use crate::spec::{BLOCKING, COLLECTIONS, DENY_OOM, NO_AUTH, NO_QUEUE, READ};
 use crate::state::topology::remote_leader;
 
 impl Connection {
@@ -36,7 +37,7 @@ impl Connection {
         if !spec.allows(args.len()) {
             return self.reject_arity(spec, context);
         }
-        if !self.session.authenticated && spec.flags & command::NO_AUTH == 0 {
+        if !self.session.authenticated && !spec.has(NO_AUTH) {
             return self.reject(&CommandError::NO_AUTH, context);
         }
         if self.pubsub.concerns(spec) {
@@ -47,7 +48,7 @@ impl Connection {
             args = self.parser.args(input);
             args = args.after(args.len() - words);
         }
-        let own = command::slots(spec, &args);
+        let own = spec.slots(&args);
         let span = self.span_of(spec, own);
         let forwards = span == Span::Many || self.session.standalone;
         let slot = span.slot();
@@ -56,11 +57,9 @@ impl Connection {
         let route = self.server.slot_table().route(slot.unwrap_or(0));
         let group = route.group();
         let mut here = false;
-        let may_use_collections =
-            spec.collection.is_some() || spec.runs_script() || spec.name == "restore";
         let outdated = match span {
             Span::Many => self.server.node_without_transactions(view),
-            _ if may_use_collections => self.server.node_without_collections(view),
+            _ if spec.has(COLLECTIONS) => self.server.node_without_collections(view),
             _ => None,
         };
         if let Some((node, is_known)) = outdated {
@@ -69,7 +68,7 @@ impl Connection {
                 return;
             }
             if span == Span::Many {
-                if spec.name == "exec" {
+                if spec.role == Role::Exec {
                     self.end_transaction();
                 }
                 return self.reject(&CommandError::cross_slot(node, is_known), context);
@@ -85,7 +84,7 @@ impl Connection {
         if let Some(slot) = slot.filter(|_| is_redirected) {
             let mut unreachable = None;
             if !self.routing.is_settled(route) {
-                let (words, writes) = (args.len(), spec.flags & command::READ == 0);
+                let (words, writes) = (args.len(), !spec.has(READ));
                 match self.check_route(slot, route, writes, context) {
                     RouteCheck::Use => {}
                     RouteCheck::Wait => return,
@@ -102,8 +101,8 @@ impl Connection {
                 if self.awaits_first_refusal(group) {
                     return self.order.drain();
                 }
-                match spec.name {
-                    "exec" => self.end_transaction(),
+                match spec.role {
+                    Role::Exec => self.end_transaction(),
                     _ => self.fail_transaction(),
                 }
                 return self.refuse_and_fence(slot, &[group], error, context);
@@ -115,23 +114,21 @@ impl Connection {
                 return self.order.drain();
             }
         }
-        if spec.flags & command::MEMORY != 0
-            && once.is_none()
-            && self.server.must_refuse_growth(view)
-        {
+        if spec.has(DENY_OOM) && once.is_none() && self.server.must_refuse_growth(view) {
             return self.reject(&CommandError::FULL, context);
         }
-        if self.session.transaction.is_some() && spec.flags & command::NO_QUEUE == 0 {
+        if self.session.transaction.is_some() && !spec.has(NO_QUEUE) {
             if once.is_some() {
                 return self.reject(&CommandError::NOT_ONCE, context);
             }
-            if own == Span::None && spec.category != Category::Generic && !spec.runs_script() {
+            if own == Span::None && spec.category != Category::Generic && spec.role != Role::Script
+            {
                 return self.defer_until_exec(spec, args.keep(), context);
             }
             let mut out = Vec::new();
             let mut call =
                 Call { args, spec, now, micros, view, session: &mut self.session, out: &mut out };
-            let executed = (spec.run)(&mut call);
+            let executed = call.invoke();
             return self.enqueue(own, executed, out, context);
         }
         // Those of a transaction that is taken now.
@@ -139,19 +136,21 @@ impl Connection {
         let direct = self.queue.is_empty();
         let out = if direct { context.output() } else { &mut self.scratch };
         let mut call = Call { args, spec, now, micros, view, session: &mut self.session, out };
-        let executed = (spec.run)(&mut call).and_then(|action| match once {
+        let executed = call.invoke().and_then(|action| match once {
             Some(once) => once.wrap(action, &call),
             None => Ok(action),
         });
         let words = args.len();
-        if spec.flags & command::BLOCKING != 0
+        if spec.has(BLOCKING)
             && matches!(&executed, Ok(Action::Keyed(op)) if self.block(op, context))
         {
             return;
         }
         self.trace.transform = match executed {
             Ok(Action::Transform(_, transform)) => Some(transform),
-            Ok(Action::Slot(_, Op::Write(_))) if spec.name == "exec" => Some(Transform::Executed),
+            Ok(Action::Slot(_, Op::Write(_))) if spec.role == Role::Exec => {
+                Some(Transform::Executed)
+            }
             _ => None,
         };
         match executed {

@@ -9,30 +9,19 @@ use flaredb_lua::{self as lua, Outcome, Script};
 
 use super::{Connection, render};
 use crate::command::session::{Queued, Session};
-use crate::command::{self, Action, Call, CommandError, Spec};
+use crate::command::{self, Action, Call, CommandError, Role, Spec};
 use crate::kv::distributed::step_of;
 use crate::kv::entry::Step;
 use crate::kv::script::{Context, Message, Runner, ScriptCall, Store, is_call};
 use crate::kv::{Answer, Kv};
 use crate::resp::{KeptArgs, Version, Writer};
+use crate::spec::{DENY_OOM, WRITE};
 use crate::state::memory::MemoryState;
 use crate::state::{DoorCounters, Server};
 
 /// No further script of a transaction starts once its scripts have run for this long.
 const REQUEST_TIME: Duration = Duration::from_millis(50);
 const UNTIMED: Duration = Duration::from_secs(24 * 3600);
-/// The commands and subcommands that Redis allows in scripts, but that use keys without naming
-/// them. A script sees only the keys that it names.
-const KEYSPACE_COMMANDS: [&str; 8] = [
-    "keys",
-    "scan",
-    "dbsize",
-    "randomkey",
-    "flushall",
-    "flushdb",
-    "countkeysinslot",
-    "getkeysinslot",
-];
 
 const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
@@ -67,8 +56,8 @@ impl Connection {
             Queued::Command(..) => false,
         };
         match &self.session.transaction {
-            None => spec.runs_script(),
-            Some(open) => spec.name == "exec" && open.steps.iter().any(is_script),
+            None => spec.role == Role::Script,
+            Some(open) => spec.role == Role::Exec && open.steps.iter().any(is_script),
         }
     }
 }
@@ -98,7 +87,7 @@ impl ScriptRunner {
         let args = [b"restore", key, expiry.as_bytes(), payload, b"absttl"];
         let (kept, spec) = (KeptArgs::from_words(args.into_iter()), command::find(b"restore")?);
         let (args, session) = (kept.args(), &mut Session::for_script(Arc::clone(&self.0), 0));
-        match (spec.run)(&mut Call { args, spec, now: 0, micros: 0, view, session, out }) {
+        match (Call { args, spec, now: 0, micros: 0, view, session, out }).invoke() {
             Ok(Action::Transform(Op::Write(entry), _)) => Some(entry),
             _ => None,
         }
@@ -200,26 +189,23 @@ impl Host<'_, '_> {
         if !spec.allows(args.len()) {
             return Err(error(WRONG_ARITY));
         }
-        let name = spec.sub(&args).ok().flatten().map_or(spec.name, |sub| sub.name);
-        let is_flagged = spec.flags & command::NO_SCRIPT != 0 && name != "help";
-        if is_flagged || KEYSPACE_COMMANDS.contains(&name) {
+        if !spec.is_allowed_in_script(&args) {
             return Err(error(NOT_ALLOWED));
         }
-        let is_publish = matches!(spec.name, "publish" | "spublish");
-        if self.is_read_only && (is_publish || spec.flags & command::WRITE != 0) {
+        if self.is_read_only && (spec.publishes() || spec.has(WRITE)) {
             return Err(error(READ_ONLY));
         }
-        if self.is_full && spec.flags & command::MEMORY != 0 {
+        if self.is_full && spec.has(DENY_OOM) {
             return Err(CommandError::FULL);
         }
-        self.is_full &= spec.flags & command::WRITE == 0;
+        self.is_full &= !spec.has(WRITE);
         let (micros, session) = (now.saturating_mul(1000), &mut self.session);
         let (op, transform) =
-            match (spec.run)(&mut Call { args, spec, now, micros, view, session, out })? {
-                Action::Replied if is_publish => {
+            match (Call { args, spec, now, micros, view, session, out }).invoke()? {
+                Action::Replied if spec.publishes() => {
                     let (channel, payload) = (args.at(1).to_vec(), args.at(2).to_vec());
                     self.store.publish(Message {
-                        is_sharded: spec.name != "publish",
+                        is_sharded: spec.publishes_to_shard(),
                         channel,
                         payload,
                     });

@@ -8,16 +8,17 @@ use bytes::Bytes;
 use engine::{GroupId, NodeView, Op, Outcome, ProtocolContext, RequestError, Ticket};
 
 use super::Connection;
-use crate::command::{READ, Spec};
+use crate::command::Spec;
 use crate::config::tuning::Tunable;
 use crate::kv::{Query, Write};
+use crate::spec::READ;
 use crate::state::topology::remote_leader;
 
 impl Connection {
     /// Whether a command may be answered here although another node leads its group.
     pub(super) fn may_read_here(&self, spec: &Spec, view: &NodeView, group: GroupId) -> bool {
         let Self { session, .. } = self;
-        let reads = session.read_only && session.transaction.is_none() && spec.flags & READ != 0;
+        let reads = session.read_only && session.transaction.is_none() && spec.has(READ);
         let has_replica = |of: &engine::GroupSpec| of.replicas.contains(&view.node());
         reads && view.with_group(group, has_replica) == Some(true)
     }

@@ -23,14 +23,14 @@ pub(super) struct CommandTrace {
     key_length: u32,
     key: [u8; KEY_BYTES],
     /// Its number in the table.
-    pub(super) command: u8,
+    pub(super) command: u16,
     /// What the client is told in place of the answer.
     pub(super) transform: Option<Transform>,
 }
 
 impl CommandTrace {
     pub(super) fn new(spec: &Spec, args: &Args<'_>, micros: u64) -> Self {
-        let key = spec.key_range(args.len()).map_or(&b""[..], |(first, _)| args.at(first));
+        let key = spec.keys.fixed_range(args.len()).next().map_or(&b""[..], |first| args.at(first));
         let mut trace = Self {
             micros,
             words: args.len() as u32,

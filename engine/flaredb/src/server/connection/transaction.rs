@@ -5,7 +5,7 @@ use engine::{Op, Outcome, ProtocolContext, Ticket};
 
 use super::Connection;
 use crate::command::session::{Queued, Span, Transaction, Watched};
-use crate::command::{Action, CommandError, CommandResult, Spec};
+use crate::command::{Action, CommandError, CommandResult, Role, Spec};
 use crate::kv::Answer;
 use crate::kv::entry::Step;
 use crate::resp::{KeptArgs, Writer};
@@ -82,7 +82,7 @@ impl Connection {
 
     /// Refuses a command that has too few words or too many. If it is EXEC the transaction is over.
     pub(super) fn reject_arity(&mut self, spec: &Spec, context: &mut ProtocolContext<'_>) {
-        if spec.name != "exec" {
+        if spec.role != Role::Exec {
             return self.reject(&CommandError::arity(spec.name), context);
         }
         self.end_transaction();
@@ -100,8 +100,8 @@ impl Connection {
     #[inline]
     pub(super) fn span_of(&self, spec: &Spec, own: Span) -> Span {
         match &self.session.transaction {
-            Some(open) if own != Span::None || spec.name == "exec" => own.join(open.span),
-            None if self.session.watched.span != Span::None && spec.name == "watch" => {
+            Some(open) if own != Span::None || spec.role == Role::Exec => own.join(open.span),
+            None if self.session.watched.span != Span::None && spec.role == Role::Watch => {
                 own.join(self.session.watched.span)
             }
             _ => own,

@@ -20,99 +20,83 @@ use self::algebra::Operation::{Difference, Intersection, Union};
 use self::commands::{combine, store};
 use self::member::Members;
 use self::storage::Set;
-use super::{Collection, Command, Contents, FAST, GROWS, Id, Keys, RANDOM, RETURNS};
-
-const ALL_KEYS: Keys = Keys::Range { first: 1, last: -1 };
-pub(super) const TWO_KEYS: Keys = Keys::Range { first: 1, last: 2 };
-pub(super) const COUNTED_KEYS: Keys = Keys::Counted { destination: false, count_at: 1 };
+use super::{Collection, Command, Contents, Id};
+use crate::spec::{DENY_OOM, FAST, Keys, Meta, RANDOM, RETURNS, tip};
 
 pub(super) const STORES: &[&str] = &["OW update", "RO access"];
 pub(super) const POPS: &[&str] = &["RW access delete"];
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::write(Id::new(0, 5), "sadd", -3, Keys::FIRST, commands::add)
-        .flags(GROWS | FAST)
-        .syntax("key member ...")
-        .summary("Adds members to a set.")
-        .key_use(&["RW insert"]),
-    Command::write(Id::new(1, 5), "srem", -3, Keys::FIRST, commands::remove)
-        .flags(FAST)
-        .syntax("key member ...")
-        .summary("Removes members from a set.")
-        .key_use(&["RW delete"]),
-    Command::read(Id::new(2, 5), "scard", 2, Keys::FIRST, commands::len)
-        .flags(FAST)
-        .syntax("key")
-        .summary("Returns the size of a set.")
-        .key_use(&["RO"]),
-    Command::read(Id::new(3, 5), "sismember", 3, Keys::FIRST, commands::is_member)
-        .flags(FAST)
-        .syntax("key member")
-        .summary("Returns whether a set has a member.")
-        .key_use(&["RO"]),
-    Command::read(Id::new(4, 5), "smismember", -3, Keys::FIRST, commands::are_members)
-        .flags(FAST)
-        .syntax("key member ...")
-        .summary("Returns whether a set has each of several members."),
-    Command::read(Id::new(5, 5), "smembers", 2, Keys::FIRST, commands::members)
-        .syntax("key")
-        .summary("Returns all members of a set."),
-    Command::write(Id::new(6, 5), "spop", -2, Keys::FIRST, commands::pop)
-        .flags(FAST | RETURNS | RANDOM)
-        .syntax("key [count]")
-        .summary("Removes and returns random members of a set.")
-        .key_use(POPS),
-    Command::read(Id::new(7, 5), "srandmember", -2, Keys::FIRST, commands::random_members)
-        .flags(RANDOM)
-        .syntax("key [count]")
-        .summary("Returns a random sample of a set."),
-    Command::write(Id::new(8, 5), "smove", 4, TWO_KEYS, commands::move_member)
-        .flags(FAST)
-        .syntax("source destination member")
-        .summary("Moves a member from one set to another.")
-        .key_use(&["RW access delete", "RW insert"]),
-    Command::read(Id::new(9, 5), "sscan", -3, Keys::FIRST, commands::scan)
-        .syntax("key cursor [MATCH pattern] [COUNT count]")
-        .summary("Returns the next page of the members of a set."),
-    Command::read(Id::new(10, 5), "sintercard", -3, COUNTED_KEYS, commands::intersection_len)
-        .syntax("numkeys key ... [LIMIT limit]")
-        .summary("Returns the size of the intersection of sets."),
-    Command::read(Id::new(11, 5), "sinter", -2, ALL_KEYS, |db, args, reply| {
-        combine(Intersection, db, args, reply)
-    })
-    .syntax("key ...")
-    .summary("Returns the intersection of sets."),
-    Command::write(Id::new(12, 5), "sinterstore", -3, ALL_KEYS, |db, args, reply| {
-        store(Intersection, db, args, reply)
-    })
-    .flags(GROWS)
-    .syntax("destination key ...")
-    .summary("Stores the intersection of sets.")
-    .key_use(STORES),
-    Command::read(Id::new(13, 5), "sunion", -2, ALL_KEYS, |db, args, reply| {
-        combine(Union, db, args, reply)
-    })
-    .syntax("key ...")
-    .summary("Returns the union of sets."),
-    Command::write(Id::new(14, 5), "sunionstore", -3, ALL_KEYS, |db, args, reply| {
-        store(Union, db, args, reply)
-    })
-    .flags(GROWS)
-    .syntax("destination key ...")
-    .summary("Stores the union of sets.")
-    .key_use(STORES),
-    Command::read(Id::new(15, 5), "sdiff", -2, ALL_KEYS, |db, args, reply| {
-        combine(Difference, db, args, reply)
-    })
-    .syntax("key ...")
-    .summary("Returns the difference of sets."),
-    Command::write(Id::new(16, 5), "sdiffstore", -3, ALL_KEYS, |db, args, reply| {
-        store(Difference, db, args, reply)
-    })
-    .flags(GROWS)
-    .syntax("destination key ...")
-    .summary("Stores the difference of sets.")
-    .key_use(STORES),
+    Meta::new("sadd", -3, Keys::FIRST, DENY_OOM | FAST)
+        .docs("key member ...", "Adds members to a set.")
+        .key_use(&["RW insert"])
+        .write(Id::new(0, 5), commands::add),
+    Meta::new("srem", -3, Keys::FIRST, FAST)
+        .docs("key member ...", "Removes members from a set.")
+        .key_use(&["RW delete"])
+        .write(Id::new(1, 5), commands::remove),
+    Meta::new("scard", 2, Keys::FIRST, FAST)
+        .docs("key", "Returns the size of a set.")
+        .key_use(&["RO"])
+        .read(Id::new(2, 5), commands::len),
+    Meta::new("sismember", 3, Keys::FIRST, FAST)
+        .docs("key member", "Returns whether a set has a member.")
+        .key_use(&["RO"])
+        .read(Id::new(3, 5), commands::is_member),
+    Meta::new("smismember", -3, Keys::FIRST, FAST)
+        .docs("key member ...", "Returns whether a set has each of several members.")
+        .read(Id::new(4, 5), commands::are_members),
+    Meta::new("smembers", 2, Keys::FIRST, 0)
+        .docs("key", "Returns all members of a set.")
+        .tips(&[tip::UNORDERED])
+        .read(Id::new(5, 5), commands::members),
+    Meta::new("spop", -2, Keys::FIRST, FAST | RETURNS | RANDOM)
+        .docs("key [count]", "Removes and returns random members of a set.")
+        .key_use(POPS)
+        .tips(&[tip::VARIES])
+        .write(Id::new(6, 5), commands::pop),
+    Meta::new("srandmember", -2, Keys::FIRST, RANDOM)
+        .docs("key [count]", "Returns a random sample of a set.")
+        .tips(&[tip::VARIES])
+        .read(Id::new(7, 5), commands::random_members),
+    Meta::new("smove", 4, Keys::TWO, FAST)
+        .docs("source destination member", "Moves a member from one set to another.")
+        .key_use(&["RW access delete", "RW insert"])
+        .write(Id::new(8, 5), commands::move_member),
+    Meta::new("sscan", -3, Keys::FIRST, 0)
+        .docs(
+            "key cursor [MATCH pattern] [COUNT count]",
+            "Returns the next page of the members of a set.",
+        )
+        .tips(&[tip::VARIES])
+        .read(Id::new(9, 5), commands::scan),
+    Meta::new("sintercard", -3, Keys::counted(1), 0)
+        .docs("numkeys key ... [LIMIT limit]", "Returns the size of the intersection of sets.")
+        .read(Id::new(10, 5), commands::intersection_len),
+    Meta::new("sinter", -2, Keys::ALL, 0)
+        .docs("key ...", "Returns the intersection of sets.")
+        .tips(&[tip::UNORDERED])
+        .read(Id::new(11, 5), |db, args, reply| combine(Intersection, db, args, reply)),
+    Meta::new("sinterstore", -3, Keys::ALL, DENY_OOM)
+        .docs("destination key ...", "Stores the intersection of sets.")
+        .key_use(STORES)
+        .write(Id::new(12, 5), |db, args, reply| store(Intersection, db, args, reply)),
+    Meta::new("sunion", -2, Keys::ALL, 0)
+        .docs("key ...", "Returns the union of sets.")
+        .tips(&[tip::UNORDERED])
+        .read(Id::new(13, 5), |db, args, reply| combine(Union, db, args, reply)),
+    Meta::new("sunionstore", -3, Keys::ALL, DENY_OOM)
+        .docs("destination key ...", "Stores the union of sets.")
+        .key_use(STORES)
+        .write(Id::new(14, 5), |db, args, reply| store(Union, db, args, reply)),
+    Meta::new("sdiff", -2, Keys::ALL, 0)
+        .docs("key ...", "Returns the difference of sets.")
+        .tips(&[tip::UNORDERED])
+        .read(Id::new(15, 5), |db, args, reply| combine(Difference, db, args, reply)),
+    Meta::new("sdiffstore", -3, Keys::ALL, DENY_OOM)
+        .docs("destination key ...", "Stores the difference of sets.")
+        .key_use(STORES)
+        .write(Id::new(16, 5), |db, args, reply| store(Difference, db, args, reply)),
 ];
 
 /// Returns Redis's name for the corresponding encoding.

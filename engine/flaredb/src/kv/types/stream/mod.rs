@@ -11,53 +11,60 @@ mod write;
 
 pub use store::StreamFields;
 
-use super::{BLOCKS, Collection, Command, Contents, FAST, GROWS, Id, Keys};
+use super::{Collection, Command, Contents, Id};
 use crate::rdb::StreamId;
+use crate::spec::{BLOCKING, DENY_OOM, FAST, Keys, Meta, tip};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::write(Id::new(0, 5), "xadd", -5, Keys::FIRST, write::add)
-        .flags(GROWS | FAST)
-        .syntax(
+    Meta::new("xadd", -5, Keys::FIRST, DENY_OOM | FAST)
+        .docs(
             "key [NOMKSTREAM] [MAXLEN count | MINID threshold] [LIMIT count] id {field value} ...",
+            "Appends an entry to a stream, and optionally trims the stream.",
         )
-        .summary("Appends an entry to a stream, and optionally trims the stream.")
-        .key_use(&["RW update"]),
-    Command::write(Id::new(1, 5), "xtrim", -4, Keys::FIRST, write::trim)
-        .syntax("key {MAXLEN count | MINID threshold} [LIMIT count]")
-        .summary("Removes the oldest entries of a stream.")
-        .key_use(&["RW delete"]),
-    Command::write(Id::new(2, 5), "xdel", -3, Keys::FIRST, write::delete)
-        .flags(FAST)
-        .syntax("key id ...")
-        .summary("Removes stream entries by ID.")
-        .key_use(&["RW delete"]),
-    Command::write(Id::new(3, 5), "xsetid", -3, Keys::FIRST, write::set_id)
-        .flags(GROWS | FAST)
-        .syntax("key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]")
-        .summary("Sets the last ID and the counters of a stream.")
-        .key_use(&["RW update"]),
-    Command::read(Id::new(4, 5), "xlen", 2, Keys::FIRST, read::len)
-        .flags(FAST)
-        .syntax("key")
-        .summary("Returns the number of entries in a stream.")
-        .key_use(&["RO"]),
-    Command::read(Id::new(5, 5), "xrange", -4, Keys::FIRST, read::range)
-        .syntax("key start end [COUNT count]")
-        .summary("Returns the stream entries in a range of IDs.")
-        .key_use(&["RO access"]),
-    Command::read(Id::new(6, 5), "xrevrange", -4, Keys::FIRST, read::range_rev)
-        .syntax("key end start [COUNT count]")
-        .summary("Returns the stream entries in a range of IDs, newest first.")
-        .key_use(&["RO access"]),
-    Command::read(Id::new(7, 5), "xread", -4, Keys::Streams, read::read)
-        .flags(BLOCKS)
-        .syntax("[COUNT count] [BLOCK milliseconds] STREAMS key ... id ...")
-        .summary("Returns the entries after an ID in each stream, and optionally waits for one.")
-        .key_use(&["RO access"]),
-    Command::read(Id::new(8, 5), "xinfo", -2, Keys::Range { first: 2, last: 2 }, info::info)
-        .syntax("subcommand [key] [argument ...]")
-        .summary("Describes a stream.")
-        .key_use(&["RO access"]),
+        .key_use(&["RW update"])
+        .tips(&[tip::VARIES])
+        .write(Id::new(0, 5), write::add),
+    Meta::new("xtrim", -4, Keys::FIRST, 0)
+        .docs(
+            "key {MAXLEN count | MINID threshold} [LIMIT count]",
+            "Removes the oldest entries of a stream.",
+        )
+        .key_use(&["RW delete"])
+        .tips(&[tip::VARIES])
+        .write(Id::new(1, 5), write::trim),
+    Meta::new("xdel", -3, Keys::FIRST, FAST)
+        .docs("key id ...", "Removes stream entries by ID.")
+        .key_use(&["RW delete"])
+        .write(Id::new(2, 5), write::delete),
+    Meta::new("xsetid", -3, Keys::FIRST, DENY_OOM | FAST)
+        .docs(
+            "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
+            "Sets the last ID and the counters of a stream.",
+        )
+        .key_use(&["RW update"])
+        .write(Id::new(3, 5), write::set_id),
+    Meta::new("xlen", 2, Keys::FIRST, FAST)
+        .docs("key", "Returns the number of entries in a stream.")
+        .key_use(&["RO"])
+        .read(Id::new(4, 5), read::len),
+    Meta::new("xrange", -4, Keys::FIRST, 0)
+        .docs("key start end [COUNT count]", "Returns the stream entries in a range of IDs.")
+        .read(Id::new(5, 5), read::range),
+    Meta::new("xrevrange", -4, Keys::FIRST, 0)
+        .docs(
+            "key end start [COUNT count]",
+            "Returns the stream entries in a range of IDs, newest first.",
+        )
+        .read(Id::new(6, 5), read::range_rev),
+    Meta::new("xread", -4, Keys::Streams, BLOCKING)
+        .docs(
+            "[COUNT count] [BLOCK milliseconds] STREAMS key ... id ...",
+            "Returns the entries after an ID in each stream, and optionally waits for one.",
+        )
+        .read(Id::new(7, 5), read::read),
+    Meta::new("xinfo", -2, Keys::at(2), 0)
+        .docs("subcommand [key] [argument ...]", "Describes a stream.")
+        .read(Id::new(8, 5), info::info),
 ];
 
 pub(super) fn encoding(_: Collection<'_>) -> &'static str {

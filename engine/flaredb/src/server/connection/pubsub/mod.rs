@@ -18,10 +18,10 @@ use self::surveys::PendingSurvey;
 use super::Connection;
 use super::order::FENCE_BYTES_MAX;
 use super::timing::CommandTrace;
-use crate::command::{Category, CommandError, Once, Spec};
+use crate::command::{Category, CommandError, Once, Role, Spec};
 use crate::resp::{Args, Version, Writer};
 use crate::state::Server;
-use crate::state::pubsub::{Kind, Subscriber};
+use crate::state::pubsub::Subscriber;
 
 /// Messages stay in the inbox while this many bytes wait to be sent.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
@@ -141,42 +141,39 @@ impl Connection {
             self.session.version == Version::Two && active.subscriber.is_subscribed();
         let (subscriber, pubsub) = (&mut active.subscriber, active.server.pubsub());
         let in_transaction = self.session.transaction.is_some();
-        match spec.name {
+        match spec.role {
             _ if is_once && spec.category == Category::PubSub => {
                 return Err(CommandError::NOT_ONCE);
             }
-            name if name.ends_with("subscribe") => {
+            Role::Subscribe(kind) | Role::Unsubscribe(kind) => {
                 if in_transaction {
                     return Err(CommandError::NOT_IN_MULTI);
                 }
-                let kind = match name {
-                    "subscribe" | "unsubscribe" => Kind::Channel,
-                    "psubscribe" | "punsubscribe" => Kind::Pattern,
-                    _ => Kind::Shard,
-                };
                 let (names, mut result) = (Vec::from_iter(args.from(1)), Ok(()));
-                self.reply_to(spec, context, |writer| match name.ends_with("unsubscribe") {
-                    true => subscriber.unsubscribe(pubsub, kind, &names, writer),
-                    false => result = subscriber.subscribe(pubsub, kind, &names, writer),
+                self.reply_to(spec, context, |writer| match spec.role {
+                    Role::Unsubscribe(_) => subscriber.unsubscribe(pubsub, kind, &names, writer),
+                    _ => result = subscriber.subscribe(pubsub, kind, &names, writer),
                 });
                 result.map_err(|text| CommandError::formatted(text.to_owned()))?;
             }
-            "reset" => {
+            Role::Reset => {
                 subscriber.clear(pubsub);
                 self.reply(context, |writer, _| {
                     subscriber.write_messages(writer, usize::MAX);
                 });
                 return Ok(false);
             }
-            "quit" => return Ok(false),
-            "ping" if is_restricted && args.len() > 2 => return Err(CommandError::arity("ping")),
-            "ping" if is_restricted => self.reply_to(spec, context, |writer| {
+            Role::Quit => return Ok(false),
+            Role::Ping if is_restricted && args.len() > 2 => {
+                return Err(CommandError::arity("ping"));
+            }
+            Role::Ping if is_restricted => self.reply_to(spec, context, |writer| {
                 writer.array(2);
                 writer.bulk(b"pong");
                 writer.bulk(args.at(1));
             }),
             _ if is_restricted => return Err(restricted(spec, args)?),
-            "exec" => return self.prepare_exec(active, is_once, context),
+            Role::Exec => return self.prepare_exec(active, is_once, context),
             _ if spec.category != Category::PubSub => return Ok(false),
             _ if in_transaction => self.defer_until_exec(spec, args.keep(), context),
             _ => return self.publish_or_inspect(active, spec, args, context),

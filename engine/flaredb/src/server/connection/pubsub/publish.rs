@@ -88,7 +88,7 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) -> Result<bool, CommandError> {
         let Some((request, form)) = pubsub::request(spec, args)? else { return Ok(false) };
-        let publishes = spec.name != "pubsub";
+        let publishes = spec.publishes();
         // No other request is in flight together with a survey.
         let must_wait = match active.surveys.len() {
             0 => self.has_requests_in_flight() && !Plant::PublishOvertakes.is_enabled(),
@@ -105,7 +105,7 @@ impl Connection {
         if self.session.standalone {
             self.start_survey(active, request, form, context);
         } else if publishes {
-            let receivers = self.server.publish(args.at(1), args.at(2), spec.name == "spublish");
+            let receivers = self.server.publish(args.at(1), args.at(2), spec.publishes_to_shard());
             self.reply_to(spec, context, |writer| writer.integer(receivers as i64));
         } else {
             return Ok(false);
@@ -148,7 +148,7 @@ impl Connection {
         allowed.inspect_err(|_| self.end_transaction())?;
         let steps = self.session.transaction.iter().flat_map(|open| &open.steps);
         let messages = steps.filter_map(message_of).map(|(spec, args)| {
-            (args.at(1).to_vec(), args.at(2).to_vec(), spec.name == "spublish")
+            (args.at(1).to_vec(), args.at(2).to_vec(), spec.publishes_to_shard())
         });
         let mut exec = PendingExec { ticket: self.ticket(), messages: messages.collect() };
         if Plant::PublishedBeforeCommit.is_enabled() {
@@ -177,7 +177,7 @@ impl Connection {
             let spec = command::find(b"eval").ok_or(CommandError::NOT_IN_MULTI)?;
             let (now, micros, view) = (self.now, context.unix_micros(), context.view());
             let (args, session, out) = (words.args(), &mut self.session, &mut Vec::new());
-            let action = (spec.run)(&mut Call { args, spec, now, micros, view, session, out })?;
+            let action = Call { args, spec, now, micros, view, session, out }.invoke()?;
             let Action::Keyed(Op::Write(entry)) = action else {
                 return Err(CommandError::NOT_IN_MULTI);
             };
@@ -207,9 +207,7 @@ impl Connection {
 /// Returns the command of a step that publishes a message.
 fn message_of(step: &Queued) -> Option<(&'static Spec, Args<'_>)> {
     match step {
-        Queued::Command(spec, args) if matches!(spec.name, "publish" | "spublish") => {
-            Some((spec, args.args()))
-        }
+        Queued::Command(spec, args) if spec.publishes() => Some((spec, args.args())),
         _ => None,
     }
 }
