@@ -5,14 +5,16 @@
 mod addresses;
 mod autopilot;
 pub(crate) mod connection;
-mod fan_out;
 pub(crate) mod health;
 pub(crate) mod http;
 pub(crate) mod http_listener;
 mod idle;
+mod job;
 pub mod maintenance;
 pub(crate) mod node;
 mod periodic;
+mod render;
+mod script_runner;
 
 pub use crate::config::settings::Settings;
 pub use crate::state::{DoorCounters, Server};

@@ -10,11 +10,10 @@
 //! failed too.
 
 use bytes::Bytes;
-use engine::{Op, Outcome, ProtocolContext, RequestError, Ticket};
+use engine::{GroupId, Op, Outcome, ProtocolContext, RequestError, Ticket};
 
 use super::{Connection, State};
-use crate::command::Merge;
-use crate::kv::{Answer, Query, Write, query, routing};
+use crate::kv::{Answer, Write, query, routing};
 
 /// A read that waits for the group clock to be advanced.
 #[derive(Debug)]
@@ -53,14 +52,8 @@ impl Connection {
                     None
                 }
                 Ok(_) if self.wrote_after(ticket) => Some(Ok(then)),
-                Ok(_) if self.is_forwarded(ticket) => {
-                    // The leader would restamp a plain retry, which could then be behind again for
-                    // as long as keys keep expiring. This one is evaluated at the group clock.
-                    self.follow_up(ticket, Op::Read(Query::Recent(&query).encode(0)), context);
-                    None
-                }
                 Ok(_) => {
-                    self.follow_up(ticket, Op::Read(query), context);
+                    context.submit(self.group_of(ticket), Op::Read(query), ticket);
                     None
                 }
                 Err(error) if self.wrote_after(ticket) => {
@@ -76,7 +69,7 @@ impl Connection {
         let Some(answer) = outcome.as_ref().ok().filter(|answer| !Answer::is_final(answer)) else {
             return Some(outcome);
         };
-        if self.is_for_operator(ticket) || routing::moved(answer).is_some() {
+        if routing::moved(answer).is_some() {
             return Some(outcome);
         }
         let Some(Answer::Behind { query, then }) = Answer::decode(answer) else {
@@ -85,13 +78,13 @@ impl Connection {
         let stamp = query::stamp(query).unwrap_or(0).max(context.unix_ms());
         let (query, then) = (answer.slice_ref(query), answer.slice_ref(then));
         self.deferred_reads.push(DeferredRead { ticket, query, then });
-        self.follow_up(ticket, Op::Write(Write::AdvanceClock.encode(stamp)), context);
+        context.submit(self.group_of(ticket), Op::Write(Write::AdvanceClock.encode(stamp)), ticket);
         None
     }
 
-    /// Whether an outcome is an operator's: that is no [`Answer`], whatever it begins with.
-    fn is_for_operator(&self, ticket: Ticket) -> bool {
-        self.fan_out_of(ticket).is_some_and(|fan_out| fan_out.merge() == Merge::Text)
+    /// The group to which the request with this ticket was last submitted.
+    fn group_of(&self, ticket: Ticket) -> GroupId {
+        self.queue.get(self.place_of(ticket)).map(|p| p.route).unwrap_or_default().group()
     }
 
     /// Whether something was sent to the group of this request after it that may have changed the

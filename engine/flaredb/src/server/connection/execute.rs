@@ -1,4 +1,4 @@
-//! Executes one parsed command: validates it, routes it, and replies or submits its request.
+//! Executes one parsed command: admits it, routes it, invokes its handler and submits its request.
 
 use engine::{Op, ProtocolContext, RequestError};
 
@@ -6,133 +6,179 @@ use super::Connection;
 use super::routing::RouteCheck;
 use super::timing::CommandTrace;
 use crate::command::session::Span;
-use crate::command::{self, Action, Call, Category, CommandError, Once, Role, Transform};
+use crate::command::{self, Action, Call, Category, CommandError, Once, Role, Spec, Transform};
 use crate::kv::later;
 use crate::kv::query::Only;
-use crate::server::fan_out::FanOut;
-use crate::slots::SlotRange;
+use crate::resp::Args;
+use crate::server::job::FanOut;
+use crate::slots::{Route, SlotRange};
 use crate::spec::{BLOCKING, COLLECTIONS, DENY_OOM, NO_AUTH, NO_QUEUE, READ};
 use crate::state::topology::remote_leader;
 
+/// How the request of a command reaches its keys.
+#[derive(Clone, Copy)]
+enum Path {
+    /// As one request to the local replica of a group.
+    Direct { slot: Option<u16>, route: Route, is_follower_read: bool },
+    /// As a job that forwards requests.
+    Job,
+}
+
 impl Connection {
-    /// Executes the command that the parser has found.
-    pub(super) fn execute(&mut self, input: &[u8], context: &mut ProtocolContext<'_>) {
-        let mut args = self.parser.args(input);
+    /// Executes a command. If a step returns `None`, the command has its reply or must wait.
+    pub(super) fn execute(&mut self, mut args: Args<'_>, context: &mut ProtocolContext<'_>) {
         if args.is_empty() {
             return;
         }
         self.now = later(self.now, context.unix_ms());
-        let (view, now) = (context.view(), self.now);
-        let once = match Once::strip(&mut args) {
-            Ok(once) => once,
-            Err(error) => return self.reject(&error, context),
-        };
+        let Some((spec, once)) = self.admit(&mut args, context) else { return };
+        let own = spec.slots(&args);
+        self.trace = CommandTrace::new(spec, &args, context.unix_micros());
+        let Some(path) = self.route(spec, self.span_of(spec, own), context) else { return };
+        if spec.has(DENY_OOM) && once.is_none() && self.server.must_refuse_growth(context.view()) {
+            self.reject(&CommandError::FULL, context);
+        } else if self.session.transaction.is_none() || spec.has(NO_QUEUE) {
+            self.invoke(spec, args, once, path, context);
+        } else if once.is_some() {
+            self.reject(&CommandError::NOT_ONCE, context);
+        } else if own == Span::None
+            && spec.category != Category::Generic
+            && spec.role != Role::Script
+        {
+            self.defer_until_exec(spec, args.keep(), context);
+        } else {
+            let (now, micros, view) = (self.now, context.unix_micros(), context.view());
+            let (session, mut out) = (&mut self.session, Vec::new());
+            let executed = Call { args, spec, now, micros, view, session, out: &mut out }.invoke();
+            self.enqueue(own, executed, out, context);
+        }
+    }
+
+    /// Removes a FLARE.ONCE prefix, finds the command and checks that the client may send it.
+    fn admit(
+        &mut self,
+        args: &mut Args<'_>,
+        context: &mut ProtocolContext<'_>,
+    ) -> Option<(&'static Spec, Option<Once>)> {
+        let once = Once::strip(args).map_err(|error| self.reject(&error, context)).ok()?;
         let Some(spec) = command::find(args.at(0)) else {
-            let error = CommandError::unknown_command(args.at(0), args.from(1));
-            // What a browser sends first: somebody is made to talk to us who does not know it.
+            // An HTTP request, which a web page may have made a browser send.
             self.closing |=
                 [&b"post"[..], b"host:"].iter().any(|word| args.at(0).eq_ignore_ascii_case(word));
-            return self.reject(&error, context);
+            self.reject(&CommandError::unknown_command(args.at(0), args.from(1)), context);
+            return None;
         };
         if !spec.allows(args.len()) {
-            return self.reject_arity(spec, context);
+            self.reject_arity(spec, context);
+        } else if !self.session.authenticated && !spec.has(NO_AUTH) {
+            self.reject(&CommandError::NO_AUTH, context);
+        } else if !self.pubsub.concerns(spec)
+            || !self.execute_pubsub(spec, args, once.is_some(), context)
+        {
+            return Some((spec, once));
         }
-        if !self.session.authenticated && !spec.has(NO_AUTH) {
-            return self.reject(&CommandError::NO_AUTH, context);
+        None
+    }
+
+    fn route(
+        &mut self,
+        spec: &Spec,
+        span: Span,
+        context: &mut ProtocolContext<'_>,
+    ) -> Option<Path> {
+        if span == Span::Many || spec.has(COLLECTIONS) {
+            self.check_versions(spec, span, context)?;
         }
-        if self.pubsub.concerns(spec) {
-            let words = args.len();
-            if self.execute_pubsub(spec, input, context) {
-                return;
-            }
-            args = self.parser.args(input);
-            args = args.after(args.len() - words);
+        let (slot, is_redirected) = (span.slot(), span != Span::Many && !self.session.standalone);
+        // A script is redirected like other commands, and then runs as a job.
+        let is_job = !is_redirected || self.submits_script(spec);
+        if self.must_change_path(is_job) {
+            self.order.drain();
+            return None;
         }
-        let own = spec.slots(&args);
-        let span = self.span_of(spec, own);
-        let forwards = span == Span::Many || self.session.standalone;
-        let slot = span.slot();
-        let micros = context.unix_micros();
-        self.trace = CommandTrace::new(spec, &args, micros);
         let route = self.server.slot_table().route(slot.unwrap_or(0));
-        let group = route.group();
-        let mut here = false;
-        let outdated = match span {
-            Span::Many => self.server.node_without_transactions(view),
-            _ if spec.has(COLLECTIONS) => self.server.node_without_collections(view),
-            _ => None,
+        let is_follower_read = match slot {
+            Some(slot) if is_redirected => self.check_leader(spec, slot, route, context)?,
+            _ => false,
         };
-        if let Some((node, is_known)) = outdated {
-            let words = args.len();
-            if !is_known && self.wait_for_version(context) {
-                return;
-            }
-            if span == Span::Many {
+        Some(if is_job { Path::Job } else { Path::Direct { slot, route, is_follower_read } })
+    }
+
+    /// Waits for unknown versions of nodes, and refuses a command across slots if one is too old.
+    fn check_versions(
+        &mut self,
+        spec: &Spec,
+        span: Span,
+        context: &mut ProtocolContext<'_>,
+    ) -> Option<()> {
+        let outdated = match span {
+            Span::Many => self.server.node_without_transactions(context.view()),
+            _ => self.server.node_without_collections(context.view()),
+        };
+        match outdated {
+            Some((_, false)) if self.wait_for_version(context) => None,
+            Some((node, is_known)) if span == Span::Many => {
                 if spec.role == Role::Exec {
                     self.end_transaction();
                 }
-                return self.reject(&CommandError::cross_slot(node, is_known), context);
+                self.reject(&CommandError::cross_slot(node, is_known), context);
+                None
             }
-            args = self.parser.args(input);
-            args = args.after(args.len() - words);
+            // The handler refuses collections, so that scripts are covered too.
+            _ => Some(()),
         }
-        // A script is redirected like other commands, and then takes the forwarding path.
-        let (is_redirected, forwards) = (!forwards, forwards || self.submits_script(spec));
-        if self.must_change_path(forwards) {
-            return self.order.drain();
-        }
-        if let Some(slot) = slot.filter(|_| is_redirected) {
-            let mut unreachable = None;
-            if !self.routing.is_settled(route) {
-                let (words, writes) = (args.len(), !spec.has(READ));
-                match self.check_route(slot, route, writes, context) {
-                    RouteCheck::Use => {}
-                    RouteCheck::Wait => return,
-                    RouteCheck::Refuse(error) => unreachable = Some(error),
-                }
-                // The arguments borrow the parser, which the check must not hold.
-                args = self.parser.args(input);
-                args = args.after(args.len() - words);
+    }
+
+    /// Redirects a command unless this node can serve its slot. Returns whether a follower does.
+    fn check_leader(
+        &mut self,
+        spec: &Spec,
+        slot: u16,
+        route: Route,
+        context: &mut ProtocolContext<'_>,
+    ) -> Option<bool> {
+        let (view, group, mut unreachable) = (context.view(), route.group(), None);
+        if !self.routing.is_settled(route) {
+            match self.check_route(slot, route, !spec.has(READ), context) {
+                RouteCheck::Use => {}
+                RouteCheck::Wait => return None,
+                RouteCheck::Refuse(error) => unreachable = Some(error),
             }
-            let leader = remote_leader(view, group);
-            here = leader.is_some() && self.may_read_here(spec, view, group);
-            let moved = leader.filter(|_| !here).map(|leader| RequestError::NotLeader { leader });
-            if let Some(error) = self.order.refusal(group).or(unreachable).or(moved) {
-                if self.awaits_first_refusal(group) {
-                    return self.order.drain();
-                }
+        }
+        let leader = remote_leader(view, group);
+        let here = leader.is_some() && self.may_read_here(spec, view, group);
+        let moved = leader.filter(|_| !here).map(|leader| RequestError::NotLeader { leader });
+        match self.order.refusal(group).or(unreachable).or(moved) {
+            Some(_) if self.awaits_first_refusal(group) => self.order.drain(),
+            Some(error) => {
                 match spec.role {
                     Role::Exec => self.end_transaction(),
                     _ => self.fail_transaction(),
                 }
-                return self.refuse_and_fence(slot, &[group], error, context);
+                self.refuse_and_fence(slot, &[group], error, context);
             }
-            if !here
+            None if !here
                 && self.order.awaits_follower_read(group, self.front)
-                && self.has_requests_in_flight()
+                && self.has_requests_in_flight() =>
             {
-                return self.order.drain();
+                self.order.drain();
             }
+            None => return Some(here),
         }
-        if spec.has(DENY_OOM) && once.is_none() && self.server.must_refuse_growth(view) {
-            return self.reject(&CommandError::FULL, context);
-        }
-        if self.session.transaction.is_some() && !spec.has(NO_QUEUE) {
-            if once.is_some() {
-                return self.reject(&CommandError::NOT_ONCE, context);
-            }
-            if own == Span::None && spec.category != Category::Generic && spec.role != Role::Script
-            {
-                return self.defer_until_exec(spec, args.keep(), context);
-            }
-            let mut out = Vec::new();
-            let mut call =
-                Call { args, spec, now, micros, view, session: &mut self.session, out: &mut out };
-            let executed = call.invoke();
-            return self.enqueue(own, executed, out, context);
-        }
-        // Those of a transaction that is taken now.
+        None
+    }
+
+    fn invoke(
+        &mut self,
+        spec: &'static Spec,
+        args: Args<'_>,
+        once: Option<Once>,
+        path: Path,
+        context: &mut ProtocolContext<'_>,
+    ) {
+        // The handler of EXEC takes the transaction.
         let steps = self.session.transaction.as_ref().map_or(0, |open| open.steps.len());
+        let (now, micros, view) = (self.now, context.unix_micros(), context.view());
         let direct = self.queue.is_empty();
         let out = if direct { context.output() } else { &mut self.scratch };
         let mut call = Call { args, spec, now, micros, view, session: &mut self.session, out };
@@ -140,7 +186,6 @@ impl Connection {
             Some(once) => once.wrap(action, &call),
             None => Ok(action),
         });
-        let words = args.len();
         if spec.has(BLOCKING)
             && matches!(&executed, Ok(Action::Keyed(op)) if self.block(op, context))
         {
@@ -154,38 +199,18 @@ impl Connection {
             _ => None,
         };
         match executed {
-            Ok(Action::Keyed(op) | Action::Transform(op, _)) if forwards => {
-                self.forward(op, spec.values(words), context);
+            Ok(Action::Keyed(op) | Action::Transform(op, _)) => {
+                self.submit_keyed(op, spec.values(args.len()), path, context);
             }
-            Ok(Action::Slot(_, op)) if forwards => self.forward(op, steps, context),
-            Ok(Action::Watch(keys, op)) if forwards => {
-                self.watch(keys);
-                self.forward(op, 0, context);
-            }
-            Ok(Action::Keyed(mut op) | Action::Transform(mut op, _)) => {
-                let values = spec.values(words);
-                if let Op::Read(query) = &op {
-                    if here {
-                        op = self.read_here(query);
-                        self.order.note_follower_read(group, self.next_number());
-                    } else if self.session.read_only {
-                        // So other replicas know that they are up to date.
-                        self.advance_idle_clock(group, self.staleness_max() / 2, context);
-                    }
-                }
-                self.submit(slot.unwrap_or(0), route, values, op, context);
-            }
-            Ok(Action::Slot(given, op)) => {
-                let is_checked = slot == Some(given);
-                let route = if is_checked { route } else { self.server.slot_table().route(given) };
-                match self.order.refusal(route.group()) {
-                    Some(error) => self.refuse_and_fence(given, &[route.group()], error, context),
-                    None => self.submit(given, route, steps, op, context),
-                }
-            }
+            Ok(Action::Slot(slot, op)) => self.submit_to_slot(slot, op, steps, path, context),
             Ok(Action::Watch(keys, op)) => {
                 self.watch(keys);
-                self.submit(slot.unwrap_or(0), route, 0, op, context);
+                match path {
+                    Path::Direct { slot, route, .. } => {
+                        self.submit(slot.unwrap_or(0), route, 0, op, context);
+                    }
+                    Path::Job => self.forward(op, 0, context),
+                }
             }
             Ok(Action::Page(page, op)) => {
                 self.submit_all(FanOut::of_page(*page, &op, self.server.slot_table()), context);
@@ -209,6 +234,49 @@ impl Connection {
                 self.closing = true;
             }
             Err(error) => self.refuse(&error, context),
+        }
+    }
+
+    /// Submits a request for the command's keys. Its reply may have up to `values` values.
+    fn submit_keyed(
+        &mut self,
+        mut op: Op,
+        values: usize,
+        path: Path,
+        context: &mut ProtocolContext<'_>,
+    ) {
+        let Path::Direct { slot, route, is_follower_read } = path else {
+            return self.forward(op, values, context);
+        };
+        if let Op::Read(query) = &op {
+            if is_follower_read {
+                op = self.read_here(query);
+                self.order.note_follower_read(route.group(), self.next_number());
+            } else if self.session.read_only {
+                // This lets the followers know that they are up to date.
+                self.advance_idle_clock(route.group(), self.staleness_max() / 2, context);
+            }
+        }
+        self.submit(slot.unwrap_or(0), route, values, op, context);
+    }
+
+    /// Submits a request for a slot that the handler chose, and that routing may not have checked.
+    fn submit_to_slot(
+        &mut self,
+        slot: u16,
+        op: Op,
+        values: usize,
+        path: Path,
+        context: &mut ProtocolContext<'_>,
+    ) {
+        let route = match path {
+            Path::Job => return self.forward(op, values, context),
+            Path::Direct { slot: checked, route, .. } if checked == Some(slot) => route,
+            Path::Direct { .. } => self.server.slot_table().route(slot),
+        };
+        match self.order.refusal(route.group()) {
+            Some(error) => self.refuse_and_fence(slot, &[route.group()], error, context),
+            None => self.submit(slot, route, values, op, context),
         }
     }
 }

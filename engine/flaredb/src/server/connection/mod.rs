@@ -13,16 +13,18 @@ use crate::command::CommandError;
 use crate::command::session::{Session, is_local};
 use crate::resp::parser::Discard;
 use crate::resp::{Limits, Parser, ProtocolError, Version, Writer};
-use crate::server::fan_out::FanOut;
+use crate::server::job::FanOut;
+use crate::server::render;
 use crate::slots::Route;
 use crate::state::{DoorCounters, Server};
-use blocking::{Blocking, is_blocking};
+use blocking::Blocking;
 use budget::ReplyBudget;
 use clock::{DeferredRead, StalledRead};
-use forward::{Forwarded, is_forwarded};
+use forward::Forwarded;
 use order::Order;
 use reply_queue::{LONG_BYTES_MIN, is_behind};
 use routing::{MovedRequest, Routing, is_probe};
+use runner::{Jobs, is_job};
 use timing::CommandTrace;
 use transaction::PendingWatch;
 
@@ -35,10 +37,9 @@ mod keyspace;
 mod order;
 mod oversized;
 mod pubsub;
-mod render;
 mod reply_queue;
 mod routing;
-mod script;
+mod runner;
 mod stale;
 mod timing;
 mod transaction;
@@ -47,9 +48,6 @@ mod transaction;
 const WAITING_BYTES_MAX: usize = 1 << 20;
 /// Commands that are taken in one go: those that ask no group would meet no other limit.
 const COMMANDS_MAX: u64 = 1024;
-/// A ticket is the number of a command in its connection, then the index of one of its requests in
-/// this many bits.
-const INDEX_BITS: u32 = 16;
 
 /// The Redis [`Protocol`] of one client connection. It parses pipelined commands, submits them to
 /// their Raft groups and writes the replies in request order.
@@ -68,6 +66,7 @@ pub struct Connection {
     order: Order,
     pubsub: pubsub::PubSub,
     routing: Routing,
+    jobs: Jobs,
     forwarded: Forwarded,
     blocking: Blocking,
     /// The input bytes that the last call of `on_bytes` left.
@@ -114,8 +113,8 @@ enum State {
     Stalled(Box<StalledRead>),
     /// Its slot has moved to another group, and it was not executed.
     Moved(Box<MovedRequest>),
-    /// Not all groups have answered yet.
-    FanOut(Box<FanOut>),
+    /// All groups of a fan-out have answered.
+    Merged(Box<FanOut>),
     /// The outcome is known, but an earlier one is not.
     Known(Outcome),
     /// The reply itself is known, but an earlier one is not.
@@ -140,6 +139,7 @@ impl Connection {
             order: Order::default(),
             pubsub: pubsub::PubSub::default(),
             routing: Routing::default(),
+            jobs: Jobs::default(),
             forwarded: Forwarded::default(),
             blocking: Blocking::default(),
             unparsed: 0,
@@ -188,12 +188,12 @@ impl Connection {
 
     /// The ticket of the next request.
     fn ticket(&self) -> Ticket {
-        Ticket(self.next_number() << INDEX_BITS)
+        Ticket(self.next_number())
     }
 
     /// Where in the queue the request with this ticket is.
     fn place_of(&self, ticket: Ticket) -> usize {
-        let number = (ticket.0 >> INDEX_BITS).wrapping_sub(self.front);
+        let number = ticket.0.wrapping_sub(self.front);
         usize::try_from(number).unwrap_or(usize::MAX)
     }
 
@@ -254,7 +254,7 @@ impl Connection {
     fn is_full(&self, context: &mut ProtocolContext<'_>) -> bool {
         context.is_full()
             || self.watching.is_some()
-            || self.blocking.is_active()
+            || self.jobs.exclusive().is_some()
             || self.order.is_draining()
             || self.runs_exclusive_command()
             || self.forwarded.is_full()
@@ -303,11 +303,6 @@ impl Connection {
     }
 }
 
-/// Which request of its command a ticket names.
-fn index_of(ticket: Ticket) -> usize {
-    (ticket.0 & ((1 << INDEX_BITS) - 1)) as usize
-}
-
 impl Protocol for Connection {
     fn on_bytes(&mut self, input: &mut BytesMut, context: &mut ProtocolContext<'_>) {
         if self.denied && !self.closing {
@@ -321,14 +316,16 @@ impl Protocol for Connection {
         self.refresh_routes();
         let mut taken = self.skip_oversized(input, context);
         let mut commands = 0;
+        // The arguments of a command borrow the parser.
+        let mut parser = std::mem::take(&mut self.parser);
         while !self.closing && commands < COMMANDS_MAX && !self.is_full(context) {
             if self.discard.is_some() {
                 break;
             }
             let limits = *self.limits();
-            match self.parser.next(&input[taken..], &limits) {
+            match parser.next(&input[taken..], &limits) {
                 Ok(Some(length)) => {
-                    self.execute(&input[taken..], context);
+                    self.execute(parser.args(&input[taken..]), context);
                     if self.order.is_draining() {
                         break;
                     }
@@ -336,9 +333,12 @@ impl Protocol for Connection {
                     taken += length;
                 }
                 Ok(None) => break,
-                Err(error) => taken += self.reject_unparsed(error, &input[taken..], context),
+                Err(error) => {
+                    taken += self.reject_unparsed(&mut parser, error, &input[taken..], context)
+                }
             }
         }
+        self.parser = parser;
         self.start_forwarded(context);
         if commands > 0 {
             self.mark_active(context);
@@ -363,14 +363,10 @@ impl Protocol for Connection {
     fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
         if is_probe(ticket) {
             self.settle_probe(ticket, &outcome, context);
-        } else if is_forwarded(ticket) {
-            self.settle_forwarded(ticket, outcome, context);
-        } else if is_blocking(ticket) {
-            self.settle_blocking(ticket, outcome, context);
+        } else if is_job(ticket) {
+            self.settle_job(ticket, outcome, context);
         } else if let Some(outcome) = self.settle_clock(ticket, outcome, context) {
-            if self.fan_out_of(ticket).is_some() {
-                self.settle_fan_out(ticket, outcome, context);
-            } else if let Some(outcome) = self.settle_moved(ticket, outcome) {
+            if let Some(outcome) = self.settle_moved(ticket, outcome) {
                 self.complete(ticket, outcome, context);
             }
         }
@@ -379,14 +375,14 @@ impl Protocol for Connection {
 
     fn on_wake(&mut self, context: &mut ProtocolContext<'_>) {
         self.wake_pubsub(context);
-        self.wake_blocked(context);
+        self.wake_job(context);
     }
 
     fn pipeline(&self) -> Option<PipelineId> {
         // These run alone and need no fence, which would refuse the requests that they forward.
         let is_alone =
             self.runs_exclusive_command() || self.routing.is_probing() || self.forwarded.is_busy();
-        (!is_alone && !self.blocking.is_active()).then(|| self.order.pipeline())
+        (!is_alone && self.jobs.exclusive().is_none()).then(|| self.order.pipeline())
     }
 
     fn kept_bytes(&self) -> usize {

@@ -15,8 +15,9 @@ use std::collections::BTreeMap;
 
 use engine::{GroupId, NodeView, Outcome, PipelineId, ProtocolContext, RequestError};
 
-use super::{Connection, Pending, State, render, transaction};
-use crate::server::fan_out::without_redirect;
+use super::{Connection, Pending, State, transaction};
+use crate::server::job::without_redirect;
+use crate::server::render;
 
 /// The further input after which a fence ends even if the parser never catches up.
 pub(super) const FENCE_BYTES_MAX: usize = 1 << 20;
@@ -186,6 +187,13 @@ impl Connection {
             render::error(&error, slot, group, view, writer, counters);
         });
         self.fence_groups(groups, error);
+    }
+
+    /// Returns the error of a job if its client will resend the command. Only cluster clients do
+    /// that by themselves.
+    pub(super) fn refusal_to_fence(&self, outcome: &Outcome) -> Option<RequestError> {
+        let error = outcome.as_ref().err().copied();
+        error.filter(|error| error.is_retryable() && !self.session.standalone)
     }
 
     /// Fences groups from the next command on.

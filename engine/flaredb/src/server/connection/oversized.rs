@@ -2,10 +2,11 @@
 
 use engine::ProtocolContext;
 
-use super::{Connection, render};
+use super::Connection;
 use crate::kv::LONG_STRING;
 use crate::resp::parser::Discard;
 use crate::resp::{Parser, ProtocolError};
+use crate::server::render;
 
 impl Connection {
     /// Handles a parse error in the command at the start of `input`. Returns the bytes consumed.
@@ -13,6 +14,7 @@ impl Connection {
     #[cold]
     pub(super) fn reject_unparsed(
         &mut self,
+        parser: &mut Parser,
         error: ProtocolError,
         input: &[u8],
         context: &mut ProtocolContext<'_>,
@@ -28,7 +30,7 @@ impl Connection {
                 return 0;
             }
         };
-        self.parser = Parser::default();
+        *parser = Parser::default();
         self.discard = Some(Discard::default());
         let skipped = self.skip_oversized(input, context);
         if !self.closing {

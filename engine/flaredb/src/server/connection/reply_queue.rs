@@ -6,9 +6,10 @@
 use bytes::{Buf, Bytes};
 use engine::{Outcome, ProtocolContext};
 
-use super::{Connection, Pending, State, render};
+use super::{Connection, Pending, State};
 use crate::kv::Answer;
 use crate::resp::Writer;
+use crate::server::render;
 
 /// While the output has so many bytes that wait to be sent nothing is added to it.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
@@ -47,7 +48,7 @@ impl Connection {
             let mut writer = Writer::new(context.output(), pending.version);
             match &mut pending.state {
                 State::Outstanding | State::Stalled(_) | State::Moved(_) => break,
-                State::FanOut(fan_out) => {
+                State::Merged(fan_out) => {
                     render::merged(fan_out, view, &mut writer, counters);
                 }
                 State::Known(outcome) => {
@@ -100,8 +101,7 @@ impl Pending {
     pub(super) fn is_known(&self) -> bool {
         match &self.state {
             State::Outstanding | State::Stalled(_) | State::Moved(_) => false,
-            State::FanOut(fan_out) => fan_out.is_complete(),
-            State::Known(_) | State::Written(_) | State::Streaming(_) => true,
+            State::Known(_) | State::Merged(_) | State::Written(_) | State::Streaming(_) => true,
         }
     }
 

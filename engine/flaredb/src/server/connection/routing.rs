@@ -8,17 +8,14 @@
 use bytes::Bytes;
 use engine::{Op, Outcome, ProtocolContext, RequestError, Ticket};
 
-use super::{Connection, INDEX_BITS, Pending, State};
+use super::{Connection, Pending, State};
 use crate::kv::handoff::Inspect;
 use crate::kv::{Write, routing};
 use crate::plant::Plant;
+use crate::server::job::{EAGER_MS, WAIT_MS_MAX};
 use crate::slots::Route;
 use crate::state::topology::remote_leader;
 
-/// How long a command waits for the new owner of its slot. Covers the election of a leader.
-pub(super) const WAIT_MS_MAX: u64 = 5000;
-/// A longer wait is probably for an election, so the connection then pauses between probes.
-pub(super) const EAGER_MS: u64 = 20;
 /// How long a connection waits to learn the version of a node. Covers a redial.
 const VERSION_WAIT_MS: u64 = 2000;
 /// After such a wait has failed, the connection does not wait again for this long.
@@ -239,7 +236,7 @@ impl Connection {
                 }
                 return done > 0;
             }
-            self.reroute_one(Ticket(number << INDEX_BITS), route, refusal, context);
+            self.reroute_one(Ticket(number), route, refusal, context);
         }
         !moved.is_empty()
     }

@@ -8,6 +8,7 @@ use crate::command::session::{Queued, Span, Transaction, Watched};
 use crate::command::{Action, CommandError, CommandResult, Role, Spec};
 use crate::kv::Answer;
 use crate::kv::entry::Step;
+use crate::kv::script::is_call;
 use crate::resp::{KeptArgs, Writer};
 
 /// The reply to a command that is executed later is taken to have so many bytes. So there are not
@@ -105,6 +106,19 @@ impl Connection {
                 own.join(self.session.watched.span)
             }
             _ => own,
+        }
+    }
+
+    /// Whether a command submits a script: EVAL, or the EXEC of a transaction that has one.
+    #[inline]
+    pub(super) fn submits_script(&self, spec: &Spec) -> bool {
+        let is_script = |queued: &Queued| match queued {
+            Queued::Step(step) => matches!(Step::decode(step), Some(Step::Write(e)) if is_call(e)),
+            Queued::Command(..) => false,
+        };
+        match &self.session.transaction {
+            None => spec.role == Role::Script,
+            Some(open) => spec.role == Role::Exec && open.steps.iter().any(is_script),
         }
     }
 

@@ -18,7 +18,7 @@ use self::surveys::PendingSurvey;
 use super::Connection;
 use super::order::FENCE_BYTES_MAX;
 use super::timing::CommandTrace;
-use crate::command::{Category, CommandError, Once, Role, Spec};
+use crate::command::{Category, CommandError, Role, Spec};
 use crate::resp::{Args, Version, Writer};
 use crate::state::Server;
 use crate::state::pubsub::Subscriber;
@@ -98,7 +98,8 @@ impl Connection {
     pub(super) fn execute_pubsub(
         &mut self,
         spec: &'static Spec,
-        input: &[u8],
+        args: &Args<'_>,
+        is_once: bool,
         context: &mut ProtocolContext<'_>,
     ) -> bool {
         let mut active = self.pubsub.active.take().unwrap_or_else(|| {
@@ -114,17 +115,13 @@ impl Connection {
                 first_step: None,
             })
         });
-        // The arguments borrow the parser.
-        let parser = std::mem::take(&mut self.parser);
-        let mut args = parser.args(input);
-        let is_once = matches!(Once::strip(&mut args), Ok(Some(_)));
-        self.trace = CommandTrace::new(spec, &args, context.unix_micros());
+        self.trace = CommandTrace::new(spec, args, context.unix_micros());
         let is_done =
-            self.run_pubsub(&mut active, spec, &args, is_once, context).unwrap_or_else(|error| {
+            self.run_pubsub(&mut active, spec, args, is_once, context).unwrap_or_else(|error| {
                 self.reject(&error, context);
                 true
             });
-        (self.parser, self.pubsub.active) = (parser, Some(active));
+        self.pubsub.active = Some(active);
         is_done
     }
 

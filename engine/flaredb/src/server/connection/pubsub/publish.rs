@@ -14,7 +14,7 @@ use crate::kv::Answer;
 use crate::kv::entry::Step;
 use crate::kv::script::is_call;
 use crate::resp::{Args, KeptArgs};
-use crate::server::connection::{Connection, INDEX_BITS};
+use crate::server::connection::Connection;
 use crate::state::Server;
 use crate::state::pubsub::Plant;
 
@@ -66,7 +66,7 @@ impl PubSub {
     ) {
         if writes && outcome.is_err() {
             let earlier = self.failed_write.map_or(0, |write| write.number);
-            let number = earlier.max(ticket.0 >> INDEX_BITS);
+            let number = earlier.max(ticket.0);
             self.failed_write = Some(FailedWrite { number, bytes_left: None });
         }
         let Some(active) = &mut self.active else { return };

@@ -6,11 +6,13 @@
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
+use super::{Cluster, Next, Outgoing, WAIT_MS_MAX, is_redirect, without_redirect};
 use crate::command::{KeyScan, Merge};
 use crate::kv::handoff::Inspect;
-use crate::kv::{ANSWER_BYTES_MAX, Answer, routing, too_long};
+use crate::kv::{ANSWER_BYTES_MAX, Answer, Query, Write, query, routing, too_long};
 use crate::slots::{SlotSet, SlotTable};
 use crate::state::scans::ScanPage;
+use crate::state::topology::remote_leader;
 
 /// The latest request to one group.
 #[derive(Debug)]
@@ -26,6 +28,8 @@ pub(crate) struct Request {
     in_election: bool,
     /// The group is being asked for its slot table, because the owner of the slots is uncertain.
     probing: bool,
+    /// The query to repeat once the entry that advances the group clock is applied.
+    deferred: Option<Bytes>,
 }
 
 impl Request {
@@ -33,7 +37,16 @@ impl Request {
     pub(crate) fn new(group: GroupId, op: Op) -> Self {
         let slots = SlotSet::default();
         let (forwarded, in_election, probing) = (false, false, false);
-        Self { group, slots, op, names_slots: false, forwarded, in_election, probing }
+        Self {
+            group,
+            slots,
+            op,
+            names_slots: false,
+            forwarded,
+            in_election,
+            probing,
+            deferred: None,
+        }
     }
 
     /// Requests for `slots`, one per owner.
@@ -52,20 +65,35 @@ impl Request {
         Self { forwarded: true, ..self }
     }
 
-    pub(crate) fn group(&self) -> GroupId {
-        self.group
-    }
-
-    pub(crate) fn is_forwarded(&self) -> bool {
+    fn is_forwarded(&self) -> bool {
         self.forwarded || self.probing
     }
 
-    pub(crate) fn note_election(&mut self) {
-        self.in_election = !self.is_forwarded();
+    /// Returns the next request if the outcome shows that the group clock was behind a read, or has
+    /// now been advanced for it.
+    fn follow_clock(&mut self, outcome: &Outcome, unix_ms: u64) -> Option<Op> {
+        let (deferred, answer) = (self.deferred.take(), outcome.as_ref().ok()?);
+        match deferred {
+            // The leader would restamp a plain retry, which could then be behind again for as long
+            // as keys keep expiring. This one is evaluated at the group clock.
+            Some(query) if self.is_forwarded() => Some(Op::Read(Query::Recent(&query).encode(0))),
+            Some(query) => Some(Op::Read(query)),
+            None if Answer::is_final(answer) => None,
+            None => {
+                let Answer::Behind { query, .. } = Answer::decode(answer)? else { return None };
+                self.deferred = Some(answer.slice_ref(query));
+                let stamp = query::stamp(query).unwrap_or(0).max(unix_ms);
+                Some(Op::Write(Write::AdvanceClock.encode(stamp)))
+            }
+        }
+    }
+
+    fn outgoing(&self, index: usize, op: Op) -> Outgoing {
+        Outgoing { index, group: self.group, op, is_forwarded: self.is_forwarded() }
     }
 
     /// What to submit to the group.
-    pub(crate) fn op(&self) -> Op {
+    fn op(&self) -> Op {
         match self {
             Self { probing: true, .. } => Op::Read(Inspect::SlotTable.encode()),
             Self { names_slots: true, .. } => routing::for_slots(&self.op, &self.slots),
@@ -92,6 +120,9 @@ pub(crate) struct FanOut {
     /// Bytes and keys of these pages.
     bytes: usize,
     keys: usize,
+    /// A redirect is a failure to forward, and a SCAN cursor stays valid.
+    hides_redirects: bool,
+    since_ms: u64,
 }
 
 impl FanOut {
@@ -106,6 +137,8 @@ impl FanOut {
             key_scan: None,
             bytes: 0,
             keys: 0,
+            hides_redirects: false,
+            since_ms: 0,
         }
     }
 
@@ -124,6 +157,7 @@ impl FanOut {
     /// Sends every request to its group's leader, on whichever node that is.
     pub(crate) fn forward_all(&mut self) {
         self.requests.iter_mut().for_each(|request| request.forwarded = true);
+        self.hides_redirects = true;
     }
 
     /// The cursor after a page of a SCAN, given the place at which its slots continue, if they do.
@@ -136,16 +170,8 @@ impl FanOut {
         self.merge != Merge::Text
     }
 
-    pub(crate) fn requests(&self) -> &[Request] {
-        &self.requests
-    }
-
-    pub(crate) fn requests_mut(&mut self) -> &mut [Request] {
-        &mut self.requests
-    }
-
     pub(crate) fn groups(&self) -> Vec<GroupId> {
-        self.requests.iter().map(Request::group).collect()
+        self.requests.iter().map(|request| request.group).collect()
     }
 
     /// How the answers become one reply.
@@ -153,16 +179,52 @@ impl FanOut {
         self.merge
     }
 
+    pub(super) fn start(&mut self, Cluster { view, unix_ms, .. }: Cluster<'_>) -> Next {
+        self.since_ms = unix_ms;
+        for request in self.requests.iter_mut().filter(|request| !request.is_forwarded()) {
+            request.in_election = view.leader(request.group) != Some(view.node())
+                && remote_leader(view, request.group).is_none();
+        }
+        self.send(0..self.requests.len())
+    }
+
+    /// Continues with the outcome of one request. The job finishes with an empty reply, because the
+    /// client's reply is rendered from the answers.
+    pub(super) fn resume(&mut self, index: usize, outcome: Outcome, cluster: Cluster<'_>) -> Next {
+        // The reply to an admin step is text, whatever it begins with.
+        if self.merge != Merge::Text {
+            let request = &mut self.requests[index];
+            if let Some(op) = request.follow_clock(&outcome, cluster.unix_ms) {
+                return Next::Continue(vec![request.outgoing(index, op)]);
+            }
+        }
+        let outcome =
+            if self.hides_redirects { outcome.map_err(without_redirect) } else { outcome };
+        let overdue = cluster.unix_ms.abs_diff(self.since_ms) > WAIT_MS_MAX;
+        let next = self.add(index, outcome, cluster.table, overdue);
+        if self.done < self.requests.len() {
+            self.send(next)
+        } else {
+            Next::Finish(Ok(Bytes::new()))
+        }
+    }
+
+    fn send(&self, indexes: impl IntoIterator<Item = usize>) -> Next {
+        let outgoing =
+            |index: usize| self.requests[index].outgoing(index, self.requests[index].op());
+        Next::Continue(indexes.into_iter().map(outgoing).collect())
+    }
+
     /// Adds the outcome of the request at `index`. Returns the indexes of the requests to submit
     /// next. Once `overdue`, the search for the owner of a slot fails.
-    pub(crate) fn add(
+    fn add(
         &mut self,
         index: usize,
         outcome: Outcome,
         table: &SlotTable,
         overdue: bool,
     ) -> Vec<usize> {
-        let Some(request) = self.requests.get_mut(index) else { return Vec::new() };
+        let request = &mut self.requests[index];
         let in_election = std::mem::take(&mut request.in_election);
         let is_read =
             request.probing || matches!(request.op, Op::Read(_)) && self.merge != Merge::Text;
@@ -279,11 +341,6 @@ impl FanOut {
         keys.into_iter()
     }
 
-    /// Whether all groups have answered.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.done >= self.requests.len()
-    }
-
     /// The answers in the order of groups.
     pub(crate) fn answers(&self) -> impl Iterator<Item = (GroupId, Answer<'_>)> {
         let mut known: Vec<_> = self
@@ -333,13 +390,4 @@ impl FanOut {
 fn first_run(slots: &SlotSet, table: &SlotTable) -> SlotSet {
     let (all, first) = (table.assignments(), slots.first().unwrap_or(0));
     slots.intersection(&all[all.partition_point(|known| known.slots.last < first)].slots.into())
-}
-
-fn is_redirect(error: RequestError) -> bool {
-    matches!(error, RequestError::NotLeader { .. } | RequestError::UnknownGroup(_))
-}
-
-/// The error for a command without a slot, which cannot be redirected to one node.
-pub(crate) fn without_redirect(error: RequestError) -> RequestError {
-    if is_redirect(error) { RequestError::NoLeader } else { error }
 }

@@ -1,30 +1,12 @@
-//! Runs one forwarded request in rounds, wherever its keys are. Performs no I/O.
+//! Runs one forwarded request in rounds, wherever its keys are.
 
 use bytes::Bytes;
-use engine::{GroupId, NodeView, Op, Outcome, RequestError};
+use engine::{GroupId, Op, Outcome, RequestError};
 
+use super::{Cluster, EAGER_MS, Next, WAIT_MS_MAX};
 use crate::kv::distributed::{Plan, ReadRound, rerouted};
 use crate::kv::handoff::Inspect;
 use crate::kv::{Answer, Query, Write, routing, script};
-use crate::server::connection::routing::{EAGER_MS, WAIT_MS_MAX};
-use crate::slots::SlotTable;
-
-/// What a job needs to route its requests.
-#[derive(Clone, Copy)]
-pub(crate) struct Cluster<'a> {
-    pub(crate) table: &'a SlotTable,
-    pub(crate) view: &'a NodeView,
-    pub(crate) unix_ms: u64,
-}
-
-/// What a job does next.
-pub(crate) enum Next {
-    /// Forward these requests, and report all their outcomes together.
-    Send(Vec<(GroupId, Op)>),
-    /// Wait for a tick, and report that as one outcome.
-    Pause,
-    Finish(Outcome),
-}
 
 /// The round that is in flight.
 #[derive(Debug)]
@@ -42,7 +24,7 @@ enum Phase {
 }
 
 #[derive(Debug)]
-pub(crate) struct Job {
+pub(crate) struct KeyedJob {
     op: Op,
     slots: Vec<u16>,
     /// It goes to one group as it is, not as a distributed transaction.
@@ -56,7 +38,7 @@ pub(crate) struct Job {
     since_ms: u64,
 }
 
-impl Job {
+impl KeyedJob {
     /// `slots` are those of the request's keys, and not empty.
     pub(crate) fn new(op: Op, slots: Vec<u16>, writes: bool, unix_ms: u64) -> Self {
         // A batch of reads has the form of a write.
@@ -71,7 +53,7 @@ impl Job {
     }
 
     /// Begins an attempt with the current routes. No earlier one has had any effect.
-    pub(crate) fn start(&mut self, cluster: Cluster<'_>) -> Next {
+    pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
         if cluster.unix_ms.abs_diff(self.since_ms) > WAIT_MS_MAX {
             return Next::Finish(Err(RequestError::NoLeader));
         }
@@ -107,7 +89,7 @@ impl Job {
     }
 
     /// Continues with the outcomes of the last round, in the order of its requests.
-    pub(crate) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
         let phase = std::mem::replace(&mut self.phase, Phase::Pause);
         let replies = match (outcomes.into_iter().collect::<Result<Vec<_>, _>>(), &phase) {
             (Ok(replies), _) => replies,

@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use engine::{Op, Outcome, RequestError};
 
-use super::job::{Cluster, Job, Next};
+use super::{Cluster, KeyedJob, Next};
 use crate::command::CommandError;
 use crate::kv::distributed::{self, Plan};
 use crate::kv::script::{Evaluated, KEYS_MAX, Message, Request, Scratch, Verdict};
 use crate::kv::{Answer, hash};
-use crate::server::connection::script::ScriptRunner;
+use crate::server::script_runner::ScriptRunner;
 use crate::slots::slot_of;
 use crate::state::Server;
 
@@ -49,15 +49,15 @@ enum Phase {
     /// Pauses for this many more ticks, then begins an attempt.
     Backoff(u64),
     /// Reads the keys since this Unix time in milliseconds.
-    Read(Job, u64),
+    Read(KeyedJob, u64),
     /// Has the reply to that read, and pauses until this shard may run a script.
     Throttled(Bytes, u64),
     /// The leader evaluates the request, or its effects entry commits.
-    Commit(Job),
+    Commit(KeyedJob),
 }
 
 #[derive(Debug)]
-pub(super) struct ScriptJob {
+pub(crate) struct ScriptJob {
     entry: Bytes,
     id: u64,
     /// It has several commands that the client sent separately.
@@ -77,7 +77,7 @@ pub(super) struct ScriptJob {
 }
 
 impl ScriptJob {
-    pub(super) fn new(
+    pub(crate) fn new(
         entry: Bytes,
         id: u64,
         is_batch: bool,
@@ -135,7 +135,8 @@ impl ScriptJob {
         }
         let op = Op::Write(Scratch::read(&self.keys, now));
         let (_, slots) = Plan::slots_of(&op);
-        let mut job = Job::new(op, slots, false, now).avoiding_locks(!self.has_priority(cluster));
+        let mut job =
+            KeyedJob::new(op, slots, false, now).avoiding_locks(!self.has_priority(cluster));
         let next = job.start(cluster);
         self.follow(Phase::Read(job, now), next, cluster)
     }
@@ -180,7 +181,7 @@ impl ScriptJob {
     }
 
     fn commit(&mut self, op: Op, slots: Vec<u16>, cluster: Cluster<'_>) -> Next {
-        let mut job = Job::new(op, slots, true, cluster.unix_ms);
+        let mut job = KeyedJob::new(op, slots, true, cluster.unix_ms);
         let next = job.start(cluster);
         self.follow(Phase::Commit(job), next, cluster)
     }

@@ -1,4 +1,4 @@
-//! The state machine of one blocking command. Performs no I/O.
+//! The state machine of one blocking command.
 //!
 //! It alternates between *polls*, which are reads that register the client with the groups of its
 //! keys, and *attempts*, which run the command without blocking. An attempt in flight is always
@@ -9,14 +9,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
+use super::{Cluster, KeyedJob, Next, WAIT_MS_MAX};
 use crate::kv::blocking::{
     BlockingCommand, KeyState, Registrations, Unblock, Waiter, decode_poll_reply,
 };
 use crate::kv::distributed::Plan;
 use crate::kv::handoff::Inspect;
 use crate::plant::CollectionPlant;
-use crate::server::connection::forward::job::{Cluster, Job, Next};
-use crate::server::connection::routing::WAIT_MS_MAX;
 use crate::slots::slot_of;
 
 /// The interval between polls. They renew the registrations, and cover lost wake-ups.
@@ -32,15 +31,6 @@ const SESSION_RENEWAL_MS: u64 = 1_200_000;
 /// round than this, an attempt therefore begins with a pause.
 const SLOW_ROUND_MS: u64 = 50;
 
-/// What the connection does next.
-pub(super) enum Step {
-    /// Forward these requests, report their outcomes together, and ignore those of earlier rounds.
-    Send(Vec<(GroupId, Op)>),
-    /// Keep waiting.
-    Wait,
-    Finish(Outcome),
-}
-
 #[derive(Debug)]
 enum Phase {
     /// Nothing is in flight. Polls after this time.
@@ -52,7 +42,7 @@ enum Phase {
     /// Each group with the positions of its keys.
     Poll(Vec<(GroupId, Vec<usize>)>),
     /// With the time at which a paused job continues.
-    Attempt { job: Box<Job>, purpose: Purpose, paused_until_ms: Option<u64> },
+    Attempt { job: Box<KeyedJob>, purpose: Purpose, paused_until_ms: Option<u64> },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +54,7 @@ enum Purpose {
 }
 
 #[derive(Debug)]
-pub(super) struct Wait {
+pub(crate) struct BlockingJob {
     command: BlockingCommand,
     waiter: Waiter,
     phase: Phase,
@@ -84,9 +74,8 @@ pub(super) struct Wait {
     outage: Option<u64>,
 }
 
-impl Wait {
-    /// Continue with [`Wait::advance`].
-    pub(super) fn new(command: BlockingCommand, waiter: Waiter, now_ms: u64) -> Self {
+impl BlockingJob {
+    pub(crate) fn new(command: BlockingCommand, waiter: Waiter, now_ms: u64) -> Self {
         // The clock is rounded down, and a timeout must not be early.
         let deadline_ms =
             command.timeout_ms().map(|ms| now_ms.saturating_add(ms).saturating_add(1));
@@ -112,12 +101,12 @@ impl Wait {
         }
     }
 
-    pub(super) fn registrations(&self) -> &Registrations {
+    pub(crate) fn registrations(&self) -> &Registrations {
         self.waiter.registrations()
     }
 
-    /// The time from now after which [`Wait::advance`] has work, in milliseconds.
-    pub(super) fn delay_ms(&self, now_ms: u64) -> Option<u64> {
+    /// The time from now after which [`BlockingJob::advance`] has work, in milliseconds.
+    pub(crate) fn delay_ms(&self, now_ms: u64) -> Option<u64> {
         let deadline = self.deadline_ms.filter(|at| *at > now_ms);
         let at = match self.phase {
             Phase::Idle { until_ms } | Phase::Due { until_ms } => {
@@ -131,7 +120,7 @@ impl Wait {
     }
 
     /// Reacts to wake-ups and to the time.
-    pub(super) fn advance(&mut self, cluster: Cluster<'_>) -> Step {
+    pub(super) fn advance(&mut self, cluster: Cluster<'_>) -> Next {
         let (signals, now_ms) = (self.waiter.take_signals(), cluster.unix_ms);
         self.is_woken |= signals.is_woken;
         self.unblock = self.unblock.or(signals.unblock);
@@ -145,11 +134,11 @@ impl Wait {
             Phase::Attempt { paused_until_ms: Some(at), .. } if is_due(at) => {
                 self.resume(vec![Ok(Bytes::new())], cluster)
             }
-            Phase::Attempt { .. } => Step::Wait,
-            _ if has_ended && !self.command.has_session() => Step::Finish(Ok(self.empty_reply())),
-            Phase::Due { until_ms } if !is_due(until_ms) => Step::Wait,
+            Phase::Attempt { .. } => Next::Wait,
+            _ if has_ended && !self.command.has_session() => Next::Finish(Ok(self.empty_reply())),
+            Phase::Due { until_ms } if !is_due(until_ms) => Next::Wait,
             _ if has_ended => self.attempt(Purpose::Close, cluster),
-            Phase::Poll(_) => Step::Wait,
+            Phase::Poll(_) => Next::Wait,
             // Only polls can find out how long an outage lasts.
             Phase::Queued { slot }
                 if cluster.view.leader(cluster.table.group_of(slot)).is_none() =>
@@ -157,17 +146,17 @@ impl Wait {
                 self.waiter.end_turn();
                 self.poll(cluster)
             }
-            Phase::Queued { slot } if !self.waiter.request_turn(slot) => Step::Wait,
+            Phase::Queued { slot } if !self.waiter.request_turn(slot) => Next::Wait,
             Phase::Queued { .. } => self.attempt(Purpose::Take, cluster),
             Phase::Due { .. } => self.attempt(Purpose::Take, cluster),
             Phase::Idle { until_ms } if is_due(until_ms) && !self.is_woken => self.poll(cluster),
             Phase::Idle { .. } if self.is_woken => self.attempt(Purpose::Take, cluster),
-            Phase::Idle { .. } => Step::Wait,
+            Phase::Idle { .. } => Next::Wait,
         }
     }
 
     /// Continues with the outcomes of the last round, in the order of its requests.
-    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Step {
+    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
         match std::mem::replace(&mut self.phase, Phase::Idle { until_ms: cluster.unix_ms }) {
             Phase::Poll(groups) => self.after_poll(&groups, outcomes, cluster),
             Phase::Attempt { mut job, purpose, .. } => {
@@ -180,7 +169,7 @@ impl Wait {
         }
     }
 
-    fn poll(&mut self, cluster: Cluster<'_>) -> Step {
+    fn poll(&mut self, cluster: Cluster<'_>) -> Next {
         let mut groups = BTreeMap::<GroupId, Vec<usize>>::new();
         for (position, key) in self.command.keys().enumerate() {
             groups.entry(cluster.table.group_of(slot_of(key))).or_default().push(position);
@@ -190,7 +179,7 @@ impl Wait {
         }));
         groups.keys().for_each(|group| self.note_leader(*group, cluster));
         (self.phase, self.round_ms) = (Phase::Poll(Vec::from_iter(groups)), cluster.unix_ms);
-        Step::Send(requests)
+        Next::Send(requests)
     }
 
     fn note_leader(&mut self, group: GroupId, cluster: Cluster<'_>) {
@@ -204,19 +193,19 @@ impl Wait {
         groups: &[(GroupId, Vec<usize>)],
         outcomes: Vec<Outcome>,
         cluster: Cluster<'_>,
-    ) -> Step {
+    ) -> Next {
         let (mut states, mut failure) = (Vec::new(), None);
         for ((group, positions), outcome) in groups.iter().zip(outcomes) {
             self.note_leader(*group, cluster);
             let reply = match outcome {
                 Ok(reply) if !Inspect::merge_reply(&reply, cluster.table) => reply,
-                Err(error @ RequestError::TooLarge) => return Step::Finish(Err(error)),
+                Err(error @ RequestError::TooLarge) => return Next::Finish(Err(error)),
                 other => {
                     failure = Some(other.err().filter(RequestError::is_retryable));
                     continue;
                 }
             };
-            let Some(keys) = decode_poll_reply(&reply) else { return Step::Finish(Ok(reply)) };
+            let Some(keys) = decode_poll_reply(&reply) else { return Next::Finish(Ok(reply)) };
             for (position, (state, last_id)) in positions.iter().zip(keys) {
                 if state != KeyState::Contended {
                     self.command.resolve_last_id(*position, last_id);
@@ -236,7 +225,7 @@ impl Wait {
         self.act_on(&states, cluster)
     }
 
-    fn act_on(&mut self, states: &[KeyState], cluster: Cluster<'_>) -> Step {
+    fn act_on(&mut self, states: &[KeyState], cluster: Cluster<'_>) -> Next {
         let now_ms = cluster.unix_ms;
         let is_contended = states.contains(&KeyState::Contended);
         let is_late = self.deadline_ms.is_some_and(|at| at <= now_ms);
@@ -268,7 +257,7 @@ impl Wait {
         }
     }
 
-    fn attempt(&mut self, purpose: Purpose, cluster: Cluster<'_>) -> Step {
+    fn attempt(&mut self, purpose: Purpose, cluster: Cluster<'_>) -> Next {
         (self.is_woken, self.attempted_ms) = (false, cluster.unix_ms);
         if !self.command.is_resolved() {
             return self.poll(cluster);
@@ -285,24 +274,30 @@ impl Wait {
             self.waiter.end_turn();
         } else if !self.waiter.request_turn(first) {
             self.phase = Phase::Queued { slot: first };
-            return Step::Wait;
+            return Next::Wait;
         }
-        let mut job = Box::new(Job::new(op, slots, !self.command.is_read(), cluster.unix_ms));
+        let mut job = Box::new(KeyedJob::new(op, slots, !self.command.is_read(), cluster.unix_ms));
         let next = job.start(cluster);
         self.run(job, purpose, next, cluster)
     }
 
-    fn run(&mut self, job: Box<Job>, purpose: Purpose, next: Next, cluster: Cluster<'_>) -> Step {
-        let (step, paused_until_ms) = match next {
+    fn run(
+        &mut self,
+        job: Box<KeyedJob>,
+        purpose: Purpose,
+        next: Next,
+        cluster: Cluster<'_>,
+    ) -> Next {
+        let (next, paused_until_ms) = match next {
             Next::Finish(outcome) => return self.after_attempt(purpose, outcome, cluster),
-            Next::Send(requests) => (Step::Send(requests), None),
-            Next::Pause => (Step::Wait, Some(cluster.unix_ms + self.next_retry_ms())),
+            Next::Pause => (Next::Wait, Some(cluster.unix_ms + self.next_retry_ms())),
+            next => (next, None),
         };
         self.phase = Phase::Attempt { job, purpose, paused_until_ms };
-        step
+        next
     }
 
-    fn after_attempt(&mut self, purpose: Purpose, outcome: Outcome, cluster: Cluster<'_>) -> Step {
+    fn after_attempt(&mut self, purpose: Purpose, outcome: Outcome, cluster: Cluster<'_>) -> Next {
         self.waiter.end_turn();
         let is_retried = |error: &RequestError| {
             error.is_retryable() || CollectionPlant::UncertainPopRetried.is_enabled()
@@ -314,10 +309,10 @@ impl Wait {
                 return self.retry(error, must_attempt || purpose == Purpose::Close, cluster);
             }
             Ok(reply) if BlockingCommand::is_timeout_reply(&reply) => {
-                return Step::Finish(Ok(self.empty_reply()));
+                return Next::Finish(Ok(self.empty_reply()));
             }
             Ok(reply) if BlockingCommand::is_empty_reply(&reply) => {}
-            outcome => return Step::Finish(outcome),
+            outcome => return Next::Finish(outcome),
         }
         (self.was_empty, self.outage) = (true, None);
         self.phase = Phase::Idle { until_ms: cluster.unix_ms };
@@ -325,12 +320,12 @@ impl Wait {
     }
 
     /// Repeats a round that had no effect, unless the outage has lasted too long.
-    fn retry(&mut self, error: RequestError, attempts: bool, cluster: Cluster<'_>) -> Step {
+    fn retry(&mut self, error: RequestError, attempts: bool, cluster: Cluster<'_>) -> Next {
         let now_ms = cluster.unix_ms;
         let since_ms = *self.outage.get_or_insert(now_ms);
         let is_late = self.unblock.is_some() || self.deadline_ms.is_some_and(|at| at <= now_ms);
         if now_ms.abs_diff(since_ms) > if is_late { WAIT_MS_MAX } else { OUTAGE_MS_MAX } {
-            return Step::Finish(Err(error));
+            return Next::Finish(Err(error));
         }
         // After a short delay, it must not be listed before it has its place in the queue.
         if now_ms.abs_diff(since_ms) >= POLL_MS {

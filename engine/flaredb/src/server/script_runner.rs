@@ -7,12 +7,11 @@ use bytes::Bytes;
 use engine::{GroupId, NodeView, Op};
 use flaredb_lua::{self as lua, Outcome, Script};
 
-use super::{Connection, render};
-use crate::command::session::{Queued, Session};
-use crate::command::{self, Action, Call, CommandError, Role, Spec};
+use super::render;
+use crate::command::session::Session;
+use crate::command::{self, Action, Call, CommandError};
 use crate::kv::distributed::step_of;
-use crate::kv::entry::Step;
-use crate::kv::script::{Context, Message, Runner, ScriptCall, Store, is_call};
+use crate::kv::script::{Context, Message, Runner, ScriptCall, Store};
 use crate::kv::{Answer, Kv};
 use crate::resp::{KeptArgs, Version, Writer};
 use crate::spec::{DENY_OOM, WRITE};
@@ -44,21 +43,6 @@ impl Server {
         let mut kv = self.state_machine(group, cluster_id);
         kv.set_script_runner(Box::new(ScriptRunner::new(self)));
         kv
-    }
-}
-
-impl Connection {
-    /// Whether a command submits a script: EVAL, or the EXEC of a transaction that has one.
-    #[inline]
-    pub(super) fn submits_script(&self, spec: &Spec) -> bool {
-        let is_script = |queued: &Queued| match queued {
-            Queued::Step(step) => matches!(Step::decode(step), Some(Step::Write(e)) if is_call(e)),
-            Queued::Command(..) => false,
-        };
-        match &self.session.transaction {
-            None => spec.role == Role::Script,
-            Some(open) => spec.role == Role::Exec && open.steps.iter().any(is_script),
-        }
     }
 }
 

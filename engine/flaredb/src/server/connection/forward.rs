@@ -5,36 +5,23 @@
 //! becomes one job: a transaction with one step per command. Scripts take this path on both ports,
 //! because they may have to be run again.
 
-pub(super) mod job;
-mod script;
-
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use engine::{Op, Outcome, ProtocolContext, RequestError, Ticket};
 
-use self::job::{Cluster, Job, Next};
-use self::script::ScriptJob;
 use super::{Connection, State};
 use crate::command::CommandError;
 use crate::kv::distributed::{KEYS_MAX, Plan, is_over_limit, step_of};
 use crate::kv::script::{Request, has_script, is_call};
 use crate::kv::{Answer, entry, hash, memory};
-use crate::server::fan_out::without_redirect;
+use crate::server::job::{Job, KeyedJob, ScriptJob, without_redirect};
 use crate::slots::{Route, slot_of};
 
-/// The ticket of the first request of a round. No command number is this high.
-const FIRST_TICKET: u64 = u64::MAX - (1 << 16);
 /// Parsing pauses while this many commands or bytes wait. A batch has at most as many.
 const COMMANDS_MAX: usize = 256;
 const BYTES_MAX: usize = 256 << 10;
 /// A shorter run is faster one command at a time, unless all its keys are in one group.
 const BATCH_COMMANDS_MIN: usize = 4;
-
-/// Probes have higher tickets, so check for those first.
-pub(super) fn is_forwarded(ticket: Ticket) -> bool {
-    (FIRST_TICKET..Ticket::NOBODY.0).contains(&ticket.0)
-}
 
 /// Like [`Plan::slots_of`], for the declared keys of a request with scripts.
 fn slots_of_script(entry: &[u8]) -> (usize, Vec<u16>) {
@@ -62,27 +49,13 @@ impl Command {
     }
 }
 
-#[derive(Debug)]
-enum Work {
-    Plain(Job),
-    Script(Box<ScriptJob>),
-}
-
-/// The job for the first commands of the queue.
-#[derive(Debug)]
-struct Running {
-    job: Work,
-    commands: usize,
-    outcomes: Vec<Outcome>,
-    awaited: usize,
-}
-
 /// The forwarded commands of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
     commands: VecDeque<Command>,
     bytes: usize,
-    running: Option<Box<Running>>,
+    /// How many of the first commands belong to the running job.
+    running: usize,
 }
 
 impl Forwarded {
@@ -128,15 +101,9 @@ impl Connection {
         if slots.is_empty() {
             slots.push(0);
         }
-        if self.order.has_fences() {
-            let groups = self.groups_of(&slots);
-            if self.has_new_routes() {
-                self.order.inherit_fence(&groups);
-            }
-            if let Some(error) = self.order.spread_fence(&groups) {
-                self.watching = None;
-                return self.refuse_and_fence(0, &groups, error, context);
-            }
+        if self.order.has_fences() && self.refuse_if_fenced(&self.groups_of(&slots), context) {
+            self.watching = None;
+            return;
         }
         let command = Command { ticket: self.ticket(), op, slots, is_batchable, has_script };
         self.push(0, Route::default(), values, command.writes(), State::Outstanding);
@@ -154,25 +121,15 @@ impl Connection {
     /// Starts the next job, unless one is running.
     #[inline]
     pub(super) fn start_forwarded(&mut self, context: &mut ProtocolContext<'_>) {
-        while self.forwarded.is_busy() && self.forwarded.running.is_none() {
-            let mut running = self.next_job(context);
-            let next = match &mut running.job {
-                Work::Plain(job) => job.start(self.cluster(context)),
-                Work::Script(job) => job.start(self.cluster(context)),
-            };
-            self.take_step(running, next, context);
+        while self.forwarded.is_busy() && self.forwarded.running == 0 {
+            let (job, commands) = self.next_job(context);
+            self.forwarded.running = commands;
+            self.start_job(job, self.forwarded.commands[0].ticket, context);
         }
     }
 
-    fn cluster<'a>(&'a self, context: &ProtocolContext<'a>) -> Cluster<'a> {
-        Cluster {
-            table: self.server.slot_table(),
-            view: context.view(),
-            unix_ms: context.unix_ms(),
-        }
-    }
-
-    fn next_job(&self, context: &ProtocolContext<'_>) -> Box<Running> {
+    /// Returns the job for the first commands, and their number.
+    fn next_job(&self, context: &ProtocolContext<'_>) -> (Job, usize) {
         let (all, first) = (&self.forwarded.commands, &self.forwarded.commands[0]);
         if first.has_script {
             return self.next_script_job(context);
@@ -193,12 +150,11 @@ impl Connection {
         } else {
             (first.op.clone(), first.slots.clone(), 1)
         };
-        let job = Work::Plain(Job::new(op, slots, first.writes(), context.unix_ms()));
-        Box::new(Running { job, commands, outcomes: Vec::new(), awaited: 0 })
+        (Job::Keyed(KeyedJob::new(op, slots, first.writes(), context.unix_ms())), commands)
     }
 
     /// A run of scripts in one slot becomes one request.
-    fn next_script_job(&self, context: &ProtocolContext<'_>) -> Box<Running> {
+    fn next_script_job(&self, context: &ProtocolContext<'_>) -> (Job, usize) {
         let (all, first) = (&self.forwarded.commands, &self.forwarded.commands[0]);
         let joins = |next: &&Command| next.has_script && next.slots == first.slots;
         let run = all.iter().take_while(|next| next.is_batchable && joins(next));
@@ -210,58 +166,16 @@ impl Connection {
                 entry::transaction(self.now, std::iter::empty(), steps.iter().map(Vec::as_slice))
             }
         };
-        let origin = [context.view().node().0, self.session.id, first.ticket.0];
+        // The ID is logged. The shift gives the same IDs as in the releases, which fixtures pin.
+        let origin = [context.view().node().0, self.session.id, first.ticket.0 << 16];
         let id = hash(context.unix_micros(), origin.map(u64::to_le_bytes).as_flattened());
         let job = ScriptJob::new(entry, id, commands > 1, &self.server, context.unix_ms());
-        let job = Work::Script(Box::new(job));
-        Box::new(Running { job, commands, outcomes: Vec::new(), awaited: 0 })
+        (Job::Script(Box::new(job)), commands)
     }
 
-    /// Records the outcome of one request of the running job.
-    pub(super) fn settle_forwarded(
-        &mut self,
-        ticket: Ticket,
-        outcome: Outcome,
-        context: &mut ProtocolContext<'_>,
-    ) {
-        let Some(running) = &mut self.forwarded.running else { return };
-        running.outcomes[(ticket.0 - FIRST_TICKET) as usize] = outcome;
-        running.awaited -= 1;
-        let Some(mut running) = self.forwarded.running.take_if(|r| r.awaited == 0) else { return };
-        let outcomes = std::mem::take(&mut running.outcomes);
-        let next = match &mut running.job {
-            Work::Plain(job) => job.resume(outcomes, self.cluster(context)),
-            Work::Script(job) => job.resume(outcomes, self.cluster(context)),
-        };
-        self.take_step(running, next, context);
-        self.start_forwarded(context);
-    }
-
-    fn take_step(
-        &mut self,
-        mut running: Box<Running>,
-        next: Next,
-        context: &mut ProtocolContext<'_>,
-    ) {
-        running.awaited = match next {
-            Next::Finish(outcome) => return self.finish_job(running.commands, outcome, context),
-            Next::Pause => {
-                context.wait_for_tick(Ticket(FIRST_TICKET));
-                1
-            }
-            Next::Send(requests) => {
-                let count = requests.len();
-                for ((group, op), ticket) in requests.into_iter().zip(FIRST_TICKET..) {
-                    context.forward(group, op, Ticket(ticket));
-                }
-                count
-            }
-        };
-        running.outcomes.resize(running.awaited, Ok(Bytes::new()));
-        self.forwarded.running = Some(running);
-    }
-
-    fn finish_job(&mut self, commands: usize, outcome: Outcome, context: &mut ProtocolContext<'_>) {
+    /// Gives the commands of the finished job their replies.
+    pub(super) fn finish_forwarded(&mut self, outcome: Outcome, context: &mut ProtocolContext<'_>) {
+        let commands = std::mem::take(&mut self.forwarded.running);
         let outcome = outcome.map_err(without_redirect);
         if commands > 1 && self.exceeds_batch_limits(&outcome) {
             let batch = self.forwarded.commands.iter_mut().take(commands);
@@ -285,11 +199,8 @@ impl Connection {
                 None if place < commands => outcome.clone(),
                 None => Err(RequestError::NoLeader),
             };
-            // Only cluster clients resend by themselves.
-            if let (Err(error), false) = (&outcome, self.session.standalone) {
-                if error.is_retryable() {
-                    self.fence_groups(&self.groups_of(&slots), *error);
-                }
+            if let Some(error) = self.refusal_to_fence(&outcome) {
+                self.fence_groups(&self.groups_of(&slots), error);
             }
             self.finish(ticket, outcome, context);
         }

@@ -6,8 +6,8 @@ use crate::command::{CommandError, Merge};
 use crate::kv::number::Decimal;
 use crate::kv::{Answer, Items};
 use crate::resp::{Version, Writer};
-use crate::server::fan_out::{FanOut, without_redirect};
 use crate::server::health::causes;
+use crate::server::job::{FanOut, without_redirect};
 use crate::state::DoorCounters;
 use crate::state::topology::{Endpoint, remote_leader};
 
@@ -154,7 +154,7 @@ pub(super) fn merged(
         if fan_out.has_written() {
             // Part of the write is in a log: nothing may be said that makes clients send it again
             // unasked.
-            let (done, all) = (fan_out.answers().count(), fan_out.requests().len());
+            let (done, all) = (fan_out.answers().count(), fan_out.groups().len());
             let text =
                 format!("UNCERTAIN only {done} of {all} groups confirmed the write: {failure}");
             return fail(text.as_bytes(), writer, counters);

@@ -1,0 +1,131 @@
+//! Jobs: the state machines of commands that take several round trips. They perform no I/O; the
+//! connection's runner sends their requests and reports the outcomes.
+
+mod blocking;
+mod fan_out;
+mod keyed;
+mod script;
+
+use engine::{GroupId, NodeView, Op, Outcome, RequestError};
+
+pub(super) use self::blocking::BlockingJob;
+pub(super) use self::fan_out::{FanOut, Request};
+pub(super) use self::keyed::KeyedJob;
+pub(super) use self::script::ScriptJob;
+use crate::slots::SlotTable;
+
+/// How long a command waits for the new owner of its slot. Covers the election of a leader.
+pub(super) const WAIT_MS_MAX: u64 = 5000;
+/// A longer wait is probably for an election, so the connection then pauses between probes.
+pub(super) const EAGER_MS: u64 = 20;
+
+/// What a job needs to route its requests.
+#[derive(Clone, Copy)]
+pub(super) struct Cluster<'a> {
+    pub(super) table: &'a SlotTable,
+    pub(super) view: &'a NodeView,
+    pub(super) unix_ms: u64,
+}
+
+/// What has happened to a job.
+pub(super) enum Event {
+    Start,
+    /// The outcome of the request with this index in the current round.
+    Outcome(usize, Outcome),
+    /// The connection's timer has fired, or its waker was called.
+    Wake,
+}
+
+/// What the runner does next for a job.
+pub(super) enum Next {
+    /// Forward these requests as a new round, and ignore the outcomes of earlier rounds.
+    Send(Vec<(GroupId, Op)>),
+    /// Send these requests within the current round.
+    Continue(Vec<Outgoing>),
+    /// Wait for a tick, and report that as the only outcome of a new round.
+    Pause,
+    /// Wait for the next event.
+    Wait,
+    Finish(Outcome),
+}
+
+/// A request that joins the current round.
+pub(super) struct Outgoing {
+    pub(super) index: usize,
+    pub(super) group: GroupId,
+    pub(super) op: Op,
+    /// Whether it goes to the leader on any node, or to the local replica.
+    pub(super) is_forwarded: bool,
+}
+
+/// A job. All but a fan-out continue only when they have all outcomes of a round.
+#[derive(Debug)]
+pub(super) enum Job {
+    Keyed(KeyedJob),
+    Script(Box<ScriptJob>),
+    Blocking(Box<BlockingJob>),
+    FanOut(Box<FanOut>),
+}
+
+impl Job {
+    /// Handles an event. `round` collects the outcomes for this job.
+    pub(super) fn resume(&mut self, event: Event, round: &mut Round, cluster: Cluster<'_>) -> Next {
+        let next = match (self, event) {
+            (Self::Keyed(job), Event::Start) => job.start(cluster),
+            (Self::Script(job), Event::Start) => job.start(cluster),
+            (Self::FanOut(job), Event::Start) => job.start(cluster),
+            (Self::Blocking(job), Event::Start | Event::Wake) => job.advance(cluster),
+            (_, Event::Wake) => Next::Wait,
+            (Self::FanOut(job), Event::Outcome(index, outcome)) => {
+                job.resume(index, outcome, cluster)
+            }
+            (job, Event::Outcome(index, outcome)) => match (job, round.add(index, outcome)) {
+                (Self::Keyed(job), Some(all)) => job.resume(all, cluster),
+                (Self::Script(job), Some(all)) => job.resume(all, cluster),
+                (Self::Blocking(job), Some(all)) => job.resume(all, cluster),
+                _ => Next::Wait,
+            },
+        };
+        match &next {
+            Next::Send(requests) => round.begin(requests.len()),
+            Next::Pause => round.begin(1),
+            Next::Continue(_) | Next::Wait | Next::Finish(_) => {}
+        }
+        next
+    }
+}
+
+/// The outcomes of the requests that were sent together.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    outcomes: Vec<Option<Outcome>>,
+    awaited: usize,
+}
+
+impl Round {
+    pub(super) fn is_in_flight(&self) -> bool {
+        self.awaited > 0
+    }
+
+    fn begin(&mut self, requests: usize) {
+        assert!(requests > 0, "an empty round would never end");
+        (self.outcomes, self.awaited) = (vec![None; requests], requests);
+    }
+
+    /// Records an outcome. If it is the last, returns all in the order of their requests.
+    fn add(&mut self, index: usize, outcome: Outcome) -> Option<Vec<Outcome>> {
+        let earlier = self.outcomes[index].replace(outcome);
+        assert!(earlier.is_none(), "a request has one outcome");
+        self.awaited -= 1;
+        (self.awaited == 0).then(|| self.outcomes.drain(..).flatten().collect())
+    }
+}
+
+fn is_redirect(error: RequestError) -> bool {
+    matches!(error, RequestError::NotLeader { .. } | RequestError::UnknownGroup(_))
+}
+
+/// The error for a command that cannot be redirected to one node.
+pub(super) fn without_redirect(error: RequestError) -> RequestError {
+    if is_redirect(error) { RequestError::NoLeader } else { error }
+}
