@@ -43,6 +43,8 @@ mod node;
 pub mod plant;
 #[cfg(not(feature = "planted-bugs"))]
 mod plant;
+#[doc(hidden)]
+pub mod plant_switch;
 mod shard;
 mod telemetry;
 mod transport;

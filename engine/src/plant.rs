@@ -29,26 +29,14 @@ pub enum Plant {
     RebuildNotPublished,
 }
 
-#[cfg(feature = "planted-bugs")]
-thread_local! {
-    static ENABLED: std::cell::Cell<Option<Plant>> = const { std::cell::Cell::new(None) };
-}
-
 /// Enables one bug, or none, on the calling thread.
 #[cfg(feature = "planted-bugs")]
 pub fn set(plant: Option<Plant>) {
-    ENABLED.set(plant);
+    crate::plant_switch::set(plant);
 }
 
 impl Plant {
     pub(crate) fn is_enabled(self) -> bool {
-        Self::enabled() == Some(self)
-    }
-
-    pub(crate) fn enabled() -> Option<Self> {
-        #[cfg(feature = "planted-bugs")]
-        return ENABLED.get();
-        #[cfg(not(feature = "planted-bugs"))]
-        None
+        cfg!(feature = "planted-bugs") && crate::plant_switch::is_enabled(&self)
     }
 }

@@ -1,14 +1,10 @@
-//! Planted bugs in handoffs and transactions, which verify that the simulator detects real defects.
+//! Planted bugs, which verify that the simulator detects real defects.
 //!
 //! Without the `planted-bugs` feature no bug can be enabled, and the checks compile to nothing.
 
-mod collections;
-mod scripts;
+use engine::plant_switch;
 
-pub use collections::CollectionPlant;
-pub use scripts::ScriptPlant;
-
-/// A deliberate bug.
+/// A deliberate bug in handoffs or transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 #[non_exhaustive]
 pub enum Plant {
@@ -66,37 +62,6 @@ pub enum Plant {
     CutIgnoresCommits,
 }
 
-#[cfg(feature = "planted-bugs")]
-thread_local! {
-    static ENABLED: std::cell::Cell<Option<Plant>> = const { std::cell::Cell::new(None) };
-}
-
-/// Enables one bug, or none, on the calling thread.
-#[cfg(feature = "planted-bugs")]
-pub fn set(plant: Option<Plant>) {
-    use engine::plant::Plant as InEngine;
-    ENABLED.set(plant);
-    engine::plant::set(match plant {
-        Some(Plant::ParticipantTimesOut) => Some(InEngine::ParticipantTimesOut),
-        Some(Plant::AbortAfterCommit) => Some(InEngine::AbortAfterCommit),
-        Some(Plant::LocksNotRestored) => Some(InEngine::LocksNotRestored),
-        Some(Plant::WaitsWithLaterLocks) => Some(InEngine::WaitsWithLaterLocks),
-        _ => None,
-    });
-}
-
-impl Plant {
-    #[cfg(feature = "planted-bugs")]
-    pub(crate) fn is_enabled(self) -> bool {
-        ENABLED.get() == Some(self)
-    }
-
-    #[cfg(not(feature = "planted-bugs"))]
-    pub(crate) fn is_enabled(self) -> bool {
-        false
-    }
-}
-
 /// A deliberate bug in the autopilot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 #[non_exhaustive]
@@ -113,26 +78,95 @@ pub enum AutopilotPlant {
     GraceIgnored,
 }
 
+/// A deliberate bug that the simulator's collection workload must detect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum CollectionPlant {
+    /// A change to a page is not reported to the handoff.
+    PageNotTracked,
+    /// A move or pop across slots does not lock the keys that it probes.
+    ProbedKeyNotLocked,
+    /// A transaction across slots wakes no blocked client.
+    CommitWakesNobody,
+    /// A blocking pop is repeated after an unknown outcome.
+    UncertainPopRetried,
+}
+
+/// A deliberate bug that the simulator's script workload must detect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum ScriptPlant {
+    /// The leader keeps its speculative changes.
+    RollbackSkipped,
+    /// An effects entry does not watch the keys that its script has used.
+    KeysNotWatched,
+    /// A session caches a conflict, so that the script can never commit.
+    ConflictCached,
+    /// A script that exceeds a limit keeps its earlier writes.
+    AbortKeepsWrites,
+}
+
+/// A deliberate bug that the simulation of pub/sub, a unit test, must detect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PubSubPlant {
+    /// A message is sent to each peer twice.
+    SentTwice,
+    /// A PUBLISH does not wait for the connection's earlier requests.
+    PublishOvertakes,
+    /// The messages of a transaction are published in reverse order.
+    TransactionReordered,
+    /// The messages of a transaction are published when it is submitted.
+    PublishedBeforeCommit,
+    /// The messages of a transaction are published whatever its outcome.
+    PublishedAfterAbort,
+    /// A PUBLISH ignores that an earlier write of its pipeline has failed.
+    FailedWriteIgnored,
+}
+
+macro_rules! impl_is_enabled {
+    ($($name:ty),*) => {$(
+        impl $name {
+            pub(crate) fn is_enabled(self) -> bool {
+                cfg!(any(test, feature = "planted-bugs")) && plant_switch::is_enabled(&self)
+            }
+        }
+    )*};
+}
+
+impl_is_enabled!(Plant, AutopilotPlant, CollectionPlant, ScriptPlant, PubSubPlant);
+
+/// Enables one bug, or none, on the calling thread.
 #[cfg(feature = "planted-bugs")]
-thread_local! {
-    static IN_AUTOPILOT: std::cell::Cell<Option<AutopilotPlant>> =
-        const { std::cell::Cell::new(None) };
+pub fn set(plant: Option<Plant>) {
+    use engine::plant::Plant as InEngine;
+    plant_switch::set(plant);
+    plant_switch::set(match plant {
+        Some(Plant::ParticipantTimesOut) => Some(InEngine::ParticipantTimesOut),
+        Some(Plant::AbortAfterCommit) => Some(InEngine::AbortAfterCommit),
+        Some(Plant::LocksNotRestored) => Some(InEngine::LocksNotRestored),
+        Some(Plant::WaitsWithLaterLocks) => Some(InEngine::WaitsWithLaterLocks),
+        _ => None,
+    });
 }
 
 /// Enables one bug in the autopilot, or none, on the calling thread.
 #[cfg(feature = "planted-bugs")]
 pub fn set_autopilot(plant: Option<AutopilotPlant>) {
-    IN_AUTOPILOT.set(plant);
+    plant_switch::set(plant);
 }
 
-impl AutopilotPlant {
-    #[cfg(feature = "planted-bugs")]
-    pub(crate) fn is_enabled(self) -> bool {
-        IN_AUTOPILOT.get() == Some(self)
+#[cfg(feature = "planted-bugs")]
+impl CollectionPlant {
+    /// Enables one bug, or none, on the calling thread.
+    pub fn set(plant: Option<Self>) {
+        plant_switch::set(plant);
     }
+}
 
-    #[cfg(not(feature = "planted-bugs"))]
-    pub(crate) fn is_enabled(self) -> bool {
-        false
+#[cfg(feature = "planted-bugs")]
+impl ScriptPlant {
+    /// Enables one bug, or none, on the calling thread.
+    pub fn set(plant: Option<Self>) {
+        plant_switch::set(plant);
     }
 }

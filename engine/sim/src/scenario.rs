@@ -187,10 +187,7 @@ impl Scenario {
             engine::plant::set(plant.in_engine());
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
-        crate::ScriptPlant::set(None);
-        flaredb::plant::set(None);
-        flaredb::plant::set_autopilot(None);
-        crate::CollectionPlant::set(None);
+        engine::plant_switch::clear();
         if let Err(panic) = ended {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));

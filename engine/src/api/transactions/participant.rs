@@ -4,6 +4,7 @@ use super::locks::{Owner, Request, Target};
 use super::message::{Blob, Body};
 use super::{Participant, TransactionId, Transactions};
 use crate::plant::Plant;
+use crate::plant_switch;
 
 impl Transactions {
     pub(super) fn on_lock(
@@ -51,7 +52,10 @@ impl Transactions {
         keep: bool,
     ) {
         let is_held = self.locks.find(id).is_some_and(|number| self.locks.get(number).granted);
-        debug_assert!(is_held || Plant::enabled().is_some(), "{id:?} commits without its locks");
+        debug_assert!(
+            is_held || plant_switch::is_any_enabled(),
+            "{id:?} commits without its locks"
+        );
         let result = is_held.then(|| state.commit(work)).and_then(Self::bounded);
         if !keep {
             self.on_release(state, id);

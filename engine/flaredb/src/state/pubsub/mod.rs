@@ -5,7 +5,6 @@
 //! leaders or slots. See `docs/PUBSUB.md`.
 
 mod inbox;
-mod plant;
 mod registry;
 mod subscriber;
 mod survey;
@@ -18,13 +17,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine::{ConnectionWaker, Messenger, NodeId};
 
-pub(crate) use self::plant::Plant;
 use self::registry::Registry;
 pub(crate) use self::subscriber::{LONG_PATTERN, Subscriber};
 use self::survey::Surveys;
 pub(crate) use self::survey::Tally;
 pub(crate) use self::wire::{Kind, Message, Operation, TAG};
 use super::{Server, lock};
+use crate::plant::PubSubPlant;
 
 /// The maximum length of a pattern, which bounds the cost of one step of a match.
 pub(crate) const PATTERN_BYTES_MAX: usize = 1024;
@@ -109,7 +108,7 @@ impl PubSub {
     fn broadcast(&self, request: &Message<'_>) {
         let bytes = request.encode().into();
         self.messenger.broadcast(&bytes);
-        if Plant::SentTwice.is_enabled() {
+        if PubSubPlant::SentTwice.is_enabled() {
             self.messenger.broadcast(&bytes);
         }
     }

@@ -13,10 +13,10 @@ use crate::command::{self, Action, Call, CommandError, Spec, pubsub};
 use crate::kv::Answer;
 use crate::kv::entry::Step;
 use crate::kv::script::is_call;
+use crate::plant::PubSubPlant as Plant;
 use crate::resp::{Args, KeptArgs};
 use crate::server::connection::Connection;
 use crate::state::Server;
-use crate::state::pubsub::Plant;
 
 /// Publishers pause while the queue to a peer is longer than this.
 const CONGESTED_BYTES: usize = Messenger::QUEUE_BYTES_MAX / 8;

@@ -15,11 +15,11 @@ use engine::{
 
 use crate::config::settings::Settings;
 use crate::kv::{Answer, COMMAND_VERSION, Kv, Query};
+use crate::plant::PubSubPlant as Plant;
 use crate::resp::reply::{Reply, put_command};
 use crate::server::connection::Connection;
 use crate::slots::placement;
 use crate::state::Server;
-use crate::state::pubsub::Plant;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// Steps with faults, and then as many without. A step is a millisecond.
@@ -346,7 +346,7 @@ fn every_planted_bug_is_found() {
         (Plant::PublishedAfterAbort, "delivered without commit"),
         (Plant::FailedWriteIgnored, "delivered without commit"),
     ] {
-        Plant::set(Some(plant));
+        engine::plant_switch::set(Some(plant));
         let seed = (0..10).find(|seed| World::new(*seed).run() == Err(expected));
         println!("{plant:?}: {expected}, seed {seed:?}");
         assert!(seed.is_some(), "{plant:?} was not found");
