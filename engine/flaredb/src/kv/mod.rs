@@ -339,6 +339,9 @@ impl StateMachine for Kv {
         self.wake_waiters();
         self.free_removed();
         self.publish();
+        if cfg!(debug_assertions) && !engine::plant_switch::is_any_enabled() {
+            self.assert_handoff_invariants();
+        }
     }
 
     fn command_version(&self, command: &[u8]) -> u8 {

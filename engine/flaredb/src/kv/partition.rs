@@ -145,7 +145,21 @@ impl Partition {
         self.record_bytes + table + self.fields.memory(SLOT_BYTES) + self.sessions.memory()
     }
 
+    /// Panics if a count that is kept up to date by each change differs from a recount.
+    fn assert_counts(&self) {
+        let bytes: usize = self.table.iter().map(|record| record.packed().len()).sum();
+        assert_eq!(self.record_bytes, bytes, "bytes of records");
+        let keys: usize = self.slot_sizes.iter().map(|size| *size as usize).sum();
+        assert_eq!(keys, self.table.len(), "keys by slot");
+        let is_unowned = |record: &&Record| !self.descriptor.slots.contains(slot_of(record.key()));
+        let unowned = self.table.iter().filter(is_unowned).count();
+        assert!(!self.is_serving() || self.unowned == unowned, "keys in slots that it lost");
+    }
+
     pub(super) fn digest(&self) -> u64 {
+        if cfg!(debug_assertions) && !engine::plant_switch::is_any_enabled() {
+            self.assert_counts();
+        }
         // A sum, because tables with the same records may store them in different orders.
         let all = self.table.iter().chain(self.fields.table.iter());
         let records = all.fold(0u64, |sum, record| sum.wrapping_add(hash(0, record.packed())));

@@ -101,6 +101,7 @@ impl Locks {
     /// Appends a request. Returns whether it must wait.
     pub(super) fn push(&mut self, request: Request) -> bool {
         let number = self.requests.last_key_value().map_or(0, |(last, _)| last + 1);
+        debug_assert!(request.keys().is_sorted_by(|a, b| a < b), "keys are sorted and distinct");
         for key in request.keys() {
             self.queues.entry(key.clone()).or_default().push_back(number);
         }
@@ -108,7 +109,8 @@ impl Locks {
             self.barriers.insert(number);
         }
         if let Owner::Transaction { id, .. } = request.owner {
-            self.by_transaction.insert(id, number);
+            let earlier = self.by_transaction.insert(id, number);
+            debug_assert!(earlier.is_none(), "{id:?} has one request in a group");
         }
         self.requests.insert(number, request);
         let is_grantable = self.is_grantable(number);
@@ -137,6 +139,13 @@ impl Locks {
             self.candidates.extend(self.requests.keys());
         }
         self.candidates.extend(self.requests.keys().next());
+        debug_assert!(
+            !self.is_empty()
+                || self.queues.is_empty()
+                    && self.barriers.is_empty()
+                    && self.by_transaction.is_empty(),
+            "the indexes name only existing requests"
+        );
         Some(request)
     }
 

@@ -132,6 +132,7 @@ impl WaiterTable {
                 self.queues.remove(&key);
             }
         }
+        debug_assert!(!self.is_empty() || self.queues.is_empty(), "every queue has a waiter");
     }
 
     /// Removes the waiters whose lease has ended.

@@ -22,6 +22,7 @@
 mod control;
 mod copy;
 mod import;
+mod invariants;
 mod message;
 mod report;
 mod snapshot;

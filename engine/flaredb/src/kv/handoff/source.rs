@@ -216,6 +216,7 @@ impl Kv {
     /// The commit point: the group stops serving the slots.
     fn release(&mut self, out: &mut Outgoing) {
         assert_eq!(out.unacknowledged, 1, "slots are released only after their verification");
+        debug_assert!(!self.has_locks_in(&out.slots), "a lock never moves");
         (out.released, out.throttled) = (true, false);
         let partition = self.partition(out.partition);
         partition.descriptor.tracker = None;
@@ -272,6 +273,7 @@ impl Kv {
 
     /// Ends a handoff that is not released.
     fn abort(&mut self, out: &Outgoing, failure: Failure) {
+        debug_assert!(!out.released, "a release is final");
         self.partition(out.partition).descriptor.tracker = None;
         self.send(out.to(), &Message::Cancel, &[]);
         self.fail_job(failure);

@@ -32,6 +32,7 @@ impl ReplyBudget {
         if let Some(each) = bytes.checked_div(keys as usize) {
             self.expected = (self.expected - self.expected / 8).max(each);
         }
+        debug_assert!(self.keys >= keys as usize, "a request is done once");
         self.keys = self.keys.saturating_sub(keys as usize);
     }
 

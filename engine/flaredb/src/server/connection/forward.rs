@@ -176,6 +176,7 @@ impl Connection {
     /// Gives the commands of the finished job their replies.
     pub(super) fn finish_forwarded(&mut self, outcome: Outcome, context: &mut ProtocolContext<'_>) {
         let commands = std::mem::take(&mut self.forwarded.running);
+        debug_assert!((1..=self.forwarded.commands.len()).contains(&commands));
         let outcome = outcome.map_err(without_redirect);
         if commands > 1 && self.exceeds_batch_limits(&outcome) {
             let batch = self.forwarded.commands.iter_mut().take(commands);

@@ -137,6 +137,7 @@ impl Order {
     }
 
     fn fence(&mut self, group: GroupId, error: RequestError, from: u64, needs_drain: bool) {
+        debug_assert!(error.is_retryable(), "a fenced command has had no effect: {error}");
         let new = Fence { error, from, needs_drain, is_settled: !needs_drain, bytes_left: None };
         let fence = self.fences.entry(group.number()).or_insert(new);
         fence.needs_drain |= needs_drain;

@@ -80,6 +80,10 @@ impl Connection {
             self.queue.pop_front();
             self.front += 1;
         }
+        debug_assert!(
+            !self.queue.is_empty() || self.waiting_bytes == 0 && self.deferred_reads.is_empty(),
+            "only queued commands hold bytes or wait for the clock"
+        );
         if self.closing && self.queue.is_empty() {
             if self.protocol_error { context.dismiss() } else { context.close() }
         }

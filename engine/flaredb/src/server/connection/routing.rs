@@ -214,6 +214,8 @@ impl Connection {
     /// Resubmits or completes moved requests, in order. Returns whether there were any.
     #[cold]
     fn reroute(&mut self, context: &mut ProtocolContext<'_>) -> bool {
+        let is_moved = |p: &&Pending| matches!(p.state, State::Moved(_));
+        debug_assert_eq!(self.routing.moved, self.queue.iter().filter(is_moved).count());
         let is_waiting = |p: &Pending| matches!(p.state, State::Moved(_) | State::Stalled(_));
         if self.routing.is_probing() || !self.queue.iter().all(|p| p.is_known() || is_waiting(p)) {
             return false;
