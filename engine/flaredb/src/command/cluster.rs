@@ -8,7 +8,6 @@ use engine::Op;
 use super::connection::check_cluster_port;
 use super::{Action, Call, CommandError, CommandResult, KeyScan, Spec, dispatch};
 use crate::kv::Query;
-use crate::kv::query::Only;
 use crate::resp::Writer;
 use crate::slots::{SLOTS, slot_of};
 use crate::spec::{KEYSPACE, Keys, LOADING, Meta, STALE, tip};
@@ -243,6 +242,6 @@ fn getkeysinslot(call: &mut Call<'_>) -> CommandResult {
         call.writer().array(0);
         return Ok(Action::Replied);
     }
-    let (only, pattern) = (Only::Slot(slot), b"*".to_vec());
-    Ok(Action::KeyScan(KeyScan { only, pattern, limit, stamp: call.now }))
+    let (slot, pattern) = (Some(slot), b"*".to_vec());
+    Ok(Action::KeyScan(KeyScan { slot, pattern, limit, stamp: call.now }))
 }

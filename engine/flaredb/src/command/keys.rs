@@ -5,7 +5,7 @@ use engine::Op;
 use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge, Spec, Target};
 use crate::kv::entry::{ExpireIf, Life, delete};
 use crate::kv::number::parse_u64;
-use crate::kv::query::{KeyKind, LifeUnit, Only, count};
+use crate::kv::query::{KeyFilter, KeyKind, LifeUnit, count};
 use crate::kv::types::Kind;
 use crate::kv::{Query, Write, hash};
 use crate::spec::{DANGEROUS, DENY_OOM, FAST, KEYSPACE, Keys, Meta, READ, WRITE, tip};
@@ -265,7 +265,7 @@ fn dbsize(call: &mut Call<'_>) -> CommandResult {
 fn keys(call: &mut Call<'_>) -> CommandResult {
     check_slots_known(call)?;
     let pattern = call.args.at(1).to_vec();
-    Ok(Action::KeyScan(KeyScan { only: Only::All, pattern, limit: usize::MAX, stamp: call.now }))
+    Ok(Action::KeyScan(KeyScan { slot: None, pattern, limit: usize::MAX, stamp: call.now }))
 }
 
 fn flush(call: &mut Call<'_>) -> CommandResult {
@@ -284,7 +284,7 @@ pub(super) struct ScanOptions<'c> {
     /// Whether the values of fields are left out.
     pub(super) names: bool,
     /// Which type is wanted; none if it is not known.
-    only: Option<Only>,
+    only: Option<KeyFilter>,
 }
 
 /// Reads options from argument `from` on; of keys, but not of fields, a type may be wanted.
@@ -293,7 +293,8 @@ pub(super) fn scan_options<'c>(
     from: usize,
     keys: bool,
 ) -> Result<ScanOptions<'c>, CommandError> {
-    let mut options = ScanOptions { count: 10, pattern: b"*", names: false, only: Some(Only::All) };
+    let mut options =
+        ScanOptions { count: 10, pattern: b"*", names: false, only: Some(KeyFilter::All) };
     let mut number = from;
     while number < call.args.len() {
         if !keys && call.is(number, "novalues") {
@@ -314,7 +315,7 @@ pub(super) fn scan_options<'c>(
         } else if keys && call.is(number, "type") {
             let known = KeyKind::ALL.into_iter().find(|kind| call.is(value, kind.name()));
             let collection = Kind::ALL.into_iter().find(|kind| call.is(value, kind.name()));
-            options.only = known.map(Only::Kind).or(collection.map(Only::collections));
+            options.only = known.map(KeyFilter::Kind).or(collection.map(KeyFilter::Collection));
         } else {
             return Err(CommandError::SYNTAX);
         }
@@ -333,7 +334,7 @@ fn scan(call: &mut Call<'_>) -> CommandResult {
         writer.array(0);
         return Ok(Action::Replied);
     };
-    let query = Query::Scan { from: page.from, count, only, pattern }.encode(call.now);
+    let query = Query::Scan { from: page.from, count, only: only.into(), pattern }.encode(call.now);
     Ok(Action::Page(Box::new(page), Op::Read(query)))
 }
 

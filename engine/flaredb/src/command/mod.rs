@@ -127,8 +127,8 @@ impl Transform {
 /// A key listing that is fetched page by page, so that a large keyspace cannot stall a shard.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct KeyScan {
-    /// Those of one slot are all in one group.
-    pub(crate) only: Only,
+    /// The slot to list, or all served slots.
+    pub(crate) slot: Option<u16>,
     pub(crate) pattern: Vec<u8>,
     /// So many are enough.
     pub(crate) limit: usize,
@@ -139,8 +139,9 @@ pub(crate) struct KeyScan {
 impl KeyScan {
     /// Asks a group for the page that begins at a place.
     pub(crate) fn page(&self, from: u64) -> Op {
-        let Self { only, pattern, stamp, .. } = self;
-        let query = Query::Scan { from, count: SCAN_PAGE_KEYS, only: *only, pattern };
+        let Self { slot, pattern, stamp, .. } = self;
+        let only = slot.map_or(Only::All, Only::Slot);
+        let query = Query::Scan { from, count: SCAN_PAGE_KEYS, only, pattern };
         Op::Read(query.encode(*stamp))
     }
 }

@@ -2,6 +2,7 @@
 
 mod operands;
 
+pub(crate) use operands::KeyFilter;
 pub use operands::{Drawn, FieldAsk, HashPart, KeyFact, KeyKind, LifeUnit, Only};
 
 use bytes::Bytes;

@@ -59,11 +59,6 @@ impl Only {
     /// The first number that means a slot.
     const SLOTS: u64 = 1 << 8;
 
-    /// Collections of one type. This enum cannot grow, so the filter is a slot that does not exist.
-    pub(crate) fn collections(kind: Kind) -> Self {
-        Self::Slot(u16::MAX - kind as u16)
-    }
-
     pub(super) fn number(self) -> u64 {
         match self {
             Self::All => 0,
@@ -78,6 +73,40 @@ impl Only {
             1..Self::SLOTS => Self::Kind(*KeyKind::ALL.get(number as usize - 1)?),
             _ => Self::Slot(u16::try_from(number - Self::SLOTS).ok()?),
         })
+    }
+}
+
+/// Like [`Only`], with the types of collections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyFilter {
+    All,
+    Kind(KeyKind),
+    Collection(Kind),
+    Slot(u16),
+}
+
+// In a query, which other nodes read, a type of collection is a number above the last slot.
+impl From<KeyFilter> for Only {
+    fn from(filter: KeyFilter) -> Self {
+        match filter {
+            KeyFilter::All => Self::All,
+            KeyFilter::Kind(kind) => Self::Kind(kind),
+            KeyFilter::Collection(kind) => Self::Slot(u16::MAX - kind as u16),
+            KeyFilter::Slot(slot) => Self::Slot(slot),
+        }
+    }
+}
+
+impl KeyFilter {
+    pub(in crate::kv) fn of(only: Only) -> Self {
+        match only {
+            Only::All => Self::All,
+            Only::Kind(kind) => Self::Kind(kind),
+            Only::Slot(slot) => {
+                let kind = u8::try_from(u16::MAX - slot).ok().and_then(Kind::from_number);
+                kind.map_or(Self::Slot(slot), Self::Collection)
+            }
+        }
     }
 }
 

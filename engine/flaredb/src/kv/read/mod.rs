@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::answer::{ArrayWriter, behind, bulk, bulk_or_nil, error, integer, nil, old, status};
-use super::query::{KeyKind, LifeUnit, Only, Query};
+use super::query::{KeyFilter, KeyKind, LifeUnit, Only, Query};
 use super::record::{Head, Record};
 use super::search::Search;
 use super::types::{Kind, Operation};
@@ -395,11 +395,11 @@ impl Partition {
 }
 
 fn passes(record: &Record, only: Only) -> bool {
-    match only {
-        Only::All => true,
-        Only::Kind(kind) => kind.name() == type_name(record),
-        _ if record.kind().map(Only::collections) == Some(only) => true,
-        Only::Slot(slot) => slot == slot_of(record.key()),
+    match KeyFilter::of(only) {
+        KeyFilter::All => true,
+        KeyFilter::Kind(kind) => kind.name() == type_name(record),
+        KeyFilter::Collection(kind) => record.kind() == Some(kind),
+        KeyFilter::Slot(slot) => slot == slot_of(record.key()),
     }
 }
 

@@ -8,7 +8,6 @@ use super::timing::CommandTrace;
 use crate::command::session::Span;
 use crate::command::{self, Action, Call, Category, CommandError, Once, Role, Spec, Transform};
 use crate::kv::later;
-use crate::kv::query::Only;
 use crate::resp::Args;
 use crate::server::job::FanOut;
 use crate::slots::{Route, SlotRange};
@@ -218,9 +217,9 @@ impl Connection {
             Ok(Action::FanOut(target, merge, op)) => self.fan_out(target, merge, op, context),
             Ok(Action::KeyScan(key_scan)) => {
                 let table = self.server.slot_table();
-                let slots = match key_scan.only {
-                    Only::Slot(slot) => SlotRange { first: slot, last: slot }.into(),
-                    _ => self.served_slots(view),
+                let slots = match key_scan.slot {
+                    Some(slot) => SlotRange { first: slot, last: slot }.into(),
+                    None => self.served_slots(view),
                 };
                 self.submit_all(FanOut::of_keys(key_scan, &slots, table), context);
             }
