@@ -27,11 +27,11 @@
 //! | `placement` | the steps that change a group's members, without I/O |
 //! | `state` | state shared by all connections: client list, statistics, topology |
 //! | `config` | the configuration file and runtime parameters |
-//! | `resp` | the RESP2 and RESP3 codec |
 //! | `kv` | the replicated state machine |
 //! | `register` | the autopilot's replicated register and its heartbeats |
 //! | `rdb` | the RDB file format |
 //! | `slots` | hash slots and their assignment to groups |
+//! | `resp` | the RESP2 and RESP3 codec |
 //! | `plant` | planted bugs for the simulator |
 
 #![forbid(unsafe_code)]

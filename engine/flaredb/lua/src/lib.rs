@@ -12,6 +12,7 @@
 //! | `extensions` | `redis`, `cjson`, `cmsgpack`, `struct` and `bit` |
 //! | `stdlib` | replacements for the standard functions that could crash, hang or leak state |
 //! | `from_resp`, `to_resp`, `number`, `float` | conversions between Lua values and RESP |
+//! | `reader` | the reader of RESP replies, which `flaredb` shares |
 //! | `vm` | the Lua C API and the enforcement of limits |
 //! | `api` | the types that callers use |
 
@@ -21,6 +22,7 @@ mod float;
 mod from_resp;
 mod interpreter;
 mod number;
+mod reader;
 mod stdlib;
 #[cfg(test)]
 mod tests;
@@ -30,3 +32,4 @@ mod vm;
 pub use api::{Flags, Host, Limits, Outcome, REDIS_VERSION, Script};
 pub use float::Shortest;
 pub use interpreter::{check, run};
+pub use reader::{ReadError, Reader, Token};

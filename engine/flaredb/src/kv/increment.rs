@@ -3,9 +3,9 @@
 use super::answer::{bulk, error, integer};
 use super::apply::{deadline_of, has_head};
 use super::float::Float;
-use super::number::{Decimal, parse_i64};
 use super::record::Record;
 use super::{Partition, WRONG_TYPE};
+use crate::resp::number::{Decimal, parse_i64};
 
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 const FIELD_NOT_AN_INTEGER: &str = "ERR hash value is not an integer";

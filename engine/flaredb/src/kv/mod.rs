@@ -41,7 +41,6 @@ mod increment;
 mod keys;
 pub(crate) mod memory;
 mod mutation;
-pub mod number;
 mod object_info;
 mod partition;
 mod pins;
@@ -96,6 +95,7 @@ pub(crate) use versions::{
 
 use crate::plant::Plant;
 use crate::register::{self, Register};
+pub use crate::resp::number;
 use crate::slots::{SlotMap, SlotRange, SlotSet};
 use apply::{LOOK_AHEAD, key_to_prefetch};
 use distributed::WriteIndex;

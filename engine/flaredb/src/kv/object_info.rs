@@ -2,11 +2,11 @@
 
 use super::answer::{bulk, error, integer};
 use super::fields::field;
-use super::number::parse_i64;
 use super::query::KeyFact;
 use super::read::{FIELDS_AT_ONCE, SCAN_COUNT_MAX};
 use super::record::Record;
 use super::{Partition, SLOT_BYTES};
+use crate::resp::number::parse_i64;
 
 /// Redis keeps strings up to this length together with what it knows of them.
 const EMBEDDED_BYTES_MAX: usize = 44;

@@ -1,6 +1,6 @@
 //! The client side of RESP, used by the command-line tools and tests.
 
-use crate::kv::number::parse_i64;
+use super::{ReadError, Reader, Token};
 
 /// Replies nested deeper than this are refused.
 const DEPTH_MAX: usize = 8;
@@ -36,11 +36,11 @@ impl Reply {
     /// # Errors
     /// The input is not valid RESP or is nested too deeply.
     pub fn parse(input: &[u8]) -> Result<Option<(Self, usize)>, BadReply> {
-        let mut at = 0;
-        match parse(input, &mut at, 0) {
-            Ok(reply) => Ok(Some((reply, at))),
-            Err(Stop::Unfinished) => Ok(None),
-            Err(Stop::Bad) => Err(BadReply),
+        let mut reader = Reader::new(input);
+        match parse(&mut reader, 0) {
+            Ok(reply) => Ok(Some((reply, input.len() - reader.rest().len()))),
+            Err(ReadError::Incomplete) => Ok(None),
+            Err(ReadError::Malformed) => Err(BadReply),
         }
     }
 
@@ -54,49 +54,27 @@ impl Reply {
     }
 }
 
-enum Stop {
-    Unfinished,
-    Bad,
-}
-
-fn parse(input: &[u8], at: &mut usize, depth: usize) -> Result<Reply, Stop> {
-    let rest = input.get(*at..).unwrap_or_default();
-    let end = rest.windows(2).position(|pair| pair == b"\r\n").ok_or(Stop::Unfinished)?;
-    let (kind, line) = rest[..end].split_first().ok_or(Stop::Bad)?;
-    *at += end + 2;
-    let length = || parse_i64(line).ok_or(Stop::Bad);
-    Ok(match kind {
-        b'+' => Reply::Status(line.to_vec()),
-        b'-' => Reply::Error(line.to_vec()),
-        b':' => Reply::Integer(length()?),
-        b'_' => Reply::Nil,
-        b'$' | b'=' => {
-            let length = length()?;
-            let Ok(length) = usize::try_from(length) else {
-                return Ok(Reply::Nil);
-            };
-            let whole = input.get(*at..*at + length + 2).ok_or(Stop::Unfinished)?;
-            *at += length + 2;
-            let text = &whole[..length];
-            Reply::Bulk(if *kind == b'=' { text.get(4..).unwrap_or(text) } else { text }.to_vec())
+fn parse(reader: &mut Reader<'_>, depth: usize) -> Result<Reply, ReadError> {
+    let token = reader.read()?;
+    let mut element = || parse(reader, depth + 1);
+    Ok(match token {
+        Token::Status(text) => Reply::Status(text.to_vec()),
+        Token::Error(text) => Reply::Error(text.to_vec()),
+        Token::Integer(value) => Reply::Integer(value),
+        Token::Bulk(bytes) => Reply::Bulk(bytes.to_vec()),
+        Token::Verbatim(text) => Reply::Bulk(text.get(4..).unwrap_or(text).to_vec()),
+        Token::Null | Token::NullBulk => Reply::Nil,
+        Token::Double(_) | Token::BigNumber(_) | Token::Boolean(_) => {
+            return Err(ReadError::Malformed);
         }
-        b'*' | b'~' | b'%' if depth >= DEPTH_MAX => return Err(Stop::Bad),
-        b'*' | b'~' => {
-            let length = length()?;
-            if length < 0 {
-                return Ok(Reply::Nil);
-            }
-            let items: Result<_, _> = (0..length).map(|_| parse(input, at, depth + 1)).collect();
-            Reply::Array(items?)
+        _ if depth >= DEPTH_MAX => return Err(ReadError::Malformed),
+        Token::NullArray => Reply::Nil,
+        Token::Array(count) | Token::Set(count) => {
+            Reply::Array((0..count).map(|_| element()).collect::<Result<_, _>>()?)
         }
-        b'%' => {
-            let mut pairs = Vec::new();
-            for _ in 0..length()? {
-                pairs.push((parse(input, at, depth + 1)?, parse(input, at, depth + 1)?));
-            }
-            Reply::Map(pairs)
+        Token::Map(count) => {
+            Reply::Map((0..count).map(|_| Ok((element()?, element()?))).collect::<Result<_, _>>()?)
         }
-        _ => return Err(Stop::Bad),
     })
 }
 

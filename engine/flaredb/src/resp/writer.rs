@@ -1,6 +1,10 @@
 //! Encodes replies into a buffer.
 
-use crate::kv::number::Decimal;
+use std::io::Write as _;
+
+use flaredb_lua::Shortest;
+
+use super::number::Decimal;
 
 /// The version of the protocol that a connection speaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,6 +87,23 @@ impl<'a> Writer<'a> {
         self.length(b'=', text.len() + 4);
         self.out.extend_from_slice(b"txt:");
         self.out.extend_from_slice(text.as_bytes());
+        self.end();
+    }
+
+    /// Writes a double, or a bulk string in RESP2.
+    pub(crate) fn double(&mut self, value: f64) {
+        if self.version == Version::Three {
+            self.out.push(b',');
+        }
+        let start = self.out.len();
+        // Writing to memory does not fail.
+        let _ = write!(self.out, "{}", Shortest(value));
+        if self.version == Version::Two {
+            // The header needs the length, so it is written last and moved to the front.
+            let length = self.out.len() - start;
+            self.bulk_start(length);
+            self.out[start..].rotate_left(length);
+        }
         self.end();
     }
 

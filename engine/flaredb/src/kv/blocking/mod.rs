@@ -22,11 +22,11 @@ use super::answer::ArrayWriter;
 use super::codec::{Reader, take_value};
 use super::handoff::Inspect;
 use super::keys::Keys;
-use super::number::parse_u64;
 use super::partition::Partition;
-use super::types::{Db, Kind, Operation, is_null, split_line};
+use super::types::{Db, Kind, Operation, first_token, is_null};
 use super::{Answer, Kv};
 use crate::plant::CollectionPlant;
+use crate::resp::Token;
 use crate::slots::slot_of;
 
 /// What a poll has found at a key.
@@ -155,7 +155,10 @@ fn elements(partition: &Partition, key: &[u8], wanted: Wanted) -> Option<u64> {
     match Db::new(partition, partition.clock.now).get(key, kind).ok()? {
         None => Some(0),
         Some(_) if wanted == Wanted::Stream => Some(u64::MAX),
-        Some(_) => parse_u64(split_line(&read(partition, length, &[key]))?.0.strip_prefix(b":")?),
+        Some(_) => match first_token(&read(partition, length, &[key]))? {
+            (Token::Integer(count), _) => u64::try_from(count).ok(),
+            _ => None,
+        },
     }
 }
 

@@ -20,8 +20,9 @@ use crate::kv::checked::may_reply_long;
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
-use crate::kv::types::{self, Operation, is_null, split_line};
+use crate::kv::types::{self, Operation, first_token, is_null};
 use crate::kv::{Answer, Query, WRONG_TYPE};
+use crate::resp::{Token, Version, Writer};
 use crate::slots::slot_of;
 
 /// The words that every step repeats may have this many bytes. Only contrived options have more.
@@ -230,11 +231,11 @@ impl<'v> Decider<'v> {
         let (args, answer) = (operation.args(), self.answers[first_probe + 2]);
         let (source, destination) = (args.at(1), args.at(2));
         let encode = Operation::encode_named;
-        let [removal, insertion] = match (ends_of(operation), split_line(answer)) {
-            (None, Some((b":1", _))) => {
+        let [removal, insertion] = match (ends_of(operation), first_token(answer)) {
+            (None, Some((Token::Integer(1), _))) => {
                 [encode("srem", &[source, args.at(3)]), encode("sadd", &[destination, args.at(3)])]
             }
-            (Some([from_left, to_left]), Some((_, [element @ .., b'\r', b'\n']))) => [
+            (Some([from_left, to_left]), Some((Token::Bulk(element), _))) => [
                 encode(if from_left { "lpop" } else { "rpop" }, &[source]),
                 encode(if to_left { "lpush" } else { "rpush" }, &[destination, element]),
             ],
@@ -248,14 +249,17 @@ impl<'v> Decider<'v> {
 /// Appends the reply to an XREAD, given the replies for its single streams.
 pub(super) fn merge_streams(answers: &[&[u8]], reply: &mut Vec<u8>) {
     let found =
-        Vec::from_iter(answers.iter().filter(|a| !is_null(a)).filter_map(|a| split_line(a)));
-    // The header is that of an array in RESP2, and of a map in RESP3.
-    let Some(&([kind, ..], _)) = found.first() else {
+        Vec::from_iter(answers.iter().filter(|a| !is_null(a)).filter_map(|a| first_token(a)));
+    let Some((header, _)) = found.first() else {
         return reply.extend_from_slice(answers.first().copied().unwrap_or_default());
     };
     if found.iter().map(|(_, stream)| stream.len()).sum::<usize>() > ANSWER_BYTES_MAX {
         return error(reply, TOO_LONG);
     }
-    written(reply, format!("{}{}\r\n", char::from(*kind), found.len()).as_bytes());
+    written(reply, b"");
+    match header {
+        Token::Map(_) => Writer::new(reply, Version::Three).map(found.len()),
+        _ => Writer::new(reply, Version::Two).array(found.len()),
+    }
     found.iter().for_each(|(_, stream)| reply.extend_from_slice(stream));
 }

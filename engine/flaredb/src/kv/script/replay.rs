@@ -11,6 +11,7 @@ use crate::kv::entry::{ExpireIf, FieldAnswer, Life, hash_expire};
 use crate::kv::partition::Partition;
 use crate::kv::types::{CommandId, Operation};
 use crate::kv::{Answer, Write};
+use crate::resp::{Reader, Token};
 
 /// A condition that no expiry time meets.
 const NEVER: ExpireIf = ExpireIf(ExpireIf::NX | ExpireIf::XX);
@@ -88,14 +89,12 @@ fn id_position(args: &[&[u8]]) -> usize {
 }
 
 /// The bulk strings of a RESP reply that is one, or a list of them.
-fn strings(mut reply: &[u8]) -> Vec<&[u8]> {
-    let mut all = Vec::new();
-    while let Some(end) = reply.iter().position(|byte| *byte == b'\n') {
-        let (line, rest) = reply.split_at(end + 1);
-        let digits = line.strip_prefix(b"$").map(<[u8]>::trim_ascii_end);
-        let length = digits.and_then(crate::kv::number::parse_u64).map(|length| length as usize);
-        all.extend(length.and_then(|length| rest.get(..length)));
-        reply = rest.get(length.map_or(0, |length| length + 2)..).unwrap_or_default();
+fn strings(reply: &[u8]) -> Vec<&[u8]> {
+    let (mut reader, mut all) = (Reader::new(reply), Vec::new());
+    while let Ok(token) = reader.read() {
+        if let Token::Bulk(bytes) = token {
+            all.push(bytes);
+        }
     }
     all
 }

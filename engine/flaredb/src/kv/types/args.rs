@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 use super::{Error, Result, double};
-use crate::kv::number::parse_i64;
+use crate::resp::number::parse_i64;
 
 /// Longer timeouts would overflow a deadline in Unix milliseconds.
 const TIMEOUT_MS_MAX: f64 = 9e18;

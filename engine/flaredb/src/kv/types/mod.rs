@@ -33,7 +33,7 @@ pub(crate) use operation::Operation;
 pub(super) use pages::PREFIX_BYTES;
 pub(crate) use pages::{Collection, CollectionMut, Pages, PagesMut};
 pub(crate) use reply::Reply;
-pub(super) use rewrite::{is_null, split_line};
+pub(super) use rewrite::{first_token, is_null};
 pub use stream::StreamFields;
 
 /// The type of a collection. The numbers are part of the log and snapshot formats.

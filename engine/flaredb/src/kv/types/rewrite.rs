@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::{BLOCKS, Collection, CommandId, Operation, stream};
 use crate::kv::Answer;
+use crate::resp::{Reader, Token};
 
 impl<'a> Operation<'a> {
     /// Decodes an entry or a query.
@@ -45,12 +46,12 @@ impl Collection<'_> {
 
 /// Whether the reply of a collection command is null, in either protocol version.
 pub(in crate::kv) fn is_null(reply: &[u8]) -> bool {
-    matches!(Answer::decode(reply), Some(Answer::Written(b"$-1\r\n" | b"*-1\r\n" | b"_\r\n")))
+    matches!(first_token(reply), Some((Token::Null | Token::NullBulk | Token::NullArray, [])))
 }
 
-/// The reply of a collection command without its first line. Also returns that line.
-pub(in crate::kv) fn split_line(reply: &[u8]) -> Option<(&[u8], &[u8])> {
+/// The first token of the reply of a collection command, and the bytes after it.
+pub(in crate::kv) fn first_token(reply: &[u8]) -> Option<(Token<'_>, &[u8])> {
     let Answer::Written(resp) = Answer::decode(reply)? else { return None };
-    let end = resp.iter().position(|byte| *byte == b'\r')?;
-    Some((&resp[..end], resp.get(end + 2..)?))
+    let mut reader = Reader::new(resp);
+    Some((reader.read().ok()?, reader.rest()))
 }

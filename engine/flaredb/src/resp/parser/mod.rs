@@ -4,7 +4,7 @@
 //! executing the command. Parsing resumes where an incomplete command ended, so the work stays
 //! linear even if a command arrives byte by byte.
 
-use crate::kv::number::parse_i64;
+use super::number::parse_i64;
 
 mod discard;
 #[cfg(test)]

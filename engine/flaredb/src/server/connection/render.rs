@@ -3,8 +3,8 @@
 use engine::{GroupId, NodeId, NodeView, Outcome, RequestError};
 
 use crate::command::{CommandError, Merge};
-use crate::kv::number::Decimal;
 use crate::kv::{Answer, Items};
+use crate::resp::number::Decimal;
 use crate::resp::{Version, Writer};
 use crate::server::fan_out::{FanOut, without_redirect};
 use crate::server::health::causes;

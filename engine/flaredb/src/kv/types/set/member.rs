@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 
-use crate::kv::number::Decimal;
+use crate::resp::number::Decimal;
 
 /// A member: borrowed from a page, or formatted from a stored integer.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,7 @@
 //! Numeric arguments that set and sorted-set commands have in common.
 
-use crate::kv::number::parse_i64;
 use crate::kv::types::{Error, Result};
+use crate::resp::number::parse_i64;
 
 /// Parses an integer of at least `min`. Any other text gets `error`.
 pub(crate) fn at_least(text: &[u8], min: u64, error: Error) -> Result<u64> {

@@ -4,9 +4,9 @@
 //! same position, so a member that stays for the whole scan is returned exactly once.
 
 use super::member::Ranked;
-use crate::kv::number::{Decimal, parse_u64};
 use crate::kv::search::Search;
 use crate::kv::types::{Args, Error, Reply, Result, double};
+use crate::resp::number::{Decimal, parse_u64};
 
 /// A page ends after this many members, whatever its COUNT.
 const PAGE_MEMBERS_MAX: u64 = 10_000;

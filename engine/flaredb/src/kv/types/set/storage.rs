@@ -10,8 +10,8 @@ use super::index::{Entry, Index};
 use super::integers::{self, Integers};
 use super::member::{Iter, Member, Members, Ranked, Scored};
 use super::packed::{self, INDEXED, PACKED};
-use crate::kv::number::{Decimal, parse_i64};
 use crate::kv::types::{Collection, CollectionMut, Pages, PagesMut};
+use crate::resp::number::{Decimal, parse_i64};
 
 type SetIndex = Index<0>;
 

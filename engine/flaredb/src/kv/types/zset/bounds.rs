@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use super::storage::SortedSet;
-use crate::kv::number::parse_i64;
 use crate::kv::types::set::member::Members;
 use crate::kv::types::{Error, Result, double};
+use crate::resp::number::parse_i64;
 
 /// What the bounds of a range are compared with.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -7,10 +7,10 @@
 
 use std::ops::Range;
 
-use crate::kv::number::{Decimal, parse_i64};
 use crate::kv::types::set::index::Entry;
 use crate::kv::types::set::member::{Member, Scored};
 use crate::kv::types::set::packed;
+use crate::resp::number::{Decimal, parse_i64};
 
 const INTEGER_MEMBER: u8 = 0x80;
 
