@@ -15,9 +15,10 @@ use super::entry::{
 };
 use super::keys::Keys;
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
+use super::request::Decoded;
 use super::sessions::{self, Numbered};
 use super::transaction::{GROWTH_MAX, TOO_LARGE, is_write};
-use super::types::{FAST, Operation, RETURNS};
+use super::types::{FAST, RETURNS};
 use super::{Kv, List, Partition, Query, Write};
 
 /// A request of this size has a reply of less than 4 MiB, unless it returns stored data.
@@ -77,35 +78,32 @@ pub(crate) fn checked(entry: Bytes) -> Bytes {
 /// Whether the reply to a request may exceed a limit. Checked entries depend on the result, so it
 /// must not change for an existing command.
 pub(crate) fn may_reply_long(request: Step<'_>) -> bool {
-    let (data, is_large) = match request {
-        Step::Known(_) => return false,
-        Step::Write(data) | Step::Read(data) => (data, data.len() > SHORT_REQUEST_BYTES),
-    };
-    if let Step::Read(query) = request {
-        return match (Query::decode(query), Operation::of_query(query)) {
-            (Some((_, query)), _) => !matches!(
-                query,
-                Query::Length(_)
-                    | Query::Kind(_)
-                    | Query::HashSize(_)
-                    | Query::Life { .. }
-                    | Query::Count(_)
-            ),
-            (None, operation) => is_large || operation.is_none_or(|it| !it.1.command().has(FAST)),
-        };
-    }
-    match Write::decode(data).map(|(_, write)| write) {
-        None => Operation::of_entry(data).is_some_and(|(_, it)| it.command().has(RETURNS)),
-        Some(Write::Once { entry, .. }) => may_reply_long(Step::Write(entry)),
-        Some(Write::Transaction { steps, .. }) => {
-            is_large || steps.iter().filter_map(Step::decode).any(may_reply_long)
-        }
-        Some(Write::HashExpire { answer, .. }) => is_large || answer == FieldAnswer::Value,
-        Some(Write::Set { answer, .. }) => answer == SetAnswer::Old,
-        Some(Write::Take(_) | Write::GetExpire { .. }) => true,
-        // A float can have 5,000 digits.
-        Some(Write::AddFloat { .. } | Write::HashAddFloat { .. }) => true,
-        Some(_) => false,
+    let (Step::Write(data) | Step::Read(data)) = request else { return false };
+    let (is_large, is_read) = (data.len() > SHORT_REQUEST_BYTES, matches!(request, Step::Read(_)));
+    match Decoded::of(request) {
+        None | Some(Decoded::Known(_)) => is_read,
+        Some(Decoded::Collection(it)) if is_read => is_large || !it.command().has(FAST),
+        Some(Decoded::Collection(it)) => it.command().has(RETURNS),
+        Some(Decoded::Query(query)) => !matches!(
+            query,
+            Query::Length(_)
+                | Query::Kind(_)
+                | Query::HashSize(_)
+                | Query::Life { .. }
+                | Query::Count(_)
+        ),
+        Some(Decoded::Write(write)) => match write {
+            Write::Once { entry, .. } => may_reply_long(Step::Write(entry)),
+            Write::Transaction { steps, .. } => {
+                is_large || steps.iter().filter_map(Step::decode).any(may_reply_long)
+            }
+            Write::HashExpire { answer, .. } => is_large || answer == FieldAnswer::Value,
+            Write::Set { answer, .. } => answer == SetAnswer::Old,
+            Write::Take(_) | Write::GetExpire { .. } => true,
+            // A float can have 5,000 digits.
+            Write::AddFloat { .. } | Write::HashAddFloat { .. } => true,
+            _ => false,
+        },
     }
 }
 

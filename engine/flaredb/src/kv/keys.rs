@@ -4,7 +4,7 @@ use engine::Scope;
 
 use super::codec::{header, take_value};
 use super::entry::{self, Step};
-use super::mutation::Mutation;
+use super::request::{Decoded, Mutation};
 use super::types::Operation;
 use super::{Query, Write, query};
 use crate::slots::SlotSet;
@@ -28,35 +28,43 @@ pub(super) enum Keys<'a> {
     WritesAll,
 }
 
-impl<'a> Keys<'a> {
+impl<'a> Mutation<'a> {
     #[inline]
-    pub(super) fn of_mutation(mutation: Mutation<'a>) -> Self {
-        match mutation {
-            Mutation::Write(write) | Mutation::Checked(write) => Self::of_write(write),
-            Mutation::Collection(operation) => Self::of_operation(operation),
+    pub(super) fn keys(self) -> Keys<'a> {
+        match self {
+            Self::Write(write) | Self::Checked(write) => Keys::of_write(write),
+            Self::Collection(operation) => Decoded::Collection(operation).keys(),
         }
     }
+}
 
-    pub(super) fn of_operation(operation: Operation<'a>) -> Self {
-        operation.only_key().map_or(Self::Operation(operation), Self::One)
-    }
-
-    fn of_encoded_mutation(entry: &'a [u8]) -> Self {
-        Mutation::decode(entry).map_or(Self::None, |(_, mutation)| Self::of_mutation(mutation))
-    }
-
-    fn of_encoded_query(data: &'a [u8]) -> Self {
-        match Query::decode(data) {
-            Some((_, query)) => Self::of_query(query),
-            None => Operation::of_query(data).map_or(Self::None, |(_, it)| Self::of_operation(it)),
+impl<'a> Decoded<'a> {
+    #[inline]
+    pub(super) fn keys(self) -> Keys<'a> {
+        match self {
+            Self::Write(write) => Keys::of_write(write),
+            Self::Query(query) => Keys::of_query(query),
+            Self::Collection(it) => it.only_key().map_or(Keys::Operation(it), Keys::One),
+            Self::Known(_) => Keys::None,
         }
     }
+}
 
-    pub(super) fn of_write(write: Write<'a>) -> Self {
+impl<'a> Keys<'a> {
+    pub(super) fn of(step: Step<'a>) -> Self {
+        Decoded::of(step).map_or(Self::None, Decoded::keys)
+    }
+
+    /// Like [`Keys::of`], for an encoded step.
+    pub(super) fn of_step(step: &'a [u8]) -> Self {
+        Step::decode(step).map_or(Self::None, Self::of)
+    }
+
+    fn of_write(write: Write<'a>) -> Self {
         match write {
             Write::AdvanceClock | Write::Forget(_) => Self::None,
             Write::Clear => Self::WritesAll,
-            Write::Once { entry, .. } => Self::of_encoded_mutation(entry),
+            Write::Once { entry, .. } => Self::of(Step::Write(entry)),
             Write::Transaction { watched, steps } => Self::Transaction { watched, steps },
             Write::Delete(keys) => Self::Listed(keys, 1),
             Write::SetMany { pairs, .. } => Self::Listed(pairs, 2),
@@ -80,7 +88,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    pub(super) fn of_query(query: Query<'a>) -> Self {
+    fn of_query(query: Query<'a>) -> Self {
         match query {
             Query::Size | Query::Scan { .. } | Query::Random(_) | Query::SlotSize(_) => {
                 Self::ReadsAll
@@ -104,24 +112,12 @@ impl<'a> Keys<'a> {
         }
     }
 
-    pub(super) fn of_step(step: &'a [u8]) -> Self {
-        Step::decode(step).map_or(Self::None, Self::of_request)
-    }
-
-    pub(super) fn of_request(request: Step<'a>) -> Self {
-        match request {
-            Step::Write(entry) => Self::of_encoded_mutation(entry),
-            Step::Read(query) => Self::of_encoded_query(query),
-            Step::Known(_) => Self::None,
-        }
-    }
-
     /// The keys of any entry that takes effect in one group.
     pub(super) fn of_entry(data: &'a [u8]) -> Self {
         match header(data) {
             Some((entry::CLEAR_SLOTS, ..)) => Self::WritesAll,
             Some((entry::LOGGED_READ, _, query)) => Self::of_read(query),
-            _ => Self::of_encoded_mutation(data),
+            _ => Self::of(Step::Write(data)),
         }
     }
 
@@ -132,7 +128,7 @@ impl<'a> Keys<'a> {
             Some((query::READ_SLOTS, _, operands)) => take_value::<SlotSet>(operands).map(|t| t.1),
             _ => Some(data),
         };
-        inner.map_or(Self::None, Self::of_encoded_query)
+        inner.map_or(Self::None, |query| Self::of(Step::Read(query)))
     }
 
     #[inline]

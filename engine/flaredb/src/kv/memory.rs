@@ -17,8 +17,7 @@ use super::codec::{Reader, header, put_varint, start};
 use super::distributed::Plan;
 use super::entry::{self, Step};
 use super::keys::Keys;
-use super::mutation::Mutation;
-use super::script::is_verdict;
+use super::request::{Envelope, Mutation};
 use super::types::GROWS;
 use super::{Kv, Write};
 use crate::slots::slot_of;
@@ -111,15 +110,12 @@ impl NodeMemory {
 /// Returns whether `test` holds for a command of `entry`. The effects of a script have none: they
 /// were checked during its evaluation.
 fn has_command(entry: &[u8], test: &dyn Fn(Mutation<'_>) -> bool) -> bool {
-    match Write::decode(entry) {
-        Some((_, Write::Once { entry, .. })) => has_command(entry, test),
-        Some((_, Write::Transaction { steps, .. })) => {
-            let mut steps = steps.iter().filter_map(Step::decode).peekable();
-            !matches!(steps.peek(), Some(Step::Known(reply)) if is_verdict(reply))
-                && steps.any(|step| matches!(step, Step::Write(entry) if has_command(entry, test)))
-        }
-        _ => Mutation::decode(entry).is_some_and(|(_, command)| test(command)),
+    let request = Envelope::of_entry(entry);
+    if !request.has_session() && request.transaction().is_none() {
+        return Mutation::decode(entry).is_some_and(|(_, command)| test(command));
     }
+    !request.has_verdict()
+        && request.steps().any(|step| matches!(step, Step::Write(it) if has_command(it, test)))
 }
 
 /// Returns whether `entry` has a command with Redis's `denyoom` flag.
@@ -192,7 +188,7 @@ impl Kv {
                         Mutation::Checked(_) => false,
                         Mutation::Collection(operation) => operation.command().name == "smove",
                     };
-                    let (keys, mut full) = (Keys::of_mutation(command), Vec::new());
+                    let (keys, mut full) = (command.keys(), Vec::new());
                     if is_move {
                         keys.for_each(&mut |key| {
                             full.push(is_full(plan.groups()[plan.part_of(key)]))
@@ -210,9 +206,9 @@ impl Kv {
         // If the slot has moved, the write has no effect and its reply says so.
         self.owner(slot_of(key))?;
         let mut query = start(REFUSAL, 0, 0);
-        if let Some((_, Write::Once { session, write, .. })) = Write::decode(request) {
-            put_varint(&mut query, session);
-            put_varint(&mut query, write);
+        if let Some(once) = Envelope::of_entry(request).once() {
+            put_varint(&mut query, once.session);
+            put_varint(&mut query, once.write);
             query.extend_from_slice(key);
         }
         Some(query.into())

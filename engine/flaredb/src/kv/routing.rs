@@ -12,13 +12,11 @@ use super::answer::{COVERED, MOVED, behind, bulk_or_nil, error, integer, old, st
 use super::apply::{LOOK_AHEAD, UNKNOWN_ENTRY};
 use super::codec::{header, put_value, start, take_value, with_stamp};
 use super::distributed::is_distributed;
-use super::entry;
-use super::keys::Keys;
-use super::mutation::Mutation;
+use super::entry::{self, Step};
 use super::partition::Partition;
 use super::read::UNKNOWN_QUERY;
 use super::record::Record;
-use super::types::Operation;
+use super::request::{Decoded, Mutation};
 use super::{EXPIRED_PER_ADVANCE, EXPIRED_PER_ENTRY, Kv, Query, Write, query};
 use crate::plant::Plant;
 use crate::slots::{SlotSet, slot_of};
@@ -145,10 +143,10 @@ impl Kv {
     pub(super) fn execute(&mut self, data: &[u8], reply: &mut Vec<u8>) {
         let decoded = Mutation::decode(data);
         if let (Some(index), Some((_, write))) = (&mut self.write_index, decoded) {
-            index.note_write(Keys::of_mutation(write));
+            index.note_write(write.keys());
         }
         if let (Some(waiters), Some((_, write))) = (&mut self.waiters, decoded) {
-            waiters.note_write(Keys::of_mutation(write));
+            waiters.note_write(write.keys());
         }
         match decoded {
             Some((stamp, write)) if self.is_unchanged() => {
@@ -206,7 +204,7 @@ impl Kv {
             _ => {
                 // Connections send a transaction without keys to the owner of slot 0.
                 // Outside a distributed transaction, all keys share a slot.
-                let slot = Keys::of_mutation(write).first().map_or(0, slot_of);
+                let slot = write.keys().first().map_or(0, slot_of);
                 self.advance_clocks(stamp);
                 let Some(index) = self.owner(slot) else { return put_moved(reply, data) };
                 let partition = &mut self.partitions[index];
@@ -272,33 +270,29 @@ impl Kv {
             Some((query::RECENT, _, inner)) => (inner, None),
             other => (data, other.map(|(_, stamp, _)| stamp)),
         };
-        let query = Query::decode(inner).map(|(_, query)| query);
-        let keys = match (query, Operation::of_query(inner)) {
-            (Some(query), _) => Keys::of_query(query),
-            (None, Some((_, operation))) => Keys::of_operation(operation),
-            (None, None) => {
-                if self.answer_for_group(inner, stamp, reply).is_none() {
-                    error(reply, UNKNOWN_QUERY);
-                }
-                return None;
+        let Some(decoded) = Decoded::of(Step::Read(inner)) else {
+            if self.answer_for_group(inner, stamp, reply).is_none() {
+                error(reply, UNKNOWN_QUERY);
             }
+            return None;
         };
+        let keys = decoded.keys();
         // A follower read has a staleness bound, which a locked key may exceed.
         let is_follower_read = stamp.is_none() && query::stamp(data) != Some(0);
         if is_follower_read && self.has_locked_key(keys) {
             old(reply);
             return None;
         }
-        let owner = match query {
+        let owner = match decoded {
             _ if self.is_unchanged() => Some(0),
-            Some(query @ (Query::Size | Query::Random(_))) => {
+            Decoded::Query(query @ (Query::Size | Query::Random(_))) => {
                 self.answer_for_slots(None, query, inner, stamp, reply);
                 return None;
             }
             // A cursor is valid in one partition only.
-            Some(Query::Scan { .. }) if self.serving().count() > 1 => None,
-            Some(Query::Scan { .. }) => self.owners.first().map(|(_, index)| *index),
-            Some(Query::SlotSize(slot)) => self.owner(slot),
+            Decoded::Query(Query::Scan { .. }) if self.serving().count() > 1 => None,
+            Decoded::Query(Query::Scan { .. }) => self.owners.first().map(|(_, index)| *index),
+            Decoded::Query(Query::SlotSize(slot)) => self.owner(slot),
             _ => self.owner(keys.first().map_or(0, slot_of)),
         };
         match owner {

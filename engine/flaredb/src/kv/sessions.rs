@@ -15,11 +15,10 @@ use bytes::Bytes;
 
 use super::answer::error;
 use super::apply::UNKNOWN_ENTRY;
-use super::checked::{ReplyLimit, checked, is_checked, may_reply_long};
+use super::checked::{ReplyLimit, checked, may_reply_long};
 use super::entry::Step;
 use super::hash::hash;
-use super::keys::Keys;
-use super::mutation::Mutation;
+use super::request::Mutation;
 use super::session::{EncodedSession, OVERHEAD_BYTES, Session};
 use super::{Partition, Write};
 use crate::slots::{SlotSet, slot_of};
@@ -60,17 +59,7 @@ pub(super) struct Numbered {
 }
 
 impl Numbered {
-    /// Divides an entry into its session numbers, if it has any, and its write.
-    pub(super) fn split(data: &[u8]) -> (Option<Self>, &[u8]) {
-        match Write::decode(data) {
-            Some((_, Write::Once { session, write, first, entry })) => {
-                (Some(Self { session, write, first, is_checked: is_checked(data) }), entry)
-            }
-            _ => (None, data),
-        }
-    }
-
-    /// The inverse of [`Numbered::split`].
+    /// Encodes `entry` under these numbers.
     pub(super) fn wrap(self, entry: &[u8], stamp: u64) -> Bytes {
         let Self { session, write, first, is_checked } = self;
         let once = Write::Once { session, write, first, entry }.encode(stamp);
@@ -254,7 +243,7 @@ impl Partition {
             | None => return error(reply, UNKNOWN_ENTRY),
             Some((_, inner)) => inner,
         };
-        let slot = once.is_checked.then(|| Keys::of_mutation(inner).first().map_or(0, slot_of));
+        let slot = once.is_checked.then(|| inner.keys().first().map_or(0, slot_of));
         if let Some(session) = self.open_session(once, slot, reply) {
             let start = reply.len();
             if once.is_checked && may_reply_long(Step::Write(entry)) {

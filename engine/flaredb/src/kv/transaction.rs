@@ -6,9 +6,9 @@ use super::answer::{Answer, ArrayWriter, changed, error, status, written};
 use super::apply::UNKNOWN_ENTRY;
 use super::entry::Step;
 use super::hash::hash;
-use super::mutation::Mutation;
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::record::{Head, Record};
+use super::request::Mutation;
 use super::sessions;
 use super::{EXPIRED_PER_ENTRY, List, Partition, Query, Write};
 

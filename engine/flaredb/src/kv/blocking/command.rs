@@ -6,6 +6,7 @@ use engine::Op;
 use super::table::{WaiterId, Wanted};
 use crate::kv::answer::{changed, error};
 use crate::kv::codec::{put_bytes, put_value, start};
+use crate::kv::request::Envelope;
 use crate::kv::sessions::Numbered;
 use crate::kv::types::{Args, BLOCKS, Keys, Kind, Operation, is_null};
 use crate::kv::{Answer, entry, query};
@@ -30,10 +31,8 @@ impl BlockingCommand {
     /// Returns `None` if the request never blocks, and the error reply if it is invalid.
     pub(crate) fn new(op: &Op) -> Option<Result<Self, Bytes>> {
         let (Op::Write(request) | Op::Read(request)) = op else { return None };
-        let (data, once) = match (op, Numbered::split(request)) {
-            (Op::Write(_), (once, inner)) => (request.slice_ref(inner), once),
-            _ => (request.clone(), None),
-        };
+        let envelope = Envelope::of_op(op);
+        let (data, once) = (request.slice_ref(envelope.inner_bytes()), envelope.once());
         let operation = Operation::of_request(&data).filter(|it| it.command().has(BLOCKS))?;
         let (args, mut positions) = (operation.args(), operation.key_positions());
         let (timeout_ms, mut ids) = (timeout_of(&operation, &args)?, Vec::new());

@@ -30,7 +30,7 @@ use engine::{Admission, GroupId, LogId, Op, RestoreError, Scope, TransactionStat
 pub use self::cut::CutTransactions;
 use self::participant::Data;
 pub(crate) use self::participant::rerouted;
-pub(crate) use self::plan::{KEYS_MAX, Plan, is_over_limit, step_of};
+pub(crate) use self::plan::{KEYS_MAX, Plan, is_over_limit};
 pub(crate) use self::read::ReadRound;
 pub(super) use self::read::WriteIndex;
 use super::answer::error;
@@ -132,16 +132,7 @@ impl Kv {
         let unchanged = Admission::default();
         if let Op::Write(packet) = op {
             if packet.get(1) == Some(&entry::MAIL) {
-                let messages = self.mailbox.peek(packet).into_iter().flatten();
-                let operations =
-                    messages.filter_map(|(_, message)| match message == ANNOUNCEMENT {
-                        true => Some(entry::CHECKED_MAIL),
-                        false => message.starts_with(TAG).then_some(entry::STAMPED_MAIL),
-                    });
-                return match operations.max() {
-                    Some(operation) => unchanged.propose(wrap(operation, unix_ms, packet)),
-                    None => unchanged,
-                };
+                return self.mail_admission(packet, unix_ms);
             }
         }
         let Some(transactions) = self.busy_transactions() else { return unchanged };
@@ -155,6 +146,19 @@ impl Kv {
             }
             _ => unchanged,
         }
+    }
+
+    /// Stamps a packet that has an announcement or a message for the transactions.
+    fn mail_admission(&self, packet: &Bytes, unix_ms: u64) -> Admission {
+        let stamped = |operation| Admission::default().propose(wrap(operation, unix_ms, packet));
+        let mut has_transaction = false;
+        for (_, message) in self.mailbox.peek(packet).into_iter().flatten() {
+            if message == ANNOUNCEMENT {
+                return stamped(entry::CHECKED_MAIL);
+            }
+            has_transaction |= message.starts_with(TAG);
+        }
+        if has_transaction { stamped(entry::STAMPED_MAIL) } else { Admission::default() }
     }
 
     /// Notes the locks that a proposed entry may ask for.

@@ -18,6 +18,7 @@ use crate::kv::codec::{Reader, put_bytes, put_varint, start};
 use crate::kv::entry::{self, Life, Presence, SetAnswer, Step};
 use crate::kv::keys::Keys;
 use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
+use crate::kv::request::{Decoded, Envelope, step_of};
 use crate::kv::script::is_verdict;
 use crate::kv::sessions::Numbered;
 use crate::kv::transaction::TAKEN;
@@ -111,41 +112,7 @@ impl<'a> KeyStep<'a> {
     }
 }
 
-/// A write or a linearizable read, as a step.
-pub(crate) fn step_of(op: &Op) -> Step<'_> {
-    match op {
-        Op::Write(entry) => Step::Write(entry),
-        Op::Read(query) => Step::Read(query),
-        Op::ReadHere(_) | Op::Admin(_) => unreachable!("local requests are not forwarded"),
-    }
-}
-
 impl<'a> Plan<'a> {
-    /// Returns the number of keys that a request names, and their slots in ascending order.
-    pub(crate) fn slots_of(op: &Op) -> (usize, Vec<u16>) {
-        let mut slots = Vec::new();
-        Keys::of_request(step_of(op)).for_each(&mut |key| slots.push(slot_of(key)));
-        let count = slots.len();
-        slots.sort_unstable();
-        slots.dedup();
-        (count, slots)
-    }
-
-    /// Whether a request has the same effect and reply as one step among many of a transaction: it
-    /// names one key, and if it writes, it neither returns a value nor creates a much larger one.
-    pub(crate) fn is_batchable(op: &Op) -> bool {
-        let has_one_key = match Keys::of_request(step_of(op)) {
-            Keys::Listed(list, step) => list.len() == step,
-            keys => matches!(keys, Keys::One(_)),
-        };
-        let Op::Write(entry) = op else { return has_one_key };
-        let write = Write::decode(entry).map(|(_, write)| write);
-        let is_float = matches!(write, Some(Write::AddFloat { .. } | Write::HashAddFloat { .. }));
-        has_one_key
-            && (is_float || !may_reply_long(Step::Write(entry)))
-            && !matches!(write, Some(Write::SetRange { .. } | Write::Once { .. }))
-    }
-
     /// Plans a request, given the owner of each of its slots.
     pub(crate) fn new(op: &'a Op, routes: &[(u16, GroupId)]) -> Option<Self> {
         Self::of(step_of(op), routes)
@@ -177,7 +144,7 @@ impl<'a> Plan<'a> {
         if let Step::Write(entry) = request {
             plan.limit = ReplyLimit::of(entry).filter(|_| may_reply_long(request));
         }
-        plan.add_request(request)?;
+        plan.add_request(Envelope::of(request))?;
         plan.use_probes();
         plan.groups = routes.iter().map(|(_, group)| *group).collect();
         plan.groups.sort_unstable_by_key(|group| group.0);
@@ -208,71 +175,53 @@ impl<'a> Plan<'a> {
         (is_routed && plan.first_key().is_some()).then_some(plan)
     }
 
-    fn add_request(&mut self, request: Step<'a>) -> Option<()> {
-        let Step::Write(entry) = request else { return self.add_command(request) };
-        let Some((_, write)) = Write::decode(entry) else { return self.add_command(request) };
-        match write {
-            Write::Once { entry: inner, .. } if self.once.is_none() => {
-                self.once = Numbered::split(entry).0;
-                self.add_request(Step::Write(inner))
-            }
-            Write::Transaction { watched, steps } => {
-                (self.form, self.watched) = (Form::Exec, watched.pairs().collect());
-                steps.iter().try_for_each(|step| self.add_command(Step::decode(step)?))
-            }
-            Write::SetMany { pairs: all, only_if_none: true } => {
+    fn add_request(&mut self, request: Envelope<'a>) -> Option<()> {
+        self.once = request.once();
+        if let Some((_, steps)) = request.transaction() {
+            (self.form, self.watched) = (Form::Exec, request.watched().collect());
+            return steps.iter().try_for_each(|step| self.add_command(Step::decode(step)?));
+        }
+        match Decoded::of(request.inner())? {
+            Decoded::Write(Write::SetMany { pairs: all, only_if_none: true }) => {
                 self.form = Form::SetIfAbsent;
                 self.watched = all.pairs().map(|(key, _)| (key, &ABSENT[..])).collect();
                 self.add_sets(all);
-                Some(())
             }
-            _ => self.add_command(request),
+            _ => self.add_command(request.inner())?,
         }
+        Some(())
     }
 
     fn add_command(&mut self, command: Step<'a>) -> Option<()> {
         let write = |entry: Bytes| Step::Write(&entry).encode();
         let read = |query: Bytes| Step::Read(&query).encode();
-        let (keys, is_blind) = match command {
-            Step::Known(reply) => {
-                self.commands.push((Merge::Known(reply), 0));
-                return Some(());
+        match Decoded::of(command)? {
+            Decoded::Known(reply) => self.commands.push((Merge::Known(reply), 0)),
+            Decoded::Write(Write::Transaction { .. } | Write::Once { .. }) => return None,
+            Decoded::Write(Write::SetMany { pairs, only_if_none: false }) => self.add_sets(pairs),
+            Decoded::Write(Write::Delete(keys)) => {
+                self.add_each(Merge::Sum, keys, |key| write(entry::delete(0, once(key))));
             }
-            Step::Write(entry) if Operation::of_entry(entry).is_some() => {
-                (Keys::of_request(command), false)
+            Decoded::Query(Query::Count(keys)) => {
+                self.add_each(Merge::Sum, keys, |key| read(query::count(0, once(key))));
             }
-            Step::Read(query) if Operation::of_query(query).is_some() => {
-                (Keys::of_request(command), false)
+            Decoded::Query(Query::Many(keys)) => {
+                self.add_each(Merge::Concatenate, keys, |key| read(query::many(0, once(key))));
             }
-            Step::Write(entry) => match Write::decode(entry)?.1 {
-                Write::SetMany { pairs, only_if_none: false } => {
-                    self.add_sets(pairs);
-                    return Some(());
-                }
-                Write::Delete(keys) => {
-                    return self.add_each(Merge::Sum, keys, |k| write(entry::delete(0, once(k))));
-                }
-                Write::Transaction { .. } | Write::Once { .. } => return None,
-                write @ Write::Set {
-                    presence: Presence::Any, answer: SetAnswer::Status, ..
-                } => (Keys::of_write(write), true),
-                write => (Keys::of_write(write), false),
-            },
-            Step::Read(query) => match Query::decode(query)?.1 {
-                Query::Count(keys) => {
-                    return self.add_each(Merge::Sum, keys, |k| read(query::count(0, once(k))));
-                }
-                Query::Many(keys) => {
-                    return self
-                        .add_each(Merge::Concatenate, keys, |k| read(query::many(0, once(k))));
-                }
-                Query::Versions(keys) => {
-                    let encode = |key| read(query::versions(0, once(key)));
-                    return self.add_each(Merge::Concatenate, keys, encode);
-                }
-                query => (Keys::of_query(query), false),
-            },
-        };
+            Decoded::Query(Query::Versions(keys)) => {
+                self.add_each(Merge::Concatenate, keys, |key| read(query::versions(0, once(key))));
+            }
+            decoded => self.add_whole(command, decoded)?,
+        }
+        Some(())
+    }
+
+    fn add_whole(&mut self, command: Step<'a>, decoded: Decoded<'a>) -> Option<()> {
+        let is_blind = matches!(
+            decoded,
+            Decoded::Write(Write::Set { presence: Presence::Any, answer: SetAnswer::Status, .. })
+        );
+        let keys = decoded.keys();
         let several = Some(keys).filter(|keys| !matches!(keys, Keys::One(_)));
         let encoded = command.encode();
         self.steps.push(KeyStep { several, ..KeyStep::new(keys.first()?, encoded, is_blind) });
@@ -280,16 +229,10 @@ impl<'a> Plan<'a> {
         Some(())
     }
 
-    fn add_each(
-        &mut self,
-        merge: Merge<'a>,
-        keys: List<'a>,
-        encode: impl Fn(&'a [u8]) -> Vec<u8>,
-    ) -> Option<()> {
+    fn add_each(&mut self, merge: Merge<'a>, keys: List<'a>, encode: impl Fn(&'a [u8]) -> Vec<u8>) {
         let step = |key| KeyStep::new(key, encode(key), false);
         self.steps.extend(keys.iter().map(step));
         self.commands.push((merge, keys.len()));
-        Some(())
     }
 
     fn add_sets(&mut self, all: List<'a>) {

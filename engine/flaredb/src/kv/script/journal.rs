@@ -10,9 +10,9 @@ use crate::kv::Write;
 use crate::kv::answer::error;
 use crate::kv::apply::UNKNOWN_ENTRY;
 use crate::kv::handoff::Tracker;
-use crate::kv::mutation::Mutation;
 use crate::kv::partition::Partition;
 use crate::kv::record::Record;
+use crate::kv::request::Mutation;
 use crate::kv::time::GroupClock;
 
 /// The original record, if there was one, of each key that has changed.

@@ -11,13 +11,14 @@ use engine::{Admission, EvaluationBatch, Op};
 
 use super::Runner;
 use super::journal::Savepoint;
-use super::request::{Body, Request, is_evaluated};
+use super::request::{Request, is_evaluated};
 use super::store::{Scope, Store};
 use super::verdict::Verdict;
 use crate::kv::checked::ReplyLimit;
 use crate::kv::codec::header;
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
+use crate::kv::request::Envelope;
 use crate::kv::sessions::Numbered;
 use crate::kv::{Kv, entry};
 use crate::plant::ScriptPlant;
@@ -117,7 +118,7 @@ impl Kv {
             Some(runner) => store.evaluate(request, &**runner, batch.view()),
             None => Verdict::aborted(NO_RUNNER),
         };
-        let once = Body::of(request.entry).once;
+        let once = request.envelope().once();
         let effects = store.effects_entry(&verdict, request, stamp);
         let effects = effects.unwrap_or_else(|| unreachable!("the store has a first key"));
         let reply_bytes = effects.len() + store.answer_bytes();
@@ -131,23 +132,23 @@ impl Kv {
     /// Applies a write that is not a script. Returns `None` if the batch must end.
     fn speculate(&mut self, write: &Bytes, speculation: &mut Speculation) -> Option<()> {
         let (_, stamp, _) = header(write)?;
-        let body = Body::of(write);
+        let request = Envelope::of_entry(write);
         let slot = slot_of(Keys::of_entry(write).first()?);
         let is_in_slot = |keys: Keys<'_>| {
             let mut all = !matches!(keys, Keys::WritesAll);
             keys.for_each(&mut |key| all &= slot_of(key) == slot);
             all
         };
-        let is_local = body.steps().all(|step| is_in_slot(Keys::of_request(step)));
+        let is_local = request.steps().all(|step| is_in_slot(Keys::of(step)));
         let index = self.owner(slot).filter(|_| is_local && !self.may_wait(write))?;
         let partition = speculation.enter(&mut self.partitions, index, stamp);
-        let mut reply = Vec::new();
+        let (inner, mut reply) = (request.inner_bytes(), Vec::new());
         partition.copied = 0;
         match ReplyLimit::of(write) {
-            Some(limit) => partition.try_write(body.inner, limit, &mut reply).then_some(())?,
-            None => partition.write_speculatively(body.inner, &mut reply),
+            Some(limit) => partition.try_write(inner, limit, &mut reply).then_some(())?,
+            None => partition.write_speculatively(inner, &mut reply),
         }
-        speculation.is_first_attempt(partition, body.once, reply.len()).then_some(())
+        speculation.is_first_attempt(partition, request.once(), reply.len()).then_some(())
     }
 
     /// Whether an entry may have to wait for the locks of a distributed transaction.

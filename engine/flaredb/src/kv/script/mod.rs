@@ -25,7 +25,7 @@ use engine::NodeView;
 
 pub(super) use self::journal::Journal;
 pub(super) use self::request::is_evaluated;
-pub(crate) use self::request::{Request, ScriptCall, has_script, is_call};
+pub(crate) use self::request::{Request, ScriptCall, is_call};
 pub(crate) use self::scratch::{Evaluated, KEYS_MAX, Scratch};
 pub(crate) use self::store::Store;
 pub(crate) use self::verdict::{Message, Verdict, conflict};

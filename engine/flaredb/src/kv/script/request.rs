@@ -10,11 +10,9 @@
 
 use bytes::Bytes;
 
-use crate::kv::Write;
-use crate::kv::codec::{List, Reader, header, listing, put_bytes, put_varint, start};
-use crate::kv::entry::{self, Step};
-use crate::kv::keys::Keys;
-use crate::kv::sessions::Numbered;
+use crate::kv::codec::{Reader, header, listing, put_bytes, put_varint, start};
+use crate::kv::entry::Step;
+use crate::kv::request::Envelope;
 
 const CALL: u8 = 254;
 const REQUEST: u8 = 255;
@@ -42,7 +40,7 @@ impl<'a> ScriptCall<'a> {
         listing(CALL, 0, &head, words.copied())
     }
 
-    pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
+    pub(in crate::kv) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (CALL, _, operands) = header(bytes)? else { return None };
         let mut reader = Reader(operands);
         let (flags, count) = (reader.u8()?, usize::try_from(reader.varint()?).ok()?);
@@ -58,60 +56,15 @@ impl<'a> ScriptCall<'a> {
     }
 }
 
-/// Whether an entry is a bare script call.
-pub(crate) fn is_call(entry: &[u8]) -> bool {
-    entry.get(1) == Some(&CALL)
+/// Whether a step is a bare script call.
+pub(crate) fn is_call(step: Step<'_>) -> bool {
+    matches!(step, Step::Write([_, CALL, ..]))
 }
 
 /// Whether an entry is a request for the leader's evaluation.
 #[inline]
 pub(in crate::kv) fn is_evaluated(entry: &[u8]) -> bool {
     entry.get(1) == Some(&REQUEST)
-}
-
-/// Whether an entry is a script call or contains one.
-#[inline]
-pub(crate) fn has_script(entry: &[u8]) -> bool {
-    match entry.get(1) {
-        Some(
-            &(entry::ONCE | entry::TRANSACTION | entry::CHECKED_ONCE | entry::CHECKED_TRANSACTION),
-        ) => {
-            let is_script = |step: Step<'_>| matches!(step, Step::Write(entry) if is_call(entry));
-            Body::of(entry).steps().any(is_script)
-        }
-        _ => is_call(entry),
-    }
-}
-
-/// An entry, divided into its session numbers and its commands.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Body<'a> {
-    pub(super) once: Option<Numbered>,
-    /// The entry without its session numbers.
-    pub(super) inner: &'a [u8],
-    /// The watched keys and the steps, if that is a transaction.
-    pub(super) transaction: Option<(List<'a>, List<'a>)>,
-}
-
-impl<'a> Body<'a> {
-    pub(super) fn of(entry: &'a [u8]) -> Self {
-        let (once, inner) = Numbered::split(entry);
-        let transaction = match Write::decode(inner) {
-            Some((_, Write::Transaction { watched, steps })) => Some((watched, steps)),
-            _ => None,
-        };
-        Self { once, inner, transaction }
-    }
-
-    pub(super) fn watched(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        self.transaction.into_iter().flat_map(|(watched, _)| watched.pairs())
-    }
-
-    pub(super) fn steps(&self) -> impl Iterator<Item = Step<'a>> + use<'a> {
-        let only = self.transaction.is_none().then_some(Step::Write(self.inner));
-        let steps = self.transaction.into_iter().flat_map(|(_, steps)| steps.iter());
-        steps.filter_map(Step::decode).chain(only)
-    }
 }
 
 /// A script call, or a transaction with script calls, possibly under `FLARE.ONCE`.
@@ -123,38 +76,8 @@ pub(crate) struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// Returns the declared keys in order, with repetitions. The first one locates the session.
-    ///
-    /// Some libraries declare empty keys as placeholders. These are left out, and are discovered
-    /// like undeclared keys if a script does use them.
-    pub(crate) fn keys_of(entry: &'a [u8]) -> Vec<&'a [u8]> {
-        Self::collect_keys(entry, true)
-    }
-
-    /// Whether an entry is under `FLARE.ONCE`.
-    pub(crate) fn is_once(entry: &[u8]) -> bool {
-        Body::of(entry).once.is_some()
-    }
-
-    /// Like [`Request::keys_of`], without the keys that only other commands name.
-    pub(crate) fn evaluated_keys(entry: &'a [u8]) -> Vec<&'a [u8]> {
-        Self::collect_keys(entry, false)
-    }
-
-    fn collect_keys(entry: &'a [u8], has_commands: bool) -> Vec<&'a [u8]> {
-        let (body, mut keys) = (Body::of(entry), Vec::new());
-        for step in body.steps() {
-            match step {
-                Step::Write(call) if is_call(call) => {
-                    let declared = ScriptCall::decode(call).into_iter().flat_map(|call| call.keys);
-                    keys.extend(declared.filter(|key| !key.is_empty()));
-                }
-                _ if has_commands => Keys::of_request(step).for_each(&mut |key| keys.push(key)),
-                _ => {}
-            }
-        }
-        keys.extend(body.watched().map(|(key, _)| key));
-        keys
+    pub(super) fn envelope(&self) -> Envelope<'a> {
+        Envelope::of_entry(self.entry)
     }
 
     /// Encodes the request for the leader of the slot of `first_key`.

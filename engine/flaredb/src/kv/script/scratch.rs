@@ -7,13 +7,13 @@ use bytes::Bytes;
 use engine::NodeView;
 
 use super::Runner;
-use super::request::{Body, Request};
+use super::request::Request;
 use super::store::{Scope, Store, Versions};
 use super::verdict::Verdict;
 use crate::kv::entry::{self, Step};
-use crate::kv::mutation::Mutation;
 use crate::kv::partition::Partition;
 use crate::kv::query::{self, LifeUnit};
+use crate::kv::request::{Envelope, Mutation};
 use crate::kv::{Answer, Query, Write, distributed, restored};
 
 /// The most keys that are copied. Each takes three steps of a distributed read.
@@ -91,7 +91,7 @@ impl Scratch {
         let (mut writes, mut words) = (Vec::new(), 0);
         for (key, expiry, payload) in values {
             let write = restore(key, expiry, payload)?;
-            words += Body::of(&write).steps().map(words_of).sum::<usize>();
+            words += Envelope::of_entry(&write).steps().map(words_of).sum::<usize>();
             writes.push(Some(write).filter(|_| words <= COPIED_WORDS_MAX)?);
         }
         let mut partition = Partition::scratch(unix_ms, now);
@@ -110,7 +110,7 @@ impl Scratch {
         error: &str,
         now: u64,
     ) -> Evaluated {
-        let (verdict, once) = (Verdict::aborted(error), Body::of(request.entry).once);
+        let (verdict, once) = (Verdict::aborted(error), request.envelope().once());
         let (mut partition, versions) = (Partition::scratch(0, now), Versions::new());
         let mut store = Store::new(&mut partition, Scope::Copies(&versions), ENTRY_BYTES_MAX);
         store.locate_at(first_key);
@@ -129,7 +129,7 @@ impl Scratch {
         let scope = Scope::Copies(&self.versions);
         let mut store = Store::new(&mut self.partition, scope, ENTRY_BYTES_MAX);
         first_key.into_iter().for_each(|key| store.locate_at(key));
-        let (verdict, once) = (store.evaluate(request, runner, view), Body::of(request.entry).once);
+        let (verdict, once) = (store.evaluate(request, runner, view), request.envelope().once());
         // A session may have the reply to an earlier attempt, which took another path.
         let commits = match verdict {
             Verdict::Done { .. } => store.has_steps() || once.is_some(),

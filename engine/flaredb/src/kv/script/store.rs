@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::NodeView;
 
-use super::request::{Body, Request, ScriptCall};
+use super::request::{Request, ScriptCall};
 use super::verdict::{Message, Verdict, put_reference};
 use super::{Context, Runner, replay};
 use crate::kv::answer::{ArrayWriter, changed, error, written};
@@ -14,6 +14,7 @@ use crate::kv::checked::{TRANSACTION_TOO_LONG, checked, is_checked, is_too_long}
 use crate::kv::entry::{self, Step};
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
+use crate::kv::request::Envelope;
 use crate::kv::transaction::GROWTH_MAX;
 use crate::kv::{ABSENT, hash, memory, query};
 use crate::plant::ScriptPlant;
@@ -120,7 +121,7 @@ impl<'a> Store<'a> {
 
     /// Runs a query or a write, and appends its answer.
     pub(crate) fn execute(&mut self, step: Step<'_>, answer: &mut Vec<u8>) {
-        let keys = Keys::of_request(step);
+        let keys = Keys::of(step);
         if matches!(keys, Keys::ReadsAll | Keys::WritesAll) {
             return error(answer, WHOLE_KEYSPACE);
         }
@@ -133,9 +134,9 @@ impl<'a> Store<'a> {
         match step {
             Step::Known(reply) => written(answer, reply),
             Step::Read(query) => self.partition.answer_now(query, answer),
-            Step::Write(entry) => match Body::of(entry) {
-                body @ Body { transaction: Some(_), .. } => {
-                    self.run_steps(body, answer, |store, step, out| store.execute(step, out));
+            Step::Write(entry) => match Envelope::of(step) {
+                request if request.transaction().is_some() => {
+                    self.run_steps(request, answer, |store, step, out| store.execute(step, out));
                 }
                 _ => self.write(entry, answer),
             },
@@ -198,7 +199,7 @@ impl<'a> Store<'a> {
     /// Whether a command of a transaction has keys, none of which is copied. No script sees them,
     /// so the command can run at the commit, on values of any size and without a conflict.
     fn is_independent(&self, step: Step<'_>) -> bool {
-        let (Scope::Copies(copies), keys) = (self.scope, Keys::of_request(step)) else {
+        let (Scope::Copies(copies), keys) = (self.scope, Keys::of(step)) else {
             return false;
         };
         let mut is_independent = keys.first().is_some();
@@ -226,17 +227,17 @@ impl<'a> Store<'a> {
     /// Runs the steps of a transaction, unless one of its watched keys has changed.
     fn run_steps(
         &mut self,
-        body: Body<'_>,
+        request: Envelope<'_>,
         reply: &mut Vec<u8>,
         mut run: impl FnMut(&mut Self, Step<'_>, &mut Vec<u8>),
     ) {
-        for (key, version) in body.watched() {
+        for (key, version) in request.watched() {
             if !self.has_version(key, version) {
                 return changed(reply);
             }
         }
         let (mut answers, mut answer) = (ArrayWriter::answers(reply), Vec::new());
-        for step in body.steps() {
+        for step in request.steps() {
             answer.clear();
             run(self, step, &mut answer);
             answers.item(Some(&answer));
@@ -268,17 +269,18 @@ impl<'a> Store<'a> {
         let is_refused = |step: Step<'_>| {
             let mut slots = Vec::new();
             if matches!(step, Step::Write(entry) if memory::grows(entry)) {
-                Keys::of_request(step).for_each(&mut |key| slots.push(slot_of(key)));
+                Keys::of(step).for_each(&mut |key| slots.push(slot_of(key)));
             }
             runner.is_full(view, &mut slots.into_iter())
         };
-        if Body::of(request.entry).steps().any(is_refused) {
+        let envelope = request.envelope();
+        if envelope.steps().any(is_refused) {
             return Verdict::aborted(memory::OUT_OF_MEMORY);
         }
         let mut aborted = None;
         let mut run = |store: &mut Self, step: Step<'_>, answer: &mut Vec<u8>| match step {
             _ if aborted.is_some() || store.failure.is_some() => {}
-            Step::Write(call) if super::is_call(call) => {
+            Step::Write(call) if super::is_call(step) => {
                 context.seed = hash(context.seed, b"script");
                 if !store.call(call, runner, &mut context, answer) {
                     aborted = Some(answer.clone());
@@ -295,10 +297,10 @@ impl<'a> Store<'a> {
                 }
             }
         };
-        let (body, mut answer) = (Body::of(request.entry), Vec::new());
-        match body.transaction {
-            Some(_) => self.run_steps(body, &mut answer, run),
-            None => run(self, Step::Write(body.inner), &mut answer),
+        let mut answer = Vec::new();
+        match envelope.transaction() {
+            Some(_) => self.run_steps(envelope, &mut answer, run),
+            None => run(self, envelope.inner(), &mut answer),
         }
         for key in std::mem::take(&mut self.dated) {
             if let Some(entry) = replay::final_expiry(self.partition, &key) {
@@ -361,7 +363,7 @@ impl<'a> Store<'a> {
         let watched = self.used.iter().filter(|_| is_watched);
         let watched = watched.flat_map(|(key, version)| [&key[..], version]);
         let entry = entry::transaction(stamp, watched, steps.map(Vec::as_slice));
-        let once = Body::of(request.entry).once;
+        let once = request.envelope().once();
         Some(match once.filter(|_| !matches!(verdict, Verdict::NeedsKeys(_))) {
             Some(once) => once.wrap(&entry, stamp),
             // The replies of the commands that run at the commit have not been measured.

@@ -15,6 +15,7 @@
 use crate::kv::answer::ArrayWriter;
 use crate::kv::codec::{Reader, put_bytes, put_varint};
 use crate::kv::entry::Step;
+use crate::kv::request::Envelope;
 use crate::kv::{Answer, Items};
 
 const MARK: u8 = 0;
@@ -133,7 +134,5 @@ pub(in crate::kv) fn is_verdict(reply: &[u8]) -> bool {
 /// Whether `reply` says that the effects entry `entry` had no effect. The request is then evaluated
 /// again, so a session must not cache the reply.
 pub(in crate::kv) fn is_conflict(entry: &[u8], reply: &[u8]) -> bool {
-    let first_step = || super::request::Body::of(entry).steps().next();
-    Answer::decode(reply) == Some(Answer::Changed)
-        && matches!(first_step(), Some(Step::Known(known)) if is_verdict(known))
+    Answer::decode(reply) == Some(Answer::Changed) && Envelope::of_entry(entry).has_verdict()
 }

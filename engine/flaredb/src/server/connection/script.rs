@@ -10,8 +10,8 @@ use flaredb_lua::{self as lua, Outcome, Script};
 use super::{Connection, render};
 use crate::command::session::{Queued, Session};
 use crate::command::{self, Action, Call, CommandError, Spec};
-use crate::kv::distributed::step_of;
 use crate::kv::entry::Step;
+use crate::kv::request::step_of;
 use crate::kv::script::{Context, Message, Runner, ScriptCall, Store, is_call};
 use crate::kv::{Answer, Kv};
 use crate::resp::{KeptArgs, Version, Writer};
@@ -62,15 +62,16 @@ impl Connection {
     /// Whether a command submits a script: EVAL, or the EXEC of a transaction that has one.
     #[inline]
     pub(super) fn submits_script(&self, spec: &Spec) -> bool {
-        let is_script = |queued: &Queued| match queued {
-            Queued::Step(step) => matches!(Step::decode(step), Some(Step::Write(e)) if is_call(e)),
-            Queued::Command(..) => false,
-        };
         match &self.session.transaction {
             None => spec.runs_script(),
             Some(open) => spec.name == "exec" && open.steps.iter().any(is_script),
         }
     }
+}
+
+/// Whether a queued command is a script call.
+pub(super) fn is_script(queued: &Queued) -> bool {
+    matches!(queued, Queued::Step(step) if Step::decode(step).is_some_and(is_call))
 }
 
 /// The [`Runner`] of a node.

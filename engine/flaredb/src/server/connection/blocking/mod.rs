@@ -17,7 +17,7 @@ use super::forward::job::Cluster;
 use super::{Connection, INDEX_BITS, State, index_of};
 use crate::command::CommandError;
 use crate::kv::blocking::{BlockingCommand, Registrations, Waiter, WaiterId};
-use crate::kv::distributed::Plan;
+use crate::kv::request::Envelope;
 use crate::server::fan_out::without_redirect;
 use crate::slots::Route;
 
@@ -82,7 +82,7 @@ impl Connection {
         op: &Op,
         context: &mut ProtocolContext<'_>,
     ) {
-        let (keys, slots) = Plan::slots_of(op);
+        let (keys, slots) = Envelope::of_op(op).slots();
         if keys > KEYS_MAX {
             let text = format!("ERR a blocking command may name at most {KEYS_MAX} keys");
             return self.refuse(&CommandError::formatted(text), context);

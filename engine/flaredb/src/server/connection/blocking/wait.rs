@@ -12,8 +12,8 @@ use engine::{GroupId, Op, Outcome, RequestError};
 use crate::kv::blocking::{
     BlockingCommand, KeyState, Registrations, Unblock, Waiter, decode_poll_reply,
 };
-use crate::kv::distributed::Plan;
 use crate::kv::handoff::Inspect;
+use crate::kv::request::Envelope;
 use crate::plant::CollectionPlant;
 use crate::server::connection::forward::job::{Cluster, Job, Next};
 use crate::server::connection::routing::WAIT_MS_MAX;
@@ -277,7 +277,7 @@ impl Wait {
             Purpose::Close => self.command.closing(cluster.unix_ms),
             _ => self.command.attempt(cluster.unix_ms),
         };
-        let slots = Plan::slots_of(&op).1;
+        let slots = Envelope::of_op(&op).slots().1;
         let first = self.command.keys().next().map_or(0, slot_of);
         let is_elsewhere =
             |slot: &u16| cluster.table.group_of(*slot) != cluster.table.group_of(first);

@@ -17,11 +17,12 @@ use self::job::{Cluster, Job, Next};
 use self::script::ScriptJob;
 use super::{Connection, State};
 use crate::command::CommandError;
-use crate::kv::distributed::{KEYS_MAX, Plan, is_over_limit, step_of};
-use crate::kv::script::{Request, has_script, is_call};
+use crate::kv::distributed::{KEYS_MAX, is_over_limit};
+use crate::kv::request::{Envelope, step_of};
+use crate::kv::script::is_call;
 use crate::kv::{Answer, entry, hash, memory};
 use crate::server::fan_out::without_redirect;
-use crate::slots::{Route, slot_of};
+use crate::slots::Route;
 
 /// The ticket of the first request of a round. No command number is this high.
 const FIRST_TICKET: u64 = u64::MAX - (1 << 16);
@@ -34,15 +35,6 @@ const BATCH_COMMANDS_MIN: usize = 4;
 /// Probes have higher tickets, so check for those first.
 pub(super) fn is_forwarded(ticket: Ticket) -> bool {
     (FIRST_TICKET..Ticket::NOBODY.0).contains(&ticket.0)
-}
-
-/// Like [`Plan::slots_of`], for the declared keys of a request with scripts.
-fn slots_of_script(entry: &[u8]) -> (usize, Vec<u16>) {
-    let mut slots = Vec::from_iter(Request::keys_of(entry).into_iter().map(slot_of));
-    let count = slots.len();
-    slots.sort_unstable();
-    slots.dedup();
-    (count, slots)
 }
 
 /// A command that has no outcome yet.
@@ -111,16 +103,12 @@ impl Connection {
 
     /// Queues the current command. Its reply may have up to `values` values.
     pub(super) fn forward(&mut self, op: Op, values: usize, context: &mut ProtocolContext<'_>) {
-        let script = match &op {
-            Op::Write(entry) if has_script(entry) => Some(entry),
-            _ => None,
+        let request = Envelope::of_op(&op);
+        let ((keys, mut slots), has_script) = (request.slots(), request.has_script());
+        let is_batchable = match has_script {
+            true => is_call(step_of(&op)) && slots.len() == 1,
+            false => self.session.standalone && request.is_batchable(),
         };
-        let (keys, mut slots) = script.map_or_else(|| Plan::slots_of(&op), |s| slots_of_script(s));
-        let is_batchable = match script {
-            Some(entry) => is_call(entry) && slots.len() == 1,
-            None => self.session.standalone && Plan::is_batchable(&op),
-        };
-        let has_script = script.is_some();
         if slots.len() > 1 && keys > KEYS_MAX {
             self.watching = None;
             return self.refuse(&CommandError::MANY_KEYS, context);

@@ -17,7 +17,8 @@ use engine::{Op, Outcome, RequestError};
 
 use super::job::{Cluster, Job, Next};
 use crate::command::CommandError;
-use crate::kv::distributed::{self, Plan};
+use crate::kv::distributed;
+use crate::kv::request::Envelope;
 use crate::kv::script::{Evaluated, KEYS_MAX, Message, Request, Scratch, Verdict};
 use crate::kv::{Answer, hash};
 use crate::server::connection::script::ScriptRunner;
@@ -84,8 +85,9 @@ impl ScriptJob {
         server: &Arc<Server>,
         unix_ms: u64,
     ) -> Self {
-        let (mut all, evaluated) = (Request::keys_of(&entry), Request::evaluated_keys(&entry));
-        if all.is_empty() && Request::is_once(&entry) {
+        let request = Envelope::of_entry(&entry);
+        let (mut all, evaluated) = (request.keys(), request.evaluated_keys());
+        if all.is_empty() && request.has_session() {
             // Each attempt may use other keys, and all must find the same session.
             all.push(b"");
         }
@@ -134,7 +136,7 @@ impl ScriptJob {
             return self.evaluate(Bytes::new(), now, cluster);
         }
         let op = Op::Write(Scratch::read(&self.keys, now));
-        let (_, slots) = Plan::slots_of(&op);
+        let (_, slots) = Envelope::of_op(&op).slots();
         let mut job = Job::new(op, slots, false, now).avoiding_locks(!self.has_priority(cluster));
         let next = job.start(cluster);
         self.follow(Phase::Read(job, now), next, cluster)
@@ -217,7 +219,7 @@ impl ScriptJob {
             Evaluated::Final(verdict) => return self.conclude(verdict, cluster),
             Evaluated::Commit(entry) => Op::Write(entry),
         };
-        match Plan::slots_of(&op) {
+        match Envelope::of_op(&op).slots() {
             (keys, slots) if keys <= distributed::KEYS_MAX => self.commit(op, slots, cluster),
             _ => self.abort(MANY_KEYS, cluster),
         }

@@ -12,8 +12,8 @@ use crate::command::session::Queued;
 use crate::command::{self, Action, Call, CommandError, Spec, pubsub};
 use crate::kv::Answer;
 use crate::kv::entry::Step;
-use crate::kv::script::is_call;
 use crate::resp::{Args, KeptArgs};
+use crate::server::connection::script::is_script;
 use crate::server::connection::{Connection, INDEX_BITS};
 use crate::state::Server;
 use crate::state::pubsub::Plant;
@@ -165,10 +165,6 @@ impl Connection {
         context: &ProtocolContext<'_>,
     ) -> Result<(), CommandError> {
         let Some(mut open) = self.session.transaction.take() else { return Ok(()) };
-        let is_script = |queued: &Queued| match queued {
-            Queued::Step(step) => matches!(Step::decode(step), Some(Step::Write(e)) if is_call(e)),
-            Queued::Command(..) => false,
-        };
         let last_script = open.steps.iter().rposition(is_script).unwrap_or(0);
         for queued in &mut open.steps[..last_script] {
             let Some((_, args)) = message_of(queued) else { continue };
