@@ -40,8 +40,6 @@ mod hashes;
 mod increment;
 mod keys;
 pub(crate) mod memory;
-mod mutation;
-pub mod number;
 mod object_info;
 mod partition;
 mod pins;
@@ -50,6 +48,7 @@ mod random;
 mod read;
 mod record;
 mod rename;
+pub(crate) mod request;
 pub(crate) mod routing;
 pub(crate) mod script;
 mod search;
@@ -96,6 +95,7 @@ pub(crate) use versions::{
 
 use crate::plant::Plant;
 use crate::register::{self, Register};
+pub use crate::resp::number;
 use crate::slots::{SlotMap, SlotRange, SlotSet};
 use apply::{LOOK_AHEAD, key_to_prefetch};
 use distributed::WriteIndex;

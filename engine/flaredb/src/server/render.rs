@@ -3,8 +3,8 @@
 use engine::{GroupId, NodeId, NodeView, Outcome, RequestError};
 
 use crate::command::{CommandError, Merge};
-use crate::kv::number::Decimal;
 use crate::kv::{Answer, Items};
+use crate::resp::number::Decimal;
 use crate::resp::{Version, Writer};
 use crate::server::health::causes;
 use crate::server::job::{FanOut, without_redirect};

@@ -10,7 +10,7 @@ use flaredb_lua::{self as lua, Outcome, Script};
 use super::render;
 use crate::command::session::Session;
 use crate::command::{self, Action, Call, CommandError};
-use crate::kv::distributed::step_of;
+use crate::kv::request::step_of;
 use crate::kv::script::{Context, Message, Runner, ScriptCall, Store};
 use crate::kv::{Answer, Kv};
 use crate::resp::{KeptArgs, Version, Writer};

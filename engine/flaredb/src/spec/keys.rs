@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::kv::number::parse_i64;
+use crate::resp::number::parse_i64;
 
 /// Which words of a command are keys. The name is at position 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use engine::{GroupId, Op, Outcome, ProtocolContext};
 use super::{Connection, State};
 use crate::command::CommandError;
 use crate::kv::blocking::{BlockingCommand, Registrations, Waiter, WaiterId};
-use crate::kv::distributed::Plan;
+use crate::kv::request::Envelope;
 use crate::server::job::{BlockingJob, Job, Round, without_redirect};
 use crate::slots::Route;
 
@@ -58,7 +58,7 @@ impl Connection {
         op: &Op,
         context: &mut ProtocolContext<'_>,
     ) {
-        let (keys, slots) = Plan::slots_of(op);
+        let (keys, slots) = Envelope::of_op(op).slots();
         if keys > KEYS_MAX {
             let text = format!("ERR a blocking command may name at most {KEYS_MAX} keys");
             return self.refuse(&CommandError::formatted(text), context);

@@ -24,6 +24,11 @@ pub(super) struct PendingWatch {
     keys: Vec<Vec<u8>>,
 }
 
+/// Whether a queued command is a script call.
+pub(super) fn is_script(queued: &Queued) -> bool {
+    matches!(queued, Queued::Step(step) if Step::decode(step).is_some_and(is_call))
+}
+
 impl Connection {
     /// Makes a command a step of the open transaction. `replied` is what it wrote, if anything.
     pub(super) fn enqueue(
@@ -112,10 +117,6 @@ impl Connection {
     /// Whether a command submits a script: EVAL, or the EXEC of a transaction that has one.
     #[inline]
     pub(super) fn submits_script(&self, spec: &Spec) -> bool {
-        let is_script = |queued: &Queued| match queued {
-            Queued::Step(step) => matches!(Step::decode(step), Some(Step::Write(e)) if is_call(e)),
-            Queued::Command(..) => false,
-        };
         match &self.session.transaction {
             None => spec.role == Role::Script,
             Some(open) => spec.role == Role::Exec && open.steps.iter().any(is_script),

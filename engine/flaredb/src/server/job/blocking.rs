@@ -13,8 +13,8 @@ use super::{Cluster, KeyedJob, Next, WAIT_MS_MAX};
 use crate::kv::blocking::{
     BlockingCommand, KeyState, Registrations, Unblock, Waiter, decode_poll_reply,
 };
-use crate::kv::distributed::Plan;
 use crate::kv::handoff::Inspect;
+use crate::kv::request::Envelope;
 use crate::plant::CollectionPlant;
 use crate::slots::slot_of;
 
@@ -266,7 +266,7 @@ impl BlockingJob {
             Purpose::Close => self.command.closing(cluster.unix_ms),
             _ => self.command.attempt(cluster.unix_ms),
         };
-        let slots = Plan::slots_of(&op).1;
+        let slots = Envelope::of_op(&op).slots().1;
         let first = self.command.keys().next().map_or(0, slot_of);
         let is_elsewhere =
             |slot: &u16| cluster.table.group_of(*slot) != cluster.table.group_of(first);
