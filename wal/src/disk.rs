@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -11,6 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use memmap2::{Advice, Mmap};
+use rustix::fs::{FallocateFlags, FlockOperation, fadvise, fallocate, flock, fstatvfs};
+use rustix::io::Errno;
 
 use crate::arena::Blocks;
 use crate::error::OpenError;
@@ -59,21 +60,14 @@ pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
 pub(crate) fn hold(file: File, dir: &Path) -> Result<File, OpenError> {
     let until = Instant::now() + LOCK_WAIT;
     loop {
-        // SAFETY: the descriptor is open for the whole call; flock touches no memory.
-        let taken = unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) };
-        if taken == 0 {
-            return Ok(file);
-        }
-        let error = io::Error::last_os_error();
-        match error.raw_os_error() {
-            Some(libc::EINTR) => {}
-            Some(libc::EWOULDBLOCK) if Instant::now() < until => {
+        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => return Ok(file),
+            Err(Errno::INTR) => {}
+            Err(Errno::WOULDBLOCK) if Instant::now() < until => {
                 thread::sleep(Duration::from_millis(5));
             }
-            Some(libc::EWOULDBLOCK) => {
-                return Err(OpenError::Locked { dir: dir.to_owned() });
-            }
-            _ => return Err(io_error("lock", dir, error)),
+            Err(Errno::WOULDBLOCK) => return Err(OpenError::Locked { dir: dir.to_owned() }),
+            Err(error) => return Err(io_error("lock", dir, error.into())),
         }
     }
 }
@@ -83,13 +77,7 @@ pub(crate) fn hold(file: File, dir: &Path) -> Result<File, OpenError> {
 /// # Errors
 /// What the system says.
 pub fn free_bytes(file: &File) -> io::Result<u64> {
-    let mut found = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: the file is open, and the call fills the live value if it succeeds.
-    if unsafe { libc::fstatvfs(file.as_raw_fd(), found.as_mut_ptr()) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the call has succeeded.
-    let found = unsafe { found.assume_init() };
+    let found = fstatvfs(file)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
@@ -150,9 +138,8 @@ impl Access {
 /// flushed the file, so that nothing is lost.
 pub(crate) fn open_anew(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
-    // SAFETY: the descriptor is open for the whole call, which touches no memory of ours. Where it
-    // does nothing, as in memory, there is no device that could differ.
-    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+    // Where this does nothing, as in memory, there is no device that could differ.
+    let _ = fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     Ok(file)
 }
 
@@ -164,12 +151,8 @@ pub(crate) fn open_anew(path: &Path) -> io::Result<File> {
 fn settle(file: &File) -> bool {
     // Asks for a block that is there already. The file systems with direct writes (ext4, xfs, f2fs)
     // first let those in flight come to their end; that is all it is for, so a full disk is fine.
-    let block = BLOCK_BYTES as libc::off_t;
-    // SAFETY: the descriptor is open for the whole call; fallocate touches no memory.
-    let done =
-        unsafe { libc::fallocate(file.as_raw_fd(), libc::FALLOC_FL_KEEP_SIZE, 0, block) == 0 };
-    let error = if done { None } else { io::Error::last_os_error().raw_os_error() };
-    matches!(error, None | Some(libc::ENOSPC | libc::EDQUOT))
+    let result = fallocate(file, FallocateFlags::KEEP_SIZE, 0, BLOCK_BYTES as u64);
+    matches!(result, Ok(()) | Err(Errno::NOSPC | Errno::DQUOT))
 }
 
 /// The segment files of a folder. They are read past the page cache, where the log needs that or

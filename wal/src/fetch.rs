@@ -7,12 +7,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::{fmt, io};
 
 use raft_core::{GroupId, Index};
+use rustix::fs::{Advice, fadvise};
 
 use crate::disk::path_of;
 use crate::index::Place;
@@ -405,8 +405,7 @@ fn open(
     }
     let file = File::open(path_of(dir, segment))?;
     // Blocks beyond those asked for may be under a direct write: none are read ahead.
-    // SAFETY: the descriptor is open for the whole call, which touches no memory of ours.
-    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_RANDOM) };
+    let _ = fadvise(&file, 0, None, Advice::Random);
     let file = Rc::new(file);
     if files.len() >= FILES_MAX {
         files.pop_front();

@@ -1,10 +1,9 @@
 //! Detects kernels and file systems on which synced writes may be lost.
 
+use std::fmt;
 use std::fs::{self, File};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::{fmt, mem};
 
 /// File system types from `statfs(2)`.
 const TMPFS_MAGIC: u32 = 0x0102_1994;
@@ -56,12 +55,8 @@ pub fn hazards(dir: &Path) -> Vec<Hazard> {
 
 fn is_in_memory(dir: &Path) -> bool {
     let Ok(dir) = File::open(dir) else { return false };
-    // SAFETY: the struct holds only integers, and the call gets an open descriptor and that struct.
-    let kind = unsafe {
-        let mut stats: libc::statfs = mem::zeroed();
-        (libc::fstatfs(dir.as_raw_fd(), &mut stats) == 0).then_some(stats.f_type)
-    };
-    kind.is_some_and(|kind| [TMPFS_MAGIC, RAMFS_MAGIC].contains(&(kind as u32)))
+    let stats = rustix::fs::fstatfs(dir);
+    stats.is_ok_and(|stats| [TMPFS_MAGIC, RAMFS_MAGIC].contains(&(stats.f_type as u32)))
 }
 
 /// Returns the fast commit statistics of the file system of `dir`, if it is ext4. The feature is in

@@ -6,7 +6,6 @@ mod freed;
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +13,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::io::Errno;
 
 use self::freed::Freed;
 use crate::arena::Blocks;
@@ -360,8 +362,7 @@ fn recycle(
     file.write_all_at(Blocks::zeroed(BLOCK_BYTES).bytes(), 0)?;
     file.sync_data()?;
     // Pages that a reader of the old segment has left in memory.
-    // SAFETY: the descriptor is open for the whole call, which touches no memory of ours.
-    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+    let _ = fadvise(&file, 0, None, Advice::DontNeed);
     fs::rename(from, to)?;
     sync_dir(dir)
 }
@@ -391,13 +392,7 @@ fn remove(path: &Path, signals: &Signals) -> io::Result<()> {
 /// Gives back the blocks of a part of a file, which keeps its length: an opening that finds it sees
 /// a segment that was freed, not one that was cut short.
 fn free(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
-    let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
-    let (offset, bytes) = (offset as libc::off_t, bytes as libc::off_t);
-    // SAFETY: the descriptor is open for the whole call; fallocate touches no memory.
-    match unsafe { libc::fallocate(file.as_raw_fd(), mode, offset, bytes) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+    Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, bytes)?)
 }
 
 /// Writes zeros where there is no ring, unhurried unless somebody waits.
@@ -424,14 +419,9 @@ fn fill(file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
 /// Claims the room: a disk that is full says so here, before it was filled to the last block over
 /// and over again.
 fn claim(file: &File, bytes: u64) -> io::Result<()> {
-    // SAFETY: the descriptor is open for the whole call; fallocate touches no memory.
-    if unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes as libc::off_t) } == 0 {
-        return Ok(());
-    }
-    let error = io::Error::last_os_error();
-    match error.raw_os_error() {
-        Some(libc::EOPNOTSUPP | libc::ENOSYS) => Ok(()),
-        _ => Err(error),
+    match fallocate(file, FallocateFlags::empty(), 0, bytes) {
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
+        result => Ok(result?),
     }
 }
 

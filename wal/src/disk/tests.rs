@@ -1,6 +1,7 @@
 //! What a killed process leaves behind, and folders that were not there.
 
 use io_uring::{IoUring, opcode, types};
+use std::os::fd::AsRawFd;
 use tempfile::TempDir;
 
 use super::*;

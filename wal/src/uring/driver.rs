@@ -1,11 +1,12 @@
 //! A log with a ring of its own, for tests, tools and measurements.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use io_uring::IoUring;
 use io_uring::types::{SubmitArgs, Timespec};
+use rustix::event::{EventfdFlags, eventfd};
 
 use super::{Registered, Wal};
 use crate::config::{Recovered, WalConfig};
@@ -67,13 +68,7 @@ impl Driver {
     /// # Errors
     /// The OS error from creating or registering the eventfd, typically too many open files.
     pub fn alarm(&self) -> io::Result<OwnedFd> {
-        // SAFETY: no memory is involved.
-        let fd = unsafe { libc::eventfd(0, libc::EFD_NONBLOCK | libc::EFD_CLOEXEC) };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: the descriptor is new and nobody else has it.
-        let alarm = unsafe { OwnedFd::from_raw_fd(fd) };
+        let alarm = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
         self.ring.submitter().register_eventfd(alarm.as_raw_fd())?;
         Ok(alarm)
     }

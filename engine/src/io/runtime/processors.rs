@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use glommio::CpuSet;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 /// Returns the CPUs that this thread may run on: one per physical core first, then their SMT
 /// siblings.
@@ -31,9 +31,8 @@ pub(crate) fn can_pin(shards: usize) -> bool {
 }
 
 fn allowed_processors() -> io::Result<Vec<usize>> {
-    let (mask, online) = (affinity()?, CpuSet::online()?);
-    // SAFETY: the index is within the set.
-    let is_allowed = |cpu| cpu < 8 * size_of_val(&mask) && unsafe { libc::CPU_ISSET(cpu, &mask) };
+    let (mask, online) = (affinity()?, glommio::CpuSet::online()?);
+    let is_allowed = |cpu| cpu < CpuSet::MAX_CPU && mask.is_set(cpu);
     let allowed = online.iter().filter(|location| is_allowed(location.cpu));
     let mut all: Vec<_> = allowed.map(|l| (l.cpu, l.core, l.numa_node)).collect();
     all.sort_unstable();
@@ -48,15 +47,11 @@ fn allowed_processors() -> io::Result<Vec<usize>> {
 
 /// Returns this thread's affinity mask, which reflects `taskset` and cpusets. Fails unless a mask
 /// may also be set, which is tried on a thread of its own.
-fn affinity() -> io::Result<libc::cpu_set_t> {
+fn affinity() -> io::Result<CpuSet> {
     let probe = || {
-        // SAFETY: a set of zeros is valid, and both calls get its size.
-        unsafe {
-            let (mut mask, size) = (std::mem::zeroed(), size_of::<libc::cpu_set_t>());
-            let works = libc::sched_getaffinity(0, size, &mut mask) == 0
-                && libc::sched_setaffinity(0, size, &mask) == 0;
-            if works { Ok(mask) } else { Err(io::Error::last_os_error()) }
-        }
+        let mask = sched_getaffinity(None)?;
+        sched_setaffinity(None, &mask)?;
+        Ok(mask)
     };
     let thread = std::thread::Builder::new().spawn(probe)?;
     thread.join().unwrap_or_else(|_| Err(io::Error::other("the affinity probe panicked")))

@@ -1,6 +1,5 @@
 //! Exports one group's Raft state and log entries as JSON Lines.
 
-use std::fmt::Write as _;
 use std::io::Write;
 
 use engine::{EntryKind, GroupId, LogId};
@@ -33,7 +32,7 @@ pub(super) fn export(
             "index": entry.id.index.0,
             "term": entry.id.term.0,
             "kind": kind_of(entry.kind),
-            "data": hex(&entry.data),
+            "data": hex::encode(&entry.data),
         });
         writeln!(out, "{line}")?;
     }
@@ -46,12 +45,4 @@ fn kind_of(kind: EntryKind) -> &'static str {
         EntryKind::NoOp => "no-op",
         EntryKind::ConfChange => "conf-change",
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        // Writing to a string does not fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
