@@ -78,6 +78,8 @@ pub use glommio;
 pub use host::handle::{LocalPending, ShardHandle};
 pub use host::tasks::{TaskError, TaskHandle};
 pub use io::identity::{check_data_directory, key_groups_of, shards_of};
+#[doc(hidden)]
+pub use net::prometheus;
 pub use net::shard_counts_fit;
 pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
 pub use node::admin::PendingAdmin;

@@ -37,6 +37,8 @@
 
 pub mod codec;
 pub mod frame;
+#[doc(hidden)]
+pub mod prometheus;
 pub mod session;
 
 mod backoff;

@@ -3,9 +3,11 @@
 //! Names have the prefix `flaredb_`, and the `core` label identifies the shard. There is no label
 //! for groups, because a node may have 100,000 of them.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
+
+use net::prometheus::{Kind, describe, sample};
 
 use crate::api::view::NodeView;
 use crate::telemetry::histogram::Durations;
@@ -19,10 +21,6 @@ const SHOWN_BUCKETS: std::ops::Range<u32> = 0..24;
 pub struct Metrics {
     view: Arc<NodeView>,
 }
-
-/// A page of metrics being written.
-#[derive(Debug, Default)]
-struct Page(String);
 
 impl Metrics {
     pub(crate) fn new(view: Arc<NodeView>) -> Self {
@@ -50,67 +48,54 @@ impl Metrics {
     /// Renders all metrics in the Prometheus text format.
     #[must_use]
     pub fn render(&self) -> String {
-        let mut page = Page::default();
+        let mut page = String::new();
         let shards = self.view.shards();
         for (place, info) in ShardMetrics::infos().enumerate() {
-            let name = page.begin("", &info);
+            let name = begin(&mut page, "", &info);
             for (core, shard) in shards.iter().enumerate() {
                 let value = shard.each().nth(place).map_or(0, |(_, value)| value);
-                page.sample(&name, format_args!("core=\"{core}\""), value);
+                sample(&mut page, &name, &[("core", &core)], value);
             }
         }
         for (place, info) in PeerMetrics::infos().enumerate() {
-            let name = page.begin("lane_", &info);
+            let name = begin(&mut page, "lane_", &info);
             for (core, shard) in shards.iter().enumerate() {
                 for (peer, metrics) in shard.lanes.all() {
                     let value = metrics.each().nth(place).map_or(0, |(_, value)| value);
-                    page.sample(&name, format_args!("core=\"{core}\",peer=\"{peer}\""), value);
+                    sample(&mut page, &name, &[("core", &core), ("peer", &peer)], value);
                 }
             }
         }
-        page.stages(shards);
-        page.0
+        stages(&mut page, shards);
+        page
     }
 }
 
-impl Page {
-    fn line(&mut self, line: impl Display) {
-        // Writing to a string cannot fail.
-        let _ = writeln!(self.0, "{line}");
-    }
+/// Describes a metric, and returns its exported name.
+fn begin(page: &mut String, prefix: &str, info: &MetricInfo) -> String {
+    let (kind, suffix) =
+        if info.is_gauge() { (Kind::Gauge, "") } else { (Kind::Counter, "_total") };
+    let name = format!("flaredb_{prefix}{}{suffix}", info.name);
+    describe(page, &name, kind, info.help);
+    name
+}
 
-    /// Writes the HELP and TYPE lines of a metric, and returns its exported name.
-    fn begin(&mut self, prefix: &str, info: &MetricInfo) -> String {
-        let (kind, ending) = if info.is_gauge() { ("gauge", "") } else { ("counter", "_total") };
-        let name = format!("flaredb_{prefix}{}{ending}", info.name);
-        self.line(format_args!("# HELP {name} {}", info.help.trim()));
-        self.line(format_args!("# TYPE {name} {kind}"));
-        name
-    }
-
-    fn sample(&mut self, name: &str, labels: impl Display, value: impl Display) {
-        self.line(format_args!("{name}{{{labels}}} {value}"));
-    }
-
-    fn stages(&mut self, shards: &[Arc<ShardMetrics>]) {
-        let name = "flaredb_stage_seconds";
-        self.line(format_args!("# HELP {name} Sampled request latency by stage, in seconds."));
-        self.line(format_args!("# TYPE {name} histogram"));
-        for (core, shard) in shards.iter().enumerate() {
-            for (stage, histogram) in shard.stages.each() {
-                let mut durations = Durations::default();
-                histogram.add_to(&mut durations);
-                let labels = format!("core=\"{core}\",stage=\"{stage}\"");
-                for power in SHOWN_BUCKETS {
-                    let limit = Duration::from_micros(1 << power);
-                    let labels = format!("{labels},le=\"{}\"", limit.as_secs_f64());
-                    self.sample(&format!("{name}_bucket"), labels, durations.below(limit));
-                }
-                let count = durations.count();
-                self.sample(&format!("{name}_bucket"), format!("{labels},le=\"+Inf\""), count);
-                self.sample(&format!("{name}_sum"), &labels, durations.sum().as_secs_f64());
-                self.sample(&format!("{name}_count"), &labels, count);
+fn stages(page: &mut String, shards: &[Arc<ShardMetrics>]) {
+    let name = "flaredb_stage_seconds";
+    describe(page, name, Kind::Histogram, "Sampled request latency by stage, in seconds.");
+    let [bucket, sum, count] = ["bucket", "sum", "count"].map(|suffix| format!("{name}_{suffix}"));
+    for (core, shard) in shards.iter().enumerate() {
+        for (stage, histogram) in shard.stages.each() {
+            let mut durations = Durations::default();
+            histogram.add_to(&mut durations);
+            let [core, stage]: [(_, &dyn Display); 2] = [("core", &core), ("stage", &stage)];
+            for limit in SHOWN_BUCKETS.map(|power| Duration::from_micros(1 << power)) {
+                let below = durations.below(limit);
+                sample(page, &bucket, &[core, stage, ("le", &limit.as_secs_f64())], below);
             }
+            sample(page, &bucket, &[core, stage, ("le", &"+Inf")], durations.count());
+            sample(page, &sum, &[core, stage], durations.sum().as_secs_f64());
+            sample(page, &count, &[core, stage], durations.count());
         }
     }
 }

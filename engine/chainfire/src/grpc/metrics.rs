@@ -1,8 +1,8 @@
 //! The Prometheus metrics.
 
-use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
+use net::prometheus::{Kind, describe, sample};
 use rustix::process::{Resource, getrlimit};
 
 use super::Shared;
@@ -101,9 +101,9 @@ pub(super) fn render(shared: &Shared) -> String {
     ];
     let mut text = String::new();
     for (name, help, value) in series {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        // Writing to a `String` cannot fail.
-        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
+        let kind = if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge };
+        describe(&mut text, name, kind, help);
+        sample(&mut text, name, &[], value);
     }
     text
 }

@@ -1,4 +1,7 @@
 //! INFO: node status and statistics, using Redis's field names where they exist.
+//!
+//! `state/metrics.rs` inserts the fields that are also Prometheus metrics of the server. The
+//! exceptions are `used_memory_rss` and `cluster_slots_ok`, which must agree with their neighbours.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
@@ -7,7 +10,6 @@ use engine::{Counter, Durations, GroupId, LogSync, NodeView, ShardMetrics};
 
 use crate::command::SPECS;
 use crate::command::session::Session;
-use crate::config::tuning::Tunable;
 use crate::rdb::REDIS_VERSION;
 use crate::slots::{SlotRange, SlotSet};
 use crate::state::Server;
@@ -75,7 +77,9 @@ impl Page<'_> {
             self.text.push_str("\r\n");
         }
         let (first, rest) = name.split_at(if name == "cpu" { 3 } else { 1 });
-        let _ = write!(self.text, "# {}{rest}\r\n", first.to_ascii_uppercase());
+        let heading = format!("# {}{rest}", first.to_ascii_uppercase());
+        let _ = write!(self.text, "{heading}\r\n");
+        self.metrics_after(&heading);
         match name {
             "server" => self.server(),
             "clients" => self.clients(),
@@ -101,6 +105,13 @@ impl Page<'_> {
     fn line(&mut self, name: &str, value: impl Display) {
         // Writing to a string cannot fail.
         let _ = write!(self.text, "{name}:{value}\r\n");
+        self.metrics_after(name);
+    }
+
+    fn metrics_after(&mut self, previous: &str) {
+        for (field, value) in self.server.info_after(self.view, previous) {
+            self.line(field, value);
+        }
     }
 
     fn sum(&self, counter: impl Fn(&ShardMetrics) -> &Counter) -> u64 {
@@ -151,7 +162,6 @@ impl Page<'_> {
         let connected = self.server.clients().len();
         self.line("connected_clients", connected);
         self.line("cluster_connections", 0);
-        self.line("pubsub_clients", self.server.pubsub().stats().clients);
         self.line("maxclients", self.server.settings().clients_max);
         self.line("blocked_clients", self.server.waiters().blocked_clients());
     }
@@ -161,7 +171,6 @@ impl Page<'_> {
         let (used, resident) = (used_bytes(), resident_bytes());
         self.line("used_memory", used);
         self.line("used_memory_human", format_args!("{:.2}M", mebibytes(used)));
-        self.line("used_memory_dataset", self.server.memory(self.view));
         let (peak, machine) = (resident_peak_bytes(), machine_bytes());
         self.line("used_memory_peak", peak);
         self.line("used_memory_peak_human", format_args!("{:.2}M", mebibytes(peak)));
@@ -169,7 +178,6 @@ impl Page<'_> {
         self.line("total_system_memory_human", format_args!("{:.2}M", mebibytes(machine)));
         self.line("used_memory_rss", resident);
         self.line("used_memory_rss_human", format_args!("{:.2}M", mebibytes(resident)));
-        self.line("maxmemory", self.server.tuning().get(Tunable::MemoryBytes));
         self.line("maxmemory_policy", "noeviction");
         self.line("maxmemory_state", self.server.memory_state().name());
         let full =
@@ -219,7 +227,6 @@ impl Page<'_> {
         let totals = self.server.totals_since_reset(self.view);
         let [_, _, expired] = self.key_counts();
         self.line("total_connections_received", totals.connections);
-        self.line("total_commands_processed", totals.commands);
         self.line("instantaneous_ops_per_sec", rates.commands);
         self.line("total_net_input_bytes", totals.bytes_in);
         self.line("total_net_output_bytes", totals.bytes_out);
@@ -227,25 +234,14 @@ impl Page<'_> {
         self.line("instantaneous_input_kbps", kibibytes(rates.bytes_in));
         self.line("instantaneous_output_kbps", kibibytes(rates.bytes_out));
         self.line("rejected_connections", self.sum(|m| &m.connections_refused));
-        self.line("total_error_replies", totals.errors.iter().sum::<u64>());
-        self.line("redirects", totals.redirects);
-        self.line("protocol_errors", totals.protocol_errors);
-        let transactions = self.server.transaction_stats();
-        self.line("transactions_open", transactions.open);
-        self.line("transactions_blocked", transactions.blocked);
-        self.line("locked_keys", transactions.locked_keys);
         self.line("expired_keys", expired);
         self.line("evicted_keys", 0);
         self.line("keyspace_hits", totals.hits);
         self.line("keyspace_misses", totals.misses);
-        let pubsub = self.server.pubsub().stats();
-        let [channels, patterns, shard_channels] = pubsub.names;
+        let [channels, patterns, shard_channels] = self.server.pubsub().stats().names;
         self.line("pubsub_channels", channels);
         self.line("pubsub_patterns", patterns);
         self.line("pubsubshard_channels", shard_channels);
-        self.line("pubsub_waiting_bytes", pubsub.waiting_bytes);
-        self.line("pubsub_clients_evicted", pubsub.evictions);
-        self.line("node_messages_dropped", self.server.messenger().dropped());
         self.line("wal_writes", totals.wal_writes);
         self.line("wal_writes_per_sec", rates.wal_writes);
         self.line("wal_entries", totals.wal_entries);
@@ -292,7 +288,6 @@ impl Page<'_> {
 
     fn groups(&mut self) {
         let led = self.server.led(self.view).count();
-        self.line("groups", self.view.groups().len());
         self.line("groups_led", led);
         let mut owned: BTreeMap<u64, Vec<SlotRange>> = BTreeMap::new();
         for assignment in self.server.slot_table().assignments().iter() {
@@ -316,9 +311,6 @@ impl Page<'_> {
         let active = self.server.active_handoffs();
         let jobs = active.iter().filter_map(|group| Some((group.group, group.outgoing.as_ref()?)));
         self.line("handoffs", jobs.clone().count());
-        let assignments = self.server.slot_table().assignments();
-        let in_transit = assignments.iter().filter(|assignment| assignment.in_transit);
-        self.line("slots_in_transit", in_transit.map(|a| a.slots.len()).sum::<usize>());
         for (from, job) in jobs {
             let [from, to] = [from, job.to].map(|id| GroupId(id).number());
             let [throttled, released] = [job.throttled, job.released].map(u8::from);
@@ -418,4 +410,33 @@ fn ranges(slots: &SlotSet) -> String {
 
 fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::{ConnectionInfo, NodeId};
+
+    use super::*;
+    use crate::config::settings::Settings;
+
+    /// Fails if a metric follows a field that does not exist, or repeats a field's name.
+    #[test]
+    fn every_declared_metric_is_shown_once() {
+        let server = Server::new(Settings {
+            clients_max: 10,
+            password: None,
+            value_bytes_max: 1 << 20,
+            memory_bytes_max: None,
+            groups: 1,
+            replicas: 1,
+            shards: 1,
+            tuning: BTreeMap::new(),
+        });
+        let info = ConnectionInfo { id: 1, peer: ([127, 0, 0, 1], 1).into(), shard: 0 };
+        let view = NodeView::new(NodeId(1), 1, Vec::new(), Vec::new(), 1, None);
+        let text = text(&Session::new(info, server), &view, 0, &[]);
+        for field in crate::state::metrics::info_fields() {
+            assert_eq!(text.matches(&format!("\n{field}:")).count(), 1, "{field} in {text}");
+        }
+    }
 }

@@ -5,6 +5,7 @@ pub(crate) mod error_stats;
 mod groups;
 pub(crate) mod loading;
 pub(crate) mod memory;
+pub(crate) mod metrics;
 mod node_messages;
 pub(crate) mod process;
 pub(crate) mod pubsub;
@@ -92,6 +93,7 @@ impl ClientEntry {
 struct Baseline {
     totals: Totals,
     times: Vec<Durations>,
+    metrics: Vec<u64>,
 }
 
 /// State shared by all client connections of a node: settings, slot map, client list and
@@ -104,6 +106,7 @@ pub struct Server {
     slots: SlotMap,
     limits: Limits,
     doors: Vec<DoorCounters>,
+    counters: Vec<metrics::Counters>,
     groups: Groups,
     ownership: Arc<NodeOwnership>,
     clients: Mutex<BTreeMap<u64, ClientEntry>>,
@@ -142,6 +145,7 @@ impl Server {
             slots,
             limits: Limits::for_values(settings.value_bytes_max),
             doors: (0..settings.shards.max(1)).map(|_| DoorCounters::default()).collect(),
+            counters: (0..settings.shards.max(1)).map(|_| metrics::Counters::default()).collect(),
             groups: Groups::new(slots.groups()),
             ownership,
             clients: Mutex::default(),
@@ -390,7 +394,8 @@ impl Server {
     /// Counts from zero again, for people.
     pub(crate) fn reset_statistics(&self, view: &NodeView) {
         let times = command_stats::of_all(self.doors.iter().map(|door| &door.times));
-        *lock(&self.baseline) = Baseline { totals: self.totals(view), times };
+        let metrics = self.metric_baselines();
+        *lock(&self.baseline) = Baseline { totals: self.totals(view), times, metrics };
     }
 
     /// The totals of all shards.
@@ -400,7 +405,6 @@ impl Server {
             totals.commands += door.commands.read();
             door.errors.add_to(&mut totals.errors);
             totals.redirects += door.redirects.read();
-            totals.protocol_errors += door.protocol_errors.read();
         }
         for shard in view.shards() {
             totals.wal_writes += shard.wal_writes.read();

@@ -18,7 +18,6 @@ pub(crate) struct Totals {
     pub(crate) connections: u64,
     pub(crate) errors: ErrorTotals,
     pub(crate) redirects: u64,
-    pub(crate) protocol_errors: u64,
     pub(crate) hits: u64,
     pub(crate) misses: u64,
 }
@@ -39,7 +38,6 @@ impl Totals {
             connections: f(self.connections, other.connections),
             errors: std::array::from_fn(|code| f(self.errors[code], other.errors[code])),
             redirects: f(self.redirects, other.redirects),
-            protocol_errors: f(self.protocol_errors, other.protocol_errors),
             hits: f(self.hits, other.hits),
             misses: f(self.misses, other.misses),
         }

@@ -127,7 +127,8 @@ async fn cluster_health(source: &Source) -> Result<ClusterHealth, Failure> {
 
 async fn metrics(State(source): State<Source>) -> Result<impl IntoResponse, Failure> {
     let health = cluster_health(&source).await?;
-    let text = source.metrics.render() + &state::server_metrics(&source, &health);
+    let mut text = source.metrics.render();
+    source.server.write_metrics(&mut text, &source.view, &health);
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
 }
 

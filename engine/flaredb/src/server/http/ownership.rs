@@ -1,9 +1,9 @@
-//! Slot ownership, running handoffs and transactions, as `/v1/state` and the metrics report them.
+//! Slot ownership, running handoffs and transactions, as `/v1/state` reports them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use engine::{GroupId, NodeView, TransactionStats};
+use engine::{GroupId, TransactionStats};
 use serde::{Deserialize, Serialize};
 
 use crate::kv::handoff::Ownership;
@@ -84,10 +84,6 @@ impl HandoffStats {
             Self { throttled: true, .. } => "throttled",
             _ => "copying",
         }
-    }
-
-    pub(crate) fn is_led_here(&self, view: &NodeView) -> bool {
-        view.leader(GroupId(self.from)) == Some(view.node())
     }
 }
 

@@ -1,18 +1,15 @@
-//! The `/v1/state` document and the server's own Prometheus metrics.
+//! The `/v1/state` document.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::time::Duration;
 
-use engine::{AdminStep, ClusterHealth, Durations, GroupHealth, GroupId, GroupReport};
+use engine::{AdminStep, ClusterHealth, Durations, GroupId, GroupReport};
 use serde::{Deserialize, Serialize};
 
 use super::Source;
 use super::ownership::{self, HandoffStats, Ranges, TransactionState};
 use crate::slots::SlotRange;
-use crate::state::DoorCounters;
 use crate::state::memory::MemoryState;
-use crate::state::process::resident_bytes;
 use crate::state::topology::Health;
 
 /// Durations are counted below 2^n microseconds, for n from 0 to this.
@@ -192,135 +189,4 @@ fn stages(source: &Source) -> BTreeMap<String, StageState> {
         (name.to_owned(), state)
     };
     names.map(stage).collect()
-}
-
-/// Renders the metrics that the engine does not have: commands, slots, health and memory.
-pub(super) fn server_metrics(
-    Source { view, server, .. }: &Source,
-    health: &ClusterHealth,
-) -> String {
-    type Read = fn(&DoorCounters) -> u64;
-    let all: [(&str, &str, Read); 4] = [
-        ("commands", "Commands received from clients.", |door| door.commands.read()),
-        ("error_replies", "Error replies sent, excluding redirects and protocol errors.", |door| {
-            door.errors.read()
-        }),
-        ("redirects", "Commands redirected to another node.", |door| door.redirects.read()),
-        (
-            "protocol_errors",
-            "Client connections closed because of a RESP protocol error.",
-            |door| door.protocol_errors.read(),
-        ),
-    ];
-    let mut text = String::new();
-    for (name, help, read) in all {
-        // Writing to a string cannot fail.
-        let _ = write!(
-            text,
-            "# HELP flaredb_{name}_total {help}\n# TYPE flaredb_{name}_total counter\n"
-        );
-        for (core, door) in server.doors().iter().enumerate() {
-            let _ = writeln!(text, "flaredb_{name}_total{{core=\"{core}\"}} {}", read(door));
-        }
-    }
-    let pubsub = server.pubsub().stats();
-    for (name, help, value) in [
-        ("pubsub_clients_evicted", "Subscribers disconnected at a limit.", pubsub.evictions),
-        (
-            "node_messages_dropped",
-            "Pub/sub messages and wake-ups that the queue to a peer refused or discarded.",
-            server.messenger().dropped(),
-        ),
-    ] {
-        let name = format!("flaredb_{name}_total");
-        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}\n");
-    }
-    let served = Health::of(view, server.slot_table()).reachable;
-    // Only the source's leader reports a handoff, so that a sum over nodes counts it once.
-    let mut handoffs = ownership::handoffs(server);
-    handoffs.retain(|handoff| handoff.is_led_here(view));
-    let transactions = server.transaction_stats();
-    let count = |is: &dyn Fn(&GroupHealth) -> bool| {
-        health.groups.iter().filter(|group| is(group)).count() as u64
-    };
-    for (name, help, value) in [
-        (
-            "groups_under_replicated",
-            "Groups of the cluster with a voter that is unreachable, missing, stopped, isolated, \
-             behind or out of disk space.",
-            count(&|group| !group.voter_faults.is_empty()),
-        ),
-        (
-            "groups_without_quorum",
-            "Groups of the cluster whose working voters are not a majority.",
-            count(&|group| !group.has_quorum),
-        ),
-        (
-            "replicas_unhealthy",
-            "Groups in which this node is a voter whose replica does not work.",
-            count(&|group| group.voter_faults.contains_key(&view.node())),
-        ),
-        ("slots_served", "Slots whose leader this node can reach.", u64::from(served)),
-        (
-            "slots_in_transit",
-            "Slots released by their source group and not yet known to be served by their target.",
-            ownership::slots_in_transit(server).slot_count(),
-        ),
-        ("cluster_groups", "Groups in the cluster, as known here.", view.groups().len() as u64),
-        ("handoffs", "Running slot handoffs from groups led by this node.", handoffs.len() as u64),
-        (
-            "handoffs_throttled",
-            "Running slot handoffs from groups led by this node that throttle writes.",
-            handoffs.iter().filter(|handoff| handoff.throttled).count() as u64,
-        ),
-        (
-            "handoff_copied_bytes",
-            "Bytes copied so far by the running slot handoffs from groups led by this node.",
-            handoffs.iter().map(|handoff| handoff.copied_bytes).sum(),
-        ),
-        (
-            "transactions_open",
-            "Unfinished cross-slot transactions whose coordinator has a replica on this node.",
-            transactions.open,
-        ),
-        (
-            "transactions_blocked",
-            "Cross-slot transactions without progress for over two election timeouts, for each \
-             replica on this node that takes part.",
-            transactions.blocked,
-        ),
-        (
-            "locked_keys",
-            "Keys of this node's replicas that transactions have locked or wait for.",
-            transactions.locked_keys,
-        ),
-        (
-            "memory_bytes",
-            "Memory used by keys and values on this node, in bytes.",
-            server.memory(view),
-        ),
-        (
-            "memory_limit_bytes",
-            "Limit on the memory of keys and values on this node, in bytes; 0 if there is none.",
-            server.memory_limit().unwrap_or(0),
-        ),
-        (
-            "memory_full",
-            "1 if this node is over its memory limit, so that its groups refuse writes.",
-            u64::from(server.memory_state() == MemoryState::Full),
-        ),
-        ("pubsub_clients", "Client connections with a subscription.", pubsub.clients as u64),
-        (
-            "pubsub_waiting_bytes",
-            "Memory of the messages that wait for subscribers, in bytes.",
-            pubsub.waiting_bytes as u64,
-        ),
-        ("resident_bytes", "Resident set size of the process, in bytes.", resident_bytes()),
-    ] {
-        let _ = write!(
-            text,
-            "# HELP flaredb_{name} {help}\n# TYPE flaredb_{name} gauge\nflaredb_{name} {value}\n"
-        );
-    }
-    text
 }

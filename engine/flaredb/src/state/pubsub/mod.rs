@@ -14,7 +14,6 @@ mod tests;
 mod wire;
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine::{ConnectionWaker, Messenger, NodeId};
 
@@ -35,7 +34,6 @@ pub(crate) struct PubSub {
     messenger: Messenger,
     registry: Mutex<Registry>,
     surveys: Mutex<Surveys>,
-    evictions: AtomicU64,
 }
 
 /// The pub/sub statistics of a node.
@@ -47,8 +45,6 @@ pub(crate) struct Stats {
     pub(crate) names: [usize; 3],
     /// The memory of the messages that wait for subscribers.
     pub(crate) waiting_bytes: usize,
-    /// Subscribers that were disconnected at a limit.
-    pub(crate) evictions: u64,
 }
 
 impl Server {
@@ -78,8 +74,7 @@ pub(crate) fn channel_kind(sharded: bool) -> Kind {
 
 impl PubSub {
     pub(super) fn new(messenger: Messenger) -> Self {
-        let (registry, surveys, evictions) = Default::default();
-        Self { messenger, registry, surveys, evictions }
+        Self { messenger, registry: Mutex::default(), surveys: Mutex::default() }
     }
 
     /// Carries out a request on this node only.
@@ -142,17 +137,12 @@ impl PubSub {
         self.subscriptions(client) != [0; 3]
     }
 
-    pub(crate) fn count_eviction(&self) {
-        self.evictions.fetch_add(1, Ordering::Relaxed);
-    }
-
     pub(crate) fn stats(&self) -> Stats {
         let registry = lock(&self.registry);
         Stats {
             clients: registry.clients(),
             names: Kind::ALL.map(|kind| registry.names(kind)),
             waiting_bytes: registry.waiting_bytes(),
-            evictions: self.evictions.load(Ordering::Relaxed),
         }
     }
 }

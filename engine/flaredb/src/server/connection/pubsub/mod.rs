@@ -227,7 +227,7 @@ impl Connection {
         if let Some(reason) = active.subscriber.eviction().filter(|_| !active.is_evicted) {
             tracing::warn!(peer = %self.session.addr, reason, "subscriber evicted");
             active.subscriber.clear(self.server.pubsub());
-            self.server.pubsub().count_eviction();
+            self.server.counters(self.shard).pubsub_clients_evicted.add(1);
             // Closing alone would wait until the client has read the output.
             self.server.disconnect(self.session.id);
             context.close();

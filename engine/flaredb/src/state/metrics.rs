@@ -1,0 +1,194 @@
+//! The metrics that the server adds to the engine's. One declaration serves `INFO` and Prometheus.
+
+use engine::prometheus::{Kind, describe, sample};
+use engine::{ClusterHealth, Counter, GroupHealth, GroupId, NodeId, NodeView};
+
+use super::memory::MemoryState;
+use super::process::resident_bytes;
+use super::topology::Health;
+use super::{DoorCounters, Server, lock};
+use crate::kv::handoff::{OutgoingInfo, Ownership};
+
+struct Metric {
+    /// The Prometheus name, without the prefix and suffix.
+    name: &'static str,
+    help: &'static str,
+    source: Source,
+    /// The `INFO` field, and the field or heading that it follows.
+    info: Option<(&'static str, &'static str)>,
+}
+
+/// The type of a metric, and how to read it.
+enum Source {
+    /// A counter in [`Counters`], summed over the cores.
+    Stored(fn(&Counters) -> &Counter),
+    /// A counter that is kept elsewhere.
+    Total(fn(&Server) -> u64),
+    /// A counter with a `core` label. `INFO` shows the sum since `CONFIG RESETSTAT`.
+    PerCore(fn(&DoorCounters) -> u64),
+    Gauge(fn(&Server, &NodeView) -> u64),
+    /// A gauge of the groups that match, given this node's ID. It needs the health reports of all
+    /// shards, so `INFO` cannot show it.
+    Groups(fn(&GroupHealth, NodeId) -> bool),
+}
+
+/// Declares metrics. Each doc comment is the help text. `name: Counter` adds a field to
+/// [`Counters`], and `name = Variant(read)` has any other [`Source`]. With `INFO "b" after "a"`,
+/// `INFO` shows the metric as field `b`, after the field or heading `a`.
+macro_rules! metrics {
+    ($(
+        $(#[doc = $doc:literal])+ $name:ident $(: $stored:ty)? $(= $source:ident($read:expr))?
+        $(, INFO $field:literal after $previous:literal)?;
+    )+) => {
+        /// The counters of one shard, on cache lines of their own. Only its thread writes them.
+        #[derive(Debug, Default)]
+        #[repr(align(64))]
+        pub(crate) struct Counters {
+            $($(pub(crate) $name: $stored,)?)+
+        }
+
+        const METRICS: &[Metric] = &[$(Metric {
+            name: stringify!($name),
+            help: concat!($($doc),+),
+            source: $(Source::Stored(|all| -> &$stored { &all.$name }))? $(Source::$source($read))?,
+            info: [$(Some(($field, $previous)),)? None][0],
+        }),+];
+    };
+}
+
+metrics! {
+    /// Commands received from clients.
+    commands = PerCore(|door| door.commands.read()),
+        INFO "total_commands_processed" after "total_connections_received";
+    /// Error replies sent, excluding redirects and protocol errors.
+    error_replies = PerCore(|door| door.errors.read()),
+        INFO "total_error_replies" after "rejected_connections";
+    /// Commands redirected to another node.
+    redirects = PerCore(|door| door.redirects.read()), INFO "redirects" after "total_error_replies";
+    /// Client connections closed because of a RESP protocol error.
+    protocol_errors = PerCore(|door| door.protocol_errors.read()),
+        INFO "protocol_errors" after "redirects";
+    /// Subscribers disconnected at a limit.
+    pubsub_clients_evicted: Counter, INFO "pubsub_clients_evicted" after "pubsub_waiting_bytes";
+    /// Pub/sub messages and wake-ups that the queue to a peer refused or discarded.
+    node_messages_dropped = Total(|server| server.messenger().dropped()),
+        INFO "node_messages_dropped" after "pubsub_clients_evicted";
+    /// Groups of the cluster with a voter that is unreachable, missing, stopped, isolated, behind
+    /// or out of disk space.
+    groups_under_replicated = Groups(|group, _| !group.voter_faults.is_empty());
+    /// Groups of the cluster whose working voters are not a majority.
+    groups_without_quorum = Groups(|group, _| !group.has_quorum);
+    /// Groups in which this node is a voter whose replica does not work.
+    replicas_unhealthy = Groups(|group, node| group.voter_faults.contains_key(&node));
+    /// Slots whose leader this node can reach.
+    slots_served = Gauge(|server, view| Health::of(view, server.slot_table()).reachable.into());
+    /// Slots released by their source group and not yet known to be served by their target.
+    slots_in_transit = Gauge(|server, _| {
+        let assignments = server.slot_table().assignments();
+        assignments.iter().filter(|a| a.in_transit).map(|a| a.slots.len() as u64).sum()
+    }), INFO "slots_in_transit" after "handoffs";
+    /// Groups in the cluster, as known here.
+    cluster_groups = Gauge(|_, view| view.groups().len() as u64), INFO "groups" after "# Groups";
+    /// Running slot handoffs from groups led by this node.
+    handoffs = Gauge(|server, view| sum_handoffs(server, view, |_| 1));
+    /// Running slot handoffs from groups led by this node that throttle writes.
+    handoffs_throttled = Gauge(|server, view| sum_handoffs(server, view, |h| h.throttled.into()));
+    /// Bytes copied so far by the running slot handoffs from groups led by this node.
+    handoff_copied_bytes = Gauge(|server, view| sum_handoffs(server, view, |h| h.copied_bytes));
+    /// Unfinished cross-slot transactions whose coordinator has a replica on this node.
+    transactions_open = Gauge(|server, _| server.transaction_stats().open),
+        INFO "transactions_open" after "protocol_errors";
+    /// Cross-slot transactions without progress for over two election timeouts, for each replica
+    /// on this node that takes part.
+    transactions_blocked = Gauge(|server, _| server.transaction_stats().blocked),
+        INFO "transactions_blocked" after "transactions_open";
+    /// Keys of this node's replicas that transactions have locked or wait for.
+    locked_keys = Gauge(|server, _| server.transaction_stats().locked_keys),
+        INFO "locked_keys" after "transactions_blocked";
+    /// Memory used by keys and values on this node, in bytes.
+    memory_bytes = Gauge(Server::memory), INFO "used_memory_dataset" after "used_memory_human";
+    /// Limit on the memory of keys and values on this node, in bytes; 0 if there is none.
+    memory_limit_bytes = Gauge(|server, _| server.memory_limit().unwrap_or(0)),
+        INFO "maxmemory" after "used_memory_rss_human";
+    /// 1 if this node is over its memory limit, so that its groups refuse writes.
+    memory_full = Gauge(|server, _| (server.memory_state() == MemoryState::Full).into());
+    /// Client connections with a subscription.
+    pubsub_clients = Gauge(|server, _| server.pubsub().stats().clients as u64),
+        INFO "pubsub_clients" after "cluster_connections";
+    /// Memory of the messages that wait for subscribers, in bytes.
+    pubsub_waiting_bytes = Gauge(|server, _| server.pubsub().stats().waiting_bytes as u64),
+        INFO "pubsub_waiting_bytes" after "pubsubshard_channels";
+    /// Resident set size of the process, in bytes.
+    resident_bytes = Gauge(|_, _| resident_bytes());
+}
+
+/// Only the source's leader reports a handoff, so that a sum over nodes counts it once.
+fn sum_handoffs(server: &Server, view: &NodeView, value: fn(&OutgoingInfo) -> u64) -> u64 {
+    let is_led = |state: &&Ownership| view.leader(GroupId(state.group)) == Some(view.node());
+    let active = server.active_handoffs();
+    active.iter().filter(is_led).filter_map(|state| state.outgoing.as_ref()).map(value).sum()
+}
+
+impl Metric {
+    /// Returns the value for the whole node, given the health of the cluster's groups.
+    fn read(&self, server: &Server, view: &NodeView, health: &[GroupHealth]) -> u64 {
+        match self.source {
+            Source::Stored(field) => server.counters.iter().map(|all| field(all).read()).sum(),
+            Source::Total(read) => read(server),
+            Source::PerCore(read) => server.doors.iter().map(read).sum(),
+            Source::Gauge(read) => read(server, view),
+            Source::Groups(is) => health.iter().filter(|g| is(g, view.node())).count() as u64,
+        }
+    }
+}
+
+impl Server {
+    /// Returns the counters of one shard.
+    pub(crate) fn counters(&self, shard: usize) -> &Counters {
+        &self.counters[shard % self.counters.len()]
+    }
+
+    /// Returns what `CONFIG RESETSTAT` subtracts from each metric in `INFO`.
+    pub(super) fn metric_baselines(&self) -> Vec<u64> {
+        let baseline = |metric: &Metric| match metric.source {
+            Source::PerCore(read) => self.doors.iter().map(read).sum(),
+            _ => 0,
+        };
+        METRICS.iter().map(baseline).collect()
+    }
+
+    /// Returns the `INFO` fields that follow the field or heading `previous`, with their values.
+    pub(crate) fn info_after(&self, view: &NodeView, previous: &str) -> Vec<(&'static str, u64)> {
+        let field = |(place, metric): (usize, &Metric)| {
+            let (field, _) = metric.info.filter(|(_, after)| *after == previous)?;
+            let baseline = lock(&self.baseline).metrics.get(place).copied().unwrap_or(0);
+            Some((field, metric.read(self, view, &[]).saturating_sub(baseline)))
+        };
+        METRICS.iter().enumerate().filter_map(field).collect()
+    }
+
+    /// Appends the metrics in the Prometheus text format.
+    pub(crate) fn write_metrics(&self, page: &mut String, view: &NodeView, health: &ClusterHealth) {
+        for metric in METRICS {
+            let (kind, suffix) = match metric.source {
+                Source::Gauge(_) | Source::Groups(_) => (Kind::Gauge, ""),
+                _ => (Kind::Counter, "_total"),
+            };
+            let name = format!("flaredb_{}{suffix}", metric.name);
+            describe(page, &name, kind, metric.help);
+            if let Source::PerCore(read) = metric.source {
+                for (core, door) in self.doors.iter().enumerate() {
+                    sample(page, &name, &[("core", &core)], read(door));
+                }
+            } else {
+                sample(page, &name, &[], metric.read(self, view, &health.groups));
+            }
+        }
+    }
+}
+
+/// Returns the `INFO` field of each metric that has one.
+#[cfg(test)]
+pub(crate) fn info_fields() -> impl Iterator<Item = &'static str> {
+    METRICS.iter().filter_map(|metric| metric.info).map(|(field, _)| field)
+}
