@@ -1,7 +1,8 @@
 //! What a killed process leaves behind, and folders that were not there.
 
-use io_uring::{IoUring, opcode, types};
 use std::os::fd::AsRawFd;
+
+use io_uring::{IoUring, opcode, types};
 use tempfile::TempDir;
 
 use super::*;
