@@ -1,5 +1,7 @@
 //! What a killed process leaves behind, and folders that were not there.
 
+use std::os::fd::AsRawFd;
+
 use io_uring::{IoUring, opcode, types};
 use tempfile::TempDir;
 
