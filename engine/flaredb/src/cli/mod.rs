@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use server_common::data_dir;
 use signal_hook::consts::SIGPIPE;
 
@@ -32,7 +32,7 @@ use self::inspect::InspectOptions;
 use self::selftest::SelftestOptions;
 use self::start::StartOptions;
 use self::startup::log_to_stderr;
-use crate::config::{Config, Source};
+use crate::config::{Config, Sources};
 use crate::server::node::Node;
 
 const EXAMPLES: &str = "\
@@ -174,7 +174,8 @@ Examples:
 /// or configuration error or a failed `inspect`.
 #[must_use]
 pub fn run() -> ExitCode {
-    let command = Cli::parse().command;
+    let matches = Cli::command().get_matches();
+    let command = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     if !matches!(command, Command::Dev(_) | Command::Start(_)) {
         // Who reads the output may have seen enough: `flaredb admin status | head`.
         // Without the handler, a closed pipe is an ordinary write error.
@@ -189,16 +190,13 @@ pub fn run() -> ExitCode {
                 Err(error) => fail(1, &error),
             }
         }
-        Command::Start(options) => match options.config() {
+        Command::Start(options) => match options.config(&matches) {
             Ok(config) if options.check => report_valid(&config, &config.describe()),
             Ok(config) => start(config),
             Err(error) => fail(2, &error),
         },
         Command::CheckConfig { config } => {
-            let none = Source::default();
-            let checked = Source::from_file(&config)
-                .and_then(|file| Config::merge_for_start(&file, &none, &none));
-            match checked {
+            match Sources::from_file(&config).and_then(Config::new) {
                 Ok(valid) => report_valid(
                     &valid,
                     &format!("{} is a valid configuration\n", config.display()),

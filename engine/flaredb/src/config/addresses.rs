@@ -12,6 +12,11 @@ impl NodeEntry {
         Self { id: node.id, peer: node.peer.literal(), client: node.client.literal() }
     }
 
+    /// Replaces the placeholders with the host names in `named`.
+    pub(super) fn with_names(&self, named: &[NodeAddresses]) -> NodeAddresses {
+        NodeAddresses::with_names(self.id, self.peer, self.client, named)
+    }
+
     pub(super) fn has_name(&self) -> bool {
         self.peer == UNRESOLVED || self.client == UNRESOLVED
     }
@@ -20,9 +25,8 @@ impl NodeEntry {
 impl Config {
     /// Returns `nodes` with its host names.
     pub(crate) fn node_addresses(&self) -> Vec<NodeAddresses> {
-        let named =
-            |n: &NodeEntry| NodeAddresses::with_names(n.id, n.peer, n.client, &self.named_nodes);
-        self.nodes.iter().map(named).collect()
+        let named = self.values.nodes.as_deref().unwrap_or_default();
+        self.nodes.iter().map(|node| node.with_names(named)).collect()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Settings that have two spellings. Rust fields are named after the alias.
 
-/// `(standard name, alias)`, matching the `serde` attributes on the fields.
-const ALIASES: [(&str, &str); 6] = [
-    ("on_wal_corruption", "on_log_damage"),
+use super::table::SETTINGS;
+
+/// `(standard name, alias)` in `[limits]`, matching the `serde` attributes on the fields.
+const ALIASES: [(&str, &str); 5] = [
     ("throttle_bytes_per_second", "flood_bytes_per_second"),
     ("core_client_requests_max", "door_requests_max"),
     ("core_client_bytes_max", "door_bytes_max"),
@@ -19,6 +20,7 @@ pub(super) fn standard_name(field: &str) -> &str {
 /// same spelling never reaches serde: the TOML parser rejects it.
 pub(super) fn explain_conflict(message: &str) -> Option<String> {
     let field = message.strip_prefix("duplicate field `")?.strip_suffix('`')?;
-    let (name, alias) = ALIASES.iter().find(|(name, _)| *name == field)?;
+    let top_level = SETTINGS.iter().filter_map(|setting| Some((setting.key, setting.alias?)));
+    let (name, alias) = top_level.chain(ALIASES).find(|(name, _)| *name == field)?;
     Some(format!("`{name}` and its alias `{alias}` are both set; remove one"))
 }

@@ -5,6 +5,7 @@ use serde::Deserialize;
 use server_common::values::{optional_number, optional_size};
 
 use super::aliases::standard_name;
+use super::values::overrides;
 
 macro_rules! limits {
     ($($(#[$attribute:meta])* $key:ident => $field:ident: $type:ty, $parse:literal);+ $(;)?) => {
@@ -32,10 +33,8 @@ macro_rules! limits {
 
             /// Formats the overrides as `key=value` pairs.
             pub(super) fn describe(&self) -> String {
-                let pair = |key, value: String| format!("{}={value}", standard_name(key));
-                let given = [$(self.$key.map(|value| pair(stringify!($key), value.to_string()))),+];
-                let given: Vec<String> = given.into_iter().flatten().collect();
-                if given.is_empty() { "(defaults)".to_owned() } else { given.join(",") }
+                let given = [$(self.$key.map(|value| (stringify!($key), value.to_string()))),+];
+                overrides(given.into_iter().flatten().map(|(key, n)| (standard_name(key), n)))
             }
         }
     };

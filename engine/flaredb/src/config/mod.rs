@@ -1,20 +1,26 @@
 //! Node configuration. Flags override environment variables, which override the TOML file.
 //!
-//! Each source is parsed into a [`Partial`]; [`Config::merge`] combines and validates them.
+//! To configure an embedded node, pass a [`Partial`] per source to [`Config::merge`].
+
+// Settings are declared in `table.rs`. `Partial` and the fields of `Config` are views of them.
 
 pub(crate) mod addresses;
 mod aliases;
-mod describe;
 mod error;
 mod join;
 mod limits;
+mod partial;
 mod ports;
 mod service_links;
+mod setting;
 pub(crate) mod settings;
 mod sources;
+mod syntax;
+mod table;
 mod tls;
 pub(crate) mod tuning;
 mod values;
+mod view;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,15 +28,15 @@ use std::path::PathBuf;
 
 use engine::{EngineConfig, LogSync, NodeId, NodeSpec, OnDamage};
 use serde::Deserialize;
-use server_common::address::NodeAddresses;
 
 pub use self::error::ConfigError;
 pub use self::limits::LimitsEntry;
+pub use self::partial::Partial;
 use self::settings::Settings;
-pub use self::sources::Partial;
-pub(crate) use self::sources::Source;
+pub(crate) use self::sources::Sources;
+use self::table::{SETTINGS, Values};
 pub use self::tls::{ClientTlsEntry, TlsEntry};
-use self::values::{check_tuning, cores, invalid, is_auto, log_sync, on_corruption, port_per_core};
+use self::values::{check_tuning, invalid};
 pub use self::values::{nodes, number_or_word};
 use crate::kv::{COMMAND_VERSION, hash};
 use crate::slots::{SLOTS, placement};
@@ -156,35 +162,9 @@ pub struct Config {
     pub limits: LimitsEntry,
     /// Initial values of `CONFIG SET` parameters, by name.
     pub tuning: BTreeMap<String, i64>,
-    /// The host names for which `nodes` has placeholders.
-    named_nodes: Vec<NodeAddresses>,
+    /// All settings as they were read, with the host names for which `nodes` has placeholders.
+    values: Values,
     origins: BTreeMap<&'static str, Origin>,
-}
-
-/// Takes each setting from the last origin that has it, and notes which that was.
-struct Merge<'a> {
-    layers: [(&'a Source, Origin); 3],
-    origins: BTreeMap<&'static str, Origin>,
-}
-
-impl Merge<'_> {
-    fn take<T: Clone>(
-        &mut self,
-        key: &'static str,
-        of: impl Fn(&Partial) -> Option<&T>,
-    ) -> Option<T> {
-        self.take_from_source(key, |source| of(&source.partial))
-    }
-
-    fn take_from_source<T: Clone>(
-        &mut self,
-        key: &'static str,
-        of: impl Fn(&Source) -> Option<&T>,
-    ) -> Option<T> {
-        let given = self.layers.iter().rev().find_map(|(layer, o)| Some((of(layer)?, *o)));
-        self.origins.insert(key, given.map_or(Origin::Default, |(_, origin)| origin));
-        given.map(|(value, _)| value.clone())
-    }
 }
 
 impl Config {
@@ -200,95 +180,15 @@ impl Config {
         environment: &Partial,
         flags: &Partial,
     ) -> Result<Self, ConfigError> {
-        let [file, environment, flags] = [file, environment, flags].map(|p| p.clone().into());
-        let config = Self::merge_for_start(&file, &environment, &flags)?;
+        let mut sources = Sources::default();
+        file.apply(Origin::File, &mut sources);
+        environment.apply(Origin::Environment, &mut sources);
+        flags.apply(Origin::Flag, &mut sources);
+        let config = Self::new(sources)?;
         if config.lacks_groups() {
             let why = "`join` requires the cluster's initial group count; see `FLARE.ADMIN ME`";
             return Err(ConfigError::Needed { key: "groups", why });
         }
-        Ok(config)
-    }
-
-    /// Like [`Self::merge`], but a joining node may lack `groups`; see [`Self::learn_groups`].
-    pub(crate) fn merge_for_start(
-        file: &Source,
-        environment: &Source,
-        flags: &Source,
-    ) -> Result<Self, ConfigError> {
-        let layers =
-            [(file, Origin::File), (environment, Origin::Environment), (flags, Origin::Flag)];
-        let mut merge = Merge { layers, origins: BTreeMap::new() };
-        let missing = ConfigError::Missing;
-        let node = merge.take("node", |p| p.node.as_ref()).ok_or(missing("node"))?;
-        let cluster = merge.take("cluster", |p| p.cluster.as_ref()).ok_or(missing("cluster"))?;
-        let named_nodes = merge.take_from_source("nodes", |s| s.named_nodes.as_ref());
-        let mut nodes = merge.take("nodes", |p| p.nodes.as_ref()).ok_or(missing("nodes"))?;
-        nodes.sort_by_key(|node| node.id);
-        let data = merge.take("data", |p| p.data.as_ref()).ok_or(missing("data"))?;
-        let given = merge.take("cores", |p| p.cores.as_ref());
-        // A machine that was given more processors, or fewer, still has the same logs.
-        let begun = engine::shards_of(&data).filter(|_| given.as_ref().is_none_or(is_auto));
-        merge.origins.extend(begun.map(|_| ("cores", Origin::Folder)));
-        let cores = begun.map_or_else(|| cores(given.as_ref()), Ok)?;
-        let mut groups = merge.take("groups", |p| p.groups.as_ref());
-        if groups.is_none() {
-            // More nodes must not make it another number: keys would be looked for elsewhere.
-            groups = engine::key_groups_of(&data).map(|groups| groups as usize);
-            if groups == Some(0) {
-                let why = "the data directory does not record the group count; set it once to \
-                           the value at first start (by default 2 x cores x nodes)";
-                return Err(ConfigError::Needed { key: "groups", why });
-            }
-            merge.origins.extend(groups.map(|_| ("groups", Origin::Folder)));
-        }
-        let join = merge.take("join", |p| p.join.as_ref()).unwrap_or(false);
-        let corruption_action = merge.take("on_wal_corruption", |p| p.on_log_damage.as_ref());
-        let config = Self {
-            node,
-            cluster,
-            data,
-            cores,
-            join,
-            groups: groups.unwrap_or(2 * cores * nodes.len()),
-            replicas: merge.take("replicas", |p| p.replicas.as_ref()).unwrap_or(3),
-            pin: merge.take("pin", |p| p.pin.as_ref()).unwrap_or(true),
-            read_leases: merge.take("read_leases", |p| p.read_leases.as_ref()).unwrap_or(false),
-            log_sync: log_sync(merge.take("log_sync", |p| p.log_sync.as_ref()))?,
-            auto_repair: corruption_action.as_deref() == Some("repair"),
-            on_log_damage: on_corruption(corruption_action)?,
-            segment_bytes: merge
-                .take("segment_bytes", |p| p.segment_bytes.as_ref())
-                .unwrap_or(64 << 20),
-            log_bytes_max: merge
-                .take("log_bytes_max", |p| p.log_bytes_max.as_ref())
-                .unwrap_or(u64::MAX),
-            snapshot_log_bytes: merge
-                .take("snapshot_log_bytes", |p| p.snapshot_log_bytes.as_ref())
-                .unwrap_or(64 << 20),
-            value_bytes_max: merge
-                .take("value_bytes_max", |p| p.value_bytes_max.as_ref())
-                .unwrap_or(1 << 20),
-            memory_bytes_max: merge.take("memory_bytes_max", |p| p.memory_bytes_max.as_ref()),
-            password: merge.take("password", |p| p.password.as_ref()),
-            port_per_core: port_per_core(
-                merge.take("client_endpoint", |p| p.client_endpoint.as_ref()),
-            )?,
-            standalone: merge.take_from_source("standalone", |s| s.standalone.as_ref()),
-            zone: merge.take_from_source("zone", |s| s.zone.as_ref()),
-            http: merge.take("http", |p| p.http.as_ref()),
-            log: merge.take("log", |p| p.log.as_ref()).unwrap_or_else(|| "info".into()),
-            log_json: merge.take("log_json", |p| p.log_json.as_ref()).unwrap_or(false),
-            tls: merge.take("tls", |p| p.tls.as_ref()),
-            client_tls: merge.take("client_tls", |p| p.client_tls.as_ref()),
-            limits: merge.take("limits", |p| p.limits.as_ref()).unwrap_or_default(),
-            tuning: merge.take("tuning", |p| p.tuning.as_ref()).unwrap_or_default(),
-            nodes,
-            named_nodes: named_nodes.unwrap_or_default(),
-            listen_peer: merge.take_from_source("listen_peer", |s| s.listen_peer.as_ref()),
-            listen_client: merge.take_from_source("listen_client", |s| s.listen_client.as_ref()),
-            origins: merge.origins,
-        };
-        config.check()?;
         Ok(config)
     }
 
@@ -324,39 +224,11 @@ impl Config {
             return Err(invalid("nodes", one.id, why));
         }
         self.check_ports(ports)?;
-        if self.replicas == 0 {
-            return Err(invalid("replicas", self.replicas, "expected at least 1"));
-        }
-        if !(64 << 10..=128 << 20).contains(&self.segment_bytes) || self.segment_bytes % 4096 != 0 {
-            return Err(invalid(
-                "segment_bytes",
-                self.segment_bytes,
-                "expected a multiple of 4096 from 64 KiB to 128 MiB",
-            ));
-        }
-        if self.snapshot_log_bytes < 4096 {
-            let why = "expected at least 4096";
-            return Err(invalid("snapshot_log_bytes", self.snapshot_log_bytes, why));
-        }
-        if self.value_bytes_max < 1024 || self.value_bytes_max > VALUE_BYTES_MAX {
-            return Err(invalid(
-                "value_bytes_max",
-                self.value_bytes_max,
-                "expected 1024 to 3145728",
-            ));
-        }
-        if self.password.as_ref().is_some_and(String::is_empty) {
-            return Err(invalid(
-                "password",
-                "",
-                "must not be empty; omit it to run without a password",
-            ));
-        }
-        let is_name = |zone: &&String| {
-            (1..=64).contains(&zone.len()) && zone.bytes().all(|byte| byte.is_ascii_graphic())
-        };
-        if let Some(zone) = self.zone.as_ref().filter(|zone| !is_name(zone)) {
-            return Err(invalid("zone", zone, "expected 1 to 64 ASCII characters without spaces"));
+        let values = self.values();
+        for setting in SETTINGS {
+            if let Some(why) = (setting.violation)(&values) {
+                return Err(invalid(setting.key, (setting.show)(&values).unwrap_or_default(), why));
+            }
         }
         check_tuning(&self.tuning)?;
         Ok(self.engine().validate()?)

@@ -5,6 +5,7 @@ use std::path::Path;
 use super::*;
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
+const REFERENCE: &str = include_str!("../../../docs/CONFIGURATION.md");
 
 fn parse(text: &str) -> Result<Partial, toml::de::Error> {
     toml::from_str(text)
@@ -78,13 +79,14 @@ fn a_joining_node_does_not_use_the_default_number_of_groups() {
     let folder = tempfile::tempdir().unwrap();
     let (none, data) = (Partial::default(), Some(folder.path().to_owned()));
     let file = Partial { groups: None, join: Some(true), data, ..file() };
-    let (source, empty) = (file.clone().into(), Source::default());
-    let config = Config::merge_for_start(&source, &empty, &empty).unwrap();
+    let mut sources = Sources::default();
+    file.apply(Origin::File, &mut sources);
+    let config = Config::new(sources.clone()).unwrap();
     assert!(config.lacks_groups() && config.describe().contains("(from the cluster)"));
     let error = Config::merge(&file, &none, &none).unwrap_err();
     assert!(matches!(error, ConfigError::Needed { key: "groups", .. }), "{error}");
     std::fs::write(folder.path().join("GROUPS"), "77\n").unwrap();
-    let config = Config::merge_for_start(&source, &empty, &empty).unwrap();
+    let config = Config::new(sources).unwrap();
     assert_eq!((config.lacks_groups(), config.groups), (false, 77));
 }
 
@@ -122,17 +124,19 @@ fn the_standalone_address_comes_from_any_source() {
     let read = |line: &str| {
         let example = std::fs::read_to_string(EXAMPLE).unwrap();
         std::fs::write(&path, format!("\n{line}\n{example}")).unwrap();
-        Source::from_file(&path).map_err(|error| error.to_string())
+        Sources::from_file(&path).map_err(|error| error.to_string())
     };
+    let file = read("standalone = '127.0.0.1:1'").unwrap();
     let variable = |value: &str| {
-        Source::from_environment([("FLAREDB_STANDALONE".into(), value.into())].into_iter())
+        let mut sources = file.clone();
+        let read = sources.read_variable("FLAREDB_STANDALONE".as_ref(), value.as_ref(), |_| true);
+        read.map(|()| sources)
     };
-    let (file, none) = (read("standalone = '127.0.0.1:1'").unwrap(), Source::default());
-    for (environment, expected) in [
-        (&none, "standalone         file           127.0.0.1:1\n"),
-        (&variable("127.0.0.1:2").unwrap(), "standalone         environment    127.0.0.1:2\n"),
+    for (sources, expected) in [
+        (file.clone(), "standalone         file           127.0.0.1:1\n"),
+        (variable("127.0.0.1:2").unwrap(), "standalone         environment    127.0.0.1:2\n"),
     ] {
-        let lines = Config::merge_for_start(&file, environment, &none).unwrap().describe();
+        let lines = Config::new(sources).unwrap().describe();
         assert!(lines.contains(expected), "{lines}");
     }
     for (line, expected) in [
@@ -147,11 +151,11 @@ fn the_standalone_address_comes_from_any_source() {
 
 #[test]
 fn the_standalone_port_differs_from_the_other_ports_of_the_node() {
-    let partial = parse("cores = 2\nclient_endpoint = 'core'").unwrap();
     let error = |addr: &str| {
-        let flags = Source { standalone: addr.parse().ok(), ..partial.clone().into() };
-        let merged = Config::merge_for_start(&file().into(), &Source::default(), &flags);
-        merged.err().map(|error| error.to_string())
+        let mut sources = Sources::from_file(Path::new(EXAMPLE)).unwrap();
+        parse("cores = 2\nclient_endpoint = 'core'").unwrap().apply(Origin::Flag, &mut sources);
+        sources.values.standalone = addr.parse().ok();
+        Config::new(sources).err().map(|error| error.to_string())
     };
     for (addr, port) in [
         ("10.0.0.1:7000", "client port"),
@@ -253,8 +257,44 @@ fn the_example_and_the_reference_show_the_default_limits_and_tuning() {
     let values = |given| tuning::Tuning::new(None, &given).each().collect::<Vec<_>>();
     assert_eq!(values(shown.tuning.unwrap()), values(BTreeMap::new()));
 
-    let reference = include_str!("../../../docs/CONFIGURATION.md");
     for (key, value) in lines.iter().filter_map(|line| line.split_once(" = ")) {
-        assert!(reference.contains(&format!("| `{key}` | `{value}`")), "{key}");
+        assert!(REFERENCE.contains(&format!("| `{key}` | `{value}`")), "{key}");
     }
+}
+
+#[test]
+fn the_reference_has_a_row_for_each_setting() {
+    let lines = REFERENCE.lines().skip_while(|line| *line != "## Cluster");
+    let lines = lines.take_while(|line| *line != "## TLS");
+    let mut rows: Vec<&str> = lines.filter(|line| line.starts_with("| `")).collect();
+    // TOML tables have sections of their own.
+    for setting in SETTINGS.iter().filter(|s| (s.read_text)(&mut Values::default(), "").is_some()) {
+        let default = (setting.show)(&Values::default());
+        let default = default.map_or(setting.unset.to_owned(), |value| format!("`{value}`"));
+        let start = format!("| `{}` | {default} ", setting.key);
+        let end = setting.alias.map_or(String::new(), |alias| format!(" `{alias}` |"));
+        let Some(row) = rows.iter().position(|row| row.starts_with(&start) && row.ends_with(&end))
+        else {
+            panic!("CONFIGURATION.md lacks this row:\n{start}|{}. |{end}", setting.help);
+        };
+        rows.remove(row);
+    }
+    assert!(rows.is_empty(), "CONFIGURATION.md has rows without a setting: {rows:#?}");
+}
+
+#[test]
+fn the_public_types_are_views_of_the_table() {
+    let environment = |name: &str, value: &str| {
+        Partial::from_environment([(name.into(), value.into())].into_iter())
+    };
+    let none = Partial::default();
+    let expected = Partial { on_log_damage: Some("fail".into()), ..none.clone() };
+    assert_eq!(environment("FLAREDB_ON_LOG_DAMAGE", "fail").unwrap(), expected);
+    assert!(matches!(environment("FLAREDB_ZONE", "a"), Err(ConfigError::UnknownVariable(_))));
+    assert!(environment("FLAREDB_NODES", "1=db-1.test:1/db-1.test:2").is_err());
+
+    let mut config = Config::merge(&file(), &none, &none).unwrap();
+    assert_eq!(Config::new(Sources::from_file(Path::new(EXAMPLE)).unwrap()).unwrap(), config);
+    config.zone = Some("a".into());
+    assert!(config.describe().contains("zone               default        a\n"));
 }

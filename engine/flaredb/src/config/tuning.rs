@@ -8,27 +8,6 @@ use engine::ScrubConfig;
 
 use crate::kv::number::parse_i64;
 
-/// A setting that can be changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tunable {
-    /// Memory limit for keys, in bytes; 0 for no limit.
-    MemoryBytes,
-    /// Slow log threshold, in microseconds; -1 disables.
-    SlowMicros,
-    /// Number of slow log entries kept.
-    SlowCommands,
-    /// Latency monitor threshold, in milliseconds; 0 disables.
-    SpikeMillis,
-    /// Idle time before a client is disconnected, in seconds; 0 disables.
-    IdleSeconds,
-    /// Maximum staleness of `READONLY` reads, in milliseconds.
-    StaleMillis,
-    /// Read rate of the background scrub, in bytes per second; 0 disables.
-    ScrubBytes,
-    /// Pause before each scrub pass, in seconds.
-    ScrubSeconds,
-}
-
 /// A parameter's name, valid range and default.
 struct Parameter {
     tunable: Tunable,
@@ -38,61 +17,42 @@ struct Parameter {
     default: i64,
 }
 
-/// Where Redis keeps a setting in so many bits.
+/// Declares each parameter as `Variant: name = default, min..=max;`.
+macro_rules! parameters {
+    ($($(#[$doc:meta])+ $id:ident: $name:literal = $value:expr, $min:literal..=$max:expr;)+) => {
+        /// A setting that can be changed.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Tunable {
+            $($(#[$doc])+ $id,)+
+        }
+
+        const PARAMETERS: [Parameter; [$($name),+].len()] = [$(
+            Parameter { tunable: Tunable::$id, name: $name, min: $min, max: $max, default: $value }
+        ),+];
+    };
+}
+
+/// The maximum of a parameter that Redis keeps in an `int`.
 const INT_MAX: i64 = i32::MAX as i64;
 
-const PARAMETERS: [Parameter; 8] = [
-    Parameter {
-        tunable: Tunable::MemoryBytes,
-        name: "maxmemory",
-        min: 0,
-        max: i64::MAX,
-        default: 0,
-    },
-    Parameter {
-        tunable: Tunable::SlowMicros,
-        name: "slowlog-log-slower-than",
-        min: -1,
-        max: i64::MAX,
-        default: 100_000,
-    },
-    Parameter {
-        tunable: Tunable::SlowCommands,
-        name: "slowlog-max-len",
-        min: 0,
-        max: 100_000,
-        default: 128,
-    },
-    Parameter {
-        tunable: Tunable::SpikeMillis,
-        name: "latency-monitor-threshold",
-        min: 0,
-        max: i64::MAX,
-        default: 100,
-    },
-    Parameter { tunable: Tunable::IdleSeconds, name: "timeout", min: 0, max: INT_MAX, default: 0 },
-    Parameter {
-        tunable: Tunable::StaleMillis,
-        name: "readonly-staleness-max",
-        min: 0,
-        max: INT_MAX,
-        default: 1000,
-    },
-    Parameter {
-        tunable: Tunable::ScrubBytes,
-        name: "scrub-bytes-per-second",
-        min: 0,
-        max: i64::MAX,
-        default: 8 << 20,
-    },
-    Parameter {
-        tunable: Tunable::ScrubSeconds,
-        name: "scrub-interval",
-        min: 1,
-        max: INT_MAX,
-        default: 6 * 3600,
-    },
-];
+parameters! {
+    /// Memory limit for keys, in bytes; 0 for no limit.
+    MemoryBytes: "maxmemory" = 0, 0..=i64::MAX;
+    /// Slow log threshold, in microseconds; -1 disables.
+    SlowMicros: "slowlog-log-slower-than" = 100_000, -1..=i64::MAX;
+    /// Number of slow log entries kept.
+    SlowCommands: "slowlog-max-len" = 128, 0..=100_000;
+    /// Latency monitor threshold, in milliseconds; 0 disables.
+    SpikeMillis: "latency-monitor-threshold" = 100, 0..=i64::MAX;
+    /// Idle time before a client is disconnected, in seconds; 0 disables.
+    IdleSeconds: "timeout" = 0, 0..=INT_MAX;
+    /// Maximum staleness of `READONLY` reads, in milliseconds.
+    StaleMillis: "readonly-staleness-max" = 1000, 0..=INT_MAX;
+    /// Read rate of the background scrub, in bytes per second; 0 disables.
+    ScrubBytes: "scrub-bytes-per-second" = 8 << 20, 0..=i64::MAX;
+    /// Pause before each scrub pass, in seconds.
+    ScrubSeconds: "scrub-interval" = 6 * 3600, 1..=INT_MAX;
+}
 
 /// The values in force.
 #[derive(Debug)]
@@ -178,12 +138,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_setting_has_the_place_of_its_range() {
+    fn given_values_override_the_defaults() {
         let given = BTreeMap::from([("timeout".to_owned(), 60)]);
         let tuning = Tuning::new(Some(7), &given);
-        for (place, parameter) in PARAMETERS.iter().enumerate() {
-            assert_eq!(parameter.tunable as usize, place);
-        }
         assert_eq!(tuning.get(Tunable::MemoryBytes), 7);
         assert_eq!(tuning.get(Tunable::SlowCommands), 128);
         assert_eq!(tuning.get(Tunable::IdleSeconds), 60);

@@ -1,37 +1,18 @@
 //! Parsing and validation of individual setting values.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::fmt::Display;
 
 use engine::{LogSync, OnDamage};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
-use server_common::address::{NodeAddresses, parse_listen};
-use server_common::values::{parse_bool, parse_number, parse_size};
+use server_common::address::NodeAddresses;
+use server_common::values::parse_number;
 
 use super::{ConfigError, NodeEntry, NumberOrWord};
 use crate::config::tuning::{Tunable, Tuning};
 
 const EXPECTED_ADDRESS: &str = "expected IP:port";
-
-pub(super) fn number<T: std::str::FromStr>(
-    key: &'static str,
-    value: &str,
-) -> Result<T, ConfigError> {
-    parse_number(value).map_err(|why| invalid(key, value, why))
-}
-
-pub(super) fn size<T: TryFrom<u64>>(key: &'static str, value: &str) -> Result<T, ConfigError> {
-    parse_size(value).map_err(|why| invalid(key, value, why))
-}
-
-pub(super) fn boolean(key: &'static str, value: &str) -> Result<bool, ConfigError> {
-    parse_bool(value).map_err(|why| invalid(key, value, why))
-}
-
-pub(super) fn address(key: &'static str, value: &str) -> Result<SocketAddr, ConfigError> {
-    parse_listen(value).map_err(|why| invalid(key, value, why))
-}
 
 /// Puts a TOML error on one line, and adds the expected format to address errors.
 pub(super) fn explained(message: &str) -> String {
@@ -58,6 +39,12 @@ pub(super) fn tuning<'de, D: Deserializer<'de>>(
     Ok(table.map(|table| table.into_iter().map(|(name, value)| (name, value.0)).collect()))
 }
 
+/// Formats the entries of a table as `key=value` pairs.
+pub(super) fn overrides(entries: impl Iterator<Item = (impl Display, impl Display)>) -> String {
+    let pairs: Vec<_> = entries.map(|(key, value)| format!("{key}={value}")).collect();
+    if pairs.is_empty() { "(defaults)".to_owned() } else { pairs.join(",") }
+}
+
 /// Returns a keyword in its standard form.
 fn keyword(word: &str) -> String {
     word.trim().to_ascii_lowercase()
@@ -74,7 +61,8 @@ pub fn number_or_word(value: &str) -> NumberOrWord {
 /// # Errors
 /// Fails if an entry is malformed or an address is not `IP:port`.
 pub fn nodes(line: &str) -> Result<Vec<NodeEntry>, ConfigError> {
-    let entries: Vec<_> = named_nodes(line)?.iter().map(NodeEntry::of).collect();
+    let named = named_nodes(line).map_err(|why| invalid("nodes", line, why))?;
+    let entries: Vec<_> = named.iter().map(NodeEntry::of).collect();
     if entries.iter().any(NodeEntry::has_name) {
         return Err(invalid("nodes", line, EXPECTED_ADDRESS));
     }
@@ -82,7 +70,7 @@ pub fn nodes(line: &str) -> Result<Vec<NodeEntry>, ConfigError> {
 }
 
 /// Like [`nodes`], but also accepts host names.
-pub(super) fn named_nodes(line: &str) -> Result<Vec<NodeAddresses>, ConfigError> {
+pub(super) fn named_nodes(line: &str) -> Result<Vec<NodeAddresses>, &'static str> {
     let one = |word: &str| {
         let (id, addrs) = word.split_once('=')?;
         let (peer, client) = addrs.split_once('/')?;
@@ -93,22 +81,19 @@ pub(super) fn named_nodes(line: &str) -> Result<Vec<NodeAddresses>, ConfigError>
         })
     };
     let all: Option<Vec<_>> = line.split(',').map(one).collect();
-    all.ok_or_else(|| {
-        invalid("nodes", line, "expected ID=PEER_HOST:PORT/CLIENT_HOST:PORT, separated by commas")
-    })
+    all.ok_or("expected ID=PEER_HOST:PORT/CLIENT_HOST:PORT, separated by commas")
 }
 
-pub(super) fn log_sync(given: Option<String>) -> Result<LogSync, ConfigError> {
-    let Some(name) = given else { return Ok(LogSync::Auto) };
+pub(super) fn log_sync(name: &str) -> Result<LogSync, ConfigError> {
     let why = "expected auto, dsync, flush or blocking";
-    LogSync::from_name(&keyword(&name)).ok_or_else(|| invalid("log_sync", name, why))
+    LogSync::from_name(&keyword(name)).ok_or_else(|| invalid("log_sync", name, why))
 }
 
-pub(super) fn on_corruption(given: Option<String>) -> Result<OnDamage, ConfigError> {
-    match given.as_deref().map(keyword).as_deref() {
-        None | Some("fail") => Ok(OnDamage::Fail),
-        Some("isolate" | "repair") => Ok(OnDamage::Isolate),
-        Some(name) => Err(invalid("on_wal_corruption", name, "expected fail, isolate or repair")),
+pub(super) fn on_corruption(given: &str) -> Result<OnDamage, ConfigError> {
+    match keyword(given).as_str() {
+        "fail" => Ok(OnDamage::Fail),
+        "isolate" | "repair" => Ok(OnDamage::Isolate),
+        name => Err(invalid("on_wal_corruption", name, "expected fail, isolate or repair")),
     }
 }
 
@@ -118,25 +103,27 @@ pub(super) fn is_auto(given: &NumberOrWord) -> bool {
 }
 
 /// How many cores a node uses that begins.
-pub(super) fn cores(given: Option<&NumberOrWord>) -> Result<usize, ConfigError> {
+pub(super) fn cores(given: &NumberOrWord) -> Result<usize, ConfigError> {
     let why = "expected `auto` or a number from 1 to 1024";
-    match given.filter(|given| !is_auto(given)) {
-        None => Ok(std::thread::available_parallelism().map_or(1, usize::from).min(1024)),
-        Some(NumberOrWord::Number(n @ 1..=1024)) => Ok(*n as usize),
-        Some(NumberOrWord::Number(n)) => Err(invalid("cores", n, why)),
-        Some(NumberOrWord::Word(word)) => match parse_number(word) {
-            Ok(number) => cores(Some(&NumberOrWord::Number(number))),
+    match given {
+        _ if is_auto(given) => {
+            Ok(std::thread::available_parallelism().map_or(1, usize::from).min(1024))
+        }
+        NumberOrWord::Number(n @ 1..=1024) => Ok(*n as usize),
+        NumberOrWord::Number(n) => Err(invalid("cores", n, why)),
+        NumberOrWord::Word(word) => match parse_number(word) {
+            Ok(number) => cores(&NumberOrWord::Number(number)),
             Err(_) => Err(invalid("cores", word, why)),
         },
     }
 }
 
 /// Whether each core is a node to clients.
-pub(super) fn port_per_core(given: Option<String>) -> Result<bool, ConfigError> {
-    match given.as_deref().map(keyword).as_deref() {
-        None | Some("node") => Ok(false),
-        Some("core") => Ok(true),
-        Some(other) => Err(invalid("client_endpoint", other, "expected node or core")),
+pub(super) fn port_per_core(given: &str) -> Result<bool, ConfigError> {
+    match keyword(given).as_str() {
+        "node" => Ok(false),
+        "core" => Ok(true),
+        other => Err(invalid("client_endpoint", other, "expected node or core")),
     }
 }
 

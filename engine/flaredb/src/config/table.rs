@@ -1,0 +1,96 @@
+//! The table of settings, in the order of `--help` and `--check`.
+//!
+//! A row is `key: Type = default, syntax;` below its help text. It defines the key of the file, the
+//! variable, the flag, the line of `--check` and a field of [`Values`], which is an `Option` if the
+//! row has no default. Read a new setting with [`Config::values`](super::Config::values).
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use server_common::address::NodeAddresses;
+
+use super::setting::{REQUIRED, settings};
+use super::syntax::{
+    address, boolean, node_list, number, number_or_word, path, secret, size, switch, table, text,
+    tuning,
+};
+use super::{ClientTlsEntry, LimitsEntry, NumberOrWord, TlsEntry, VALUE_BYTES_MAX};
+
+settings! {
+    /// ID of this node, one of those in `nodes`
+    node: u64, number("ID").unset(REQUIRED);
+    /// Cluster name, the same on every node
+    cluster: String, text("NAME").unset(REQUIRED);
+    /// All nodes, as ID=PEER_HOST:PORT/CLIENT_HOST:PORT,...
+    nodes: Vec<NodeAddresses>, node_list().unset(REQUIRED);
+    /// HOST:PORT to bind for peers instead of this node's address in `nodes`, which is then only
+    /// advertised
+    listen_peer: SocketAddr, address();
+    /// HOST:PORT to bind for clients instead of this node's address in `nodes`, which is then only
+    /// advertised
+    listen_client: SocketAddr, address();
+    /// Join a running cluster, with no replicas until `flaredb admin` assigns them
+    join: bool = false, switch();
+    /// Data directory
+    data: PathBuf, path("DIR").unset(REQUIRED);
+    /// Number of cores, or `auto` for all CPUs available at first start. Another number
+    /// rewrites the WALs at startup
+    cores: NumberOrWord = NumberOrWord::Word("auto".into()), number_or_word();
+    /// Initial number of Raft groups. The same on every node, and fixed at first start; a joining
+    /// node learns it from the cluster. `flaredb admin group split` adds groups later
+    groups: usize, number("N").unset("2 x cores x nodes");
+    /// Initial replicas per group, capped at the number of nodes
+    replicas: usize = 3, number("N").require(|&n| n >= 1, "expected at least 1");
+    /// Pin each core's thread to a CPU
+    pin: bool = true, boolean();
+    /// Serve reads under a leader lease, without a quorum round trip; assumes bounded clock drift
+    read_leases: bool = false, boolean();
+    /// WAL sync method: `auto`, `dsync`, `flush` or `blocking`
+    log_sync: String = "auto".into(), text("METHOD");
+    /// Action on WAL corruption: `fail` to start, `isolate` the affected groups, or `repair` them
+    /// from other nodes
+    on_wal_corruption: String = "fail".into(), text("ACTION").alias("on_log_damage");
+    /// Size of a WAL segment file
+    segment_bytes: u64 = 64 << 20, size().require(
+        |n| (64 << 10..=128 << 20).contains(n) && n % 4096 == 0,
+        "expected a multiple of 4096 from 64 KiB to 128 MiB",
+    );
+    /// Soft limit on WAL size per core; above it, segments are compacted
+    log_bytes_max: u64, size().unset("no limit");
+    /// Growth of a group's log that triggers a snapshot
+    snapshot_log_bytes: u64 = 64 << 20, size().require(|&n| n >= 4096, "expected at least 4096");
+    /// Maximum size of a value
+    value_bytes_max: usize = 1 << 20,
+        size().require(|n| (1024..=VALUE_BYTES_MAX).contains(n), "expected 1024 to 3145728");
+    /// Memory limit for keys and values on this node; above it, writes that may need more memory
+    /// are rejected
+    memory_bytes_max: u64, size().unset("no limit");
+    /// Client password
+    password: String, secret()
+        .require(|text| !text.is_empty(), "must not be empty; omit it to run without a password");
+    /// Advertise one endpoint per `node` or per `core`
+    client_endpoint: String = "node".into(), text("MODE");
+    /// HOST:PORT for clients without cluster support, where the whole cluster looks like one Redis
+    /// server
+    standalone: SocketAddr, address();
+    /// Failure domain of this node, such as a rack; the autopilot spreads voters over zones
+    zone: String, text("NAME").require(
+        |name| (1..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic()),
+        "expected 1 to 64 ASCII characters without spaces",
+    );
+    /// HOST:PORT for health checks, metrics and the status page, which have no authentication
+    http: SocketAddr, address();
+    /// Log level (error, warn, info, debug, trace) or a filter such as info,engine=debug
+    log: String = "info".into(), text("FILTER");
+    /// Write log messages as JSON Lines
+    log_json: bool = false, boolean();
+    /// TLS between nodes
+    tls: TlsEntry, table(|tls| tls.cert.display().to_string());
+    /// TLS with clients
+    client_tls: ClientTlsEntry, table(|tls| tls.cert.display().to_string());
+    /// Resource limits
+    limits: LimitsEntry = LimitsEntry::default(), table(LimitsEntry::describe);
+    /// Initial values of `CONFIG SET` parameters
+    tuning: BTreeMap<String, i64> = BTreeMap::new(), tuning();
+}
