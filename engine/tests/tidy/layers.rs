@@ -9,7 +9,10 @@ use super::{assert_none, files};
 
 /// The layers of each layered crate, from top to bottom.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("engine/src/", &["node", "host", "transport", "io", "shard", "api", "telemetry", "plant", "plant_switch"]),
+    (
+        "engine/src/",
+        &["node", "host", "transport", "io", "shard", "api", "telemetry", "plant", "plant_switch"],
+    ),
     (
         "engine/flaredb/src/",
         &[

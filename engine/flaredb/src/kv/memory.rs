@@ -18,6 +18,7 @@ use super::distributed::Plan;
 use super::entry::{self, Step};
 use super::keys::Keys;
 use super::request::{Envelope, Mutation};
+use super::types::AcrossSlots;
 use super::{Kv, Write};
 use crate::slots::slot_of;
 use crate::spec::DENY_OOM;
@@ -186,7 +187,9 @@ impl Kv {
                     let is_move = match command {
                         Mutation::Write(write) => matches!(write, Write::Rename { .. }),
                         Mutation::Checked(_) => false,
-                        Mutation::Collection(operation) => operation.command().name == "smove",
+                        Mutation::Collection(operation) => {
+                            operation.command().across_slots == AcrossSlots::MoveMember
+                        }
                     };
                     let (keys, mut full) = (command.keys(), Vec::new());
                     if is_move {

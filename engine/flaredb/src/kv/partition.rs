@@ -150,9 +150,11 @@ impl Partition {
         let bytes: usize = self.table.iter().map(|record| record.packed().len()).sum();
         assert_eq!(self.record_bytes, bytes, "bytes of records");
         let keys: usize = self.slot_sizes.iter().map(|size| *size as usize).sum();
-        assert_eq!(keys, self.table.len(), "keys by slot");
-        let is_unowned = |record: &&Record| !self.descriptor.slots.contains(slot_of(record.key()));
-        let unowned = self.table.iter().filter(is_unowned).count();
+        let slots = self.table.iter().map(|record| slot_of(record.key()));
+        let SlotRange { first, last } = self.descriptor.range;
+        let slots = Vec::from_iter(slots.filter(|slot| (first..=last).contains(slot)));
+        assert_eq!(keys, slots.len(), "keys by slot");
+        let unowned = slots.iter().filter(|slot| !self.descriptor.slots.contains(**slot)).count();
         assert!(!self.is_serving() || self.unowned == unowned, "keys in slots that it lost");
     }
 

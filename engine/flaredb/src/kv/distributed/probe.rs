@@ -20,7 +20,7 @@ use crate::kv::checked::may_reply_long;
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
-use crate::kv::types::{Operation, first_token, is_null};
+use crate::kv::types::{AcrossSlots, Operation, first_token, is_null};
 use crate::kv::{Answer, Query, WRONG_TYPE};
 use crate::resp::{Token, Version, Writer};
 use crate::slots::slot_of;
@@ -53,13 +53,11 @@ enum Shape {
 /// The command of a step, if it spans slots and can do without the values of its keys.
 fn shape_of<'a>(step: &KeyStep<'a>) -> Option<(Shape, Operation<'a>)> {
     let Some(Keys::Operation(operation)) = step.several else { return None };
-    let shape = match operation.command().name {
-        "xread" => Shape::Read,
-        "lmpop" | "blmpop" | "blpop" | "brpop" | "zmpop" | "bzmpop" | "bzpopmin" | "bzpopmax" => {
-            Shape::Pop
-        }
-        "lmove" | "blmove" | "rpoplpush" | "brpoplpush" | "smove" => Shape::Move,
-        _ => return None,
+    let shape = match operation.command().across_slots {
+        AcrossSlots::Copy => return None,
+        AcrossSlots::ReadEach => Shape::Read,
+        AcrossSlots::Pop => Shape::Pop,
+        AcrossSlots::MoveMember | AcrossSlots::MoveLast | AcrossSlots::MoveNamedEnd => Shape::Move,
     };
     operation.keys().any(|key| slot_of(key) != slot_of(step.key)).then_some((shape, operation))
 }
@@ -165,9 +163,9 @@ impl<'a> Plan<'a> {
 
 /// Whether a list move takes from the left, and whether it puts there. `None` for SMOVE.
 fn ends_of(operation: &Operation<'_>) -> Option<[bool; 2]> {
-    match operation.command().name {
-        "smove" => None,
-        "rpoplpush" | "brpoplpush" => Some([false, true]),
+    match operation.command().across_slots {
+        AcrossSlots::MoveMember => None,
+        AcrossSlots::MoveLast => Some([false, true]),
         _ => Some([3, 4].map(|position| operation.args().is(position, "left"))),
     }
 }

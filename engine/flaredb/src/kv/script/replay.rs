@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::kv::entry::{ExpireIf, FieldAnswer, Life, hash_expire};
 use crate::kv::partition::Partition;
-use crate::kv::types::{CommandId, Operation};
+use crate::kv::types::{CommandId, ExactForm, Operation};
 use crate::kv::{Answer, Write};
 use crate::resp::{Reader, Token};
 
@@ -27,22 +27,22 @@ pub(super) fn exact_form(
     let Some((stamp, operation)) = Operation::of_entry(entry) else {
         return exact_expiry(Write::decode(entry)?.1, answer, unix_ms);
     };
-    let name = match operation.command().name {
-        "xadd" => "xadd",
-        "spop" if is_copy => "srem",
-        _ => return None,
+    let form = operation.command().exact_form?;
+    let id = match form {
+        ExactForm::WithReturnedId => operation.id(),
+        ExactForm::RemoveReturned => CommandId::named("srem").filter(|_| is_copy)?,
     };
     let Answer::Written(reply) = Answer::decode(answer)? else { return None };
     let (args, returned) = (operation.args(), strings(reply));
     let mut words = args.from(1).to_vec();
-    if name == "xadd" {
+    if matches!(form, ExactForm::WithReturnedId) {
         let at = id_position(&words);
         *words.get_mut(at)? = returned.first()?;
     } else {
         words.truncate(1);
         words.extend(Some(returned).filter(|members| !members.is_empty())?);
     }
-    Some(Operation::encode(CommandId::named(name)?, false, || 0, stamp, words.into_iter()))
+    Some(Operation::encode(id, false, || 0, stamp, words.into_iter()))
 }
 
 /// Makes an expiry time relative, so that it cannot pass before the script's later writes, and

@@ -44,23 +44,51 @@ const _: () = {
     }
 };
 
+/// How a command runs if its keys are in several slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AcrossSlots {
+    /// On copies of the values.
+    Copy,
+    /// It reads each key separately.
+    ReadEach,
+    /// It pops from the first key that exists.
+    Pop,
+    /// It moves a member of a set.
+    MoveMember,
+    /// It moves the last element of a list to the front of another.
+    MoveLast,
+    /// It moves an element between the ends of lists that its arguments name.
+    MoveNamedEnd,
+}
+
+/// How a script logs a write that could have another effect when it is applied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ExactForm {
+    /// With the stream ID that it returned.
+    WithReturnedId,
+    /// As the removal of the set members that it returned, if it ran on a copy.
+    RemoveReturned,
+}
+
 /// A row of a type's command table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Command {
     id: Id,
     meta: Meta,
+    pub(crate) across_slots: AcrossSlots,
+    pub(crate) exact_form: Option<ExactForm>,
     pub(super) run: Run,
 }
 
 impl Meta {
     /// Completes the row of a query that is sent as its arguments.
     pub(super) const fn read(self, id: Id, run: ReadFn) -> Command {
-        Command { id, meta: self.with_flags(READ | COLLECTIONS), run: Run::Read(run) }
+        Command::new(id, self.with_flags(READ | COLLECTIONS), Run::Read(run))
     }
 
     /// Completes the row of a write that is logged as its arguments and parsed by every replica.
     pub(super) const fn write(self, id: Id, run: WriteFn) -> Command {
-        Command { id, meta: self.with_flags(WRITE | COLLECTIONS), run: Run::Write(run) }
+        Command::new(id, self.with_flags(WRITE | COLLECTIONS), Run::Write(run))
     }
 }
 
@@ -73,6 +101,18 @@ impl Deref for Command {
 }
 
 impl Command {
+    const fn new(id: Id, meta: Meta, run: Run) -> Self {
+        Self { id, meta, across_slots: AcrossSlots::Copy, exact_form: None, run }
+    }
+
+    pub(super) const fn across_slots(self, across_slots: AcrossSlots) -> Self {
+        Self { across_slots, ..self }
+    }
+
+    pub(super) const fn exact_form(self, form: ExactForm) -> Self {
+        Self { exact_form: Some(form), ..self }
+    }
+
     /// Like [`Deref::deref`], for constants.
     pub(crate) const fn meta(&self) -> &Meta {
         &self.meta

@@ -25,7 +25,7 @@ mod zset;
 
 pub(crate) use args::Args;
 use command::Id;
-pub(crate) use command::{Command, CommandId};
+pub(crate) use command::{AcrossSlots, Command, CommandId, ExactForm};
 pub use contents::Contents;
 pub(crate) use db::{Db, DbMut};
 pub(crate) use error::{Error, Result};

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::{Collection, CommandId, Operation, stream};
 use crate::kv::Answer;
-use crate::spec::BLOCKING;
 use crate::resp::{Reader, Token};
+use crate::spec::BLOCKING;
 
 impl<'a> Operation<'a> {
     /// Decodes an entry or a query.

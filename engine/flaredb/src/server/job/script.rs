@@ -137,7 +137,8 @@ impl ScriptJob {
         }
         let op = Op::Write(Scratch::read(&self.keys, now));
         let (_, slots) = Envelope::of_op(&op).slots();
-        let mut job = KeyedJob::new(op, slots, false, now).avoiding_locks(!self.has_priority(cluster));
+        let mut job =
+            KeyedJob::new(op, slots, false, now).avoiding_locks(!self.has_priority(cluster));
         let next = job.start(cluster);
         self.follow(Phase::Read(job, now), next, cluster)
     }

@@ -6,7 +6,9 @@ mod positions;
 use std::ops::Range;
 
 use super::tree::Tree;
-use super::{Args, Collection, Command, Contents, DbMut, Error, Id, Kind, PagesMut, Result};
+use super::{
+    AcrossSlots, Args, Collection, Command, Contents, DbMut, Error, Id, Kind, PagesMut, Result,
+};
 use crate::spec::{BLOCKING, DENY_OOM, FAST, Keys, Meta, RETURNS};
 
 const TREE: Tree = Tree::at(0);
@@ -82,50 +84,58 @@ pub(super) const COMMANDS: &[Command] = &[
             "Moves an element from an end of one list to an end of another.",
         )
         .key_use(MOVE)
-        .write(Id::new(14, 5), ends::lmove),
+        .write(Id::new(14, 5), ends::lmove)
+        .across_slots(AcrossSlots::MoveNamedEnd),
     Meta::new("rpoplpush", 3, Keys::TWO, DENY_OOM | RETURNS)
         .docs("source destination", "Moves the last element of one list to the front of another.")
         .key_use(MOVE)
-        .write(Id::new(15, 5), ends::rpoplpush),
+        .write(Id::new(15, 5), ends::rpoplpush)
+        .across_slots(AcrossSlots::MoveLast),
     Meta::new("lmpop", -4, Keys::counted(1), RETURNS)
         .docs(
             "numkeys key ... {LEFT | RIGHT} [COUNT count]",
             "Removes and returns elements of the first list that has any.",
         )
         .key_use(POP)
-        .write(Id::new(16, 5), ends::lmpop),
+        .write(Id::new(16, 5), ends::lmpop)
+        .across_slots(AcrossSlots::Pop),
     Meta::new("blpop", -3, Keys::ALL_BUT_LAST, RETURNS | BLOCKING)
         .docs(
             "key ... timeout",
             "Removes and returns the first element of one of the lists, or waits for one.",
         )
         .key_use(POP)
-        .write(Id::new(17, 5), ends::blpop),
+        .write(Id::new(17, 5), ends::blpop)
+        .across_slots(AcrossSlots::Pop),
     Meta::new("brpop", -3, Keys::ALL_BUT_LAST, RETURNS | BLOCKING)
         .docs(
             "key ... timeout",
             "Removes and returns the last element of one of the lists, or waits for one.",
         )
         .key_use(POP)
-        .write(Id::new(18, 5), ends::brpop),
+        .write(Id::new(18, 5), ends::brpop)
+        .across_slots(AcrossSlots::Pop),
     Meta::new("blmove", 6, Keys::TWO, DENY_OOM | RETURNS | BLOCKING)
         .docs(
             "source destination {LEFT | RIGHT} {LEFT | RIGHT} timeout",
             "Like LMOVE, but waits for an element.",
         )
         .key_use(MOVE)
-        .write(Id::new(19, 5), ends::blmove),
+        .write(Id::new(19, 5), ends::blmove)
+        .across_slots(AcrossSlots::MoveNamedEnd),
     Meta::new("brpoplpush", 4, Keys::TWO, DENY_OOM | RETURNS | BLOCKING)
         .docs("source destination timeout", "Like RPOPLPUSH, but waits for an element.")
         .key_use(MOVE)
-        .write(Id::new(20, 5), ends::brpoplpush),
+        .write(Id::new(20, 5), ends::brpoplpush)
+        .across_slots(AcrossSlots::MoveLast),
     Meta::new("blmpop", -5, Keys::counted(2), RETURNS | BLOCKING)
         .docs(
             "timeout numkeys key ... {LEFT | RIGHT} [COUNT count]",
             "Like LMPOP, but waits for an element.",
         )
         .key_use(POP)
-        .write(Id::new(21, 5), ends::blmpop),
+        .write(Id::new(21, 5), ends::blmpop)
+        .across_slots(AcrossSlots::Pop),
 ];
 
 /// The name that OBJECT ENCODING reports.

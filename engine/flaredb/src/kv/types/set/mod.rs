@@ -20,7 +20,7 @@ use self::algebra::Operation::{Difference, Intersection, Union};
 use self::commands::{combine, store};
 use self::member::Members;
 use self::storage::Set;
-use super::{Collection, Command, Contents, Id};
+use super::{AcrossSlots, Collection, Command, Contents, ExactForm, Id};
 use crate::spec::{DENY_OOM, FAST, Keys, Meta, RANDOM, RETURNS, tip};
 
 pub(super) const STORES: &[&str] = &["OW update", "RO access"];
@@ -54,7 +54,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs("key [count]", "Removes and returns random members of a set.")
         .key_use(POPS)
         .tips(&[tip::VARIES])
-        .write(Id::new(6, 5), commands::pop),
+        .write(Id::new(6, 5), commands::pop)
+        .exact_form(ExactForm::RemoveReturned),
     Meta::new("srandmember", -2, Keys::FIRST, RANDOM)
         .docs("key [count]", "Returns a random sample of a set.")
         .tips(&[tip::VARIES])
@@ -62,7 +63,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Meta::new("smove", 4, Keys::TWO, FAST)
         .docs("source destination member", "Moves a member from one set to another.")
         .key_use(&["RW access delete", "RW insert"])
-        .write(Id::new(8, 5), commands::move_member),
+        .write(Id::new(8, 5), commands::move_member)
+        .across_slots(AcrossSlots::MoveMember),
     Meta::new("sscan", -3, Keys::FIRST, 0)
         .docs(
             "key cursor [MATCH pattern] [COUNT count]",

@@ -11,7 +11,7 @@ mod write;
 
 pub use store::StreamFields;
 
-use super::{Collection, Command, Contents, Id};
+use super::{AcrossSlots, Collection, Command, Contents, ExactForm, Id};
 use crate::rdb::StreamId;
 use crate::spec::{BLOCKING, DENY_OOM, FAST, Keys, Meta, tip};
 
@@ -23,7 +23,8 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(&["RW update"])
         .tips(&[tip::VARIES])
-        .write(Id::new(0, 5), write::add),
+        .write(Id::new(0, 5), write::add)
+        .exact_form(ExactForm::WithReturnedId),
     Meta::new("xtrim", -4, Keys::FIRST, 0)
         .docs(
             "key {MAXLEN count | MINID threshold} [LIMIT count]",
@@ -61,7 +62,8 @@ pub(super) const COMMANDS: &[Command] = &[
             "[COUNT count] [BLOCK milliseconds] STREAMS key ... id ...",
             "Returns the entries after an ID in each stream, and optionally waits for one.",
         )
-        .read(Id::new(7, 5), read::read),
+        .read(Id::new(7, 5), read::read)
+        .across_slots(AcrossSlots::ReadEach),
     Meta::new("xinfo", -2, Keys::at(2), 0)
         .docs("subcommand [key] [argument ...]", "Describes a stream.")
         .read(Id::new(8, 5), info::info),

@@ -22,7 +22,7 @@ use self::storage::SortedSet;
 use super::set::algebra::Operation::{Difference, Intersection, Union};
 use super::set::member::Members;
 use super::set::{POPS, STORES};
-use super::{Collection, Command, Contents, Id};
+use super::{AcrossSlots, Collection, Command, Contents, Id};
 use crate::spec::{BLOCKING, DENY_OOM, FAST, Keys, Meta, RANDOM, RETURNS, tip};
 
 const STORE_KEYS: Keys = Keys::Counted { destination: true, count_at: 2 };
@@ -152,22 +152,26 @@ pub(super) const COMMANDS: &[Command] = &[
             "Pops members from the first sorted set that exists.",
         )
         .key_use(POPS)
-        .write(Id::new(24, 5), |db, args, reply| pop_many(false, db, args, reply)),
+        .write(Id::new(24, 5), |db, args, reply| pop_many(false, db, args, reply))
+        .across_slots(AcrossSlots::Pop),
     Meta::new("bzpopmin", -3, Keys::ALL_BUT_LAST, FAST | RETURNS | BLOCKING)
         .docs("key ... timeout", "Pops the member with the lowest score, or waits for one.")
         .key_use(POPS)
-        .write(Id::new(25, 5), |db, args, reply| pop_first(End::Min, db, args, reply)),
+        .write(Id::new(25, 5), |db, args, reply| pop_first(End::Min, db, args, reply))
+        .across_slots(AcrossSlots::Pop),
     Meta::new("bzpopmax", -3, Keys::ALL_BUT_LAST, FAST | RETURNS | BLOCKING)
         .docs("key ... timeout", "Pops the member with the highest score, or waits for one.")
         .key_use(POPS)
-        .write(Id::new(26, 5), |db, args, reply| pop_first(End::Max, db, args, reply)),
+        .write(Id::new(26, 5), |db, args, reply| pop_first(End::Max, db, args, reply))
+        .across_slots(AcrossSlots::Pop),
     Meta::new("bzmpop", -5, Keys::counted(2), RETURNS | BLOCKING)
         .docs(
             "timeout numkeys key ... {MIN | MAX} [COUNT count]",
             "Pops members from the first sorted set that exists, or waits for one.",
         )
         .key_use(POPS)
-        .write(Id::new(27, 5), |db, args, reply| pop_many(true, db, args, reply)),
+        .write(Id::new(27, 5), |db, args, reply| pop_many(true, db, args, reply))
+        .across_slots(AcrossSlots::Pop),
     Meta::new("zintercard", -3, Keys::counted(1), 0)
         .docs(
             "numkeys key ... [LIMIT limit]",
