@@ -2,7 +2,7 @@
 
 use super::connection::checked_name;
 use super::{Action, Call, CommandError, CommandResult, Spec, dispatch};
-use crate::kv::number::parse_i64;
+use crate::resp::number::parse_i64;
 use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 use crate::state::{ClientEntry, Server};
 

@@ -1,9 +1,9 @@
 //! Connection commands: PING, ECHO, HELLO, AUTH, SELECT, RESET, QUIT and the cluster modes.
 
 use super::{Action, Call, CommandError, CommandResult, Role, Spec, clients};
-use crate::kv::number::parse_i64;
 use crate::rdb::REDIS_VERSION;
 use crate::resp::Version;
+use crate::resp::number::parse_i64;
 use crate::spec::{
     BUSY, FAST, Flags, Keys, LOADING, Meta, NO_AUTH, NO_QUEUE, NO_SCRIPT, STALE, tip,
 };

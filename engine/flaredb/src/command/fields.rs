@@ -5,8 +5,8 @@ use std::ops::Range;
 use super::strings::ExpiryUnit;
 use super::{Call, CommandError, CommandResult, Spec};
 use crate::kv::entry::{ExpireIf, FieldAnswer, Life, hash_expire, hash_set_for};
-use crate::kv::number::parse_i64;
 use crate::kv::query::{LifeUnit, hash_lives, hash_many};
+use crate::resp::number::parse_i64;
 use crate::spec::{DENY_OOM, FAST, Keys, Meta, READ, WRITE, tip};
 
 /// Redis takes no deadline of a field behind this millisecond since 1970.

@@ -5,9 +5,9 @@ use engine::Op;
 use super::keys::scan_options;
 use super::{Action, Call, CommandError, CommandResult, Spec, Transform};
 use crate::kv::entry::{HashSet, hash_remove, hash_set};
-use crate::kv::number::parse_u64;
 use crate::kv::query::{Drawn, FieldAsk, HashPart, hash_many};
 use crate::kv::{Query, Write, hash};
+use crate::resp::number::parse_u64;
 use crate::spec::{DENY_OOM, FAST, Keys, Meta, READ, WRITE, tip};
 
 pub(super) const COMMANDS: &[Spec] = &[

@@ -4,10 +4,10 @@ use engine::Op;
 
 use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge, Spec, Target};
 use crate::kv::entry::{ExpireIf, Life, delete};
-use crate::kv::number::parse_u64;
 use crate::kv::query::{KeyFilter, KeyKind, LifeUnit, count};
 use crate::kv::types::Kind;
 use crate::kv::{Query, Write, hash};
+use crate::resp::number::parse_u64;
 use crate::spec::{DANGEROUS, DENY_OOM, FAST, KEYSPACE, Keys, Meta, READ, WRITE, tip};
 use crate::state::scans::ScanPage;
 use crate::state::topology::local_slots;

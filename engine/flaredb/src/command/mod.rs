@@ -35,9 +35,9 @@ use bytes::Bytes;
 use engine::{GroupId, NodeView, Op};
 
 use crate::command::session::Session;
-use crate::kv::number::parse_i64;
 use crate::kv::query::Only;
 use crate::kv::{Query, Write, names_of, restored};
+use crate::resp::number::parse_i64;
 use crate::resp::{Args, Writer};
 use crate::state::Server;
 use crate::state::scans::ScanPage;

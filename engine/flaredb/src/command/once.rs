@@ -6,8 +6,8 @@ use engine::Op;
 use super::{Action, Call, CommandError, CommandResult, Merge, Spec, Target, dispatch};
 use crate::kv::Write;
 use crate::kv::checked::{checked, is_checked};
-use crate::kv::number::parse_u64;
 use crate::resp::Args;
+use crate::resp::number::parse_u64;
 use crate::spec::{DENY_OOM, FAST, Keys, Meta, NO_SCRIPT, WRITE};
 
 /// Words before the command itself: the name, the session, the write's number, and the first write

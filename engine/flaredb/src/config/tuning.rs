@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use engine::ScrubConfig;
 
-use crate::kv::number::parse_i64;
+use crate::resp::number::parse_i64;
 
 /// A parameter's name, valid range and default.
 struct Parameter {
