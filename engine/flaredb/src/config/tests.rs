@@ -298,3 +298,9 @@ fn the_public_types_are_views_of_the_table() {
     config.zone = Some("a".into());
     assert!(config.describe().contains("zone               default        a\n"));
 }
+
+#[test]
+fn repair_is_recognised_in_any_case() {
+    let flags = Partial { on_log_damage: Some(" Repair".into()), ..Partial::default() };
+    assert!(Config::merge(&file(), &Partial::default(), &flags).unwrap().auto_repair);
+}

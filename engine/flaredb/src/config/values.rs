@@ -46,7 +46,7 @@ pub(super) fn overrides(entries: impl Iterator<Item = (impl Display, impl Displa
 }
 
 /// Returns a keyword in its standard form.
-fn keyword(word: &str) -> String {
+pub(super) fn keyword(word: &str) -> String {
     word.trim().to_ascii_lowercase()
 }
 

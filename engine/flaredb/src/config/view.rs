@@ -4,7 +4,7 @@
 use engine::OnDamage;
 
 use super::table::{SETTINGS, Values};
-use super::values::{cores, is_auto, log_sync, on_corruption, port_per_core};
+use super::values::{cores, is_auto, keyword, log_sync, on_corruption, port_per_core};
 use super::{Config, ConfigError, NodeEntry, NumberOrWord, Origin, Sources};
 
 /// Builds a struct from the given fields, and from clones of those that both types have.
@@ -52,7 +52,7 @@ impl Config {
                 groups: groups.unwrap_or(2 * cores * nodes.len()),
                 log_sync: log_sync(&values.log_sync)?,
                 on_log_damage: on_corruption(&values.on_wal_corruption)?,
-                auto_repair: values.on_wal_corruption == "repair",
+                auto_repair: keyword(&values.on_wal_corruption) == "repair",
                 log_bytes_max: values.log_bytes_max.unwrap_or(u64::MAX),
                 port_per_core: port_per_core(&values.client_endpoint)?,
                 node,
