@@ -32,7 +32,7 @@ const ADMIN: &[Spec] = &[
     Meta::sub("nodes", 2).docs("", "Lists the known nodes.").run(nodes),
     Meta::sub("status", 3)
         .docs("group", "Reports the status of a group's local replica.")
-        .run(status),
+        .run(|call| at(group(call)?, AdminOp::Status)),
     Meta::sub("change", -4)
         .docs(
             "group {LEAVE | {role node} ...}",
@@ -41,10 +41,10 @@ const ADMIN: &[Spec] = &[
         .run(change),
     Meta::sub("transfer", 4)
         .docs("group node", "Transfers a group's leadership to another node.")
-        .run(transfer),
+        .run(|call| at(group(call)?, AdminOp::Transfer(NodeId(number(call, 3)?)))),
     Meta::sub("life", 3)
         .docs("group", "Returns the full group ID, including its generation.")
-        .run(life),
+        .run(|call| at(group(call)?, AdminOp::Life)),
     Meta::sub("create", -4)
         .docs(
             "group node ...",
@@ -53,7 +53,7 @@ const ADMIN: &[Spec] = &[
         .run(create),
     Meta::sub("join", 3)
         .docs("group", "Creates an empty local replica for the leader to add.")
-        .run(join),
+        .run(|call| at(group(call)?, AdminOp::Join)),
     Meta::sub("drop", 4)
         .docs(
             "group epoch",
@@ -65,10 +65,10 @@ const ADMIN: &[Spec] = &[
             "group",
             "Deletes the local replica and marks the group as destroyed. Run it on every node.",
         )
-        .run(destroy),
+        .run(|call| at(group(call)?, AdminOp::Drop { epoch: Index(0), gone: true })),
     Meta::sub("campaign", 3)
         .docs("group", "Starts an election with this node as the candidate.")
-        .run(campaign),
+        .run(|call| at(group(call)?, AdminOp::Campaign)),
     Meta::sub("node", -6)
         .docs(
             "id version peer client [REMOVED]",
@@ -158,10 +158,6 @@ fn nodes(_: &mut Call<'_>) -> CommandResult {
     at(GroupId(0), AdminOp::Nodes)
 }
 
-fn status(call: &mut Call<'_>) -> CommandResult {
-    at(group(call)?, AdminOp::Status)
-}
-
 /// CHANGE group [AT entry] (VOTER node | LEARNER node | REMOVE node)... or CHANGE group LEAVE. With
 /// AT only if this entry holds the newest configuration.
 fn change(call: &mut Call<'_>) -> CommandResult {
@@ -187,14 +183,6 @@ fn change(call: &mut Call<'_>) -> CommandResult {
     at(group, AdminOp::Change { change: ConfChange::new(steps), epoch })
 }
 
-fn transfer(call: &mut Call<'_>) -> CommandResult {
-    at(group(call)?, AdminOp::Transfer(NodeId(number(call, 3)?)))
-}
-
-fn life(call: &mut Call<'_>) -> CommandResult {
-    at(group(call)?, AdminOp::Life)
-}
-
 fn create(call: &mut Call<'_>) -> CommandResult {
     let (id, server) = (group(call)?, call.server());
     let exists = call.view.with_group(id, |spec| spec.id == id) == Some(true);
@@ -205,20 +193,8 @@ fn create(call: &mut Call<'_>) -> CommandResult {
     at(group(call)?, AdminOp::Create(voters.collect::<Result<_, _>>()?))
 }
 
-fn join(call: &mut Call<'_>) -> CommandResult {
-    at(group(call)?, AdminOp::Join)
-}
-
 fn drop_replica(call: &mut Call<'_>) -> CommandResult {
     at(group(call)?, AdminOp::Drop { epoch: Index(number(call, 3)?), gone: false })
-}
-
-fn destroy(call: &mut Call<'_>) -> CommandResult {
-    at(group(call)?, AdminOp::Drop { epoch: Index(0), gone: true })
-}
-
-fn campaign(call: &mut Call<'_>) -> CommandResult {
-    at(group(call)?, AdminOp::Campaign)
 }
 
 fn addr(call: &Call<'_>, place: usize) -> Result<SocketAddr, CommandError> {

@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("dump", 2, Keys::FIRST, READ)
         .docs("key", "Serializes a value in the Redis format.")
         .tips(&[tip::VARIES])
-        .run(dump),
+        .run(|call| call.read(&Query::Dump(call.args.at(1)))),
     Meta::new("restore", -4, Keys::FIRST, WRITE | DENY_OOM | COLLECTIONS)
         .docs(
             "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
@@ -27,10 +27,6 @@ pub(super) const COMMANDS: &[Spec] = &[
         .key_use(&["OW update"])
         .run(restore),
 ];
-
-fn dump(call: &mut Call<'_>) -> CommandResult {
-    call.read(&Query::Dump(call.args.at(1)))
-}
 
 /// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]: nobody notes how
 /// often a key is used, so the last two only have to be right.

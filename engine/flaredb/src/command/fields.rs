@@ -19,28 +19,28 @@ pub(super) const COMMANDS: &[Spec] = &[
             "Sets hash field TTLs in seconds.",
         )
         .key_use(&["RW update"])
-        .run(hexpire),
+        .run(|call| expire(call, 1000, false)),
     Meta::new("hpexpire", -6, Keys::FIRST, WRITE | FAST)
         .docs(
             "key milliseconds [NX | XX | GT | LT] FIELDS numfields field ...",
             "Sets hash field TTLs in milliseconds.",
         )
         .key_use(&["RW update"])
-        .run(hpexpire),
+        .run(|call| expire(call, 1, false)),
     Meta::new("hexpireat", -6, Keys::FIRST, WRITE | FAST)
         .docs(
             "key unix-time [NX | XX | GT | LT] FIELDS numfields field ...",
             "Sets field expiry in Unix seconds.",
         )
         .key_use(&["RW update"])
-        .run(hexpireat),
+        .run(|call| expire(call, 1000, true)),
     Meta::new("hpexpireat", -6, Keys::FIRST, WRITE | FAST)
         .docs(
             "key unix-time [NX | XX | GT | LT] FIELDS numfields field ...",
             "Sets field expiry in Unix milliseconds.",
         )
         .key_use(&["RW update"])
-        .run(hpexpireat),
+        .run(|call| expire(call, 1, true)),
     Meta::new("hpersist", -5, Keys::FIRST, WRITE | FAST)
         .docs("key FIELDS numfields field ...", "Removes the expiry of hash fields.")
         .key_use(&["RW update"])
@@ -48,17 +48,17 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("httl", -5, Keys::FIRST, READ | FAST)
         .docs("key FIELDS numfields field ...", "Returns hash field TTLs in seconds.")
         .tips(&[tip::VARIES])
-        .run(httl),
+        .run(|call| lives(call, false, false)),
     Meta::new("hpttl", -5, Keys::FIRST, READ | FAST)
         .docs("key FIELDS numfields field ...", "Returns hash field TTLs in milliseconds.")
         .tips(&[tip::VARIES])
-        .run(hpttl),
+        .run(|call| lives(call, true, false)),
     Meta::new("hexpiretime", -5, Keys::FIRST, READ | FAST)
         .docs("key FIELDS numfields field ...", "Returns field expiry in Unix seconds.")
-        .run(hexpiretime),
+        .run(|call| lives(call, false, true)),
     Meta::new("hpexpiretime", -5, Keys::FIRST, READ | FAST)
         .docs("key FIELDS numfields field ...", "Returns field expiry in Unix milliseconds.")
-        .run(hpexpiretime),
+        .run(|call| lives(call, true, true)),
     Meta::new("hgetdel", -5, Keys::FIRST, WRITE | FAST)
         .docs("key FIELDS numfields field ...", "Returns and deletes hash fields.")
         .key_use(&["RW access delete"])
@@ -219,22 +219,6 @@ fn expire(call: &mut Call<'_>, unit: i64, absolute: bool) -> CommandResult {
     put(call, fields, life, when, FieldAnswer::Fate)
 }
 
-fn hexpire(call: &mut Call<'_>) -> CommandResult {
-    expire(call, 1000, false)
-}
-
-fn hpexpire(call: &mut Call<'_>) -> CommandResult {
-    expire(call, 1, false)
-}
-
-fn hexpireat(call: &mut Call<'_>) -> CommandResult {
-    expire(call, 1000, true)
-}
-
-fn hpexpireat(call: &mut Call<'_>) -> CommandResult {
-    expire(call, 1, true)
-}
-
 /// FIELDS count field ..., and nothing else.
 fn only_fields(call: &Call<'_>) -> Result<Range<usize>, CommandError> {
     if !call.is(2, "fields") {
@@ -263,22 +247,6 @@ fn lives(call: &mut Call<'_>, millis: bool, absolute: bool) -> CommandResult {
     let fields = only_fields(call)?;
     let (unit, names) = (LifeUnit { millis, absolute }, call.args.from(fields.start));
     call.read_encoded(hash_lives(call.now, call.args.at(1), unit, names))
-}
-
-fn httl(call: &mut Call<'_>) -> CommandResult {
-    lives(call, false, false)
-}
-
-fn hpttl(call: &mut Call<'_>) -> CommandResult {
-    lives(call, true, false)
-}
-
-fn hexpiretime(call: &mut Call<'_>) -> CommandResult {
-    lives(call, false, true)
-}
-
-fn hpexpiretime(call: &mut Call<'_>) -> CommandResult {
-    lives(call, true, true)
 }
 
 /// HGETEX key [EX seconds | ... | PERSIST] FIELDS count field ...

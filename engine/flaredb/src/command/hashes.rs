@@ -14,45 +14,45 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("hset", -4, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key {field value} ...", "Sets fields of a hash.")
         .key_use(&["RW update"])
-        .run(hset),
+        .run(|call| set_fields(call, HashSet::Count)),
     Meta::new("hmset", -4, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key {field value} ...", "Sets fields of a hash.")
         .key_use(&["RW update"])
-        .run(hmset),
+        .run(|call| set_fields(call, HashSet::Status)),
     Meta::new("hsetnx", 4, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key field value", "Sets a field of a hash if it is absent.")
         .key_use(&["RW insert"])
-        .run(hsetnx),
+        .run(|call| set_fields(call, HashSet::Absent)),
     Meta::new("hget", 3, Keys::FIRST, READ | FAST)
         .docs("key field", "Returns the value of a hash field.")
-        .run(hget),
+        .run(|call| ask_field(call, FieldAsk::Value)),
     Meta::new("hmget", -3, Keys::FIRST, READ | FAST)
         .docs("key field ...", "Returns the values of several hash fields.")
-        .run(hmget),
+        .run(|call| call.read_encoded(hash_many(call.now, call.args.at(1), call.args.from(2)))),
     Meta::new("hgetall", 2, Keys::FIRST, READ)
         .docs("key", "Returns a hash's field names and values.")
         .tips(&[tip::UNORDERED])
-        .run(hgetall),
+        .run(|call| ask_all(call, HashPart::Both)),
     Meta::new("hkeys", 2, Keys::FIRST, READ)
         .docs("key", "Returns a hash's field names.")
         .tips(&[tip::UNORDERED])
-        .run(hkeys),
+        .run(|call| ask_all(call, HashPart::Names)),
     Meta::new("hvals", 2, Keys::FIRST, READ)
         .docs("key", "Returns a hash's field values.")
         .tips(&[tip::UNORDERED])
-        .run(hvals),
+        .run(|call| ask_all(call, HashPart::Values)),
     Meta::new("hlen", 2, Keys::FIRST, READ | FAST)
         .docs("key", "Counts the fields of a hash.")
         .key_use(&["RO"])
-        .run(hlen),
+        .run(|call| call.read(&Query::HashSize(call.args.at(1)))),
     Meta::new("hexists", 3, Keys::FIRST, READ | FAST)
         .docs("key field", "Checks whether a hash field exists.")
         .key_use(&["RO"])
-        .run(hexists),
+        .run(|call| ask_field(call, FieldAsk::Presence)),
     Meta::new("hstrlen", 3, Keys::FIRST, READ | FAST)
         .docs("key field", "Returns a field value's length in bytes.")
         .key_use(&["RO"])
-        .run(hstrlen),
+        .run(|call| ask_field(call, FieldAsk::Length)),
     Meta::new("hdel", -3, Keys::FIRST, WRITE | FAST)
         .docs("key field ...", "Deletes fields from a hash.")
         .key_use(&["RW delete"])
@@ -83,56 +83,12 @@ fn set_fields(call: &mut Call<'_>, how: HashSet) -> CommandResult {
     call.write_encoded(hash_set(call.now, call.args.at(1), call.args.from(2), how))
 }
 
-fn hset(call: &mut Call<'_>) -> CommandResult {
-    set_fields(call, HashSet::Count)
-}
-
-fn hmset(call: &mut Call<'_>) -> CommandResult {
-    set_fields(call, HashSet::Status)
-}
-
-fn hsetnx(call: &mut Call<'_>) -> CommandResult {
-    set_fields(call, HashSet::Absent)
-}
-
 fn ask_field(call: &mut Call<'_>, ask: FieldAsk) -> CommandResult {
     call.read(&Query::HashField { key: call.args.at(1), field: call.args.at(2), ask })
 }
 
-fn hget(call: &mut Call<'_>) -> CommandResult {
-    ask_field(call, FieldAsk::Value)
-}
-
-fn hexists(call: &mut Call<'_>) -> CommandResult {
-    ask_field(call, FieldAsk::Presence)
-}
-
-fn hstrlen(call: &mut Call<'_>) -> CommandResult {
-    ask_field(call, FieldAsk::Length)
-}
-
-fn hmget(call: &mut Call<'_>) -> CommandResult {
-    call.read_encoded(hash_many(call.now, call.args.at(1), call.args.from(2)))
-}
-
 fn ask_all(call: &mut Call<'_>, part: HashPart) -> CommandResult {
     call.read(&Query::HashAll { key: call.args.at(1), part })
-}
-
-fn hgetall(call: &mut Call<'_>) -> CommandResult {
-    ask_all(call, HashPart::Both)
-}
-
-fn hkeys(call: &mut Call<'_>) -> CommandResult {
-    ask_all(call, HashPart::Names)
-}
-
-fn hvals(call: &mut Call<'_>) -> CommandResult {
-    ask_all(call, HashPart::Values)
-}
-
-fn hlen(call: &mut Call<'_>) -> CommandResult {
-    call.read(&Query::HashSize(call.args.at(1)))
 }
 
 fn hdel(call: &mut Call<'_>) -> CommandResult {

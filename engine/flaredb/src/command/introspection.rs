@@ -13,7 +13,9 @@ pub(super) const COMMANDS: &[Spec] = &[Meta::new("command", -1, Keys::None, LOAD
     .subcommands(COMMAND)];
 
 const COMMAND: &[Spec] = &[
-    Meta::sub("count", 2).docs("", "Returns the number of supported commands.").run(count),
+    Meta::sub("count", 2)
+        .docs("", "Returns the number of supported commands.")
+        .run(|call| call.reply_integer(SPECS.len() as i64)),
     Meta::sub("list", -2)
         .docs(
             "[FILTERBY {MODULE name | ACLCAT category | PATTERN pattern}]",
@@ -48,10 +50,6 @@ fn command(call: &mut Call<'_>) -> CommandResult {
     writer.array(SPECS.len());
     SPECS.iter().for_each(|spec| describe(spec, &mut writer));
     Ok(Action::Replied)
-}
-
-fn count(call: &mut Call<'_>) -> CommandResult {
-    call.reply_integer(SPECS.len() as i64)
 }
 
 /// The names of all commands and subcommands, with the command that each belongs to.

@@ -19,11 +19,11 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("rename", 3, Keys::TWO, WRITE)
         .docs("key newkey", "Renames a key.")
         .key_use(&["RW access delete", "OW update"])
-        .run(rename),
+        .run(|call| rename_key(call, false)),
     Meta::new("renamenx", 3, Keys::TWO, WRITE | FAST)
         .docs("key newkey", "Renames a key if the destination does not exist.")
         .key_use(&["RW access delete", "OW insert"])
-        .run(renamenx),
+        .run(|call| rename_key(call, true)),
     Meta::new("copy", -3, Keys::TWO, WRITE | DENY_OOM)
         .docs("key newkey [DB database] [REPLACE]", "Copies a key.")
         .key_use(&["RO access", "OW update"])
@@ -62,37 +62,37 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("ttl", 2, Keys::FIRST, READ | FAST)
         .docs("key", "Returns a key's TTL in seconds.")
         .tips(&[tip::VARIES])
-        .run(ttl),
+        .run(|call| life(call, false, false)),
     Meta::new("pttl", 2, Keys::FIRST, READ | FAST)
         .docs("key", "Returns a key's TTL in milliseconds.")
         .tips(&[tip::VARIES])
-        .run(pttl),
+        .run(|call| life(call, true, false)),
     Meta::new("expiretime", 2, Keys::FIRST, READ | FAST)
         .docs("key", "Returns a key's expiry in Unix seconds.")
-        .run(expiretime),
+        .run(|call| life(call, false, true)),
     Meta::new("pexpiretime", 2, Keys::FIRST, READ | FAST)
         .docs("key", "Returns a key's expiry in Unix milliseconds.")
-        .run(pexpiretime),
+        .run(|call| life(call, true, true)),
     Meta::new("expire", -3, Keys::FIRST, WRITE | FAST)
         .docs("key seconds [NX | XX | GT | LT]", "Sets a key's TTL in seconds.")
         .key_use(&["RW update"])
-        .run(expire),
+        .run(|call| expire_in(call, 1000, false)),
     Meta::new("pexpire", -3, Keys::FIRST, WRITE | FAST)
         .docs("key milliseconds [NX | XX | GT | LT]", "Sets a key's TTL in milliseconds.")
         .key_use(&["RW update"])
-        .run(pexpire),
+        .run(|call| expire_in(call, 1, false)),
     Meta::new("expireat", -3, Keys::FIRST, WRITE | FAST)
         .docs("key unix-time [NX | XX | GT | LT]", "Sets a key's expiry in Unix seconds.")
         .key_use(&["RW update"])
-        .run(expireat),
+        .run(|call| expire_in(call, 1000, true)),
     Meta::new("pexpireat", -3, Keys::FIRST, WRITE | FAST)
         .docs("key unix-time [NX | XX | GT | LT]", "Sets a key's expiry in Unix milliseconds.")
         .key_use(&["RW update"])
-        .run(pexpireat),
+        .run(|call| expire_in(call, 1, true)),
     Meta::new("persist", 2, Keys::FIRST, WRITE | FAST)
         .docs("key", "Removes a key's expiry.")
         .key_use(&["RW update"])
-        .run(persist),
+        .run(|call| call.write(&Write::Persist(call.args.at(1)))),
     Meta::new("dbsize", 1, Keys::None, READ | FAST | KEYSPACE)
         .docs("", "Counts keys in slots this node leads.")
         .tips(&[tip::ALL_SHARDS, tip::SUM])
@@ -134,22 +134,6 @@ fn life(call: &Call<'_>, millis: bool, absolute: bool) -> CommandResult {
     call.read(&Query::Life { key: call.args.at(1), unit: LifeUnit { millis, absolute } })
 }
 
-fn ttl(call: &mut Call<'_>) -> CommandResult {
-    life(call, false, false)
-}
-
-fn pttl(call: &mut Call<'_>) -> CommandResult {
-    life(call, true, false)
-}
-
-fn expiretime(call: &mut Call<'_>) -> CommandResult {
-    life(call, false, true)
-}
-
-fn pexpiretime(call: &mut Call<'_>) -> CommandResult {
-    life(call, true, true)
-}
-
 /// EXPIRE and its kin: `unit` milliseconds each, from now on or since 1970.
 fn expire_in(call: &mut Call<'_>, unit: i64, absolute: bool) -> CommandResult {
     let when = expire_if(call)?;
@@ -178,36 +162,8 @@ fn expire_if(call: &Call<'_>) -> Result<ExpireIf, CommandError> {
     Ok(when)
 }
 
-fn expire(call: &mut Call<'_>) -> CommandResult {
-    expire_in(call, 1000, false)
-}
-
-fn pexpire(call: &mut Call<'_>) -> CommandResult {
-    expire_in(call, 1, false)
-}
-
-fn expireat(call: &mut Call<'_>) -> CommandResult {
-    expire_in(call, 1000, true)
-}
-
-fn pexpireat(call: &mut Call<'_>) -> CommandResult {
-    expire_in(call, 1, true)
-}
-
-fn persist(call: &mut Call<'_>) -> CommandResult {
-    call.write(&Write::Persist(call.args.at(1)))
-}
-
 fn rename_key(call: &mut Call<'_>, only_if_absent: bool) -> CommandResult {
     call.write(&Write::Rename { key: call.args.at(1), to: call.args.at(2), only_if_absent })
-}
-
-fn rename(call: &mut Call<'_>) -> CommandResult {
-    rename_key(call, false)
-}
-
-fn renamenx(call: &mut Call<'_>) -> CommandResult {
-    rename_key(call, true)
 }
 
 /// COPY key to [DB n] [REPLACE]

@@ -24,11 +24,11 @@ const OBJECT: &[Spec] = &[
     Meta::sub("encoding", 3)
         .docs("key", "Returns the encoding that Redis would use.")
         .tips(&[tip::VARIES])
-        .run(encoding),
+        .run(|call| ask(call, KeyFact::Encoding)),
     Meta::sub("refcount", 3)
         .docs("key", "Returns the reference count, which is always 1.")
         .tips(&[tip::VARIES])
-        .run(refcount),
+        .run(|call| ask(call, KeyFact::References)),
     Meta::sub("idletime", 3)
         .docs("key", "Returns an error; idle time is not tracked.")
         .tips(&[tip::VARIES])
@@ -36,7 +36,7 @@ const OBJECT: &[Spec] = &[
     Meta::sub("freq", 3)
         .docs("key", "Returns an error; access frequency is not tracked.")
         .tips(&[tip::VARIES])
-        .run(freq),
+        .run(|call| ask(call, KeyFact::Frequency)),
 ];
 
 const MEMORY: &[Spec] = &[Meta::sub("usage", -3)
@@ -47,21 +47,9 @@ fn ask(call: &mut Call<'_>, fact: KeyFact) -> CommandResult {
     call.read(&Query::Fact { key: call.args.at(2), fact })
 }
 
-fn encoding(call: &mut Call<'_>) -> CommandResult {
-    ask(call, KeyFact::Encoding)
-}
-
-fn refcount(call: &mut Call<'_>) -> CommandResult {
-    ask(call, KeyFact::References)
-}
-
 /// Nothing is ever evicted, so nobody notes when a key was used.
 fn idletime(call: &mut Call<'_>) -> CommandResult {
     ask(call, KeyFact::Idleness)
-}
-
-fn freq(call: &mut Call<'_>) -> CommandResult {
-    ask(call, KeyFact::Frequency)
 }
 
 fn usage(call: &mut Call<'_>) -> CommandResult {

@@ -27,18 +27,18 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("setex", 4, Keys::FIRST, WRITE | DENY_OOM)
         .docs("key seconds value", "Sets a key with a TTL in seconds.")
         .key_use(&["OW update"])
-        .run(setex),
+        .run(|call| set_for(call, 1000)),
     Meta::new("psetex", 4, Keys::FIRST, WRITE | DENY_OOM)
         .docs("key milliseconds value", "Sets a key with a TTL in milliseconds.")
         .key_use(&["OW update"])
-        .run(psetex),
+        .run(|call| set_for(call, 1)),
     Meta::new("getset", 3, Keys::FIRST, WRITE | DENY_OOM | FAST | RETURNS)
         .docs("key value", "Sets a key and returns its previous value.")
         .run(getset),
     Meta::new("getdel", 2, Keys::FIRST, WRITE | FAST | RETURNS)
         .docs("key", "Deletes a key and returns its value.")
         .key_use(&["RW access delete"])
-        .run(getdel),
+        .run(|call| call.write(&Write::Take(call.args.at(1)))),
     Meta::new("getex", -2, Keys::FIRST, WRITE | FAST | RETURNS)
         .docs(
             "key [EX seconds | PX milliseconds | EXAT unix-time | PXAT unix-time | PERSIST]",
@@ -74,10 +74,10 @@ pub(super) const COMMANDS: &[Spec] = &[
         .run(setrange),
     Meta::new("incr", 2, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key", "Increments an integer by one.")
-        .run(incr),
+        .run(|call| add(call, 1)),
     Meta::new("decr", 2, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key", "Decrements an integer by one.")
-        .run(decr),
+        .run(|call| add(call, -1)),
     Meta::new("incrby", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key increment", "Adds an amount to an integer.")
         .run(incrby),
@@ -90,16 +90,16 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("mget", -2, Keys::ALL, READ | FAST)
         .docs("key ...", "Returns the values of keys.")
         .tips(&[tip::BY_SLOT])
-        .run(mget),
+        .run(|call| call.read_encoded(many(call.now, call.args.from(1)))),
     Meta::new("mset", -3, Keys::Pairs, WRITE | DENY_OOM)
         .docs("{key value} ...", "Sets keys atomically.")
         .key_use(&["OW update"])
         .tips(&[tip::BY_SLOT, tip::ALL_SUCCEEDED])
-        .run(mset),
+        .run(|call| set_pairs(call, false)),
     Meta::new("msetnx", -3, Keys::Pairs, WRITE | DENY_OOM)
         .docs("{key value} ...", "Sets keys if none of them exists.")
         .key_use(&["OW insert"])
-        .run(msetnx),
+        .run(|call| set_pairs(call, true)),
 ];
 
 fn get(call: &mut Call<'_>) -> CommandResult {
@@ -113,10 +113,6 @@ fn strlen(call: &mut Call<'_>) -> CommandResult {
 fn getrange(call: &mut Call<'_>) -> CommandResult {
     let (start, end) = (call.integer(2)?, call.integer(3)?);
     call.read(&Query::Range { key: call.args.at(1), start, end })
-}
-
-fn mget(call: &mut Call<'_>) -> CommandResult {
-    call.read_encoded(many(call.now, call.args.from(1)))
 }
 
 /// The options of SET and GETEX.
@@ -226,14 +222,6 @@ fn setnx(call: &mut Call<'_>) -> CommandResult {
     })
 }
 
-fn setex(call: &mut Call<'_>) -> CommandResult {
-    set_for(call, 1000)
-}
-
-fn psetex(call: &mut Call<'_>) -> CommandResult {
-    set_for(call, 1)
-}
-
 fn set_for(call: &mut Call<'_>, unit: i64) -> CommandResult {
     call.write(&Write::Set {
         key: call.args.at(1),
@@ -252,10 +240,6 @@ fn getset(call: &mut Call<'_>) -> CommandResult {
         presence: Presence::Any,
         answer: SetAnswer::Old,
     })
-}
-
-fn getdel(call: &mut Call<'_>) -> CommandResult {
-    call.write(&Write::Take(call.args.at(1)))
 }
 
 /// DELEX key [IFEQ value | IFNE value]: how a lock is given up by who holds it.
@@ -300,14 +284,6 @@ fn add(call: &mut Call<'_>, delta: i64) -> CommandResult {
     call.write(&Write::Add { key: call.args.at(1), delta })
 }
 
-fn incr(call: &mut Call<'_>) -> CommandResult {
-    add(call, 1)
-}
-
-fn decr(call: &mut Call<'_>) -> CommandResult {
-    add(call, -1)
-}
-
 fn incrby(call: &mut Call<'_>) -> CommandResult {
     let delta = call.integer(2)?;
     add(call, delta)
@@ -320,14 +296,6 @@ fn decrby(call: &mut Call<'_>) -> CommandResult {
 
 fn incrbyfloat(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::AddFloat { key: call.args.at(1), delta: call.args.at(2) })
-}
-
-fn mset(call: &mut Call<'_>) -> CommandResult {
-    set_pairs(call, false)
-}
-
-fn msetnx(call: &mut Call<'_>) -> CommandResult {
-    set_pairs(call, true)
 }
 
 fn set_pairs(call: &mut Call<'_>, only_if_none: bool) -> Result<Action, CommandError> {
