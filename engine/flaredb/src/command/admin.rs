@@ -8,28 +8,24 @@ use engine::{
     Op,
 };
 
-use super::{
-    Action, Call, CommandError, CommandResult, Merge, Spec, Target, autopilot, dispatch, handoffs,
-};
+use super::{Action, Call, CommandError, CommandResult, Merge, Spec, Target, autopilot, handoffs};
 use crate::kv::COMMAND_VERSION;
 use crate::spec::{DANGEROUS, Keys, LOADING, Meta, NO_SCRIPT, STALE};
 
 pub(super) const COMMANDS: &[Spec] =
     &[Meta::new("flare.admin", -2, Keys::None, NO_SCRIPT | LOADING | STALE | DANGEROUS)
-        .docs("", "Runs the low-level cluster operations used by flaredb admin.")
-        .run(dispatch)
-        .subcommands(ADMIN)];
+        .summary("Runs the low-level cluster operations used by flaredb admin.")
+        .with_subcommands(ADMIN)];
 
 const ADMIN: &[Spec] = &[
     Meta::sub("me", 2)
-        .docs(
-            "",
+        .summary(
             "Returns the node ID, cluster ID, core and group counts, peer address and command \
              version.",
         )
         .run(me),
-    Meta::sub("groups", 2).docs("", "Reports the status of every local replica.").run(groups),
-    Meta::sub("nodes", 2).docs("", "Lists the known nodes.").run(nodes),
+    Meta::sub("groups", 2).summary("Reports the status of every local replica.").run(groups),
+    Meta::sub("nodes", 2).summary("Lists the known nodes.").run(nodes),
     Meta::sub("status", 3)
         .docs("group", "Reports the status of a group's local replica.")
         .run(|call| at(group(call)?, AdminOp::Status)),
@@ -88,12 +84,12 @@ const ADMIN: &[Spec] = &[
         .docs("group index offset", "Returns a chunk of a snapshot file.")
         .run(part),
     Meta::sub("cut", 4).docs("address request", "Runs one step of a consistent backup.").run(cut),
-    Meta::sub("slots", 2).docs("", "Returns this node's slot table as JSON.").run(handoffs::slots),
+    Meta::sub("slots", 2).summary("Returns this node's slot table as JSON.").run(handoffs::slots),
     Meta::sub("sync", 3)
         .docs("group", "Updates this node's slot table from the group's leader.")
         .run(handoffs::sync),
     Meta::sub("upgraded", 2)
-        .docs("", "Checks that every node supports slot handoffs.")
+        .summary("Checks that every node supports slot handoffs.")
         .run(handoffs::upgraded),
     Meta::sub("ownership", 3)
         .docs("group", "Returns a group's slots and handoffs as JSON.")
@@ -128,8 +124,7 @@ fn me(call: &mut Call<'_>) -> CommandResult {
         "node={node} cluster={cluster:032x} cores={shards} groups={groups}{peer} \
          commands={COMMAND_VERSION}\n"
     );
-    call.writer().bulk(text.as_bytes());
-    Ok(Action::Replied)
+    call.reply_bulk(text.as_bytes())
 }
 
 /// Asks every shard, by a number of which the shard is known.

@@ -22,8 +22,7 @@ pub(super) fn autopilot(call: &mut Call<'_>) -> CommandResult {
             .map_err(|error| CommandError::formatted(format!("ERR {error}")))?,
         _ => return Err(CommandError::SYNTAX),
     };
-    call.writer().bulk(text.as_bytes());
-    Ok(Action::Replied)
+    call.reply_bulk(text.as_bytes())
 }
 
 fn set(call: &Call<'_>) -> CommandResult {

@@ -1,24 +1,23 @@
 //! CLIENT: lists, names and closes client connections.
 
 use super::connection::checked_name;
-use super::{Action, Call, CommandError, CommandResult, Spec, dispatch};
+use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::resp::number::parse_i64;
 use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 use crate::state::{ClientEntry, Server};
 
 pub(super) const COMMANDS: &[Spec] =
     &[Meta::new("client", -2, Keys::None, NO_SCRIPT | LOADING | STALE)
-        .docs("", "Inspects and manages client connections.")
-        .run(dispatch)
-        .subcommands(CLIENT)];
+        .summary("Inspects and manages client connections.")
+        .with_subcommands(CLIENT)];
 
 const CLIENT: &[Spec] = &[
-    Meta::sub("id", 2).docs("", "Returns this connection's ID.").run(client_id),
+    Meta::sub("id", 2).summary("Returns this connection's ID.").run(client_id),
     Meta::sub("setname", 3)
         .docs("name", "Sets this connection's name.")
         .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
         .run(client_setname),
-    Meta::sub("getname", 2).docs("", "Returns this connection's name.").run(client_getname),
+    Meta::sub("getname", 2).summary("Returns this connection's name.").run(client_getname),
     Meta::sub("setinfo", 4)
         .docs("{LIB-NAME name | LIB-VER version}", "Records the client library's name or version.")
         .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
@@ -28,7 +27,7 @@ const CLIENT: &[Spec] = &[
         .tips(&[tip::VARIES])
         .run(client_list),
     Meta::sub("info", 2)
-        .docs("", "Describes this connection.")
+        .summary("Describes this connection.")
         .tips(&[tip::VARIES])
         .run(client_info),
     Meta::sub("kill", -3)
@@ -124,16 +123,14 @@ fn client_list(call: &mut Call<'_>) -> CommandResult {
             clients.iter().filter(|(id, _)| wanted(id) && has_type(call, **id, client_type));
         shown.map(|(id, entry)| line(call.server(), *id, entry, now)).collect()
     };
-    call.writer().verbatim(&text);
-    Ok(Action::Replied)
+    call.reply_verbatim(&text)
 }
 
 fn client_info(call: &mut Call<'_>) -> CommandResult {
     let (id, now) = (call.session.id, call.now / 1000);
     let text = call.server().clients().get(&id).map(|entry| line(call.server(), id, entry, now));
     let text = text.unwrap_or_default();
-    call.writer().verbatim(&text);
-    Ok(Action::Replied)
+    call.reply_verbatim(&text)
 }
 
 /// The value of a TYPE filter.

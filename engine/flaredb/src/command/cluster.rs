@@ -17,33 +17,35 @@ use crate::state::topology::{Endpoint, Health, OwnedRange, endpoints, owners, re
 const BUS_PORT_GAP: u16 = 10_000;
 
 pub(super) const COMMANDS: &[Spec] = &[Meta::new("cluster", -2, Keys::None, LOADING | STALE)
-    .docs("", "Reports the topology.")
+    .summary("Reports the topology.")
     .run(run)
     .subcommands(CLUSTER)];
 
 const CLUSTER: &[Spec] = &[
     Meta::sub("slots", 2)
-        .docs("", "Lists each slot range with its leader.")
+        .summary("Lists each slot range with its leader.")
         .tips(&[tip::VARIES])
         .run(slots),
     Meta::sub("shards", 2)
-        .docs("", "Lists each node with the slot ranges it leads.")
+        .summary("Lists each node with the slot ranges it leads.")
         .tips(&[tip::VARIES])
         .run(shards),
     Meta::sub("nodes", 2)
-        .docs("", "Lists the nodes with their addresses and slots, one per line.")
+        .summary("Lists the nodes with their addresses and slots, one per line.")
         .tips(&[tip::VARIES])
         .run(nodes),
     Meta::sub("info", 2)
-        .docs("", "Reports cluster health as seen by this node.")
+        .summary("Reports cluster health as seen by this node.")
         .tips(&[tip::VARIES])
         .run(info),
     Meta::sub("keyslot", 3).docs("key", "Returns the slot that a key hashes to.").run(keyslot),
-    Meta::sub("myid", 2).docs("", "Returns this endpoint's Redis Cluster node ID.").run(myid),
+    Meta::sub("myid", 2)
+        .summary("Returns this endpoint's Redis Cluster node ID.")
+        .run(|call| call.reply_bulk(myself(call).name(call.view).as_bytes())),
     Meta::sub("myshardid", 2)
-        .docs("", "Returns this endpoint's Redis Cluster shard ID.")
+        .summary("Returns this endpoint's Redis Cluster shard ID.")
         .tips(&[tip::VARIES])
-        .run(myshardid),
+        .run(|call| call.reply_bulk(myself(call).shard_id(call.view).as_bytes())),
     Meta::sub("countkeysinslot", 3)
         .with_flags(KEYSPACE)
         .docs("slot", "Counts the keys of a slot, if this node leads it.")
@@ -53,7 +55,7 @@ const CLUSTER: &[Spec] = &[
         .docs("slot count", "Returns keys in a slot, if this node leads it.")
         .tips(&[tip::VARIES])
         .run(getkeysinslot),
-    Meta::sub("links", 2).docs("", "Lists the peer connections.").tips(&[tip::VARIES]).run(links),
+    Meta::sub("links", 2).summary("Lists the peer connections.").tips(&[tip::VARIES]).run(links),
 ];
 
 fn run(call: &mut Call<'_>) -> CommandResult {
@@ -152,8 +154,7 @@ fn nodes(call: &mut Call<'_>) -> CommandResult {
         }
         text.push('\n');
     }
-    call.writer().verbatim(&text);
-    Ok(Action::Replied)
+    call.reply_verbatim(&text)
 }
 
 /// To each node and from it; who made a connection does not matter here, nor do its buffers.
@@ -199,25 +200,12 @@ fn info(call: &mut Call<'_>) -> CommandResult {
         "cluster_my_epoch:1".to_owned(),
     ];
     let text = text.join("\r\n") + "\r\n";
-    call.writer().verbatim(&text);
-    Ok(Action::Replied)
+    call.reply_verbatim(&text)
 }
 
 fn keyslot(call: &mut Call<'_>) -> CommandResult {
     let slot = slot_of(call.args.at(2));
     call.reply_integer(i64::from(slot))
-}
-
-fn myid(call: &mut Call<'_>) -> CommandResult {
-    let name = myself(call).name(call.view);
-    call.writer().bulk(name.as_bytes());
-    Ok(Action::Replied)
-}
-
-fn myshardid(call: &mut Call<'_>) -> CommandResult {
-    let name = myself(call).shard_id(call.view);
-    call.writer().bulk(name.as_bytes());
-    Ok(Action::Replied)
 }
 
 fn given_slot(call: &Call<'_>, wrong: CommandError) -> Result<u16, CommandError> {

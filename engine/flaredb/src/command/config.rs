@@ -1,16 +1,15 @@
 //! CONFIG: the Redis parameters that apply to FlareDB. A few can be changed at runtime; the rest
 //! are fixed or come from the configuration file.
 
-use super::{Action, Call, CommandError, CommandResult, Spec, dispatch};
+use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::config::tuning::Tuning;
 use crate::kv::glob::matches;
 use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
 pub(super) const COMMANDS: &[Spec] =
     &[Meta::new("config", -2, Keys::None, NO_SCRIPT | LOADING | STALE)
-        .docs("", "Reads and changes this node's runtime parameters.")
-        .run(dispatch)
-        .subcommands(CONFIG)];
+        .summary("Reads and changes this node's runtime parameters.")
+        .with_subcommands(CONFIG)];
 
 const CONFIG: &[Spec] = &[
     Meta::sub("get", -3)
@@ -21,7 +20,7 @@ const CONFIG: &[Spec] = &[
         .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
         .run(set),
     Meta::sub("resetstat", 2)
-        .docs("", "Resets the command, error and traffic statistics in INFO.")
+        .summary("Resets the command, error and traffic statistics in INFO.")
         .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
         .run(resetstat),
 ];

@@ -29,11 +29,11 @@ pub(super) const COMMANDS: &[Spec] = &[
         .docs("[username] password", "Authenticates with a password.")
         .run(auth),
     Meta::new("quit", -1, Keys::None, SESSION | NO_QUEUE)
-        .docs("", "Closes the connection.")
+        .summary("Closes the connection.")
         .run(quit)
         .role(Role::Quit),
     Meta::new("reset", 1, Keys::None, SESSION | NO_QUEUE)
-        .docs("", "Restores the connection's initial state.")
+        .summary("Restores the connection's initial state.")
         .run(reset)
         .role(Role::Reset),
     Meta::new("select", 2, Keys::None, LOADING | STALE | FAST)
@@ -43,13 +43,13 @@ pub(super) const COMMANDS: &[Spec] = &[
 
 pub(super) const CLUSTER_COMMANDS: &[Spec] = &[
     Meta::new("readonly", 1, Keys::None, LOADING | STALE | FAST)
-        .docs("", "Allows follower reads with bounded staleness on this connection.")
+        .summary("Allows follower reads with bounded staleness on this connection.")
         .run(readonly),
     Meta::new("readwrite", 1, Keys::None, LOADING | STALE | FAST)
-        .docs("", "Restores linearizable reads from the leader on this connection.")
+        .summary("Restores linearizable reads from the leader on this connection.")
         .run(readwrite),
     Meta::new("asking", 1, Keys::None, FAST)
-        .docs("", "Accepted for compatibility; no effect.")
+        .summary("Accepted for compatibility; no effect.")
         .run(asking),
 ];
 
@@ -75,18 +75,16 @@ fn readwrite(call: &mut Call<'_>) -> CommandResult {
     call.status("OK")
 }
 
+fn echo(call: &mut Call<'_>) -> CommandResult {
+    call.reply_bulk(call.args.at(1))
+}
+
 fn ping(call: &mut Call<'_>) -> CommandResult {
     match call.args.len() {
         1 => call.status("PONG"),
         2 => echo(call),
         _ => Err(CommandError::arity("ping")),
     }
-}
-
-fn echo(call: &mut Call<'_>) -> CommandResult {
-    let word = call.args.at(1);
-    call.writer().bulk(word);
-    Ok(Action::Replied)
 }
 
 fn quit(call: &mut Call<'_>) -> CommandResult {

@@ -1,7 +1,7 @@
 //! COMMAND DOCS and HELP, generated from the syntax strings.
 
 use super::lookup::{SPECS, find, find_sub};
-use super::{Action, Call, Category, CommandResult, Spec};
+use super::{Action, Call, CommandResult, Spec};
 use crate::resp::Writer;
 
 /// The first version with these commands.
@@ -191,36 +191,15 @@ fn subcommands(spec: &Spec) -> Vec<&'static Spec> {
     subs
 }
 
-impl Category {
-    fn name(self) -> &'static str {
-        match self {
-            Self::String => "string",
-            Self::Hash => "hash",
-            Self::List => "list",
-            Self::Set => "set",
-            Self::SortedSet => "sorted-set",
-            Self::Stream => "stream",
-            Self::Scripting => "scripting",
-            Self::PubSub => "pubsub",
-            Self::Transactions => "transactions",
-            Self::Generic => "generic",
-            Self::Connection => "connection",
-            Self::Server => "server",
-            Self::Cluster => "cluster",
-        }
-    }
-}
-
 /// Writes the name and documentation of a command, or of one of its subcommands.
 fn explain(spec: &Spec, sub: Option<&Spec>, writer: &mut Writer<'_>) {
-    let name = sub.map_or(spec.name.to_owned(), |sub| format!("{}|{}", spec.name, sub.name));
-    writer.bulk(name.as_bytes());
+    writer.bulk(spec.full_name(sub).as_bytes());
     let row = sub.unwrap_or(spec);
     let (arguments, subs) = (parse(&mut &*row.syntax), subcommands(row));
     writer.map(3 + usize::from(!arguments.is_empty()) + usize::from(!subs.is_empty()));
     field(writer, "summary", row.summary);
     field(writer, "since", SINCE);
-    field(writer, "group", spec.category.name());
+    field(writer, "group", spec.category.names().0);
     if !arguments.is_empty() {
         writer.bulk(b"arguments");
         write_all(&arguments, writer);
@@ -301,7 +280,7 @@ mod tests {
             assert!(!spec.summary.is_empty(), "{}", spec.name);
             for sub in spec.subs {
                 let least = i8::try_from(words(&parse(&mut &*sub.syntax)).0 + 2).unwrap();
-                assert!(!sub.summary.is_empty() && sub.arity.abs() >= least, "{spec:?}|{sub:?}");
+                assert!(!sub.summary.is_empty() && sub.arity.abs() >= least, "{}", sub.name);
             }
             if !spec.subs.is_empty() {
                 continue;

@@ -12,8 +12,7 @@ use crate::slots::SlotRange;
 /// SLOTS: this node's slot table.
 pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
     let json = serde_json::to_vec(&*call.server().slot_table().assignments());
-    call.writer().bulk(&json.map_err(|error| CommandError::formatted(format!("ERR {error}")))?);
-    Ok(Action::Replied)
+    call.reply_bulk(&json.map_err(|error| CommandError::formatted(format!("ERR {error}")))?)
 }
 
 /// SYNC group

@@ -422,16 +422,7 @@ mod tests {
     /// Fails if a metric follows a field that does not exist, or repeats a field's name.
     #[test]
     fn every_declared_metric_is_shown_once() {
-        let server = Server::new(Settings {
-            clients_max: 10,
-            password: None,
-            value_bytes_max: 1 << 20,
-            memory_bytes_max: None,
-            groups: 1,
-            replicas: 1,
-            shards: 1,
-            tuning: BTreeMap::new(),
-        });
+        let server = Server::new(Settings::for_tests());
         let info = ConnectionInfo { id: 1, peer: ([127, 0, 0, 1], 1).into(), shard: 0 };
         let view = NodeView::new(NodeId(1), 1, Vec::new(), Vec::new(), 1, None);
         let text = text(&Session::new(info, server), &view, 0, &[]);

@@ -7,15 +7,13 @@ use crate::resp::{Args, Writer};
 use crate::spec::{FLAG_NAMES, Keys, LOADING, Meta, STALE, tip};
 
 pub(super) const COMMANDS: &[Spec] = &[Meta::new("command", -1, Keys::None, LOADING | STALE)
-    .docs("", "Describes the supported commands.")
+    .summary("Describes the supported commands.")
     .tips(&[tip::UNORDERED])
-    .run(command)
+    .run(|call| if call.args.len() > 1 { dispatch(call) } else { info(call) })
     .subcommands(COMMAND)];
 
 const COMMAND: &[Spec] = &[
-    Meta::sub("count", 2)
-        .docs("", "Returns the number of supported commands.")
-        .run(|call| call.reply_integer(SPECS.len() as i64)),
+    Meta::sub("count", 2).summary("Returns the number of supported commands.").run(count),
     Meta::sub("list", -2)
         .docs(
             "[FILTERBY {MODULE name | ACLCAT category | PATTERN pattern}]",
@@ -42,26 +40,16 @@ const COMMAND: &[Spec] = &[
         .run(getkeysandflags),
 ];
 
-fn command(call: &mut Call<'_>) -> CommandResult {
-    if call.args.len() > 1 {
-        return dispatch(call);
-    }
-    let mut writer = call.writer();
-    writer.array(SPECS.len());
-    SPECS.iter().for_each(|spec| describe(spec, &mut writer));
-    Ok(Action::Replied)
-}
-
-/// The names of all commands and subcommands, with the command that each belongs to.
-fn names() -> impl Iterator<Item = (&'static Spec, String)> {
-    SPECS.iter().flat_map(|spec| {
-        let subs = spec.subs.iter().map(move |sub| (spec, format!("{}|{}", spec.name, sub.name)));
-        std::iter::once((spec, spec.name.to_owned())).chain(subs)
-    })
+fn count(call: &mut Call<'_>) -> CommandResult {
+    call.reply_integer(SPECS.len() as i64)
 }
 
 fn list(call: &mut Call<'_>) -> CommandResult {
-    let mut found: Vec<_> = names().collect();
+    let names = |spec: &'static Spec| {
+        let subs = [None].into_iter().chain(spec.subs.iter().map(Some));
+        subs.map(move |sub| (spec, spec.full_name(sub)))
+    };
+    let mut found = Vec::from_iter(SPECS.iter().flat_map(names));
     if call.args.len() == 5 && call.is(2, "filterby") {
         let word = call.args.at(4).to_ascii_lowercase();
         let category = format!("@{}", String::from_utf8_lossy(&word));
@@ -89,16 +77,16 @@ fn list(call: &mut Call<'_>) -> CommandResult {
 fn info(call: &mut Call<'_>) -> CommandResult {
     let args = call.args;
     let mut writer = call.writer();
-    if args.len() == 2 {
+    if args.len() <= 2 {
         writer.array(SPECS.len());
-        SPECS.iter().for_each(|spec| describe(spec, &mut writer));
+        SPECS.iter().for_each(|spec| describe(spec, None, &mut writer));
         return Ok(Action::Replied);
     }
     writer.array(args.len() - 2);
     for name in args.from(2) {
         match (find(name), find_sub(name)) {
-            (Some(spec), _) => describe(spec, &mut writer),
-            (_, Some((spec, sub))) => describe_sub(spec, sub, &mut writer),
+            (Some(spec), _) => describe(spec, None, &mut writer),
+            (_, Some((spec, sub))) => describe(spec, Some(sub), &mut writer),
             _ => writer.nil(),
         }
     }
@@ -145,24 +133,11 @@ fn getkeysandflags(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Replied)
 }
 
-/// The ten fields that Redis 7 tells of a command.
-fn describe(spec: &Spec, writer: &mut Writer<'_>) {
+/// Writes the ten fields that Redis 7 reports for a command, or for one of its subcommands.
+fn describe(spec: &Spec, sub: Option<&Spec>, writer: &mut Writer<'_>) {
+    let row = sub.unwrap_or(spec);
     writer.array(10);
-    writer.bulk(spec.name.as_bytes());
-    describe_words(spec, spec, writer);
-    writer.set(spec.subs.len());
-    spec.subs.iter().for_each(|sub| describe_sub(spec, sub, writer));
-}
-
-fn describe_sub(spec: &Spec, sub: &Spec, writer: &mut Writer<'_>) {
-    writer.array(10);
-    let name = format!("{}|{}", spec.name, sub.name);
-    writer.bulk(name.as_bytes());
-    describe_words(spec, sub, writer);
-    writer.set(0);
-}
-
-fn describe_words(spec: &Spec, row: &Spec, writer: &mut Writer<'_>) {
+    writer.bulk(spec.full_name(sub).as_bytes());
     writer.integer(i64::from(row.arity));
     let flags = FLAG_NAMES.iter().filter(|(flag, _)| spec.has(*flag));
     writer.set(flags.clone().count());
@@ -174,4 +149,6 @@ fn describe_words(spec: &Spec, row: &Spec, writer: &mut Writer<'_>) {
     writer.set(spec.categories().count());
     spec.categories().for_each(|name| writer.status(name));
     hints::describe(spec, row, writer);
+    writer.set(row.subs.len());
+    row.subs.iter().for_each(|sub| describe(spec, Some(sub), writer));
 }

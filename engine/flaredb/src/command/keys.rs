@@ -32,7 +32,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         .docs("key database", "Always fails: there is one database.")
         .run(move_key),
     Meta::new("randomkey", 1, Keys::None, READ | KEYSPACE)
-        .docs("", "Returns a random key led by this node.")
+        .summary("Returns a random key led by this node.")
         .tips(&[tip::ALL_SHARDS, tip::SPECIAL_REPLY, tip::VARIES])
         .run(randomkey),
     Meta::new("del", -2, Keys::ALL, WRITE)
@@ -94,7 +94,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         .key_use(&["RW update"])
         .run(|call| call.write(&Write::Persist(call.args.at(1)))),
     Meta::new("dbsize", 1, Keys::None, READ | FAST | KEYSPACE)
-        .docs("", "Counts keys in slots this node leads.")
+        .summary("Counts keys in slots this node leads.")
         .tips(&[tip::ALL_SHARDS, tip::SUM])
         .run(dbsize),
     Meta::new("scan", -2, Keys::None, READ | KEYSPACE)

@@ -6,7 +6,7 @@ use engine::Durations;
 
 use super::lookup::SPECS;
 use super::lookup::find;
-use super::{Action, Call, CommandError, CommandResult, Spec, dispatch};
+use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::spec::{DANGEROUS, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
 /// Slow commands given if no number is.
@@ -18,13 +18,11 @@ const EVENT: &str = "command";
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("slowlog", -2, Keys::None, LOADING | STALE | DANGEROUS)
-        .docs("", "Reads or clears the log of slow commands.")
-        .run(dispatch)
-        .subcommands(SLOWLOG),
+        .summary("Reads or clears the log of slow commands.")
+        .with_subcommands(SLOWLOG),
     Meta::new("latency", -2, Keys::None, NO_SCRIPT | LOADING | STALE | DANGEROUS)
-        .docs("", "Reports command latency.")
-        .run(dispatch)
-        .subcommands(LATENCY),
+        .summary("Reports command latency.")
+        .with_subcommands(LATENCY),
 ];
 
 const SLOWLOG: &[Spec] = &[
@@ -33,18 +31,18 @@ const SLOWLOG: &[Spec] = &[
         .tips(&[tip::ALL_NODES, tip::VARIES])
         .run(slow_get),
     Meta::sub("len", 2)
-        .docs("", "Returns the number of slow log entries.")
+        .summary("Returns the number of slow log entries.")
         .tips(&[tip::ALL_NODES, tip::SUM, tip::VARIES])
         .run(slow_len),
     Meta::sub("reset", 2)
-        .docs("", "Clears the slow log.")
+        .summary("Clears the slow log.")
         .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
         .run(slow_reset),
 ];
 
 const LATENCY: &[Spec] = &[
     Meta::sub("latest", 2)
-        .docs("", "Returns the latest and the highest latency spike in milliseconds.")
+        .summary("Returns the latest and the highest latency spike in milliseconds.")
         .tips(&[tip::VARIES, tip::ALL_NODES, tip::SPECIAL_REPLY])
         .run(latest),
     Meta::sub("history", 3)

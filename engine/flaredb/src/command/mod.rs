@@ -205,6 +205,16 @@ impl Call<'_> {
         Ok(Action::Replied)
     }
 
+    pub(crate) fn reply_bulk(&mut self, bytes: &[u8]) -> CommandResult {
+        self.writer().bulk(bytes);
+        Ok(Action::Replied)
+    }
+
+    pub(crate) fn reply_verbatim(&mut self, text: &str) -> CommandResult {
+        self.writer().verbatim(text);
+        Ok(Action::Replied)
+    }
+
     pub(crate) fn write(&self, write: &Write<'_>) -> CommandResult {
         Ok(Action::Keyed(Op::Write(write.encode(self.now))))
     }

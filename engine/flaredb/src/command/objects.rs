@@ -1,6 +1,6 @@
 //! OBJECT and MEMORY: the encoding and memory usage of a value.
 
-use super::{Call, CommandError, CommandResult, Spec, dispatch};
+use super::{Call, CommandError, CommandResult, Spec};
 use crate::kv::Query;
 use crate::kv::query::KeyFact;
 use crate::spec::{Keys, Meta, READ, tip};
@@ -9,16 +9,14 @@ use crate::spec::{Keys, Meta, READ, tip};
 const SAMPLES: u64 = 5;
 
 pub(super) const COMMANDS: &[Spec] = &[Meta::new("object", -2, Keys::at(2), READ)
-    .docs("", "Inspects how a value is stored.")
+    .summary("Inspects how a value is stored.")
     .key_use(&["RO"])
-    .run(dispatch)
-    .subcommands(OBJECT)];
+    .with_subcommands(OBJECT)];
 
 pub(super) const SERVER_COMMANDS: &[Spec] = &[Meta::new("memory", -2, Keys::at(2), READ)
-    .docs("", "Reports a key's memory usage.")
+    .summary("Reports a key's memory usage.")
     .key_use(&["RO"])
-    .run(dispatch)
-    .subcommands(MEMORY)];
+    .with_subcommands(MEMORY)];
 
 const OBJECT: &[Spec] = &[
     Meta::sub("encoding", 3)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use engine::Op;
 
-use super::{Action, Call, CommandError, CommandResult, Merge, Spec, Target, dispatch};
+use super::{Action, Call, CommandError, CommandResult, Merge, Spec, Target};
 use crate::kv::Write;
 use crate::kv::checked::{checked, is_checked};
 use crate::resp::Args;
@@ -16,9 +16,8 @@ const HEAD_WORDS: usize = 4;
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("flare.session", -2, Keys::None, NO_SCRIPT | FAST)
-        .docs("", "Opens or closes a session for FLARE.ONCE.")
-        .run(dispatch)
-        .subcommands(SESSION),
+        .summary("Opens or closes a session for FLARE.ONCE.")
+        .with_subcommands(SESSION),
     Meta::new("flare.once", -5, Keys::at(5), WRITE | DENY_OOM)
         .docs(
             "session number first command [argument ...]",
@@ -29,7 +28,7 @@ pub(super) const COMMANDS: &[Spec] = &[
 ];
 
 const SESSION: &[Spec] = &[
-    Meta::sub("open", 2).docs("", "Returns a new session ID for FLARE.ONCE.").run(open),
+    Meta::sub("open", 2).summary("Returns a new session ID for FLARE.ONCE.").run(open),
     Meta::sub("close", 3)
         .docs("session", "Closes a session in the groups that this node leads.")
         .run(close),

@@ -3,7 +3,7 @@
 //! The connection runs most of them itself, because they wait or change what it sends. The handlers
 //! here give the replies that need only this node, as inside EXEC.
 
-use super::{Action, Call, CommandError, CommandResult, Role, Spec, dispatch};
+use super::{Action, Call, CommandError, CommandResult, Role, Spec};
 use crate::resp::{Args, Writer};
 use crate::spec::{FAST, Flags, Keys, LOADING, Meta, NO_SCRIPT, PUBSUB, STALE};
 use crate::state::pubsub::{
@@ -51,9 +51,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         .run(count_receivers)
         .role(Role::Publish(Kind::Shard)),
     Meta::new("pubsub", -2, Keys::None, ALWAYS)
-        .docs("", "Inspects subscriptions.")
-        .run(dispatch)
-        .subcommands(SUBCOMMANDS),
+        .summary("Inspects subscriptions.")
+        .with_subcommands(SUBCOMMANDS),
 ];
 
 const SUBCOMMANDS: &[Spec] = &[
@@ -61,7 +60,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .docs("[pattern]", "Lists the channels that have subscribers.")
         .run(inspect),
     Meta::sub("numpat", 2)
-        .docs("", "Returns the number of distinct patterns that have subscribers.")
+        .summary("Returns the number of distinct patterns that have subscribers.")
         .run(inspect),
     Meta::sub("numsub", -2)
         .docs("[channel ...]", "Returns the number of subscribers of each channel.")

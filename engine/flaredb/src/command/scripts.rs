@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use flaredb_lua::{self as lua, Script};
 
-use super::{Action, Call, CommandError, CommandResult, Role, Spec, dispatch};
+use super::{Action, Call, CommandError, CommandResult, Role, Spec};
 use crate::kv::script::ScriptCall;
 use crate::resp::Version;
 use crate::spec::{COLLECTIONS, Flags, Keys, Meta, NO_SCRIPT, READ, RETURNS, STALE, tip};
@@ -34,9 +34,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         .run(evalsha)
         .role(Role::Script),
     Meta::new("script", -2, Keys::None, NO_SCRIPT)
-        .docs("", "Manages scripts.")
-        .run(dispatch)
-        .subcommands(SUBCOMMANDS),
+        .summary("Manages scripts.")
+        .with_subcommands(SUBCOMMANDS),
 ];
 
 const SUBCOMMANDS: &[Spec] = &[
@@ -49,7 +48,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
         .run(flush),
     Meta::sub("kill", 2)
-        .docs("", "Always fails: a script ends by itself at its time limit.")
+        .summary("Always fails: a script ends by itself at its time limit.")
         .tips(&[tip::ALL_SHARDS, tip::ONE_SUCCEEDED])
         .run(|_| Err(error(NOT_BUSY))),
     Meta::sub("load", 3)
@@ -105,8 +104,7 @@ fn cache(call: &Call<'_>, source: &[u8], is_loaded: bool) -> Result<Script, Comm
 
 fn load(call: &mut Call<'_>) -> CommandResult {
     let script = cache(call, call.args.at(2), true)?;
-    call.writer().bulk(script.sha());
-    Ok(Action::Replied)
+    call.reply_bulk(script.sha())
 }
 
 fn exists(call: &mut Call<'_>) -> CommandResult {

@@ -1,6 +1,6 @@
 //! Server commands: INFO, ROLE, TIME, MODULE, WAIT and WAITAOF.
 
-use super::{Action, Call, CommandError, CommandResult, Spec, dispatch};
+use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::command::info;
 use crate::spec::{DANGEROUS, FAST, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
@@ -10,16 +10,15 @@ pub(super) const COMMANDS: &[Spec] = &[
         .tips(&[tip::VARIES, tip::ALL_SHARDS, tip::SPECIAL_REPLY])
         .run(info),
     Meta::new("time", 1, Keys::None, LOADING | STALE | FAST)
-        .docs("", "Returns this node's Unix time.")
+        .summary("Returns this node's Unix time.")
         .tips(&[tip::VARIES])
         .run(time),
     Meta::new("role", 1, Keys::None, NO_SCRIPT | LOADING | STALE | FAST)
-        .docs("", "Returns the replication role, which is master on every node.")
+        .summary("Returns the replication role, which is master on every node.")
         .run(role),
     Meta::new("module", -2, Keys::None, NO_SCRIPT)
-        .docs("", "Lists modules (always empty).")
-        .run(dispatch)
-        .subcommands(MODULE),
+        .summary("Lists modules (always empty).")
+        .with_subcommands(MODULE),
 ];
 
 pub(super) const CONNECTION_COMMANDS: &[Spec] = &[
@@ -42,7 +41,7 @@ pub(super) const CONNECTION_COMMANDS: &[Spec] = &[
 ];
 
 const MODULE: &[Spec] = &[Meta::sub("list", 2)
-    .docs("", "Returns an empty list; modules are not supported.")
+    .summary("Returns an empty list; modules are not supported.")
     .tips(&[tip::UNORDERED])
     .run(modules)];
 
@@ -68,8 +67,7 @@ fn info(call: &mut Call<'_>) -> CommandResult {
         super::keys::check_slots_known(call)?;
     }
     let text = info::text(call.session, call.view, call.now, &sections);
-    call.writer().verbatim(&text);
-    Ok(Action::Replied)
+    call.reply_verbatim(&text)
 }
 
 fn time(call: &mut Call<'_>) -> CommandResult {

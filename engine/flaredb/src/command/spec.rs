@@ -29,6 +29,27 @@ pub(crate) enum Category {
     Cluster,
 }
 
+impl Category {
+    /// Returns its group in COMMAND DOCS, and its access control category if it has one.
+    pub(super) fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::String => ("string", "@string"),
+            Self::Hash => ("hash", "@hash"),
+            Self::List => ("list", "@list"),
+            Self::Set => ("set", "@set"),
+            Self::SortedSet => ("sorted-set", "@sortedset"),
+            Self::Stream => ("stream", "@stream"),
+            Self::Scripting => ("scripting", "@scripting"),
+            Self::PubSub => ("pubsub", "@pubsub"),
+            Self::Transactions => ("transactions", "@transaction"),
+            Self::Generic => ("generic", "@keyspace"),
+            Self::Connection => ("connection", "@connection"),
+            Self::Server => ("server", ""),
+            Self::Cluster => ("cluster", ""),
+        }
+    }
+}
+
 /// What the connection does for a command besides calling its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -46,7 +67,7 @@ pub(crate) enum Role {
 }
 
 /// A command or subcommand.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Spec {
     meta: Meta,
     /// Its index in [`SPECS`](super::SPECS), which assigns it.
@@ -65,6 +86,11 @@ pub(crate) struct Spec {
 static HELP: Spec = Meta::sub("help", 2).run(docs::help);
 
 impl Meta {
+    /// Completes the row of a command that only selects a subcommand.
+    pub(super) const fn with_subcommands(self, subs: &'static [Spec]) -> Spec {
+        self.run(super::dispatch).subcommands(subs)
+    }
+
     /// Completes the row of a command that the connection parses.
     pub(super) const fn run(self, handler: fn(&mut Call<'_>) -> CommandResult) -> Spec {
         Spec {
@@ -85,12 +111,6 @@ impl Deref for Spec {
 
     fn deref(&self) -> &Meta {
         &self.meta
-    }
-}
-
-impl std::fmt::Debug for Spec {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name)
     }
 }
 
@@ -157,6 +177,11 @@ impl Spec {
         }
     }
 
+    /// The name, followed by that of a subcommand as in `config|get`.
+    pub(crate) fn full_name(&self, sub: Option<&Self>) -> String {
+        sub.map_or(self.name.to_owned(), |sub| format!("{}|{}", self.name, sub.name))
+    }
+
     /// The subcommand of this name, in any case.
     pub(super) fn sub_named(&self, name: &[u8]) -> Option<&'static Self> {
         let help = (!self.subs.is_empty()).then_some(&HELP);
@@ -180,20 +205,7 @@ impl Spec {
 
     /// The access control categories, as COMMAND shows them.
     pub(crate) fn categories(&self) -> impl Iterator<Item = &'static str> {
-        let category = match self.category {
-            Category::String => "@string",
-            Category::Hash => "@hash",
-            Category::List => "@list",
-            Category::Set => "@set",
-            Category::SortedSet => "@sortedset",
-            Category::Stream => "@stream",
-            Category::Scripting => "@scripting",
-            Category::PubSub => "@pubsub",
-            Category::Transactions => "@transaction",
-            Category::Generic => "@keyspace",
-            Category::Connection => "@connection",
-            Category::Server | Category::Cluster => "",
-        };
+        let (_, category) = self.category.names();
         let has = |flag, name: &'static str| if self.has(flag) { name } else { "" };
         let speed = if self.has(FAST) { "@fast" } else { "@slow" };
         let all = [has(WRITE, "@write"), has(READ, "@read"), category, speed];

@@ -16,22 +16,20 @@ const WATCHED_BYTES_MAX: usize = 2 << 20;
 const MULTI: Flags = NO_SCRIPT | LOADING | STALE | FAST | BUSY;
 
 pub(super) const COMMANDS: &[Spec] = &[
-    Meta::new("multi", 1, Keys::None, MULTI | NO_QUEUE)
-        .docs("", "Begins a transaction.")
-        .run(multi),
+    Meta::new("multi", 1, Keys::None, MULTI | NO_QUEUE).summary("Begins a transaction.").run(multi),
     Meta::new("exec", 1, Keys::None, MULTI | NO_QUEUE)
-        .docs("", "Runs the queued commands.")
+        .summary("Runs the queued commands.")
         .run(exec)
         .role(Role::Exec),
     Meta::new("discard", 1, Keys::None, MULTI | NO_QUEUE)
-        .docs("", "Aborts a transaction.")
+        .summary("Aborts a transaction.")
         .run(discard),
     Meta::new("watch", -2, Keys::ALL, MULTI | NO_QUEUE)
         .docs("key ...", "Makes the next EXEC abort if any of these keys changes.")
         .key_use(&["RO"])
         .run(watch)
         .role(Role::Watch),
-    Meta::new("unwatch", 1, Keys::None, MULTI).docs("", "Stops watching all keys.").run(unwatch),
+    Meta::new("unwatch", 1, Keys::None, MULTI).summary("Stops watching all keys.").run(unwatch),
 ];
 
 fn multi(call: &mut Call<'_>) -> CommandResult {

@@ -22,3 +22,19 @@ pub struct Settings {
     /// Initial values of `CONFIG SET` parameters, by name. The others have their defaults.
     pub tuning: BTreeMap<String, i64>,
 }
+
+#[cfg(test)]
+impl Settings {
+    pub(crate) fn for_tests() -> Self {
+        Self {
+            password: None,
+            value_bytes_max: 1 << 20,
+            memory_bytes_max: None,
+            clients_max: 10,
+            groups: 1,
+            replicas: 3,
+            shards: 1,
+            tuning: BTreeMap::new(),
+        }
+    }
+}

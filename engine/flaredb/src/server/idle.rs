@@ -34,7 +34,6 @@ fn idle(server: &Server, now: u64) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::time::Instant;
 
     use engine::ConnectionInfo;
@@ -46,14 +45,8 @@ mod tests {
     /// Who of these is cut off that connected some seconds ago and said nothing since.
     fn cut_off(password: Option<&str>, peers: &[&str]) -> Vec<u64> {
         let server = Server::new(Settings {
-            clients_max: 10,
             password: password.map(str::to_owned),
-            value_bytes_max: 1 << 20,
-            memory_bytes_max: None,
-            groups: 1,
-            replicas: 1,
-            shards: 1,
-            tuning: BTreeMap::new(),
+            ..Settings::for_tests()
         });
         let connect = |(peer, id): (&&str, u64)| {
             let info = ConnectionInfo { id, peer: peer.parse().unwrap(), shard: 0 };

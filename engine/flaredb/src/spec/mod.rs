@@ -42,6 +42,11 @@ impl Meta {
         Self { syntax, summary, ..self }
     }
 
+    /// Like [`Meta::docs`], for a command without arguments.
+    pub(crate) const fn summary(self, summary: &'static str) -> Self {
+        self.docs("", summary)
+    }
+
     /// Sets Redis's key flags for the first key, and then for the others if they differ.
     pub(crate) const fn key_use(self, key_use: &'static [&'static str]) -> Self {
         Self { key_use, ..self }

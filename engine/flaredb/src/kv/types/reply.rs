@@ -1,11 +1,14 @@
 //! Writes the reply of a collection command as RESP, in the client's protocol version.
 
+use std::ops::{Deref, DerefMut};
+
 use super::{Error, Result};
 use crate::kv::answer::{error, written};
 use crate::kv::read::ANSWER_BYTES_MAX;
 use crate::resp::{Version, Writer};
 
-/// One [`Answer::Written`](crate::kv::Answer::Written) under construction.
+/// One [`Answer::Written`](crate::kv::Answer::Written) under construction. Write stored data with
+/// [`Reply::bulk`], which checks the size.
 #[derive(Debug)]
 pub(crate) struct Reply<'a> {
     writer: Writer<'a>,
@@ -42,34 +45,6 @@ impl<'a> Reply<'a> {
         self.writer.status("OK");
     }
 
-    pub(crate) fn integer(&mut self, n: i64) {
-        self.writer.integer(n);
-    }
-
-    pub(crate) fn double(&mut self, value: f64) {
-        self.writer.double(value);
-    }
-
-    pub(crate) fn nil(&mut self) {
-        self.writer.nil();
-    }
-
-    pub(crate) fn nil_array(&mut self) {
-        self.writer.nil_array();
-    }
-
-    pub(crate) fn array(&mut self, len: usize) {
-        self.writer.array(len);
-    }
-
-    pub(crate) fn set(&mut self, len: usize) {
-        self.writer.set(len);
-    }
-
-    pub(crate) fn map(&mut self, pairs: usize) {
-        self.writer.map(pairs);
-    }
-
     /// Fails if the whole reply would exceed 32 MiB.
     pub(crate) fn bulk(&mut self, bytes: &[u8]) -> Result<()> {
         if self.writer.out.len() - self.start + bytes.len() > self.bytes_max {
@@ -77,5 +52,19 @@ impl<'a> Reply<'a> {
         }
         self.writer.bulk(bytes);
         Ok(())
+    }
+}
+
+impl<'a> Deref for Reply<'a> {
+    type Target = Writer<'a>;
+
+    fn deref(&self) -> &Writer<'a> {
+        &self.writer
+    }
+}
+
+impl DerefMut for Reply<'_> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.writer
     }
 }

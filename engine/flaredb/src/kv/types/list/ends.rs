@@ -2,7 +2,8 @@
 
 use smallvec::SmallVec;
 
-use super::{TREE, at_least, remove_ranges};
+use super::{TREE, remove_ranges};
+use crate::kv::types::set::parse::{at_least, key_count, pop_count};
 use crate::kv::types::{Args, CollectionMut, DbMut, Error, Kind, PagesMut, Reply, Result};
 
 /// An end of a list. The left one has index 0.
@@ -68,7 +69,7 @@ pub(super) fn rpop(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
 fn pop(db: &mut DbMut<'_>, args: &Args<'_>, end: End, reply: &mut Reply<'_>) -> Result<()> {
     let count = match args.len() {
         2 => None,
-        3 => Some(at_least(args, 2, 0, "ERR value is out of range, must be positive")?),
+        3 => Some(pop_count(args.at(2))?),
         _ => {
             let name = if end == End::Left { "lpop" } else { "rpop" };
             return Err(format!("ERR wrong number of arguments for '{name}' command").into());
@@ -153,21 +154,21 @@ pub(super) fn blmpop(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>)
 
 /// Parses `numkeys key... LEFT|RIGHT [COUNT count]` at `first`. Returns numkeys, the end and count.
 fn parse_multi_pop(args: &Args<'_>, first: usize) -> Result<(usize, End, u64)> {
-    let keys = at_least(args, first, 1, "ERR numkeys should be greater than 0")?;
-    if keys >= (args.len() - first - 1) as u64 {
+    let keys = key_count(args.at(first))?;
+    if keys >= args.len() - first - 1 {
         return Err(Error::SYNTAX);
     }
-    let end_at = first + 1 + keys as usize;
+    let end_at = first + 1 + keys;
     let end = End::parse(args, end_at)?;
     let (mut count, mut next) = (1, end_at + 1);
     if next + 1 < args.len() && args.is(next, "count") {
-        count = at_least(args, next + 1, 1, "ERR count should be greater than 0")?;
+        count = at_least(args.at(next + 1), 1, Error::new("ERR count should be greater than 0"))?;
         next += 2;
     }
     if next < args.len() {
         return Err(Error::SYNTAX);
     }
-    Ok((keys as usize, end, count))
+    Ok((keys, end, count))
 }
 
 pub(super) fn lmove(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {

@@ -6,9 +6,7 @@ mod positions;
 use std::ops::Range;
 
 use super::tree::Tree;
-use super::{
-    AcrossSlots, Args, Collection, Command, Contents, DbMut, Error, Id, Kind, PagesMut, Result,
-};
+use super::{AcrossSlots, Collection, Command, Contents, DbMut, Id, Kind, PagesMut, Result};
 use crate::spec::{BLOCKING, DENY_OOM, FAST, Keys, Meta, RETURNS};
 
 const TREE: Tree = Tree::at(0);
@@ -147,12 +145,6 @@ pub(super) fn encoding(list: Collection<'_>) -> &'static str {
 pub(super) fn contents(list: Collection<'_>) -> Contents<'_> {
     let len = TREE.len(list);
     Contents::List(len, Box::new(TREE.range(list, 0..len)))
-}
-
-/// Parses an integer argument. As in Redis, all invalid values get the same `error`.
-fn at_least(args: &Args<'_>, index: usize, minimum: i64, error: &'static str) -> Result<u64> {
-    let number = args.integer(index).ok().filter(|number| *number >= minimum);
-    number.map(|number| number as u64).ok_or(Error::new(error))
 }
 
 /// Removes ranges of elements in the given order, and deletes the key if none remains.

@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use super::{TREE, at_least, remove_ranges};
+use super::{TREE, remove_ranges};
+use crate::kv::types::set::parse::{at_least, signed_count};
 use crate::kv::types::{Args, Collection, Db, DbMut, Error, Kind, PagesMut, Reply, Result};
 
 /// The rank for an index, which counts from the right if it is negative.
@@ -19,17 +20,6 @@ fn ranks(start: i64, stop: i64, len: u64) -> Range<u64> {
     let start = absolute(start).max(0) as u64;
     let end = (absolute(stop).saturating_add(1).max(0) as u64).min(len);
     start.min(end)..end
-}
-
-/// An integer that can be negated.
-fn signed_count(args: &Args<'_>, index: usize) -> Result<i64> {
-    match args.integer(index)? {
-        i64::MIN => Err(Error::new(
-            "ERR value is out of range, value must between -9223372036854775807 and \
-             9223372036854775807",
-        )),
-        count => Ok(count),
-    }
 }
 
 /// The ranks of the elements equal to `wanted`, among the first `limit` from one end.
@@ -82,7 +72,7 @@ pub(super) fn lpos(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
         if value == args.len() {
             return Err(Error::SYNTAX);
         } else if args.is(option, "rank") {
-            nth = signed_count(args, value)?;
+            nth = signed_count(args.at(value))?;
             if nth == 0 {
                 return Err(Error::new(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
@@ -90,9 +80,13 @@ pub(super) fn lpos(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
                 ));
             }
         } else if args.is(option, "count") {
-            count = Some(at_least(args, value, 0, "ERR COUNT can't be negative")?);
+            count = Some(at_least(args.at(value), 0, Error::new("ERR COUNT can't be negative"))?);
         } else if args.is(option, "maxlen") {
-            limit = unlimited_if_zero(at_least(args, value, 0, "ERR MAXLEN can't be negative")?);
+            limit = unlimited_if_zero(at_least(
+                args.at(value),
+                0,
+                Error::new("ERR MAXLEN can't be negative"),
+            )?);
         } else {
             return Err(Error::SYNTAX);
         }
@@ -153,7 +147,7 @@ pub(super) fn ltrim(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
 }
 
 pub(super) fn lrem(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
-    let count = signed_count(args, 2)?;
+    let count = signed_count(args.at(2))?;
     let limit = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let mut runs = SmallVec::<[Range<u64>; 2]>::new();
     if let Some(list) = db.view().get(args.at(1), Kind::List)? {

@@ -92,7 +92,7 @@ pub(super) fn scan(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
 pub(super) fn random_members(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
     let count = match args.from(2) {
         [] => return random::reply_one(get(db, args.at(1))?, args.seed(), reply),
-        [count] => parse::sample_count(count)?,
+        [count] => parse::signed_count(count)?,
         _ => return Err(Error::SYNTAX),
     };
     let Some(set) = get(db, args.at(1))? else {

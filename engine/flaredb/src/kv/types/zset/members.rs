@@ -189,7 +189,7 @@ pub(super) fn random_members(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>
     if args.len() == 2 {
         return random::reply_one(get(db, args.at(1))?, args.seed(), reply);
     }
-    let count = parse::sample_count(args.at(2))?;
+    let count = parse::signed_count(args.at(2))?;
     let with_scores = args.len() == 4 && args.is(3, "withscores");
     if args.len() > 3 && !with_scores {
         return Err(Error::SYNTAX);

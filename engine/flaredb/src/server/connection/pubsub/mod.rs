@@ -243,10 +243,9 @@ impl Connection {
 
 /// The error for a command that a RESP2 subscriber may not send.
 fn restricted(spec: &Spec, args: &Args<'_>) -> Result<CommandError, CommandError> {
-    let sub = spec.sub(args)?.map(|sub| format!("|{}", sub.name)).unwrap_or_default();
     Ok(CommandError::formatted(format!(
-        "ERR Can't execute '{}{sub}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
+        "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
          are allowed in this context",
-        spec.name
+        spec.full_name(spec.sub(args)?)
     )))
 }

@@ -65,16 +65,7 @@ struct World {
 }
 
 pub(super) fn server() -> Arc<Server> {
-    Server::new(Settings {
-        clients_max: 10,
-        password: None,
-        value_bytes_max: 1 << 20,
-        memory_bytes_max: None,
-        groups: 1,
-        replicas: 3,
-        shards: 1,
-        tuning: BTreeMap::new(),
-    })
+    Server::new(Settings::for_tests())
 }
 
 pub(super) fn view(own: NodeId) -> NodeView {
