@@ -1,4 +1,4 @@
-//! Runs the [`Job`]s of a connection: sends their requests, reports the outcomes and sets the timer.
+//! Runs the [`Job`]s of a connection: sends their requests, reports outcomes and sets the timer.
 //!
 //! A blocking command and an exclusive fan-out run alone. Otherwise one job runs for the forwarded
 //! commands, and one for each admin step.
@@ -10,7 +10,7 @@ use engine::{GroupId, Outcome, ProtocolContext, Ticket};
 use super::Connection;
 use crate::server::job::{Cluster, Event, Job, Next, Outgoing, Round};
 
-/// The top bits of a job's ticket. The others hold the number of a round and the index of a request.
+/// The top bits of a job's ticket. The others hold a round number and the index of a request.
 const TICKET_TAG: u64 = 0b10;
 const TICKET_TAG_SHIFT: u32 = 62;
 const INDEX_BITS: u32 = 16;
