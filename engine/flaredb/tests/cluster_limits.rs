@@ -258,12 +258,12 @@ fn a_node_with_a_full_disk_leads_nothing_until_replicas_leave_it() {
     let cluster = started_on(&disk, 3, "one-full");
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let led: Vec<_> = (0..4).map(|number| key_led_by(&cluster, 3, number)).collect();
+    // Chosen before leaders move: group 6 must stay small, or its snapshot would not fit on node 3.
+    let others: Vec<_> = (0..100).map(|number| key_led_by(&cluster, 1, number)).collect();
     disk.fill();
     // These take what room the log of node 3 had left.
     let value = "v".repeat(100_000);
-    for number in 0..100 {
-        set(&mut client, &key_led_by(&cluster, 1, number), &value);
-    }
+    others.iter().for_each(|key| set(&mut client, key, &value));
     wait_for("node 3 leads nothing", PATIENCE, || {
         cluster.groups(1).is_some_and(|groups| groups.values().all(|g| g.leader != 3))
     });
