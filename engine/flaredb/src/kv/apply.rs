@@ -2,12 +2,13 @@
 
 use engine::Prefetcher;
 
-use super::answer::{bulk_or_nil, error, integer, nil, status};
+use super::answer::{bulk, bulk_or_nil, error, integer, nil, status};
 use super::entry::{ExpireIf, Life, Presence, SetAnswer, Write};
 use super::handoff::Tracker;
 use super::record::Record;
 use super::request::Mutation;
 use super::sessions::Numbered;
+use super::table::Location;
 use super::types::Operation;
 use super::{List, Partition, WRONG_TYPE};
 
@@ -20,21 +21,29 @@ pub(super) const UNKNOWN_ENTRY: &str = "ERR the log entry is of a kind this vers
 /// So many writes are looked up together before they are applied.
 pub(super) const LOOK_AHEAD: usize = 32;
 
-/// What a write finds at its key.
+/// What a write finds at its key. It is valid until the table gains or loses a record.
 #[derive(Clone, Copy)]
-pub(super) struct Found {
+pub(super) struct Lookup<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) place: u64,
+    pub(super) location: Option<Location>,
     pub(super) deadline: Option<u64>,
-    pub(super) has_head: bool,
+    has_head: bool,
 }
 
-/// When what was found dies, if anything was found and it ever does.
-pub(super) fn deadline_of(found: Option<Found>) -> Option<u64> {
-    found.and_then(|found| found.deadline)
+impl Lookup<'_> {
+    pub(super) fn exists(self) -> bool {
+        self.location.is_some()
+    }
+
+    /// Fails if the key holds anything but a string.
+    pub(super) fn string(self) -> Applied<Self> {
+        if self.has_head { Err(WRONG_TYPE) } else { Ok(self) }
+    }
 }
 
-pub(super) fn has_head(found: Option<Found>) -> bool {
-    found.is_some_and(|found| found.has_head)
-}
+/// The result of a write, or the error to reply with.
+pub(super) type Applied<T = ()> = Result<T, &'static str>;
 
 /// The key of the most common writes.
 #[inline]
@@ -108,53 +117,64 @@ impl Partition {
     #[inline]
     pub(super) fn mutate(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
         match mutation {
-            Mutation::Write(write) => self.write(write, reply),
+            Mutation::Write(write) => self.write(write, reply).unwrap_or_else(|e| error(reply, e)),
             Mutation::Checked(write) => self.write_checked(write, reply),
             Mutation::Collection(operation) => operation.apply(self, reply),
         }
     }
 
-    fn write(&mut self, write: Write<'_>, reply: &mut Vec<u8>) {
+    fn write(&mut self, write: Write<'_>, reply: &mut Vec<u8>) -> Applied {
         match write {
             Write::AdvanceClock => status(reply, "OK"),
             Write::Set { key, value, life, presence, answer } => {
-                self.set(key, value, life, presence, answer, reply);
+                self.set(key, value, life, presence, answer, reply)?;
             }
             Write::Delete(keys) => {
-                let gone = keys.iter().filter(|key| self.remove_live(key).is_some()).count();
+                let gone = keys.iter().filter(|key| self.delete(key)).count();
                 integer(reply, gone as i64);
             }
-            Write::DeleteIf { key, value, equal } => self.delete_if(key, value, equal, reply),
-            Write::Take(key) => self.get_delete(key, reply),
-            Write::Add { key, delta } => self.add_to(key, delta, reply),
-            Write::AddFloat { key, delta } => self.add_float(key, delta, reply),
-            Write::Append { key, tail, bytes_max } => self.append(key, tail, bytes_max, reply),
+            Write::DeleteIf { key, value, equal } => self.delete_if(key, value, equal, reply)?,
+            Write::Take(key) => {
+                let place = self.lookup(key).string()?.place;
+                bulk_or_nil(reply, self.take(place, key).as_ref().map(Record::value));
+            }
+            Write::Add { key, delta } => integer(reply, self.add_to(key, delta)?),
+            Write::AddFloat { key, delta } => bulk(reply, self.add_float(key, delta)?.as_bytes()),
+            Write::Append { key, tail, bytes_max } => {
+                integer(reply, self.append(key, tail, bytes_max)? as i64)
+            }
             Write::SetRange { key, offset, part, bytes_max } => {
-                self.set_range(key, offset, part, bytes_max, reply);
+                integer(reply, self.set_range(key, offset, part, bytes_max)? as i64);
             }
             Write::SetMany { pairs, only_if_none } => self.set_many(pairs, only_if_none, reply),
-            Write::Expire { key, life, when } => self.expire(key, life, when, reply),
-            Write::GetExpire { key, life } => self.get_expire(key, life, reply),
-            Write::Persist(key) => self.persist(key, reply),
+            Write::Expire { key, life, when } => {
+                integer(reply, self.expire(key, life, when).into())
+            }
+            Write::GetExpire { key, life } => self.get_expire(key, life, reply)?,
+            Write::Persist(key) => integer(reply, self.persist(key).into()),
             Write::Clear => {
                 self.clear();
                 status(reply, "OK");
             }
             Write::Rename { key, to, only_if_absent } => {
-                self.rename(key, to, only_if_absent, reply);
+                self.rename(key, to, only_if_absent, reply)?;
             }
-            Write::Copy { key, to, replace } => self.copy(key, to, replace, reply),
-            Write::HashSet { key, pairs, how } => self.hash_set(key, pairs, how, reply),
-            Write::HashRemove { key, fields } => self.hash_remove(key, fields, reply),
+            Write::Copy { key, to, replace } => integer(reply, self.copy(key, to, replace)?.into()),
+            Write::HashSet { key, pairs, how } => self.hash_set(key, pairs, how, reply)?,
+            Write::HashRemove { key, fields } => {
+                integer(reply, self.hash_remove(key, fields)? as i64)
+            }
             Write::HashExpire { key, fields, life, when, answer } => {
-                self.hash_expire(key, fields, life, when, answer, reply);
+                self.hash_expire(key, fields, life, when, answer, reply)?;
             }
             Write::HashSetFor { key, pairs, life, present } => {
-                self.hash_set_for(key, pairs, life, present, reply);
+                integer(reply, self.hash_set_for(key, pairs, life, present)?.into());
             }
-            Write::HashAdd { key, field, delta } => self.hash_add(key, field, delta, reply),
+            Write::HashAdd { key, field, delta } => {
+                integer(reply, self.hash_add(key, field, delta)?)
+            }
             Write::HashAddFloat { key, field, delta } => {
-                self.hash_add_float(key, field, delta, reply);
+                bulk(reply, self.hash_add_float(key, field, delta)?.as_bytes());
             }
             Write::Transaction { watched, steps } => self.transaction(watched, steps, reply),
             Write::Once { session, write, first, entry } => {
@@ -165,48 +185,47 @@ impl Partition {
                 status(reply, "OK");
             }
         }
+        Ok(())
     }
 
-    /// Removes the key if it is dead; says what is there and alive.
-    pub(super) fn live(&mut self, place: u64, key: &[u8]) -> Option<Found> {
-        let record = self.table.find(place, key)?;
-        let (deadline, has_head) = (record.deadline(), record.has_head());
-        if !self.is_live(record, self.clock.now) {
+    /// Finds a key, and removes it if it has expired.
+    #[inline]
+    pub(super) fn lookup<'a>(&mut self, key: &'a [u8]) -> Lookup<'a> {
+        let place = self.table.place(key);
+        if let Some(location) = self.table.locate(place, key) {
+            let record = self.table.get(location);
+            if self.is_live(record, self.clock.now) {
+                let (deadline, has_head) = (record.deadline(), record.has_head());
+                return Lookup { key, place, location: Some(location), deadline, has_head };
+            }
             self.take(place, key);
             self.expired += 1;
-            return None;
         }
-        Some(Found { deadline, has_head })
+        Lookup { key, place, location: None, deadline: None, has_head: false }
     }
 
-    pub(super) fn remove_live(&mut self, key: &[u8]) -> Option<Record> {
-        let place = self.table.place(key);
-        self.live(place, key)?;
-        self.take(place, key)
+    pub(super) fn record(&self, found: Lookup<'_>) -> Option<&Record> {
+        Some(self.table.get(found.location?))
     }
 
-    fn delete_if(&mut self, key: &[u8], value: &[u8], equal: bool, reply: &mut Vec<u8>) {
-        let place = self.table.place(key);
-        let Some(found) = self.live(place, key) else {
-            return integer(reply, 0);
-        };
-        if found.has_head {
-            return error(reply, WRONG_TYPE);
-        }
-        let same = self.table.find(place, key).is_some_and(|record| record.value() == value);
-        if same == equal {
-            self.take(place, key);
-        }
-        integer(reply, i64::from(same == equal));
+    pub(super) fn value(&self, found: Lookup<'_>) -> Option<&[u8]> {
+        self.record(found).map(Record::value)
     }
 
-    fn get_delete(&mut self, key: &[u8], reply: &mut Vec<u8>) {
-        let place = self.table.place(key);
-        if has_head(self.live(place, key)) {
-            return error(reply, WRONG_TYPE);
+    /// Returns whether the key existed.
+    pub(super) fn delete(&mut self, key: &[u8]) -> bool {
+        let found = self.lookup(key);
+        found.exists() && self.take(found.place, key).is_some()
+    }
+
+    fn delete_if(&mut self, key: &[u8], value: &[u8], equal: bool, reply: &mut Vec<u8>) -> Applied {
+        let found = self.lookup(key).string()?;
+        let matches = self.value(found).is_some_and(|present| (present == value) == equal);
+        if matches {
+            self.take(found.place, key);
         }
-        let record = self.take(place, key);
-        bulk_or_nil(reply, record.as_ref().map(Record::value));
+        integer(reply, i64::from(matches));
+        Ok(())
     }
 
     /// The deadline that a life means now.
@@ -227,28 +246,19 @@ impl Partition {
         presence: Presence<'_>,
         answer: SetAnswer,
         reply: &mut Vec<u8>,
-    ) {
-        let place = self.table.place(key);
-        let found = self.live(place, key);
-        let looks = answer == SetAnswer::Old || matches!(presence, Presence::Equal(_));
-        if looks && has_head(found) {
-            return error(reply, WRONG_TYPE);
-        }
+    ) -> Applied {
+        let found = self.lookup(key);
         if answer == SetAnswer::Old {
-            let old = self.table.find(place, key);
-            bulk_or_nil(reply, old.map(Record::value));
+            bulk_or_nil(reply, self.value(found.string()?));
         }
         let may = match presence {
             Presence::Any => true,
-            Presence::Absent => found.is_none(),
-            Presence::Present => found.is_some(),
-            Presence::Equal(expected) => {
-                self.table.find(place, key).is_some_and(|record| record.value() == expected)
-            }
+            Presence::Absent => !found.exists(),
+            Presence::Present => found.exists(),
+            Presence::Equal(expected) => self.value(found.string()?) == Some(expected),
         };
         if may {
-            let deadline = self.deadline(life, deadline_of(found));
-            self.put(place, key, value, deadline);
+            self.put_at(found, value, self.deadline(life, found.deadline));
         }
         match answer {
             SetAnswer::Old => {}
@@ -256,23 +266,18 @@ impl Partition {
             SetAnswer::Status if may => status(reply, "OK"),
             SetAnswer::Status => nil(reply),
         }
+        Ok(())
     }
 
-    fn append(&mut self, key: &[u8], tail: &[u8], bytes_max: u64, reply: &mut Vec<u8>) {
-        let place = self.table.place(key);
-        let found = self.live(place, key);
-        if has_head(found) {
-            return error(reply, WRONG_TYPE);
-        }
-        let deadline = deadline_of(found);
-        let old = self.table.find(place, key).map_or(&b""[..], Record::value);
+    fn append(&mut self, key: &[u8], tail: &[u8], bytes_max: u64) -> Applied<usize> {
+        let found = self.lookup(key).string()?;
+        let old = self.value(found).unwrap_or_default();
         let length = old.len() + tail.len();
         if length as u64 > bytes_max {
-            return error(reply, LONG_STRING);
+            return Err(LONG_STRING);
         }
-        let record = Record::new(key, old, tail, deadline);
-        self.replace(place, key, record);
-        integer(reply, length as i64);
+        self.replace(found, Record::new(key, old, tail, found.deadline));
+        Ok(length)
     }
 
     fn set_range(
@@ -281,40 +286,32 @@ impl Partition {
         offset: u64,
         part: &[u8],
         bytes_max: u64,
-        reply: &mut Vec<u8>,
-    ) {
-        let place = self.table.place(key);
-        let found = self.live(place, key);
-        if has_head(found) {
-            return error(reply, WRONG_TYPE);
-        }
-        let deadline = deadline_of(found);
-        let old = self.table.find(place, key).map_or(&b""[..], Record::value);
+    ) -> Applied<usize> {
+        let found = self.lookup(key).string()?;
+        let old = self.value(found).unwrap_or_default();
         if part.is_empty() {
-            return integer(reply, old.len() as i64);
+            return Ok(old.len());
         }
         let end = offset.saturating_add(part.len() as u64);
         let (Ok(start), true) = (usize::try_from(offset), end <= bytes_max) else {
-            return error(reply, LONG_STRING);
+            return Err(LONG_STRING);
         };
         let mut value = old.to_vec();
-        if value.len() < start + part.len() {
-            value.resize(start + part.len(), 0);
-        }
+        value.resize(value.len().max(start + part.len()), 0);
         value[start..start + part.len()].copy_from_slice(part);
-        self.put(place, key, &value, deadline);
-        integer(reply, value.len() as i64);
+        self.put_at(found, &value, found.deadline);
+        Ok(value.len())
     }
 
     fn set_many(&mut self, pairs: List<'_>, only_if_none: bool, reply: &mut Vec<u8>) {
         if only_if_none {
             let mut keys = pairs.iter().step_by(2);
-            if keys.any(|key| self.live(self.table.place(key), key).is_some()) {
+            if keys.any(|key| self.lookup(key).exists()) {
                 return integer(reply, 0);
             }
         }
         for (key, value) in pairs.pairs() {
-            self.put(self.table.place(key), key, value, None);
+            self.put(key, value, None);
         }
         if only_if_none {
             integer(reply, 1);
@@ -323,61 +320,47 @@ impl Partition {
         }
     }
 
-    fn expire(&mut self, key: &[u8], life: Life, when: ExpireIf, reply: &mut Vec<u8>) {
-        let place = self.table.place(key);
-        let Some(Found { deadline: before, .. }) = self.live(place, key) else {
-            return integer(reply, 0);
-        };
-        let after = self.deadline(life, before);
-        if !when.allows(before, after) {
-            return integer(reply, 0);
+    /// Returns whether the deadline was set.
+    fn expire(&mut self, key: &[u8], life: Life, when: ExpireIf) -> bool {
+        let found = self.lookup(key);
+        let after = self.deadline(life, found.deadline);
+        let may = found.exists() && when.allows(found.deadline, after);
+        if may {
+            self.set_deadline(found, after);
         }
-        self.set_deadline(place, key, after);
-        integer(reply, 1);
+        may
     }
 
-    fn get_expire(&mut self, key: &[u8], life: Life, reply: &mut Vec<u8>) {
-        let place = self.table.place(key);
-        let Some(Found { deadline: before, has_head }) = self.live(place, key) else {
-            return nil(reply);
-        };
-        if has_head {
-            return error(reply, WRONG_TYPE);
+    fn get_expire(&mut self, key: &[u8], life: Life, reply: &mut Vec<u8>) -> Applied {
+        let found = self.lookup(key).string()?;
+        bulk_or_nil(reply, self.value(found));
+        let after = self.deadline(life, found.deadline);
+        if found.exists() && after != found.deadline {
+            self.set_deadline(found, after);
         }
-        bulk_or_nil(reply, self.table.find(place, key).map(Record::value));
-        let after = self.deadline(life, before);
-        if after != before {
-            self.set_deadline(place, key, after);
-        }
+        Ok(())
     }
 
-    fn persist(&mut self, key: &[u8], reply: &mut Vec<u8>) {
-        let place = self.table.place(key);
-        let has_ttl = deadline_of(self.live(place, key)).is_some();
-        if has_ttl {
-            self.set_deadline(place, key, None);
-        }
-        integer(reply, i64::from(has_ttl));
+    /// Returns whether the key had a deadline.
+    fn persist(&mut self, key: &[u8]) -> bool {
+        let found = self.lookup(key);
+        found.deadline.inspect(|_| self.set_deadline(found, None)).is_some()
     }
 
     /// Gives a live key another deadline; one that is not ahead of the clock removes the key.
-    fn set_deadline(&mut self, place: u64, key: &[u8], deadline: Option<u64>) {
+    fn set_deadline(&mut self, found: Lookup<'_>, deadline: Option<u64>) {
         if deadline.is_some_and(|d| d <= self.clock.now) {
-            self.take(place, key);
-            return;
-        }
-        if let Some(record) = self.table.find(place, key) {
-            let record = record.moved(key, deadline);
-            self.replace(place, key, record);
+            self.take(found.place, found.key);
+        } else if let Some(record) = self.record(found) {
+            self.replace(found, record.moved(found.key, deadline));
         }
     }
 
     /// Puts a record in place of the one its key has, if it has one.
-    fn replace(&mut self, place: u64, key: &[u8], record: Record) {
+    fn replace(&mut self, Lookup { key, place, location, .. }: Lookup<'_>, record: Record) {
         self.track(|tracker| tracker.key_changed(place, key));
-        let Some(old) = self.table.find_mut(place, key) else {
-            return self.add(place, record);
-        };
+        let Some(location) = location else { return self.add(place, record) };
+        let old = self.table.get_mut(location);
         let (before, after) = (old.deadline(), record.deadline());
         self.record_bytes = self.record_bytes - old.packed().len() + record.packed().len();
         *old = record;

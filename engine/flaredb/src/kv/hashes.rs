@@ -1,6 +1,7 @@
 //! Applies hash writes. Removing the last field deletes the key.
 
-use super::answer::{ArrayWriter, error, integer, status};
+use super::answer::{ArrayWriter, integer, status};
+use super::apply::Applied;
 use super::entry::{ExpireIf, FieldAnswer, HashSet, Life};
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::record::{Head, Record};
@@ -12,21 +13,16 @@ const NO_FIELD: i64 = -2;
 const NO_DEADLINE: i64 = -1;
 
 impl Partition {
-    /// The head of the live hash at a key, none if there is no key. Of these fields those that are
-    /// dead are removed before.
+    /// Returns the place of a key and the head of its hash. Expired fields among `names` are removed
+    /// first.
     pub(super) fn head<'n>(
         &mut self,
-        place: u64,
         key: &[u8],
         names: impl Iterator<Item = &'n [u8]>,
-    ) -> Result<Option<Head>, &'static str> {
-        if self.live(place, key).is_none() {
-            return Ok(None);
-        }
-        let hash = self.table.find(place, key).filter(|record| record.kind().is_none());
-        let Some(mut head) = hash.and_then(Record::head) else {
-            return Err(WRONG_TYPE);
-        };
+    ) -> Applied<(u64, Option<Head>)> {
+        let found = self.lookup(key);
+        let Some(record) = self.record(found) else { return Ok((found.place, None)) };
+        let mut head = record.head().filter(|_| record.kind().is_none()).ok_or(WRONG_TYPE)?;
         let before = head.fields;
         if head.has_ttl {
             let now = self.clock.now;
@@ -36,9 +32,9 @@ impl Partition {
             }
         }
         if head.fields < before {
-            self.put_head(place, key, head);
+            self.put_head(found.place, key, head);
         }
-        Ok(Some(head).filter(|head| head.fields > 0))
+        Ok((found.place, Some(head).filter(|head| head.fields > 0)))
     }
 
     /// Notes a change of a hash.
@@ -75,43 +71,35 @@ impl Partition {
         pairs: List<'_>,
         how: HashSet,
         reply: &mut Vec<u8>,
-    ) {
-        let place = self.table.place(key);
-        let mut head = match self.head(place, key, pairs.iter().step_by(2)) {
-            Ok(head) => head.unwrap_or_else(|| self.new_hash()),
-            Err(text) => return error(reply, text),
-        };
-        let first = pairs.iter().next().unwrap_or_default();
-        if how == HashSet::Absent && self.fields.get(head.hash, first).is_some() {
-            return integer(reply, 0);
+    ) -> Applied {
+        let (place, head) = self.head(key, pairs.iter().step_by(2))?;
+        let mut head = head.unwrap_or_else(|| self.new_hash());
+        let (before, first) = (head.fields, pairs.iter().next().unwrap_or_default());
+        if how != HashSet::Absent || self.fields.get(head.hash, first).is_none() {
+            for (field, value) in pairs.pairs() {
+                head.fields += u64::from(self.put_field(head.hash, field, value, None));
+            }
+            self.changed(place, key, head);
         }
-        let before = head.fields;
-        for (field, value) in pairs.pairs() {
-            head.fields += u64::from(self.put_field(head.hash, field, value, None));
-        }
-        self.changed(place, key, head);
         match how {
             HashSet::Status => status(reply, "OK"),
             HashSet::Count | HashSet::Absent => integer(reply, (head.fields - before) as i64),
         }
+        Ok(())
     }
 
+    /// Returns whether the fields were set.
     pub(super) fn hash_set_for(
         &mut self,
         key: &[u8],
         pairs: List<'_>,
         life: Life,
         present: Option<bool>,
-        reply: &mut Vec<u8>,
-    ) {
-        let place = self.table.place(key);
-        let found = match self.head(place, key, pairs.iter().step_by(2)) {
-            Ok(head) => head,
-            Err(text) => return error(reply, text),
-        };
+    ) -> Applied<bool> {
+        let (place, found) = self.head(key, pairs.iter().step_by(2))?;
         let is_there = |name| found.is_some_and(|head| self.fields.get(head.hash, name).is_some());
         if present.is_some_and(|present| pairs.iter().step_by(2).any(|n| is_there(n) != present)) {
-            return integer(reply, 0);
+            return Ok(false);
         }
         let mut head = found.unwrap_or_else(|| self.new_hash());
         for (field, value) in pairs.pairs() {
@@ -119,7 +107,7 @@ impl Partition {
             self.set_field(&mut head, field, value, self.deadline(life, before));
         }
         self.changed(place, key, head);
-        integer(reply, 1);
+        Ok(true)
     }
 
     /// Sets a field of a hash; one that is not to live any more is removed.
@@ -140,14 +128,10 @@ impl Partition {
         when: ExpireIf,
         answer: FieldAnswer,
         reply: &mut Vec<u8>,
-    ) {
-        let place = self.table.place(key);
-        let mut head = match self.head(place, key, fields.iter()) {
-            Ok(head) => head,
-            Err(text) => return error(reply, text),
-        };
+    ) -> Applied {
+        let (place, mut head) = self.head(key, fields.iter())?;
         if answer == FieldAnswer::Value && self.values_bytes(head, fields) > ANSWER_BYTES_MAX {
-            return error(reply, TOO_LONG);
+            return Err(TOO_LONG);
         }
         let mut changed = false;
         let mut answers = match answer {
@@ -169,6 +153,7 @@ impl Partition {
         if let Some(head) = head.filter(|_| changed) {
             self.changed(place, key, head);
         }
+        Ok(())
     }
 
     /// What the values of these fields have together, in bytes. The same name may come often.
@@ -197,18 +182,13 @@ impl Partition {
         if head.fields < fields { 2 } else { 1 }
     }
 
-    pub(super) fn hash_remove(&mut self, key: &[u8], fields: List<'_>, reply: &mut Vec<u8>) {
-        let place = self.table.place(key);
-        let mut head = match self.head(place, key, fields.iter()) {
-            Ok(Some(head)) => head,
-            Ok(None) => return integer(reply, 0),
-            Err(text) => return error(reply, text),
-        };
+    pub(super) fn hash_remove(&mut self, key: &[u8], fields: List<'_>) -> Applied<usize> {
+        let (place, Some(mut head)) = self.head(key, fields.iter())? else { return Ok(0) };
         let gone = fields.iter().filter(|field| self.remove_field(head.hash, field)).count();
         head.fields -= gone as u64;
         if gone > 0 {
             self.changed(place, key, head);
         }
-        integer(reply, gone as i64);
+        Ok(gone)
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::apply::Lookup;
 use super::fields::Fields;
 use super::handoff::Tracker;
 use super::pins::Pins;
@@ -15,7 +16,7 @@ use super::record::{Head, Record};
 use super::segment::Segment;
 use super::sessions::{Sessions, sum_of};
 use super::snapshot::{self, RestoreState, SnapshotWriter};
-use super::table::Table;
+use super::table::{Location, Table};
 use super::time::GroupClock;
 use super::ttl_index::TtlIndex;
 use super::{KvGauges, SLOT_BYTES, hash};
@@ -210,13 +211,30 @@ impl Partition {
         self.fields.abandon(hash);
     }
 
-    /// Puts a string in place of whatever the key had.
-    pub(super) fn put(&mut self, place: u64, key: &[u8], value: &[u8], deadline: Option<u64>) {
+    /// Puts a string in place of whatever the key had, even if that has expired.
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8], deadline: Option<u64>) {
+        let place = self.table.place(key);
+        self.put_in(place, self.table.locate(place, key), key, value, deadline);
+    }
+
+    /// Like [`Partition::put`], for a key that was looked up.
+    pub(super) fn put_at(&mut self, found: Lookup<'_>, value: &[u8], deadline: Option<u64>) {
+        self.put_in(found.place, found.location, found.key, value, deadline);
+    }
+
+    fn put_in(
+        &mut self,
+        place: u64,
+        location: Option<Location>,
+        key: &[u8],
+        value: &[u8],
+        deadline: Option<u64>,
+    ) {
         self.track(|tracker| tracker.key_changed(place, key));
-        let Some(record) = self.table.find_mut(place, key) else {
-            self.add(place, Record::new(key, value, b"", deadline));
-            return;
+        let Some(location) = location else {
+            return self.add(place, Record::new(key, value, b"", deadline));
         };
+        let record = self.table.get_mut(location);
         let (head, kind, before) = (record.head(), record.kind(), record.deadline());
         let size = record.packed().len();
         if !record.overwrite(value, deadline) {

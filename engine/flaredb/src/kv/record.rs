@@ -223,6 +223,7 @@ impl Record {
     }
 
     /// Whether the value is a hash or a collection, not a string.
+    #[inline]
     pub(crate) fn has_head(&self) -> bool {
         has_head(self.packed())
     }

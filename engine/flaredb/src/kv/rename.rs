@@ -1,7 +1,8 @@
 //! Applies RENAME and COPY.
 
 use super::Partition;
-use super::answer::{error, integer, status};
+use super::answer::{integer, status};
+use super::apply::Applied;
 use super::fields::field;
 use super::record::{Head, Record};
 
@@ -23,13 +24,11 @@ impl Partition {
         to: &[u8],
         only_if_absent: bool,
         reply: &mut Vec<u8>,
-    ) {
-        let place = self.table.place(key);
-        if self.live(place, key).is_none() {
-            return error(reply, NO_SUCH_KEY);
-        }
-        let target = self.table.place(to);
-        let taken = self.live(target, to).is_some();
+    ) -> Applied {
+        let source = self.lookup(key);
+        source.location.ok_or(NO_SUCH_KEY)?;
+        let found = self.lookup(to);
+        let (place, target, taken) = (source.place, found.place, found.exists());
         if key != to && !(taken && only_if_absent) {
             self.take(target, to);
             if let Some(record) = self.detach(place, key) {
@@ -43,6 +42,7 @@ impl Partition {
             true => integer(reply, i64::from(!taken)),
             false => status(reply, "OK"),
         }
+        Ok(())
     }
 
     /// The cost of copying a collection, in fields. Stops counting above the limit.
@@ -54,14 +54,13 @@ impl Partition {
         self.fields.of(head.hash).try_fold(0, add).unwrap_or(COPIED_FIELDS_MAX + 1)
     }
 
-    /// Gives another key the same value and deadline.
-    pub(super) fn copy(&mut self, key: &[u8], to: &[u8], replace: bool, reply: &mut Vec<u8>) {
-        let (place, target) = (self.table.place(key), self.table.place(to));
-        let taken = self.live(target, to).is_some();
-        if self.live(place, key).is_none() || taken && !replace || key == to {
-            return integer(reply, 0);
+    /// Gives another key the same value and deadline. Returns whether it did.
+    pub(super) fn copy(&mut self, key: &[u8], to: &[u8], replace: bool) -> Applied<bool> {
+        let (taken, found) = (self.lookup(to), self.lookup(key));
+        if !found.exists() || taken.exists() && !replace || key == to {
+            return Ok(false);
         }
-        let source = self.table.find(place, key);
+        let (place, target, source) = (found.place, taken.place, self.record(found));
         let (head, kind) = (source.and_then(Record::head), source.and_then(Record::kind));
         let (cost, too_many) = match head.filter(|_| kind.is_some()) {
             Some(head) => (self.cost_of_pages(head), TOO_MANY_BYTES),
@@ -69,7 +68,7 @@ impl Partition {
         };
         let copied = self.copied + cost;
         if copied > COPIED_FIELDS_MAX {
-            return error(reply, too_many);
+            return Err(too_many);
         }
         self.copied = copied;
         self.take(target, to);
@@ -91,6 +90,6 @@ impl Partition {
             }
             self.add(target, record);
         }
-        integer(reply, 1);
+        Ok(true)
     }
 }

@@ -64,9 +64,8 @@ impl Partition {
     /// Whether a key has another version than the one that follows it in the list.
     pub(super) fn has_changed(&mut self, watched: List<'_>) -> bool {
         watched.pairs().any(|(key, version)| {
-            let place = self.table.place(key);
-            self.live(place, key);
-            version != self.version_of(self.table.find(place, key), self.clock.now)
+            let found = self.lookup(key);
+            version != self.version_of(self.record(found), self.clock.now)
         })
     }
 

@@ -110,7 +110,7 @@ impl Partition {
         let deadline = time(reader.varint()?);
         let kind = reader.u8()?;
         if kind == STRING {
-            self.put(place, key, reader.rest(), deadline);
+            self.put(key, reader.rest(), deadline);
             return Some(());
         }
         let mut head = if kind == COLLECTION { self.new_collection() } else { self.new_hash() };

@@ -91,7 +91,7 @@ impl<'a> DbMut<'a> {
 
     /// Deletes a key of any type. Returns whether it existed.
     pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
-        self.0.remove_live(key).is_some()
+        self.0.delete(key)
     }
 
     /// Finds a key's record, and removes it if it has expired.
@@ -102,6 +102,6 @@ impl<'a> DbMut<'a> {
         if record.kind() == Some(kind) && record.lives_at(self.0.clock.now) {
             return Ok(Some(location));
         }
-        self.0.live(place, key).map_or(Ok(None), |_| Err(Error::WRONG_TYPE))
+        if self.0.lookup(key).exists() { Err(Error::WRONG_TYPE) } else { Ok(None) }
     }
 }
