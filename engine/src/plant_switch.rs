@@ -28,6 +28,11 @@ pub fn is_enabled<P: Any + PartialEq>(plant: &P) -> bool {
     ENABLED.with_borrow(|enabled| enabled.iter().any(|other| other.downcast_ref() == Some(plant)))
 }
 
+/// Whether a bug of type `P` is enabled.
+pub(crate) fn has_enabled<P: Any>() -> bool {
+    ENABLED.with_borrow(|enabled| enabled.iter().any(|other| other.is::<P>()))
+}
+
 /// Whether any bug is enabled. Assertions then leave its detection to the simulator's checks.
 #[must_use]
 pub fn is_any_enabled() -> bool {

@@ -54,6 +54,7 @@ pub mod server;
 pub mod slots;
 mod spec;
 mod state;
+mod sync;
 
 pub use server::connection::Connection;
 pub use server::{Server, Settings};

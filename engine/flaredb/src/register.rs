@@ -4,12 +4,13 @@
 //! read, so only a leader that a quorum has confirmed can hand out orders.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use engine::{GroupId, NodeId, NodeView};
 use serde::{Deserialize, Serialize};
 
 use crate::plant::AutopilotPlant;
+use crate::sync::lock;
 
 /// The group that holds the register, unless it was destroyed.
 pub(crate) const FIRST_HOME: GroupId = GroupId(1);
@@ -86,9 +87,8 @@ pub(crate) struct ExchangeState {
 }
 
 impl Exchange {
-    /// Ignores poisoning: each update is a single step.
     pub(crate) fn lock(&self) -> MutexGuard<'_, ExchangeState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Notes the register of `group`, unless a later one is known. A group that succeeds a

@@ -29,6 +29,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "slots",
             "spec",
             "resp",
+            "sync",
             "plant",
         ],
     ),

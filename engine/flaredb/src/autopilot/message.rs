@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use engine::{AdminOp, ConfChange, ConfStep, GroupId, Index, NodeId, NodeView, Op};
 use serde::{Deserialize, Serialize};
 
-use crate::config::tuning::Tunable;
 use crate::kv::handoff::Control;
 use crate::placement::plan::Step;
 use crate::slots::{SlotRange, SlotSet};
@@ -55,7 +54,7 @@ impl Usage {
         Self {
             zone: server.exchange().zone.get().cloned(),
             cores: view.shards().len() as u64,
-            memory_limit: server.tuning().get(Tunable::MemoryBytes).unsigned_abs(),
+            memory_limit: server.memory_limit().unwrap_or(0),
             groups,
         }
     }

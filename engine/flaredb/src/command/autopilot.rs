@@ -41,7 +41,7 @@ fn ask_home(call: &Call<'_>, op: Op) -> CommandResult {
         // A node without a replica hears of a new home a moment after its first election.
         let text = "TRYAGAIN this node knows no group for the autopilot's record; if group 1 was \
                     removed, `flaredb admin autopilot on` creates one";
-        return Err(CommandError::formatted(text.to_owned()));
+        return Err(CommandError::of(text));
     };
     Ok(Action::FanOut(Target::Leader(GroupId(home.number())), Merge::One, op))
 }

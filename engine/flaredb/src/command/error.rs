@@ -129,7 +129,7 @@ impl CommandError {
             clients are accepted. Set a password or connect over loopback.";
     }
 
-    const fn of(text: &'static str) -> Self {
+    pub(crate) const fn of(text: &'static str) -> Self {
         Self { text: Cow::Borrowed(text.as_bytes()), is_unknown: false }
     }
 

@@ -144,7 +144,7 @@ pub(crate) fn request<'a>(
             )));
         }
         _ if args.at(2).len() > PATTERN_BYTES_MAX => {
-            return Err(CommandError::formatted(LONG_PATTERN.to_owned()));
+            return Err(CommandError::of(LONG_PATTERN));
         }
         _ => (Message::new(Operation::List, kind, args.from(2)), ReplyForm::Names),
     }))

@@ -8,11 +8,14 @@ use crate::kv::script::ScriptCall;
 use crate::resp::Version;
 use crate::spec::{COLLECTIONS, Flags, Keys, Meta, NO_SCRIPT, READ, RETURNS, STALE, tip};
 
-const NO_SUCH_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-const NEGATIVE_KEYS: &str = "ERR Number of keys can't be negative";
-const MISSING_KEYS: &str = "ERR Number of keys can't be greater than number of args";
-const FLUSH_OPTION: &str = "ERR SCRIPT FLUSH only support SYNC|ASYNC option";
-const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
+const NO_SUCH_SCRIPT: CommandError =
+    CommandError::of("NOSCRIPT No matching script. Please use EVAL.");
+const NEGATIVE_KEYS: CommandError = CommandError::of("ERR Number of keys can't be negative");
+const MISSING_KEYS: CommandError =
+    CommandError::of("ERR Number of keys can't be greater than number of args");
+const FLUSH_OPTION: CommandError =
+    CommandError::of("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
+const NOT_BUSY: CommandError = CommandError::of("NOTBUSY No scripts in execution right now.");
 
 const EVAL: Flags = NO_SCRIPT | STALE | RETURNS | COLLECTIONS;
 
@@ -50,16 +53,12 @@ const SUBCOMMANDS: &[Spec] = &[
     Meta::sub("kill", 2)
         .summary("Always fails: a script ends by itself at its time limit.")
         .tips(&[tip::ALL_SHARDS, tip::ONE_SUCCEEDED])
-        .run(|_| Err(error(NOT_BUSY))),
+        .run(|_| Err(NOT_BUSY)),
     Meta::sub("load", 3)
         .docs("script", "Adds a script to this node's cache and returns its SHA-1.")
         .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
         .run(load),
 ];
-
-fn error(text: &str) -> CommandError {
-    CommandError::formatted(text.to_owned())
-}
 
 fn eval(call: &mut Call<'_>) -> CommandResult {
     let count = key_count(call)?;
@@ -69,12 +68,12 @@ fn eval(call: &mut Call<'_>) -> CommandResult {
 fn evalsha(call: &mut Call<'_>) -> CommandResult {
     let count = key_count(call)?;
     let script = call.server().scripts().get(call.args.at(1));
-    submit(call, &script.ok_or_else(|| error(NO_SUCH_SCRIPT))?, count)
+    submit(call, &script.ok_or(NO_SUCH_SCRIPT)?, count)
 }
 
 fn key_count(call: &Call<'_>) -> Result<usize, CommandError> {
-    let count = usize::try_from(call.integer(2)?).map_err(|_| error(NEGATIVE_KEYS))?;
-    if count > call.args.len() - 3 { Err(error(MISSING_KEYS)) } else { Ok(count) }
+    let count = usize::try_from(call.integer(2)?).map_err(|_| NEGATIVE_KEYS)?;
+    if count > call.args.len() - 3 { Err(MISSING_KEYS) } else { Ok(count) }
 }
 
 fn submit(call: &Call<'_>, script: &Script, count: usize) -> CommandResult {
@@ -120,7 +119,7 @@ fn exists(call: &mut Call<'_>) -> CommandResult {
 fn flush(call: &mut Call<'_>) -> CommandResult {
     let has_mode = call.args.len() == 3 && (call.is(2, "sync") || call.is(2, "async"));
     if call.args.len() > 2 && !has_mode {
-        return Err(error(FLUSH_OPTION));
+        return Err(FLUSH_OPTION);
     }
     call.server().scripts().clear();
     call.status("OK")

@@ -1,6 +1,6 @@
 //! String commands.
 
-use super::{Action, Call, CommandError, CommandResult, Spec};
+use super::{Call, CommandError, CommandResult, Spec};
 use crate::kv::entry::{Life, Presence, SetAnswer, delete, set_many};
 use crate::kv::query::many;
 use crate::kv::{Query, Write};
@@ -10,7 +10,7 @@ use crate::spec::{DENY_OOM, FAST, Keys, Meta, READ, RETURNS, WRITE, tip};
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("get", 2, Keys::FIRST, READ | FAST)
         .docs("key", "Returns the string stored at a key.")
-        .run(get),
+        .run(|call| call.read(&Query::Get(call.args.at(1)))),
     Meta::new("set", -3, Keys::FIRST, WRITE | DENY_OOM | RETURNS)
         .docs(
             "key value [NX | XX | IFEQ comparison] [GET] [EX seconds | PX milliseconds | EXAT \
@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("setnx", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key value", "Sets a key if it does not exist.")
         .key_use(&["OW insert"])
-        .run(setnx),
+        .run(|call| set_last(call, Life::Forever, Presence::Absent, SetAnswer::Flag)),
     Meta::new("setex", 4, Keys::FIRST, WRITE | DENY_OOM)
         .docs("key seconds value", "Sets a key with a TTL in seconds.")
         .key_use(&["OW update"])
@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         .run(|call| set_for(call, 1)),
     Meta::new("getset", 3, Keys::FIRST, WRITE | DENY_OOM | FAST | RETURNS)
         .docs("key value", "Sets a key and returns its previous value.")
-        .run(getset),
+        .run(|call| set_last(call, Life::Forever, Presence::Any, SetAnswer::Old)),
     Meta::new("getdel", 2, Keys::FIRST, WRITE | FAST | RETURNS)
         .docs("key", "Deletes a key and returns its value.")
         .key_use(&["RW access delete"])
@@ -53,7 +53,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("delifeq", 3, Keys::FIRST, WRITE | FAST)
         .docs("key comparison", "Deletes a key if its value matches.")
         .key_use(&["RM delete"])
-        .run(delifeq),
+        .run(|call| delete_if(call, 2, true)),
     Meta::new("append", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key value", "Appends bytes to a string.")
         .key_use(&["RW insert"])
@@ -61,7 +61,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("strlen", 2, Keys::FIRST, READ | FAST)
         .docs("key", "Returns a string's length in bytes.")
         .key_use(&["RO"])
-        .run(strlen),
+        .run(|call| call.read(&Query::Length(call.args.at(1)))),
     Meta::new("getrange", 4, Keys::FIRST, READ)
         .docs("key start end", "Returns a byte range of a string.")
         .run(getrange),
@@ -80,13 +80,13 @@ pub(super) const COMMANDS: &[Spec] = &[
         .run(|call| add(call, -1)),
     Meta::new("incrby", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key increment", "Adds an amount to an integer.")
-        .run(incrby),
+        .run(|call| add(call, call.integer(2)?)),
     Meta::new("decrby", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key decrement", "Subtracts from an integer.")
         .run(decrby),
     Meta::new("incrbyfloat", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key float", "Increments a float.")
-        .run(incrbyfloat),
+        .run(|call| call.write(&Write::AddFloat { key: call.args.at(1), delta: call.args.at(2) })),
     Meta::new("mget", -2, Keys::ALL, READ | FAST)
         .docs("key ...", "Returns the values of keys.")
         .tips(&[tip::BY_SLOT])
@@ -101,14 +101,6 @@ pub(super) const COMMANDS: &[Spec] = &[
         .key_use(&["OW insert"])
         .run(|call| set_pairs(call, true)),
 ];
-
-fn get(call: &mut Call<'_>) -> CommandResult {
-    call.read(&Query::Get(call.args.at(1)))
-}
-
-fn strlen(call: &mut Call<'_>) -> CommandResult {
-    call.read(&Query::Length(call.args.at(1)))
-}
 
 fn getrange(call: &mut Call<'_>) -> CommandResult {
     let (start, end) = (call.integer(2)?, call.integer(3)?);
@@ -212,52 +204,33 @@ fn set(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::Set { key, value, life, presence, answer })
 }
 
-fn setnx(call: &mut Call<'_>) -> CommandResult {
-    call.write(&Write::Set {
-        key: call.args.at(1),
-        value: call.args.at(2),
-        life: Life::Forever,
-        presence: Presence::Absent,
-        answer: SetAnswer::Flag,
-    })
+/// Sets the key to the last argument.
+fn set_last(
+    call: &Call<'_>,
+    life: Life,
+    presence: Presence<'_>,
+    answer: SetAnswer,
+) -> CommandResult {
+    let (key, value) = (call.args.at(1), call.args.at(call.args.len() - 1));
+    call.write(&Write::Set { key, value, life, presence, answer })
 }
 
 fn set_for(call: &mut Call<'_>, unit: i64) -> CommandResult {
-    call.write(&Write::Set {
-        key: call.args.at(1),
-        value: call.args.at(3),
-        life: ExpiryUnit { unit, absolute: false }.life(call, 2)?,
-        presence: Presence::Any,
-        answer: SetAnswer::Status,
-    })
+    let life = ExpiryUnit { unit, absolute: false }.life(call, 2)?;
+    set_last(call, life, Presence::Any, SetAnswer::Status)
 }
 
-fn getset(call: &mut Call<'_>) -> CommandResult {
-    call.write(&Write::Set {
-        key: call.args.at(1),
-        value: call.args.at(2),
-        life: Life::Forever,
-        presence: Presence::Any,
-        answer: SetAnswer::Old,
-    })
-}
-
-/// DELEX key [IFEQ value | IFNE value]: how a lock is given up by who holds it.
 fn delex(call: &mut Call<'_>) -> CommandResult {
-    let args = call.args;
-    let equal = match args.len() {
-        2 => return call.write_encoded(delete(call.now, args.from(1))),
-        4 if call.is(2, "ifeq") => true,
-        4 if call.is(2, "ifne") => false,
-        4 => return Err(CommandError::BAD_CONDITION),
-        _ => return Err(CommandError::arity(call.spec.name)),
-    };
-    call.write(&Write::DeleteIf { key: args.at(1), value: args.at(3), equal })
+    match call.args.len() {
+        2 => call.write_encoded(delete(call.now, call.args.from(1))),
+        4 if call.is(2, "ifeq") || call.is(2, "ifne") => delete_if(call, 3, call.is(2, "ifeq")),
+        4 => Err(CommandError::BAD_CONDITION),
+        _ => Err(CommandError::arity(call.spec.name)),
+    }
 }
 
-/// What Valkey has for the same.
-fn delifeq(call: &mut Call<'_>) -> CommandResult {
-    call.write(&Write::DeleteIf { key: call.args.at(1), value: call.args.at(2), equal: true })
+fn delete_if(call: &Call<'_>, value_at: usize, equal: bool) -> CommandResult {
+    call.write(&Write::DeleteIf { key: call.args.at(1), value: call.args.at(value_at), equal })
 }
 
 fn getex(call: &mut Call<'_>) -> CommandResult {
@@ -280,13 +253,8 @@ fn setrange(call: &mut Call<'_>) -> CommandResult {
     call.write(&Write::SetRange { key, offset, part, bytes_max })
 }
 
-fn add(call: &mut Call<'_>, delta: i64) -> CommandResult {
+fn add(call: &Call<'_>, delta: i64) -> CommandResult {
     call.write(&Write::Add { key: call.args.at(1), delta })
-}
-
-fn incrby(call: &mut Call<'_>) -> CommandResult {
-    let delta = call.integer(2)?;
-    add(call, delta)
 }
 
 fn decrby(call: &mut Call<'_>) -> CommandResult {
@@ -294,11 +262,7 @@ fn decrby(call: &mut Call<'_>) -> CommandResult {
     add(call, delta)
 }
 
-fn incrbyfloat(call: &mut Call<'_>) -> CommandResult {
-    call.write(&Write::AddFloat { key: call.args.at(1), delta: call.args.at(2) })
-}
-
-fn set_pairs(call: &mut Call<'_>, only_if_none: bool) -> Result<Action, CommandError> {
+fn set_pairs(call: &mut Call<'_>, only_if_none: bool) -> CommandResult {
     if call.args.len() % 2 == 0 {
         return Err(CommandError::arity(call.spec.name));
     }

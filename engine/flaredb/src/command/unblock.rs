@@ -8,14 +8,10 @@ pub(super) fn client_unblock(call: &mut Call<'_>) -> CommandResult {
         3 => Unblock::Timeout,
         4 if call.is(3, "timeout") => Unblock::Timeout,
         4 if call.is(3, "error") => Unblock::Error,
-        4 => return Err(error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+        4 => return Err(CommandError::of("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
         _ => return Err(CommandError::SYNTAX),
     };
     let client = u64::try_from(call.integer(2)?);
     let was_blocked = client.is_ok_and(|client| call.server().waiters().unblock(client, reply));
     call.reply_integer(was_blocked.into())
-}
-
-fn error(text: &str) -> CommandError {
-    CommandError::formatted(text.to_owned())
 }

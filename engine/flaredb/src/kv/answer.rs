@@ -163,6 +163,16 @@ pub(super) fn error(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
+/// Returns an error as a whole reply.
+pub(crate) fn failure(text: &str) -> Bytes {
+    [&[ERROR], text.as_bytes()].concat().into()
+}
+
+/// Returns [`Answer::Changed`] as a whole reply. Clients get it as a null array.
+pub(crate) fn changed_reply() -> Bytes {
+    Bytes::from_static(&[CHANGED])
+}
+
 pub(super) fn integer(out: &mut Vec<u8>, n: i64) {
     out.push(INTEGER);
     out.extend_from_slice(&n.to_le_bytes());
@@ -203,10 +213,12 @@ pub(super) fn behind(out: &mut Vec<u8>, query: &[u8]) {
     put_bytes(out, query);
 }
 
-/// An array or page under construction at the end of a reply.
+/// An array or page at the end of a reply. An array is complete after each item.
 pub(super) struct ArrayWriter<'a> {
     out: &'a mut Vec<u8>,
     head: usize,
+    /// Where the number of items is.
+    len_at: usize,
     len: u64,
 }
 
@@ -231,14 +243,13 @@ impl<'a> ArrayWriter<'a> {
         out.push(kind);
         let head = out.len();
         out.extend_from_slice(&[0; 8]);
-        Self { out, head, len: 0 }
+        Self { out, head, len_at: head, len: 0 }
     }
 
     pub(super) fn page(out: &'a mut Vec<u8>) -> Self {
-        out.push(PAGE);
-        let head = out.len();
-        out.extend_from_slice(&[0; 16]);
-        Self { out, head, len: 0 }
+        let page = Self::of(PAGE, out);
+        page.out.extend_from_slice(&[0; 8]);
+        Self { len_at: page.head + 8, ..page }
     }
 
     pub(super) fn item(&mut self, item: Option<&[u8]>) {
@@ -247,6 +258,7 @@ impl<'a> ArrayWriter<'a> {
             None => put_varint(self.out, NIL_LENGTH),
         }
         self.len += 1;
+        self.out[self.len_at..][..8].copy_from_slice(&self.len.to_le_bytes());
     }
 
     /// An item that is an answer by itself, of those that [`ArrayWriter::answers`] has.
@@ -261,14 +273,9 @@ impl<'a> ArrayWriter<'a> {
         self.out.len() - self.head
     }
 
-    pub(super) fn finish_array(self) {
-        self.out[self.head..self.head + 8].copy_from_slice(&self.len.to_le_bytes());
-    }
-
     pub(super) fn finish_page(self, next: Option<u64>) {
         let next = next.unwrap_or(u64::MAX).to_le_bytes();
         self.out[self.head..self.head + 8].copy_from_slice(&next);
-        self.out[self.head + 8..self.head + 16].copy_from_slice(&self.len.to_le_bytes());
     }
 }
 

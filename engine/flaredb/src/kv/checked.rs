@@ -205,7 +205,6 @@ impl Partition {
                 return false;
             }
         }
-        answers.finish_array();
         true
     }
 }

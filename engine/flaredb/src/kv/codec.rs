@@ -17,6 +17,46 @@ pub(super) fn start(operation: u8, stamp: u64, operands: usize) -> Vec<u8> {
     out
 }
 
+/// One operand of an entry or a query. Numbers are little-endian.
+#[derive(Clone, Copy)]
+pub(super) enum Operand<'a> {
+    Byte(u8),
+    Fixed(i64),
+    Varint(u64),
+    /// A byte string after its length.
+    Prefixed(&'a [u8]),
+    Raw(&'a [u8]),
+}
+
+/// Encodes an entry or a query in one allocation.
+#[inline(always)]
+pub(super) fn encode(operation: u8, stamp: u64, operands: &[Operand<'_>]) -> Bytes {
+    start_with(operation, stamp, operands, 0).into()
+}
+
+/// Like [`start`], with the first operands written.
+#[inline(always)]
+fn start_with(operation: u8, stamp: u64, operands: &[Operand<'_>], room: usize) -> Vec<u8> {
+    let size = |operand: &Operand<'_>| match *operand {
+        Operand::Byte(_) => 1,
+        Operand::Fixed(_) => 8,
+        Operand::Varint(n) => (n | 1).ilog2() as usize / 7 + 1,
+        Operand::Prefixed(bytes) => bytes_size(bytes),
+        Operand::Raw(bytes) => bytes.len(),
+    };
+    let mut out = start(operation, stamp, room + operands.iter().map(size).sum::<usize>());
+    for operand in operands {
+        match *operand {
+            Operand::Byte(byte) => out.push(byte),
+            Operand::Fixed(n) => out.extend_from_slice(&n.to_le_bytes()),
+            Operand::Varint(n) => put_varint(&mut out, n),
+            Operand::Prefixed(bytes) => put_bytes(&mut out, bytes),
+            Operand::Raw(bytes) => out.extend_from_slice(bytes),
+        }
+    }
+    out
+}
+
 /// Splits an entry or a query into its operation, stamp and operands.
 pub(super) fn header(bytes: &[u8]) -> Option<(u8, u64, &[u8])> {
     let ([VERSION, operation, stamp @ ..], operands) = bytes.split_first_chunk::<HEADER_BYTES>()?
@@ -40,21 +80,17 @@ pub(super) fn take_value<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option
 /// Copies an entry or a query with another stamp. Other bytes are returned unchanged.
 pub(super) fn with_stamp(bytes: Bytes, stamp: u64) -> Bytes {
     let Some((operation, _, operands)) = header(&bytes) else { return bytes };
-    let mut out = start(operation, stamp, operands.len());
-    out.extend_from_slice(operands);
-    out.into()
+    encode(operation, stamp, &[Operand::Raw(operands)])
 }
 
 /// An entry or a query whose operands end with byte strings; `head` is what stands before them.
 pub(super) fn listing<'k>(
     operation: u8,
     stamp: u64,
-    head: &[u8],
+    head: &[Operand<'_>],
     strings: impl Iterator<Item = &'k [u8]> + Clone,
 ) -> Bytes {
-    let size = strings.clone().map(bytes_size).sum::<usize>();
-    let mut out = start(operation, stamp, head.len() + size);
-    out.extend_from_slice(head);
+    let mut out = start_with(operation, stamp, head, strings.clone().map(bytes_size).sum());
     strings.for_each(|bytes| put_bytes(&mut out, bytes));
     out.into()
 }
@@ -177,7 +213,7 @@ impl<'a> List<'a> {
     }
 
     /// Iterates over the items.
-    pub fn iter(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    pub fn iter(&self) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
         let mut reader = Reader(self.bytes);
         std::iter::from_fn(move || reader.bytes())
     }

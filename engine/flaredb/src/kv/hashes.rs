@@ -149,7 +149,6 @@ impl Partition {
             }
             changed |= fate > 0;
         }
-        answers.finish_array();
         if let Some(head) = head.filter(|_| changed) {
             self.changed(place, key, head);
         }

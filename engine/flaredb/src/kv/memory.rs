@@ -13,7 +13,8 @@ use bytes::Bytes;
 use engine::{GroupId, NodeId};
 
 use super::answer::error;
-use super::codec::{Reader, header, put_varint, start};
+use super::codec::Operand::{Raw, Varint};
+use super::codec::{Reader, encode, header};
 use super::distributed::Plan;
 use super::entry::{self, Step};
 use super::keys::Keys;
@@ -208,13 +209,10 @@ impl Kv {
         };
         // If the slot has moved, the write has no effect and its reply says so.
         self.owner(slot_of(key))?;
-        let mut query = start(REFUSAL, 0, 0);
-        if let Some(once) = Envelope::of_entry(request).once() {
-            put_varint(&mut query, once.session);
-            put_varint(&mut query, once.write);
-            query.extend_from_slice(key);
-        }
-        Some(query.into())
+        Some(match Envelope::of_entry(request).once() {
+            Some(once) => encode(REFUSAL, 0, &[Varint(once.session), Varint(once.write), Raw(key)]),
+            None => encode(REFUSAL, 0, &[]),
+        })
     }
 
     /// Answers a refusal query.

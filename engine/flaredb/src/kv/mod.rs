@@ -73,8 +73,8 @@ use engine::{
     StateMachine, TransactionStats, Transactions,
 };
 
-pub(crate) use answer::names_of;
 pub use answer::{Answer, Items};
+pub(crate) use answer::{changed_reply, failure, names_of};
 pub(crate) use apply::LONG_STRING;
 pub use codec::List;
 pub use distributed::CutTransactions;
@@ -83,7 +83,7 @@ pub use export::Held;
 pub(crate) use hash::hash;
 pub(crate) use hash::{PLACE_BITS, SCAN_BUCKET_BITS};
 pub use query::Query;
-pub(crate) use read::{ANSWER_BYTES_MAX, too_long};
+pub(crate) use read::{ANSWER_BYTES_MAX, TOO_LONG};
 pub use sessions::session_number;
 pub(crate) use time::later;
 pub(crate) use transaction::{ABSENT, restored};

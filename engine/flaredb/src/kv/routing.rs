@@ -63,9 +63,7 @@ pub(crate) fn covered(reply: &Bytes) -> Option<(SlotSet, Bytes)> {
 /// The reply to a request that cannot be resubmitted, because its slot left the group and returned
 /// between this request and the next one of its pipeline.
 pub(crate) fn overtaken() -> Bytes {
-    let mut reply = Vec::new();
-    error(&mut reply, "ERR not executed: the slot moved while the command was in flight");
-    reply.into()
+    super::failure("ERR not executed: the slot moved while the command was in flight")
 }
 
 fn put_moved(reply: &mut Vec<u8>, request: &[u8]) {

@@ -13,7 +13,7 @@ use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
 
-use super::answer::error;
+use super::answer::{error, failure};
 use super::apply::UNKNOWN_ENTRY;
 use super::checked::{ReplyLimit, checked, may_reply_long};
 use super::entry::Step;
@@ -314,13 +314,8 @@ impl Partition {
     }
 
     fn cache_reply(&mut self, once: Numbered, slot: Option<u16>, mut to: Session, answer: &[u8]) {
-        if answer.len() > ANSWER_BYTES_MAX {
-            let mut instead = Vec::new();
-            error(&mut instead, NOT_KEPT);
-            to.keep(once.write, slot, &instead);
-        } else {
-            to.keep(once.write, slot, answer);
-        }
+        let instead = (answer.len() > ANSWER_BYTES_MAX).then(|| failure(NOT_KEPT));
+        to.keep(once.write, slot, instead.as_deref().unwrap_or(answer));
         self.sessions.put(once.session, to);
     }
 

@@ -58,7 +58,6 @@ impl Partition {
             answers.item(Some(&answer));
             too_much |= answers.bytes() + scanned > READ_BYTES_MAX;
         }
-        answers.finish_array();
     }
 
     /// Whether a key has another version than the one that follows it in the list.

@@ -2,7 +2,7 @@
 //! have not authenticated in time, or are denied by protected mode.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use crate::config::tuning::Tunable;
 use crate::server::periodic::Periodic;
@@ -15,7 +15,7 @@ const LOGIN_SECONDS: u64 = 5;
 /// Starts the thread.
 pub(crate) fn start(server: Arc<Server>) -> std::io::Result<Periodic> {
     Periodic::start("idle", CHECK_INTERVAL, move || {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         idle(&server, now.as_secs()).into_iter().for_each(|id| server.disconnect(id));
     })
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::{Client, Engine, Metrics, NodeView, Op, Pending, StartError};
+use engine::{Client, Engine, Metrics, NodeView, StartError};
 
 use crate::config::Config;
 use crate::server::addresses::Addresses;
@@ -12,23 +12,18 @@ use crate::server::connection::Connection;
 use crate::server::health::warnings;
 use crate::server::http::{Http, Source};
 use crate::server::maintenance::Maintenance;
-use crate::server::periodic::Periodic;
+use crate::server::periodic::{InFlight, Periodic};
 use crate::server::{autopilot, idle};
 use crate::state::Server;
 
 /// A running node. Dropping it shuts it down.
 #[derive(Debug)]
 pub struct Node {
-    /// Before the engine, which it asks.
+    // The threads are dropped before the engine, which they use.
     http: Option<Http>,
-    maintenance: Periodic,
-    autopilot: Periodic,
-    addresses: Periodic,
+    threads: Vec<Periodic>,
     engine: Engine,
     server: Arc<Server>,
-    _idle: Periodic,
-    _warnings: Periodic,
-    _memory: Periodic,
 }
 
 impl Node {
@@ -75,25 +70,17 @@ impl Node {
             client: engine.client(),
         };
         let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
-        let addresses = addresses.start(engine.client()).map_err(no_thread)?;
-        let idle = idle::start(Arc::clone(&server)).map_err(no_thread)?;
-        let maintenance = maintain(Arc::clone(&server), &engine.client()).map_err(no_thread)?;
-        let autopilot = autopilot::start(&server, &engine.client()).map_err(no_thread)?;
+        let threads = [
+            addresses.start(engine.client()),
+            idle::start(Arc::clone(&server)),
+            maintain(Arc::clone(&server), &engine.client()),
+            autopilot::start(&server, &engine.client()),
+            warnings::start(engine.client(), Arc::clone(&server)),
+            watch_memory(Arc::clone(&server)),
+        ];
+        let threads = threads.into_iter().collect::<Result<_, _>>().map_err(no_thread)?;
         let http = listener.map(|listener| Http::start(listener, source)).transpose();
-        let http = http.map_err(no_thread)?;
-        let _warnings = warnings::start(engine.client(), Arc::clone(&server)).map_err(no_thread)?;
-        let _memory = watch_memory(Arc::clone(&server)).map_err(no_thread)?;
-        Ok(Self {
-            http,
-            maintenance,
-            autopilot,
-            addresses,
-            engine,
-            server,
-            _idle: idle,
-            _warnings,
-            _memory,
-        })
+        Ok(Self { http: http.map_err(no_thread)?, threads, engine, server })
     }
 
     /// Returns the address of the HTTP listener, if one is configured.
@@ -142,7 +129,7 @@ impl Node {
 
     /// Stops the node, blocking until requests in flight have completed or received an error.
     pub fn shutdown(self) {
-        drop((self.http, self.maintenance, self._warnings, self.autopilot, self.addresses));
+        drop((self.http, self.threads));
         self.engine.shutdown();
     }
 }
@@ -160,22 +147,12 @@ fn watch_memory(server: Arc<Server>) -> std::io::Result<Periodic> {
 /// Starts the thread that runs the node's [`Maintenance`].
 fn maintain(server: Arc<Server>, client: &Client) -> std::io::Result<Periodic> {
     let (client, mut maintenance) = (client.forwarding(), Maintenance::default());
-    let mut in_flight: Vec<(u64, Pending)> = Vec::new();
+    let mut in_flight = InFlight::default();
     Periodic::start("maintenance", Duration::from_millis(Maintenance::INTERVAL_MS), move || {
         let (view, now_ms) = (client.view(), client.view().uptime().as_millis() as u64);
-        for (ticket, group, op) in maintenance.poll(&server, view, now_ms) {
-            let pending = match op {
-                Op::Write(entry) => client.write(group, entry),
-                Op::Read(query) | Op::ReadHere(query) => client.read(group, query),
-                Op::Admin(step) => client.admin(group, *step),
-            };
-            in_flight.push((ticket, pending));
-        }
+        in_flight.send(&client, maintenance.poll(&server, view, now_ms));
         // Most replies come at once. The others are collected in a later round.
-        let mut wait = Duration::from_millis(20);
-        in_flight.retain(|(ticket, pending)| {
-            let outcome = pending.wait_timeout(std::mem::take(&mut wait));
-            outcome.map(|outcome| maintenance.outcome(&server, *ticket, outcome)).is_none()
-        });
+        let wait = Duration::from_millis(20);
+        in_flight.collect(wait, |ticket, outcome| maintenance.outcome(&server, ticket, outcome));
     })
 }

@@ -22,11 +22,16 @@ use crate::state::{DoorCounters, Server};
 const REQUEST_TIME: Duration = Duration::from_millis(50);
 const UNTIMED: Duration = Duration::from_secs(24 * 3600);
 
-const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
-const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
-const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
-const LONG_COMMAND: &str = "ERR the command called from the script is too long";
-const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
+const UNKNOWN_COMMAND: CommandError =
+    CommandError::of("ERR Unknown Redis command called from script");
+const WRONG_ARITY: CommandError =
+    CommandError::of("ERR Wrong number of args calling Redis command from script");
+const NOT_ALLOWED: CommandError =
+    CommandError::of("ERR This Redis command is not allowed from script");
+const LONG_COMMAND: CommandError =
+    CommandError::of("ERR the command called from the script is too long");
+const READ_ONLY: CommandError =
+    CommandError::of("ERR Write commands are not allowed from read-only scripts.");
 const WRITE_FLAG: &str = "ERR Can not execute a script with write flag using *_ro command.";
 const SLOW_REQUEST: &str =
     "ERR the scripts of the transaction exceeded their time limit; nothing was changed";
@@ -162,22 +167,22 @@ impl Host<'_, '_> {
         if words.iter().any(|word| word.len() > limits.bulk_bytes_max) {
             return Err(CommandError::LONG_VALUE);
         } else if words.iter().map(|word| word.len()).sum::<usize>() > limits.command_bytes_max {
-            return Err(error(LONG_COMMAND));
+            return Err(LONG_COMMAND);
         }
         self.dispatch(&KeptArgs::from_words(words.iter().copied()), out)
     }
 
     fn dispatch(&mut self, kept: &KeptArgs, out: &mut Vec<u8>) -> Result<(), CommandError> {
         let (args, view, now) = (kept.args(), self.view, self.store.unix_ms());
-        let spec = command::find(args.at(0)).ok_or_else(|| error(UNKNOWN_COMMAND))?;
+        let spec = command::find(args.at(0)).ok_or(UNKNOWN_COMMAND)?;
         if !spec.allows(args.len()) {
-            return Err(error(WRONG_ARITY));
+            return Err(WRONG_ARITY);
         }
         if !spec.is_allowed_in_script(&args) {
-            return Err(error(NOT_ALLOWED));
+            return Err(NOT_ALLOWED);
         }
         if self.is_read_only && (spec.publishes() || spec.has(WRITE)) {
-            return Err(error(READ_ONLY));
+            return Err(READ_ONLY);
         }
         if self.is_full && spec.has(DENY_OOM) {
             return Err(CommandError::FULL);
@@ -198,7 +203,7 @@ impl Host<'_, '_> {
                 Action::Replied => return Ok(()),
                 Action::Keyed(op @ (Op::Read(_) | Op::Write(_))) => (op, None),
                 Action::Transform(op, transform) => (op, Some(transform)),
-                _ => return Err(error(NOT_ALLOWED)),
+                _ => return Err(NOT_ALLOWED),
             };
         let mut answer = Vec::new();
         self.store.execute(step_of(&op), &mut answer);
@@ -207,10 +212,6 @@ impl Host<'_, '_> {
         UNREPORTED.with(|counters| render::answer(Answer::decode(&answer), &mut writer, counters));
         Ok(())
     }
-}
-
-fn error(text: &str) -> CommandError {
-    CommandError::formatted(text.to_owned())
 }
 
 #[cfg(test)]

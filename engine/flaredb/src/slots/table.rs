@@ -4,12 +4,13 @@
 //! reply. Every handoff raises the epoch of its slots, and the higher epoch wins.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use engine::{GROUP_NUMBER_MAX, GroupId};
 use serde::{Deserialize, Serialize};
 
 use super::{SLOTS, SlotMap, SlotRange, SlotSet};
+use crate::sync::lock;
 
 /// A range of slots and the group that owns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,7 +106,7 @@ impl SlotTable {
     /// Returns the assignments of all slots, in ascending order.
     #[must_use]
     pub fn assignments(&self) -> Arc<Vec<Assignment>> {
-        Arc::clone(&self.lock())
+        Arc::clone(&lock(&self.assignments))
     }
 
     /// Returns the slots of the group with this number.
@@ -126,7 +127,7 @@ impl SlotTable {
 
     /// Adopts the assignments that are newer than the table's. Invalid ones are ignored.
     pub fn merge(&self, updates: &[Assignment]) {
-        let mut known = self.lock();
+        let mut known = lock(&self.assignments);
         let (version, mut changed) = (self.version() + 1, false);
         let is_valid =
             |a: &&Assignment| a.slots.is_valid() && (1..=GROUP_NUMBER_MAX).contains(&a.group);
@@ -191,7 +192,7 @@ impl SlotTable {
     }
 
     pub(crate) fn set_throttled(&self, slots: &SlotSet, throttled: bool) {
-        let _writing = self.lock();
+        let _writing = lock(&self.assignments);
         let flag = if throttled { Route::THROTTLED } else { 0 };
         for route in slots.ranges().iter().flat_map(|range| self.words(*range)) {
             let word = route.load(Ordering::Relaxed);
@@ -203,11 +204,6 @@ impl SlotTable {
         let initial = |slot| AtomicU64::new(self.initial.group_of(slot).0);
         let routes = self.routes.get_or_init(|| (0..SLOTS).map(initial).collect());
         &routes[usize::from(slots.first)..=usize::from(slots.last)]
-    }
-
-    /// Ignores poisoning: the assignments cover every slot after each single step.
-    fn lock(&self) -> MutexGuard<'_, Arc<Vec<Assignment>>> {
-        self.assignments.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) mod totals;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Instant;
 
 use engine::{Client, Counter, Durations, GroupId, NodeId, NodeView, TransactionStats};
@@ -38,6 +38,7 @@ use crate::kv::{
 };
 use crate::resp::Limits;
 use crate::slots::{SlotMap, SlotTable};
+use crate::sync::lock;
 
 /// So many bits of a session's number are the node's.
 const SESSION_NODE_BITS: u32 = 8;
@@ -456,11 +457,6 @@ fn is_due(last_ms: &AtomicU64, unix_ms: u64, every_ms: u64) -> bool {
     let (order, failed) = (Ordering::Relaxed, Ordering::Relaxed);
     unix_ms.abs_diff(last) >= every_ms
         && last_ms.compare_exchange(last, unix_ms, order, failed).is_ok()
-}
-
-/// What a thread held that panicked is still whole: each change of it is a single step.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A node whose command version is below `wanted`, and whether its version is known. A node that

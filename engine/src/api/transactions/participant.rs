@@ -53,7 +53,7 @@ impl Transactions {
     ) {
         let is_held = self.locks.find(id).is_some_and(|number| self.locks.get(number).granted);
         debug_assert!(
-            is_held || plant_switch::is_any_enabled(),
+            is_held || plant_switch::has_enabled::<Plant>(),
             "{id:?} commits without its locks"
         );
         let result = is_held.then(|| state.commit(work)).and_then(Self::bounded);

@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use super::{BackupError, at_path};
 use crate::cli::dev::temporary_root;
@@ -60,7 +60,7 @@ impl Read for Input {
 
 /// Creates a private file that disappears when it is closed.
 fn unlinked_file(dir: &Path) -> io::Result<File> {
-    let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+    let nanos = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
     let path = dir.join(format!("flaredb-restore-{}-{nanos}", std::process::id()));
     let file =
         OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::io::{self, Cursor, Read, Write};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use engine::{AdminStep, CutReader, GroupId, Index, NodeId, SNAPSHOT_PART_BYTES, StateMachine};
 use wal::snapshot::FileReader;
@@ -42,7 +42,7 @@ pub(super) struct SlotWriter<'o> {
 
 impl<'o> SlotWriter<'o> {
     pub(super) fn new(out: &'o mut dyn Write, field_ttl: FieldTtl) -> io::Result<Self> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let writer = Writer::with_field_ttl(out, now.as_secs(), field_ttl)?;
         let transactions = CutTransactions::default();
         Ok(Self {

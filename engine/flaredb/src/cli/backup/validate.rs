@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use super::Progress;
 use crate::config::ENTRY_ROOM_BYTES;
@@ -34,7 +34,7 @@ pub(super) struct Filter {
 
 impl Filter {
     pub(super) fn new(database: Option<u64>, value_bytes_max: usize) -> Self {
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
         Self { database, value_bytes_max, now_ms }
     }
 

@@ -4,15 +4,12 @@ use bytes::Bytes;
 use engine::Op;
 
 use super::table::{WaiterId, Wanted};
-use crate::kv::answer::{changed, error};
 use crate::kv::codec::{put_bytes, put_value, start};
 use crate::kv::request::Envelope;
 use crate::kv::sessions::Numbered;
 use crate::kv::types::{Args, Kind, Operation, is_null};
 use crate::kv::{Answer, entry, query};
 use crate::spec::{BLOCKING, Keys};
-
-const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 #[derive(Debug)]
 pub(crate) struct BlockingCommand {
@@ -131,19 +128,6 @@ impl BlockingCommand {
 
     pub(crate) fn is_timeout_reply(reply: &[u8]) -> bool {
         Answer::decode(reply) == Some(Answer::Changed)
-    }
-
-    /// A null array.
-    pub(crate) fn timeout_reply() -> Bytes {
-        let mut reply = Vec::new();
-        changed(&mut reply);
-        reply.into()
-    }
-
-    pub(crate) fn unblocked_reply() -> Bytes {
-        let mut reply = Vec::new();
-        error(&mut reply, UNBLOCKED);
-        reply.into()
     }
 }
 

@@ -14,8 +14,8 @@ mod table;
 mod turns;
 
 pub(crate) use self::command::BlockingCommand;
+use self::node::SharedTable;
 pub(crate) use self::node::{MESSAGE_TAG, Registrations, Unblock, Waiter, Waiters};
-use self::node::{SharedTable, lock};
 pub(crate) use self::table::WaiterId;
 use self::table::Wanted;
 use super::answer::ArrayWriter;
@@ -28,6 +28,7 @@ use super::{Answer, Kv};
 use crate::plant::CollectionPlant;
 use crate::resp::Token;
 use crate::slots::slot_of;
+use crate::sync::lock;
 
 /// What a poll has found at a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +110,6 @@ impl Kv {
             let id = if after == b"$" { last_stream_id(partition, key) } else { Vec::new() };
             states.item(Some(&[&[state as u8], &id[..]].concat()));
         }
-        states.finish_array();
         drop(table);
         woken.retain(|other| *other != waiter);
         node.notify(self.group.number(), woken);

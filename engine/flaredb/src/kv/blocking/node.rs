@@ -4,7 +4,7 @@
 //! be lost: the next poll replaces a wake-up, and the lease replaces a cancellation.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use engine::{ConnectionWaker, GroupId, Messenger, NodeId};
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::table::{WaiterId, WaiterTable};
 use super::turns::Turns;
 use crate::kv::codec::{put_value, take_value};
+use crate::sync::lock;
 
 /// The first byte of the node messages about blocked clients.
 pub(crate) const MESSAGE_TAG: u8 = 2;
@@ -230,9 +231,4 @@ impl Drop for Waiter {
         lock(&self.registrations.node.clients).remove(&self.registrations.id.client);
         self.registrations.cancel();
     }
-}
-
-/// Ignores poisoning: polls repair any registration.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -36,7 +36,7 @@ pub(super) use self::read::WriteIndex;
 use super::answer::error;
 use super::apply::UNKNOWN_ENTRY;
 use super::checked::ANNOUNCEMENT;
-use super::codec::{Reader, VERSION, header, put_bytes, put_varint, start};
+use super::codec::{Operand, Reader, VERSION, encode, header, put_bytes, put_varint};
 use super::keys::Keys;
 use super::{Kv, Query, entry};
 use crate::plant::Plant;
@@ -53,9 +53,7 @@ pub(super) fn is_distributed(data: &[u8]) -> bool {
 }
 
 fn wrap(operation: u8, stamp: u64, inner: &[u8]) -> Bytes {
-    let mut out = start(operation, stamp, inner.len());
-    out.extend_from_slice(inner);
-    out.into()
+    encode(operation, stamp, &[Operand::Raw(inner)])
 }
 
 /// The transactions of all replicas on a node.

@@ -11,7 +11,7 @@ use super::fetch::Fetched;
 use super::plan::{FETCH_PRESENCE, FETCH_VALUE, Plan, READ_TOO_LONG};
 use super::probe::Decider;
 use super::trial::{ReplySizes, is_trial};
-use crate::kv::answer::{ArrayWriter, REROUTE, error};
+use crate::kv::answer::{ArrayWriter, REROUTE, error, failure};
 use crate::kv::apply::UNKNOWN_ENTRY;
 use crate::kv::codec::{Reader, header, put_bytes, put_varint, with_stamp};
 use crate::kv::entry::Step;
@@ -54,12 +54,6 @@ pub(crate) fn rerouted(reply: &[u8]) -> Option<GroupId> {
 pub(super) fn put_reroute(reply: &mut Vec<u8>, group: GroupId) {
     reply.push(REROUTE);
     put_varint(reply, group.0);
-}
-
-fn failure(text: &str) -> Bytes {
-    let mut reply = Vec::new();
-    error(&mut reply, text);
-    reply.into()
 }
 
 /// Runs the steps of one transaction in one place, within the limits on replies and memory.
@@ -374,7 +368,6 @@ impl Participant for Data<'_> {
             });
             answer.into_iter().for_each(|answer| answers.item(Some(answer)));
         }
-        answers.finish_array();
         result.into()
     }
 

@@ -339,10 +339,9 @@ impl<'a> Plan<'a> {
     /// The reply if a watched key has changed.
     pub(super) fn changed_reply(&self) -> Vec<u8> {
         let mut reply = Vec::new();
-        if self.form == Form::SetIfAbsent {
-            integer(&mut reply, 0)
-        } else {
-            changed(&mut reply)
+        match self.form {
+            Form::SetIfAbsent => integer(&mut reply, 0),
+            _ => changed(&mut reply),
         }
         reply
     }
@@ -378,7 +377,6 @@ impl<'a> Plan<'a> {
                     }
                     all.item(Some(&one));
                 }
-                all.finish_array();
             }
         }
         reply
@@ -426,7 +424,6 @@ impl Merge<'_> {
                         items.iter().for_each(|item| array.item(item));
                     }
                 }
-                array.finish_array();
             }
         }
         reply

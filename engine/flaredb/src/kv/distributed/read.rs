@@ -102,7 +102,6 @@ impl Kv {
             let answer = Some(shared.as_deref().unwrap_or(&answer)).filter(|a| Answer::is_final(a));
             answers.item(Some(answer.ok_or(false)?));
         }
-        answers.finish_array();
         out[head..head + 8].copy_from_slice(&version.0.to_le_bytes());
         Ok(())
     }

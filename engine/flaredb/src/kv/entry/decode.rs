@@ -6,7 +6,7 @@ use super::{
     HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, Life, ONCE, PERSIST, Presence,
     RENAME, SET, SET_MANY, SET_RANGE, SetAnswer, TAKE, TRANSACTION, Write,
 };
-use crate::kv::codec::{Reader, VERSION, header};
+use crate::kv::codec::{Reader, header};
 
 #[inline(always)]
 fn life(reader: &mut Reader<'_>) -> Option<Life> {
@@ -36,12 +36,8 @@ impl<'a> Write<'a> {
     /// or has an unsupported version.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<(u64, Self)> {
-        let mut reader = Reader(bytes);
-        if reader.u8()? != VERSION {
-            return None;
-        }
-        let operation = reader.u8()?;
-        let stamp = reader.u64()?;
+        let (operation, stamp, operands) = header(bytes)?;
+        let mut reader = Reader(operands);
         let write = Self::decode_operation(operation, &mut reader)?;
         reader.is_empty().then_some((stamp, write))
     }

@@ -10,18 +10,17 @@ use super::{
     HASH_SET_FOR, HashSet, Life, ONCE, PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE, TAKE,
     TRANSACTION, Write,
 };
-use crate::kv::codec::{bytes_size, listing, put_bytes, put_varint, start};
+use crate::kv::codec::Operand::{Byte, Fixed, Prefixed, Raw, Varint};
+use crate::kv::codec::{Operand, bytes_size, encode, listing, put_bytes, start};
 
-fn put_life(out: &mut Vec<u8>, life: Life) {
-    let (tag, at) = match life {
-        Life::Forever => (0, None),
-        Life::Keep => (1, None),
-        Life::In(ms) => (2, Some(ms)),
-        Life::At(ms) => (3, Some(ms)),
-    };
-    out.push(tag);
-    if let Some(ms) = at {
-        out.extend_from_slice(&ms.to_le_bytes());
+/// Returns the tag of a life and its time, if it has one.
+#[inline]
+fn life_operands(life: Life) -> [Operand<'static>; 2] {
+    match life {
+        Life::Forever => [Byte(0), Raw(&[])],
+        Life::Keep => [Byte(1), Raw(&[])],
+        Life::In(ms) => [Byte(2), Fixed(ms)],
+        Life::At(ms) => [Byte(3), Fixed(ms)],
     }
 }
 
@@ -36,7 +35,7 @@ pub fn set_many<'k>(
     pairs: impl Iterator<Item = &'k [u8]> + Clone,
     only_if_none: bool,
 ) -> Bytes {
-    listing(SET_MANY, stamp, &[only_if_none.into()], pairs)
+    listing(SET_MANY, stamp, &[Byte(only_if_none.into())], pairs)
 }
 
 /// Encodes a [`Write::HashSet`] from alternating field names and values.
@@ -46,7 +45,7 @@ pub fn hash_set<'k>(
     pairs: impl Iterator<Item = &'k [u8]> + Clone,
     how: HashSet,
 ) -> Bytes {
-    listing(HASH_SET, stamp, &[how as u8], once(key).chain(pairs))
+    listing(HASH_SET, stamp, &[Byte(how as u8)], once(key).chain(pairs))
 }
 
 /// Encodes a [`Write::HashSetFor`] from alternating field names and values.
@@ -57,9 +56,8 @@ pub fn hash_set_for<'k>(
     life: Life,
     present: Option<bool>,
 ) -> Bytes {
-    let mut head = vec![present.map_or(0, |present| 1 + u8::from(present))];
-    put_life(&mut head, life);
-    listing(HASH_SET_FOR, stamp, &head, once(key).chain(pairs))
+    let (condition, [tag, time]) = (present.map_or(0, |it| 1 + u8::from(it)), life_operands(life));
+    listing(HASH_SET_FOR, stamp, &[Byte(condition), tag, time], once(key).chain(pairs))
 }
 
 /// Encodes a [`Write::HashExpire`].
@@ -71,8 +69,8 @@ pub fn hash_expire<'k>(
     when: ExpireIf,
     answer: FieldAnswer,
 ) -> Bytes {
-    let mut head = vec![answer as u8, when.0];
-    put_life(&mut head, life);
+    let [tag, time] = life_operands(life);
+    let head = [Byte(answer as u8), Byte(when.0), tag, time];
     listing(HASH_EXPIRE, stamp, &head, once(key).chain(fields))
 }
 
@@ -103,131 +101,71 @@ impl Write<'_> {
     /// Encodes this write as a log entry. `stamp` is the leader's clock in Unix milliseconds.
     #[must_use]
     pub fn encode(&self, stamp: u64) -> Bytes {
-        let mut out;
         match *self {
-            Self::AdvanceClock => out = start(ADVANCE, stamp, 0),
-            Self::Clear => out = start(CLEAR, stamp, 0),
+            Self::AdvanceClock => encode(ADVANCE, stamp, &[]),
+            Self::Clear => encode(CLEAR, stamp, &[]),
             Self::Set { key, value, life, presence, answer } => {
-                let timed = if matches!(life, Life::In(_) | Life::At(_)) { 9 } else { 1 };
-                let (tag, expected) = match presence {
-                    Presence::Any => (0, None),
-                    Presence::Absent => (1, None),
-                    Presence::Present => (2, None),
-                    Presence::Equal(expected) => (3, Some(expected)),
+                let (condition, expected) = match presence {
+                    Presence::Any => (0, Raw(&[])),
+                    Presence::Absent => (1, Raw(&[])),
+                    Presence::Present => (2, Raw(&[])),
+                    Presence::Equal(expected) => (3, Prefixed(expected)),
                 };
-                let sizes = bytes_size(key) + expected.map_or(0, bytes_size);
-                out = start(SET, stamp, 1 + timed + sizes + value.len());
-                out.push(tag << 4 | answer as u8);
-                put_life(&mut out, life);
-                put_bytes(&mut out, key);
-                expected.iter().for_each(|expected| put_bytes(&mut out, expected));
-                out.extend_from_slice(value);
+                let (flags, [tag, time]) =
+                    (Byte(condition << 4 | answer as u8), life_operands(life));
+                encode(SET, stamp, &[flags, tag, time, Prefixed(key), expected, Raw(value)])
             }
-            Self::Delete(keys) => {
-                return delete(stamp, keys.iter().collect::<Vec<_>>().into_iter());
-            }
-            Self::SetMany { pairs, only_if_none } => {
-                return set_many(stamp, pairs.iter().collect::<Vec<_>>().into_iter(), only_if_none);
-            }
+            Self::Delete(keys) => delete(stamp, keys.iter()),
+            Self::SetMany { pairs, only_if_none } => set_many(stamp, pairs.iter(), only_if_none),
             Self::DeleteIf { key, value, equal } => {
-                out = start(DELETE_IF, stamp, 1 + bytes_size(key) + value.len());
-                out.push(u8::from(equal));
-                put_bytes(&mut out, key);
-                out.extend_from_slice(value);
+                encode(DELETE_IF, stamp, &[Byte(equal.into()), Prefixed(key), Raw(value)])
             }
-            Self::Take(key) | Self::Persist(key) => {
-                let operation = if matches!(self, Self::Take(_)) { TAKE } else { PERSIST };
-                out = start(operation, stamp, key.len());
-                out.extend_from_slice(key);
-            }
-            Self::Add { key, delta } => {
-                out = start(ADD, stamp, 8 + key.len());
-                out.extend_from_slice(&delta.to_le_bytes());
-                out.extend_from_slice(key);
-            }
-            Self::AddFloat { key, delta } => {
-                out = start(ADD_FLOAT, stamp, bytes_size(key) + delta.len());
-                put_bytes(&mut out, key);
-                out.extend_from_slice(delta);
-            }
+            Self::Take(key) => encode(TAKE, stamp, &[Raw(key)]),
+            Self::Persist(key) => encode(PERSIST, stamp, &[Raw(key)]),
+            Self::Add { key, delta } => encode(ADD, stamp, &[Fixed(delta), Raw(key)]),
+            Self::AddFloat { key, delta } => encode(ADD_FLOAT, stamp, &[Prefixed(key), Raw(delta)]),
             Self::Append { key, tail, bytes_max } => {
-                out = start(APPEND, stamp, 10 + bytes_size(key) + tail.len());
-                put_varint(&mut out, bytes_max);
-                put_bytes(&mut out, key);
-                out.extend_from_slice(tail);
+                encode(APPEND, stamp, &[Varint(bytes_max), Prefixed(key), Raw(tail)])
             }
             Self::SetRange { key, offset, part, bytes_max } => {
-                out = start(SET_RANGE, stamp, 20 + bytes_size(key) + part.len());
-                put_varint(&mut out, bytes_max);
-                put_varint(&mut out, offset);
-                put_bytes(&mut out, key);
-                out.extend_from_slice(part);
+                let operands = [Varint(bytes_max), Varint(offset), Prefixed(key), Raw(part)];
+                encode(SET_RANGE, stamp, &operands)
             }
             Self::Expire { key, life, when } => {
-                out = start(EXPIRE, stamp, 10 + key.len());
-                out.push(when.0);
-                put_life(&mut out, life);
-                out.extend_from_slice(key);
+                let [tag, time] = life_operands(life);
+                encode(EXPIRE, stamp, &[Byte(when.0), tag, time, Raw(key)])
             }
             Self::GetExpire { key, life } => {
-                out = start(GET_EXPIRE, stamp, 9 + key.len());
-                put_life(&mut out, life);
-                out.extend_from_slice(key);
+                let [tag, time] = life_operands(life);
+                encode(GET_EXPIRE, stamp, &[tag, time, Raw(key)])
             }
             Self::Rename { key, to, only_if_absent } => {
-                out = start(RENAME, stamp, 1 + bytes_size(key) + to.len());
-                out.push(u8::from(only_if_absent));
-                put_bytes(&mut out, key);
-                out.extend_from_slice(to);
+                encode(RENAME, stamp, &[Byte(only_if_absent.into()), Prefixed(key), Raw(to)])
             }
             Self::Copy { key, to, replace } => {
-                out = start(COPY, stamp, 1 + bytes_size(key) + to.len());
-                out.push(u8::from(replace));
-                put_bytes(&mut out, key);
-                out.extend_from_slice(to);
+                encode(COPY, stamp, &[Byte(replace.into()), Prefixed(key), Raw(to)])
             }
             Self::HashAddFloat { key, field, delta } => {
-                let sizes = bytes_size(key) + bytes_size(field);
-                out = start(HASH_ADD_FLOAT, stamp, sizes + delta.len());
-                put_bytes(&mut out, key);
-                put_bytes(&mut out, field);
-                out.extend_from_slice(delta);
+                encode(HASH_ADD_FLOAT, stamp, &[Prefixed(key), Prefixed(field), Raw(delta)])
             }
             Self::HashAdd { key, field, delta } => {
-                out = start(HASH_ADD, stamp, 8 + bytes_size(key) + field.len());
-                out.extend_from_slice(&delta.to_le_bytes());
-                put_bytes(&mut out, key);
-                out.extend_from_slice(field);
+                encode(HASH_ADD, stamp, &[Fixed(delta), Prefixed(key), Raw(field)])
             }
-            Self::HashSet { key, pairs, how } => {
-                return hash_set(stamp, key, pairs.iter().collect::<Vec<_>>().into_iter(), how);
-            }
+            Self::HashSet { key, pairs, how } => hash_set(stamp, key, pairs.iter(), how),
             Self::HashSetFor { key, pairs, life, present } => {
-                let pairs = pairs.iter().collect::<Vec<_>>();
-                return hash_set_for(stamp, key, pairs.into_iter(), life, present);
+                hash_set_for(stamp, key, pairs.iter(), life, present)
             }
             Self::HashExpire { key, fields, life, when, answer } => {
-                let fields = fields.iter().collect::<Vec<_>>();
-                return hash_expire(stamp, key, fields.into_iter(), life, when, answer);
+                hash_expire(stamp, key, fields.iter(), life, when, answer)
             }
-            Self::HashRemove { key, fields } => {
-                return hash_remove(stamp, key, fields.iter().collect::<Vec<_>>().into_iter());
-            }
+            Self::HashRemove { key, fields } => hash_remove(stamp, key, fields.iter()),
             Self::Once { session, write, first, entry } => {
-                out = start(ONCE, stamp, 30 + entry.len());
-                for number in [session, write, first] {
-                    put_varint(&mut out, number);
-                }
-                out.extend_from_slice(entry);
+                encode(ONCE, stamp, &[Varint(session), Varint(write), Varint(first), Raw(entry)])
             }
-            Self::Forget(session) => {
-                out = start(FORGET, stamp, 10);
-                put_varint(&mut out, session);
-            }
+            Self::Forget(session) => encode(FORGET, stamp, &[Varint(session)]),
             Self::Transaction { watched, steps } => {
-                return transaction(stamp, watched.iter(), steps.iter());
+                transaction(stamp, watched.iter(), steps.iter())
             }
         }
-        out.into()
     }
 }

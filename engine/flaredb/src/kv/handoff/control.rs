@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::message::Failure;
 use crate::kv::answer::{bulk, error, status};
-use crate::kv::codec::{Reader, put_value, put_varint, start};
+use crate::kv::codec::{self, Operand, Reader, put_value, start};
 use crate::kv::versions::{BOUNDED_JOB_VERSION, HANDOFF_VERSION};
 use crate::kv::{Kv, entry, hash, query};
 use crate::register::Register;
@@ -157,10 +157,7 @@ impl Register {
     /// Encodes a query that delivers the report of `node` and returns a `HeartbeatReply`. With an
     /// empty report it only reads the register.
     pub(crate) fn heartbeat(node: NodeId, report: &[u8]) -> Bytes {
-        let mut out = start(query::HEARTBEAT, 0, report.len() + 10);
-        put_varint(&mut out, node.0);
-        out.extend_from_slice(report);
-        out.into()
+        codec::encode(query::HEARTBEAT, 0, &[Operand::Varint(node.0), Operand::Raw(report)])
     }
 
     pub(in crate::kv) fn digest(&self) -> u64 {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,7 @@ use crate::kv::codec::{put_value, start};
 use crate::kv::distributed::TransactionTotals;
 use crate::kv::{Answer, Kv, PLACE_BITS, query};
 use crate::slots::{Assignment, SlotMap, SlotRange, SlotSet, SlotTable, slot_of};
+use crate::sync::lock;
 
 /// Keys that one page of [`Inspect::SlotBytes`] examines.
 const PAGE_KEYS: usize = 4096;
@@ -186,14 +187,9 @@ impl NodeOwnership {
     }
 
     pub(crate) fn active(&self) -> Vec<Ownership> {
-        let mut active = self.lock();
+        let mut active = lock(&self.active);
         active.retain(|_, report| report.strong_count() > 0);
         active.values().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone).collect()
-    }
-
-    /// Ignores poisoning: each update is a single step.
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Weak<Ownership>>> {
-        self.active.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -302,7 +298,7 @@ impl Kv {
         self.set_throttled(throttled.map(|out| out.slots.clone()));
         let Some(node) = &self.node else { return };
         let report = Arc::new(self.ownership());
-        let mut active = node.lock();
+        let mut active = lock(&node.active);
         if report.is_idle() && !report.retiring {
             active.remove(&self.group.number());
             self.report = None;

@@ -7,9 +7,8 @@ pub use operands::{Drawn, FieldAsk, HashPart, KeyFact, KeyKind, LifeUnit, Only};
 
 use bytes::Bytes;
 
-use super::codec::{
-    List, Reader, VERSION, bytes_size, header, listing, put_bytes, put_varint, start,
-};
+use super::codec::Operand::{Byte, Fixed, Prefixed, Raw, Varint};
+use super::codec::{List, Reader, encode, header, listing};
 
 const GET: u8 = 0;
 const MANY: u8 = 1;
@@ -192,103 +191,54 @@ pub fn hash_lives<'k>(
     unit: LifeUnit,
     fields: impl Iterator<Item = &'k [u8]> + Clone,
 ) -> Bytes {
-    listing(HASH_LIVES, stamp, &[unit.flags()], std::iter::once(key).chain(fields))
+    listing(HASH_LIVES, stamp, &[Byte(unit.flags())], std::iter::once(key).chain(fields))
 }
 
 impl<'a> Query<'a> {
     /// Encodes the query. `stamp` is the requesting node's clock in Unix milliseconds.
     #[must_use]
     pub fn encode(&self, stamp: u64) -> Bytes {
-        let of_key = |operation, key: &[u8]| {
-            let mut out = start(operation, stamp, key.len());
-            out.extend_from_slice(key);
-            out
-        };
         match *self {
-            Self::Get(key) => of_key(GET, key),
-            Self::Length(key) => of_key(LENGTH, key),
-            Self::Kind(key) => of_key(KIND, key),
-            Self::Dump(key) => of_key(DUMP, key),
-            Self::Recent(query) => of_key(RECENT, query),
-            Self::Many(keys) => return many(stamp, keys.iter().collect::<Vec<_>>().into_iter()),
-            Self::Count(keys) => return count(stamp, keys.iter().collect::<Vec<_>>().into_iter()),
-            Self::Life { key, unit } => {
-                let mut out = start(LIFE, stamp, 1 + key.len());
-                out.push(unit.flags());
-                out.extend_from_slice(key);
-                out
+            Self::Get(key) => encode(GET, stamp, &[Raw(key)]),
+            Self::Length(key) => encode(LENGTH, stamp, &[Raw(key)]),
+            Self::Kind(key) => encode(KIND, stamp, &[Raw(key)]),
+            Self::Dump(key) => encode(DUMP, stamp, &[Raw(key)]),
+            Self::Recent(query) => encode(RECENT, stamp, &[Raw(query)]),
+            Self::Many(keys) => many(stamp, keys.iter()),
+            Self::Count(keys) => count(stamp, keys.iter()),
+            Self::Life { key, unit } => encode(LIFE, stamp, &[Byte(unit.flags()), Raw(key)]),
+            Self::Range { key, start, end } => {
+                encode(RANGE, stamp, &[Fixed(start), Fixed(end), Raw(key)])
             }
-            Self::Range { key, start: first, end } => {
-                let mut out = start(RANGE, stamp, 16 + key.len());
-                out.extend_from_slice(&first.to_le_bytes());
-                out.extend_from_slice(&end.to_le_bytes());
-                out.extend_from_slice(key);
-                out
-            }
-            Self::Size => start(SIZE, stamp, 0),
+            Self::Size => encode(SIZE, stamp, &[]),
             Self::Scan { from, count, only, pattern } => {
-                let mut out = start(SCAN, stamp, 23 + pattern.len());
-                put_varint(&mut out, only.number());
-                put_varint(&mut out, from);
-                put_varint(&mut out, count);
-                out.extend_from_slice(pattern);
-                out
+                let operands = [Varint(only.number()), Varint(from), Varint(count), Raw(pattern)];
+                encode(SCAN, stamp, &operands)
             }
-            Self::SlotSize(slot) => {
-                let mut out = start(SLOT_SIZE, stamp, 3);
-                put_varint(&mut out, u64::from(slot));
-                out
-            }
-            Self::HashSize(key) => of_key(HASH_SIZE, key),
+            Self::SlotSize(slot) => encode(SLOT_SIZE, stamp, &[Varint(slot.into())]),
+            Self::HashSize(key) => encode(HASH_SIZE, stamp, &[Raw(key)]),
             Self::HashField { key, field, ask } => {
-                let mut out = start(HASH_FIELD, stamp, 1 + bytes_size(key) + field.len());
-                out.push(ask as u8);
-                put_bytes(&mut out, key);
-                out.extend_from_slice(field);
-                out
+                encode(HASH_FIELD, stamp, &[Byte(ask as u8), Prefixed(key), Raw(field)])
             }
-            Self::HashMany { key, fields } => {
-                return hash_many(stamp, key, fields.iter().collect::<Vec<_>>().into_iter());
-            }
-            Self::HashLives { key, unit, fields } => {
-                let fields = fields.iter().collect::<Vec<_>>();
-                return hash_lives(stamp, key, unit, fields.into_iter());
-            }
-            Self::HashAll { key, part } => {
-                let mut out = start(HASH_ALL, stamp, 1 + key.len());
-                out.push(part as u8);
-                out.extend_from_slice(key);
-                out
-            }
-            Self::HashScan { key, from, count, pattern } => {
-                let mut out = start(HASH_SCAN, stamp, 20 + bytes_size(key) + pattern.len());
-                put_varint(&mut out, from);
-                put_varint(&mut out, count);
-                put_bytes(&mut out, key);
-                out.extend_from_slice(pattern);
-                out
-            }
+            Self::HashMany { key, fields } => hash_many(stamp, key, fields.iter()),
+            Self::HashLives { key, unit, fields } => hash_lives(stamp, key, unit, fields.iter()),
+            Self::HashAll { key, part } => encode(HASH_ALL, stamp, &[Byte(part as u8), Raw(key)]),
+            Self::HashScan { key, from, count, pattern } => encode(
+                HASH_SCAN,
+                stamp,
+                &[Varint(from), Varint(count), Prefixed(key), Raw(pattern)],
+            ),
             Self::HashRandom { key, drawn, values, seed } => {
                 let (tag, count) = match drawn {
                     Drawn::One => (0, 1),
                     Drawn::Different(count) => (1, count),
                     Drawn::Any(count) => (2, count),
                 };
-                let mut out = start(HASH_RANDOM, stamp, 21 + key.len());
-                out.push(tag << 1 | u8::from(values));
-                put_varint(&mut out, count);
-                put_varint(&mut out, seed);
-                out.extend_from_slice(key);
-                out
+                let flags = Byte(tag << 1 | u8::from(values));
+                encode(HASH_RANDOM, stamp, &[flags, Varint(count), Varint(seed), Raw(key)])
             }
-            Self::Versions(keys) => {
-                return versions(stamp, keys.iter().collect::<Vec<_>>().into_iter());
-            }
-            Self::Random(from) => {
-                let mut out = start(RANDOM, stamp, 10);
-                put_varint(&mut out, from);
-                out
-            }
+            Self::Versions(keys) => versions(stamp, keys.iter()),
+            Self::Random(from) => encode(RANDOM, stamp, &[Varint(from)]),
             Self::Fact { key, fact } => {
                 let (tag, samples) = match fact {
                     KeyFact::Encoding => (0, 0),
@@ -297,25 +247,16 @@ impl<'a> Query<'a> {
                     KeyFact::Frequency => (3, 0),
                     KeyFact::Memory { samples } => (4, samples),
                 };
-                let mut out = start(FACT, stamp, 11 + key.len());
-                out.push(tag);
-                put_varint(&mut out, samples);
-                out.extend_from_slice(key);
-                out
+                encode(FACT, stamp, &[Byte(tag), Varint(samples), Raw(key)])
             }
         }
-        .into()
     }
 
     /// Decodes a query and its timestamp. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<(u64, Self)> {
-        let mut reader = Reader(bytes);
-        if reader.u8()? != VERSION {
-            return None;
-        }
-        let operation = reader.u8()?;
-        let stamp = reader.u64()?;
+        let (operation, stamp, operands) = header(bytes)?;
+        let mut reader = Reader(operands);
         let query = match operation {
             GET => Self::Get(reader.rest()),
             LENGTH => Self::Length(reader.rest()),

@@ -42,7 +42,6 @@ impl Partition {
                     array.item(self.field_at(times, head, field).map(Record::value));
                     check_length(&array)?;
                 }
-                array.finish_array();
             }
             Query::HashLives { key, unit, fields } => {
                 let head = self.head_at(times, key)?;
@@ -51,7 +50,6 @@ impl Partition {
                     let record = self.field_at(times, head, field);
                     array.integer(self.remaining_ttl(record, unit, times, FIELD_ROUNDING));
                 }
-                array.finish_array();
             }
             Query::HashAll { key, part } => {
                 let head = self.head_at(times, key)?;
@@ -68,7 +66,6 @@ impl Partition {
                     }
                     check_length(&array)?;
                 }
-                array.finish_array();
             }
             Query::HashSize(key) => {
                 let head = self.head_at(times, key)?;
@@ -106,7 +103,6 @@ impl Partition {
                     }
                     _ => {}
                 }
-                array.finish_array();
             }
             Query::HashScan { key, from, count, pattern } => {
                 let head = self.head_at(times, key)?;

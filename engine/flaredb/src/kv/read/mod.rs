@@ -32,7 +32,7 @@ const KEY_ROUNDING: u64 = 500;
 /// Keys that are looked at together for a live one: a great many may be dead and not buried yet.
 const SEARCHED_AT_ONCE: usize = 1000;
 
-pub(super) const TOO_LONG: &str = "ERR the reply would be longer than 32 MiB; ask for less at once";
+pub(crate) const TOO_LONG: &str = "ERR the reply would be longer than 32 MiB; ask for less at once";
 
 const TOO_MANY: &str = "ERR no more than 100000 fields are drawn at once; ask for less";
 
@@ -63,13 +63,6 @@ impl Stop {
             Self::TooLong | Self::Behind => TOO_LONG,
         }
     }
-}
-
-/// The answer that stands for one that would be too long.
-pub(crate) fn too_long() -> Bytes {
-    let mut answer = Vec::new();
-    error(&mut answer, TOO_LONG);
-    answer.into()
 }
 
 /// What time it is for an answer.
@@ -162,7 +155,6 @@ impl Partition {
                     array.item(string.map(Record::value));
                     check_length(&array)?;
                 }
-                array.finish_array();
             }
             Query::Count(keys) => {
                 let mut count = 0;
@@ -206,7 +198,6 @@ impl Partition {
                 for key in keys.iter() {
                     array.item(Some(&self.version_of(self.live_at(times, key)?, times.clock)));
                 }
-                array.finish_array();
             }
             Query::Random(from) => {
                 self.check_clock(times)?;

@@ -28,7 +28,7 @@ pub(super) use self::request::is_evaluated;
 pub(crate) use self::request::{Request, ScriptCall, is_call};
 pub(crate) use self::scratch::{Evaluated, KEYS_MAX, Scratch};
 pub(crate) use self::store::Store;
-pub(crate) use self::verdict::{Message, Verdict, conflict};
+pub(crate) use self::verdict::{Message, Verdict};
 pub(super) use self::verdict::{is_conflict, is_verdict};
 
 /// Runs scripts. The interpreter and the command handlers belong to higher layers.

@@ -10,7 +10,8 @@
 
 use bytes::Bytes;
 
-use crate::kv::codec::{Reader, header, listing, put_bytes, put_varint, start};
+use crate::kv::codec::Operand::{Byte, Fixed, Prefixed, Raw, Varint};
+use crate::kv::codec::{Reader, encode, header, listing};
 use crate::kv::entry::Step;
 use crate::kv::request::Envelope;
 
@@ -34,10 +35,9 @@ pub(crate) struct ScriptCall<'a> {
 impl<'a> ScriptCall<'a> {
     pub(crate) fn encode(&self) -> Bytes {
         let flag = |is_set, flag| if is_set { flag } else { 0 };
-        let mut head = vec![flag(self.is_resp3, RESP3) | flag(self.is_read_only, READ_ONLY)];
-        put_varint(&mut head, self.keys.len() as u64);
+        let flags = flag(self.is_resp3, RESP3) | flag(self.is_read_only, READ_ONLY);
         let words = [&self.sha, &self.source].into_iter().chain(&self.keys).chain(&self.args);
-        listing(CALL, 0, &head, words.copied())
+        listing(CALL, 0, &[Byte(flags), Varint(self.keys.len() as u64)], words.copied())
     }
 
     pub(in crate::kv) fn decode(bytes: &'a [u8]) -> Option<Self> {
@@ -82,11 +82,7 @@ impl<'a> Request<'a> {
 
     /// Encodes the request for the leader of the slot of `first_key`.
     pub(crate) fn encode(&self, first_key: &[u8]) -> Bytes {
-        let mut out = start(REQUEST, 0, 13 + first_key.len() + self.entry.len());
-        out.extend_from_slice(&self.id.to_le_bytes());
-        put_bytes(&mut out, first_key);
-        out.extend_from_slice(self.entry);
-        out.into()
+        encode(REQUEST, 0, &[Fixed(self.id as i64), Prefixed(first_key), Raw(self.entry)])
     }
 
     /// Returns the request and its first key.

@@ -245,7 +245,6 @@ impl<'a> Store<'a> {
                 self.failure.get_or_insert(TOO_LARGE);
             }
         }
-        answers.finish_array();
     }
 
     /// A client watches before any step, but RESTORE tests for absence after earlier writes.

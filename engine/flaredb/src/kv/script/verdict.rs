@@ -12,7 +12,7 @@
 //! In the answer of a transaction, a zero byte and a varint stand for the answer to that step of
 //! the effects entry.
 
-use crate::kv::answer::ArrayWriter;
+use crate::kv::answer::{ArrayWriter, failure};
 use crate::kv::codec::{Reader, put_bytes, put_varint};
 use crate::kv::entry::Step;
 use crate::kv::request::Envelope;
@@ -45,9 +45,7 @@ pub(crate) enum Verdict {
 
 impl Verdict {
     pub(crate) fn aborted(error: &str) -> Self {
-        let mut answer = Vec::new();
-        crate::kv::answer::error(&mut answer, error);
-        Self::Aborted { answer }
+        Self::Aborted { answer: failure(error).into() }
     }
 
     /// Encodes the verdict as a step of a transaction.
@@ -115,15 +113,7 @@ fn resolve_references(answer: Vec<u8>, steps: Items<'_>) -> Vec<u8> {
         let reference = one.and_then(|one| Reader(one.strip_prefix(&[MARK])?).varint());
         answers.item(reference.map_or(one, |step| *steps.get(step as usize)?));
     }
-    answers.finish_array();
     resolved
-}
-
-/// The reply after which a request is evaluated again.
-pub(crate) fn conflict() -> bytes::Bytes {
-    let mut reply = Vec::new();
-    crate::kv::answer::changed(&mut reply);
-    reply.into()
 }
 
 /// Whether the known reply of a step is a verdict.

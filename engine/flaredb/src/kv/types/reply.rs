@@ -1,19 +1,25 @@
 //! Writes the reply of a collection command as RESP, in the client's protocol version.
 
-use std::ops::{Deref, DerefMut};
-
 use super::{Error, Result};
 use crate::kv::answer::{error, written};
 use crate::kv::read::ANSWER_BYTES_MAX;
 use crate::resp::{Version, Writer};
 
-/// One [`Answer::Written`](crate::kv::Answer::Written) under construction. Write stored data with
-/// [`Reply::bulk`], which checks the size.
+/// One [`Answer::Written`](crate::kv::Answer::Written) under construction.
 #[derive(Debug)]
 pub(crate) struct Reply<'a> {
     writer: Writer<'a>,
     start: usize,
     bytes_max: usize,
+}
+
+/// Offers those methods of the [`Writer`] that write a few bytes at most.
+macro_rules! delegate {
+    ($($name:ident($($arg:ident: $type:ty)?)),+) => {$(
+        pub(crate) fn $name(&mut self $(, $arg: $type)?) {
+            self.writer.$name($($arg)?);
+        }
+    )+};
 }
 
 impl<'a> Reply<'a> {
@@ -53,18 +59,9 @@ impl<'a> Reply<'a> {
         self.writer.bulk(bytes);
         Ok(())
     }
-}
 
-impl<'a> Deref for Reply<'a> {
-    type Target = Writer<'a>;
-
-    fn deref(&self) -> &Writer<'a> {
-        &self.writer
-    }
-}
-
-impl DerefMut for Reply<'_> {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.writer
+    delegate! {
+        array(len: usize), map(len: usize), set(len: usize),
+        integer(n: i64), double(value: f64), nil(), nil_array()
     }
 }

@@ -63,8 +63,7 @@ impl Connection {
             let text = format!("ERR a blocking command may name at most {KEYS_MAX} keys");
             return self.refuse(&CommandError::formatted(text), context);
         }
-        let table = self.server.slot_table();
-        let groups = Vec::from_iter(slots.iter().map(|slot| table.group_of(*slot)));
+        let groups = self.groups_of(&slots);
         if self.refuse_if_fenced(&groups, context) {
             return;
         }

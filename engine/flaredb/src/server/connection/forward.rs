@@ -99,7 +99,7 @@ impl Connection {
         self.forwarded.commands.push_back(command);
     }
 
-    fn groups_of(&self, slots: &[u16]) -> Vec<engine::GroupId> {
+    pub(super) fn groups_of(&self, slots: &[u16]) -> Vec<engine::GroupId> {
         let table = self.server.slot_table();
         let mut groups = Vec::from_iter(slots.iter().map(|slot| table.group_of(*slot)));
         groups.dedup();

@@ -9,7 +9,6 @@ pub(crate) mod state;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::thread::JoinHandle;
 
 use axum::Router;
 use axum::extract::State;
@@ -21,6 +20,7 @@ use engine::{Client, ClusterHealth, Metrics, NodeView};
 use tokio::sync::oneshot;
 
 use self::ready::Probes;
+use crate::server::periodic::Thread;
 use crate::server::{health, http_listener};
 use crate::state::Server;
 
@@ -44,8 +44,7 @@ pub(crate) struct Source {
 #[derive(Debug)]
 pub(crate) struct Http {
     addr: SocketAddr,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
+    _thread: Thread<oneshot::Sender<()>>,
 }
 
 impl Http {
@@ -75,23 +74,12 @@ impl Http {
                 tracing::error!(%error, "HTTP server failed; the node continues without it");
             }
         };
-        let thread = std::thread::Builder::new().name("http".into()).spawn(run)?;
-        Ok(Self { addr, stop: Some(stop), thread: Some(thread) })
+        Ok(Self { addr, _thread: Thread::spawn("http", stop, run)? })
     }
 
     /// Where it listens.
     pub(crate) fn addr(&self) -> SocketAddr {
         self.addr
-    }
-}
-
-impl Drop for Http {
-    fn drop(&mut self) {
-        drop(self.stop.take());
-        if let Some(thread) = self.thread.take() {
-            // If it panicked that has been said on standard error.
-            let _ = thread.join();
-        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The `/readyz` route.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
@@ -11,6 +11,7 @@ use crate::server::health::readiness::{Observation, Readiness, Verdict};
 use crate::slots::SLOTS;
 use crate::state::loading::Loading;
 use crate::state::topology::{Health, owning_groups};
+use crate::sync::lock;
 
 /// How long a probe waits for a problem of unknown age to pass, such as a leadership transfer.
 const CONFIRM_FOR: Duration = Duration::from_millis(500);
@@ -26,7 +27,7 @@ impl Probes {
     /// Blocks. Probes that wait for each other share one response.
     pub(super) fn respond(&self, source: &Source) -> Response {
         let arrived = Instant::now();
-        let (readiness, last) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (readiness, last) = &mut *lock(&self.0);
         if let Some((_, response)) = last.as_ref().filter(|(began, _)| *began > arrived) {
             return response.clone();
         }

@@ -15,6 +15,7 @@ use crate::kv::blocking::{
 };
 use crate::kv::handoff::Inspect;
 use crate::kv::request::Envelope;
+use crate::kv::{changed_reply, failure};
 use crate::plant::CollectionPlant;
 use crate::slots::slot_of;
 
@@ -30,6 +31,8 @@ const SESSION_RENEWAL_MS: u64 = 1_200_000;
 /// The engine notices a closed connection only while it has no request in flight. After a longer
 /// round than this, an attempt therefore begins with a pause.
 const SLOW_ROUND_MS: u64 = 50;
+
+const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 #[derive(Debug)]
 enum Phase {
@@ -343,8 +346,8 @@ impl BlockingJob {
 
     fn empty_reply(&self) -> Bytes {
         match self.unblock {
-            Some(Unblock::Error) => BlockingCommand::unblocked_reply(),
-            Some(Unblock::Timeout) | None => BlockingCommand::timeout_reply(),
+            Some(Unblock::Error) => failure(UNBLOCKED),
+            Some(Unblock::Timeout) | None => changed_reply(),
         }
     }
 }

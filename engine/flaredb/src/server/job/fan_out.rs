@@ -9,7 +9,7 @@ use engine::{GroupId, Op, Outcome, RequestError};
 use super::{Cluster, Next, Outgoing, WAIT_MS_MAX, is_redirect, without_redirect};
 use crate::command::{KeyScan, Merge};
 use crate::kv::handoff::Inspect;
-use crate::kv::{ANSWER_BYTES_MAX, Answer, Query, Write, query, routing, too_long};
+use crate::kv::{ANSWER_BYTES_MAX, Answer, Query, TOO_LONG, Write, failure, query, routing};
 use crate::slots::{SlotSet, SlotTable};
 use crate::state::scans::ScanPage;
 use crate::state::topology::remote_leader;
@@ -35,18 +35,9 @@ pub(crate) struct Request {
 impl Request {
     /// A request for the group as a whole.
     pub(crate) fn new(group: GroupId, op: Op) -> Self {
-        let slots = SlotSet::default();
-        let (forwarded, in_election, probing) = (false, false, false);
-        Self {
-            group,
-            slots,
-            op,
-            names_slots: false,
-            forwarded,
-            in_election,
-            probing,
-            deferred: None,
-        }
+        let (slots, deferred) = (SlotSet::default(), None);
+        let [names_slots, forwarded, in_election, probing] = [false; 4];
+        Self { group, slots, op, names_slots, forwarded, in_election, probing, deferred }
     }
 
     /// Requests for `slots`, one per owner.
@@ -284,7 +275,7 @@ impl FanOut {
         }
         self.outcomes.push((group, Ok(answer)));
         if self.bytes > ANSWER_BYTES_MAX {
-            self.outcomes = vec![(group, Ok(too_long()))];
+            self.outcomes = vec![(group, Ok(failure(TOO_LONG)))];
         }
         if self.page.is_none() && !rest.is_empty() {
             // Slots that were split off keep their scan order, so they continue at the same place.

@@ -6,7 +6,7 @@ use engine::{GroupId, Op, Outcome, RequestError};
 use super::{Cluster, EAGER_MS, Next, WAIT_MS_MAX};
 use crate::kv::distributed::{Plan, ReadRound, rerouted};
 use crate::kv::handoff::Inspect;
-use crate::kv::{Answer, Query, Write, routing, script};
+use crate::kv::{Answer, Query, Write, changed_reply, routing};
 
 /// The round that is in flight.
 #[derive(Debug)]
@@ -151,7 +151,7 @@ impl KeyedJob {
             (Some(round), earlier) if earlier.as_ref().is_none_or(|e| round.confirms(e)) => {
                 Next::Finish(Ok(round.reply(&self.plan())))
             }
-            _ if self.avoids_locks => Next::Finish(Ok(script::conflict())),
+            _ if self.avoids_locks => Next::Finish(Ok(changed_reply())),
             _ => self.begin(self.plan().coordinator(), cluster),
         }
     }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use engine::ConnectionWaker;
 
 use crate::resp::{Version, Writer};
-use crate::state::lock;
+use crate::sync::lock;
 
 /// A subscriber is disconnected when more than this many bytes wait for it.
 pub(super) const INBOX_BYTES_MAX: usize = 32 << 20;

@@ -8,7 +8,7 @@ use engine::ConnectionWaker;
 use super::inbox::{Inbox, mark_as_push};
 use super::{Kind, PATTERN_BYTES_MAX, PubSub};
 use crate::resp::Writer;
-use crate::state::lock;
+use crate::sync::lock;
 
 /// The maximum memory of one connection's subscriptions.
 const NAMES_BYTES_MAX: usize = 32 << 20;

@@ -151,7 +151,7 @@ impl Connection {
                     Role::Unsubscribe(_) => subscriber.unsubscribe(pubsub, kind, &names, writer),
                     _ => result = subscriber.subscribe(pubsub, kind, &names, writer),
                 });
-                result.map_err(|text| CommandError::formatted(text.to_owned()))?;
+                result.map_err(CommandError::of)?;
             }
             Role::Reset => {
                 subscriber.clear(pubsub);

@@ -116,7 +116,7 @@ impl Connection {
     fn check_earlier_writes(&self) -> Result<(), CommandError> {
         let has_failed = self.pubsub.failed_write.is_some() || self.order.has_fences();
         if has_failed && !Plant::FailedWriteIgnored.is_enabled() {
-            return Err(CommandError::formatted(AFTER_FAILURE.to_owned()));
+            return Err(CommandError::of(AFTER_FAILURE));
         }
         Ok(())
     }
@@ -141,7 +141,7 @@ impl Connection {
         }
         // The retry of a committed transaction gets the same reply, and would publish again.
         let allowed = match is_once {
-            true => Err(CommandError::formatted(NOT_ONCE.to_owned())),
+            true => Err(CommandError::of(NOT_ONCE)),
             false => self.check_earlier_writes(),
         };
         let allowed = allowed.and_then(|()| self.order_messages_with_scripts(context));
