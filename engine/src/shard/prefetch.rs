@@ -22,11 +22,17 @@ pub(super) const CACHE: Prefetcher = Prefetcher::new(load);
 #[inline]
 fn load(start: *const u8, bytes: usize) {
     // An empty value has a dangling address, and loading that would walk the page tables.
-    let end = if bytes == 0 { 0 } else { start.addr().wrapping_add(bytes) };
+    if bytes == 0 {
+        return;
+    }
+    let end = start.addr().wrapping_add(bytes);
     let mut line = start.wrapping_sub(start.addr() % CACHE_LINE_BYTES);
-    while line.addr() < end {
+    loop {
         load_line(line);
         line = line.wrapping_add(CACHE_LINE_BYTES);
+        if line.addr() >= end {
+            break;
+        }
     }
 }
 

@@ -189,7 +189,7 @@ impl Partition {
     }
 
     /// Finds a key, and removes it if it has expired.
-    #[inline]
+    #[inline(always)]
     pub(super) fn lookup<'a>(&mut self, key: &'a [u8]) -> Lookup<'a> {
         let place = self.table.place(key);
         if let Some(location) = self.table.locate(place, key) {

@@ -235,14 +235,15 @@ impl Partition {
             return self.add(place, Record::new(key, value, b"", deadline));
         };
         let record = self.table.get_mut(location);
-        let (head, kind, before) = (record.head(), record.kind(), record.deadline());
+        let (head, before) = (record.head(), record.deadline());
+        let is_collection = head.is_some() && record.kind().is_some();
         let size = record.packed().len();
         if !record.overwrite(value, deadline) {
             *record = Record::new(key, value, b"", deadline);
         }
         self.record_bytes = self.record_bytes - size + record.packed().len();
         if let Some(head) = head {
-            self.abandon(key, head, kind.is_some());
+            self.abandon(key, head, is_collection);
         }
         self.index_deadline(place, before, deadline);
     }

@@ -223,7 +223,7 @@ impl Record {
     }
 
     /// Whether the value is a hash or a collection, not a string.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn has_head(&self) -> bool {
         has_head(self.packed())
     }
@@ -304,6 +304,7 @@ fn word(packed: &[u8]) -> u32 {
     u32::from_le_bytes([packed[1], packed[2], packed[3], packed[4]])
 }
 
+#[inline(always)]
 #[inline(always)]
 fn has_head(packed: &[u8]) -> bool {
     usize::from(packed[0] >> 1) == LONG_KEY && word(packed) & HASH != 0
