@@ -128,6 +128,14 @@ fn cuts_are_consistent_while_slots_move() {
 }
 
 #[test]
+fn a_cut_may_lack_what_a_leader_with_a_full_disk_has_not_applied() {
+    let mut scenario = Scenario::from(Options::default()).with_cuts(true);
+    scenario.short_turns = true;
+    let trace = "`sim run --reshard --cuts --short-turns --seed 53` shows the trace";
+    assert_eq!(scenario.run(53).report.failure, None, "{trace}");
+}
+
+#[test]
 fn collections_survive_faults_and_handoffs_deterministically() {
     let (mut scenario, mut counts) = (Scenario::default(), sim::CollectionCounts::default());
     scenario.collections = true;

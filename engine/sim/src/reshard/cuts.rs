@@ -1,7 +1,8 @@
 //! Takes consistent cuts during the resharding workload, and checks each of them.
 //!
 //! Commands are numbered in the order in which their first replica applies them. A valid cut is a
-//! prefix of that order, and includes all that was applied when it was requested.
+//! prefix of that order, and includes all that was applied when it was requested. It may lack the
+//! commands that a leader with a full disk cannot apply, and so has not acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -74,8 +75,13 @@ impl CutCheck {
     }
 
     /// `requested` is the number of commands that were applied when the cut was requested. Returns
-    /// the length of the prefix.
-    fn check(&self, cut: &Cut, requested: u64) -> Result<u64, String> {
+    /// the length of the prefix. `stalled` tells whether a group's leader cannot get past an index.
+    fn check(
+        &self,
+        cut: &Cut,
+        requested: u64,
+        stalled: impl Fn(GroupId, Index) -> bool,
+    ) -> Result<u64, String> {
         let (mut last_inside, mut first_outside) = (requested, (u64::MAX, GroupId(0)));
         for at in cut.groups() {
             let log = self.logs.get(&at.group).map_or(&[][..], Vec::as_slice);
@@ -84,7 +90,7 @@ impl CutCheck {
                 return Err(format!("Cut Settled: group {} has slots in transit", at.group));
             }
             last_inside = last_inside.max(inside.last().map_or(0, |command| command.number));
-            if let Some(command) = outside.first() {
+            if let Some(command) = outside.first().filter(|_| !stalled(at.group, at.last.index)) {
                 first_outside = first_outside.min((command.number, at.group));
             }
         }
@@ -164,6 +170,14 @@ impl Cluster {
         self.schedule(at, ReshardEvent::SendCutRequest { place, process, ticket, group, request });
     }
 
+    /// Whether a group's leader has a full disk, and has applied nothing after `index`.
+    fn has_full_leader_at(&self, group: GroupId, index: Index) -> bool {
+        self.leader_of(group).is_some_and(|node| {
+            self.nodes[self.plan.place_of(node, group)].disk_full
+                && self.replica_at(node, group).is_some_and(|raft| raft.status().applied == index)
+        })
+    }
+
     pub(super) fn cut_taken(
         &mut self,
         node: usize,
@@ -175,7 +189,8 @@ impl Cluster {
             return self.reshard.counts.add(Count::FailedCuts);
         };
         self.reshard.counts.add(Count::Cuts);
-        let checked = self.reshard.ownership.borrow().cuts.check(&cut, requested);
+        let stalled = |group, index| self.has_full_leader_at(group, index);
+        let checked = self.reshard.ownership.borrow().cuts.check(&cut, requested, stalled);
         match checked {
             Ok(position) if self.has_transactions() => self.keep_cut(&cut, started, position),
             Ok(_) => {}
