@@ -13,8 +13,8 @@ const NO_FIELD: i64 = -2;
 const NO_DEADLINE: i64 = -1;
 
 impl Partition {
-    /// Returns the place of a key and the head of its hash. Expired fields among `names` are removed
-    /// first.
+    /// Returns the place of a key and the head of its hash. Expired fields among `names` are
+    /// removed first.
     pub(super) fn head<'n>(
         &mut self,
         key: &[u8],

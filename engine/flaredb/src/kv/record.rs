@@ -305,7 +305,6 @@ fn word(packed: &[u8]) -> u32 {
 }
 
 #[inline(always)]
-#[inline(always)]
 fn has_head(packed: &[u8]) -> bool {
     usize::from(packed[0] >> 1) == LONG_KEY && word(packed) & HASH != 0
 }
