@@ -328,9 +328,12 @@ fn a_node_joins_after_resharding_without_the_group_count() {
     };
     wait_for_slots(&cluster);
     admin(&cluster, "slots move 100-199 3");
+    // Both nodes may still have the old table, so equal replies alone prove nothing.
+    wait_for("the new node reports the moved slots", TIMEOUT, || {
+        let slots = ask(client, &["CLUSTER", "SLOTS"]).unwrap();
+        slots.list().iter().any(|range| range.list()[..2] == [100, 199].map(Reply::Integer))
+    });
     wait_for_slots(&cluster);
-    let slots = ask(client, &["CLUSTER", "SLOTS"]).unwrap();
-    assert!(slots.list().iter().any(|range| range.list()[..2] == [100, 199].map(Reply::Integer)));
     assert_eq!(replicas(&cluster, node), 0);
 
     admin(&cluster, "node replace 3 4");
