@@ -104,6 +104,12 @@ pub enum ScriptPlant {
     ConflictCached,
     /// A script that exceeds a limit keeps its earlier writes.
     AbortKeepsWrites,
+    /// A script takes a part of a value that was not copied to be absent.
+    MissingPartIgnored,
+    /// A changed key passes its check whatever the answers to its commands are.
+    AnswersNotCompared,
+    /// A script that only reads replies after one round of reads.
+    ReadNotConfirmed,
 }
 
 /// A deliberate bug that the simulation of pub/sub, a unit test, must detect.

@@ -29,6 +29,8 @@ const SCANNED_MAX: usize = 4 << 20;
 /// A mailbox message without effect, which precedes those that need command version 6. The
 /// receiver's leader logs its packet with that version, so that an older replica stops there.
 pub(super) const ANNOUNCEMENT: &[u8] = &[126];
+/// The same for command version 7.
+pub(super) const SCRIPT_ANNOUNCEMENT: &[u8] = &[125];
 
 /// A limit on the size of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +83,7 @@ pub(crate) fn may_reply_long(request: Step<'_>) -> bool {
     let (Step::Write(data) | Step::Read(data)) = request else { return false };
     let (is_large, is_read) = (data.len() > SHORT_REQUEST_BYTES, matches!(request, Step::Read(_)));
     match Decoded::of(request) {
-        None | Some(Decoded::Known(_)) => is_read,
+        None | Some(Decoded::Known(_) | Decoded::Excerpt(_)) => is_read,
         Some(Decoded::Collection(it)) if is_read => is_large || !it.command().has(FAST),
         Some(Decoded::Collection(it)) => it.command().has(RETURNS),
         Some(Decoded::Query(query)) => !matches!(
@@ -115,9 +117,13 @@ pub(super) fn is_too_long(answer: &[u8]) -> bool {
 impl Kv {
     /// Call before mailing a trial or a session with slots.
     pub(super) fn announce_checked_mail(&mut self, to: GroupId) {
+        self.announce(to, ANNOUNCEMENT);
+    }
+
+    pub(super) fn announce(&mut self, to: GroupId, announcement: &[u8]) {
         self.use_mail();
         // Fails only if the group was destroyed, and then the other messages are dropped too.
-        let _ = self.mailbox.send(to, ANNOUNCEMENT);
+        let _ = self.mailbox.send(to, announcement);
     }
 }
 

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, RangeBounds};
 
+use super::page_trace::PageTrace;
 use super::record::Record;
 use super::table::{Location, Table};
 use super::ttl_index::TtlIndex;
@@ -40,6 +41,8 @@ pub(super) struct Fields {
     next: u64,
     /// Bytes of all records.
     bytes: usize,
+    /// Set while the lookups of pages are recorded.
+    pub(super) trace: Option<Box<PageTrace>>,
 }
 
 fn name(hash: u64, field: &[u8]) -> Vec<u8> {
@@ -70,6 +73,7 @@ impl Fields {
             gone: BTreeSet::new(),
             next: 1,
             bytes: 0,
+            trace: None,
         }
     }
 
@@ -94,7 +98,11 @@ impl Fields {
     #[inline]
     pub(super) fn locate_page(&self, id: u64, number: u64) -> Option<Location> {
         let name = page_name(id, number);
-        self.table.locate(self.table.place(&name), &name)
+        let page = self.table.locate(self.table.place(&name), &name);
+        if let Some(trace) = &self.trace {
+            trace.note(id, number, page.is_some());
+        }
+        page
     }
 
     /// Resizes an existing page and returns it.

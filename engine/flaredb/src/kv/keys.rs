@@ -45,6 +45,7 @@ impl<'a> Decoded<'a> {
             Self::Write(write) => Keys::of_write(write),
             Self::Query(query) => Keys::of_query(query),
             Self::Collection(it) => it.only_key().map_or(Keys::Operation(it), Keys::One),
+            Self::Excerpt(query) => Keys::One(query.key()),
             Self::Known(_) => Keys::None,
         }
     }

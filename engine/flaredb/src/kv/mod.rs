@@ -41,6 +41,7 @@ mod increment;
 mod keys;
 pub(crate) mod memory;
 mod object_info;
+mod page_trace;
 mod partition;
 mod pins;
 pub mod query;
@@ -90,7 +91,7 @@ pub(crate) use transaction::{ABSENT, restored};
 pub use types::{Contents, StreamFields};
 pub use versions::COMMAND_VERSION;
 pub(crate) use versions::{
-    CHECKED_VERSION, COLLECTION_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION,
+    CHECKED_VERSION, COLLECTION_VERSION, EXCERPT_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION,
 };
 
 use crate::plant::Plant;

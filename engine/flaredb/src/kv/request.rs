@@ -9,7 +9,7 @@ use engine::Op;
 use super::checked::{is_checked, may_reply_long};
 use super::entry::{CHECKED_ONCE, CHECKED_TRANSACTION, ONCE, Step, TRANSACTION};
 use super::keys::Keys;
-use super::script::{ScriptCall, is_call, is_verdict};
+use super::script::{ExcerptQuery, ScriptCall, is_call, is_verdict};
 use super::sessions::Numbered;
 use super::types::Operation;
 use super::{List, Query, Write};
@@ -42,6 +42,7 @@ pub(super) enum Decoded<'a> {
     Write(Write<'a>),
     Query(Query<'a>),
     Collection(Operation<'a>),
+    Excerpt(ExcerptQuery<'a>),
     Known(&'a [u8]),
 }
 
@@ -56,7 +57,10 @@ impl<'a> Decoded<'a> {
             },
             Step::Read(query) => match Query::decode(query) {
                 Some((_, query)) => Self::Query(query),
-                None => Self::Collection(Operation::of_query(query)?.1),
+                None => match Operation::of_query(query) {
+                    Some((_, operation)) => Self::Collection(operation),
+                    None => Self::Excerpt(ExcerptQuery::decode(query)?),
+                },
             },
             Step::Known(reply) => Self::Known(reply),
         })

@@ -9,10 +9,11 @@ use std::cmp::Ordering;
 use super::codec::{Reader, VERSION, header};
 use super::entry::{self, Step};
 use super::query;
+use super::script::{ExcerptQuery, is_check, is_verdict};
 use super::types::Operation;
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 6;
+pub const COMMAND_VERSION: u8 = 7;
 
 /// The command version that introduced slot handoffs.
 pub(crate) const HANDOFF_VERSION: u8 = 2;
@@ -29,6 +30,9 @@ pub(crate) const CHECKED_VERSION: u8 = 6;
 /// The command version that introduced bounded handoff jobs.
 pub(crate) const BOUNDED_JOB_VERSION: u8 = 6;
 
+/// The command version that introduced the excerpts and checks of scripts.
+pub(crate) const EXCERPT_VERSION: u8 = 7;
+
 /// The version of what a later program has written.
 const LATER: u8 = u8::MAX;
 
@@ -41,6 +45,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::REGISTER, query::HEARTBEAT),
     (entry::COLLECTION, query::COLLECTION),
     (entry::BOUNDED_JOB, query::COLLECTION),
+    (entry::SCRIPT_MAIL, query::EXCERPT),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -72,8 +77,9 @@ pub(super) fn of_entry(bytes: &[u8]) -> u8 {
 
 fn of_steps(bytes: &[u8]) -> Option<u8> {
     let mut reader = Reader(bytes);
-    let (_stamp, _watched) = (reader.u64()?, reader.bytes()?);
-    reader.list()?.iter().map(of_step).max()
+    let (_stamp, watched) = (reader.u64()?, reader.bytes()?);
+    let has_check = Reader(watched).list().is_some_and(|all| all.pairs().any(|it| is_check(it.1)));
+    reader.list()?.iter().map(of_step).chain(has_check.then_some(EXCERPT_VERSION)).max()
 }
 
 fn of_step(step: &[u8]) -> u8 {
@@ -81,7 +87,7 @@ fn of_step(step: &[u8]) -> u8 {
         Some(Step::Write(entry)) => of_entry(entry),
         Some(Step::Read(query)) => of_query(query),
         // Older versions would cache a script's conflict in its session.
-        Some(Step::Known(reply)) if super::script::is_verdict(reply) => COLLECTION_VERSION,
+        Some(Step::Known(reply)) if is_verdict(reply) => COLLECTION_VERSION,
         Some(Step::Known(_)) | None => 0,
     }
 }
@@ -97,6 +103,8 @@ fn of_query(bytes: &[u8]) -> u8 {
     let [version, operation, ..] = bytes else { return 0 };
     if *version == VERSION && *operation == query::COLLECTION {
         return Operation::version(bytes).unwrap_or(LATER);
+    } else if ExcerptQuery::decode(bytes).is_some_and(|query| query.has_steps()) {
+        return LATER;
     }
     since(*version, *operation, |last| last.1)
 }

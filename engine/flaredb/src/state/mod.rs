@@ -33,7 +33,7 @@ use crate::config::settings::Settings;
 use crate::config::tuning::{Tunable, Tuning};
 use crate::kv::handoff::{NodeOwnership, Ownership};
 use crate::kv::{
-    CHECKED_VERSION, COLLECTION_VERSION, COMMAND_VERSION, Kv, KvGauges, TRANSACTION_VERSION,
+    CHECKED_VERSION, COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, Kv, KvGauges, TRANSACTION_VERSION,
     session_number,
 };
 use crate::resp::Limits;
@@ -230,6 +230,12 @@ impl Server {
         } else {
             node_below(view, COLLECTION_VERSION, None)
         }
+    }
+
+    /// Whether no node is known to lack the excerpt query. The version of a node that answers a
+    /// query is known.
+    pub(crate) fn may_read_excerpts(&self, view: &NodeView) -> bool {
+        node_below(view, EXCERPT_VERSION, Some(EXCERPT_VERSION)).is_none()
     }
 
     /// Returns the command version that every node is known to have.

@@ -20,6 +20,15 @@ const COLLECTION: u8 = 2;
 /// Later than any deadline that a command can set.
 const PLACEHOLDER_DEADLINE: u64 = u64::MAX - (1 << 60);
 
+/// Returns the number of fields in the image of a hash, and 0 for any other image.
+pub(in crate::kv) fn image_fields(image: &[u8]) -> usize {
+    let mut reader = Reader(image);
+    if reader.varint().and_then(|_| reader.u8()) != Some(HASH) {
+        return 0;
+    }
+    std::iter::from_fn(|| Some((reader.varint()?, reader.bytes()?, reader.bytes()?))).count()
+}
+
 impl Partition {
     /// Creates a partition that belongs to no group, with its clock at a date.
     pub(in crate::kv) fn scratch(seed: u64, date: u64) -> Self {
@@ -34,23 +43,37 @@ impl Partition {
         self.clock.date_of(self.clock.now)
     }
 
-    pub(super) fn live_record(&self, key: &[u8]) -> Option<&Record> {
+    pub(in crate::kv) fn live_record(&self, key: &[u8]) -> Option<&Record> {
         self.record_at(key, self.clock.now)
     }
 
     /// Returns the image of a key at a time, with its deadlines moved by `shift` milliseconds.
     /// Returns `None` if it exceeds `bytes_max`.
-    pub(super) fn image(
+    pub(in crate::kv) fn image(
         &self,
         key: &[u8],
         time: u64,
         shift: i64,
         bytes_max: usize,
     ) -> Option<Vec<u8>> {
-        let mut out = Vec::new();
         let Some(record) = self.record_at(key, time) else {
-            return Some(out);
+            return Some(Vec::new());
         };
+        let fields = record.head().into_iter().flat_map(|head| self.fields.of(head.hash));
+        let fields = fields.filter(|record| record.lives_at(time));
+        self.image_of(record, record.value(), fields, shift, bytes_max)
+    }
+
+    /// Like [`Partition::image`], as if the key held `string`, or had only these fields or pages.
+    pub(in crate::kv) fn image_of<'r>(
+        &self,
+        record: &Record,
+        string: &[u8],
+        live_fields: impl Iterator<Item = &'r Record>,
+        shift: i64,
+        bytes_max: usize,
+    ) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
         let date = |record: &Record| {
             record.deadline().map_or(0, |at| {
                 self.clock.date_of(at).saturating_add_signed(shift).saturating_add(1)
@@ -59,8 +82,7 @@ impl Partition {
         put_varint(&mut out, date(record));
         let Some(head) = record.head() else {
             out.push(STRING);
-            out.extend_from_slice(record.value());
-            return (out.len() <= bytes_max).then_some(out);
+            return (out.len() + string.len() <= bytes_max).then(|| [&out, string].concat());
         };
         if record.kind().is_some() {
             out.push(COLLECTION);
@@ -73,7 +95,7 @@ impl Partition {
             out.push(HASH);
         }
         let (mut fields, mut bytes) = (Vec::new(), out.len());
-        for record in self.fields.of(head.hash).filter(|record| record.lives_at(time)) {
+        for record in live_fields {
             bytes += field(record).len() + record.value().len() + 3;
             if bytes > bytes_max {
                 return None;
@@ -102,6 +124,17 @@ impl Partition {
 
     /// Replaces a key with an image whose deadlines are moved by `shift` milliseconds.
     pub(super) fn store_image(&mut self, key: &[u8], image: &[u8], shift: i64) -> Option<()> {
+        self.store_part(key, image, shift, 0)
+    }
+
+    /// Like [`Partition::store_image`], for an image that lacks `omitted` fields or pages.
+    pub(in crate::kv) fn store_part(
+        &mut self,
+        key: &[u8],
+        image: &[u8],
+        shift: i64,
+        omitted: u64,
+    ) -> Option<()> {
         let (place, clock) = (self.table.place(key), self.clock);
         self.take(place, key);
         let time =
@@ -114,6 +147,7 @@ impl Partition {
             return Some(());
         }
         let mut head = if kind == COLLECTION { self.new_collection() } else { self.new_hash() };
+        head.fields = omitted;
         let mut inline = None;
         if kind == COLLECTION {
             (head.version, inline) = (reader.varint()?, Some(reader.bytes()?));

@@ -9,6 +9,7 @@
 //! | begin | The request as a length-prefixed step, then slot and group ID pairs as varints |
 //! | stamped mail | A mailbox packet. Its receiver judges keys by its own leader's clock |
 //! | checked mail | The same, if the packet announces messages of command version 6 |
+//! | script mail | The same for command version 7 |
 //! | logged read | A query that has to wait for locks |
 //! | timer | None |
 
@@ -28,14 +29,16 @@ use bytes::Bytes;
 use engine::{Admission, GroupId, LogId, Op, RestoreError, Scope, TransactionStats, Transactions};
 
 pub use self::cut::CutTransactions;
+pub(super) use self::image::image_fields;
 use self::participant::Data;
-pub(crate) use self::participant::rerouted;
+pub(crate) use self::participant::{has_fetched_too_much, rerouted};
 pub(crate) use self::plan::{KEYS_MAX, Plan, is_over_limit};
+pub(super) use self::probe::run_by_key;
 pub(crate) use self::read::ReadRound;
 pub(super) use self::read::WriteIndex;
 use super::answer::error;
 use super::apply::UNKNOWN_ENTRY;
-use super::checked::ANNOUNCEMENT;
+use super::checked::{ANNOUNCEMENT, SCRIPT_ANNOUNCEMENT};
 use super::codec::{Operand, Reader, VERSION, encode, header, put_bytes, put_varint};
 use super::keys::Keys;
 use super::{Kv, Query, entry};
@@ -49,7 +52,7 @@ const TIMER: &[u8] = &[VERSION, entry::TIMER, 0, 0, 0, 0, 0, 0, 0, 0];
 /// Whether an entry is one of those above.
 #[inline]
 pub(super) fn is_distributed(data: &[u8]) -> bool {
-    matches!(data.get(1), Some(&(entry::BEGIN..=entry::TIMER | entry::CHECKED_MAIL)))
+    matches!(data.get(1), Some(&(entry::BEGIN..=entry::TIMER | entry::CHECKED_MAIL | entry::SCRIPT_MAIL)))
 }
 
 fn wrap(operation: u8, stamp: u64, inner: &[u8]) -> Bytes {
@@ -149,14 +152,16 @@ impl Kv {
     /// Stamps a packet that has an announcement or a message for the transactions.
     fn mail_admission(&self, packet: &Bytes, unix_ms: u64) -> Admission {
         let stamped = |operation| Admission::default().propose(wrap(operation, unix_ms, packet));
-        let mut has_transaction = false;
+        let mut operation = None;
         for (_, message) in self.mailbox.peek(packet).into_iter().flatten() {
-            if message == ANNOUNCEMENT {
-                return stamped(entry::CHECKED_MAIL);
-            }
-            has_transaction |= message.starts_with(TAG);
+            // A later command version has a higher operation code.
+            operation = operation.max(match &message[..] {
+                SCRIPT_ANNOUNCEMENT => Some(entry::SCRIPT_MAIL),
+                ANNOUNCEMENT => Some(entry::CHECKED_MAIL),
+                _ => message.starts_with(TAG).then_some(entry::STAMPED_MAIL),
+            });
         }
-        if has_transaction { stamped(entry::STAMPED_MAIL) } else { Admission::default() }
+        operation.map_or_else(Admission::default, stamped)
     }
 
     /// Notes the locks that a proposed entry may ask for.
@@ -172,7 +177,7 @@ impl Kv {
                 let keys = Plan::decode(operands).map(|plan| plan.keys_in(group));
                 all.claim(id, Scope::Keys(&keys.unwrap_or_default()));
             }
-            Some((entry::STAMPED_MAIL | entry::CHECKED_MAIL, _, packet)) => {
+            Some((entry::STAMPED_MAIL | entry::CHECKED_MAIL | entry::SCRIPT_MAIL, _, packet)) => {
                 let messages = self.mailbox.peek(&command.slice_ref(packet)).into_iter().flatten();
                 messages.for_each(|(_, message)| all.claim_message(id, &message));
             }
@@ -213,10 +218,13 @@ impl Kv {
                 for group in plan.groups().iter().filter(|g| plan.limit.is_some() && **g != own) {
                     self.announce_checked_mail(*group);
                 }
+                for group in plan.groups().iter().filter(|g| plan.needs_excerpts && **g != own) {
+                    self.announce(*group, SCRIPT_ANNOUNCEMENT);
+                }
                 let (parts, plan) = (plan.parts(), Bytes::copy_from_slice(operands));
                 self.transact(|all, data| all.begin(data, id, plan, parts));
             }
-            entry::STAMPED_MAIL | entry::CHECKED_MAIL => {
+            entry::STAMPED_MAIL | entry::CHECKED_MAIL | entry::SCRIPT_MAIL => {
                 let messages = self.mailbox.receive(operands, reply)?;
                 self.advance_clocks(stamp);
                 self.use_transactions();

@@ -18,6 +18,7 @@ use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
 use crate::kv::read::TOO_LONG;
+use crate::kv::script::is_check;
 use crate::kv::transaction::{GROWTH_MAX, TAKEN, TOO_LARGE, is_write};
 use crate::kv::types::Operation;
 use crate::kv::{ABSENT, Answer, Kv, entry};
@@ -49,6 +50,11 @@ const FETCHED_TOO_MUCH: &str = "ERR the values that move between slots exceed 4 
 /// The group that did not own a key, if the reply says that the request must be routed again.
 pub(crate) fn rerouted(reply: &[u8]) -> Option<GroupId> {
     Reader(reply.strip_prefix(&[REROUTE])?).varint().map(GroupId)
+}
+
+/// Whether a transaction had no effect, because it would have copied too much.
+pub(crate) fn has_fetched_too_much(reply: &[u8]) -> bool {
+    Answer::decode(reply) == Some(Answer::Error(FETCHED_TOO_MUCH.as_bytes()))
 }
 
 pub(super) fn put_reroute(reply: &mut Vec<u8>, group: GroupId) {
@@ -185,7 +191,6 @@ impl Data<'_> {
                 put_bytes(&mut vote, &image);
                 continue;
             }
-            let record = partition.live_record(key);
             // An encoded probe is longer than a version.
             if let Some(Step::Read(probe)) =
                 Step::decode(version).filter(|_| version.len() > ABSENT.len())
@@ -196,7 +201,11 @@ impl Data<'_> {
                 if vote.len() > FETCHED_BYTES_MAX {
                     return Some(vec![OVERSIZED]);
                 }
-            } else if version != partition.version_of(record, now) {
+            } else if is_check(version) {
+                if !partition.passes_check(key, version) {
+                    return Some(vec![CHANGED]);
+                }
+            } else if version != partition.version_of(partition.live_record(key), now) {
                 return Some(vec![CHANGED]);
             }
             partition.pin_if_expiring(key);

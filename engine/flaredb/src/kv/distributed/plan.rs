@@ -19,7 +19,7 @@ use crate::kv::entry::{self, Life, Presence, SetAnswer, Step};
 use crate::kv::keys::Keys;
 use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use crate::kv::request::{Decoded, Envelope, step_of};
-use crate::kv::script::is_verdict;
+use crate::kv::script::{is_check, is_verdict};
 use crate::kv::sessions::Numbered;
 use crate::kv::transaction::TAKEN;
 use crate::kv::types::Operation;
@@ -51,6 +51,8 @@ pub(crate) struct Plan<'a> {
     pub(super) once: Option<Numbered>,
     /// Set if the request is checked and its reply may be long. Its steps are then tried first.
     pub(super) limit: Option<ReplyLimit>,
+    /// It has an excerpt query or a check, so its messages need command version 7.
+    pub(super) needs_excerpts: bool,
     form: Form,
     /// Keys and their versions.
     watched: Vec<(&'a [u8], &'a [u8])>,
@@ -103,7 +105,7 @@ pub(super) struct KeyStep<'a> {
 }
 
 impl<'a> KeyStep<'a> {
-    fn new(key: &'a [u8], encoded: Vec<u8>, is_blind: bool) -> Self {
+    pub(super) fn new(key: &'a [u8], encoded: Vec<u8>, is_blind: bool) -> Self {
         Self { key, several: None, encoded, is_blind, probed: None }
     }
 
@@ -139,7 +141,7 @@ impl<'a> Plan<'a> {
         Self::of(request, &routes)
     }
 
-    fn of(request: Step<'a>, routes: &[(u16, GroupId)]) -> Option<Self> {
+    pub(super) fn of(request: Step<'a>, routes: &[(u16, GroupId)]) -> Option<Self> {
         let mut plan = Self::default();
         if let Step::Write(entry) = request {
             plan.limit = ReplyLimit::of(entry).filter(|_| may_reply_long(request));
@@ -179,6 +181,7 @@ impl<'a> Plan<'a> {
         self.once = request.once();
         if let Some((_, steps)) = request.transaction() {
             (self.form, self.watched) = (Form::Exec, request.watched().collect());
+            self.needs_excerpts = self.watched.iter().any(|(_, version)| is_check(version));
             return steps.iter().try_for_each(|step| self.add_command(Step::decode(step)?));
         }
         match Decoded::of(request.inner())? {
@@ -221,6 +224,7 @@ impl<'a> Plan<'a> {
             decoded,
             Decoded::Write(Write::Set { presence: Presence::Any, answer: SetAnswer::Status, .. })
         );
+        self.needs_excerpts |= matches!(decoded, Decoded::Excerpt(_));
         let keys = decoded.keys();
         let several = Some(keys).filter(|keys| !matches!(keys, Keys::One(_)));
         let encoded = command.encode();
@@ -272,6 +276,11 @@ impl<'a> Plan<'a> {
     pub(super) fn is_script(&self) -> bool {
         matches!(self.commands[..], [(Merge::Known(reply), _), ..] if is_verdict(reply))
             && !crate::plant::ScriptPlant::ConflictCached.is_enabled()
+    }
+
+    /// Whether the coordinator runs steps on copies of keys.
+    pub(in crate::kv) fn fetches(&self) -> bool {
+        !self.fetched.is_empty()
     }
 
     pub(crate) fn is_read_only(&self) -> bool {

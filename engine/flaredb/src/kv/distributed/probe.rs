@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use engine::GroupId;
 
 use super::plan::{KeyStep, Merge, Plan};
 use crate::kv::answer::{error, nil, written};
@@ -159,6 +160,29 @@ impl<'a> Plan<'a> {
         }
         (if shape == Shape::Read { Merge::Streams } else { Merge::Chosen }, count)
     }
+}
+
+/// Runs a move, a pop or an XREAD across slots as commands on single keys, which `run` executes.
+/// Returns its answer, or `None` for any other command.
+pub(in crate::kv) fn run_by_key(
+    command: Step<'_>,
+    run: &mut dyn FnMut(Step<'_>) -> Vec<u8>,
+) -> Option<Vec<u8>> {
+    let keys @ Keys::Operation(operation) = Keys::of(command) else { return None };
+    let routes = Vec::from_iter(operation.keys().map(|key| (slot_of(key), GroupId(0))));
+    shape_of(&KeyStep { several: Some(keys), ..KeyStep::new(keys.first()?, Vec::new(), false) })?;
+    let plan = Plan::of(command, &routes).filter(|plan| !plan.fetches())?;
+    let mut run = |encoded: &[u8]| Step::decode(encoded).map(&mut *run).unwrap_or_default();
+    let probed = Vec::from_iter(plan.probes.iter().map(|(_, probe)| run(probe)));
+    let mut decider = Decider::new(probed.iter().map(Vec::as_slice).collect());
+    let answers = Vec::from_iter(plan.steps.iter().map(|step| match decider.decide(step) {
+        Some((answer, halves)) => {
+            halves.iter().for_each(|(_, half)| _ = run(&Step::Write(half).encode()));
+            answer
+        }
+        None => run(&step.encoded),
+    }));
+    Some(plan.merge(&Vec::from_iter(answers.iter().map(|answer| Some(&answer[..])))))
 }
 
 /// Whether a list move takes from the left, and whether it puts there. `None` for SMOVE.

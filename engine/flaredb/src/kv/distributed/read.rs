@@ -82,7 +82,7 @@ impl Kv {
         for query in Reader(queries).list().ok_or(false)?.iter() {
             let key = Keys::of_read(query).first().ok_or(false)?;
             let slot = slot_of(key);
-            let partition = &self.partitions[self.owner(slot).ok_or(true)?];
+            let index = self.owner(slot).ok_or(true)?;
             if self.is_locked(key) && !Plant::ReadIgnoresLock.is_enabled() {
                 return Err(false);
             }
@@ -90,8 +90,10 @@ impl Kv {
             answer.clear();
             let mut shared = None;
             if read_bytes <= RESULT_BYTES_MAX {
+                let partition = &mut self.partitions[index];
                 read_bytes += partition.fields_scanned_by(query).unwrap_or(0);
-                shared = partition.answer(&with_stamp(query.to_vec().into(), stamp), &mut answer);
+                let query = partition.name_used_pages(query).unwrap_or_else(|| query.to_vec().into());
+                shared = partition.answer(&with_stamp(query, stamp), &mut answer);
                 read_bytes += shared.as_ref().map_or(answer.len(), Bytes::len);
             }
             if read_bytes > RESULT_BYTES_MAX {

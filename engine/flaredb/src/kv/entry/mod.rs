@@ -55,6 +55,8 @@ pub(super) const CHECKED_ONCE: u8 = 35;
 pub(super) const CHECKED_MAIL: u8 = 36;
 // Starts a handoff job that leaves out the slots that arrive later.
 pub(super) const BOUNDED_JOB: u8 = 37;
+// `STAMPED_MAIL` that announces messages of command version 7.
+pub(super) const SCRIPT_MAIL: u8 = 38;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -39,6 +39,8 @@ pub(super) const READ_KEYS: u8 = 26;
 pub(super) const HEARTBEAT: u8 = 27;
 // A command of a collection. It is an `Operation`, not a `Query`.
 pub(super) const COLLECTION: u8 = 28;
+// A part of a key, for a script. It is an `ExcerptQuery`, not a `Query`.
+pub(super) const EXCERPT: u8 = 29;
 // The poll of a blocked client. It is never logged, so it has no command version.
 pub(super) const POLL: u8 = 30;
 

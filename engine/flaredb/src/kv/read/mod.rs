@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::answer::{ArrayWriter, behind, bulk, bulk_or_nil, error, integer, nil, old, status};
 use super::query::{KeyFilter, KeyKind, LifeUnit, Only, Query};
 use super::record::{Head, Record};
+use super::script::ExcerptQuery;
 use super::search::Search;
 use super::types::{Kind, Operation};
 use super::{PLACE_BITS, Partition, WRONG_TYPE};
@@ -132,7 +133,10 @@ impl Partition {
     /// Answers a collection command at a time of the group clock, or else at its own timestamp.
     fn answer_collection(&self, data: &[u8], time: Option<u64>, reply: &mut Vec<u8>) {
         let Some((stamp, operation)) = Operation::of_query(data) else {
-            return error(reply, UNKNOWN_QUERY);
+            return match ExcerptQuery::decode(data) {
+                Some(query) => self.answer_excerpt(query, reply),
+                None => error(reply, UNKNOWN_QUERY),
+            };
         };
         let stamp = time.unwrap_or_else(|| self.clock.at(stamp));
         let times = Times { clock: self.clock.now, stamp };

@@ -1,4 +1,4 @@
-//! Evaluates the requests whose keys are in one slot, on the leader's own data.
+//! Evaluates the requests whose keys are in one partition, on the leader's own data.
 //!
 //! The writes of a batch are applied speculatively in the order in which they will be proposed, so
 //! each script sees the state in which its effects entry is applied. A write whose effect is not
@@ -12,10 +12,11 @@ use engine::{Admission, EvaluationBatch, Op};
 use super::Runner;
 use super::journal::Savepoint;
 use super::request::{Request, is_evaluated};
-use super::store::{Scope, Store};
+use super::store::{Scope, Store, TOO_LARGE};
 use super::verdict::Verdict;
 use crate::kv::checked::ReplyLimit;
 use crate::kv::codec::header;
+use crate::kv::distributed::{KEYS_MAX, Plan};
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
 use crate::kv::request::Envelope;
@@ -25,6 +26,8 @@ use crate::plant::ScriptPlant;
 use crate::slots::slot_of;
 
 const NO_RUNNER: &str = "ERR this server was built without a script runner";
+const MANY_KEYS: &str = "ERR the keys of a script across slots and those that its writes name \
+                         exceed 10000; nothing was changed. Give the keys one hash tag";
 
 /// What a batch has changed.
 #[derive(Debug, Default)]
@@ -111,22 +114,56 @@ impl Kv {
             return None;
         };
         let partition = speculation.enter(&mut self.partitions, index, stamp);
-        let scope = Scope::Slot(slot_of(first_key));
+        let is_upgraded = self.script_runner.as_ref().is_some_and(|it| it.is_upgraded(batch.view()));
+        let slot = slot_of(first_key);
+        let scope = if is_upgraded { Scope::Partition(slot) } else { Scope::Slot(slot) };
         let mut store = Store::new(partition, scope, batch.command_bytes_max());
         store.locate_at(first_key);
         let verdict = match &self.script_runner {
             Some(runner) => store.evaluate(request, &**runner, batch.view()),
             None => Verdict::aborted(NO_RUNNER),
         };
-        let once = request.envelope().once();
-        let effects = store.effects_entry(&verdict, request, stamp);
-        let effects = effects.unwrap_or_else(|| unreachable!("the store has a first key"));
-        let reply_bytes = effects.len() + store.answer_bytes();
+        let (once, effects) = (request.envelope().once(), store.into_effects());
+        let encode = |verdict: &Verdict| {
+            let entry = effects.entry(verdict, request, stamp);
+            entry.unwrap_or_else(|| unreachable!("the store has a first key"))
+        };
+        let entry = encode(&verdict);
+        let reply_bytes = entry.len() + effects.answer_bytes;
         let is_certain = matches!(verdict, Verdict::Done { .. })
             && speculation.is_first_attempt(&self.partitions[index], once, reply_bytes)
-            && !self.may_wait(&effects);
-        batch.replace(effects);
-        is_certain.then_some(())
+            && !self.may_wait(&entry);
+        let is_in_slot = effects.used.keys().all(|key| slot_of(key) == slot);
+        let (entry, is_exact) = match is_in_slot {
+            true => (entry, true),
+            false => self
+                .across_slots(entry, stamp, batch.command_bytes_max())
+                .unwrap_or_else(|error| (encode(&Verdict::aborted(error)), false)),
+        };
+        batch.replace(entry);
+        (is_certain && is_exact).then_some(())
+    }
+
+    /// Makes an effects entry a distributed transaction of this group alone, which is still one
+    /// entry. Also returns whether it is certain to leave the state that the evaluation has left.
+    fn across_slots(
+        &self,
+        effects: Bytes,
+        stamp: u64,
+        bytes_max: usize,
+    ) -> Result<(Bytes, bool), &'static str> {
+        let (keys, slots) = Envelope::of_entry(&effects).slots();
+        if slots.len() == 1 {
+            return Ok((effects, true));
+        } else if keys > KEYS_MAX {
+            return Err(MANY_KEYS);
+        }
+        let op = Op::Write(effects);
+        let routes = Vec::from_iter(slots.iter().map(|slot| (*slot, self.group)));
+        let is_exact = !slots.iter().any(|slot| self.is_closing(*slot))
+            && Plan::new(&op, &routes).is_some_and(|plan| !plan.fetches());
+        let entry = Plan::begin(&op, &routes, stamp);
+        if entry.len() <= bytes_max { Ok((entry, is_exact)) } else { Err(TOO_LARGE) }
     }
 
     /// Applies a write that is not a script. Returns `None` if the batch must end.

@@ -2,14 +2,20 @@
 //!
 //! A [`Request`] is a script call, or a transaction that contains one. It never enters the log. It
 //! is evaluated against a [`Store`]: on the leader's data under an undo journal if its keys are in
-//! one slot (`leader`), and otherwise on a copy of them (`scratch`).
+//! one partition (`leader`), and otherwise on a copy of them (`scratch`). Of a large value, only
+//! the parts that the request uses are copied (`excerpt`, `needs`).
 //!
 //! The result is an ordinary transaction, the *effects entry*. It watches every key that the
 //! request has used. Its first step is the [`Verdict`] with the client's reply, and the other steps
-//! are the writes. If a watched key has changed, it has no effect and the request is run again.
+//! are the writes. If a watched key has changed in a way that matters (`checks`), it has no effect
+//! and the request is run again.
 
+mod checks;
+mod effects;
+mod excerpt;
 mod journal;
 mod leader;
+mod needs;
 mod replay;
 mod request;
 mod scratch;
@@ -23,7 +29,10 @@ use std::time::Duration;
 
 use engine::NodeView;
 
+pub(super) use self::checks::is_check;
+pub(super) use self::excerpt::ExcerptQuery;
 pub(super) use self::journal::Journal;
+pub(crate) use self::needs::Needs;
 pub(super) use self::request::is_evaluated;
 pub(crate) use self::request::{Request, ScriptCall, is_call};
 pub(crate) use self::scratch::{Evaluated, KEYS_MAX, Scratch};
@@ -48,6 +57,11 @@ pub(crate) trait Runner: std::fmt::Debug + Send + Sync + UnwindSafe + RefUnwindS
     /// Returns whether the memory limit refuses writes to one of `slots`.
     fn is_full(&self, _view: &NodeView, _slots: &mut dyn Iterator<Item = u16>) -> bool {
         false
+    }
+
+    /// Returns whether no node is known to lack command version 7.
+    fn is_upgraded(&self, _view: &NodeView) -> bool {
+        true
     }
 }
 

@@ -45,6 +45,12 @@ pub(super) fn exact_form(
     Some(Operation::encode(id, false, || 0, stamp, words.into_iter()))
 }
 
+/// Whether the exact form of a write differs only in a generated ID, and so suits any value.
+pub(super) fn has_returned_id(entry: &[u8]) -> bool {
+    let form = Operation::of_entry(entry).and_then(|(_, operation)| operation.command().exact_form);
+    matches!(form, Some(ExactForm::WithReturnedId))
+}
+
 /// Makes an expiry time relative, so that it cannot pass before the script's later writes, and
 /// replaces its condition with the result.
 fn exact_expiry(mut write: Write<'_>, answer: &[u8], unix_ms: u64) -> Option<Bytes> {

@@ -1,39 +1,35 @@
 //! The data that a request sees while it is evaluated, and the record of its effects.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use engine::NodeView;
 
+use super::checks::Checks;
+use super::effects::{Effects, HEAD_STEPS, Versions};
+use super::needs::Parts;
 use super::request::{Request, ScriptCall};
 use super::verdict::{Message, Verdict, put_reference};
 use super::{Context, Runner, replay};
 use crate::kv::answer::{ArrayWriter, changed, error, written};
-use crate::kv::checked::{TRANSACTION_TOO_LONG, checked, is_checked, is_too_long};
-use crate::kv::entry::{self, Step};
+use crate::kv::checked::{TRANSACTION_TOO_LONG, is_too_long};
+use crate::kv::distributed::run_by_key;
+use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
 use crate::kv::request::Envelope;
 use crate::kv::transaction::GROWTH_MAX;
-use crate::kv::{ABSENT, hash, memory, query};
-use crate::plant::ScriptPlant;
+use crate::kv::{ABSENT, Answer, hash, memory};
 use crate::slots::slot_of;
-
-/// The versions of keys, as WATCH compares them.
-pub(super) type Versions = BTreeMap<Vec<u8>, [u8; 8]>;
 
 /// The bytes that a watched key or a step takes in an entry besides its own.
 const ITEM_BYTES: usize = 16;
-
-/// The steps of an effects entry before its writes.
-const HEAD_STEPS: usize = 2;
 
 /// The answers to the writes. The reply to the effects entry has them too, and it can be forwarded
 /// only up to 64 MiB.
 const RETURNED_BYTES_MAX: usize = 56 << 20;
 
-const TOO_LARGE: &str = "ERR the script's writes and reply exceed the maximum log entry size; \
+pub(super) const TOO_LARGE: &str = "ERR the script's writes and reply exceed the maximum log entry size; \
                          nothing was changed";
 const GROWS_TOO_MUCH: &str = "ERR the script adds more than 32 MiB of data; nothing was changed";
 const RETURNS_TOO_MUCH: &str =
@@ -47,6 +43,8 @@ const MALFORMED: &str = "ERR internal error: malformed script request";
 pub(super) enum Scope<'a> {
     /// All keys of a slot.
     Slot(u16),
+    /// All keys of the partition that serves this slot.
+    Partition(u16),
     /// Copies of these keys, with the versions of the originals.
     Copies(&'a Versions),
 }
@@ -56,10 +54,14 @@ pub(super) enum Scope<'a> {
 pub(crate) struct Store<'a> {
     partition: &'a mut Partition,
     scope: Scope<'a>,
+    /// Set if the copies are excerpts.
+    parts: Option<&'a mut Parts>,
+    /// Set if the effects entry may have checks.
+    checks: Option<Checks>,
     /// The keys used, with their versions before the request.
     used: Versions,
     first_key: Option<Vec<u8>>,
-    /// Some key is not in the scope.
+    /// Some key is not in the scope, or the runner has missed something.
     lacks_keys: bool,
     /// The encoded steps of the effects entry after its head.
     writes: Vec<Vec<u8>>,
@@ -82,6 +84,8 @@ impl<'a> Store<'a> {
         Self {
             partition,
             scope,
+            parts: None,
+            checks: None,
             used: Versions::new(),
             first_key: None,
             lacks_keys: false,
@@ -96,6 +100,33 @@ impl<'a> Store<'a> {
         }
     }
 
+    /// Makes a store of excerpts, whose effects entry has checks if `has_checks`.
+    pub(super) fn with_parts(self, parts: Option<&'a mut Parts>, has_checks: bool) -> Self {
+        Self { parts, checks: has_checks.then(Checks::default), ..self }
+    }
+
+    /// Makes the request run again on copies, because the runner lacks something.
+    pub(crate) fn mark_incomplete(&mut self) {
+        self.lacks_keys = true;
+    }
+
+    /// Brings a list of keys up to date with the request's writes. `scan` is the [`Query::Scan`]
+    /// that selects them. Only the last page of a scan gains keys.
+    ///
+    /// [`Query::Scan`]: crate::kv::Query::Scan
+    pub(crate) fn update_listing(&self, keys: &mut Vec<Vec<u8>>, scan: &[u8], is_last: bool) {
+        keys.retain(|key| !self.used.contains_key(key) || self.partition.live_record(key).is_some());
+        let mut answer = Vec::new();
+        if is_last {
+            self.partition.answer_now(scan, &mut answer);
+        }
+        let Some(Answer::Page { items, .. }) = Answer::decode(&answer) else { return };
+        let is_created = |key: &&[u8]| self.used.get(*key) == Some(&ABSENT);
+        let mut created = BTreeSet::from_iter(items.iter().flatten().filter(is_created));
+        keys.iter().for_each(|key| _ = created.remove(&key[..]));
+        keys.extend(created.into_iter().map(<[u8]>::to_vec));
+    }
+
     /// Returns the time, in Unix milliseconds. It stands still during a request.
     pub(crate) fn unix_ms(&self) -> u64 {
         self.partition.clock.date_of(self.partition.clock.now)
@@ -104,19 +135,10 @@ impl<'a> Store<'a> {
     /// Returns the slots of the keys that a script can write, with repetitions.
     pub(crate) fn slots(&self) -> impl Iterator<Item = u16> + use<'a> {
         let (own, copies) = match self.scope {
-            Scope::Slot(slot) => (Some(slot), None),
+            Scope::Slot(slot) | Scope::Partition(slot) => (Some(slot), None),
             Scope::Copies(versions) => (None, Some(versions.keys().map(|key| slot_of(key)))),
         };
         own.into_iter().chain(copies.into_iter().flatten())
-    }
-
-    /// Returns whether the effects entry has steps besides its head.
-    pub(super) fn has_steps(&self) -> bool {
-        !self.writes.is_empty()
-    }
-
-    pub(super) fn answer_bytes(&self) -> usize {
-        self.answer_bytes
     }
 
     /// Runs a query or a write, and appends its answer.
@@ -127,13 +149,28 @@ impl<'a> Store<'a> {
         }
         keys.for_each(&mut |key| self.use_key(key));
         // On copies the script goes on, so that one run finds many of the keys that it lacks.
-        let is_outside = self.lacks_keys && matches!(self.scope, Scope::Slot(_));
+        let is_outside = self.lacks_keys && !matches!(self.scope, Scope::Copies(_));
         if let Some(text) = self.failure.or(is_outside.then_some(OTHER_SLOT)) {
             return error(answer, text);
         }
+        // The commit would copy the whole values of a command across slots.
+        if self.parts.is_some() || matches!(self.scope, Scope::Partition(_)) {
+            let mut run = |step: Step<'_>| {
+                let mut answer = Vec::new();
+                self.execute(step, &mut answer);
+                answer
+            };
+            if let Some(merged) = run_by_key(step, &mut run) {
+                return answer.extend_from_slice(&merged);
+            }
+        }
         match step {
             Step::Known(reply) => written(answer, reply),
-            Step::Read(query) => self.partition.answer_now(query, answer),
+            Step::Read(query) => {
+                let start = answer.len();
+                self.apply(step, answer, |partition, out| partition.answer_now(query, out));
+                self.checks.iter_mut().for_each(|checks| checks.add(step, &answer[start..]));
+            }
             Step::Write(entry) => match Envelope::of(step) {
                 request if request.transaction().is_some() => {
                     self.run_steps(request, answer, |store, step, out| store.execute(step, out));
@@ -150,9 +187,16 @@ impl<'a> Store<'a> {
         }
     }
 
+    fn apply(&mut self, step: Step<'_>, out: &mut Vec<u8>, run: impl Fn(&mut Partition, &mut Vec<u8>)) {
+        match &mut self.parts {
+            Some(parts) => parts.run(self.partition, step, out, run),
+            None => run(self.partition, out),
+        }
+    }
+
     fn write(&mut self, entry: &[u8], answer: &mut Vec<u8>) {
         let (start, before) = (answer.len(), self.partition.bytes());
-        self.partition.write_speculatively(entry, answer);
+        self.apply(Step::Write(entry), answer, |it, out| it.write_speculatively(entry, out));
         self.grown_bytes += self.partition.bytes().saturating_sub(before);
         self.answer_bytes += answer.len() - start;
         // The effects entry must stay clear of the limit at which a transaction skips writes.
@@ -164,12 +208,20 @@ impl<'a> Store<'a> {
         }
         // It had no effect, and would make a checked entry fail.
         if is_too_long(&answer[start..]) {
-            return;
+            return self.checks.iter_mut().for_each(|it| it.exclude(Keys::of_entry(entry)));
         }
         self.dated.extend(replay::dated_key(entry, &self.dated).map(<[u8]>::to_vec));
         let is_copy = matches!(self.scope, Scope::Copies(_));
         let exact = replay::exact_form(entry, &answer[start..], self.unix_ms(), is_copy);
-        self.record(Step::Write(exact.as_deref().unwrap_or(entry)));
+        let step = Step::Write(exact.as_deref().unwrap_or(entry));
+        match &mut self.checks {
+            Some(checks) if exact.is_none() || replay::has_returned_id(entry) => {
+                checks.add(step, &answer[start..]);
+            }
+            Some(checks) => checks.exclude(Keys::of(step)),
+            None => {}
+        }
+        self.record(step);
     }
 
     fn record(&mut self, step: Step<'_>) {
@@ -213,11 +265,11 @@ impl<'a> Store<'a> {
         if self.used.contains_key(key) || !self.reserve(key.len()) {
             return;
         }
+        let (partition, now) = (&*self.partition, self.partition.clock.now);
+        let own = || partition.version_of(partition.record_at(key, now), now);
         let version = match self.scope {
-            Scope::Slot(slot) => (slot == slot_of(key)).then(|| {
-                let (partition, now) = (&*self.partition, self.partition.clock.now);
-                partition.version_of(partition.record_at(key, now), now)
-            }),
+            Scope::Slot(slot) => (slot == slot_of(key)).then(own),
+            Scope::Partition(_) => partition.descriptor.slots.contains(slot_of(key)).then(own),
             Scope::Copies(versions) => versions.get(key).copied(),
         };
         self.lacks_keys |= version.is_none();
@@ -250,6 +302,7 @@ impl<'a> Store<'a> {
     /// A client watches before any step, but RESTORE tests for absence after earlier writes.
     fn has_version(&mut self, key: &[u8], version: &[u8]) -> bool {
         self.use_key(key);
+        self.checks.iter_mut().for_each(|checks| checks.exclude(Keys::One(key)));
         if version != ABSENT {
             return self.used.get(key).is_some_and(|own| own == version);
         }
@@ -307,7 +360,9 @@ impl<'a> Store<'a> {
             }
         }
         self.reserve(answer.len());
-        if self.lacks_keys && self.failure.is_none() {
+        // An incomplete run on excerpts may have exceeded a limit only because of what it missed.
+        let is_incomplete = self.parts.as_ref().map(|it| it.is_incomplete() || self.lacks_keys);
+        if is_incomplete.unwrap_or(self.lacks_keys && self.failure.is_none()) {
             let mut keys = Vec::from_iter(self.used.keys().cloned());
             keys.sort_by_key(|key| Some(key) != self.first_key.as_ref());
             return Verdict::NeedsKeys(keys);
@@ -344,32 +399,11 @@ impl<'a> Store<'a> {
         is_finished
     }
 
-    /// Encodes the effects entry. Returns `None` if the request has no keys.
-    pub(super) fn effects_entry(
-        &self,
-        verdict: &Verdict,
-        request: Request<'_>,
-        stamp: u64,
-    ) -> Option<Bytes> {
-        let first_key = self.first_key.as_deref()?;
-        let is_done = matches!(verdict, Verdict::Done { .. });
-        let keeps_writes = is_done || ScriptPlant::AbortKeepsWrites.is_enabled();
-        // The key of the first step locates the session, and routes an entry without writes.
-        let locator = Step::Read(&query::count(0, [first_key].into_iter())).encode();
-        let head: [_; HEAD_STEPS] = [verdict.encode(), locator];
-        let steps = head.iter().chain(self.writes.iter().filter(|_| keeps_writes));
-        let is_watched = is_done && !ScriptPlant::KeysNotWatched.is_enabled();
-        let watched = self.used.iter().filter(|_| is_watched);
-        let watched = watched.flat_map(|(key, version)| [&key[..], version]);
-        let entry = entry::transaction(stamp, watched, steps.map(Vec::as_slice));
-        let once = request.envelope().once();
-        Some(match once.filter(|_| !matches!(verdict, Verdict::NeedsKeys(_))) {
-            Some(once) => once.wrap(&entry, stamp),
-            // The replies of the commands that run at the commit have not been measured.
-            None if is_checked(request.entry) && matches!(self.scope, Scope::Copies(_)) => {
-                checked(entry)
-            }
-            None => entry,
-        })
+    /// Returns the effects of the request that has been evaluated.
+    pub(super) fn into_effects(self) -> Effects {
+        let is_copy = matches!(self.scope, Scope::Copies(_));
+        let room = self.entry_bytes_max.saturating_sub(self.entry_bytes);
+        let Self { first_key, used, writes, checks, answer_bytes, .. } = self;
+        Effects { first_key, used, writes, checks, is_copy, room, answer_bytes }
     }
 }

@@ -30,7 +30,7 @@ pub use contents::Contents;
 pub(crate) use db::{Db, DbMut};
 pub(crate) use error::{Error, Result};
 pub(crate) use operation::Operation;
-pub(super) use pages::PREFIX_BYTES;
+pub(super) use pages::{FIXED_PAGES, PREFIX_BYTES};
 pub(crate) use pages::{Collection, CollectionMut, Pages, PagesMut};
 pub(crate) use reply::Reply;
 pub(super) use rewrite::{first_token, is_null};

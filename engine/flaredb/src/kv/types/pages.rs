@@ -15,7 +15,7 @@ use crate::plant::CollectionPlant;
 pub(in crate::kv) const PREFIX_BYTES: usize = 5;
 const ROOT_OFFSET: usize = Head::BYTES + PREFIX_BYTES;
 /// [`PagesMut::allocate`] returns no lower number.
-const FIXED_PAGES: u64 = 8;
+pub(in crate::kv) const FIXED_PAGES: u64 = 8;
 
 /// Read access to numbered pages.
 pub(crate) trait Pages<'a>: Copy {
