@@ -89,6 +89,13 @@ pub trait Protocol: 'static {
         None
     }
 
+    /// Returns whether the client awaits the reply to a write that another connection of the shard
+    /// submits for it, for example in a shared batch. The engine then treats the connection as if it
+    /// had a write in flight: a half-close or a shutdown waits for the reply. The default is false.
+    fn has_delegated_write(&self) -> bool {
+        false
+    }
+
     /// Returns the reply bytes that the protocol buffers until the current output is sent. If this
     /// is nonzero, [`Protocol::on_bytes`] is called after that send. The bytes count toward the
     /// output limits.

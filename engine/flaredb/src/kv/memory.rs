@@ -34,8 +34,8 @@ const ACCURACY: u64 = 256;
 
 /// The text of the refusal.
 pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-const UNDECIDED: &str = "UNCERTAIN the memory limit is reached, and an earlier attempt of this \
-                         write may still be in progress";
+pub(super) const UNDECIDED: &str = "UNCERTAIN the memory limit is reached, and an earlier attempt \
+                                    of this write may still be in progress";
 
 /// Returns whether `reply` refuses a whole request because of the memory limit.
 pub(crate) fn is_out_of_memory(reply: &[u8]) -> bool {

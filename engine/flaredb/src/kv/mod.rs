@@ -23,6 +23,7 @@
 
 mod answer;
 mod apply;
+pub(crate) mod batch;
 pub(crate) mod blocking;
 pub(crate) mod checked;
 mod codec;
@@ -49,6 +50,7 @@ mod read;
 mod record;
 mod rename;
 pub(crate) mod request;
+pub(crate) mod resend;
 pub(crate) mod routing;
 pub(crate) mod script;
 mod search;

@@ -6,7 +6,7 @@
 
 use engine::Op;
 
-use super::checked::{is_checked, may_reply_long};
+use super::checked::is_checked;
 use super::entry::{CHECKED_ONCE, CHECKED_TRANSACTION, ONCE, Step, TRANSACTION};
 use super::keys::Keys;
 use super::script::{ScriptCall, is_call, is_verdict};
@@ -193,22 +193,6 @@ impl<'a> Envelope<'a> {
         });
         all.extend(self.watched().map(|(key, _)| map(key)));
         all
-    }
-
-    /// Whether the request has the same effect and reply as one step among many of a transaction.
-    /// It names one key, and a write neither returns a value nor creates a much larger one.
-    pub(crate) fn is_batchable(&self) -> bool {
-        let command = Decoded::of(self.inner).filter(|_| !self.has_session());
-        let has_one_key = match command.map_or(Keys::None, Decoded::keys) {
-            Keys::Listed(list, step) => list.len() == step,
-            keys => matches!(keys, Keys::One(_)),
-        };
-        has_one_key
-            && match command {
-                Some(Decoded::Write(Write::SetRange { .. })) => false,
-                Some(Decoded::Write(Write::AddFloat { .. } | Write::HashAddFloat { .. })) => true,
-                _ => matches!(self.inner, Step::Read(_)) || !may_reply_long(self.inner),
-            }
     }
 }
 

@@ -68,6 +68,10 @@ metrics! {
     /// Client connections closed because of a RESP protocol error.
     protocol_errors = PerCore(|door| door.protocol_errors.read()),
         INFO "protocol_errors" after "redirects";
+    /// Entries sent to learn the outcome of a forwarded write after it was lost.
+    write_fences: Counter, INFO "write_fences" after "locked_keys";
+    /// Transactions that combined the commands of several client connections.
+    shared_batches: Counter, INFO "shared_batches" after "write_fences";
     /// Subscribers disconnected at a limit.
     pubsub_clients_evicted: Counter, INFO "pubsub_clients_evicted" after "pubsub_waiting_bytes";
     /// Pub/sub messages and wake-ups that the queue to a peer refused or discarded.

@@ -7,10 +7,12 @@ pub(crate) mod loading;
 pub(crate) mod memory;
 pub(crate) mod metrics;
 mod node_messages;
+mod per_core;
 pub(crate) mod process;
 pub(crate) mod pubsub;
 pub(crate) mod scans;
 mod scripts;
+pub(crate) mod sessions;
 pub(crate) mod slowlog;
 pub(crate) mod topology;
 pub(crate) mod totals;
@@ -34,14 +36,11 @@ use crate::config::tuning::{Tunable, Tuning};
 use crate::kv::handoff::{NodeOwnership, Ownership};
 use crate::kv::{
     CHECKED_VERSION, COLLECTION_VERSION, COMMAND_VERSION, Kv, KvGauges, TRANSACTION_VERSION,
-    session_number,
 };
 use crate::resp::Limits;
 use crate::slots::{SlotMap, SlotTable};
 use crate::sync::lock;
 
-/// So many bits of a session's number are the node's.
-const SESSION_NODE_BITS: u32 = 8;
 /// While commands come, totals are noted this often, for rates.
 const SAMPLE_EVERY_MS: u64 = 1000;
 
@@ -108,6 +107,7 @@ pub struct Server {
     limits: Limits,
     doors: Vec<DoorCounters>,
     counters: Vec<metrics::Counters>,
+    cores: Vec<per_core::PerCore>,
     groups: Groups,
     ownership: Arc<NodeOwnership>,
     clients: Mutex<BTreeMap<u64, ClientEntry>>,
@@ -147,6 +147,7 @@ impl Server {
             limits: Limits::for_values(settings.value_bytes_max),
             doors: (0..settings.shards.max(1)).map(|_| DoorCounters::default()).collect(),
             counters: (0..settings.shards.max(1)).map(|_| metrics::Counters::default()).collect(),
+            cores: (0..settings.shards.max(1)).map(|_| per_core::PerCore::default()).collect(),
             groups: Groups::new(slots.groups()),
             ownership,
             clients: Mutex::default(),
@@ -419,13 +420,6 @@ impl Server {
             totals.misses += gauges.misses.read();
         }
         totals
-    }
-
-    /// The number of a new session: the time, then what tells those of one millisecond apart.
-    pub(crate) fn new_session(&self, unix_ms: u64, node: NodeId) -> u64 {
-        let here = self.sessions.fetch_add(1, Ordering::Relaxed);
-        let low = here << SESSION_NODE_BITS | node.0 & ((1 << SESSION_NODE_BITS) - 1);
-        session_number(unix_ms, low)
     }
 
     /// What the keys of all groups with a replica here take in memory, in bytes.

@@ -39,6 +39,8 @@ pub(super) struct Connection {
     wrote: bool,
     /// The reply to a write may be unsent. It can hold the only copy of what the write removed.
     owes_write: bool,
+    /// The last result of [`Protocol::has_delegated_write`].
+    has_delegated: bool,
     /// While it is over an output limit: the socket's unsent bytes, and since when they are unsent.
     stalled: Option<(usize, Instant)>,
     /// Input bytes that the protocol has not consumed: it needs more input or more capacity.
@@ -107,6 +109,7 @@ impl Connection {
             bytes: 0,
             wrote: false,
             owes_write: false,
+            has_delegated: false,
             stalled: None,
             unread: 0,
             unread_peak: 0,
@@ -130,10 +133,15 @@ impl Connection {
         self.kept > 0
     }
 
+    fn awaits_outcome(&self) -> bool {
+        self.outstanding > 0 || self.has_delegated
+    }
+
     /// Returns the connection's share of the shard's budgets.
     pub(super) fn release(mut self, shared: &mut Shared) {
         self.set_timer(None, shared);
         shared.outstanding -= self.outstanding;
+        shared.delegated -= usize::from(self.has_delegated);
         shared.bytes -= self.bytes;
         shared.unread -= self.unread;
         shared.output_bytes -= self.output_bytes;
@@ -263,6 +271,10 @@ impl Connection {
             self.asked_hold = context.held;
         }
         self.kept = self.protocol.kept_bytes();
+        shared.delegated -= usize::from(self.has_delegated);
+        self.has_delegated = self.protocol.has_delegated_write();
+        shared.delegated += usize::from(self.has_delegated);
+        self.owes_write |= self.has_delegated;
         let bytes_in = input_before.saturating_sub(input.len());
         let bytes_out = context.output.len() - output_before;
         let (full, shard_full) = (context.is_full(), !context.has_room());
@@ -289,7 +301,7 @@ impl Connection {
         self.submit_requests(&forwarded, shared, io);
         let call = Call { feeding, consumed: bytes_in > 0, full, shard_full, closing };
         self.settle(call, input, io.now, shared, io.sockets);
-        if self.asked_hold && bytes_in > 0 && self.outstanding == 0 {
+        if self.asked_hold && bytes_in > 0 && !self.awaits_outcome() {
             // The protocol yielded for this turn, and no outcome will wake it.
             self.feed_soon(shared);
         }
@@ -361,7 +373,7 @@ impl Connection {
         // Only a wake-up can end such a pause, so keep reading to notice a client that closes.
         let awaits_wakeup = self.asked_hold
             && !(consumed || full || self.paused)
-            && self.outstanding == 0
+            && !self.awaits_outcome()
             && self.output_bytes == 0;
         // Unconsumed input is then an incomplete command, or the commands behind such a pause. What
         // exceeds the socket's input buffer can never complete.
@@ -401,7 +413,7 @@ impl Connection {
         // A client that half-closes its connection still receives all its replies.
         let owed = self.held && !awaits_wakeup
             || self.resuming
-            || self.outstanding > 0
+            || self.awaits_outcome()
             || self.has_buffered_replies();
         sockets.hold(self.socket, owed && !closing);
         self.closing = closing;
@@ -438,7 +450,7 @@ impl Connection {
     fn note_output(&mut self, unsent: usize, shared: &mut Shared) {
         shared.output_bytes = shared.output_bytes - self.output_bytes + unsent + self.kept;
         self.output_bytes = unsent + self.kept;
-        self.owes_write &= self.outstanding > 0 || self.output_bytes > 0;
+        self.owes_write &= self.awaits_outcome() || self.output_bytes > 0;
     }
 
     fn feed_soon(&mut self, shared: &mut Shared) {

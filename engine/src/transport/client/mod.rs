@@ -85,9 +85,9 @@ impl Connections {
         self.keys.get(&socket).copied()
     }
 
-    /// Returns the requests in flight over all connections.
+    /// Returns the requests in flight over all connections, including delegated writes.
     pub(crate) fn outstanding(&self) -> usize {
-        self.shared.outstanding
+        self.shared.outstanding + self.shared.delegated
     }
 
     /// Whether buffered replies are still being streamed to a client that reads them.

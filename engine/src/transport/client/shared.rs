@@ -26,6 +26,8 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<ShardMetrics>,
     /// Requests in flight over all open connections.
     pub(super) outstanding: usize,
+    /// Connections that wait for a write which another one submits.
+    pub(super) delegated: usize,
     /// Bytes of the requests in flight.
     pub(super) bytes: usize,
     /// Unconsumed input bytes.
@@ -65,6 +67,7 @@ impl Shared {
             limits,
             metrics,
             outstanding: 0,
+            delegated: 0,
             bytes: 0,
             unread: 0,
             output_bytes: 0,

@@ -6,9 +6,10 @@ use engine::Op;
 use super::table::{WaiterId, Wanted};
 use crate::kv::codec::{put_bytes, put_value, start};
 use crate::kv::request::Envelope;
+use crate::kv::resend::aborting;
 use crate::kv::sessions::Numbered;
 use crate::kv::types::{Args, Kind, Operation, is_null};
-use crate::kv::{Answer, entry, query};
+use crate::kv::{Answer, query};
 use crate::spec::{BLOCKING, Keys};
 
 #[derive(Debug)]
@@ -109,9 +110,7 @@ impl BlockingCommand {
     /// The request that ends a wait under `FLARE.ONCE`. The session caches its null reply, so that
     /// a duplicate that is still blocked cannot take an element afterwards.
     pub(crate) fn closing(&self, stamp: u64) -> Op {
-        // No key has an empty version, so the transaction aborts with a null reply.
-        let watched = [&self.keys[0][..], b""].into_iter();
-        self.write(entry::transaction(stamp, watched, std::iter::empty()), stamp)
+        self.write(aborting(&self.keys[0], stamp), stamp)
     }
 
     fn write(&self, entry: Bytes, stamp: u64) -> Op {

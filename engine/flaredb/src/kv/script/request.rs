@@ -86,7 +86,7 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the request and its first key.
-    pub(super) fn decode(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+    pub(in crate::kv) fn decode(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (REQUEST, _, operands) = header(bytes)? else { return None };
         let mut reader = Reader(operands);
         let (id, first_key) = (reader.u64()?, reader.bytes()?);

@@ -1,25 +1,27 @@
 //! Forwards commands: all those of the standalone port, and those with keys in several slots.
 //!
 //! They take effect in send order because only one [`Job`] runs at a time, and never together with
-//! a request that is not forwarded. To keep pipelines fast, a run of simple writes or of reads
-//! becomes one job: a transaction with one step per command. Scripts take this path on both ports,
-//! because they may have to be run again.
+//! a request that is not forwarded. To keep pipelines fast, a run of commands becomes one
+//! [batch](crate::kv::batch). A run that writes to several groups also shares its job with those of
+//! [other connections](super::batch_queue). Scripts take this path on both ports, because they may
+//! have to be run again.
 
 use std::collections::VecDeque;
 
-use engine::{Op, Outcome, ProtocolContext, RequestError, Ticket};
+use engine::{NodeView, Op, Outcome, ProtocolContext, RequestError, Ticket};
 
+use super::batch_queue::{Run, Settled};
 use super::{Connection, State};
 use crate::command::CommandError;
-use crate::kv::distributed::{KEYS_MAX, is_over_limit};
-use crate::kv::request::{Envelope, step_of};
-use crate::kv::script::is_call;
-use crate::kv::{Answer, entry, hash, memory};
+use crate::kv::batch::{Layout, Shape, merge};
+use crate::kv::distributed::KEYS_MAX;
+use crate::kv::request::Envelope;
+use crate::kv::{hash, later};
 use crate::server::job::{Job, KeyedJob, ScriptJob, without_redirect};
 use crate::slots::Route;
 
-/// Parsing pauses while this many commands or bytes wait. A batch has at most as many.
-const COMMANDS_MAX: usize = 256;
+/// Parsing pauses while this many commands or bytes wait.
+const COMMANDS_MAX: usize = 1024;
 const BYTES_MAX: usize = 256 << 10;
 /// A shorter run is faster one command at a time, unless all its keys are in one group.
 const BATCH_COMMANDS_MIN: usize = 4;
@@ -31,14 +33,8 @@ struct Command {
     op: Op,
     /// In ascending order, and not empty.
     slots: Vec<u16>,
-    is_batchable: bool,
-    has_script: bool,
-}
-
-impl Command {
-    fn writes(&self) -> bool {
-        matches!(self.op, Op::Write(_))
-    }
+    /// `None` if it must run alone.
+    shape: Option<Shape>,
 }
 
 /// The forwarded commands of a connection.
@@ -48,6 +44,8 @@ pub(super) struct Forwarded {
     bytes: usize,
     /// How many of the first commands belong to the running job.
     running: usize,
+    /// Set while this connection's job is a batch of several commands.
+    pub(super) layout: Option<Layout>,
 }
 
 impl Forwarded {
@@ -76,12 +74,7 @@ impl Connection {
 
     /// Queues the current command. Its reply may have up to `values` values.
     pub(super) fn forward(&mut self, op: Op, values: usize, context: &mut ProtocolContext<'_>) {
-        let request = Envelope::of_op(&op);
-        let ((keys, mut slots), has_script) = (request.slots(), request.has_script());
-        let is_batchable = match has_script {
-            true => is_call(step_of(&op)) && slots.len() == 1,
-            false => self.session.standalone && request.is_batchable(),
-        };
+        let (keys, mut slots) = Envelope::of_op(&op).slots();
         if slots.len() > 1 && keys > KEYS_MAX {
             self.watching = None;
             return self.refuse(&CommandError::MANY_KEYS, context);
@@ -93,8 +86,9 @@ impl Connection {
             self.watching = None;
             return;
         }
-        let command = Command { ticket: self.ticket(), op, slots, is_batchable, has_script };
-        self.push(0, Route::default(), values, command.writes(), State::Outstanding);
+        let (shape, writes) = (Shape::of(&op, keys), matches!(op, Op::Write(_)));
+        let command = Command { ticket: self.ticket(), op, slots, shape };
+        self.push(0, Route::default(), values, writes, State::Outstanding);
         self.forwarded.bytes += command.op.bytes();
         self.forwarded.commands.push_back(command);
     }
@@ -102,6 +96,7 @@ impl Connection {
     pub(super) fn groups_of(&self, slots: &[u16]) -> Vec<engine::GroupId> {
         let table = self.server.slot_table();
         let mut groups = Vec::from_iter(slots.iter().map(|slot| table.group_of(*slot)));
+        groups.sort_unstable();
         groups.dedup();
         groups
     }
@@ -110,99 +105,122 @@ impl Connection {
     #[inline]
     pub(super) fn start_forwarded(&mut self, context: &mut ProtocolContext<'_>) {
         while self.forwarded.is_busy() && self.forwarded.running == 0 {
-            let (job, commands) = self.next_job(context);
-            self.forwarded.running = commands;
-            self.start_job(job, self.forwarded.commands[0].ticket, context);
-        }
-    }
-
-    /// Returns the job for the first commands, and their number.
-    fn next_job(&self, context: &ProtocolContext<'_>) -> (Job, usize) {
-        let (all, first) = (&self.forwarded.commands, &self.forwarded.commands[0]);
-        if first.has_script {
-            return self.next_script_job(context);
-        }
-        let joins = |next: &&Command| !next.has_script && next.writes() == first.writes();
-        let run = all.iter().take_while(|next| next.is_batchable && joins(next));
-        let mut slots = Vec::from_iter(run.clone().map(|command| command.slots[0]));
-        let commands = slots.len();
-        slots.sort_unstable();
-        slots.dedup();
-        let is_batch = commands > 1
-            && (commands >= BATCH_COMMANDS_MIN || self.groups_of(&slots).len() == 1)
-            && self.server.node_without_transactions(context.view()).is_none();
-        let (op, slots, commands) = if is_batch {
-            let steps = Vec::from_iter(run.map(|command| step_of(&command.op).encode()));
-            let steps = steps.iter().map(Vec::as_slice);
-            (Op::Write(entry::transaction(self.now, std::iter::empty(), steps)), slots, commands)
-        } else {
-            (first.op.clone(), first.slots.clone(), 1)
-        };
-        (Job::Keyed(KeyedJob::new(op, slots, first.writes(), context.unix_ms())), commands)
-    }
-
-    /// A run of scripts in one slot becomes one request.
-    fn next_script_job(&self, context: &ProtocolContext<'_>) -> (Job, usize) {
-        let (all, first) = (&self.forwarded.commands, &self.forwarded.commands[0]);
-        let joins = |next: &&Command| next.has_script && next.slots == first.slots;
-        let run = all.iter().take_while(|next| next.is_batchable && joins(next));
-        let commands = run.clone().count().max(1);
-        let entry = match &first.op {
-            Op::Write(entry) if commands == 1 => entry.clone(),
-            _ => {
-                let steps = Vec::from_iter(run.map(|command| step_of(&command.op).encode()));
-                entry::transaction(self.now, std::iter::empty(), steps.iter().map(Vec::as_slice))
+            let run = self.next_run(context.view());
+            self.forwarded.running = run.ops.len();
+            match self.queue_for(&run, context.view(), context.unix_ms()) {
+                Some(queue) => self.join_queue(queue, run, context),
+                None => self.start_run(run, context),
             }
-        };
-        // The ID is logged. The shift gives the same IDs as in the releases, which fixtures pin.
-        let origin = [context.view().node().0, self.session.id, first.ticket.0 << 16];
-        let id = hash(context.unix_micros(), origin.map(u64::to_le_bytes).as_flattened());
-        let job = ScriptJob::new(entry, id, commands > 1, &self.server, context.unix_ms());
-        (Job::Script(Box::new(job)), commands)
+        }
     }
 
-    /// Gives the commands of the finished job their replies.
+    /// Returns the first command, and those after it that form a batch with it.
+    fn next_run(&self, view: &NodeView) -> Run {
+        let (all, first) = (&self.forwarded.commands, &self.forwarded.commands[0]);
+        let (ops, slots) = (vec![first.op.clone()], first.slots.clone());
+        let mut run = Run { ops, slots, shape: first.shape.unwrap_or_default() };
+        if all.len() == 1 || first.shape.is_none() {
+            return run;
+        }
+        let (own, checks) = (run.shape, self.server.supports_checked_entries(view));
+        let mut spans_slots = first.slots.len() > 1;
+        for next in all.iter().skip(1) {
+            // The leader evaluates scripts in one slot, which is faster than a larger batch.
+            let is_apart = own.has_scripts()
+                && next.slots != first.slots
+                && (first.slots.len() == 1 || next.slots.len() == 1);
+            let sum = next.shape.map(|shape| run.shape + shape);
+            let Some(shape) = sum.filter(|sum| !is_apart && sum.is_valid(checks)) else { break };
+            run.ops.push(next.op.clone());
+            run.slots.extend(&next.slots);
+            run.shape = shape;
+            spans_slots |= next.slots.len() > 1;
+        }
+        let is_faster = run.ops.len() >= BATCH_COMMANDS_MIN
+            || spans_slots
+            || self.groups_of(&run.slots).len() == 1;
+        if !is_faster || self.server.node_without_transactions(view).is_some() {
+            run.ops.truncate(1);
+            run.slots.truncate(first.slots.len());
+            run.shape = own;
+        }
+        run
+    }
+
+    /// Starts the job of a run, which may have the commands of other connections too.
+    pub(super) fn start_run(&mut self, run: Run, context: &mut ProtocolContext<'_>) {
+        let Run { mut ops, mut slots, shape } = run;
+        let (ticket, is_batch) = (self.forwarded.commands[0].ticket, ops.len() > 1);
+        let (op, writes) = if is_batch {
+            self.now = later(self.now, context.unix_ms());
+            let (entry, layout) = merge(ops.iter(), shape, self.now);
+            self.forwarded.layout = Some(layout);
+            slots.sort_unstable();
+            slots.dedup();
+            (Op::Write(entry), shape.writes())
+        } else {
+            let writes = matches!(ops[0], Op::Write(_));
+            (ops.swap_remove(0), writes)
+        };
+        let job = match op {
+            Op::Write(entry) if Envelope::of_entry(&entry).has_script() => {
+                // The ID is logged. The shift gives the IDs of the releases, which fixtures pin.
+                let origin = [context.view().node().0, self.session.id, ticket.0 << 16];
+                let id = hash(context.unix_micros(), origin.map(u64::to_le_bytes).as_flattened());
+                let job = ScriptJob::new(entry, id, is_batch, &self.server, context.unix_ms());
+                Job::Script(Box::new(job))
+            }
+            op => Job::Keyed(Box::new(KeyedJob::new(op, slots, writes))),
+        };
+        self.start_job(job, ticket, context);
+    }
+
+    /// Handles the outcome of this connection's job.
     pub(super) fn finish_forwarded(&mut self, outcome: Outcome, context: &mut ProtocolContext<'_>) {
+        let settled = match (self.forwarded.layout.take(), outcome.map_err(without_redirect)) {
+            (Some(layout), Ok(reply)) => {
+                layout.split(&reply).map_or(Settled::TooLarge, Settled::Replies)
+            }
+            (Some(_), Err(RequestError::TooLarge | RequestError::TooNew { .. })) => {
+                Settled::TooLarge
+            }
+            (_, outcome) => Settled::Outcome(outcome),
+        };
+        let settled = self.finish_batch(settled);
+        self.settle_run(settled, context);
+    }
+
+    /// Gives the commands of the current run their replies, or leaves them for another job.
+    pub(super) fn settle_run(&mut self, settled: Settled, context: &mut ProtocolContext<'_>) {
         let commands = std::mem::take(&mut self.forwarded.running);
         debug_assert!((1..=self.forwarded.commands.len()).contains(&commands));
-        let outcome = outcome.map_err(without_redirect);
-        if commands > 1 && self.exceeds_batch_limits(&outcome) {
-            let batch = self.forwarded.commands.iter_mut().take(commands);
-            return batch.for_each(|command| command.is_batchable = false);
-        }
-        let mut answers = match outcome.as_ref().map(|reply| (reply, Answer::decode(reply))) {
-            Ok((reply, Some(Answer::Answers(all)))) if commands > 1 => {
-                Some(all.iter().flatten().map(|answer| reply.slice_ref(answer)))
-            }
-            _ => None,
-        };
+        self.membership.note(&settled, context.unix_ms());
         // After these errors, later commands could overtake the command or its retry.
         let breaks_order = |error: &RequestError| {
             error.is_retryable() || matches!(error, RequestError::Uncertain { .. })
         };
-        let failed = outcome.as_ref().is_err_and(breaks_order);
-        for place in 0..if failed { self.forwarded.commands.len() } else { commands } {
-            let Some(Command { ticket, slots, .. }) = self.forwarded.pop() else { break };
-            let outcome = match answers.as_mut().and_then(Iterator::next) {
-                Some(answer) => Ok(answer),
-                None if place < commands => outcome.clone(),
-                None => Err(RequestError::NoLeader),
-            };
-            if let Some(error) = self.refusal_to_fence(&outcome) {
-                self.fence_groups(&self.groups_of(&slots), error);
+        match settled {
+            Settled::Replies(all) => all.into_iter().for_each(|it| self.settle(Ok(it), context)),
+            Settled::Outcome(outcome) => {
+                (0..commands).for_each(|_| self.settle(outcome.clone(), context));
+                while outcome.as_ref().is_err_and(breaks_order) && self.forwarded.is_busy() {
+                    self.settle(Err(RequestError::NoLeader), context);
+                }
             }
-            self.finish(ticket, outcome, context);
+            Settled::TooLarge => {
+                let run = self.forwarded.commands.iter_mut().take(commands);
+                run.for_each(|command| command.shape = None);
+            }
+            Settled::Excluded => {}
         }
     }
 
-    /// Whether a batch had no effect, and its commands might succeed one at a time.
-    fn exceeds_batch_limits(&self, outcome: &Outcome) -> bool {
-        match outcome.as_ref().map(|reply| Answer::decode(reply)) {
-            Ok(Some(Answer::Answers(all))) if !self.forwarded.commands[0].writes() => {
-                all.iter().flatten().any(is_over_limit)
-            }
-            Ok(_) => outcome.as_ref().is_ok_and(|reply| memory::is_out_of_memory(reply)),
-            Err(error) => matches!(error, RequestError::TooLarge | RequestError::TooNew { .. }),
+    /// Gives the first command its outcome.
+    fn settle(&mut self, outcome: Outcome, context: &mut ProtocolContext<'_>) {
+        let Some(Command { ticket, slots, .. }) = self.forwarded.pop() else { return };
+        if let Some(error) = self.refusal_to_fence(&outcome) {
+            self.fence_groups(&self.groups_of(&slots), error);
         }
+        self.finish(ticket, outcome, context);
     }
 }

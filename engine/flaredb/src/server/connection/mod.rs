@@ -17,6 +17,7 @@ use crate::server::job::FanOut;
 use crate::server::render;
 use crate::slots::Route;
 use crate::state::{DoorCounters, Server};
+use batches::Membership;
 use blocking::Blocking;
 use budget::ReplyBudget;
 use clock::{DeferredRead, StalledRead};
@@ -28,6 +29,8 @@ use runner::{Jobs, is_job};
 use timing::CommandTrace;
 use transaction::PendingWatch;
 
+mod batch_queue;
+mod batches;
 mod blocking;
 mod budget;
 mod clock;
@@ -68,6 +71,7 @@ pub struct Connection {
     routing: Routing,
     jobs: Jobs,
     forwarded: Forwarded,
+    membership: Membership,
     blocking: Blocking,
     /// The input bytes that the last call of `on_bytes` left.
     unparsed: usize,
@@ -141,6 +145,7 @@ impl Connection {
             routing: Routing::default(),
             jobs: Jobs::default(),
             forwarded: Forwarded::default(),
+            membership: Membership::default(),
             blocking: Blocking::default(),
             unparsed: 0,
             deferred_reads: Vec::new(),
@@ -376,6 +381,15 @@ impl Protocol for Connection {
     fn on_wake(&mut self, context: &mut ProtocolContext<'_>) {
         self.wake_pubsub(context);
         self.wake_job(context);
+        if self.membership.is_member() {
+            self.poll_queue(context);
+            self.start_forwarded(context);
+            self.advance(context);
+        }
+    }
+
+    fn has_delegated_write(&self) -> bool {
+        self.membership.is_member()
     }
 
     fn pipeline(&self) -> Option<PipelineId> {

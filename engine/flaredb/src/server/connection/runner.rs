@@ -3,11 +3,13 @@
 //! A blocking command and an exclusive fan-out run alone. Otherwise one job runs for the forwarded
 //! commands, and one for each admin step.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use engine::{GroupId, Outcome, ProtocolContext, Ticket};
 
 use super::Connection;
+use crate::plant::Plant;
 use crate::server::job::{Cluster, Event, Job, Next, Outgoing, Round};
 
 /// The top bits of a job's ticket. The others hold a round number and the index of a request.
@@ -37,10 +39,16 @@ impl Jobs {
             Job::FanOut(fan_out) => fan_out.is_exclusive(),
         })
     }
+
+    /// Removes the job of the forwarded commands.
+    pub(super) fn take_forwarded(&mut self) -> Option<Running> {
+        let is_forwarded = |it: &Running| matches!(it.job, Job::Keyed(_) | Job::Script(_));
+        Some(self.running.remove(self.running.iter().position(is_forwarded)?))
+    }
 }
 
 #[derive(Debug)]
-struct Running {
+pub(super) struct Running {
     job: Job,
     /// The ticket of the job's first command.
     command: Ticket,
@@ -64,12 +72,22 @@ impl Connection {
         command: Ticket,
         context: &mut ProtocolContext<'_>,
     ) {
+        let running = Running { job, command, round_number: 0, round: Round::default() };
+        self.add_job(running, Event::Start, context);
+    }
+
+    /// Continues the job of a connection that has closed.
+    pub(super) fn adopt_job(&mut self, running: Running, context: &mut ProtocolContext<'_>) {
+        let restarts = Plant::OrphanedBatchRestarted.is_enabled();
+        self.add_job(running, if restarts { Event::Start } else { Event::Adopted }, context);
+    }
+
+    fn add_job(&mut self, running: Running, event: Event, context: &mut ProtocolContext<'_>) {
         assert!(self.jobs.exclusive().is_none(), "parsing pauses for an exclusive job");
         let jobs = &mut self.jobs;
         jobs.round_number = jobs.round_number.wrapping_add(1);
-        let (round_number, round) = (jobs.round_number, Round::default());
-        jobs.running.push(Running { job, command, round_number, round });
-        self.drive(self.jobs.running.len() - 1, Event::Start, context);
+        jobs.running.push(Running { round_number: jobs.round_number, ..running });
+        self.drive(self.jobs.running.len() - 1, event, context);
     }
 
     /// Reports the outcome of a job's request.
@@ -97,8 +115,13 @@ impl Connection {
 
     fn drive(&mut self, place: usize, event: Event, context: &mut ProtocolContext<'_>) {
         let (table, view, unix_ms) = (self.server.slot_table(), context.view(), context.unix_ms());
+        let (server, shard, unawaited) = (&*self.server, self.shard, &RefCell::default());
+        let cluster = Cluster { server, shard, table, view, unix_ms, unawaited };
         let running = &mut self.jobs.running[place];
-        let next = running.job.resume(event, &mut running.round, Cluster { table, view, unix_ms });
+        let next = running.job.resume(event, &mut running.round, cluster);
+        for (group, op) in unawaited.take() {
+            context.forward(group, op, Ticket::NOBODY);
+        }
         if matches!(next, Next::Send(_) | Next::Pause) {
             self.jobs.round_number = self.jobs.round_number.wrapping_add(1);
             running.round_number = self.jobs.round_number;

@@ -16,7 +16,6 @@ use crate::kv::blocking::{
 use crate::kv::handoff::Inspect;
 use crate::kv::request::Envelope;
 use crate::kv::{changed_reply, failure};
-use crate::plant::CollectionPlant;
 use crate::slots::slot_of;
 
 /// The interval between polls. They renew the registrations, and cover lost wake-ups.
@@ -279,7 +278,7 @@ impl BlockingJob {
             self.phase = Phase::Queued { slot: first };
             return Next::Wait;
         }
-        let mut job = Box::new(KeyedJob::new(op, slots, !self.command.is_read(), cluster.unix_ms));
+        let mut job = Box::new(KeyedJob::new(op, slots, !self.command.is_read()));
         let next = job.start(cluster);
         self.run(job, purpose, next, cluster)
     }
@@ -302,11 +301,8 @@ impl BlockingJob {
 
     fn after_attempt(&mut self, purpose: Purpose, outcome: Outcome, cluster: Cluster<'_>) -> Next {
         self.waiter.end_turn();
-        let is_retried = |error: &RequestError| {
-            error.is_retryable() || CollectionPlant::UncertainPopRetried.is_enabled()
-        };
         match outcome {
-            Err(error) if is_retried(&error) => {
+            Err(error) if error.is_retryable() => {
                 // An earlier attempt of the session may have a reply that no poll would show.
                 let must_attempt = self.command.has_session() && !self.was_empty;
                 return self.retry(error, must_attempt || purpose == Purpose::Close, cluster);

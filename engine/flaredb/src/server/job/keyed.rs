@@ -1,50 +1,53 @@
-//! Runs one forwarded request in rounds, wherever its keys are.
+//! Runs one forwarded request, and [resends](crate::kv::resend) it if its outcome is lost.
 
 use bytes::Bytes;
-use engine::{GroupId, Op, Outcome, RequestError};
+use engine::{Op, Outcome, RequestError};
 
-use super::{Cluster, EAGER_MS, Next, WAIT_MS_MAX};
-use crate::kv::distributed::{Plan, ReadRound, rerouted};
-use crate::kv::handoff::Inspect;
-use crate::kv::{Answer, Query, Write, changed_reply, routing};
+use super::attempt::Attempt;
+use super::{Cluster, Next, WAIT_MS_MAX};
+use crate::kv::Answer;
+use crate::kv::resend::{Resend, is_session_error};
+use crate::plant::{CollectionPlant, Plant};
+use crate::slots::slot_of;
+use crate::state::sessions::Lease;
 
-/// The round that is in flight.
+/// How often a request is resent. Each time follows the loss of a leader.
+const RESENDS_MAX: u8 = 4;
+
+/// What the current attempt sends.
 #[derive(Debug)]
-enum Phase {
-    /// The request itself, to the owner of its only slot.
-    Single,
-    /// An entry that advances the clock for a read.
-    Clock,
-    /// Reads without locks, and the replies of the round before.
-    Read(Option<ReadRound>),
-    Transaction,
-    /// A request whose round trip paces the wait for a slot. Its reply may be a slot table.
-    Probe,
-    Pause,
+enum Stage {
+    /// The request as it is. After an unknown outcome, it is resent only if it changes nothing.
+    Plain { is_harmless: bool },
+    /// The write under a session of this node.
+    Numbered(Numbered),
+    /// The fence for that write, which failed with `error` at this time.
+    Fence { write: Numbered, error: RequestError, since_ms: u64 },
+}
+
+#[derive(Debug)]
+struct Numbered {
+    lease: Lease,
+    /// Locates the session.
+    key: Bytes,
 }
 
 #[derive(Debug)]
 pub(crate) struct KeyedJob {
     op: Op,
     slots: Vec<u16>,
-    /// It goes to one group as it is, not as a distributed transaction.
-    is_single: bool,
     writes: bool,
     /// A read replies `Changed` where it would have to take locks.
     avoids_locks: bool,
-    /// The owners of `slots` in the current attempt.
-    routes: Vec<(u16, GroupId)>,
-    phase: Phase,
-    since_ms: u64,
+    /// `None` before the start and after the end.
+    running: Option<(Attempt, Stage)>,
+    resends: u8,
 }
 
 impl KeyedJob {
     /// `slots` are those of the request's keys, and not empty.
-    pub(crate) fn new(op: Op, slots: Vec<u16>, writes: bool, unix_ms: u64) -> Self {
-        // A batch of reads has the form of a write.
-        let is_single = slots.len() == 1 && writes == matches!(op, Op::Write(_));
-        let (routes, phase) = (Vec::new(), Phase::Pause);
-        Self { op, slots, is_single, writes, avoids_locks: false, routes, phase, since_ms: unix_ms }
+    pub(crate) fn new(op: Op, slots: Vec<u16>, writes: bool) -> Self {
+        Self { op, slots, writes, avoids_locks: false, running: None, resends: 0 }
     }
 
     /// Makes a read reply `Changed` where it would have to take locks.
@@ -52,141 +55,110 @@ impl KeyedJob {
         Self { avoids_locks, ..self }
     }
 
-    /// Begins an attempt with the current routes. No earlier one has had any effect.
+    /// Sends the request. No earlier attempt has had any effect, or ever will.
     pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
-        if cluster.unix_ms.abs_diff(self.since_ms) > WAIT_MS_MAX {
-            return Next::Finish(Err(RequestError::NoLeader));
-        }
-        self.routes.clear();
-        for &slot in &self.slots {
-            let route = cluster.table.route(slot);
-            if route.is_in_transit() {
-                return self.ask_for_routes(route.group());
-            } else if route.is_throttled() && self.writes {
-                // The timestamps also tell the group when its handoff has stalled.
-                return self.send(Phase::Probe, route.group(), advance_clock(cluster));
-            }
-            self.routes.push((slot, route.group()));
-        }
-        if self.is_single {
-            return self.send(Phase::Single, self.routes[0].1, self.op.clone());
-        }
-        // Mail is addressed to one generation of a group.
-        for run in self.routes.chunk_by_mut(|a, b| a.1 == b.1) {
-            // An unknown group is new or merged away, and gossip will tell which.
-            let Some(group) = cluster.view.with_group(run[0].1, |spec| spec.id) else {
-                self.phase = Phase::Pause;
-                return Next::Pause;
-            };
-            run.iter_mut().for_each(|route| route.1 = group);
-        }
-        let plan = self.plan();
-        if plan.is_read_only() {
-            self.read(queries(&plan, cluster), None)
-        } else {
-            self.begin(plan.coordinator(), cluster)
-        }
+        let (Op::Write(entry), true) = (&self.op, self.writes) else {
+            return self.send_plain(true, cluster);
+        };
+        let key = match Resend::of(entry) {
+            Resend::AfterFence(key) => entry.slice_ref(key),
+            resend => return self.send_plain(resend == Resend::Freely, cluster),
+        };
+        let group = cluster.table.group_of(slot_of(&key));
+        let Cluster { server, shard, view, unix_ms, .. } = cluster;
+        let lease = server.lease(shard, group, view.node(), unix_ms);
+        let op = Op::Write(lease.sequence().wrap(entry));
+        self.send(op, self.slots.clone(), Stage::Numbered(Numbered { lease, key }), cluster)
     }
 
     /// Continues with the outcomes of the last round, in the order of its requests.
     pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
-        let phase = std::mem::replace(&mut self.phase, Phase::Pause);
-        let replies = match (outcomes.into_iter().collect::<Result<Vec<_>, _>>(), &phase) {
-            (Ok(replies), _) => replies,
-            // The route names a group that was merged away. Gossip will correct it.
-            (Err(RequestError::UnknownGroup(_)), _) => return Next::Pause,
-            (Err(RequestError::Uncertain { .. }), phase)
-                if !self.writes || matches!(phase, Phase::Probe) =>
-            {
-                return Next::Finish(Err(RequestError::NoLeader));
+        let Some((attempt, _)) = &mut self.running else { unreachable!("no round is in flight") };
+        let next = attempt.resume(outcomes, cluster);
+        self.follow(next, cluster)
+    }
+
+    fn send_plain(&mut self, is_harmless: bool, cluster: Cluster<'_>) -> Next {
+        self.send(self.op.clone(), self.slots.clone(), Stage::Plain { is_harmless }, cluster)
+    }
+
+    fn send(&mut self, op: Op, slots: Vec<u16>, stage: Stage, cluster: Cluster<'_>) -> Next {
+        let mut attempt = Attempt::new(op, slots, self.writes, self.avoids_locks, cluster.unix_ms);
+        let next = attempt.start(cluster);
+        self.running = Some((attempt, stage));
+        self.follow(next, cluster)
+    }
+
+    fn follow(&mut self, next: Next, cluster: Cluster<'_>) -> Next {
+        let Next::Finish(outcome) = next else { return next };
+        let Some((_, stage)) = self.running.take() else { unreachable!("an attempt has ended") };
+        let is_lost = matches!(outcome, Err(RequestError::Uncertain { .. }));
+        match (stage, outcome) {
+            (Stage::Plain { is_harmless: true }, _) if is_lost => self.resend(cluster),
+            (Stage::Plain { .. }, outcome) => Next::Finish(outcome),
+            (Stage::Numbered(_), _) if is_lost && skips_fence() => self.resend(cluster),
+            (Stage::Numbered(write), Err(error)) if is_lost => {
+                self.fence(write, error, cluster.unix_ms, cluster)
             }
-            (Err(error), _) => return Next::Finish(Err(error)),
-        };
-        if let Some(group) = replies.iter().find_map(|reply| rerouted(reply)) {
-            return self.ask_for_routes(group);
-        }
-        let reply = replies.first().cloned().unwrap_or_default();
-        match phase {
-            Phase::Single => self.after_single(reply, cluster),
-            // The leader would restamp a plain retry, which could then be behind again.
-            Phase::Clock => match &self.op {
-                Op::Read(query) => {
-                    let op = Op::Read(Query::Recent(query).encode(0));
-                    self.send(Phase::Single, self.routes[0].1, op)
+            // The limits of the session must not become those of the command.
+            (Stage::Numbered(_), outcome) if is_refused_for_session(&outcome) => {
+                self.send_plain(false, cluster)
+            }
+            (Stage::Numbered(write), outcome) => write.finish(outcome, cluster),
+            (Stage::Fence { write, error, since_ms }, outcome) => match outcome {
+                Ok(reply) if Answer::decode(&reply) == Some(Answer::Changed) => {
+                    self.resend(cluster)
                 }
-                _ => unreachable!("only a read waits for the clock"),
+                Ok(reply) if !is_session_error(&reply) => write.finish(Ok(reply), cluster),
+                _ if is_lost && cluster.unix_ms.abs_diff(since_ms) < WAIT_MS_MAX => {
+                    self.fence(write, error, since_ms, cluster)
+                }
+                _ => Next::Finish(Err(error)),
             },
-            Phase::Read(earlier) => self.after_read(earlier, replies, cluster),
-            Phase::Transaction => Next::Finish(Ok(reply)),
-            Phase::Probe => {
-                Inspect::merge_reply(&reply, cluster.table);
-                let is_eager = cluster.unix_ms.abs_diff(self.since_ms) <= EAGER_MS;
-                if is_eager { self.start(cluster) } else { Next::Pause }
-            }
-            Phase::Pause => self.start(cluster),
         }
     }
 
-    fn after_single(&mut self, reply: Bytes, cluster: Cluster<'_>) -> Next {
-        let group = self.routes[0].1;
-        if routing::moved(&reply).is_some() {
-            self.ask_for_routes(group)
-        } else if let Some(Answer::Behind { .. }) = Answer::decode(&reply) {
-            self.send(Phase::Clock, group, advance_clock(cluster))
-        } else {
-            Next::Finish(Ok(reply))
-        }
-    }
-
-    fn after_read(
+    fn fence(
         &mut self,
-        earlier: Option<ReadRound>,
-        replies: Vec<Bytes>,
+        write: Numbered,
+        error: RequestError,
+        since_ms: u64,
         cluster: Cluster<'_>,
     ) -> Next {
-        match (ReadRound::new(replies), earlier) {
-            (Some(round), None) if !round.is_atomic() => {
-                self.read(queries(&self.plan(), cluster), Some(round))
-            }
-            (Some(round), earlier) if earlier.as_ref().is_none_or(|e| round.confirms(e)) => {
-                Next::Finish(Ok(round.reply(&self.plan())))
-            }
-            _ if self.avoids_locks => Next::Finish(Ok(changed_reply())),
-            _ => self.begin(self.plan().coordinator(), cluster),
+        let op = Op::Write(write.lease.sequence().fence(&write.key, cluster.unix_ms));
+        let slots = vec![slot_of(&write.key)];
+        cluster.server.counters(cluster.shard).write_fences.add(1);
+        self.send(op, slots, Stage::Fence { write, error, since_ms }, cluster)
+    }
+
+    fn resend(&mut self, cluster: Cluster<'_>) -> Next {
+        self.resends += 1;
+        match self.resends > RESENDS_MAX {
+            true => Next::Finish(Err(RequestError::NoLeader)),
+            false => self.start(cluster),
         }
     }
+}
 
-    fn plan(&self) -> Plan<'_> {
-        let plan = Plan::new(&self.op, &self.routes);
-        plan.unwrap_or_else(|| unreachable!("every command with keys in several slots has a plan"))
-    }
-
-    fn read(&mut self, requests: Vec<(GroupId, Op)>, earlier: Option<ReadRound>) -> Next {
-        self.phase = Phase::Read(earlier);
-        Next::Send(requests)
-    }
-
-    fn begin(&mut self, coordinator: GroupId, cluster: Cluster<'_>) -> Next {
-        let entry = Plan::begin(&self.op, &self.routes, cluster.unix_ms);
-        self.send(Phase::Transaction, coordinator, Op::Write(entry))
-    }
-
-    fn ask_for_routes(&mut self, group: GroupId) -> Next {
-        self.send(Phase::Probe, group, Op::Read(Inspect::SlotTable.encode()))
-    }
-
-    fn send(&mut self, phase: Phase, group: GroupId, op: Op) -> Next {
-        self.phase = phase;
-        Next::Send(vec![(group, op)])
+impl Numbered {
+    fn finish(self, outcome: Outcome, cluster: Cluster<'_>) -> Next {
+        if let Some(sequence) = self.lease.end(outcome.as_ref().map_or(0, Bytes::len)) {
+            let group = cluster.table.group_of(slot_of(&self.key));
+            let fence = sequence.fence(&self.key, cluster.unix_ms);
+            cluster.unawaited.borrow_mut().push((group, Op::Write(fence)));
+        }
+        Next::Finish(outcome)
     }
 }
 
-/// The requests of one round of reads.
-fn queries(plan: &Plan<'_>, cluster: Cluster<'_>) -> Vec<(GroupId, Op)> {
-    let queries = ReadRound::queries(plan, cluster.unix_ms).into_iter().map(Op::Read);
-    plan.groups().iter().copied().zip(queries).collect()
+/// Whether a write had no effect, and might succeed without its session.
+fn is_refused_for_session(outcome: &Outcome) -> bool {
+    match outcome {
+        Ok(reply) => is_session_error(reply),
+        Err(error) => matches!(error, RequestError::TooLarge | RequestError::TooNew { .. }),
+    }
 }
 
-fn advance_clock(cluster: Cluster<'_>) -> Op {
-    Op::Write(Write::AdvanceClock.encode(cluster.unix_ms))
+fn skips_fence() -> bool {
+    Plant::ResentWithoutFence.is_enabled() || CollectionPlant::UncertainPopRetried.is_enabled()
 }

@@ -1,18 +1,22 @@
 //! Jobs: the state machines of commands that take several round trips. They perform no I/O; the
 //! connection's runner sends their requests and reports the outcomes.
 
+mod attempt;
 mod blocking;
 mod fan_out;
 mod keyed;
 mod script;
 
-use engine::{GroupId, NodeView, Op, Outcome, RequestError};
+use std::cell::RefCell;
+
+use engine::{GroupId, Index, LogId, NodeView, Op, Outcome, RequestError, Term};
 
 pub(super) use self::blocking::BlockingJob;
 pub(super) use self::fan_out::{FanOut, Request};
 pub(super) use self::keyed::KeyedJob;
 pub(super) use self::script::ScriptJob;
 use crate::slots::SlotTable;
+use crate::state::Server;
 
 /// How long a command waits for the new owner of its slot. Covers the election of a leader.
 pub(super) const WAIT_MS_MAX: u64 = 5000;
@@ -22,9 +26,13 @@ pub(super) const EAGER_MS: u64 = 20;
 /// What a job needs to route its requests.
 #[derive(Clone, Copy)]
 pub(super) struct Cluster<'a> {
+    pub(super) server: &'a Server,
+    pub(super) shard: usize,
     pub(super) table: &'a SlotTable,
     pub(super) view: &'a NodeView,
     pub(super) unix_ms: u64,
+    /// Collects requests to forward whose outcomes nobody needs.
+    pub(super) unawaited: &'a RefCell<Vec<(GroupId, Op)>>,
 }
 
 /// What has happened to a job.
@@ -34,6 +42,8 @@ pub(super) enum Event {
     Outcome(usize, Outcome),
     /// The connection's timer has fired, or its waker was called.
     Wake,
+    /// The job has moved to another connection, so the missing outcomes of its round never come.
+    Adopted,
 }
 
 /// What the runner does next for a job.
@@ -61,7 +71,7 @@ pub(super) struct Outgoing {
 /// A job. All but a fan-out continue only when they have all outcomes of a round.
 #[derive(Debug)]
 pub(super) enum Job {
-    Keyed(KeyedJob),
+    Keyed(Box<KeyedJob>),
     Script(Box<ScriptJob>),
     Blocking(Box<BlockingJob>),
     FanOut(Box<FanOut>),
@@ -79,12 +89,11 @@ impl Job {
             (Self::FanOut(job), Event::Outcome(index, outcome)) => {
                 job.resume(index, outcome, cluster)
             }
-            (job, Event::Outcome(index, outcome)) => match (job, round.add(index, outcome)) {
-                (Self::Keyed(job), Some(all)) => job.resume(all, cluster),
-                (Self::Script(job), Some(all)) => job.resume(all, cluster),
-                (Self::Blocking(job), Some(all)) => job.resume(all, cluster),
-                _ => Next::Wait,
+            (job, Event::Outcome(index, outcome)) => match round.add(index, outcome) {
+                Some(all) => job.end_round(all, cluster),
+                None => Next::Wait,
             },
+            (job, Event::Adopted) => job.end_round(round.abandon(), cluster),
         };
         match &next {
             Next::Send(requests) => round.begin(requests.len()),
@@ -92,6 +101,15 @@ impl Job {
             Next::Continue(_) | Next::Wait | Next::Finish(_) => {}
         }
         next
+    }
+
+    fn end_round(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+        match self {
+            Self::Keyed(job) => job.resume(outcomes, cluster),
+            Self::Script(job) => job.resume(outcomes, cluster),
+            Self::Blocking(job) => job.resume(outcomes, cluster),
+            Self::FanOut(_) => unreachable!("a fan-out takes its outcomes one at a time"),
+        }
     }
 }
 
@@ -118,6 +136,13 @@ impl Round {
         assert!(earlier.is_none(), "a request has one outcome");
         self.awaited -= 1;
         (self.awaited == 0).then(|| self.outcomes.drain(..).flatten().collect())
+    }
+
+    /// Returns all outcomes, of which the missing ones are unknown.
+    fn abandon(&mut self) -> Vec<Outcome> {
+        let lost = RequestError::Uncertain { id: LogId::new(Term(0), Index(0)) };
+        self.awaited = 0;
+        self.outcomes.drain(..).map(|outcome| outcome.unwrap_or(Err(lost))).collect()
     }
 }
 

@@ -137,8 +137,7 @@ impl ScriptJob {
         }
         let op = Op::Write(Scratch::read(&self.keys, now));
         let (_, slots) = Envelope::of_op(&op).slots();
-        let mut job =
-            KeyedJob::new(op, slots, false, now).avoiding_locks(!self.has_priority(cluster));
+        let mut job = KeyedJob::new(op, slots, false).avoiding_locks(!self.has_priority(cluster));
         let next = job.start(cluster);
         self.follow(Phase::Read(job, now), next, cluster)
     }
@@ -183,7 +182,7 @@ impl ScriptJob {
     }
 
     fn commit(&mut self, op: Op, slots: Vec<u16>, cluster: Cluster<'_>) -> Next {
-        let mut job = KeyedJob::new(op, slots, true, cluster.unix_ms);
+        let mut job = KeyedJob::new(op, slots, true);
         let next = job.start(cluster);
         self.follow(Phase::Commit(job), next, cluster)
     }

@@ -1,0 +1,193 @@
+//! One attempt of a forwarded request: the rounds that reach its keys, wherever they are.
+
+use bytes::Bytes;
+use engine::{GroupId, Op, Outcome, RequestError};
+
+use super::{Cluster, EAGER_MS, Next, WAIT_MS_MAX};
+use crate::kv::distributed::{Plan, ReadRound, rerouted};
+use crate::kv::handoff::Inspect;
+use crate::kv::{Answer, Query, Write, changed_reply, routing};
+
+/// The round that is in flight.
+#[derive(Debug)]
+enum Phase {
+    /// The request itself, to the owner of its only slot.
+    Single,
+    /// An entry that advances the clock for a read.
+    Clock,
+    /// Reads without locks, and the replies of the round before.
+    Read(Option<ReadRound>),
+    Transaction,
+    /// A request whose round trip paces the wait for a slot. Its reply may be a slot table.
+    Probe,
+    Pause,
+}
+
+#[derive(Debug)]
+pub(super) struct Attempt {
+    op: Op,
+    slots: Vec<u16>,
+    /// It goes to one group as it is, not as a distributed transaction.
+    is_single: bool,
+    writes: bool,
+    /// A read replies `Changed` where it would have to take locks.
+    avoids_locks: bool,
+    /// The owners of `slots` in the current attempt.
+    routes: Vec<(u16, GroupId)>,
+    phase: Phase,
+    since_ms: u64,
+}
+
+impl Attempt {
+    /// `slots` are those of the request's keys, and not empty.
+    pub(super) fn new(
+        op: Op,
+        slots: Vec<u16>,
+        writes: bool,
+        avoids_locks: bool,
+        unix_ms: u64,
+    ) -> Self {
+        // A batch of reads has the form of a write.
+        let is_single = slots.len() == 1 && writes == matches!(op, Op::Write(_));
+        let (routes, phase) = (Vec::new(), Phase::Pause);
+        Self { op, slots, is_single, writes, avoids_locks, routes, phase, since_ms: unix_ms }
+    }
+
+    /// Sends the request on the current routes. No earlier round has had any effect.
+    pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
+        if cluster.unix_ms.abs_diff(self.since_ms) > WAIT_MS_MAX {
+            return Next::Finish(Err(RequestError::NoLeader));
+        }
+        self.routes.clear();
+        for &slot in &self.slots {
+            let route = cluster.table.route(slot);
+            if route.is_in_transit() {
+                return self.ask_for_routes(route.group());
+            } else if route.is_throttled() && self.writes {
+                // The timestamps also tell the group when its handoff has stalled.
+                return self.send(Phase::Probe, route.group(), advance_clock(cluster));
+            }
+            self.routes.push((slot, route.group()));
+        }
+        if self.is_single {
+            return self.send(Phase::Single, self.routes[0].1, self.op.clone());
+        }
+        // Mail is addressed to one generation of a group.
+        for run in self.routes.chunk_by_mut(|a, b| a.1 == b.1) {
+            // An unknown group is new or merged away, and gossip will tell which.
+            let Some(group) = cluster.view.with_group(run[0].1, |spec| spec.id) else {
+                self.phase = Phase::Pause;
+                return Next::Pause;
+            };
+            run.iter_mut().for_each(|route| route.1 = group);
+        }
+        let plan = self.plan();
+        if plan.is_read_only() {
+            self.read(queries(&plan, cluster), None)
+        } else {
+            self.begin(plan.coordinator(), cluster)
+        }
+    }
+
+    /// Continues with the outcomes of the last round, in the order of its requests.
+    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+        let phase = std::mem::replace(&mut self.phase, Phase::Pause);
+        let replies = match (outcomes.into_iter().collect::<Result<Vec<_>, _>>(), &phase) {
+            (Ok(replies), _) => replies,
+            // The route names a group that was merged away. Gossip will correct it.
+            (Err(RequestError::UnknownGroup(_)), _) => return Next::Pause,
+            (Err(RequestError::Uncertain { .. }), phase)
+                if !self.writes || !matches!(phase, Phase::Single | Phase::Transaction) =>
+            {
+                return Next::Pause;
+            }
+            (Err(error), _) => return Next::Finish(Err(error)),
+        };
+        if let Some(group) = replies.iter().find_map(|reply| rerouted(reply)) {
+            return self.ask_for_routes(group);
+        }
+        let reply = replies.first().cloned().unwrap_or_default();
+        match phase {
+            Phase::Single => self.after_single(reply, cluster),
+            // The leader would restamp a plain retry, which could then be behind again.
+            Phase::Clock => match &self.op {
+                Op::Read(query) => {
+                    let op = Op::Read(Query::Recent(query).encode(0));
+                    self.send(Phase::Single, self.routes[0].1, op)
+                }
+                _ => unreachable!("only a read waits for the clock"),
+            },
+            Phase::Read(earlier) => self.after_read(earlier, replies, cluster),
+            Phase::Transaction => Next::Finish(Ok(reply)),
+            Phase::Probe => {
+                Inspect::merge_reply(&reply, cluster.table);
+                let is_eager = cluster.unix_ms.abs_diff(self.since_ms) <= EAGER_MS;
+                if is_eager { self.start(cluster) } else { Next::Pause }
+            }
+            Phase::Pause => self.start(cluster),
+        }
+    }
+
+    fn after_single(&mut self, reply: Bytes, cluster: Cluster<'_>) -> Next {
+        let group = self.routes[0].1;
+        if routing::moved(&reply).is_some() {
+            self.ask_for_routes(group)
+        } else if let Some(Answer::Behind { .. }) = Answer::decode(&reply) {
+            self.send(Phase::Clock, group, advance_clock(cluster))
+        } else {
+            Next::Finish(Ok(reply))
+        }
+    }
+
+    fn after_read(
+        &mut self,
+        earlier: Option<ReadRound>,
+        replies: Vec<Bytes>,
+        cluster: Cluster<'_>,
+    ) -> Next {
+        match (ReadRound::new(replies), earlier) {
+            (Some(round), None) if !round.is_atomic() => {
+                self.read(queries(&self.plan(), cluster), Some(round))
+            }
+            (Some(round), earlier) if earlier.as_ref().is_none_or(|e| round.confirms(e)) => {
+                Next::Finish(Ok(round.reply(&self.plan())))
+            }
+            _ if self.avoids_locks => Next::Finish(Ok(changed_reply())),
+            _ => self.begin(self.plan().coordinator(), cluster),
+        }
+    }
+
+    fn plan(&self) -> Plan<'_> {
+        let plan = Plan::new(&self.op, &self.routes);
+        plan.unwrap_or_else(|| unreachable!("every command with keys in several slots has a plan"))
+    }
+
+    fn read(&mut self, requests: Vec<(GroupId, Op)>, earlier: Option<ReadRound>) -> Next {
+        self.phase = Phase::Read(earlier);
+        Next::Send(requests)
+    }
+
+    fn begin(&mut self, coordinator: GroupId, cluster: Cluster<'_>) -> Next {
+        let entry = Plan::begin(&self.op, &self.routes, cluster.unix_ms);
+        self.send(Phase::Transaction, coordinator, Op::Write(entry))
+    }
+
+    fn ask_for_routes(&mut self, group: GroupId) -> Next {
+        self.send(Phase::Probe, group, Op::Read(Inspect::SlotTable.encode()))
+    }
+
+    fn send(&mut self, phase: Phase, group: GroupId, op: Op) -> Next {
+        self.phase = phase;
+        Next::Send(vec![(group, op)])
+    }
+}
+
+/// The requests of one round of reads.
+fn queries(plan: &Plan<'_>, cluster: Cluster<'_>) -> Vec<(GroupId, Op)> {
+    let queries = ReadRound::queries(plan, cluster.unix_ms).into_iter().map(Op::Read);
+    plan.groups().iter().copied().zip(queries).collect()
+}
+
+fn advance_clock(cluster: Cluster<'_>) -> Op {
+    Op::Write(Write::AdvanceClock.encode(cluster.unix_ms))
+}
