@@ -7,6 +7,8 @@ mod blocking;
 #[path = "cross_slot/collections.rs"]
 mod collections;
 mod common;
+#[path = "cross_slot/scripts.rs"]
+mod scripts;
 
 use common::{Client, Host, OTHER};
 use engine::{GroupId, LogId, NodeId, NodeSpec, Op, StateMachine, Ticket};

@@ -156,6 +156,9 @@ fn script_bugs_are_found() {
         (sim::ScriptPlant::KeysNotWatched, "Strict Serializability"),
         (sim::ScriptPlant::ConflictCached, "Client Errors"),
         (sim::ScriptPlant::AbortKeepsWrites, "Linearizability"),
+        (sim::ScriptPlant::MissingPartIgnored, "Strict Serializability"),
+        (sim::ScriptPlant::AnswersNotCompared, "Strict Serializability"),
+        (sim::ScriptPlant::ReadNotConfirmed, "Strict Serializability"),
     ] {
         let mut scenario = Scenario::default();
         scenario.script_plant = Some(plant);

@@ -97,14 +97,14 @@ pub(super) const COMMANDS: &[Spec] = &[
         .summary("Counts keys in slots this node leads.")
         .tips(&[tip::ALL_SHARDS, tip::SUM])
         .run(dbsize),
-    Meta::new("scan", -2, Keys::None, READ | KEYSPACE)
+    Meta::new("scan", -2, Keys::None, READ)
         .docs(
             "cursor [MATCH pattern] [COUNT count] [TYPE type]",
             "Iterates over keys in slots this node leads.",
         )
         .tips(&[tip::VARIES, tip::SPECIAL_REQUEST, tip::SPECIAL_REPLY])
         .run(scan),
-    Meta::new("keys", 2, Keys::None, READ | DANGEROUS | KEYSPACE)
+    Meta::new("keys", 2, Keys::None, READ | DANGEROUS)
         .docs("pattern", "Returns the keys that match a pattern, in slots this node leads.")
         .tips(&[tip::ALL_SHARDS, tip::UNORDERED])
         .run(keys),

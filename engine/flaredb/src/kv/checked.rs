@@ -117,10 +117,10 @@ pub(super) fn is_too_long(answer: &[u8]) -> bool {
 impl Kv {
     /// Call before mailing a trial or a session with slots.
     pub(super) fn announce_checked_mail(&mut self, to: GroupId) {
-        self.announce(to, ANNOUNCEMENT);
+        self.send_announcement(to, ANNOUNCEMENT);
     }
 
-    pub(super) fn announce(&mut self, to: GroupId, announcement: &[u8]) {
+    pub(super) fn send_announcement(&mut self, to: GroupId, announcement: &[u8]) {
         self.use_mail();
         // Fails only if the group was destroyed, and then the other messages are dropped too.
         let _ = self.mailbox.send(to, announcement);

@@ -10,6 +10,7 @@ pub(crate) mod http;
 pub(crate) mod http_listener;
 mod idle;
 mod job;
+mod listings;
 pub mod maintenance;
 pub(crate) mod node;
 mod periodic;

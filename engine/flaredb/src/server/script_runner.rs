@@ -1,22 +1,25 @@
 //! Runs Lua scripts against a store. `redis.call` uses the ordinary command handlers.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use engine::{GroupId, NodeView, Op};
 use flaredb_lua::{self as lua, Outcome, Script};
 
+use super::listings::{Listed, Listing, Listings};
 use super::render;
 use crate::command::session::Session;
 use crate::command::{self, Action, Call, CommandError};
 use crate::kv::request::step_of;
 use crate::kv::script::{Context, Message, Runner, ScriptCall, Store};
-use crate::kv::{Answer, Kv};
+use crate::kv::{Answer, Kv, Query};
+use crate::resp::number::parse_u64;
 use crate::resp::{KeptArgs, Version, Writer};
 use crate::spec::{DENY_OOM, WRITE};
 use crate::state::memory::MemoryState;
 use crate::state::{DoorCounters, Server};
+use crate::sync::lock;
 
 /// No further script of a transaction starts once its scripts have run for this long.
 const REQUEST_TIME: Duration = Duration::from_millis(50);
@@ -30,6 +33,9 @@ const NOT_ALLOWED: CommandError =
     CommandError::of("ERR This Redis command is not allowed from script");
 const LONG_COMMAND: CommandError =
     CommandError::of("ERR the command called from the script is too long");
+const NOT_UPGRADED: CommandError = CommandError::of(
+    "ERR KEYS and SCAN in scripts need command version 7 on every node; finish the upgrade",
+);
 const READ_ONLY: CommandError =
     CommandError::of("ERR Write commands are not allowed from read-only scripts.");
 const WRITE_FLAG: &str = "ERR Can not execute a script with write flag using *_ro command.";
@@ -46,22 +52,31 @@ impl Server {
     #[must_use]
     pub fn state_machine_with_scripts(self: &Arc<Self>, group: GroupId, cluster_id: u128) -> Kv {
         let mut kv = self.state_machine(group, cluster_id);
-        kv.set_script_runner(Box::new(ScriptRunner::new(self)));
+        kv.set_script_runner(Box::new(ScriptRunner { server: Arc::clone(self), listings: None }));
         kv
     }
 }
 
-/// The [`Runner`] of a node.
+/// The [`Runner`] of a group or of one request.
 #[derive(Debug)]
-pub(super) struct ScriptRunner(Arc<Server>);
+pub(super) struct ScriptRunner {
+    server: Arc<Server>,
+    /// A group has none, and leaves scripts that list keys to the client's node.
+    listings: Option<Mutex<Listings>>,
+}
 
 impl ScriptRunner {
+    /// Creates the runner of one request.
     pub(super) fn new(server: &Arc<Server>) -> Self {
-        Self(Arc::clone(server))
+        Self { server: Arc::clone(server), listings: Some(Mutex::default()) }
+    }
+
+    pub(super) fn listings(&self) -> MutexGuard<'_, Listings> {
+        lock(self.listings.as_ref().unwrap_or_else(|| unreachable!("a request has listings")))
     }
 
     pub(super) fn server(&self) -> &Server {
-        &self.0
+        &self.server
     }
 
     /// Encodes the write that creates a key from its DUMP payload.
@@ -75,7 +90,7 @@ impl ScriptRunner {
         let (expiry, out) = (expiry_ms.to_string(), &mut Vec::new());
         let args = [b"restore", key, expiry.as_bytes(), payload, b"absttl"];
         let (kept, spec) = (KeptArgs::from_words(args.into_iter()), command::find(b"restore")?);
-        let (args, session) = (kept.args(), &mut Session::for_script(Arc::clone(&self.0), 0));
+        let (args, session) = (kept.args(), &mut Session::for_script(Arc::clone(&self.server), 0));
         match (Call { args, spec, now: 0, micros: 0, view, session, out }).invoke() {
             Ok(Action::Transform(Op::Write(entry), _)) => Some(entry),
             _ => None,
@@ -83,10 +98,10 @@ impl ScriptRunner {
     }
 
     fn script(&self, call: &ScriptCall<'_>) -> Script {
-        self.0.scripts().get(call.sha).unwrap_or_else(|| {
+        self.server.scripts().get(call.sha).unwrap_or_else(|| {
             // The node of the client's connection has compiled it.
             let script = Script::new(Bytes::copy_from_slice(call.source));
-            self.0.scripts().insert(&script, false);
+            self.server.scripts().insert(&script, false);
             script
         })
     }
@@ -101,7 +116,7 @@ impl Runner for ScriptRunner {
         reply: &mut Vec<u8>,
     ) -> bool {
         let (begun, script, is_timed) =
-            (Instant::now(), self.script(call), self.0.scripts().is_timed());
+            (Instant::now(), self.script(call), self.server.scripts().is_timed());
         let mut refuse = |text: &[u8]| Writer::new(reply, Version::Two).error_bytes(text);
         if is_timed && context.spent > REQUEST_TIME {
             refuse(SLOW_REQUEST.as_bytes());
@@ -110,7 +125,7 @@ impl Runner for ScriptRunner {
         let flags = script.flags().unwrap_or_default();
         let is_full = match store.slots().next() {
             _ if flags.allow_oom => false,
-            None => flags.declared && self.0.memory_state() == MemoryState::Full,
+            None => flags.declared && self.server.memory_state() == MemoryState::Full,
             Some(_) => self.is_full(context.view, &mut store.slots()),
         };
         // A script with a shebang declares whether it writes.
@@ -120,8 +135,9 @@ impl Runner for ScriptRunner {
             return true;
         }
         let is_read_only = call.is_read_only || flags.no_writes;
-        let session = Session::for_script(Arc::clone(&self.0), context.seed);
-        let mut host = Host { store, view: context.view, session, is_read_only, is_full };
+        let session = Session::for_script(Arc::clone(&self.server), context.seed);
+        let (view, listings) = (context.view, self.listings.as_ref());
+        let mut host = Host { store, view, listings, session, is_read_only, is_full };
         let mut limits = lua::Limits::default();
         if !is_timed {
             limits.time = UNTIMED;
@@ -133,7 +149,11 @@ impl Runner for ScriptRunner {
     }
 
     fn is_full(&self, view: &NodeView, slots: &mut dyn Iterator<Item = u16>) -> bool {
-        self.0.has_full_slot(view, slots)
+        self.server.has_full_slot(view, slots)
+    }
+
+    fn is_upgraded(&self, view: &NodeView) -> bool {
+        self.server.may_read_excerpts(view)
     }
 }
 
@@ -141,6 +161,7 @@ impl Runner for ScriptRunner {
 struct Host<'h, 's> {
     store: &'h mut Store<'s>,
     view: &'h NodeView,
+    listings: Option<&'h Mutex<Listings>>,
     session: Session,
     is_read_only: bool,
     /// A node is over its memory limit, and this script has not written yet, as in Redis.
@@ -188,6 +209,8 @@ impl Host<'_, '_> {
             return Err(CommandError::FULL);
         }
         self.is_full &= !spec.has(WRITE);
+        // A script sees the keys of all groups on both ports.
+        self.session.standalone = matches!(spec.name, "keys" | "scan");
         let (micros, session) = (now.saturating_mul(1000), &mut self.session);
         let (op, transform) =
             match (Call { args, spec, now, micros, view, session, out }).invoke()? {
@@ -203,6 +226,15 @@ impl Host<'_, '_> {
                 Action::Replied => return Ok(()),
                 Action::Keyed(op @ (Op::Read(_) | Op::Write(_))) => (op, None),
                 Action::Transform(op, transform) => (op, Some(transform)),
+                Action::KeyScan(scan) => return self.list(&Listing::keys(&scan.pattern), out),
+                Action::Page(_, Op::Read(query)) => {
+                    let (Some(cursor), Some((_, Query::Scan { count, only, pattern, .. }))) =
+                        (parse_u64(args.at(1)), Query::decode(&query))
+                    else {
+                        return Err(NOT_ALLOWED);
+                    };
+                    return self.list(&Listing::page(cursor, count, only, pattern), out);
+                }
                 _ => return Err(NOT_ALLOWED),
             };
         let mut answer = Vec::new();
@@ -210,6 +242,34 @@ impl Host<'_, '_> {
         let answer = transform.into_iter().fold(answer.into(), |answer, it| it.apply(answer));
         let mut writer = Writer::new(out, self.session.version);
         UNREPORTED.with(|counters| render::answer(Answer::decode(&answer), &mut writer, counters));
+        Ok(())
+    }
+
+    /// Replies to KEYS or SCAN. Until the result has been fetched, it has no keys.
+    fn list(&mut self, listing: &Listing, out: &mut Vec<u8>) -> Result<(), CommandError> {
+        if !self.session.server().may_read_excerpts(self.view) {
+            return Err(NOT_UPGRADED);
+        }
+        let result = self.listings.and_then(|listings| lock(listings).get(listing));
+        if result.is_none() {
+            self.store.mark_incomplete();
+        }
+        let mut writer = Writer::new(out, self.session.version);
+        let Listed { mut keys, next_cursor } = match result.transpose() {
+            Ok(listed) => listed.unwrap_or_default(),
+            Err(error) => {
+                UNREPORTED.with(|it| render::answer(Answer::decode(&error), &mut writer, it));
+                return Ok(());
+            }
+        };
+        let (_, only, pattern) = listing.options();
+        self.store.update_listing(&mut keys, only, pattern, next_cursor == 0);
+        if listing.cursor().is_some() {
+            writer.array(2);
+            writer.bulk(next_cursor.to_string().as_bytes());
+        }
+        writer.array(keys.len());
+        keys.iter().for_each(|key| writer.bulk(key));
         Ok(())
     }
 }

@@ -35,7 +35,8 @@ use crate::config::settings::Settings;
 use crate::config::tuning::{Tunable, Tuning};
 use crate::kv::handoff::{NodeOwnership, Ownership};
 use crate::kv::{
-    CHECKED_VERSION, COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, Kv, KvGauges, TRANSACTION_VERSION,
+    CHECKED_VERSION, COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, Kv, KvGauges,
+    TRANSACTION_VERSION,
 };
 use crate::resp::Limits;
 use crate::slots::{SlotMap, SlotTable};

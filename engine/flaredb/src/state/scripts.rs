@@ -20,6 +20,7 @@ type Sha = [u8; 40];
 pub(crate) struct ScriptCache {
     scripts: RwLock<Scripts>,
     is_untimed: AtomicBool,
+    copies_only_parts: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -42,12 +43,23 @@ impl Server {
     pub fn disable_script_time_limits(&self) {
         self.scripts.is_untimed.store(true, Ordering::Relaxed);
     }
+
+    /// Makes scripts across groups treat every value like a large one, for simulation. They then
+    /// take more round trips.
+    pub fn disable_small_script_copies(&self) {
+        self.scripts.copies_only_parts.store(true, Ordering::Relaxed);
+    }
 }
 
 impl ScriptCache {
     /// Whether scripts have time limits.
     pub(crate) fn is_timed(&self) -> bool {
         !self.is_untimed.load(Ordering::Relaxed)
+    }
+
+    /// Whether a script across groups gets the whole of each small value.
+    pub(crate) fn copies_small_values(&self) -> bool {
+        !self.copies_only_parts.load(Ordering::Relaxed)
     }
 
     /// Returns the script with this digest, in hexadecimal digits of either case.

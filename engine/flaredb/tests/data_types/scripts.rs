@@ -3,6 +3,7 @@
 mod commands;
 mod faults;
 mod interpreter;
+mod queues;
 
 use std::net::SocketAddr;
 use std::time::Duration;

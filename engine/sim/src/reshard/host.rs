@@ -118,6 +118,10 @@ impl Cluster {
             tuning: [("readonly-staleness-max".to_owned(), plan.staleness_ms as i64)].into(),
         });
         server.disable_script_time_limits();
+        // The workloads have only small values.
+        if node % 2 == 0 {
+            server.disable_small_script_copies();
+        }
         let view = new_view(self.nodes[node].id(), &self.plan.of_node(node));
         let process = self.reshard.next_id();
         let (maintenance, ownership) = (Maintenance::default(), Rc::clone(&self.reshard.ownership));

@@ -52,7 +52,10 @@ const TIMER: &[u8] = &[VERSION, entry::TIMER, 0, 0, 0, 0, 0, 0, 0, 0];
 /// Whether an entry is one of those above.
 #[inline]
 pub(super) fn is_distributed(data: &[u8]) -> bool {
-    matches!(data.get(1), Some(&(entry::BEGIN..=entry::TIMER | entry::CHECKED_MAIL | entry::SCRIPT_MAIL)))
+    matches!(
+        data.get(1),
+        Some(&(entry::BEGIN..=entry::TIMER | entry::CHECKED_MAIL | entry::SCRIPT_MAIL))
+    )
 }
 
 fn wrap(operation: u8, stamp: u64, inner: &[u8]) -> Bytes {
@@ -219,7 +222,7 @@ impl Kv {
                     self.announce_checked_mail(*group);
                 }
                 for group in plan.groups().iter().filter(|g| plan.needs_excerpts && **g != own) {
-                    self.announce(*group, SCRIPT_ANNOUNCEMENT);
+                    self.send_announcement(*group, SCRIPT_ANNOUNCEMENT);
                 }
                 let (parts, plan) = (plan.parts(), Bytes::copy_from_slice(operands));
                 self.transact(|all, data| all.begin(data, id, plan, parts));

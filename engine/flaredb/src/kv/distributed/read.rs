@@ -92,7 +92,8 @@ impl Kv {
             if read_bytes <= RESULT_BYTES_MAX {
                 let partition = &mut self.partitions[index];
                 read_bytes += partition.fields_scanned_by(query).unwrap_or(0);
-                let query = partition.name_used_pages(query).unwrap_or_else(|| query.to_vec().into());
+                let query =
+                    partition.name_used_pages(query).unwrap_or_else(|| query.to_vec().into());
                 shared = partition.answer(&with_stamp(query, stamp), &mut answer);
                 read_bytes += shared.as_ref().map_or(answer.len(), Bytes::len);
             }

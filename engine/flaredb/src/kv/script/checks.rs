@@ -54,7 +54,7 @@ impl Checks {
 
     /// Encodes the check of a key, if it has one.
     pub(super) fn encode(&self, key: &[u8], version: &[u8]) -> Option<Vec<u8>> {
-        Some([&[CHECK], version, self.0.get(key)?.as_ref()?].concat())
+        Some([&[CHECK][..], version, self.0.get(key)?.as_ref()?].concat())
     }
 }
 

@@ -37,7 +37,12 @@ pub(super) struct Effects {
 
 impl Effects {
     /// Returns `None` if the request has no keys.
-    pub(super) fn entry(&self, verdict: &Verdict, request: Request<'_>, stamp: u64) -> Option<Bytes> {
+    pub(super) fn entry(
+        &self,
+        verdict: &Verdict,
+        request: Request<'_>,
+        stamp: u64,
+    ) -> Option<Bytes> {
         let first_key = self.first_key.as_deref()?;
         let is_done = matches!(verdict, Verdict::Done { .. });
         let keeps_writes = is_done || ScriptPlant::AbortKeepsWrites.is_enabled();

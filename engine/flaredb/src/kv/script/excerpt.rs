@@ -157,7 +157,9 @@ impl Partition {
 
     /// Answers an excerpt query at the group clock. Its steps are ignored.
     pub(in crate::kv) fn answer_excerpt(&self, query: ExcerptQuery<'_>, out: &mut Vec<u8>) {
-        let Some((omitted, image)) = self.excerpt(query, self.clock.now) else { return error(out, TOO_LARGE) };
+        let Some((omitted, image)) = self.excerpt(query, self.clock.now) else {
+            return error(out, TOO_LARGE);
+        };
         let mut excerpt = Vec::with_capacity(10 + image.len());
         put_varint(&mut excerpt, omitted);
         excerpt.extend_from_slice(&image);

@@ -114,7 +114,8 @@ impl Kv {
             return None;
         };
         let partition = speculation.enter(&mut self.partitions, index, stamp);
-        let is_upgraded = self.script_runner.as_ref().is_some_and(|it| it.is_upgraded(batch.view()));
+        let is_upgraded =
+            self.script_runner.as_ref().is_some_and(|it| it.is_upgraded(batch.view()));
         let slot = slot_of(first_key);
         let scope = if is_upgraded { Scope::Partition(slot) } else { Scope::Slot(slot) };
         let mut store = Store::new(partition, scope, batch.command_bytes_max());

@@ -34,7 +34,9 @@ impl<'a> Need<'a> {
     fn of(command: Decoded<'a>, key: &[u8]) -> Self {
         let nothing = Self::Whole(Types::NONE);
         match command {
-            Decoded::Collection(it) if CAN_STOP && it.keys().all(|k| slot_of(k) == slot_of(key)) => {
+            Decoded::Collection(it)
+                if CAN_STOP && it.keys().all(|k| slot_of(k) == slot_of(key)) =>
+            {
                 Self::Pages
             }
             Decoded::Collection(_) => Self::Whole(Types::COLLECTION),
@@ -102,33 +104,52 @@ pub(crate) struct Needs {
     by_key: BTreeMap<Vec<u8>, KeyNeeds>,
     /// Leaves out what a run uses after it has missed something, when it may be on a wrong path.
     is_cautious: bool,
+    /// A value of up to this many bytes is copied whole without a need.
+    small_bytes: usize,
     has_large_value: bool,
 }
 
 impl Needs {
-    /// Starts over with only certain needs, which takes more reads. Returns `false` if they were.
-    pub(crate) fn become_cautious(&mut self) -> bool {
-        !std::mem::replace(self, Self { is_cautious: true, ..Self::default() }).is_cautious
+    /// No needs yet. Values of up to `small_bytes` are copied whole all the same.
+    pub(crate) fn new(small_bytes: usize) -> Self {
+        Self { small_bytes, ..Self::default() }
     }
 
-    /// Whether a key of the last run was copied in part.
+    pub(super) fn small_bytes(&self) -> usize {
+        self.small_bytes
+    }
+
+    /// Starts over with only certain needs, which takes more reads. Returns `false` if they were.
+    pub(crate) fn become_cautious(&mut self) -> bool {
+        !std::mem::replace(self, Self { is_cautious: true, ..Self::new(self.small_bytes) })
+            .is_cautious
+    }
+
+    /// Whether a key of the last run had a large value.
     pub(crate) fn has_large_value(&self) -> bool {
         self.has_large_value
     }
 
-    pub(super) fn query(&self, key: &[u8], small_bytes: usize, is_logged: bool) -> Bytes {
+    pub(super) fn query(&self, key: &[u8], is_logged: bool) -> Bytes {
         let none = KeyNeeds::default();
         let KeyNeeds { whole, names, steps } = self.by_key.get(key).unwrap_or(&none);
-        ExcerptQuery::encode(key, *whole, small_bytes, names, if is_logged { &[] } else { steps })
+        ExcerptQuery::encode(
+            key,
+            *whole,
+            self.small_bytes,
+            names,
+            if is_logged { &[] } else { steps },
+        )
     }
 }
 
 /// How much of a key a scratch partition has.
 #[derive(Debug)]
 enum Copied {
-    Whole,
-    /// With the ID of its hash or collection, and the names that were asked for.
-    Part(Option<u64>, BTreeSet<Vec<u8>>),
+    /// It is small or absent.
+    Small,
+    /// With the ID of its hash or collection, and the names that were asked for unless it has all.
+    Part(Option<u64>, Option<BTreeSet<Vec<u8>>>),
     /// It was a part, and a command has deleted or overwritten it.
     Replaced,
     /// It was a part that did not suffice, and has been deleted.
@@ -146,23 +167,29 @@ pub(super) struct Parts {
 
 impl Parts {
     pub(super) fn new(asked: &Needs) -> Self {
-        let needs = Needs { is_cautious: asked.is_cautious, ..Needs::default() };
+        let needs = Needs { is_cautious: asked.is_cautious, ..Needs::new(asked.small_bytes) };
         Self { copied: BTreeMap::new(), needs, step_bytes: 0, is_incomplete: false }
     }
 
-    /// Notes that the partition has a key's whole value, or knows that it is absent.
-    pub(super) fn add_whole(&mut self, key: &[u8]) {
-        self.copied.insert(key.to_vec(), Copied::Whole);
+    /// Notes that the partition has a key's whole value because that is small or absent.
+    pub(super) fn add_small(&mut self, key: &[u8]) {
+        self.copied.insert(key.to_vec(), Copied::Small);
     }
 
-    /// Notes that the partition has only the parts of a key that were asked for.
-    pub(super) fn add_part(&mut self, partition: &mut Partition, key: &[u8], asked: &Needs) {
+    /// Notes that the partition has the parts of a key that were `asked` for, or all if `None`.
+    pub(super) fn add_large(
+        &mut self,
+        partition: &mut Partition,
+        key: &[u8],
+        asked: Option<&Needs>,
+    ) {
         let head = partition.live_record(key).and_then(|record| record.head());
         if let Some(head) = head {
             let allocated = FIXED_PAGES..FIXED_PAGES.saturating_add(head.version);
             partition.fields.trace.get_or_insert_default().add_partial(head.hash, allocated);
         }
-        let names = asked.by_key.get(key).map(|needs| needs.names.clone()).unwrap_or_default();
+        let names =
+            asked.map(|it| it.by_key.get(key).map(|it| it.names.clone()).unwrap_or_default());
         self.copied.insert(key.to_vec(), Copied::Part(head.map(|head| head.hash), names));
         self.needs.has_large_value = true;
     }
@@ -205,7 +232,7 @@ impl Parts {
 
     fn record(&mut self, key: &[u8], need: &Need<'_>, step: Step<'_>) {
         match (self.copied.get(key), need) {
-            (Some(Copied::Replaced), _) | (Some(Copied::Whole), Need::Fields(_) | Need::Pages) => {}
+            (Some(Copied::Replaced), _) | (Some(Copied::Small), Need::Fields(_) | Need::Pages) => {}
             (_, Need::Whole(Types::NONE)) => {}
             (_, need) => {
                 let needs = self.needs.by_key.entry(key.to_vec()).or_default();
@@ -223,10 +250,10 @@ impl Parts {
         let has_type = |types: Types| partition.live_record(key).is_some_and(|r| types.include(r));
         match (self.copied.get(key), need) {
             (None, _) => self.is_incomplete = true,
-            (Some(Copied::Part(_, names)), Need::Fields(all)) if has_type(Types::HASH) => {
+            (Some(Copied::Part(_, Some(names))), Need::Fields(all)) if has_type(Types::HASH) => {
                 self.is_incomplete |= all.iter().any(|name| !names.contains(*name));
             }
-            (Some(Copied::Part(..)), Need::Whole(types)) if has_type(*types) => {
+            (Some(Copied::Part(_, Some(_))), Need::Whole(types)) if has_type(*types) => {
                 self.drop_key(partition, key);
             }
             _ => {}
@@ -249,7 +276,11 @@ impl Parts {
             needs.add_pages(partition, id);
             // A loop that pops until the key is empty then doubles its reach with each read.
             if matches!(copied, Copied::Dropped(_)) && !self.needs.is_cautious {
-                needs.steps.clone().into_iter().for_each(|s| needs.add_step(s, &mut self.step_bytes));
+                needs
+                    .steps
+                    .clone()
+                    .into_iter()
+                    .for_each(|s| needs.add_step(s, &mut self.step_bytes));
             }
         }
         self.needs

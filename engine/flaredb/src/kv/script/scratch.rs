@@ -57,17 +57,10 @@ impl Evaluated {
 }
 
 impl Scratch {
-    /// Encodes the transaction that reads excerpts of `keys`, and values of up to `small_bytes`
-    /// whole. Only if `is_logged` may it take locks.
-    pub(crate) fn read(
-        keys: &[Vec<u8>],
-        needs: &Needs,
-        small_bytes: usize,
-        is_logged: bool,
-        stamp: u64,
-    ) -> Bytes {
+    /// Encodes the transaction that reads excerpts of `keys`. It may take locks if `is_logged`.
+    pub(crate) fn read(keys: &[Vec<u8>], needs: &Needs, is_logged: bool, stamp: u64) -> Bytes {
         let steps = keys.iter().flat_map(|key| {
-            [query::versions(stamp, [&key[..]].into_iter()), needs.query(key, small_bytes, is_logged)]
+            [query::versions(stamp, [&key[..]].into_iter()), needs.query(key, is_logged)]
         });
         transaction_of(steps, stamp)
     }
@@ -75,7 +68,12 @@ impl Scratch {
     /// Copies `keys` from the reply to [`Scratch::read`], which was sent at `unix_ms`.
     ///
     /// Returns `None` if the excerpts are too large.
-    pub(crate) fn load(keys: &[Vec<u8>], needs: &Needs, reply: &[u8], unix_ms: u64) -> Option<Self> {
+    pub(crate) fn load(
+        keys: &[Vec<u8>],
+        needs: &Needs,
+        reply: &[u8],
+        unix_ms: u64,
+    ) -> Option<Self> {
         let (mut versions, mut excerpts, mut now) = (Versions::new(), Vec::new(), unix_ms);
         let mut answers = answers_of(reply);
         for key in keys {
@@ -95,9 +93,10 @@ impl Scratch {
             if !image.is_empty() {
                 partition.store_part(key, image, 0, omitted)?;
             }
-            match omitted {
-                0 => parts.add_whole(key),
-                _ => parts.add_part(&mut partition, key, needs),
+            if omitted == 0 && image.len() <= needs.small_bytes() {
+                parts.add_small(key);
+            } else {
+                parts.add_large(&mut partition, key, (omitted > 0).then_some(needs));
             }
         }
         Some(Self { partition, versions, parts: Some(parts) })

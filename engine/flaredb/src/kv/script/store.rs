@@ -17,9 +17,10 @@ use crate::kv::distributed::run_by_key;
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
+use crate::kv::query::Only;
 use crate::kv::request::Envelope;
 use crate::kv::transaction::GROWTH_MAX;
-use crate::kv::{ABSENT, Answer, hash, memory};
+use crate::kv::{ABSENT, Answer, Query, hash, memory};
 use crate::slots::slot_of;
 
 /// The bytes that a watched key or a step takes in an entry besides its own.
@@ -110,15 +111,23 @@ impl<'a> Store<'a> {
         self.lacks_keys = true;
     }
 
-    /// Brings a list of keys up to date with the request's writes. `scan` is the [`Query::Scan`]
-    /// that selects them. Only the last page of a scan gains keys.
-    ///
-    /// [`Query::Scan`]: crate::kv::Query::Scan
-    pub(crate) fn update_listing(&self, keys: &mut Vec<Vec<u8>>, scan: &[u8], is_last: bool) {
-        keys.retain(|key| !self.used.contains_key(key) || self.partition.live_record(key).is_some());
+    /// Brings a list of keys up to date with the request's writes. Only the last page of a scan
+    /// gains keys.
+    pub(crate) fn update_listing(
+        &self,
+        keys: &mut Vec<Vec<u8>>,
+        only: Only,
+        pattern: &[u8],
+        is_last: bool,
+    ) {
+        keys.retain(|key| {
+            !self.used.contains_key(key) || self.partition.live_record(key).is_some()
+        });
         let mut answer = Vec::new();
-        if is_last {
-            self.partition.answer_now(scan, &mut answer);
+        // The store of a leader has all its keys, and its run is incomplete.
+        if is_last && matches!(self.scope, Scope::Copies(_)) {
+            let scan = Query::Scan { from: 0, count: u64::MAX, only, pattern };
+            self.partition.answer_now(&scan.encode(0), &mut answer);
         }
         let Some(Answer::Page { items, .. }) = Answer::decode(&answer) else { return };
         let is_created = |key: &&[u8]| self.used.get(*key) == Some(&ABSENT);
@@ -187,7 +196,12 @@ impl<'a> Store<'a> {
         }
     }
 
-    fn apply(&mut self, step: Step<'_>, out: &mut Vec<u8>, run: impl Fn(&mut Partition, &mut Vec<u8>)) {
+    fn apply(
+        &mut self,
+        step: Step<'_>,
+        out: &mut Vec<u8>,
+        run: impl Fn(&mut Partition, &mut Vec<u8>),
+    ) {
         match &mut self.parts {
             Some(parts) => parts.run(self.partition, step, out, run),
             None => run(self.partition, out),

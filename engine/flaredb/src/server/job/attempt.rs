@@ -32,6 +32,8 @@ pub(super) struct Attempt {
     writes: bool,
     /// A read replies `Changed` where it would have to take locks.
     avoids_locks: bool,
+    /// A read replies after one round, which [`Attempt::confirm`] can confirm.
+    is_unconfirmed: bool,
     /// The owners of `slots` in the current attempt.
     routes: Vec<(u16, GroupId)>,
     phase: Phase,
@@ -50,7 +52,21 @@ impl Attempt {
         // A batch of reads has the form of a write.
         let is_single = slots.len() == 1 && writes == matches!(op, Op::Write(_));
         let (routes, phase) = (Vec::new(), Phase::Pause);
-        Self { op, slots, is_single, writes, avoids_locks, routes, phase, since_ms: unix_ms }
+        let (is_unconfirmed, since_ms) = (false, unix_ms);
+        Self { op, slots, is_single, writes, avoids_locks, is_unconfirmed, routes, phase, since_ms }
+    }
+
+    /// Makes a read without locks reply after one round, with values from different times.
+    pub(super) fn unconfirmed(self) -> Self {
+        Self { is_unconfirmed: true, ..self }
+    }
+
+    /// After such a reply, sends the second round, unless the reply is atomic. The next reply is
+    /// atomic, or `Changed`. It differs from the first if the read had to start over.
+    pub(super) fn confirm(&mut self, cluster: Cluster<'_>) -> Option<Next> {
+        let Phase::Read(Some(_)) = self.phase else { return None };
+        self.is_unconfirmed = false;
+        Some(Next::Send(queries(&self.plan(), cluster)))
     }
 
     /// Sends the request on the current routes. No earlier round has had any effect.
@@ -146,6 +162,11 @@ impl Attempt {
         cluster: Cluster<'_>,
     ) -> Next {
         match (ReadRound::new(replies), earlier) {
+            (Some(round), None) if !round.is_atomic() && self.is_unconfirmed => {
+                let reply = round.reply(&self.plan());
+                self.phase = Phase::Read(Some(round));
+                Next::Finish(Ok(reply))
+            }
             (Some(round), None) if !round.is_atomic() => {
                 self.read(queries(&self.plan(), cluster), Some(round))
             }

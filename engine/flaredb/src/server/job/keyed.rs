@@ -37,8 +37,6 @@ pub(crate) struct KeyedJob {
     op: Op,
     slots: Vec<u16>,
     writes: bool,
-    /// A read replies `Changed` where it would have to take locks.
-    avoids_locks: bool,
     /// `None` before the start and after the end.
     running: Option<(Attempt, Stage)>,
     resends: u8,
@@ -47,12 +45,7 @@ pub(crate) struct KeyedJob {
 impl KeyedJob {
     /// `slots` are those of the request's keys, and not empty.
     pub(crate) fn new(op: Op, slots: Vec<u16>, writes: bool) -> Self {
-        Self { op, slots, writes, avoids_locks: false, running: None, resends: 0 }
-    }
-
-    /// Makes a read reply `Changed` where it would have to take locks.
-    pub(super) fn avoiding_locks(self, avoids_locks: bool) -> Self {
-        Self { avoids_locks, ..self }
+        Self { op, slots, writes, running: None, resends: 0 }
     }
 
     /// Sends the request. No earlier attempt has had any effect, or ever will.
@@ -83,7 +76,7 @@ impl KeyedJob {
     }
 
     fn send(&mut self, op: Op, slots: Vec<u16>, stage: Stage, cluster: Cluster<'_>) -> Next {
-        let mut attempt = Attempt::new(op, slots, self.writes, self.avoids_locks, cluster.unix_ms);
+        let mut attempt = Attempt::new(op, slots, self.writes, false, cluster.unix_ms);
         let next = attempt.start(cluster);
         self.running = Some((attempt, stage));
         self.follow(next, cluster)

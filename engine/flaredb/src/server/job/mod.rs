@@ -5,6 +5,7 @@ mod attempt;
 mod blocking;
 mod fan_out;
 mod keyed;
+mod listing;
 mod script;
 
 use std::cell::RefCell;

@@ -1,11 +1,14 @@
 //! Runs one request with scripts until its effects have committed.
 //!
-//! While all known keys are in one slot, its leader evaluates the request. Otherwise this node
-//! copies the keys, evaluates it and commits the effects. The request is run again if it has used
-//! keys that were not known, or if a key has changed before the commit.
+//! While all known keys are in one group, its leader evaluates the request. Otherwise this node
+//! reads excerpts of the keys, evaluates it and commits the effects. The request is run again if it
+//! has used keys, parts of values or listings that it did not have, or after a conflict.
 //!
-//! Under contention a new request pauses at random and reads without locks. An old one queues for
-//! the locks at once, which keeps the new ones out until it has committed.
+//! Each run has a new read of all keys. One round suffices, because the commit validates the keys.
+//! Only a result that is not committed needs the second round.
+//!
+//! Under contention a new request reads without locks, and soon pauses at random. An old one queues
+//! for the locks at once, which keeps the new ones out until it has committed.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -15,12 +18,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use engine::{Op, Outcome, RequestError};
 
+use super::attempt::Attempt;
+use super::listing::ListingJob;
 use super::{Cluster, KeyedJob, Next};
 use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
-use crate::kv::script::{Evaluated, KEYS_MAX, Message, Request, Scratch, Verdict};
-use crate::kv::{Answer, hash};
+use crate::kv::script::{Evaluated, KEYS_MAX, Message, Needs, Request, Scratch, Verdict};
+use crate::kv::{ANSWER_BYTES_MAX, Answer, EXCERPT_VERSION, hash};
+use crate::plant::ScriptPlant;
 use crate::server::script_runner::ScriptRunner;
 use crate::slots::slot_of;
 use crate::state::Server;
@@ -29,30 +35,50 @@ use crate::state::Server;
 const RETRY_MS_MAX: u64 = 20_000;
 /// The age, in milliseconds, from which a request has priority over newer ones.
 const PRIORITY_MS: u64 = 500;
+/// A request does not pause after its first conflicts, because locks are held for less than a tick.
+const EAGER_CONFLICTS: u64 = 8;
 /// The longest pause after a conflict, in ticks.
 const BACKOFF_TICKS_MAX: u64 = 8;
 /// A shard may spend this long on scripts before it must attend to other work.
 const BURST: Duration = Duration::from_millis(20);
+/// A value of up to this many bytes is copied whole before the script has asked for it.
+const SMALL_BYTES: usize = 4 << 10;
 
 const CONTENDED: &str = "TRYAGAIN the script's keys were contended for 20 s; nothing was changed";
 const MANY_KEYS: &str = "ERR a script across slots may use at most 2500 keys, and its writes may \
                          name at most 7500; nothing was changed. Give the keys one hash tag";
 const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB or 50000 \
                             elements; nothing was changed. Give the keys one hash tag";
+const LARGE_EXCERPTS: &str = "ERR a script across groups uses more than 12 MiB of data or 100000 \
+                              hash fields; nothing was changed. Give the keys one hash tag";
+const LARGE_LISTINGS: &str =
+    "ERR the script lists more than 32 MiB of keys; nothing was changed. Use a narrower pattern";
 
 thread_local! {
     /// When this shard will have spent as much time on other work as on evaluating copies.
     static RESTED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
+/// A read of the keys.
+#[derive(Debug)]
+struct Read {
+    attempt: Attempt,
+    /// When it was sent, in Unix milliseconds.
+    unix_ms: u64,
+    /// It returns DUMP payloads instead of excerpts.
+    has_dumps: bool,
+    /// The reply of its first round and the result of that, while the second round is in flight.
+    unconfirmed: Option<(Bytes, Evaluated)>,
+}
+
 #[derive(Debug)]
 enum Phase {
     /// Pauses for this many more ticks, then begins an attempt.
     Backoff(u64),
-    /// Reads the keys since this Unix time in milliseconds.
-    Read(KeyedJob, u64),
+    List(Box<ListingJob>),
+    Read(Read),
     /// Has the reply to that read, and pauses until this shard may run a script.
-    Throttled(Bytes, u64),
+    Throttled(Read, Bytes),
     /// The leader evaluates the request, or its effects entry commits.
     Commit(KeyedJob),
 }
@@ -69,11 +95,17 @@ pub(crate) struct ScriptJob {
     slots: BTreeSet<u16>,
     /// Most declared keys share the slot of the first, and the others may turn out to be unused.
     tries_first_slot: bool,
-    /// The distinct keys to copy.
+    /// A leader has lacked some of its keys.
+    needs_copies: bool,
+    /// The distinct keys to copy: the declared ones, then those that the last run has used.
     keys: Vec<Vec<u8>>,
+    declared_keys: usize,
+    needs: Needs,
     runner: ScriptRunner,
     phase: Phase,
     conflicts: u64,
+    /// The last attempt has ended in a conflict.
+    has_lost: bool,
     since_ms: u64,
 }
 
@@ -93,10 +125,16 @@ impl ScriptJob {
         }
         let slots = Vec::from_iter(all.iter().map(|key| slot_of(key)));
         let in_first_slot = slots.iter().filter(|slot| **slot == slots[0]).count();
+        let tries_first_slot = all.len() == evaluated.len() && 3 * in_first_slot > 2 * all.len();
+        let keys = distinct(evaluated);
+        let small_bytes = if server.scripts().copies_small_values() { SMALL_BYTES } else { 0 };
         Self {
             first_key: all.first().map(|key| key.to_vec()),
-            tries_first_slot: all.len() == evaluated.len() && 3 * in_first_slot > 2 * all.len(),
-            keys: distinct(evaluated),
+            tries_first_slot,
+            needs_copies: false,
+            declared_keys: keys.len(),
+            keys,
+            needs: Needs::new(small_bytes),
             slots: BTreeSet::from_iter(slots),
             entry,
             id,
@@ -104,6 +142,7 @@ impl ScriptJob {
             runner: ScriptRunner::new(server),
             phase: Phase::Backoff(0),
             conflicts: 0,
+            has_lost: false,
             since_ms: unix_ms,
         }
     }
@@ -118,28 +157,62 @@ impl ScriptJob {
         if now.abs_diff(self.since_ms) > RETRY_MS_MAX {
             return self.conclude(Verdict::aborted(CONTENDED), cluster);
         }
-        let Some(first_key) = &self.first_key else {
-            return self.evaluate(Bytes::new(), now, cluster);
+        let (missing, listed_bytes) = {
+            let listings = self.runner.listings();
+            (listings.next_missing(), listings.bytes())
         };
-        if self.slots.len() == 1 || self.tries_first_slot {
+        if listed_bytes > ANSWER_BYTES_MAX {
+            return self.abort(LARGE_LISTINGS, cluster);
+        } else if let Some(listing) = missing {
+            let mut job = Box::new(ListingJob::new(listing, cluster));
+            let next = job.start(cluster);
+            return self.follow(Phase::List(job), next, cluster);
+        }
+        let Some(first_key) = &self.first_key else { return self.evaluate_without_keys(cluster) };
+        if !self.needs_copies && (self.tries_first_slot || self.has_one_leader(cluster)) {
             let op = Op::Write(self.request().encode(first_key));
             return self.commit(op, vec![slot_of(first_key)], cluster);
         }
-        let server = self.runner.server();
-        if let Some((node, is_known)) = server.node_without_transactions(cluster.view) {
+        if let Some((node, is_known)) = cluster.server.node_without_transactions(cluster.view) {
             let error = CommandError::cross_slot(node, is_known);
-            return self
-                .conclude(Verdict::aborted(&String::from_utf8_lossy(error.text())), cluster);
+            self.conclude(Verdict::aborted(&String::from_utf8_lossy(error.text())), cluster)
         } else if self.keys.len() > KEYS_MAX {
-            return self.abort(MANY_KEYS, cluster);
+            self.abort(MANY_KEYS, cluster)
         } else if self.keys.is_empty() {
-            return self.evaluate(Bytes::new(), now, cluster);
+            self.evaluate_without_keys(cluster)
+        } else {
+            self.read(cluster)
         }
-        let op = Op::Write(Scratch::read(&self.keys, now));
+    }
+
+    /// Whether one leader can evaluate the request with all its known keys.
+    fn has_one_leader(&self, Cluster { server, table, view, .. }: Cluster<'_>) -> bool {
+        let mut groups = self.slots.iter().map(|slot| table.group_of(*slot));
+        let first = groups.next();
+        self.slots.len() == 1
+            || groups.all(|it| Some(it) == first) && server.may_read_excerpts(view)
+    }
+
+    fn read(&mut self, cluster: Cluster<'_>) -> Next {
+        let Cluster { server, view, unix_ms, .. } = cluster;
+        // A logged read cannot try commands, so it would find missing pages one at a time.
+        let queues = std::mem::take(&mut self.has_lost) && self.has_priority(cluster);
+        let may_log = server.command_version(view) >= EXCERPT_VERSION;
+        let has_dumps =
+            !server.may_read_excerpts(view) || queues && !may_log && !self.needs.has_large_value();
+        let takes_locks = queues && (may_log || has_dumps);
+        let op = Op::Write(match has_dumps {
+            true => Scratch::read_dumps(&self.keys, unix_ms),
+            false => Scratch::read(&self.keys, &self.needs, takes_locks, unix_ms),
+        });
         let (_, slots) = Envelope::of_op(&op).slots();
-        let mut job = KeyedJob::new(op, slots, false).avoiding_locks(!self.has_priority(cluster));
-        let next = job.start(cluster);
-        self.follow(Phase::Read(job, now), next, cluster)
+        let mut attempt = Attempt::new(op, slots, false, !takes_locks, unix_ms);
+        if !takes_locks && !has_dumps {
+            attempt = attempt.unconfirmed();
+        }
+        let next = attempt.start(cluster);
+        let read = Read { attempt, unix_ms, has_dumps, unconfirmed: None };
+        self.follow(Phase::Read(read), next, cluster)
     }
 
     /// Continues with the outcomes of the last round.
@@ -147,8 +220,10 @@ impl ScriptJob {
         let mut phase = std::mem::replace(&mut self.phase, Phase::Backoff(0));
         let next = match &mut phase {
             Phase::Backoff(ticks) => return self.back_off(*ticks, cluster),
-            Phase::Throttled(reply, at) => return self.evaluate(reply.clone(), *at, cluster),
-            Phase::Read(job, _) | Phase::Commit(job) => job.resume(outcomes, cluster),
+            Phase::List(job) => job.resume(outcomes, cluster),
+            Phase::Read(read) => read.attempt.resume(outcomes, cluster),
+            Phase::Throttled(_, reply) => Next::Finish(Ok(reply.clone())),
+            Phase::Commit(job) => job.resume(outcomes, cluster),
         };
         self.follow(phase, next, cluster)
     }
@@ -157,13 +232,24 @@ impl ScriptJob {
     fn follow(&mut self, phase: Phase, next: Next, cluster: Cluster<'_>) -> Next {
         match (next, phase) {
             (Next::Finish(Ok(reply)), _) if Answer::decode(&reply) == Some(Answer::Changed) => {
-                self.conflicts += 1;
+                (self.conflicts, self.has_lost) = (self.conflicts + 1, true);
                 let random = hash(self.id, &self.conflicts.to_le_bytes());
-                let ticks = random % self.conflicts.min(BACKOFF_TICKS_MAX);
+                let bound = self.conflicts.saturating_sub(EAGER_CONFLICTS);
+                let ticks = random % bound.clamp(1, BACKOFF_TICKS_MAX);
                 self.back_off(if self.has_priority(cluster) { 0 } else { ticks }, cluster)
             }
-            (Next::Finish(Ok(reply)), Phase::Read(_, at)) => self.evaluate(reply, at, cluster),
+            (Next::Finish(Ok(_)), Phase::List(job)) => {
+                let (listing, result) = job.into_result();
+                self.runner.listings().insert(listing, result);
+                self.start(cluster)
+            }
+            (Next::Finish(Ok(reply)), Phase::Read(read) | Phase::Throttled(read, _)) => {
+                self.after_read(read, reply, cluster)
+            }
             (Next::Finish(Ok(reply)), _) => self.after_commit(reply, cluster),
+            (Next::Finish(Err(RequestError::TooLarge)), Phase::Read(read)) => {
+                self.after_large_read(&read, cluster)
+            }
             (next, phase) => {
                 self.phase = phase;
                 next
@@ -187,25 +273,80 @@ impl ScriptJob {
         self.follow(Phase::Commit(job), next, cluster)
     }
 
-    /// Evaluates the request on the copies in `reply`, which were requested at `read_ms`.
-    fn evaluate(&mut self, reply: Bytes, read_ms: u64, cluster: Cluster<'_>) -> Next {
-        let begun = Instant::now();
-        let rested_at = RESTED_AT.get().map_or(begun, |at| at.max(begun));
-        if rested_at > begun + BURST && self.runner.server().scripts().is_timed() {
-            self.phase = Phase::Throttled(reply, read_ms);
+    fn after_read(&mut self, mut read: Read, reply: Bytes, cluster: Cluster<'_>) -> Next {
+        match read.unconfirmed.take() {
+            Some((first, evaluated)) if first == reply => return self.settle(evaluated, cluster),
+            // The needs have changed since this read was encoded.
+            Some(_) => return self.start(cluster),
+            None => {}
+        }
+        if self.must_rest() {
+            self.phase = Phase::Throttled(read, reply);
             return Next::Pause;
         }
-        let scratch = Scratch::load(&self.keys, &reply, read_ms, |key, expiry, payload| {
-            self.runner.restore(key, expiry, payload, cluster.view)
-        });
-        let first_key = self.first_key.as_deref();
-        let evaluated = scratch
-            .map(|copy| copy.evaluate(self.request(), first_key, &self.runner, cluster.view));
-        RESTED_AT.set(Some(rested_at + 2 * begun.elapsed()));
-        match evaluated {
-            Some(evaluated) => self.settle(evaluated, cluster),
-            None => self.abort(LARGE_VALUES, cluster),
+        let begun = Instant::now();
+        let scratch = match read.has_dumps {
+            true => {
+                Scratch::load_dumps(&self.keys, &reply, read.unix_ms, |key, expiry, payload| {
+                    self.runner.restore(key, expiry, payload, cluster.view)
+                })
+            }
+            false => Scratch::load(&self.keys, &self.needs, &reply, read.unix_ms),
+        };
+        let Some(evaluated) = self.evaluate(scratch, begun, cluster) else {
+            return self.after_large_read(&read, cluster);
+        };
+        let confirms = evaluated.needs_atomic_read() && !ScriptPlant::ReadNotConfirmed.is_enabled();
+        let Some(next) = confirms.then(|| read.attempt.confirm(cluster)).flatten() else {
+            return self.settle(evaluated, cluster);
+        };
+        self.phase = Phase::Read(Read { unconfirmed: Some((reply, evaluated)), ..read });
+        next
+    }
+
+    fn after_large_read(&mut self, read: &Read, cluster: Cluster<'_>) -> Next {
+        if read.has_dumps {
+            self.abort(LARGE_VALUES, cluster)
+        } else if !self.is_batch && self.needs.become_cautious() {
+            self.start(cluster)
+        } else {
+            self.abort(LARGE_EXCERPTS, cluster)
         }
+    }
+
+    fn evaluate_without_keys(&mut self, cluster: Cluster<'_>) -> Next {
+        if self.must_rest() {
+            return self.back_off(1, cluster);
+        }
+        let scratch = Scratch::load(&[], &self.needs, &[], cluster.unix_ms);
+        let evaluated = self.evaluate(scratch, Instant::now(), cluster);
+        self.settle(evaluated.unwrap_or_else(|| unreachable!("nothing is copied")), cluster)
+    }
+
+    /// Whether this shard must attend to other work before it runs a script.
+    fn must_rest(&self) -> bool {
+        RESTED_AT.get().is_some_and(|at| at > Instant::now() + BURST)
+            && self.runner.server().scripts().is_timed()
+    }
+
+    /// Evaluates the request on copies, if there are any. Loading them has `begun` at this time.
+    fn evaluate(
+        &mut self,
+        scratch: Option<Scratch>,
+        begun: Instant,
+        Cluster { server, view, .. }: Cluster<'_>,
+    ) -> Option<Evaluated> {
+        let (first_key, checks) = (self.first_key.as_deref(), server.command_version(view));
+        let result = scratch.map(|copy| {
+            copy.evaluate(self.request(), first_key, checks >= EXCERPT_VERSION, &self.runner, view)
+        });
+        let rested_at = RESTED_AT.get().map_or(begun, |at| at.max(begun));
+        RESTED_AT.set(Some(rested_at + 2 * begun.elapsed()));
+        let (evaluated, needs) = result?;
+        if let Some(needs) = needs {
+            self.needs = needs;
+        }
+        Some(evaluated)
     }
 
     /// Fails the request because of a limit that another attempt would exceed too.
@@ -217,7 +358,7 @@ impl ScriptJob {
     fn settle(&mut self, evaluated: Evaluated, cluster: Cluster<'_>) -> Next {
         let op = match evaluated {
             Evaluated::Final(verdict) => return self.conclude(verdict, cluster),
-            Evaluated::Commit(entry) => Op::Write(entry),
+            Evaluated::Commit { entry, .. } => Op::Write(entry),
         };
         match Envelope::of_op(&op).slots() {
             (keys, slots) if keys <= distributed::KEYS_MAX => self.commit(op, slots, cluster),
@@ -227,7 +368,13 @@ impl ScriptJob {
 
     fn after_commit(&mut self, reply: Bytes, cluster: Cluster<'_>) -> Next {
         match Verdict::of_reply(&reply) {
-            Some(verdict) => self.conclude(verdict, cluster),
+            Some(verdict) => {
+                self.needs_copies |= matches!(verdict, Verdict::NeedsKeys(_));
+                self.conclude(verdict, cluster)
+            }
+            None if self.is_batch && distributed::has_fetched_too_much(&reply) => {
+                Next::Finish(Err(RequestError::TooLarge))
+            }
             // An error of the session or of the transaction.
             None => Next::Finish(Ok(reply)),
         }
@@ -245,13 +392,14 @@ impl ScriptJob {
                 Next::Finish(Ok(answer.into()))
             }
             // The connection then runs the commands one at a time.
-            _ if self.is_batch => Next::Finish(Err(RequestError::TooLarge)),
+            Verdict::Aborted { .. } if self.is_batch => Next::Finish(Err(RequestError::TooLarge)),
             Verdict::Aborted { answer } => Next::Finish(Ok(answer.into())),
             Verdict::NeedsKeys(more) => {
                 self.first_key = self.first_key.take().or_else(|| more.first().cloned());
                 self.slots.extend(more.iter().map(|key| slot_of(key)));
                 self.tries_first_slot = false;
-                self.keys = distinct(self.keys.iter().chain(&more).map(Vec::as_slice));
+                let declared = &self.keys[..self.declared_keys];
+                self.keys = distinct(declared.iter().chain(&more).map(Vec::as_slice));
                 self.start(cluster)
             }
         }

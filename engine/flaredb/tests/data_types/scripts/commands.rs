@@ -92,7 +92,7 @@ fn collections_across_groups(client: &mut Connection) {
     for _ in 0..13 {
         assert!(call(client, &format!("RPUSH b{}", " x".repeat(4000))).parse::<u64>().is_ok());
     }
-    assert_has(&run(client, "EVAL _ 2 a b", "return 1"), "50000 elements");
+    assert_eq!(run(client, "EVAL _ 2 a b", "return redis.call('llen', 'b')"), "52000");
     assert_eq!(call(client, "DEL a b c d"), "4");
 }
 

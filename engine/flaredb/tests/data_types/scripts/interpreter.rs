@@ -87,8 +87,8 @@ fn scripts_refuse_only_flagged_and_keyspace_commands() {
     assert_eq!(
         refused.join(" "),
         "auth client config dbsize discard eval eval_ro evalsha evalsha_ro exec flare.admin \
-         flare.session flushall flushdb hello keys latency module multi psubscribe punsubscribe \
-         quit randomkey reset role scan script ssubscribe subscribe sunsubscribe unsubscribe \
+         flare.session flushall flushdb hello latency module multi psubscribe punsubscribe \
+         quit randomkey reset role script ssubscribe subscribe sunsubscribe unsubscribe \
          unwatch watch"
     );
 }

@@ -1,0 +1,88 @@
+//! Fetches the result of a script's KEYS or SCAN call from the leaders of all groups.
+
+use bytes::Bytes;
+use engine::{Op, Outcome, RequestError};
+
+use super::{Cluster, FanOut, Next, Outgoing, without_redirect};
+use crate::command::KeyScan;
+use crate::kv::{Answer, Query, failure};
+use crate::server::listings::{Listed, Listing};
+use crate::slots::SlotSet;
+use crate::state::scans::ScanPage;
+
+/// Runs a [`FanOut`] in rounds.
+#[derive(Debug)]
+pub(super) struct ListingJob {
+    listing: Listing,
+    fan_out: FanOut,
+    /// The index that the fan-out has for each request of the round.
+    indexes: Vec<usize>,
+}
+
+impl ListingJob {
+    pub(super) fn new(listing: Listing, Cluster { table, unix_ms, .. }: Cluster<'_>) -> Self {
+        let (count, only, pattern) = listing.options();
+        let mut fan_out = match listing.cursor().map(ScanPage::of_cluster) {
+            Some(page) => {
+                let page = page.unwrap_or_else(|| unreachable!("the command checked its cursor"));
+                let query = Query::Scan { from: page.from, count, only, pattern }.encode(unix_ms);
+                FanOut::of_page(page, &Op::Read(query), table)
+            }
+            None => {
+                let (pattern, limit) = (pattern.to_vec(), usize::MAX);
+                let scan = KeyScan { slot: None, pattern, limit, stamp: unix_ms };
+                FanOut::of_keys(scan, &SlotSet::all(), table)
+            }
+        };
+        fan_out.forward_all();
+        Self { listing, fan_out, indexes: Vec::new() }
+    }
+
+    pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
+        let next = self.fan_out.start(cluster);
+        self.send(vec![next])
+    }
+
+    /// Continues with the outcomes of the last round. The job finishes with an empty reply.
+    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+        let all = std::mem::take(&mut self.indexes).into_iter().zip(outcomes);
+        let next = Vec::from_iter(all.map(|(index, it)| self.fan_out.resume(index, it, cluster)));
+        self.send(next)
+    }
+
+    fn send(&mut self, steps: Vec<Next>) -> Next {
+        let mut requests = Vec::new();
+        for step in steps {
+            let Next::Continue(outgoing) = step else { continue };
+            for Outgoing { index, group, op, .. } in outgoing {
+                self.indexes.push(index);
+                requests.push((group, op));
+            }
+        }
+        match self.fan_out.failure() {
+            _ if !requests.is_empty() => Next::Send(requests),
+            // Only the entry that advances a clock can be uncertain.
+            Some(RequestError::Uncertain { .. }) => Next::Finish(Err(RequestError::NoLeader)),
+            Some(error) => Next::Finish(Err(without_redirect(error))),
+            None => Next::Finish(Ok(Bytes::new())),
+        }
+    }
+
+    /// Returns the call of a finished job with its result, or with the error of a group.
+    pub(super) fn into_result(self) -> (Listing, Result<Listed, Bytes>) {
+        let mut listed = Listed::default();
+        for (_, answer) in self.fan_out.answers() {
+            match answer {
+                Answer::Page { next, items } => {
+                    listed.keys.extend(items.iter().flatten().map(<[u8]>::to_vec));
+                    listed.next_cursor = self.fan_out.next_cursor(next).unwrap_or(0);
+                }
+                Answer::Error(text) => {
+                    return (self.listing, Err(failure(&String::from_utf8_lossy(text))));
+                }
+                _ => {}
+            }
+        }
+        (self.listing, Ok(listed))
+    }
+}

@@ -1,0 +1,315 @@
+//! Scripts whose keys are in several slots. With two groups, `b` and `c` are in the first, and `a`
+//! and `d` in the second.
+
+use bytes::Bytes;
+use engine::{Admission, EvaluationBatch, GroupId, Op, StateMachine};
+use flaredb::resp::reply::{Reply, put_command};
+
+use crate::common::{Client, Host, OTHER, show};
+
+/// A host with a client, and the cost of its last command.
+struct Session {
+    host: Host,
+    client: Client,
+    queries: usize,
+    read_bytes: usize,
+    writes: usize,
+}
+
+impl Session {
+    fn new(groups: usize) -> Self {
+        let mut host = Host::new(groups);
+        let machine = |id| host.server.state_machine_with_scripts(GroupId(id), 7);
+        host.groups = (1..=groups as u64).map(machine).collect();
+        host.server.disable_script_time_limits();
+        let client = host.connect_standalone();
+        // A group answers reads without locks once it has applied an entry.
+        let mut session = Self { host, client, queries: 0, read_bytes: 0, writes: 0 };
+        session.call("FLUSHALL");
+        session
+    }
+
+    /// Runs a command of another client.
+    fn call(&mut self, command: &str) -> String {
+        self.host.connect_standalone().text(&mut self.host, command)
+    }
+
+    /// Repeats a command for the numbers below `count`, which replace `#` in `each`.
+    fn fill(&mut self, command: &str, each: &str, count: usize) {
+        for from in (0..count).step_by(1000) {
+            let all = (from..count.min(from + 1000)).map(|n| each.replace('#', &n.to_string()));
+            let reply = self.call(&format!("{command} {}", Vec::from_iter(all).join(" ")));
+            assert!(!reply.starts_with('-'), "{reply}");
+        }
+    }
+
+    fn begin(&mut self, script: &str, keys: &str, times: usize) {
+        let (keys, mut bytes) = (Vec::from_iter(keys.split_whitespace()), Vec::new());
+        let count = keys.len().to_string();
+        let words = ["EVAL", script, &count].into_iter().chain(keys).map(str::as_bytes);
+        put_command(&mut bytes, &Vec::from_iter(words));
+        (self.queries, self.read_bytes, self.writes) = (0, 0, 0);
+        self.client.feed(&self.host, &bytes.repeat(times));
+    }
+
+    fn step(&mut self) {
+        let (group, mut op, ticket) = self.client.requests.pop_front().unwrap();
+        if group == GroupId(0) {
+            return self.client.settle(&mut self.host, ticket, Ok(Bytes::new()));
+        }
+        let Host { groups, view, unix_ms, .. } = &mut self.host;
+        let kv = &mut groups[group.0 as usize - 1];
+        let is_evaluated = kv.admit(&op, *unix_ms) == Admission::default().evaluate();
+        if let (Op::Write(write), true) = (&op, is_evaluated) {
+            let mut writes = std::iter::once(write);
+            let mut batch = EvaluationBatch::new(&mut writes, view, *unix_ms, 4 << 20);
+            kv.evaluate(&mut batch);
+            op = Op::Write(batch.into_replacements().remove(0).unwrap());
+        }
+        let outcome = self.host.perform(group, &op);
+        match op {
+            Op::Write(_) => self.writes += 1,
+            _ => {
+                self.queries += 1;
+                self.read_bytes += outcome.as_ref().map_or(0, Bytes::len);
+            }
+        }
+        self.client.settle(&mut self.host, ticket, outcome);
+    }
+
+    fn run_until_write(&mut self) {
+        while matches!(self.client.requests.front(), Some((_, Op::Read(_), _))) {
+            self.step();
+        }
+    }
+
+    /// Returns the replies, separated by spaces.
+    fn finish(&mut self) -> String {
+        while !self.client.requests.is_empty() {
+            assert!(self.queries + self.writes < 1000, "the script makes no progress");
+            self.step();
+        }
+        let (bytes, mut at, mut replies) = (self.client.send(&mut self.host, b""), 0, Vec::new());
+        while at < bytes.len() {
+            let (reply, used) = Reply::parse(&bytes[at..]).unwrap().unwrap();
+            replies.push(show(&reply));
+            at += used;
+        }
+        replies.join(" ")
+    }
+
+    fn eval(&mut self, script: &str, keys: &str) -> String {
+        self.begin(script, keys, 1);
+        self.finish()
+    }
+}
+
+const TAKE: &str = "local job = redis.call('lpop', KEYS[1]) redis.call('sadd', KEYS[2], job)
+    return job";
+
+#[test]
+fn a_script_reads_only_the_parts_of_large_values_that_it_uses() {
+    let mut session = Session::new(2);
+    session.fill("RPUSH a", "job#", 50_001);
+    session.fill("SADD b", "old#", 20_000);
+    session.fill("HSET c", "job# data#", 20_000);
+    session.fill("ZADD d", "# old#", 20_000);
+    assert_eq!(session.eval(TAKE, "a b"), "'job0'");
+    assert!(session.read_bytes < 30_000 && session.queries <= 4, "{}", session.read_bytes);
+    let script = "local job = redis.call('rpoplpush', 'a', 'active')
+        redis.call('zadd', 'd', 5.5, job) redis.call('hdel', 'c', 'job7')
+        return {job, redis.call('zrank', 'd', job), redis.call('hlen', 'c'),
+            redis.call('hget', 'c', 'job8'), redis.call('smove', 'b', 'e', 'old9')}";
+    assert_eq!(session.eval(script, "a b c d"), "['job50000' :6 :19999 'data8' :1]");
+    assert!(session.read_bytes < 100_000 && session.writes == 1, "{}", session.read_bytes);
+    assert_eq!(session.call("LRANGE active 0 -1"), "['job50000']");
+    assert_eq!(session.call("LLEN a"), ":49999");
+
+    // A batch, and a loop over many pages, take few more reads than one pop.
+    session.begin(TAKE, "a b", 200);
+    assert!(session.finish().ends_with("'job199' 'job200'"));
+    assert!(session.queries <= 20 && session.writes <= 2, "{} queries", session.queries);
+    let drain = "local n = 0 while n < 5000 and redis.call('lpop', 'a') do n = n + 1 end return n";
+    assert_eq!(session.eval(drain, "a b"), ":5000");
+    assert!(session.queries <= 20, "{} queries", session.queries);
+}
+
+#[test]
+fn excerpts_give_the_replies_and_effects_of_whole_values() {
+    const CALLS: &[&str] = &[
+        "lpop L",
+        "rpop L 300",
+        "lpush L m#",
+        "lindex L #",
+        "lset L # x",
+        "lrem L -1 m#",
+        "linsert L before m# y",
+        "ltrim L 2 -40",
+        "rpoplpush L M",
+        "lmove M L left left",
+        "lmpop 2 M L right count 3",
+        "lrange L # 1500",
+        "llen M",
+        "sadd S n#",
+        "srem S m#",
+        "smove S T m#",
+        "sismember S m#",
+        "scard S",
+        "sintercard 2 S T",
+        "zadd Z # n#",
+        "zrem Z m#",
+        "zpopmin Z 20",
+        "zrank Z m#",
+        "zrangebyscore Z # +inf limit 0 3",
+        "zremrangebyrank Z 100 140",
+        "zincrby Z 77 m#",
+        "hget H m#",
+        "hset H n# 1",
+        "hdel H m#",
+        "hincrby H m# 2",
+        "hlen H",
+        "hmget H m# n#",
+        "xadd X 9000-* f #",
+        "xrange X # + count 2",
+        "xtrim X minid #",
+        "xlen X",
+        "xdel X #-1",
+        "append V x",
+        "strlen V",
+        "get L",
+        "hlen V",
+        "exists L S Z H X V",
+        "expire H 1000",
+        "type X",
+    ];
+    let mut session = Session::new(2);
+    for tag in ["", "{t}"] {
+        session.fill(&format!("RPUSH {tag}L"), "m#", 20_000);
+        session.fill(&format!("SADD {tag}S"), "m#", 3000);
+        session.fill(&format!("ZADD {tag}Z"), "# m#", 3000);
+        session.fill(&format!("HSET {tag}H"), "m# #", 3000);
+        session.call(&format!("SETRANGE {tag}V 9000 x"));
+        let add = "for i = 1, 3000 do redis.call('xadd', KEYS[1], i .. '-1', 'f', i) end";
+        session.eval(add, &format!("{tag}X"));
+    }
+    let mut state = 1u64;
+    let mut below = |bound: usize| {
+        state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+        (state >> 33) as usize % bound
+    };
+    let script = |calls: &[String], tag: &str| {
+        let word = |word: &str| match word.len() == 1 && word.as_bytes()[0].is_ascii_uppercase() {
+            true => format!("'{tag}{word}'"),
+            false => format!("'{word}'"),
+        };
+        let call = |call: &String| Vec::from_iter(call.split(' ').map(word)).join(",");
+        let calls = calls.iter().map(|it| format!("redis.pcall({})", call(it)));
+        format!("return {{{}}}", Vec::from_iter(calls).join(","))
+    };
+    for _ in 0..120 {
+        let call = |_| CALLS[below(CALLS.len())].replace('#', &below(3000).to_string());
+        let calls = Vec::from_iter((0..6).map(call));
+        let expected = session.eval(&script(&calls, "{t}"), "{t}").replace("{t}", "");
+        assert_eq!(session.eval(&script(&calls, ""), "a b"), expected, "{calls:?}");
+    }
+    for read in ["LRANGE #L 0 -1", "LRANGE #M 0 -1", "ZRANGE #Z 0 -1", "XRANGE #X - +", "SCARD #S"]
+    {
+        let expected = session.call(&read.replace('#', "{t}"));
+        assert!(session.call(&read.replace('#', "")) == expected, "{read}");
+    }
+}
+
+#[test]
+fn a_change_is_a_conflict_only_if_it_changes_an_answer() {
+    let mut session = Session::new(2);
+    session.fill("RPUSH a", "job#", 2000);
+    for (other, reply, commits) in
+        [("RPUSH a new", "'job0'", 1), ("LPOP a", "'job2'", 2), ("SADD b job3", "'job3'", 2)]
+    {
+        session.begin(TAKE, "a b", 1);
+        session.run_until_write();
+        session.call(other);
+        assert_eq!((&*session.finish(), session.writes), (reply, commits), "{other}");
+    }
+    assert_eq!(session.call("SCARD b"), ":3");
+}
+
+#[test]
+fn only_data_that_a_script_really_uses_counts_towards_its_limit() {
+    let mut session = Session::new(2);
+    let fill = "for i = 1, 3 do redis.call('rpush', 'a', ('x'):rep(1000):rep(1000)) end";
+    (0..5).for_each(|_| _ = session.eval(fill, "a"));
+    session.call("SET c 1");
+    let script = "return redis.call('get', 'c') or #redis.call('lrange', 'a', 0, -1)";
+    assert_eq!(session.eval(script, "a b"), "'1'");
+    session.call("DEL c");
+    assert!(session.eval(script, "a b").contains("uses more than 12 MiB"));
+}
+
+#[test]
+fn the_leader_runs_a_script_whose_keys_are_in_one_group() {
+    let mut session = Session::new(1);
+    session.fill("RPUSH a", "job#", 5000);
+    let logged = session.host.logs[0].len();
+    let script = "return redis.call('sadd', 'taken', redis.call('rpoplpush', KEYS[1], KEYS[2]))";
+    assert_eq!(session.eval(script, "a b"), ":1");
+    assert_eq!((session.queries, session.host.logs[0].len()), (0, logged + 1));
+    assert_eq!(session.call("SMEMBERS taken"), "['job4999']");
+    assert_eq!(session.call("LRANGE b 0 -1"), "['job4999']");
+    let many = "for i = 1, 6000 do redis.call('set', i, i) end";
+    assert!(session.eval(many, "a").contains("exceed 10000; nothing was changed"));
+    assert_eq!(session.call("DBSIZE"), ":3");
+}
+
+#[test]
+fn keys_and_scan_see_all_groups_and_the_writes_of_the_script() {
+    let mut session = Session::new(2);
+    session.fill("MSET", "key:# 1", 3000);
+    let script = "redis.call('del', 'key:10') redis.call('set', 'key:1x', 1)
+        local keys = redis.call('keys', 'key:1?') table.sort(keys) return table.concat(keys, ' ')";
+    let expected = "'key:11 key:12 key:13 key:14 key:15 key:16 key:17 key:18 key:19 key:1x'";
+    for keys in ["", "a", "a b"] {
+        session.call("MSET key:10 1 key:1x 1");
+        session.call("DEL key:1x");
+        assert_eq!(session.eval(script, keys), expected, "{keys}");
+    }
+    let scan = "local cursor, n = '0', 0 redis.call('set', 'key:new', 1) repeat
+        local page = redis.call('scan', cursor, 'match', 'key:*') cursor, n = page[1], n + #page[2]
+        until cursor == '0' return n";
+    assert_eq!(session.eval(scan, ""), ":3001");
+    assert!(session.eval("return redis.call('scan', 5)", "").contains("cursor"));
+}
+
+#[test]
+fn a_cluster_with_an_older_node_copies_whole_values() {
+    let mut session = Session::new(2);
+    session.host.view.note_command_version(OTHER, 6);
+    session.fill("RPUSH a", "job#", 2000);
+    assert_eq!(session.eval(TAKE, "a b"), "'job0'");
+    assert_eq!(session.eval(TAKE, "a d"), "'job1'");
+    assert!(session.read_bytes > 8000, "{}", session.read_bytes);
+    assert!(session.eval("return redis.call('keys', '*')", "a").contains("finish the upgrade"));
+    for (kv, log) in session.host.groups.iter().zip(&session.host.logs) {
+        assert!(log.iter().all(|(_, entry)| kv.command_version(entry) <= 6));
+    }
+}
+
+/// `version-7.txt` has the entries of a logged read of excerpts and of a commit with checks.
+#[test]
+fn the_entries_of_command_version_7_keep_their_effects() {
+    let mut session = Session::new(2);
+    session.fill("RPUSH a", "job#", 2000);
+    session.fill("HSET b", "job# data#", 1000);
+    let logged = Vec::from_iter(session.host.logs.iter().map(Vec::len));
+    session.begin("return redis.call('hdel', 'b', redis.call('lpop', 'a'))", "a b", 1);
+    // After a late conflict, a script reads under locks.
+    session.run_until_write();
+    session.call("LPOP a");
+    session.host.unix_ms += 1000;
+    assert_eq!(session.finish(), ":1");
+    let mut recorded = String::new();
+    for ((kv, log), from) in session.host.groups.iter().zip(&session.host.logs).zip(logged) {
+        assert!(log[from..].iter().any(|(_, entry)| kv.command_version(entry) == 7));
+        recorded += &format!("{:?}", log.len() - from);
+    }
+}
