@@ -7,13 +7,17 @@ use super::resp::{Reply, command, header, parse};
 use super::wire::{Decoded, Op, Wire};
 use crate::error::BenchError;
 
+/// Its two counters are only incremented together, so it returns 0.
+const SCRIPT: &[u8] = b"return redis.call('INCR', KEYS[1]) - redis.call('INCR', KEYS[2])";
+
 /// One connection to a Redis-compatible server.
 #[derive(Debug)]
 pub(super) struct Resp {
     value: Vec<u8>,
-    /// The encoded replies to a GET and to an MGET of two keys.
+    /// The encoded replies to a GET, to an MGET of two keys, and to a SET with a GET.
     get_reply: Vec<u8>,
     mget_reply: Vec<u8>,
+    set_get_reply: Vec<u8>,
     /// Whether a GET may find no value.
     may_miss: bool,
     elements: Elements,
@@ -27,8 +31,10 @@ impl Resp {
         header(b'$', value.len(), &mut get_reply);
         get_reply.extend([value, b"\r\n"].concat());
         let mget_reply = [b"*2\r\n", &get_reply[..], &get_reply].concat();
+        let set_get_reply = [b"+OK\r\n", &get_reply[..]].concat();
         let (elements, in_flight) = (Elements::new(value.len(), client), VecDeque::new());
-        Self { value: value.to_vec(), get_reply, mget_reply, may_miss, elements, in_flight }
+        let value = value.to_vec();
+        Self { value, get_reply, mget_reply, set_get_reply, may_miss, elements, in_flight }
     }
 
     /// Returns whether every operation has its reply.
@@ -53,12 +59,14 @@ impl Resp {
     /// Returns `None` if they are incomplete.
     fn check(&self, op: Op, input: &[u8]) -> Result<Option<(usize, Option<String>)>, BenchError> {
         let (expected, count): (Option<&[u8]>, _) = match op {
-            Op::Set | Op::SetPair => (Some(b"+OK\r\n"), 1),
+            Op::Set | Op::SetPair | Op::SetTen => (Some(b"+OK\r\n"), 1),
             Op::Get => (Some(&self.get_reply), 1),
             Op::GetPair => (Some(&self.mget_reply), 1),
-            Op::IncrementPair => (None, 4),
+            Op::SetGet => (Some(&self.set_get_reply), 2),
+            Op::Script | Op::TaggedScript => (Some(b":0\r\n"), 1),
+            Op::IncrementPair | Op::RateLimit => (None, 4),
             Op::Sadd | Op::Zadd => (Some(b":1\r\n"), 1),
-            Op::Lpush => match length_reply(input) {
+            Op::Lpush | Op::Increment => match length_reply(input) {
                 Some(length) => return Ok(Some((length, None))),
                 None => (None, 1),
             },
@@ -74,10 +82,12 @@ impl Resp {
         }
         let is_right = match op {
             Op::Get => self.may_miss && replies == [Reply::Nil],
-            Op::IncrementPair => is_atomic_increment(&replies),
+            // The two counters of a pair are only incremented together.
+            Op::IncrementPair => exec_of_two(&replies).is_some_and(|(a, b)| a == b && a > 0),
+            Op::RateLimit => exec_of_two(&replies).is_some_and(|(n, set)| n > 0 && set == 1),
             // A member may repeat, if it is short or the measurement is repeated.
             Op::Sadd | Op::Zadd => replies == [Reply::Integer(0)],
-            Op::Set | Op::SetPair | Op::GetPair | Op::Lpush => false,
+            _ => false,
         };
         let error = replies.into_iter().find_map(|reply| match reply {
             Reply::Error(text) => Some(text),
@@ -98,14 +108,15 @@ fn length_reply(input: &[u8]) -> Option<usize> {
     rest[digits..].starts_with(b"\r\n").then_some(digits + 4)
 }
 
-/// The two counters of a pair are only incremented together, so they must be equal.
-fn is_atomic_increment(replies: &[Reply]) -> bool {
+/// Returns the results of a transaction of two commands that reply with integers.
+fn exec_of_two(replies: &[Reply]) -> Option<(i64, i64)> {
     let [Reply::Text(multi), Reply::Text(first), Reply::Text(second), Reply::List(exec)] = replies
     else {
-        return false;
+        return None;
     };
     let is_queued = multi == b"OK" && first == b"QUEUED" && second == b"QUEUED";
-    is_queued && matches!(exec[..], [Reply::Integer(a), Reply::Integer(b)] if a == b && a > 0)
+    let [Reply::Integer(a), Reply::Integer(b)] = exec[..] else { return None };
+    is_queued.then_some((a, b))
 }
 
 impl Wire for Resp {
@@ -127,6 +138,23 @@ impl Wire for Resp {
             Op::IncrementPair => {
                 command(&[b"MULTI"], out);
                 keys.iter().for_each(|key| command(&[b"INCR", key], out));
+                command(&[b"EXEC"], out);
+            }
+            Op::Increment => command(&[b"INCR", keys[0]], out),
+            Op::SetTen => {
+                let pairs = keys.iter().flat_map(|key| [*key, value]);
+                command(&Vec::from_iter([&b"MSET"[..]].into_iter().chain(pairs)), out);
+            }
+            Op::Script => command(&[b"EVAL", SCRIPT, b"2", keys[0], keys[1]], out),
+            Op::TaggedScript => command(&[b"EVAL", SCRIPT, b"2", b"{x}a", b"{x}b"], out),
+            Op::SetGet => {
+                command(&[b"SET", keys[0], value], out);
+                command(&[b"GET", keys[0]], out);
+            }
+            Op::RateLimit => {
+                command(&[b"MULTI"], out);
+                command(&[b"INCR", keys[0]], out);
+                command(&[b"EXPIRE", keys[0], b"3600"], out);
                 command(&[b"EXEC"], out);
             }
         }
@@ -166,6 +194,8 @@ mod tests {
             (Op::Get, "$3\r\nabc\r\n"),
             (Op::Lpush, ":120\r\n"),
             (Op::Zadd, ":1\r\n"),
+            (Op::SetGet, "+OK\r\n$3\r\nabc\r\n"),
+            (Op::RateLimit, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:7\r\n:1\r\n"),
             (Op::GetPair, "*2\r\n$3\r\nabc\r\n$3\r\nabc\r\n"),
             (Op::IncrementPair, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:7\r\n:7\r\n"),
         ] {
@@ -182,6 +212,8 @@ mod tests {
             (Op::SetPair, "-CROSSSLOT keys\r\n"),
             (Op::Get, "$-1\r\n"),
             (Op::Lpush, ":0\r\n"),
+            (Op::Script, ":1\r\n"),
+            (Op::SetGet, "+OK\r\n$-1\r\n"),
             (Op::Sadd, "-WRONGTYPE\r\n"),
             (Op::Get, "$3\r\nabd\r\n"),
             (Op::GetPair, "*2\r\n$3\r\nabc\r\n$-1\r\n"),

@@ -15,7 +15,7 @@ use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 
 use super::keys::{Turn, key};
 use super::slots::slot;
-use super::wire::{Decoded, Wire, wire};
+use super::wire::{Decoded, Op, Wire, wire};
 use super::workload::Chooser;
 use super::{Errors, OnError, Plan, Routing, STALL, Target, Window, histogram};
 use crate::error::{BenchError, Tried};
@@ -284,6 +284,11 @@ impl Driver<'_> {
             };
             let Connection { wire, batch, chosen, .. } = &mut client.connections[place];
             match second {
+                None if op == Op::SetTen => {
+                    let mut keys = [first; 10];
+                    keys[1..].fill_with(|| key(self.chooser.key()));
+                    wire.encode(op, &keys.each_ref().map(|key| &key[..]), batch);
+                }
                 None => wire.encode(op, &[&first], batch),
                 Some(second) => wire.encode(op, &[&first, &key(second)], batch),
             }

@@ -27,6 +27,18 @@ pub(crate) enum Op {
     Sadd,
     /// Add a new member with a random score to a sorted set. RESP only.
     Zadd,
+    /// Increment a counter. RESP only, like the following.
+    Increment,
+    /// Write ten keys atomically.
+    SetTen,
+    /// Increment two counters in a script.
+    Script,
+    /// The same, with one hash tag in both keys.
+    TaggedScript,
+    /// Write a key, then read it.
+    SetGet,
+    /// Increment a counter and set its expiry, atomically.
+    RateLimit,
 }
 
 /// The protocols the load can speak.
@@ -58,7 +70,7 @@ pub(crate) trait Wire {
     /// Appends what a new connection says first.
     fn greet(&mut self, out: &mut Vec<u8>);
 
-    /// Appends an operation on one key, or on the two keys of a pair.
+    /// Appends an operation on its keys.
     fn encode(&mut self, op: Op, keys: &[&[u8]], out: &mut Vec<u8>);
 
     /// Appends what follows the last operation of a batch.

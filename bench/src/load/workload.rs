@@ -76,6 +76,24 @@ pub(crate) enum Workload {
     /// ZADD of one new member.
     #[value(skip)]
     Zadd,
+    /// INCR.
+    #[value(skip)]
+    Incr,
+    /// Atomic writes of ten keys.
+    #[value(skip)]
+    MsetTen,
+    /// A script that increments two keys.
+    #[value(skip)]
+    Script,
+    /// The same, with both keys in one slot.
+    #[value(skip)]
+    TaggedScript,
+    /// SET, then GET of the same key.
+    #[value(skip)]
+    SetGet,
+    /// MULTI, INCR, EXPIRE and EXEC on one key.
+    #[value(skip)]
+    RateLimit,
 }
 
 /// Which keys are popular.
@@ -112,13 +130,19 @@ impl Workload {
             Self::Lpush => "LPUSH",
             Self::Sadd => "SADD",
             Self::Zadd => "ZADD",
+            Self::Incr => "INCR",
+            Self::MsetTen => "MSET of 10",
+            Self::Script => "script",
+            Self::TaggedScript => "script in one slot",
+            Self::SetGet => "SET and GET",
+            Self::RateLimit => "INCR and EXPIRE",
         }
     }
 
     /// Whether it reads: the keys must be there then.
     pub(crate) fn reads(self) -> bool {
-        let adds = matches!(self, Self::Lpush | Self::Sadd | Self::Zadd);
-        !adds && !matches!(self, Self::Set | Self::Fill | Self::Mset | Self::Exec)
+        let is_ycsb = self.access() == Access::Zipf;
+        is_ycsb || matches!(self, Self::Get | Self::Mget)
     }
 
     /// Whether operations follow from the answers to earlier ones: then one is under way at a time.
@@ -193,6 +217,12 @@ impl Chooser {
             Workload::Lpush => (Op::Lpush, self.key()),
             Workload::Sadd => (Op::Sadd, self.key()),
             Workload::Zadd => (Op::Zadd, self.key()),
+            Workload::Incr => (Op::Increment, self.key()),
+            Workload::MsetTen => (Op::SetTen, self.key()),
+            Workload::Script => (Op::Script, self.key()),
+            Workload::TaggedScript => (Op::TaggedScript, self.key()),
+            Workload::SetGet => (Op::SetGet, self.key()),
+            Workload::RateLimit => (Op::RateLimit, self.key()),
             Workload::Get | Workload::YcsbC => (Op::Get, self.key()),
             Workload::YcsbA if percent < 50 => (Op::Set, self.key()),
             Workload::YcsbB if percent < 5 => (Op::Set, self.key()),
@@ -218,7 +248,7 @@ impl Chooser {
         self.next - self.step
     }
 
-    fn key(&mut self) -> u64 {
+    pub(super) fn key(&mut self) -> u64 {
         let even = self.random() % 2 == 0;
         match self.access {
             Access::Hot if even => 0,

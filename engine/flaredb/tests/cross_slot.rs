@@ -2,11 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+#[path = "cross_slot/batches.rs"]
+mod batches;
 #[path = "cross_slot/blocking.rs"]
 mod blocking;
 #[path = "cross_slot/collections.rs"]
 mod collections;
 mod common;
+#[path = "cross_slot/resend.rs"]
+mod resend;
 
 use common::{Client, Host, OTHER};
 use engine::{GroupId, LogId, NodeId, NodeSpec, Op, StateMachine, Ticket};

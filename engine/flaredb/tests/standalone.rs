@@ -4,8 +4,12 @@
 
 #[path = "standalone/access.rs"]
 mod access;
+#[path = "standalone/batches.rs"]
+mod batches;
 #[path = "standalone/clients.rs"]
 mod clients;
+#[path = "standalone/failover.rs"]
+mod failover;
 #[path = "standalone/keyspace.rs"]
 mod keyspace;
 #[path = "standalone/routing.rs"]

@@ -142,6 +142,10 @@ fn transaction_bugs_are_found() {
         (ReshardPlant::OnceRetryBeginsAgain, "Strict Serializability"),
         (ReshardPlant::WaitingCommandOvertaken, "Pipeline Order"),
         (ReshardPlant::CutIgnoresCommits, "Cut Contents"),
+        (ReshardPlant::ResentWithoutFence, "Strict Serializability"),
+        (ReshardPlant::UncertainBatchRepeated, "Strict Serializability"),
+        (ReshardPlant::BatchRepliesSwapped, "Strict Serializability"),
+        (ReshardPlant::OrphanedBatchRestarted, "Strict Serializability"),
     ] {
         let mut scenario = Scenario::default().with_transactions(true);
         scenario.reshard_plant = Some(plant);

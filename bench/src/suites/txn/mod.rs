@@ -1,5 +1,6 @@
-//! `bench txn`: cross-group transactions, forwarding, consistent cuts and single-key CPU cost.
+//! `bench txn`: cross-group transactions, forwarding, batches, consistent cuts and CPU cost.
 
+mod batches;
 mod cpu;
 mod cuts;
 mod forwarding;
@@ -39,6 +40,8 @@ enum Part {
     Transactions,
     /// The standalone port, against direct requests to the leader.
     Forwarding,
+    /// Pipelines and contended keys on the standalone port, against Redis.
+    Batches,
     /// Write latency with and without consistent cuts.
     Cuts,
     /// Server CPU time per single-key command, against `--baseline`.
@@ -136,6 +139,9 @@ pub(crate) fn run(args: &TxnArgs) -> Result<TxnReport, BenchError> {
     }
     if args.runs(Part::Forwarding) {
         forwarding::run(args, &mut report);
+    }
+    if args.runs(Part::Batches) {
+        batches::run(args, &mut report);
     }
     if args.runs(Part::Cuts) {
         cuts::run(args, &mut report);

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::OURS;
-use super::table::{self, Metric, P50, Row, Sample};
+use super::table::{self, Metric, Row, Sample};
 use crate::error::BenchError;
 use crate::load::{Errors, Measured};
 use crate::machine::Machine;
@@ -92,12 +92,12 @@ impl TxnReport {
         what
     }
 
-    /// Returns FlareDB's median latency in each round of `load`; none if it had errors.
-    pub(super) fn p50_rounds(&self, load: &str) -> Vec<f64> {
+    /// Returns FlareDB's figure in each round of `load`; none if it had errors.
+    pub(super) fn rounds(&self, load: &str, metric: Metric) -> Vec<f64> {
         let rows = self.rows.iter().filter(|row| row.load == load && row.system == OURS.1);
         rows.filter(|row| row.errors.count == 0)
             .flat_map(|row| &row.samples)
-            .map(P50.value)
+            .map(metric.value)
             .collect()
     }
 

@@ -76,6 +76,11 @@ impl Load {
     }
 }
 
+/// Returns the group of a key number in a new cluster, counted from 0.
+pub(super) fn initial_group_of(number: u64) -> usize {
+    slot(&key(number)) * GROUPS / SLOTS
+}
+
 /// Returns pairs of keys in different groups. No key is in two pairs.
 fn disjoint_pairs(numbers: Range<u64>, group_of: &dyn Fn(u64) -> usize) -> Arc<[[u64; 2]]> {
     let pairs = (numbers.start..numbers.end - 1).step_by(2).map(|first| [first, first + 1]);
@@ -83,7 +88,7 @@ fn disjoint_pairs(numbers: Range<u64>, group_of: &dyn Fn(u64) -> usize) -> Arc<[
 }
 
 /// Returns every ordered pair of a few keys, each of which is in another group.
-fn contended_pairs(group_of: &dyn Fn(u64) -> usize) -> Arc<[[u64; 2]]> {
+pub(super) fn contended_pairs(group_of: &dyn Fn(u64) -> usize) -> Arc<[[u64; 2]]> {
     let mut keys: Vec<u64> = Vec::new();
     for number in 0..KEYS_MIN {
         let is_new = keys.iter().all(|key| group_of(*key) != group_of(number));
@@ -109,7 +114,7 @@ pub(super) fn run(args: &TxnArgs, report: &mut TxnReport) {
             report.note_ratio(&rate, Peer::Redis.name());
             report.ask(rate, Asked::Times(2.0, Peer::Etcd.name()));
         } else if load == Load::LoneMset {
-            let set = report.p50_rounds(&Load::LoneSet.name());
+            let set = report.rounds(&Load::LoneSet.name(), P50);
             report.add(&p50, (Role::Limit, LONE_SET), P50.unit, set);
             report.note_ratio(&p50, LONE_SET);
             report.ask(p50, Asked::Times(4.0, LONE_SET));
@@ -154,7 +159,7 @@ fn measure(args: &TxnArgs, peer: Peer, report: &mut TxnReport) -> Result<(), Ben
 }
 
 /// Waits until every node serves a command on two groups.
-fn wait_for_transactions(running: &Running, pair: [u64; 2]) -> Result<(), BenchError> {
+pub(super) fn wait_for_transactions(running: &Running, pair: [u64; 2]) -> Result<(), BenchError> {
     let (started, [first, second]) = (Instant::now(), pair.map(key));
     for &node in &running.target.endpoints {
         while let Reply::Error(text) = ask(node, &[b"MGET", &first, &second])? {

@@ -23,7 +23,7 @@ fn block(host: &mut Host, command: &str) -> Client {
 }
 
 /// Delivers the node messages, and wakes the client. Its requests stay in flight.
-fn wake(host: &Host, client: &mut Client) {
+pub(super) fn wake(host: &Host, client: &mut Client) {
     while let Some(message) = host.server.messenger().take(NODE) {
         host.server.receive_from_node(NODE, &message);
     }
@@ -34,7 +34,7 @@ fn wake(host: &Host, client: &mut Client) {
 }
 
 /// Returns what the client receives after a wake-up.
-fn replies(host: &mut Host, client: &mut Client) -> String {
+pub(super) fn replies(host: &mut Host, client: &mut Client) -> String {
     wake(host, client);
     String::from_utf8(client.send(host, b"")).unwrap().replace("\r\n", " ")
 }
@@ -110,7 +110,7 @@ fn a_long_wait_keeps_its_session() {
 }
 
 #[test]
-fn a_refused_pop_is_repeated_but_an_uncertain_one_is_reported() {
+fn a_refused_pop_is_repeated_and_an_uncertain_one_keeps_its_element() {
     let (mut host, mut producer) = start();
     let mut waiter = block(&mut host, "BLPOP foo 0");
     producer.text(&mut host, "RPUSH foo a");
@@ -120,11 +120,12 @@ fn a_refused_pop_is_repeated_but_an_uncertain_one_is_reported() {
     host.unix_ms += 100;
     wake(&host, &mut waiter);
     assert!(waiter.step(&mut host), "it polls again");
-    let (_, op, ticket) = waiter.requests.pop_front().unwrap();
+    let (group, op, ticket) = waiter.requests.pop_front().unwrap();
     assert!(matches!(op, Op::Write(_)));
+    host.perform(group, &op).unwrap();
     waiter.settle(&host, ticket, Err(RequestError::Uncertain { id: LogId::default() }));
-    assert_eq!(replies(&mut host, &mut waiter), "-UNCERTAIN 0 0 ");
-    assert_eq!(producer.text(&mut host, "LLEN foo"), ":1");
+    assert_eq!(replies(&mut host, &mut waiter), "*2 $3 foo $1 a ");
+    assert_eq!(producer.text(&mut host, "LLEN foo"), ":0");
 }
 
 #[test]

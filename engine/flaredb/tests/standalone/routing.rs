@@ -9,7 +9,7 @@ use crate::support::resp::{Connection, Reply, command};
 use crate::{call, connect, key_of_each_group, start, text};
 
 /// Sends all commands before reading any reply.
-fn pipeline(client: &mut Connection, lines: &[String]) -> Vec<Reply> {
+pub(crate) fn pipeline(client: &mut Connection, lines: &[String]) -> Vec<Reply> {
     let encode = |line: &String| command(&line.split(' ').collect::<Vec<_>>());
     client.send(&lines.iter().flat_map(encode).collect::<Vec<_>>()).unwrap();
     lines.iter().map(|_| client.receive().unwrap()).collect()
@@ -57,7 +57,7 @@ fn no_command_is_redirected() {
 
 /// A writer increments a key of each group in turn. Read in reverse, the counters never decrease.
 #[test]
-fn pipelined_commands_take_effect_in_send_order_across_groups() {
+pub(crate) fn pipelined_commands_take_effect_in_send_order_across_groups() {
     const ROUNDS: usize = 60;
     let cluster = start("order");
     let keys = key_of_each_group(&cluster);

@@ -32,6 +32,7 @@ pub(crate) struct Layout {
     pub(crate) cluster_id: String,
     pub(crate) cores: usize,
     pub(crate) groups: usize,
+    pub(crate) replicas: usize,
     /// Small, so that what happens around snapshots happens in tests.
     pub(crate) snapshot_log_bytes: u64,
     /// The size of a WAL segment; `None` for the default.
@@ -53,6 +54,7 @@ impl Layout {
             cluster_id: cluster_id.to_owned(),
             cores: 1,
             groups: 6,
+            replicas: 3,
             snapshot_log_bytes: 64 << 10,
             // The least that allows commands of full size. Each node zeroes four segments at first.
             segment_bytes: Some(16 << 20),
@@ -67,10 +69,10 @@ impl Layout {
     /// The text of `node.toml` for a node, numbered from 1. All are on one machine: pinned, their
     /// first cores would share one of its processors.
     pub(crate) fn toml(&self, node: usize, data: &Path) -> String {
-        let Self { cluster_id, cores, groups, snapshot_log_bytes, .. } = self;
+        let Self { cluster_id, cores, groups, replicas, snapshot_log_bytes, .. } = self;
         let mut text = format!(
             "node = {node}\ncluster = \"{cluster_id}\"\ndata = \"{}\"\ncores = {cores}\n\
-             pin = false\ngroups = {groups}\nreplicas = 3\n\
+             pin = false\ngroups = {groups}\nreplicas = {replicas}\n\
              snapshot_log_bytes = {snapshot_log_bytes}\n",
             data.display()
         );

@@ -128,6 +128,7 @@ impl Cluster {
         }
         let server = Arc::clone(&self.reshard.context(node)?.server);
         let (id, shard) = (self.reshard.next_id(), self.rng.place(self.plan.shards_of(node)));
+        let shard = if self.shares_batches() { 0 } else { shard };
         let info = ConnectionInfo { id, peer: client_addr(NodeId(0)), shard };
         let protocol = match peer {
             Peer::Transactions(client) if is_standalone(client) => {
@@ -162,6 +163,7 @@ impl Cluster {
     /// Closes a connection that awaits no reply.
     pub(super) fn disconnect(&mut self, connection: u64) {
         self.reshard.connections.0.remove(&connection);
+        self.wake_connections();
     }
 
     pub(super) fn set_lag(&mut self, connection: u64, lag: Nanos) {
@@ -330,7 +332,7 @@ impl Cluster {
         let has_input = !socket.input.is_empty();
         let is_waiting = is_full || socket.asked_hold || has_input;
         socket.wants_input |= !is_feeding && has_input && !is_full
-            || socket.asked_hold && socket.input.len() < unread && socket.outstanding == 0
+            || socket.asked_hold && socket.input.len() < unread && !socket.awaits_outcome()
             || !output.is_empty() && (is_waiting || socket.protocol.kept_bytes() > 0);
         socket.is_resuming = false;
         socket.round_trips += u64::from(!submitted.is_empty());
@@ -361,6 +363,7 @@ impl Cluster {
             let event = ReshardEvent::Output { connection, bytes: output };
             self.transmit(connection, Channel::Output, LATENCY, event);
         }
+        self.wake_connections();
     }
 
     pub(super) fn receive_output(&mut self, connection: u64, bytes: &[u8]) {
@@ -404,8 +407,9 @@ impl Cluster {
             format!("{peer:?} gives up on connection {connection}")
         });
         let is_idle = socket.is_some_and(|socket| {
-            socket.outstanding == 0 && !socket.is_resuming && socket.timer.is_none()
+            !socket.awaits_outcome() && !socket.is_resuming && socket.timer.is_none()
         });
+        self.wake_connections();
         if is_idle && arrivals.values().all(|at| *at < self.now) {
             self.fail(format!(
                 "One Answer: connection {connection} owes a reply but has no request in flight"
@@ -451,6 +455,10 @@ impl Cluster {
 }
 
 impl Socket {
+    fn awaits_outcome(&self) -> bool {
+        self.outstanding > 0 || self.protocol.has_delegated_write()
+    }
+
     /// Counts new requests as in flight, and adds their options.
     fn submit(
         &mut self,

@@ -57,6 +57,8 @@ pub(super) struct TransactionPlan {
     kinds: [Kind; 3],
     has_cuts: bool,
     has_scripts: bool,
+    /// The clients of a burst use one core of one node, so that they share batches.
+    shares_batches: bool,
 }
 
 impl Plan {
@@ -73,8 +75,9 @@ impl Plan {
         self.faults_for = STARTUP + (self.faults_for - STARTUP) * 2 / 3;
         reshard.operator_ms *= 2;
         let kinds = [(); 3].map(|()| KINDS[rng.place(KINDS.len())]);
-        let has_cuts = rng.one_in(2);
-        reshard.transactions = Some(TransactionPlan { kinds, has_cuts, has_scripts: false });
+        let (has_cuts, shares_batches) = (rng.one_in(2), rng.one_in(2));
+        reshard.transactions =
+            Some(TransactionPlan { kinds, has_cuts, has_scripts: false, shares_batches });
     }
 
     /// Sends most requests of the transaction workload as scripts.
@@ -122,6 +125,10 @@ impl Transactions {
 impl Cluster {
     pub(super) fn has_transactions(&self) -> bool {
         self.reshard_plan().transactions.is_some()
+    }
+
+    pub(super) fn shares_batches(&self) -> bool {
+        self.reshard_plan().transactions.is_some_and(|plan| plan.shares_batches)
     }
 
     fn transaction_plan(&self) -> TransactionPlan {

@@ -130,6 +130,9 @@ impl Cluster {
         if first.request.watch.is_some() {
             return state.clients[client].node;
         }
+        if self.shares_batches() && self.now < state.burst_until && first.tries == 0 {
+            return state.focus % self.plan.nodes;
+        }
         let key = first.request.commands[0].keys().first().copied();
         let slot = key.map(|key| state.objects.all()[first.object].slots()[key]);
         let is_informed = !is_standalone(client) && !self.rng.one_in(5);
@@ -166,8 +169,12 @@ impl Cluster {
         let is_slow = kind == Kind::Token && client == TOKEN_READER || self.rng.one_in(12);
         self.set_lag(connection, u64::from(is_slow) * 24 * self.commit_time());
         self.send_pipeline(connection, &segments);
-        if first.once.is_some() && !self.plan.faults.is_empty() && self.rng.one_in(3) {
-            // The retry then meets its first attempt in progress.
+        // A retry then meets its first attempt in progress, or a batch loses its carrier.
+        let odds = first.once.map(|_| 3).or(self.shares_batches().then_some(10));
+        if self.has_traffic()
+            && !self.plan.faults.is_empty()
+            && odds.is_some_and(|odds| self.rng.one_in(odds))
+        {
             let at = self.now + self.rng.below(4 * self.commit_time());
             self.time_out_early(connection, at);
         }

@@ -91,7 +91,9 @@ fn one_member_adopts_the_job_of_a_closed_carrier() {
 fn a_queue_continues_when_all_members_of_its_batch_have_closed() {
     let (mut queues, _) = shared_batch();
     let waker = join(&mut queues, 5, QUEUE, 1);
-    [(2, Some("job")), (3, None), (4, None)].into_iter().for_each(|(it, job)| queues.leave(it, job));
+    [(2, Some("job")), (3, None), (4, None)]
+        .into_iter()
+        .for_each(|(it, job)| queues.leave(it, job));
     assert!(waker.take_wakeup());
     assert_eq!(start(&mut queues, 5, 2), Some(1));
     queues.leave(5, Some("job"));
