@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use engine::{NodeView, ProtocolContext};
+use engine::{GroupSpec, NodeView, ProtocolContext};
 
 use super::Connection;
 use super::batch_queue::{BatchQueues, QueueId, Run, Settled, Turn};
@@ -61,10 +61,18 @@ impl Connection {
         if groups.len() == 1 && !has_scripts {
             return None;
         }
+        let absent = view.nodes().iter().filter(|node| !view.is_connected(node.id)).count();
         let mut sets = Vec::with_capacity(groups.len());
         for group in groups {
             view.leader(group)?;
-            sets.push(view.with_group(group, |spec| sum(spec.replicas.iter().map(|it| it.0)))?);
+            let (size, set) = view.with_group(group, |GroupSpec { replicas, .. }| {
+                (replicas.len(), sum(replicas.iter().map(|node| node.0)))
+            })?;
+            // Another group may have lost its quorum, and keys here are about to be blocked.
+            if 2 * absent >= size {
+                return None;
+            }
+            sets.push(set);
         }
         sets.sort_unstable();
         sets.dedup();
