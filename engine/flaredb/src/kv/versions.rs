@@ -7,6 +7,7 @@
 use std::cmp::Ordering;
 
 use super::codec::{Reader, VERSION, header};
+use super::distributed::Plan;
 use super::entry::{self, Step};
 use super::query;
 use super::script::{ExcerptQuery, is_check, is_verdict};
@@ -30,7 +31,8 @@ pub(crate) const CHECKED_VERSION: u8 = 6;
 /// The command version that introduced bounded handoff jobs.
 pub(crate) const BOUNDED_JOB_VERSION: u8 = 6;
 
-/// The command version that introduced the excerpts and checks of scripts.
+/// The command version that introduced the excerpts and checks of scripts, and transactions that run
+/// in place.
 pub(crate) const EXCERPT_VERSION: u8 = 7;
 
 /// The version of what a later program has written.
@@ -67,12 +69,19 @@ pub(super) fn of_entry(bytes: &[u8]) -> u8 {
     let inner = match *operation {
         entry::TRANSACTION | entry::CHECKED_TRANSACTION => of_steps(rest),
         entry::ONCE | entry::CHECKED_ONCE => of_once(rest),
-        entry::BEGIN => header(bytes).and_then(|(.., plan)| Reader(plan).bytes()).map(of_step),
+        entry::BEGIN if header(bytes).and_then(|it| Plan::without_flag(it.2)).is_some() => {
+            of_request(bytes).max(Some(EXCERPT_VERSION))
+        }
+        entry::BEGIN => of_request(bytes),
         entry::LOGGED_READ => header(bytes).map(|(.., query)| of_query(query)),
         entry::COLLECTION if *version == VERSION => Operation::version(bytes).or(Some(LATER)),
         _ => return own,
     };
     own.max(inner.unwrap_or(0))
+}
+
+fn of_request(begin: &[u8]) -> Option<u8> {
+    header(begin).and_then(|(.., plan)| Reader(plan).bytes()).map(of_step)
 }
 
 fn of_steps(bytes: &[u8]) -> Option<u8> {

@@ -6,7 +6,7 @@
 //!
 //! | entry | operands |
 //! |---|---|
-//! | begin | The request as a length-prefixed step, then slot and group ID pairs as varints |
+//! | begin | The request as a length-prefixed step, then slot and group ID pairs as varints, then perhaps a flag |
 //! | stamped mail | A mailbox packet. Its receiver judges keys by its own leader's clock |
 //! | checked mail | The same, if the packet announces messages of command version 6 |
 //! | script mail | The same for command version 7 |
@@ -210,6 +210,11 @@ impl Kv {
         let (operation, stamp, operands) = header(data)?;
         match operation {
             entry::BEGIN => {
+                let is_apart = |operands: &&[u8]| {
+                    let keys = Plan::decode(operands).map(|plan| plan.keys_in(self.group));
+                    !self.is_one_partition(&keys.unwrap_or_default())
+                };
+                let operands = Plan::without_flag(operands).filter(is_apart).unwrap_or(operands);
                 let Some(plan) =
                     Plan::decode(operands).filter(|plan| plan.coordinator() == self.group)
                 else {
@@ -246,6 +251,14 @@ impl Kv {
             _ => return None,
         }
         Some(())
+    }
+
+    /// Whether commands can use these keys as if they shared a slot. A handoff would not see data
+    /// that moves into its slots.
+    fn is_one_partition(&self, keys: &[&[u8]]) -> bool {
+        let mut owners = keys.iter().map(|key| self.owner(slot_of(key)));
+        let Some(Some(first)) = owners.next() else { return false };
+        self.partitions[first].descriptor.tracker.is_none() && owners.all(|it| it == Some(first))
     }
 
     fn queue_if_locked(&mut self, id: LogId, stamp: u64, entry: &[u8]) -> bool {

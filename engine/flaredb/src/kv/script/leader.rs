@@ -21,7 +21,7 @@ use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
 use crate::kv::request::Envelope;
 use crate::kv::sessions::Numbered;
-use crate::kv::{Kv, entry};
+use crate::kv::{EXCERPT_VERSION, Kv, entry};
 use crate::plant::ScriptPlant;
 use crate::slots::slot_of;
 
@@ -138,7 +138,7 @@ impl Kv {
         let (entry, is_exact) = match is_in_slot {
             true => (entry, true),
             false => self
-                .across_slots(entry, stamp, batch.command_bytes_max())
+                .across_slots(entry, batch)
                 .unwrap_or_else(|error| (encode(&Verdict::aborted(error)), false)),
         };
         batch.replace(entry);
@@ -150,8 +150,7 @@ impl Kv {
     fn across_slots(
         &self,
         effects: Bytes,
-        stamp: u64,
-        bytes_max: usize,
+        batch: &EvaluationBatch<'_>,
     ) -> Result<(Bytes, bool), &'static str> {
         let (keys, slots) = Envelope::of_entry(&effects).slots();
         if slots.len() == 1 {
@@ -161,10 +160,13 @@ impl Kv {
         }
         let op = Op::Write(effects);
         let routes = Vec::from_iter(slots.iter().map(|slot| (*slot, self.group)));
-        let is_exact = !slots.iter().any(|slot| self.is_closing(*slot))
-            && Plan::new(&op, &routes).is_some_and(|plan| !plan.fetches());
-        let entry = Plan::begin(&op, &routes, stamp);
-        if entry.len() <= bytes_max { Ok((entry, is_exact)) } else { Err(TOO_LARGE) }
+        let fetches = Plan::new(&op, &routes).is_none_or(|plan| plan.fetches());
+        let is_exact = !fetches && !slots.iter().any(|slot| self.is_closing(*slot));
+        let mut entry = Plan::begin(&op, &routes, batch.unix_ms());
+        if fetches && batch.view().lowest_peer_command_version() >= EXCERPT_VERSION {
+            entry = Plan::in_place(&entry);
+        }
+        if entry.len() <= batch.command_bytes_max() { Ok((entry, is_exact)) } else { Err(TOO_LARGE) }
     }
 
     /// Applies a write that is not a script. Returns `None` if the batch must end.

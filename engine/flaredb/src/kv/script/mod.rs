@@ -18,6 +18,7 @@ mod leader;
 mod needs;
 mod replay;
 mod request;
+mod reservations;
 mod scratch;
 mod store;
 #[cfg(test)]
@@ -35,6 +36,8 @@ pub(super) use self::journal::Journal;
 pub(crate) use self::needs::Needs;
 pub(super) use self::request::is_evaluated;
 pub(crate) use self::request::{Request, ScriptCall, is_call};
+pub(super) use self::reservations::Reservations;
+pub(crate) use self::reservations::{Claim, is_reserved};
 pub(crate) use self::scratch::{Evaluated, KEYS_MAX, Scratch};
 pub(crate) use self::store::Store;
 pub(crate) use self::verdict::{Message, Verdict};

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::excerpt::{ExcerptQuery, Types};
+use super::reservations::Claim;
 use crate::kv::entry::{Presence, SetAnswer, Step};
 use crate::kv::page_trace::{CAN_STOP, completes};
 use crate::kv::partition::Partition;
@@ -106,7 +107,6 @@ pub(crate) struct Needs {
     is_cautious: bool,
     /// A value of up to this many bytes is copied whole without a need.
     small_bytes: usize,
-    has_large_value: bool,
 }
 
 impl Needs {
@@ -125,17 +125,11 @@ impl Needs {
             .is_cautious
     }
 
-    /// Whether a key of the last run had a large value.
-    pub(crate) fn has_large_value(&self) -> bool {
-        self.has_large_value
-    }
-
-    pub(super) fn query(&self, key: &[u8], is_logged: bool) -> Bytes {
+    pub(super) fn query(&self, key: &[u8], claim: Claim, is_logged: bool) -> Bytes {
         let none = KeyNeeds::default();
         let KeyNeeds { whole, names, steps } = self.by_key.get(key).unwrap_or(&none);
         ExcerptQuery::encode(
-            key,
-            *whole,
+            key, claim, *whole,
             self.small_bytes,
             names,
             if is_logged { &[] } else { steps },
@@ -191,7 +185,6 @@ impl Parts {
         let names =
             asked.map(|it| it.by_key.get(key).map(|it| it.names.clone()).unwrap_or_default());
         self.copied.insert(key.to_vec(), Copied::Part(head.map(|head| head.hash), names));
-        self.needs.has_large_value = true;
     }
 
     pub(super) fn is_incomplete(&self) -> bool {

@@ -6,7 +6,8 @@ use engine::{GroupId, Op, Outcome, RequestError};
 use super::{Cluster, EAGER_MS, Next, WAIT_MS_MAX};
 use crate::kv::distributed::{Plan, ReadRound, rerouted};
 use crate::kv::handoff::Inspect;
-use crate::kv::{Answer, Query, Write, changed_reply, routing};
+use crate::kv::script::is_reserved;
+use crate::kv::{Answer, EXCERPT_VERSION, Query, Write, changed_reply, routing};
 
 /// The round that is in flight.
 #[derive(Debug)]
@@ -161,6 +162,9 @@ impl Attempt {
         replies: Vec<Bytes>,
         cluster: Cluster<'_>,
     ) -> Next {
+        if let Some(refusal) = replies.iter().find(|reply| self.avoids_locks && is_reserved(reply)) {
+            return Next::Finish(Ok(refusal.clone()));
+        }
         match (ReadRound::new(replies), earlier) {
             (Some(round), None) if !round.is_atomic() && self.is_unconfirmed => {
                 let reply = round.reply(&self.plan());
@@ -189,7 +193,13 @@ impl Attempt {
     }
 
     fn begin(&mut self, coordinator: GroupId, cluster: Cluster<'_>) -> Next {
-        let entry = Plan::begin(&self.op, &self.routes, cluster.unix_ms);
+        let mut entry = Plan::begin(&self.op, &self.routes, cluster.unix_ms);
+        if self.routes.iter().all(|(_, group)| *group == coordinator)
+            && cluster.server.command_version(cluster.view) >= EXCERPT_VERSION
+            && self.plan().fetches()
+        {
+            entry = Plan::in_place(&entry);
+        }
         self.send(Phase::Transaction, coordinator, Op::Write(entry))
     }
 

@@ -7,8 +7,8 @@
 //! Each run has a new read of all keys. One round suffices, because the commit validates the keys.
 //! Only a result that is not committed needs the second round.
 //!
-//! Under contention a new request reads without locks, and soon pauses at random. An old one queues
-//! for the locks at once, which keeps the new ones out until it has committed.
+//! After a conflict a request reserves its keys, so that contending scripts take turns. If it keeps
+//! losing to other commands, it pauses at random, and once it is old it reads under locks.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use engine::{Op, Outcome, RequestError};
+use engine::{GroupId, Op, Outcome, RequestError};
 
 use super::attempt::Attempt;
 use super::listing::ListingJob;
@@ -24,7 +24,7 @@ use super::{Cluster, KeyedJob, Next};
 use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
-use crate::kv::script::{Evaluated, KEYS_MAX, Message, Needs, Request, Scratch, Verdict};
+use crate::kv::script::{Claim, Evaluated, KEYS_MAX, Message, Needs, Request, Scratch, Verdict, is_reserved};
 use crate::kv::{ANSWER_BYTES_MAX, Answer, EXCERPT_VERSION, hash};
 use crate::plant::ScriptPlant;
 use crate::server::script_runner::ScriptRunner;
@@ -33,10 +33,10 @@ use crate::state::Server;
 
 /// How long a request is run again, in milliseconds.
 const RETRY_MS_MAX: u64 = 20_000;
-/// The age, in milliseconds, from which a request has priority over newer ones.
+/// The age, in milliseconds, from which a request may read under locks.
 const PRIORITY_MS: u64 = 500;
-/// A request does not pause after its first conflicts, because locks are held for less than a tick.
-const EAGER_CONFLICTS: u64 = 8;
+/// For this many conflicts of its turn, a request keeps its reservations and does not pause.
+const EAGER_CONFLICTS: u64 = 32;
 /// The longest pause after a conflict, in ticks.
 const BACKOFF_TICKS_MAX: u64 = 8;
 /// A shard may spend this long on scripts before it must attend to other work.
@@ -103,7 +103,10 @@ pub(crate) struct ScriptJob {
     needs: Needs,
     runner: ScriptRunner,
     phase: Phase,
+    /// Those since it last had to wait for its turn.
     conflicts: u64,
+    /// The groups in which it may have reservations.
+    reserved: BTreeSet<GroupId>,
     /// The last attempt has ended in a conflict.
     has_lost: bool,
     since_ms: u64,
@@ -142,6 +145,7 @@ impl ScriptJob {
             runner: ScriptRunner::new(server),
             phase: Phase::Backoff(0),
             conflicts: 0,
+            reserved: BTreeSet::new(),
             has_lost: false,
             since_ms: unix_ms,
         }
@@ -196,16 +200,19 @@ impl ScriptJob {
     fn read(&mut self, cluster: Cluster<'_>) -> Next {
         let Cluster { server, view, unix_ms, .. } = cluster;
         // A logged read cannot try commands, so it would find missing pages one at a time.
-        let queues = std::mem::take(&mut self.has_lost) && self.has_priority(cluster);
-        let may_log = server.command_version(view) >= EXCERPT_VERSION;
-        let has_dumps =
-            !server.may_read_excerpts(view) || queues && !may_log && !self.needs.has_large_value();
-        let takes_locks = queues && (may_log || has_dumps);
+        let has_dumps = !server.may_read_excerpts(view);
+        let may_log = has_dumps || server.command_version(view) >= EXCERPT_VERSION;
+        let (has_lost, is_eager) = (std::mem::take(&mut self.has_lost), self.is_eager(cluster));
+        let takes_locks = has_lost && !is_eager && may_log && self.has_priority(cluster);
+        let claim = self.claim(is_eager && (has_lost || !self.reserved.is_empty()));
         let op = Op::Write(match has_dumps {
             true => Scratch::read_dumps(&self.keys, unix_ms),
-            false => Scratch::read(&self.keys, &self.needs, takes_locks, unix_ms),
+            false => Scratch::read(&self.keys, &self.needs, claim, takes_locks, unix_ms),
         });
         let (_, slots) = Envelope::of_op(&op).slots();
+        if claim.reserves {
+            self.reserved.extend(slots.iter().map(|slot| cluster.table.group_of(*slot)));
+        }
         let mut attempt = Attempt::new(op, slots, false, !takes_locks, unix_ms);
         if !takes_locks && !has_dumps {
             attempt = attempt.unconfirmed();
@@ -215,8 +222,26 @@ impl ScriptJob {
         self.follow(Phase::Read(read), next, cluster)
     }
 
+    fn claim(&self, reserves: bool) -> Claim {
+        Claim { since_ms: self.since_ms, id: self.id, reserves }
+    }
+
+    fn is_eager(&self, Cluster { server, view, .. }: Cluster<'_>) -> bool {
+        self.conflicts <= EAGER_CONFLICTS && server.may_read_excerpts(view)
+    }
+
     /// Continues with the outcomes of the last round.
     pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+        let next = self.end_round(outcomes, cluster);
+        if matches!(next, Next::Finish(_)) || self.conflicts > EAGER_CONFLICTS {
+            for group in std::mem::take(&mut self.reserved) {
+                cluster.unawaited.borrow_mut().push((group, Op::Read(self.claim(false).release())));
+            }
+        }
+        next
+    }
+
+    fn end_round(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
         let mut phase = std::mem::replace(&mut self.phase, Phase::Backoff(0));
         let next = match &mut phase {
             Phase::Backoff(ticks) => return self.back_off(*ticks, cluster),
@@ -234,9 +259,13 @@ impl ScriptJob {
             (Next::Finish(Ok(reply)), _) if Answer::decode(&reply) == Some(Answer::Changed) => {
                 (self.conflicts, self.has_lost) = (self.conflicts + 1, true);
                 let random = hash(self.id, &self.conflicts.to_le_bytes());
-                let bound = self.conflicts.saturating_sub(EAGER_CONFLICTS);
-                let ticks = random % bound.clamp(1, BACKOFF_TICKS_MAX);
-                self.back_off(if self.has_priority(cluster) { 0 } else { ticks }, cluster)
+                let ticks = random % self.conflicts.min(BACKOFF_TICKS_MAX);
+                let pauses = !self.is_eager(cluster) && !self.has_priority(cluster);
+                self.back_off(if pauses { ticks } else { 0 }, cluster)
+            }
+            (Next::Finish(Ok(reply)), Phase::Read(_)) if is_reserved(&reply) => {
+                (self.conflicts, self.has_lost) = (0, true);
+                self.back_off(1, cluster)
             }
             (Next::Finish(Ok(_)), Phase::List(job)) => {
                 let (listing, result) = job.into_result();

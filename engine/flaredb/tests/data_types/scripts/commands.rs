@@ -114,7 +114,7 @@ fn transactions(client: &mut Connection) {
     for length in 1..=5 {
         assert_eq!(run(client, "RPUSH c _", &"x".repeat(1_000_000)), length.to_string());
     }
-    assert_has(&run(client, "EVAL _ 2 a c", "return 1"), "exceed 4 MiB");
+    assert_eq!(run(client, "EVAL _ 2 a c", "return 1"), "1");
     let length = "return redis.call('llen', 'c')";
     assert_eq!(run(client, "EVAL _ 3 c  {c}2", length), "5", "the empty key is unused");
     assert_eq!(run(client, "EVAL _ 4 c {c}2 {c}3 b", length), "5", "so is the last key");
