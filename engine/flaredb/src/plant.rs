@@ -116,8 +116,8 @@ pub enum ScriptPlant {
     MissingPartIgnored,
     /// A changed key passes its check whatever the answers to its commands are.
     AnswersNotCompared,
-    /// A script that only reads replies after one round of reads.
-    ReadNotConfirmed,
+    /// A transaction runs in place although its keys are in several partitions or in a handoff.
+    AlwaysInPlace,
 }
 
 /// A deliberate bug that the simulation of pub/sub, a unit test, must detect.

@@ -162,7 +162,6 @@ fn script_bugs_are_found() {
         (sim::ScriptPlant::AbortKeepsWrites, "Linearizability"),
         (sim::ScriptPlant::MissingPartIgnored, "Strict Serializability"),
         (sim::ScriptPlant::AnswersNotCompared, "Strict Serializability"),
-        (sim::ScriptPlant::ReadNotConfirmed, "Strict Serializability"),
     ] {
         let mut scenario = Scenario::default();
         scenario.script_plant = Some(plant);

@@ -52,9 +52,13 @@ impl Session {
         self.client.feed(&self.host, &bytes.repeat(times));
     }
 
+    fn is_tick(&self, group: GroupId) -> bool {
+        group.0 > self.host.groups.len() as u64
+    }
+
     fn step(&mut self) {
         let (group, mut op, ticket) = self.client.requests.pop_front().unwrap();
-        if group == GroupId(0) {
+        if self.is_tick(group) {
             return self.client.settle(&mut self.host, ticket, Ok(Bytes::new()));
         }
         let Host { groups, view, unix_ms, .. } = &mut self.host;
@@ -77,8 +81,9 @@ impl Session {
         self.client.settle(&mut self.host, ticket, outcome);
     }
 
+    /// Also stops at a pause.
     fn run_until_write(&mut self) {
-        while matches!(self.client.requests.front(), Some((_, Op::Read(_), _))) {
+        while matches!(self.client.requests[0], (group, Op::Read(_), _) if !self.is_tick(group)) {
             self.step();
         }
     }
@@ -235,6 +240,16 @@ fn a_change_is_a_conflict_only_if_it_changes_an_answer() {
 }
 
 #[test]
+fn a_script_that_only_reads_sees_all_groups_at_one_time() {
+    let mut session = Session::new(2);
+    session.call("MSET a 0 b 0");
+    session.begin("return redis.call('mget', 'a', 'b')", "a b", 1);
+    session.step();
+    session.call("MSET a 1 b 1");
+    assert_eq!((&*session.finish(), session.writes), ("['1' '1']", 0));
+}
+
+#[test]
 fn only_data_that_a_script_really_uses_counts_towards_its_limit() {
     let mut session = Session::new(2);
     let fill = "for i = 1, 3 do redis.call('rpush', 'a', ('x'):rep(1000):rep(1000)) end";
@@ -305,10 +320,11 @@ fn contending_scripts_take_turns_oldest_first() {
     session.run_until_write();
     // The first script has lost once and is about to commit. A younger one waits for it.
     let older = std::mem::replace(&mut session.client, session.host.connect_standalone());
-    session.host.unix_ms += 1;
+    // By then it would not wait for the same batch.
+    session.host.unix_ms += 300;
     session.begin(TAKE, "a b", 1);
     session.run_until_write();
-    assert_eq!(session.client.requests[0].0, GroupId(0), "it waits for a tick");
+    assert!(session.is_tick(session.client.requests[0].0));
     let younger = std::mem::replace(&mut session.client, older);
     assert_eq!(session.finish(), "'job1'");
     session.client = younger;
@@ -341,10 +357,8 @@ fn commands_in_one_group_copy_no_values() {
     assert!(session.call("SINTERCARD 2 e f").contains("exceed 4 MiB"));
 }
 
-/// The entries are those of a commit with checks, a logged read of excerpts, and a transaction that
-/// runs in place. The mail in them has the replies.
 #[test]
-fn the_formats_of_version_7_do_not_change() {
+fn a_script_that_keeps_losing_reads_under_locks() {
     let mut session = Session::new(2);
     session.fill("RPUSH a", "job#", 2000);
     session.fill("HSET b", "job# data#", 1000);
@@ -356,19 +370,49 @@ fn the_formats_of_version_7_do_not_change() {
         session.call("LPOP a");
         session.step();
     }
-    assert!(matches!(session.client.requests[0], (_, Op::Write(_), _)));
-    assert_eq!(session.finish(), ":1");
-    assert_eq!(session.call("RENAME b c"), "OK");
-    for (kv, log) in session.host.groups.iter().zip(&session.host.logs) {
-        for (_, e) in log.iter().filter(|(_, e)| e[1] == 28 && kv.command_version(e) == 7) {
-            println!("ENTRY {}", String::from_iter(e.iter().map(|b| format!("{b:02x}"))));
-        }
-    }
+    (0..4).for_each(|_| session.step());
+    session.call("LPOP a");
+    assert_eq!((&*session.finish(), session.writes), (":1", 33 + 2));
+}
+
+/// The mail in the logs has the votes and the replies.
+#[test]
+fn the_formats_of_version_7_do_not_change() {
+    let mut session = Session::new(2);
+    session.fill("RPUSH a", "job#", 2001);
+    session.fill("HSET b", "job# data#", 1001);
+    let logged = Vec::from_iter(session.host.logs.iter().map(Vec::len));
     let mut bytes = Vec::new();
-    for (kv, log) in session.host.groups.iter().zip(&session.host.logs) {
-        assert!(log.iter().any(|(_, entry)| kv.command_version(entry) == 7));
-        log.iter().for_each(|(_, entry)| bytes.extend_from_slice(entry));
-        bytes.extend(kv.digest().to_le_bytes());
+    for (group, entry) in [
+        // LPOP a and HDEL b job0, with checks whose versions are outdated.
+        (
+            2,
+            "011ce86be5cf8b010000a101000110e86be5cf8b0100004f01612486ed0fdf9846e5462d11000121\
+             e86be5cf8b0100000004020001610817f6c5f9028dc31401622586edcb87ebddc64fed1200010ee8\
+             6be5cf8b0100000162046a6f6230089cca92d4b33ea646120200000897ad19625bc58ed005223a31\
+             0d0a0d0101020000000000000000016111000121e86be5cf8b0100000004020001611200010ee86b\
+             e5cf8b0100000162046a6f6230e41901877902",
+        ),
+        // A read of a page of `a` and a field of `b`.
+        (
+            2,
+            "011ce86be5cf8b0100007d000110e86be5cf8b010000000d010110e86be5cf8b01000001612b0101\
+             1d0000000000000000016180d095ffbc3197dbe690b6abb1c7d00100008020090809000000000000\
+             000d010110e86be5cf8b01000001622801011d0000000000000000016280d095ffbc3197dbe690b6\
+             abb1c7d0010000802006056a6f623332e41901877902",
+        ),
+        // RENAME b c, in place.
+        (1, "011ce86be5cf8b0100000f00010ce86be5cf8b01000000016263e41901c5390101"),
+    ] {
+        let byte = |at: usize| u8::from_str_radix(&entry[at..at + 2], 16).unwrap();
+        let entry = Bytes::from_iter((0..entry.len()).step_by(2).map(byte));
+        assert_eq!(session.host.groups[0].command_version(&entry), 7);
+        bytes.extend(session.host.perform(GroupId(group), &Op::Write(entry)).unwrap());
     }
-    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0);
+    assert!(session.host.logs[0].iter().any(|(_, entry)| entry[1] == 38), "mail of version 7");
+    for (log, from) in session.host.logs.iter().zip(logged) {
+        log[from..].iter().for_each(|(_, entry)| bytes.extend_from_slice(entry));
+    }
+    assert_eq!([session.call("LLEN a"), session.call("HLEN c")], [":2000", ":1000"]);
+    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 2_914_517_550);
 }

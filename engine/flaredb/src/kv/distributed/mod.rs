@@ -42,7 +42,7 @@ use super::checked::{ANNOUNCEMENT, SCRIPT_ANNOUNCEMENT};
 use super::codec::{Operand, Reader, VERSION, encode, header, put_bytes, put_varint};
 use super::keys::Keys;
 use super::{Kv, Query, entry};
-use crate::plant::Plant;
+use crate::plant::{Plant, ScriptPlant};
 use crate::slots::{SlotSet, slot_of};
 
 /// The first byte of a transaction's message in the mailbox.
@@ -259,6 +259,7 @@ impl Kv {
         let mut owners = keys.iter().map(|key| self.owner(slot_of(key)));
         let Some(Some(first)) = owners.next() else { return false };
         self.partitions[first].descriptor.tracker.is_none() && owners.all(|it| it == Some(first))
+            || ScriptPlant::AlwaysInPlace.is_enabled()
     }
 
     fn queue_if_locked(&mut self, id: LogId, stamp: u64, entry: &[u8]) -> bool {

@@ -1,5 +1,7 @@
 //! Encodes the effects entry of an evaluated request.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::checks::Checks;
@@ -15,7 +17,7 @@ use crate::slots::slot_of;
 pub(super) const HEAD_STEPS: usize = 2;
 
 /// The versions of keys, as WATCH compares them.
-pub(super) type Versions = std::collections::BTreeMap<Vec<u8>, [u8; 8]>;
+pub(super) type Versions = BTreeMap<Vec<u8>, [u8; 8]>;
 
 /// What a request has read and written.
 #[derive(Debug, Default)]

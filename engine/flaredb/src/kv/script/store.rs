@@ -163,7 +163,8 @@ impl<'a> Store<'a> {
             return error(answer, text);
         }
         // The commit would copy the whole values of a command across slots.
-        if self.parts.is_some() || matches!(self.scope, Scope::Partition(_)) {
+        let may_split = self.parts.is_some() || matches!(self.scope, Scope::Partition(_));
+        if may_split && matches!(keys, Keys::Operation(_)) {
             let mut run = |step: Step<'_>| {
                 let mut answer = Vec::new();
                 self.execute(step, &mut answer);

@@ -24,9 +24,10 @@ use super::{Cluster, KeyedJob, Next};
 use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
-use crate::kv::script::{Claim, Evaluated, KEYS_MAX, Message, Needs, Request, Scratch, Verdict, is_reserved};
+use crate::kv::script::{
+    Claim, Evaluated, KEYS_MAX, Message, Needs, Request, Scratch, Verdict, is_reserved,
+};
 use crate::kv::{ANSWER_BYTES_MAX, Answer, EXCERPT_VERSION, hash};
-use crate::plant::ScriptPlant;
 use crate::server::script_runner::ScriptRunner;
 use crate::slots::slot_of;
 use crate::state::Server;
@@ -325,7 +326,7 @@ impl ScriptJob {
         let Some(evaluated) = self.evaluate(scratch, begun, cluster) else {
             return self.after_large_read(&read, cluster);
         };
-        let confirms = evaluated.needs_atomic_read() && !ScriptPlant::ReadNotConfirmed.is_enabled();
+        let confirms = evaluated.needs_atomic_read();
         let Some(next) = confirms.then(|| read.attempt.confirm(cluster)).flatten() else {
             return self.settle(evaluated, cluster);
         };
