@@ -31,8 +31,8 @@ pub(crate) const CHECKED_VERSION: u8 = 6;
 /// The command version that introduced bounded handoff jobs.
 pub(crate) const BOUNDED_JOB_VERSION: u8 = 6;
 
-/// The command version that introduced the excerpts and checks of scripts, and transactions that run
-/// in place.
+/// The command version that introduced the excerpts and checks of scripts, and transactions that
+/// run in place.
 pub(crate) const EXCERPT_VERSION: u8 = 7;
 
 /// The version of what a later program has written.

@@ -6,7 +6,7 @@
 //!
 //! | entry | operands |
 //! |---|---|
-//! | begin | The request as a length-prefixed step, then slot and group ID pairs as varints, then perhaps a flag |
+//! | begin | The request as a length-prefixed step, slot and group ID varints, an optional flag |
 //! | stamped mail | A mailbox packet. Its receiver judges keys by its own leader's clock |
 //! | checked mail | The same, if the packet announces messages of command version 6 |
 //! | script mail | The same for command version 7 |

@@ -30,8 +30,8 @@ const ITEM_BYTES: usize = 16;
 /// only up to 64 MiB.
 const RETURNED_BYTES_MAX: usize = 56 << 20;
 
-pub(super) const TOO_LARGE: &str = "ERR the script's writes and reply exceed the maximum log entry size; \
-                         nothing was changed";
+pub(super) const TOO_LARGE: &str =
+    "ERR the script's writes and reply exceed the maximum log entry size; nothing was changed";
 const GROWS_TOO_MUCH: &str = "ERR the script adds more than 32 MiB of data; nothing was changed";
 const RETURNS_TOO_MUCH: &str =
     "ERR the script's writes return more than 56 MiB of data; nothing was changed";

@@ -6,7 +6,7 @@ use std::thread;
 use super::{call, connect, run, start};
 
 const JOBS: usize = 50_001;
-const TAKEN_PER_WORKER: usize = 20;
+const TAKEN_PER_WORKER: usize = 10;
 
 #[test]
 fn workers_on_all_nodes_take_each_job_of_a_long_queue_once() {
