@@ -236,7 +236,11 @@ fn the_formats_do_not_change() {
     host.view.note_command_version(OTHER, 5);
     client.send(&mut host, b"HSET foo f 1\r\nSET bar 1 PX 5000\r\nWATCH bar\r\n");
     client.send(&mut host, b"MULTI\r\nCOPY foo {bar}2\r\nMGET foo bar\r\nDEL foo\r\nPING\r\n");
-    begin(&mut host, &mut client, "EXEC");
+    client.feed(&host, b"EXEC\r\n");
+    // After this refusal the node sends the transaction without a session of its own.
+    let (_, _, ticket) = client.requests.pop_front().unwrap();
+    client.settle(&host, ticket, Err(engine::RequestError::TooLarge));
+    begin(&mut host, &mut client, "");
     assert!(host.deliver(2, 1));
     let mut queued = host.connect();
     begin(&mut host, &mut queued, "INCR bar");
