@@ -121,6 +121,8 @@ pub(crate) struct Shard<S: Storage> {
     snapshots: Snapshots,
     membership: Membership<S>,
     balance: Balance,
+    /// The nodes that have connected since this shard started.
+    peers_seen: BTreeSet<NodeId>,
     /// The write sampled for commit latency, and its start time.
     timed: Option<(GroupId, LogId, Duration)>,
     /// The number of groups that this shard leads.
@@ -172,6 +174,7 @@ impl<S: Storage> Shard<S> {
             membership: Membership::new(),
             // Half the outcome timeout is one election timeout.
             balance: Balance::new(limits.outcome_timeout_ticks / 2),
+            peers_seen: BTreeSet::new(),
             timed: None,
             led: 0,
             view,
@@ -339,6 +342,28 @@ impl<S: Storage> Shard<S> {
                 // Schedule the rest, to avoid a thundering herd of elections.
                 let _ = self.raft.campaign_at(group, Tick(self.now.0 + 1));
             }
+        }
+    }
+
+    /// Postpones the first election of each new group that prefers another node, until that node
+    /// has had time to campaign. Otherwise the timers of a node that started early expire first.
+    fn postpone_first_elections(&mut self) {
+        let others = self.replicas().filter(|r| !r.preferred && r.leader.is_none());
+        let timers = others.filter_map(|r| {
+            let core = self.raft.replica(r.id).filter(|core| core.status().hard.term == Term(0))?;
+            Some((r.id, core.next_deadline()?, core.config().election_timeout_ticks))
+        });
+        let timers = Vec::from_iter(timers);
+        // About one tick per batch of campaigns. A single batch starts on connecting.
+        let batches = (timers.len() / CAMPAIGNS_AT_ONCE) as u64;
+        if batches == 0 {
+            return;
+        }
+        for (group, deadline, timeout) in timers {
+            // The old deadline is random, which keeps the replicas from splitting the vote.
+            let at = Tick(self.now.0 + batches + timeout + deadline.0 % timeout);
+            // Cannot fail: the group exists.
+            let _ = self.raft.campaign_at(group, at);
         }
     }
 

@@ -107,7 +107,12 @@ impl<S: Storage> Shard<S> {
 
     /// The connection to `peer` is up. `coalesces` says whether it accepts coalesced heartbeats.
     pub(crate) fn peer_up(&mut self, peer: impl Into<PeerShard>, coalesces: bool) {
-        self.raft.peer_shard_up(peer.into(), coalesces);
+        let peer = peer.into();
+        self.raft.peer_shard_up(peer, coalesces);
+        // Only once, or an unstable connection could postpone the elections forever.
+        if self.peers_seen.insert(peer.node()) {
+            self.postpone_first_elections();
+        }
     }
 
     /// The connection to `peer` is down.

@@ -1,6 +1,6 @@
 //! Leader balancing. A shard transfers a few groups at a time to a peer whose leader count is lower
 //! by at least 2 and by at least 1/64. A shard that is draining or has a full disk transfers all
-//! its groups.
+//! its groups. The larger the difference, the sooner the next batch follows.
 //!
 //! The counts are those that peers report. Peers that connected recently, lag or are draining
 //! receive no groups. The thresholds prevent oscillation and elections of little benefit.
@@ -20,7 +20,7 @@ const LAG_MAX: u64 = 256;
 /// Transfers per round when balancing (or 1/128 of the groups led, if more) and when draining.
 const TRANSFERS_MAX: u64 = 16;
 const DRAIN_TRANSFERS_MAX: u64 = 512;
-/// Ticks between rounds while draining, and between load reports.
+/// Ticks between rounds while draining and between load reports, and the minimum when balancing.
 const SHORT_TICKS: u64 = 5;
 
 /// The load reported by a shard of a peer.
@@ -50,8 +50,13 @@ fn uneven_from(led: u64) -> u64 {
     (led / 64).max(2)
 }
 
+/// Returns the most balancing transfers in flight for a shard that leads `led` groups.
+fn batch_max(led: u64) -> u64 {
+    TRANSFERS_MAX.max(led / 128)
+}
+
 impl Balance {
-    /// Creates a balancer that runs every `interval` ticks.
+    /// Creates a balancer that runs at least every `interval` ticks.
     pub(crate) fn new(interval: u64) -> Self {
         Self {
             peers: BTreeMap::new(),
@@ -107,7 +112,12 @@ impl Balance {
         });
         let (node, load) = takers.min_by_key(|(node, load)| (load.led, **node))?;
         let more = led.checked_sub(load.led).filter(|more| *more >= uneven_from(led))?;
-        Some((*node, (more / 2).clamp(1, TRANSFERS_MAX.max(led / 128))))
+        Some((*node, more / 2))
+    }
+
+    /// Returns the ticks between batches at which `count` groups move in one interval.
+    fn pause(&self, led: u64, count: u64) -> u64 {
+        (self.interval * batch_max(led) / count).max(SHORT_TICKS).min(self.interval)
     }
 
     /// Returns the time of the next load report or round, if one is needed.
@@ -176,21 +186,30 @@ impl<S: Storage> Shard<S> {
         let mut skipped = Vec::new();
         while let Some((peer, count)) = self.balance.least_loaded(state.0, &skipped) {
             let shares_all = peer.shards() == self.shards as u32;
-            if self.transfer_to(peer, count) > 0 || shares_all {
+            if self.transfer_to(peer, count) > 0 {
+                self.balance.next = Tick(now.0 + self.balance.pause(state.0, count));
+                break;
+            }
+            if shares_all {
                 break;
             }
             skipped.push(peer);
         }
     }
 
-    /// Transfers the leadership of up to `count` groups to `peer`. Returns how many.
+    /// Transfers the leadership of up to `count` groups to `peer`. Earlier transfers that have not
+    /// ended count toward the batch, so a slow peer sets the pace. Returns the size of the batch.
     fn transfer_to(&mut self, peer: PeerShard, count: u64) -> u64 {
         let node = peer.node();
         let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
-        let mut transferred = 0;
-        for group in led {
-            let free = transferred < count && peer.holds(group) && !self.is_transferring(group);
-            if free && self.successors(group).any(|id| id == node) {
+        let (mut transferred, mut pending) = (0, 0);
+        for group in led.into_iter().filter(|group| peer.holds(*group)) {
+            if transferred == count || transferred + pending == batch_max(self.led) {
+                break;
+            }
+            if self.is_transferring(group) {
+                pending += 1;
+            } else if self.successors(group).any(|id| id == node) {
                 transferred += u64::from(self.raft.transfer_leader(group, node).is_ok());
             }
         }
@@ -201,7 +220,7 @@ impl<S: Storage> Shard<S> {
             // An estimate until the peer's next report.
             load.led += transferred;
         }
-        transferred
+        transferred + pending
     }
 
     fn is_transferring(&self, group: GroupId) -> bool {
@@ -281,11 +300,17 @@ mod tests {
         assert_eq!(least_loaded(&even, 4), None);
         let empty = balance(100, &[(2, 9, false), (3, 0, false)]);
         assert_eq!(least_loaded(&empty, 9), Some((NodeId(3), 4)));
-        assert_eq!(least_loaded(&empty, 900), Some((NodeId(3), TRANSFERS_MAX)));
-        assert_eq!(least_loaded(&empty, 12_800), Some((NodeId(3), 100)));
+        assert_eq!(least_loaded(&empty, 900), Some((NodeId(3), 450)));
         let many = balance(100, &[(2, 1000, false)]);
         assert_eq!(least_loaded(&many, 1014), None, "14 of a thousand are none");
         assert_eq!(least_loaded(&many, 1016), Some((NodeId(2), 8)));
+    }
+
+    #[test]
+    fn a_larger_difference_shortens_the_pause_between_batches() {
+        assert_eq!([900, 12_800].map(batch_max), [TRANSFERS_MAX, 100]);
+        let pauses = [1, 16, 32, 450].map(|count| Balance::new(80).pause(900, count));
+        assert_eq!(pauses, [80, 80, 40, SHORT_TICKS]);
     }
 
     #[test]

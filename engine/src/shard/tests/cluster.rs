@@ -152,8 +152,11 @@ impl StateMachine for Journal {
 #[derive(Default)]
 pub(super) struct World {
     pub(super) sent: Vec<(NodeId, GroupId, Message)>,
+    pub(super) beats: Vec<(NodeId, NodeMessage)>,
     pub(super) outcomes: BTreeMap<u64, Outcome>,
     pub(super) log: MemLog,
+    /// The logs of the groups that do not use `log`.
+    pub(super) logs: BTreeMap<GroupId, MemLog>,
     pub(super) mark: u64,
     pub(super) log_fails: bool,
     pub(super) log_is_full: bool,
@@ -183,7 +186,9 @@ impl Effects for World {
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message) {
         self.sent.push((to, group, message.clone()));
     }
-    fn send_to_node(&mut self, _: NodeId, _: NodeMessage) {}
+    fn send_to_node(&mut self, to: NodeId, message: NodeMessage) {
+        self.beats.push((to, message));
+    }
     fn persist(
         &mut self,
         group: GroupId,
@@ -203,7 +208,7 @@ impl Effects for World {
             return Persisted::At(self.mark);
         }
         self.restarts.extend(restart);
-        let mut log = self.log.stored.borrow_mut();
+        let mut log = self.logs.get(&group).unwrap_or(&self.log).stored.borrow_mut();
         if let Some(hard) = hard_state {
             log.0 = hard;
         }

@@ -4,6 +4,7 @@ mod cluster;
 mod evaluation;
 mod forward;
 mod health;
+mod leaders;
 mod limits;
 mod lost;
 mod members;
