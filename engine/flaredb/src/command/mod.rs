@@ -23,7 +23,7 @@ mod lookup;
 mod objects;
 mod once;
 pub(crate) mod pubsub;
-mod scripts;
+pub(crate) mod scripts;
 mod server;
 pub(crate) mod session;
 mod spec;

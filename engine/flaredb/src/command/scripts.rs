@@ -5,8 +5,9 @@ use flaredb_lua::{self as lua, Script};
 
 use super::{Action, Call, CommandError, CommandResult, Role, Spec};
 use crate::kv::script::ScriptCall;
-use crate::resp::Version;
+use crate::resp::{Args, Version};
 use crate::spec::{COLLECTIONS, Flags, Keys, Meta, NO_SCRIPT, READ, RETURNS, STALE, tip};
+use crate::state::Server;
 
 const NO_SUCH_SCRIPT: CommandError =
     CommandError::of("NOSCRIPT No matching script. Please use EVAL.");
@@ -43,11 +44,11 @@ pub(super) const COMMANDS: &[Spec] = &[
 
 const SUBCOMMANDS: &[Spec] = &[
     Meta::sub("exists", -3)
-        .docs("sha1 ...", "Tells whether each script is in this node's cache.")
+        .docs("sha1 ...", "Tells whether each script is cached on any node.")
         .tips(&[tip::ALL_SHARDS, tip::AND])
         .run(exists),
     Meta::sub("flush", -2)
-        .docs("[ASYNC | SYNC]", "Empties this node's script cache.")
+        .docs("[ASYNC | SYNC]", "Empties the script cache of every node.")
         .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
         .run(flush),
     Meta::sub("kill", 2)
@@ -55,10 +56,35 @@ const SUBCOMMANDS: &[Spec] = &[
         .tips(&[tip::ALL_SHARDS, tip::ONE_SUCCEEDED])
         .run(|_| Err(NOT_BUSY)),
     Meta::sub("load", 3)
-        .docs("script", "Adds a script to this node's cache and returns its SHA-1.")
+        .docs("script", "Caches a script on every node and returns its SHA-1.")
         .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
         .run(load),
 ];
+
+/// Returns the digest that a command runs, if it is EVALSHA or EVALSHA_RO.
+pub(crate) fn digest_of<'a>(spec: &Spec, args: &Args<'a>) -> Option<&'a [u8]> {
+    matches!(spec.name, "evalsha" | "evalsha_ro").then(|| args.at(1))
+}
+
+/// Sends the node messages that must be processed before the handler of a command runs, which
+/// uses only this node's cache. Returns whether there are any.
+pub(crate) fn notify_peers(server: &Server, spec: &Spec, args: &Args<'_>, micros: u64) -> bool {
+    if spec.name != "script" {
+        return server.fetch_scripts(digest_of(spec, args).into_iter());
+    }
+    match spec.sub(args).ok().flatten().map(|sub| sub.name) {
+        Some("exists") => server.fetch_scripts(args.from(2)),
+        Some("load") => {
+            let script = Script::new(Bytes::copy_from_slice(args.at(2)));
+            lua::check(&script).map(|()| server.share_script(&script, true)).is_ok()
+        }
+        Some("flush") if is_valid_flush(args) => {
+            server.flush_scripts(micros);
+            true
+        }
+        _ => false,
+    }
+}
 
 fn eval(call: &mut Call<'_>) -> CommandResult {
     let count = key_count(call)?;
@@ -98,6 +124,9 @@ fn cache(call: &Call<'_>, source: &[u8], is_loaded: bool) -> Result<Script, Comm
     if is_loaded || !is_cached {
         scripts.insert(&script, is_loaded);
     }
+    if !is_loaded && !is_cached {
+        call.server().share_script(&script, false);
+    }
     Ok(script)
 }
 
@@ -116,9 +145,13 @@ fn exists(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Replied)
 }
 
+fn is_valid_flush(args: &Args<'_>) -> bool {
+    let has_mode = |mode: &str| args.len() == 3 && args.at(2).eq_ignore_ascii_case(mode.as_bytes());
+    args.len() == 2 || has_mode("sync") || has_mode("async")
+}
+
 fn flush(call: &mut Call<'_>) -> CommandResult {
-    let has_mode = call.args.len() == 3 && (call.is(2, "sync") || call.is(2, "async"));
-    if call.args.len() > 2 && !has_mode {
+    if !is_valid_flush(&call.args) {
         return Err(FLUSH_OPTION);
     }
     call.server().scripts().clear();

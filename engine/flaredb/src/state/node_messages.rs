@@ -1,10 +1,15 @@
 //! Best-effort messages between the nodes. The first byte of a message selects its receiver.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use engine::{Messenger, NodeId};
 
-use super::{Server, memory, pubsub};
+use super::{Server, memory, pubsub, scripts};
 use crate::kv::blocking;
+
+/// How long a peer that is up may take to connect to a node that has started. Covers a redial.
+const FIRST_CONNECTION: Duration = Duration::from_secs(2);
 
 impl Server {
     /// Returns the queues of outgoing node messages. Pass a clone to the engine builder's
@@ -20,6 +25,14 @@ impl Server {
         self.messenger.send(node, message.into())
     }
 
+    /// Returns whether this node has only just started, and some peer has yet to connect.
+    pub(crate) fn awaits_first_connections(&self) -> bool {
+        self.client.get().map(|client| client.view()).is_some_and(|view| {
+            view.uptime() < FIRST_CONNECTION
+                && self.messenger.generation() + 1 < view.nodes().len() as u64
+        })
+    }
+
     /// Processes a node message. Unknown and malformed ones are ignored, because a later version
     /// may add kinds.
     pub fn receive_from_node(&self, from: NodeId, message: &[u8]) {
@@ -27,6 +40,7 @@ impl Server {
             Some(&pubsub::TAG) => self.pubsub.receive(from, message),
             Some(&blocking::MESSAGE_TAG) => self.waiters().receive(from, &message[1..]),
             Some(&memory::TAG) => self.receive_memory_state(from, &message[1..]),
+            Some(&scripts::TAG) => self.receive_scripts(from, &message[1..]),
             kind => tracing::debug!(%from, ?kind, "unknown node message ignored"),
         }
     }

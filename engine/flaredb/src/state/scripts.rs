@@ -1,19 +1,45 @@
-//! The node's script cache, which maps SHA-1 digests to scripts. It is not replicated or stored.
+//! The node's script cache, which maps SHA-1 digests to scripts. It is not stored.
+//!
+//! Nodes share their scripts by node messages: [`TAG`], then a [`Message`] in postcard's format.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{PoisonError, RwLock};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use bytes::Bytes;
+use engine::NodeId;
 use flaredb_lua::Script;
+use serde::{Deserialize, Serialize};
 
 use super::Server;
 
+pub(super) const TAG: u8 = 4;
+/// EVAL does not send its script to the peers while a queue of node messages is longer than this.
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
 /// The size of the cache, in bytes. Clients send a script again after `NOSCRIPT`.
 const BYTES_MAX: usize = 64 << 20;
 /// The memory of a cached script besides its source.
 const OVERHEAD_BYTES: usize = 256;
 
 type Sha = [u8; 40];
+
+#[derive(Debug, Deserialize, Serialize)]
+enum Message<'a> {
+    /// A script that a client has given to the sender, and that compiles.
+    Add { source: &'a [u8], is_loaded: bool },
+    /// Asks for the scripts with these digests.
+    Fetch(BTreeSet<&'a [u8]>),
+    /// One script in reply to `Fetch`, with the time of the sender's last flush.
+    Found { source: &'a [u8], is_loaded: bool, flushed_at: u64 },
+    /// Empties the cache. The time identifies the flush.
+    Flush { at: u64 },
+}
+
+impl Message<'_> {
+    fn encode(&self) -> Bytes {
+        postcard::to_extend(self, vec![TAG]).expect("a vector has room for any message").into()
+    }
+}
 
 /// Cached scripts. Those from EVAL are evicted before those from SCRIPT LOAD, oldest first.
 #[derive(Debug, Default)]
@@ -30,6 +56,8 @@ struct Scripts {
     evaluated: VecDeque<Sha>,
     loaded: VecDeque<Sha>,
     bytes: usize,
+    /// The time of the latest flush that this node has seen, in Unix microseconds.
+    flushed_at: u64,
 }
 
 impl Server {
@@ -42,6 +70,58 @@ impl Server {
     pub fn disable_script_time_limits(&self) {
         self.scripts.is_untimed.store(true, Ordering::Relaxed);
     }
+
+    /// Sends a script that compiles to the peers. `is_loaded` is true for SCRIPT LOAD.
+    pub(crate) fn share_script(&self, script: &Script, is_loaded: bool) {
+        if is_loaded || self.messenger.backlog_bytes() <= BACKLOG_BYTES_MAX {
+            self.messenger.broadcast(&Message::Add { source: script.source(), is_loaded }.encode());
+        }
+    }
+
+    /// Asks the peers for those of these scripts that are not cached. Returns whether there are any.
+    pub(crate) fn fetch_scripts<'a>(&self, shas: impl Iterator<Item = &'a [u8]>) -> bool {
+        let is_missing =
+            |sha: &&[u8]| sha.len() == size_of::<Sha>() && self.scripts.get(sha).is_none();
+        let missing = BTreeSet::from_iter(shas.filter(is_missing));
+        let is_any = !missing.is_empty();
+        if is_any {
+            self.messenger.broadcast(&Message::Fetch(missing).encode());
+        }
+        is_any
+    }
+
+    /// Empties the caches of this node and its peers.
+    pub(crate) fn flush_scripts(&self, unix_micros: u64) {
+        let at = unix_micros.max(self.scripts.read().flushed_at.saturating_add(1));
+        self.scripts.flush(at);
+        self.messenger.broadcast(&Message::Flush { at }.encode());
+    }
+
+    /// Handles a peer's message, without its tag.
+    pub(super) fn receive_scripts(&self, from: NodeId, message: &[u8]) {
+        let script = |source| Script::new(Bytes::copy_from_slice(source));
+        match postcard::from_bytes(message) {
+            Ok(Message::Add { source, is_loaded }) => {
+                self.scripts.insert(&script(source), is_loaded);
+            }
+            Ok(Message::Fetch(shas)) => {
+                for reply in shas.into_iter().filter_map(|sha| self.scripts.found(sha)) {
+                    if !self.messenger.send(from, reply) {
+                        break;
+                    }
+                }
+            }
+            Ok(Message::Found { source, is_loaded, flushed_at }) => {
+                let (script, mut scripts) = (script(source), self.scripts.write());
+                // A peer that has not seen the last flush must not undo it.
+                if flushed_at >= scripts.flushed_at {
+                    scripts.insert(&script, is_loaded);
+                }
+            }
+            Ok(Message::Flush { at }) => self.scripts.flush(at),
+            Err(error) => tracing::debug!(%from, %error, "malformed script message ignored"),
+        }
+    }
 }
 
 impl ScriptCache {
@@ -52,39 +132,66 @@ impl ScriptCache {
 
     /// Returns the script with this digest, in hexadecimal digits of either case.
     pub(crate) fn get(&self, sha: &[u8]) -> Option<Script> {
-        let mut sha = Sha::try_from(sha).ok()?;
-        sha.make_ascii_lowercase();
-        let scripts = self.scripts.read().unwrap_or_else(PoisonError::into_inner);
-        scripts.by_sha.get(&sha).map(|(script, _)| script.clone())
+        self.read().get(sha).map(|(script, _)| script.clone())
     }
 
     /// Adds a script that compiles. `is_loaded` is true for SCRIPT LOAD.
     pub(crate) fn insert(&self, script: &Script, is_loaded: bool) {
-        let mut scripts = self.scripts.write().unwrap_or_else(PoisonError::into_inner);
-        let sha = *script.sha();
-        match scripts.by_sha.get(&sha) {
-            Some((_, was_loaded)) if *was_loaded || !is_loaded => return,
-            Some(_) => {}
-            None => {
-                scripts.bytes += size(script);
-                while scripts.bytes > BYTES_MAX && scripts.evict() {}
-            }
-        }
-        scripts.by_sha.insert(sha, (script.clone(), is_loaded));
-        if is_loaded { &mut scripts.loaded } else { &mut scripts.evaluated }.push_back(sha);
+        self.write().insert(script, is_loaded);
     }
 
     /// Returns the number of cached scripts.
     pub(crate) fn count(&self) -> usize {
-        self.scripts.read().unwrap_or_else(PoisonError::into_inner).by_sha.len()
+        self.read().by_sha.len()
     }
 
+    /// Empties the cache of this node only.
     pub(crate) fn clear(&self) {
-        *self.scripts.write().unwrap_or_else(PoisonError::into_inner) = Scripts::default();
+        self.flush(0);
+    }
+
+    fn flush(&self, at: u64) {
+        let mut scripts = self.write();
+        *scripts = Scripts { flushed_at: scripts.flushed_at.max(at), ..Scripts::default() };
+    }
+
+    /// Returns the reply to a peer that asks for this script, if it is cached.
+    fn found(&self, sha: &[u8]) -> Option<Bytes> {
+        let scripts = self.read();
+        let (&(ref script, is_loaded), flushed_at) = (scripts.get(sha)?, scripts.flushed_at);
+        Some(Message::Found { source: script.source(), is_loaded, flushed_at }.encode())
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Scripts> {
+        self.scripts.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Scripts> {
+        self.scripts.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Scripts {
+    fn get(&self, sha: &[u8]) -> Option<&(Script, bool)> {
+        let mut sha = Sha::try_from(sha).ok()?;
+        sha.make_ascii_lowercase();
+        self.by_sha.get(&sha)
+    }
+
+    fn insert(&mut self, script: &Script, is_loaded: bool) {
+        let sha = *script.sha();
+        match self.by_sha.get(&sha) {
+            Some((_, was_loaded)) if *was_loaded || !is_loaded => return,
+            Some(_) => {}
+            None => {
+                self.bytes += size(script);
+                while self.bytes > BYTES_MAX && self.evict() {}
+            }
+        }
+        self.by_sha.insert(sha, (script.clone(), is_loaded));
+        if is_loaded { &mut self.loaded } else { &mut self.evaluated }.push_back(sha);
+    }
+
     /// Returns `false` if the cache is empty.
     fn evict(&mut self) -> bool {
         let sha = match self.evaluated.pop_front() {
@@ -99,4 +206,51 @@ impl Scripts {
 
 fn size(script: &Script) -> usize {
     script.source().len() + OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::settings::Settings;
+
+    #[test]
+    fn the_message_format_is_fixed() {
+        let (source, is_loaded) = (&b"s"[..], true);
+        assert_eq!(Message::Add { source, is_loaded }.encode()[..], [4, 0, 1, b's', 1]);
+        assert_eq!(Message::Fetch([source].into()).encode()[..], [4, 1, 1, 1, b's']);
+        let found = Message::Found { source, is_loaded, flushed_at: 7 };
+        assert_eq!(found.encode()[..], [4, 2, 1, b's', 1, 7]);
+        assert_eq!(Message::Flush { at: 300 }.encode()[..], [4, 3, 0xac, 2]);
+    }
+
+    #[test]
+    fn a_peer_that_missed_a_flush_does_not_undo_it() {
+        let [asker, holder] = [(); 2].map(|()| Server::new(Settings::for_tests()));
+        let (peer, script) = (NodeId(1), Script::new(Bytes::from_static(b"return 1")));
+        let deliver = |from: &Server, to: &Server| {
+            while let Some(message) = from.messenger.take(peer) {
+                to.receive_from_node(peer, &message[..message.len() - 1]);
+                to.receive_from_node(peer, &message);
+            }
+        };
+        let is_fetched = || {
+            holder.scripts.insert(&script, true);
+            assert!(asker.fetch_scripts([&script.sha()[..]].into_iter()));
+            deliver(&asker, &holder);
+            deliver(&holder, &asker);
+            asker.scripts.get(script.sha()).is_some()
+        };
+        asker.messenger.connect(peer);
+        holder.messenger.connect(peer);
+        assert!(is_fetched());
+        // The second flush has a clock that was set back.
+        for unix_micros in [100, 50] {
+            asker.flush_scripts(unix_micros);
+            let delayed = asker.messenger.take(peer).unwrap();
+            assert!(!is_fetched());
+            holder.receive_from_node(peer, &delayed);
+            assert_eq!(holder.scripts.count(), 0);
+            assert!(is_fetched());
+        }
+    }
 }

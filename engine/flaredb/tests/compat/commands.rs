@@ -22,6 +22,8 @@ const CHANGED: &[&str] = &[
     // Scripts may call them.
     "COMMAND INFO wait",
     "COMMAND INFO waitaof",
+    // The subcommands concern every node.
+    "COMMAND DOCS script",
 ];
 
 /// Converts a reply as the generator does.

@@ -1,5 +1,6 @@
 //! Lua scripts.
 
+mod cache;
 mod commands;
 mod faults;
 mod interpreter;

@@ -31,6 +31,9 @@ impl Connection {
         }
         self.now = later(self.now, context.unix_ms());
         let Some((spec, once)) = self.admit(&mut args, context) else { return };
+        if self.awaits_script_caches(spec, &args, context) {
+            return self.order.drain();
+        }
         let own = spec.slots(&args);
         self.trace = CommandTrace::new(spec, &args, context.unix_micros());
         let Some(path) = self.route(spec, self.span_of(spec, own), context) else { return };

@@ -40,6 +40,7 @@ mod pubsub;
 mod reply_queue;
 mod routing;
 mod runner;
+mod scripts;
 mod stale;
 mod timing;
 mod transaction;
@@ -65,6 +66,8 @@ pub struct Connection {
     front: u64,
     order: Order,
     pubsub: pubsub::PubSub,
+    /// The wait of the current command for the script caches of the peers.
+    script_barrier: Option<scripts::Barrier>,
     routing: Routing,
     jobs: Jobs,
     forwarded: Forwarded,
@@ -138,6 +141,7 @@ impl Connection {
             front: 0,
             order: Order::default(),
             pubsub: pubsub::PubSub::default(),
+            script_barrier: None,
             routing: Routing::default(),
             jobs: Jobs::default(),
             forwarded: Forwarded::default(),
@@ -386,6 +390,8 @@ impl Protocol for Connection {
     }
 
     fn kept_bytes(&self) -> usize {
-        self.held_back_bytes() + self.pubsub.kept_bytes()
+        self.held_back_bytes()
+            + self.pubsub.kept_bytes()
+            + usize::from(self.script_barrier.is_some())
     }
 }

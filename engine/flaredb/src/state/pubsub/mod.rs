@@ -13,6 +13,7 @@ mod tests;
 mod wire;
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use engine::{ConnectionWaker, Messenger, NodeId};
 
@@ -26,6 +27,10 @@ use crate::plant::PubSubPlant;
 
 /// The maximum length of a pattern, which bounds the cost of one step of a match.
 pub(crate) const PATTERN_BYTES_MAX: usize = 1024;
+/// A peer that takes longer is left out of a survey.
+pub(crate) const SURVEY_TIMEOUT_MS: u64 = 2000;
+/// How often a survey checks whether a peer has disconnected or timed out.
+pub(crate) const SURVEY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The pub/sub state of a node.
 #[derive(Debug)]
@@ -88,6 +93,12 @@ impl PubSub {
         let survey = lock(&self.surveys).open(&self.messenger, tally, waker);
         self.broadcast(&Message { survey, ..request });
         survey
+    }
+
+    /// Starts a survey that asks nothing. Node messages keep their order, so once it is complete,
+    /// the peers have processed this node's earlier messages, and their replies have arrived.
+    pub(crate) fn barrier(&self, waker: ConnectionWaker) -> u64 {
+        self.survey(Message::new(Operation::Count, Kind::Channel, []), waker)
     }
 
     /// Returns the result of a survey if it is complete, or `is_overdue`. That closes it.

@@ -1,8 +1,6 @@
 //! Replies that wait for all nodes. The standalone port looks like one server, so the counts of
 //! PUBLISH and PUBSUB cover the cluster there.
 
-use std::time::Duration;
-
 use engine::{ProtocolContext, Ticket};
 
 use super::Active;
@@ -10,12 +8,7 @@ use crate::command::pubsub::ReplyForm;
 use crate::resp::Writer;
 use crate::server::connection::{Connection, State};
 use crate::slots::Route;
-use crate::state::pubsub::{Message, PubSub};
-
-/// A peer that takes longer is left out of the reply.
-const TIMEOUT_MS: u64 = 2000;
-/// How often a survey checks whether a peer has disconnected or timed out.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+use crate::state::pubsub::{Message, PubSub, SURVEY_POLL_INTERVAL, SURVEY_TIMEOUT_MS};
 
 #[derive(Debug)]
 pub(super) struct PendingSurvey {
@@ -53,9 +46,9 @@ impl Connection {
             let place = self.place_of(survey.ticket);
             let pending = &mut self.queue[place];
             let trace = pending.trace;
-            let is_overdue = trace.age_ms(context) >= TIMEOUT_MS;
+            let is_overdue = trace.age_ms(context) >= SURVEY_TIMEOUT_MS;
             let Some(tally) = self.server.pubsub().poll_survey(survey.id, is_overdue) else {
-                return context.wake_after(POLL_INTERVAL);
+                return context.wake_after(SURVEY_POLL_INTERVAL);
             };
             let mut reply = Vec::new();
             survey.form.write(&tally, &mut Writer::new(&mut reply, pending.version));

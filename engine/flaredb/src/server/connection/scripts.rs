@@ -1,0 +1,84 @@
+//! Holds back a command until the peers have processed its messages about the script cache.
+//!
+//! The command stays in the input meanwhile, so the connection's commands keep their order.
+
+use std::sync::Arc;
+
+use engine::ProtocolContext;
+
+use super::Connection;
+use crate::command::scripts::{digest_of, notify_peers};
+use crate::command::session::Queued;
+use crate::command::{Category, Role, Spec};
+use crate::resp::Args;
+use crate::state::Server;
+use crate::state::pubsub::{SURVEY_POLL_INTERVAL, SURVEY_TIMEOUT_MS};
+
+/// The wait of a command. Dropping it cancels the survey.
+#[derive(Debug)]
+pub(super) struct Barrier {
+    server: Arc<Server>,
+    /// `None` while the node is starting: the messages are sent again until all peers get them.
+    survey: Option<u64>,
+    started_ms: u64,
+}
+
+impl Drop for Barrier {
+    fn drop(&mut self) {
+        self.survey.inspect(|id| self.server.pubsub().cancel_survey(*id));
+    }
+}
+
+impl Connection {
+    /// Returns whether the current command must wait. The connection is then woken later.
+    #[inline]
+    pub(super) fn awaits_script_caches(
+        &mut self,
+        spec: &Spec,
+        args: &Args<'_>,
+        context: &mut ProtocolContext<'_>,
+    ) -> bool {
+        if spec.category != Category::Scripting && spec.role != Role::Exec {
+            return false;
+        }
+        let (server, now_ms) = (&self.server, context.unix_ms());
+        if self.script_barrier.as_ref().is_none_or(|barrier| barrier.survey.is_none()) {
+            let is_starting = server.awaits_first_connections();
+            self.script_barrier = self.notify_peers(spec, args, context).then(|| Barrier {
+                server: Arc::clone(server),
+                survey: (!is_starting).then(|| server.pubsub().barrier(context.waker())),
+                started_ms: now_ms,
+            });
+        }
+        self.script_barrier.take_if(|barrier| {
+            let is_overdue = now_ms.abs_diff(barrier.started_ms) >= SURVEY_TIMEOUT_MS;
+            barrier.survey.is_some_and(|id| server.pubsub().poll_survey(id, is_overdue).is_some())
+                || digest_of(spec, args).is_some_and(|sha| server.scripts().get(sha).is_some())
+        });
+        if self.script_barrier.is_some() {
+            context.wake_after(SURVEY_POLL_INTERVAL);
+        }
+        self.script_barrier.is_some()
+    }
+
+    /// Sends the messages of a command. Returns whether it has any.
+    fn notify_peers(&self, spec: &Spec, args: &Args<'_>, context: &ProtocolContext<'_>) -> bool {
+        let notify = |spec: &Spec, args: &Args<'_>| {
+            notify_peers(&self.server, spec, args, context.unix_micros())
+        };
+        // In a transaction, SCRIPT runs at EXEC, but EVALSHA looks its script up when it is queued.
+        match &self.session.transaction {
+            Some(open) if spec.role == Role::Exec && !open.failed => {
+                let mut is_sent = false;
+                for step in &open.steps {
+                    if let Queued::Command(spec, args) = step {
+                        is_sent |= notify(spec, &args.args());
+                    }
+                }
+                is_sent
+            }
+            Some(_) if spec.role != Role::Script => false,
+            _ => notify(spec, args),
+        }
+    }
+}
