@@ -1,16 +1,20 @@
 #!/usr/bin/env bash
-# Runs lock, rate limiter and job queue libraries, unchanged, against the standalone ports of three
-# FlareDB nodes and against one Redis as the control: `run.sh [SCENARIO...]`, by default all but
-# `bullmq-soak`. Prints a line per scenario and server: `ok`, `FAILED`, or `refused` for a
-# documented difference from Redis.
+# Runs client, lock, rate limiter and job queue libraries, unchanged, against three FlareDB nodes
+# and against Redis as the control: `run.sh [SCENARIO...]`, by default all but `bullmq-soak` and
+# the `*-backlog` ones. Prints a line per scenario and server: `ok`, `FAILED`, or `refused` for a
+# documented difference from Redis. The `*-cluster` scenarios use the cluster ports and a Redis
+# Cluster; all others use the standalone ports and one Redis.
 #
-# Needs python3, Node.js 20, redis-server and redis-cli. The libraries are installed under WORK.
+# Needs python3, Node.js 20, redis-server 7 and redis-cli. go-redis also needs Go 1.25, the Java
+# libraries need JDK 17 and Maven, and Sidekiq needs `sidekiq` (Debian's ruby-sidekiq 6.4.1). The
+# other libraries are installed under WORK.
 #   FLAREDB       the binary [default: target/release/flaredb]
 #   REDIS_SERVER  the control [default: redis-server]
 #   SERVERS       the servers to test [default: "redis flaredb"]
-#   PORT          the first of ten loopback ports [default: 26400]
+#   PORT          the first of 16 loopback ports [default: 26400]
 #   WORK          the directory for libraries, data and logs [default: target/libraries]
 #   JOBS, KILLS   the size of `bullmq-soak` [default: 10000 jobs, 20 leader kills]
+# `backlog` stands for all `*-backlog` scenarios; backlog.py lists their settings.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 top=$(cd "$here/../../../.." && pwd)
@@ -19,13 +23,24 @@ work=${WORK:-$top/target/libraries}
 port=${PORT:-26400}
 servers=${SERVERS:-redis flaredb}
 
-python_packages=(redis==7.4.1 redlock-py==1.0.8 limits==5.8.0 rq==3.1.0 celery==5.7.0 kombu==5.7.0)
+python_packages=(redis==7.4.1 redlock-py==1.0.8 limits==5.8.0 rq==3.1.0 celery==5.7.0 kombu==5.7.0
+    dramatiq==2.2.1)
 node_packages=(ioredis@6.2.0 redis@6.4.0 redlock@4.2.0 rate-limiter-flexible@11.7.1 bullmq@6.9.0
     socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0)
+go_package=github.com/redis/go-redis/v9@v9.24.1
+java_packages=(redis.clients:jedis:8.0.2 io.lettuce:lettuce-core:7.9.0.RELEASE
+    org.redisson:redisson:4.8.0 org.slf4j:slf4j-simple:1.7.36)
 python_scenarios=(redis-py-lock redlock-py limits limits-reset rq celery)
 node_scenarios=(redlock rate-limiter-flexible bullmq socket.io socket.io-sharded)
+uses_go=go-redis
+uses_java='jedis|lettuce|redisson'
 scenarios=("$@")
-if [ $# -eq 0 ]; then scenarios=("${python_scenarios[@]}" "${node_scenarios[@]}"); fi
+if [ $# -eq 0 ]; then
+    scenarios=("${python_scenarios[@]}" "${node_scenarios[@]}")
+    scenarios+=({go-redis,jedis,lettuce,redisson}{,-cluster})
+elif [ "$*" = backlog ]; then
+    scenarios=({bullmq,dramatiq,rq,celery,sidekiq}-backlog)
+fi
 
 install_libraries() {
     local wanted="${python_packages[*]} ${node_packages[*]}"
@@ -36,6 +51,33 @@ install_libraries() {
         --ignore-scripts "${node_packages[@]}"
     echo "$wanted" > "$work/installed"
 }
+
+build_go() (
+    mkdir -p "$work/go"
+    cd "$work/go"
+    cp "$here/go_redis.go" .
+    if [ ! -e go.mod ]; then go mod init scenario; fi
+    go get "$go_package"
+    go build -o go_redis .
+)
+
+build_java() (
+    mkdir -p "$work/java"
+    cd "$work/java"
+    {
+        echo '<project><modelVersion>4.0.0</modelVersion><groupId>flaredb</groupId>'
+        echo '<artifactId>scenarios</artifactId><version>1</version><dependencies>'
+        for package in "${java_packages[@]}"; do
+            IFS=: read -r group artifact version <<< "$package"
+            echo "<dependency><groupId>$group</groupId><artifactId>$artifact</artifactId>"
+            echo "<version>$version</version></dependency>"
+        done
+        echo '</dependencies></project>'
+    } > pom.xml
+    rm -rf jars
+    mvn --quiet --batch-mode dependency:copy-dependencies -DoutputDirectory=jars >&2
+    javac -Xlint:all -Werror -proc:none -cp 'jars/*' -d . "$here"/java/*.java
+)
 
 # Runs a command until its output matches a pattern, for at most a minute.
 wait_for() {
@@ -54,6 +96,24 @@ start_redis() {
         > "$work/run/redis.log" &
     echo $! > "$work/run/redis.pid"
     wait_for PONG redis-cli -p "$port" ping
+}
+
+# Node N has the client port PORT+9+N and the bus port PORT+12+N.
+start_redis_cluster() {
+    local node client slots=("0 5460" "5461 10922" "10923 16383")
+    for node in 1 2 3; do
+        client=$((port + 9 + node))
+        "${REDIS_SERVER:-redis-server}" --bind 127.0.0.1 --port "$client" --dir "$work/run" \
+            --save '' --cluster-enabled yes --cluster-port $((client + 3)) \
+            --cluster-config-file "redis-$node.conf" > "$work/run/redis-$node.log" &
+        echo $! > "$work/run/redis-$node.pid"
+        wait_for PONG redis-cli -p "$client" ping
+        redis-cli -p "$client" > /dev/null <<< "cluster addslotsrange ${slots[node - 1]}
+            cluster meet 127.0.0.1 $((port + 10)) $((port + 13))"
+    done
+    for node in 1 2 3; do
+        wait_for cluster_state:ok redis-cli -p $((port + 9 + node)) cluster info
+    done
 }
 
 # Node N has the standalone port PORT+N, the cluster port PORT+3+N and the peer port PORT+6+N.
@@ -88,39 +148,51 @@ stop_servers() {
 
 # Runs one scenario. It gets three ports: one of each node, or that of Redis three times.
 run_scenario() {
-    local scenario=$1
-    shift
+    local scenario=$1 python=$work/venv/bin/python
     if [ "$scenario" = bullmq-soak ]; then
-        timeout 1800 node "$here/soak.js" "$flaredb" "$work/run" "$@"
+        timeout 1800 node "$here/soak.js" "$flaredb" "$work/run" "${@:2}"
+    elif [[ $scenario == *-backlog ]]; then
+        "$python" "$here/backlog/backlog.py" "$flaredb" "$work/run" "$@"
+    elif [[ $scenario =~ $uses_go ]]; then
+        timeout 300 "$work/go/go_redis" "$@"
+    elif [[ $scenario =~ $uses_java ]]; then
+        timeout 300 java -cp "$work/java:$work/java/jars/*" scenarios.Scenarios "$@"
     elif [[ " ${python_scenarios[*]} " == *" $scenario "* ]]; then
-        timeout 300 "$work/venv/bin/python" "$here/scenarios.py" "$scenario" "$@"
+        timeout 300 "$python" "$here/scenarios.py" "$@"
     else
-        timeout 300 node "$here/scenarios.js" "$scenario" "$@"
+        timeout 300 node "$here/scenarios.js" "$@"
     fi
 }
 
 rm -rf "$work/run"
 mkdir -p "$work/run"
 install_libraries
+if [[ ${scenarios[*]} =~ $uses_go ]]; then build_go; fi
+if [[ ${scenarios[*]} =~ $uses_java ]]; then build_java; fi
 export NODE_PATH=$work/node_modules PYTHONDONTWRITEBYTECODE=1
 trap 'stop_servers 2> /dev/null' EXIT
 for server in $servers; do "start_$server"; done
+if [[ $servers == *redis* && ${scenarios[*]} == *-cluster* ]]; then start_redis_cluster; fi
 
 status=0
 for scenario in "${scenarios[@]}"; do
     for server in $servers; do
-        ports=($((port + 1)) $((port + 2)) $((port + 3)))
-        if [ "$server" = redis ]; then
-            if [ "$scenario" = bullmq-soak ]; then continue; fi
-            ports=("$port" "$port" "$port")
-        fi
+        case $server:$scenario in
+            redis:bullmq-soak) continue ;;
+            redis:*-cluster) ports=($((port + 10)) $((port + 11)) $((port + 12))) ;;
+            redis:*) ports=("$port" "$port" "$port") ;;
+            *-cluster) ports=($((port + 4)) $((port + 5)) $((port + 6))) ;;
+            *) ports=($((port + 1)) $((port + 2)) $((port + 3))) ;;
+        esac
+        # The scenarios for both ports of FlareDB use the same keys.
+        if [ "$server" = flaredb ]; then wait_for OK redis-cli -p $((port + 1)) flushall; fi
         log=$work/run/$scenario-$server.log
         code=0
         summary=$(run_scenario "$scenario" "${ports[@]}" 2> "$log") || code=$?
         case $code in
             0) result=ok ;;
             3) result=refused ;;
-            *) result=FAILED summary="see $log" status=1 ;;
+            *) result=FAILED summary="${summary:+$summary; }see $log" status=1 ;;
         esac
         printf '%-22s %-8s %-8s %s\n' "$scenario" "$server" "$result" "$summary"
     done
