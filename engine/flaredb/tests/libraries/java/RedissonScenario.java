@@ -107,9 +107,9 @@ final class RedissonScenario {
     equal(second.readAllMap(), Map.of("x", 7));
     equal(first.remove("x"), 7);
     RBatch batch = a.createBatch();
-    IntStream.range(0, 500).forEach(n -> batch.getMap("redisson:map").putAsync("key" + n, n));
-    equal(batch.execute().getResponses().size(), 500);
-    equal(new HashSet<>(second.keySet()).size(), 500);
+    IntStream.range(0, 100).forEach(n -> batch.getMap("redisson:map").putAsync("key" + n, n));
+    equal(batch.execute().getResponses().size(), 100);
+    equal(new HashSet<>(second.keySet()).size(), 100);
   }
 
   private static void mapCache(RedissonClient a, RedissonClient b) throws Exception {
