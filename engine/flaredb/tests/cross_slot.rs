@@ -11,6 +11,8 @@ mod collections;
 mod common;
 #[path = "cross_slot/resend.rs"]
 mod resend;
+#[path = "cross_slot/scripts.rs"]
+mod scripts;
 
 use common::{Client, Host, OTHER};
 use engine::{GroupId, LogId, NodeId, NodeSpec, Op, StateMachine, Ticket};

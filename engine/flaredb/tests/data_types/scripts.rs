@@ -4,6 +4,7 @@ mod cache;
 mod commands;
 mod faults;
 mod interpreter;
+mod queues;
 
 use std::net::SocketAddr;
 use std::time::Duration;
