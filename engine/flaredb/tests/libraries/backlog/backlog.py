@@ -6,7 +6,8 @@ and be killed, and the group of the queue is split. Redis, the control, gets no 
 
 Every run of a job appends its number to a file. A job is `lost` if it never ran, `duplicated` if
 it ran again, `failed` if the library has recorded a failure, which no job causes, and `pending` if
-the library still holds it at the end. Only duplicates are allowed.
+the library still holds it at the end. Only duplicates are allowed. The summary counts the faults
+that began before the last job ran.
 
   JOBS           the number of jobs of 10 bytes [default: 100000]
   LARGE_JOBS     the number of jobs of 100 KB [default: 200]
@@ -116,10 +117,10 @@ class Backlog:
         self.faults: Counter[str] = Counter()
         self.paused_seconds = 0.0
 
-    def start(self, command: str) -> subprocess.Popen[bytes]:
+    def start(self, command: str, group: int | None = None) -> subprocess.Popen[bytes]:
         words = command.format(queue=self.queue, url=URL, workers=setting("WORKERS", 8)).split()
         here, environment = Path(__file__).parent, self.environment
-        return subprocess.Popen(words, cwd=here, env=environment, stdout=2, process_group=0)
+        return subprocess.Popen(words, cwd=here, env=environment, stdout=2, process_group=group)
 
     def runs(self) -> int:
         """Each line of the ledger has ten bytes."""
@@ -150,9 +151,8 @@ class Backlog:
         self.paused_seconds += time.monotonic() - begun
 
     def inject(self, workers: subprocess.Popen[bytes], cluster: Cluster) -> None:
-        faults = ["kills"] * setting("KILLS", 4)
-        middle = len(faults) // 2
-        faults[middle:middle] = ["splits"] * setting("SPLITS", 1)
+        # A short queue is empty before a split ends, so the splits come last.
+        faults = ["kills"] * setting("KILLS", 4) + ["splits"] * setting("SPLITS", 1)
         for number, fault in enumerate(faults):
             victim, due = 2 + self.faults["kills"] % 2, self.jobs * number // (len(faults) + 1)
             while self.runs() <= due:
@@ -176,7 +176,7 @@ class Backlog:
         if self.start(f"{self.library.producer} {self.jobs} {self.size}").wait() != 0:
             return False, f"{title}: the producer failed"
         queued = time.monotonic()
-        workers, cluster = self.start(self.library.workers), Cluster()
+        workers, cluster = self.start(self.library.workers, group=0), Cluster()
         try:
             if not IS_CONTROL:
                 self.inject(workers, cluster)
@@ -209,6 +209,8 @@ class Backlog:
 
 
 def main() -> None:
+    # The workers have their own process group, which `drain` must kill.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     name = NAME.removesuffix("-backlog")
     sizes = {10: setting("JOBS", 100_000), 100_000: setting("LARGE_JOBS", 200)}
     results = [
