@@ -1,8 +1,10 @@
 //! Lua scripts.
 
+mod cache;
 mod commands;
 mod faults;
 mod interpreter;
+mod queues;
 
 use std::net::SocketAddr;
 use std::time::Duration;
