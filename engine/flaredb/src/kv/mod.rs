@@ -177,6 +177,7 @@ pub struct Kv {
     report_due: bool,
     /// The slots that this replica has marked as throttled in the node's slot table.
     throttled: Option<SlotSet>,
+    reservations: script::Reservations,
     /// Without it, scripts fail.
     script_runner: Option<Box<dyn script::Runner>>,
     /// The autopilot's record. Only its home group has one.
@@ -253,6 +254,7 @@ impl Kv {
             report: None,
             report_due: false,
             throttled: None,
+            reservations: script::Reservations::default(),
             script_runner: None,
             register: Register::default(),
             _presence: None,

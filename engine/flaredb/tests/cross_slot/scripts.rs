@@ -294,22 +294,81 @@ fn a_cluster_with_an_older_node_copies_whole_values() {
     }
 }
 
-/// `version-7.txt` has the entries of a logged read of excerpts and of a commit with checks.
 #[test]
-fn the_entries_of_command_version_7_keep_their_effects() {
+fn contending_scripts_take_turns_oldest_first() {
+    let mut session = Session::new(2);
+    session.fill("RPUSH a", "job#", 2000);
+    session.begin(TAKE, "a b", 1);
+    session.run_until_write();
+    session.call("LPOP a");
+    session.step();
+    session.run_until_write();
+    // The first script has lost once and is about to commit. A younger one waits for it.
+    let older = std::mem::replace(&mut session.client, session.host.connect_standalone());
+    session.host.unix_ms += 1;
+    session.begin(TAKE, "a b", 1);
+    session.run_until_write();
+    assert_eq!(session.client.requests[0].0, GroupId(0), "it waits for a tick");
+    let younger = std::mem::replace(&mut session.client, older);
+    assert_eq!(session.finish(), "'job1'");
+    session.client = younger;
+    assert_eq!(session.finish(), "'job2'");
+
+    // The reservations of a client that has gone expire.
+    session.begin(TAKE, "a b", 1);
+    session.run_until_write();
+    session.call("LPOP a");
+    session.step();
+    session.run_until_write();
+    session.client = session.host.connect_standalone();
+    session.host.unix_ms += 500;
+    assert_eq!(session.eval(TAKE, "a b"), "'job4'");
+}
+
+#[test]
+fn commands_in_one_group_copy_no_values() {
+    let mut session = Session::new(1);
+    let fill = "for i = 1, 3 do redis.call('sadd', KEYS[1], ('x'):rep(999):rep(1000) .. i) end";
+    session.eval(fill, "a");
+    session.eval(fill, "b");
+    assert_eq!(session.call("SINTERCARD 2 a b"), ":3");
+    assert_eq!(session.call("SUNIONSTORE c a b"), ":3");
+    assert_eq!(session.call("SDIFFSTORE d a b"), ":0");
+    let script = "redis.call('rename', 'a', 'e') redis.call('rename', 'b', 'f') return 1";
+    assert_eq!(session.eval(script, "a b"), ":1");
+    assert_eq!(session.call("EXISTS a b e f"), ":2");
+    session.host.view.note_command_version(OTHER, 6);
+    assert!(session.call("SINTERCARD 2 e f").contains("exceed 4 MiB"));
+}
+
+/// The entries are those of a commit with checks, a logged read of excerpts, and a transaction that
+/// runs in place. The mail in them has the replies.
+#[test]
+fn the_formats_of_version_7_do_not_change() {
     let mut session = Session::new(2);
     session.fill("RPUSH a", "job#", 2000);
     session.fill("HSET b", "job# data#", 1000);
-    let logged = Vec::from_iter(session.host.logs.iter().map(Vec::len));
     session.begin("return redis.call('hdel', 'b', redis.call('lpop', 'a'))", "a b", 1);
-    // After a late conflict, a script reads under locks.
-    session.run_until_write();
-    session.call("LPOP a");
     session.host.unix_ms += 1000;
-    assert_eq!(session.finish(), ":1");
-    let mut recorded = String::new();
-    for ((kv, log), from) in session.host.groups.iter().zip(&session.host.logs).zip(logged) {
-        assert!(log[from..].iter().any(|(_, entry)| kv.command_version(entry) == 7));
-        recorded += &format!("{:?}", log.len() - from);
+    // After this many conflicts, an old request reads under locks.
+    for _ in 0..33 {
+        session.run_until_write();
+        session.call("LPOP a");
+        session.step();
     }
+    assert!(matches!(session.client.requests[0], (_, Op::Write(_), _)));
+    assert_eq!(session.finish(), ":1");
+    assert_eq!(session.call("RENAME b c"), "OK");
+    for (kv, log) in session.host.groups.iter().zip(&session.host.logs) {
+        for (_, e) in log.iter().filter(|(_, e)| e[1] == 28 && kv.command_version(e) == 7) {
+            println!("ENTRY {}", String::from_iter(e.iter().map(|b| format!("{b:02x}"))));
+        }
+    }
+    let mut bytes = Vec::new();
+    for (kv, log) in session.host.groups.iter().zip(&session.host.logs) {
+        assert!(log.iter().any(|(_, entry)| kv.command_version(entry) == 7));
+        log.iter().for_each(|(_, entry)| bytes.extend_from_slice(entry));
+        bytes.extend(kv.digest().to_le_bytes());
+    }
+    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0);
 }

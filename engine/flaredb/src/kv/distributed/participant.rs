@@ -8,7 +8,7 @@ use bytes::Bytes;
 use engine::{Decision, GroupId, Mailbox, Participant, Transactions};
 
 use super::fetch::Fetched;
-use super::plan::{FETCH_PRESENCE, FETCH_VALUE, Plan, READ_TOO_LONG};
+use super::plan::{FETCH_PRESENCE, FETCH_VALUE, ONE_PARTITION, Plan, READ_TOO_LONG};
 use super::probe::Decider;
 use super::trial::{ReplySizes, is_trial};
 use crate::kv::answer::{ArrayWriter, REROUTE, error, failure};
@@ -171,11 +171,14 @@ impl Data<'_> {
     }
 
     /// Checks the watched keys, runs the probes, collects the fetched keys and runs the trials.
-    fn vote(&mut self, input: &[u8]) -> Option<Vec<u8>> {
+    fn vote(&mut self, keys: &[&[u8]], input: &[u8]) -> Option<Vec<u8>> {
         let (mut vote, mut trials) = (vec![READY], Vec::new());
         for (key, version) in Reader(input).list()?.pairs() {
             if is_trial(version) {
                 trials.push((key, version));
+                continue;
+            } else if version == ONE_PARTITION {
+                self.0.is_one_partition(keys).then_some(())?;
                 continue;
             }
             let partition = self.partition_of(key)?;
@@ -323,7 +326,7 @@ impl Participant for Data<'_> {
 
     fn prepare(&mut self, keys: &[&[u8]], input: &[u8]) -> Result<Bytes, Bytes> {
         let serves = |slot| self.0.owner(slot).is_some() && !self.0.is_closing(slot);
-        let vote = keys.iter().all(|key| serves(slot_of(key))).then(|| self.vote(input)).flatten();
+        let vote = keys.iter().all(|key| serves(slot_of(key))).then(|| self.vote(keys, input)).flatten();
         vote.map(Bytes::from).ok_or_else(|| {
             let mut reply = Vec::new();
             put_reroute(&mut reply, self.0.group);
@@ -366,6 +369,10 @@ impl Participant for Data<'_> {
         self.0.partitions.iter_mut().for_each(|partition| partition.copied = 0);
         for item in Reader(work).list().into_iter().flat_map(|list| list.iter()) {
             let kv = &mut *self.0;
+            // A step that runs in place writes to several slots.
+            if let Some(writes) = kv.write_index.as_mut() {
+                Keys::of_step(item).for_each(&mut |key| writes.note_slot(slot_of(key)));
+            }
             let answer = runner.work(item, move |key| {
                 let slot = slot_of(key);
                 let index = kv.owner(slot)?;

@@ -3,7 +3,7 @@
 //! MSET, DEL, MGET and EXISTS become one step per key. Each step runs where its key lives. Only if
 //! a RENAME, COPY, MSETNX or collection command spans slots are keys *fetched*: the coordinator
 //! then runs all steps on those keys, and the owners store the results. `probe` spares moves, pops
-//! and XREAD that copy.
+//! and XREAD that copy. A transaction whose keys share a partition runs *in place*, without copies.
 
 use std::collections::BTreeMap;
 use std::iter::once;
@@ -33,6 +33,11 @@ pub(crate) const KEYS_MAX: usize = 10_000;
 /// In the input of a part, these stand in place of a watched key's version.
 pub(super) const FETCH_VALUE: &[u8] = b"v";
 pub(super) const FETCH_PRESENCE: &[u8] = b"p";
+/// Likewise. The group refuses the transaction unless it can run in place.
+pub(super) const ONE_PARTITION: &[u8] = b"1";
+
+/// The flag after the routes of a transaction that asks to run in place.
+const IN_PLACE: u8 = 1;
 
 // Sessions cache these replies, so the texts are replicated state and must not change.
 pub(super) const READ_TOO_LONG: &str =
@@ -53,6 +58,7 @@ pub(crate) struct Plan<'a> {
     pub(super) limit: Option<ReplyLimit>,
     /// It has an excerpt query or a check, so its messages need command version 7.
     pub(super) needs_excerpts: bool,
+    is_in_place: bool,
     form: Form,
     /// Keys and their versions.
     watched: Vec<(&'a [u8], &'a [u8])>,
@@ -131,14 +137,33 @@ impl<'a> Plan<'a> {
         out.into()
     }
 
-    /// Decodes the operands of that entry.
-    pub(in crate::kv) fn decode(operands: &'a [u8]) -> Option<Self> {
+    /// Lets the transaction of such an entry run in place, if it has one group. This needs command
+    /// version 7.
+    pub(crate) fn in_place(begin: &[u8]) -> Bytes {
+        [begin, &[IN_PLACE]].concat().into()
+    }
+
+    /// Returns the operands of an entry without the flag of [`Plan::in_place`], if they have it.
+    pub(in crate::kv) fn without_flag(operands: &[u8]) -> Option<&[u8]> {
         let mut reader = Reader(operands);
+        reader.bytes()?;
+        let numbers = std::iter::from_fn(|| reader.varint()).count();
+        operands.strip_suffix(&[IN_PLACE]).filter(|_| numbers % 2 == 1)
+    }
+
+    /// Decodes the operands of the entry that begins a transaction.
+    pub(in crate::kv) fn decode(operands: &'a [u8]) -> Option<Self> {
+        let unflagged = Self::without_flag(operands);
+        let mut reader = Reader(unflagged.unwrap_or(operands));
         let (request, mut routes) = (Step::decode(reader.bytes()?)?, Vec::new());
         while !reader.is_empty() {
             routes.push((u16::try_from(reader.varint()?).ok()?, GroupId(reader.varint()?)));
         }
-        Self::of(request, &routes)
+        let mut plan = Self::of(request, &routes)?;
+        if unflagged.is_some() && plan.groups.len() == 1 {
+            (plan.is_in_place, plan.fetched) = (true, BTreeMap::new());
+        }
+        Some(plan)
     }
 
     pub(super) fn of(request: Step<'a>, routes: &[(u16, GroupId)]) -> Option<Self> {
@@ -279,7 +304,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Whether the coordinator runs steps on copies of keys.
-    pub(in crate::kv) fn fetches(&self) -> bool {
+    pub(crate) fn fetches(&self) -> bool {
         !self.fetched.is_empty()
     }
 
@@ -322,9 +347,9 @@ impl<'a> Plan<'a> {
         let probes = self.probes.iter().map(|(key, probe)| (*key, &probe[..]));
         let trials = self.trials();
         let trials = trials.iter().map(|(key, trial)| (*key, &trial[..]));
-        for (key, version) in
-            self.watched.iter().copied().chain(probes).chain(fetched).chain(trials)
-        {
+        let place = self.first_key().filter(|_| self.is_in_place).map(|key| (key, ONE_PARTITION));
+        let watched = place.into_iter().chain(self.watched.iter().copied());
+        for (key, version) in watched.chain(probes).chain(fetched).chain(trials) {
             let input = &mut parts[self.part_of(key)].1;
             put_bytes(input, key);
             put_bytes(input, version);

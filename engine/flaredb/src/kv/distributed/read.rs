@@ -59,6 +59,9 @@ impl WriteIndex {
 
 impl Kv {
     pub(in crate::kv) fn read_keys(&mut self, stamp: u64, queries: &[u8], reply: &mut Vec<u8>) {
+        if Reader(queries).list().is_some_and(|all| !self.reservations.admit(all, stamp, reply)) {
+            return;
+        }
         let start = reply.len();
         if let Err(is_moved) = self.try_read_keys(stamp, queries, reply) {
             reply.truncate(start);

@@ -43,6 +43,8 @@ pub(super) const COLLECTION: u8 = 28;
 pub(super) const EXCERPT: u8 = 29;
 // The poll of a blocked client. It is never logged, so it has no command version.
 pub(super) const POLL: u8 = 30;
+// Ends the reservations of a script. It is never logged either.
+pub(super) const RELEASE: u8 = 31;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 //! | operand | meaning |
 //! |---|---|
 //! | Key, length-prefixed | |
+//! | Two varints and a byte | The request's [`Claim`]. A logged query ignores it |
 //! | Types (1 byte) | A value of one of these types is returned whole |
 //! | Size (varint) | So is a value of up to this many bytes |
 //! | List of names, length-prefixed | The fields or pages to return of any other value |
@@ -17,6 +18,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::reservations::Claim;
 use crate::kv::answer::{bulk, error};
 use crate::kv::codec::Operand::{Byte, Prefixed, Varint};
 use crate::kv::codec::{Reader, header, listing, put_bytes, put_varint};
@@ -62,6 +64,7 @@ impl Types {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::kv) struct ExcerptQuery<'a> {
     key: &'a [u8],
+    claim: Claim,
     whole: Types,
     small_bytes: usize,
     names: List<'a>,
@@ -71,6 +74,7 @@ pub(in crate::kv) struct ExcerptQuery<'a> {
 impl<'a> ExcerptQuery<'a> {
     pub(super) fn encode(
         key: &[u8],
+        claim: Claim,
         whole: Types,
         small_bytes: usize,
         names: &BTreeSet<Vec<u8>>,
@@ -78,7 +82,7 @@ impl<'a> ExcerptQuery<'a> {
     ) -> Bytes {
         let mut list = Vec::new();
         names.iter().for_each(|name| put_bytes(&mut list, name));
-        let head = [Prefixed(key), Byte(whole.0), Varint(small_bytes as u64), Prefixed(&list)];
+        let head = [Prefixed(key), Varint(claim.since_ms), Varint(claim.id), Byte(claim.reserves.into()), Byte(whole.0), Varint(small_bytes as u64), Prefixed(&list)];
         listing(EXCERPT, 0, &head, steps.iter().map(Vec::as_slice))
     }
 
@@ -87,6 +91,7 @@ impl<'a> ExcerptQuery<'a> {
         let mut reader = Reader(operands);
         Some(Self {
             key: reader.bytes()?,
+            claim: Claim { since_ms: reader.varint()?, id: reader.varint()?, reserves: reader.u8()? != 0 },
             whole: Types(reader.u8()?),
             small_bytes: usize::try_from(reader.varint()?).ok()?.min(EXCERPT_BYTES_MAX),
             names: Reader(reader.bytes()?).list()?,
@@ -96,6 +101,10 @@ impl<'a> ExcerptQuery<'a> {
 
     pub(in crate::kv) fn key(&self) -> &'a [u8] {
         self.key
+    }
+
+    pub(super) fn claim(&self) -> Claim {
+        self.claim
     }
 
     pub(in crate::kv) fn has_steps(&self) -> bool {
@@ -152,7 +161,8 @@ impl Partition {
         let trace = self.fields.trace.take().unwrap_or_default();
         self.roll_back(savepoint);
         let names = query.names.iter().map(<[u8]>::to_vec).chain(trace.names(head.hash));
-        Some(ExcerptQuery::encode(query.key, query.whole, query.small_bytes, &names.collect(), &[]))
+        let ExcerptQuery { key, claim, whole, small_bytes, .. } = query;
+        Some(ExcerptQuery::encode(key, claim, whole, small_bytes, &names.collect(), &[]))
     }
 
     /// Answers an excerpt query at the group clock. Its steps are ignored.

@@ -11,6 +11,7 @@ use super::effects::{Effects, Versions};
 use super::excerpt::{EXCERPT_BYTES_MAX, Excerpt};
 use super::needs::{Needs, Parts};
 use super::request::Request;
+use super::reservations::Claim;
 use super::store::{Scope, Store};
 use super::verdict::Verdict;
 use crate::kv::distributed::image_fields;
@@ -58,9 +59,9 @@ impl Evaluated {
 
 impl Scratch {
     /// Encodes the transaction that reads excerpts of `keys`. It may take locks if `is_logged`.
-    pub(crate) fn read(keys: &[Vec<u8>], needs: &Needs, is_logged: bool, stamp: u64) -> Bytes {
+    pub(crate) fn read(keys: &[Vec<u8>], needs: &Needs, claim: Claim, is_logged: bool, stamp: u64) -> Bytes {
         let steps = keys.iter().flat_map(|key| {
-            [query::versions(stamp, [&key[..]].into_iter()), needs.query(key, is_logged)]
+            [query::versions(stamp, [&key[..]].into_iter()), needs.query(key, claim, is_logged)]
         });
         transaction_of(steps, stamp)
     }
