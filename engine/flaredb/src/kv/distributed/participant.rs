@@ -326,7 +326,8 @@ impl Participant for Data<'_> {
 
     fn prepare(&mut self, keys: &[&[u8]], input: &[u8]) -> Result<Bytes, Bytes> {
         let serves = |slot| self.0.owner(slot).is_some() && !self.0.is_closing(slot);
-        let vote = keys.iter().all(|key| serves(slot_of(key))).then(|| self.vote(keys, input)).flatten();
+        let vote =
+            keys.iter().all(|key| serves(slot_of(key))).then(|| self.vote(keys, input)).flatten();
         vote.map(Bytes::from).ok_or_else(|| {
             let mut reply = Vec::new();
             put_reroute(&mut reply, self.0.group);

@@ -82,7 +82,15 @@ impl<'a> ExcerptQuery<'a> {
     ) -> Bytes {
         let mut list = Vec::new();
         names.iter().for_each(|name| put_bytes(&mut list, name));
-        let head = [Prefixed(key), Varint(claim.since_ms), Varint(claim.id), Byte(claim.reserves.into()), Byte(whole.0), Varint(small_bytes as u64), Prefixed(&list)];
+        let head = [
+            Prefixed(key),
+            Varint(claim.since_ms),
+            Varint(claim.id),
+            Byte(claim.reserves.into()),
+            Byte(whole.0),
+            Varint(small_bytes as u64),
+            Prefixed(&list),
+        ];
         listing(EXCERPT, 0, &head, steps.iter().map(Vec::as_slice))
     }
 
@@ -91,7 +99,11 @@ impl<'a> ExcerptQuery<'a> {
         let mut reader = Reader(operands);
         Some(Self {
             key: reader.bytes()?,
-            claim: Claim { since_ms: reader.varint()?, id: reader.varint()?, reserves: reader.u8()? != 0 },
+            claim: Claim {
+                since_ms: reader.varint()?,
+                id: reader.varint()?,
+                reserves: reader.u8()? != 0,
+            },
             whole: Types(reader.u8()?),
             small_bytes: usize::try_from(reader.varint()?).ok()?.min(EXCERPT_BYTES_MAX),
             names: Reader(reader.bytes()?).list()?,

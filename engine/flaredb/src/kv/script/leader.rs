@@ -166,7 +166,11 @@ impl Kv {
         if fetches && batch.view().lowest_peer_command_version() >= EXCERPT_VERSION {
             entry = Plan::in_place(&entry);
         }
-        if entry.len() <= batch.command_bytes_max() { Ok((entry, is_exact)) } else { Err(TOO_LARGE) }
+        if entry.len() <= batch.command_bytes_max() {
+            Ok((entry, is_exact))
+        } else {
+            Err(TOO_LARGE)
+        }
     }
 
     /// Applies a write that is not a script. Returns `None` if the batch must end.

@@ -129,7 +129,9 @@ impl Needs {
         let none = KeyNeeds::default();
         let KeyNeeds { whole, names, steps } = self.by_key.get(key).unwrap_or(&none);
         ExcerptQuery::encode(
-            key, claim, *whole,
+            key,
+            claim,
+            *whole,
             self.small_bytes,
             names,
             if is_logged { &[] } else { steps },

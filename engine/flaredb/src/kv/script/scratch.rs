@@ -59,7 +59,13 @@ impl Evaluated {
 
 impl Scratch {
     /// Encodes the transaction that reads excerpts of `keys`. It may take locks if `is_logged`.
-    pub(crate) fn read(keys: &[Vec<u8>], needs: &Needs, claim: Claim, is_logged: bool, stamp: u64) -> Bytes {
+    pub(crate) fn read(
+        keys: &[Vec<u8>],
+        needs: &Needs,
+        claim: Claim,
+        is_logged: bool,
+        stamp: u64,
+    ) -> Bytes {
         let steps = keys.iter().flat_map(|key| {
             [query::versions(stamp, [&key[..]].into_iter()), needs.query(key, claim, is_logged)]
         });

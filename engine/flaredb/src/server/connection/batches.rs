@@ -46,7 +46,6 @@ impl Membership {
 impl Connection {
     /// Returns the queue for a run, unless it is faster alone or could hold up other clients.
     pub(super) fn queue_for(&self, run: &Run, view: &NodeView, now_ms: u64) -> Option<QueueId> {
-        let has_scripts = run.shape.has_scripts();
         if !run.shape.writes()
             || run.slots.iter().all(|slot| *slot == run.slots[0])
             || !run.shape.is_valid(self.server.supports_checked_entries(view))
@@ -58,7 +57,7 @@ impl Connection {
             return None;
         }
         let groups = self.groups_of(&run.slots);
-        if groups.len() == 1 && !has_scripts {
+        if groups.len() == 1 {
             return None;
         }
         let absent = view.nodes().iter().filter(|node| !view.is_connected(node.id)).count();
@@ -76,7 +75,7 @@ impl Connection {
         }
         sets.sort_unstable();
         sets.dedup();
-        Some(QueueId { replica_sets: sum(sets.into_iter()), has_scripts })
+        Some(QueueId { replica_sets: sum(sets.into_iter()), has_scripts: run.shape.has_scripts() })
     }
 
     pub(super) fn join_queue(&mut self, id: QueueId, run: Run, context: &mut ProtocolContext<'_>) {

@@ -162,7 +162,8 @@ impl Attempt {
         replies: Vec<Bytes>,
         cluster: Cluster<'_>,
     ) -> Next {
-        if let Some(refusal) = replies.iter().find(|reply| self.avoids_locks && is_reserved(reply)) {
+        if let Some(refusal) = replies.iter().find(|reply| self.avoids_locks && is_reserved(reply))
+        {
             return Next::Finish(Ok(refusal.clone()));
         }
         match (ReadRound::new(replies), earlier) {

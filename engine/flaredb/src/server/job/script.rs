@@ -24,7 +24,9 @@ use super::{Cluster, KeyedJob, Next};
 use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
-use crate::kv::script::{Claim, Evaluated, KEYS_MAX, Message, Needs, Request, Scratch, Verdict, is_reserved};
+use crate::kv::script::{
+    Claim, Evaluated, KEYS_MAX, Message, Needs, Request, Scratch, Verdict, is_reserved,
+};
 use crate::kv::{ANSWER_BYTES_MAX, Answer, EXCERPT_VERSION, hash};
 use crate::plant::ScriptPlant;
 use crate::server::script_runner::ScriptRunner;
