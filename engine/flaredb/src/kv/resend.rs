@@ -76,9 +76,14 @@ pub(super) fn aborting(key: &[u8], stamp: u64) -> Bytes {
     entry::transaction(stamp, [key, b""].into_iter(), std::iter::empty())
 }
 
-/// Whether a reply is an error of the session and not the write's own. A write that was sent only
-/// once has then had no effect.
+/// Whether a write had no effect, because its reply would have been too long for the session.
+pub(crate) fn is_too_long(reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-") == Some(ReplyLimit::SESSION.refusal.as_bytes())
+}
+
+/// Whether a reply is another error of the session, and not the write's own. A write that was sent
+/// only once has then had no effect.
 pub(crate) fn is_session_error(reply: &[u8]) -> bool {
-    let errors = [LOST, ACKNOWLEDGED, FULL, NOT_KEPT, UNDECIDED, ReplyLimit::SESSION.refusal];
+    let errors = [LOST, ACKNOWLEDGED, FULL, NOT_KEPT, UNDECIDED];
     reply.strip_prefix(b"-").is_some_and(|text| errors.iter().any(|it| it.as_bytes() == text))
 }

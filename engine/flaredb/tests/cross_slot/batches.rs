@@ -88,6 +88,7 @@ fn an_unknown_outcome_reaches_every_member() {
     for error in [LOST, RequestError::NoLeader] {
         let (_, _, ticket) = carrier.requests.pop_front().unwrap();
         carrier.settle(&host, ticket, Err(error));
+        host.unix_ms += 6000;
     }
     for member in [&mut carrier, &mut other] {
         assert_eq!(replies(&mut host, member), "-UNCERTAIN 7 42 ");

@@ -30,6 +30,12 @@ fn lose(host: &Host, client: &mut Client) -> (GroupId, Op) {
     (group, op)
 }
 
+fn tick(host: &Host, client: &mut Client) {
+    let (_, op, ticket) = client.requests.pop_front().unwrap();
+    assert!(matches!(op, Op::ReadHere(_)));
+    client.settle(host, ticket, Ok(Default::default()));
+}
+
 fn replies(host: &mut Host, client: &mut Client) -> String {
     String::from_utf8(client.send(host, b"")).unwrap().replace("\r\n", " ")
 }
@@ -46,6 +52,7 @@ fn a_write_is_applied_once_whether_it_arrives_before_the_fence_after_it_or_never
             }
             // The outcome of the fence is lost too.
             assert_eq!(lose(&host, &mut client).0, group);
+            tick(&host, &mut client);
             assert_eq!(replies(&mut host, &mut client), expected, "{commands}, {arrival}");
             if arrival == "after" {
                 host.perform(group, &write).unwrap();
@@ -68,13 +75,30 @@ fn the_fence_of_a_transaction_goes_to_its_coordinator_and_not_to_a_watched_key()
 }
 
 #[test]
-fn a_write_stays_uncertain_if_its_group_has_no_leader() {
+fn a_write_stays_uncertain_if_its_group_has_no_leader_for_long() {
     let (mut host, _) = two_groups();
     let mut client = send(&mut host, "INCR foo");
     lose(&host, &mut client);
-    let (_, _, ticket) = client.requests.pop_front().unwrap();
-    client.settle(&host, ticket, Err(RequestError::NoLeader));
+    for is_last in [false, true] {
+        host.unix_ms += 3000;
+        let (_, _, ticket) = client.requests.pop_front().unwrap();
+        client.settle(&host, ticket, Err(RequestError::NoLeader));
+        if !is_last {
+            tick(&host, &mut client);
+        }
+    }
     assert_eq!(replies(&mut host, &mut client), "-UNCERTAIN 7 42 ");
+}
+
+#[test]
+fn a_batch_with_long_replies_is_split_and_its_pops_are_resent() {
+    let (mut host, mut producer) = two_groups();
+    (0..5).for_each(|_| drop(producer.raw(&mut host, &[b"RPUSH", b"foo", &[b'x'; 1 << 20]])));
+    let mut client = send(&mut host, &"LPOP foo\r\n".repeat(5));
+    assert!(client.step(&mut host));
+    let (group, pop) = lose(&host, &mut client);
+    host.perform(group, &pop).unwrap();
+    assert_eq!(client.send(&mut host, b"").len(), 5 * ((1 << 20) + "$1048576\r\n\r\n".len()));
 }
 
 #[test]

@@ -193,7 +193,7 @@ impl Connection {
     pub(super) fn unpause(&mut self, shared: &mut Shared, sockets: &mut Sockets) {
         self.paused = false;
         if self.closing {
-            sockets.close(self.socket, true);
+            sockets.close(self.socket, !self.has_delegated);
         } else if self.held {
             self.feed_soon(shared);
         } else {
@@ -418,8 +418,8 @@ impl Connection {
         sockets.hold(self.socket, owed && !closing);
         self.closing = closing;
         if output_exceeded || closing && !self.paused {
-            // Do not flush to a client that is not reading.
-            sockets.close(self.socket, !output_exceeded);
+            // Do not flush to a client that is not reading, nor while others may wait for this one.
+            sockets.close(self.socket, !output_exceeded && !self.has_delegated);
         }
     }
 

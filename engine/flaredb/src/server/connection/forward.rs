@@ -170,7 +170,7 @@ impl Connection {
                 let job = ScriptJob::new(entry, id, is_batch, &self.server, context.unix_ms());
                 Job::Script(Box::new(job))
             }
-            op => Job::Keyed(Box::new(KeyedJob::new(op, slots, writes))),
+            op => Job::Keyed(Box::new(KeyedJob::new(op, slots, writes).with_batch(is_batch))),
         };
         self.start_job(job, ticket, context);
     }

@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use engine::{GroupId, Outcome, ProtocolContext, Ticket};
+use engine::{GroupId, Op, Outcome, ProtocolContext, Ticket};
 
 use super::Connection;
 use crate::plant::Plant;
@@ -121,6 +121,9 @@ impl Connection {
         let next = running.job.resume(event, &mut running.round, cluster);
         for (group, op) in unawaited.take() {
             context.forward(group, op, Ticket::NOBODY);
+        }
+        for (group, entry) in server.take_acknowledgements(shard, unix_ms) {
+            context.forward(group, Op::Write(entry), Ticket::NOBODY);
         }
         if matches!(next, Next::Send(_) | Next::Pause) {
             self.jobs.round_number = self.jobs.round_number.wrapping_add(1);

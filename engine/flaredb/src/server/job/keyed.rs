@@ -6,9 +6,8 @@ use engine::{Op, Outcome, RequestError};
 use super::attempt::Attempt;
 use super::{Cluster, Next, WAIT_MS_MAX};
 use crate::kv::Answer;
-use crate::kv::resend::{Resend, is_session_error};
+use crate::kv::resend::{Resend, is_session_error, is_too_long};
 use crate::plant::{CollectionPlant, Plant};
-use crate::slots::slot_of;
 use crate::state::sessions::Lease;
 
 /// How often a request is resent. Each time follows the loss of a leader.
@@ -20,16 +19,9 @@ enum Stage {
     /// The request as it is. After an unknown outcome, it is resent only if it changes nothing.
     Plain { is_harmless: bool },
     /// The write under a session of this node.
-    Numbered(Numbered),
+    Numbered(Lease),
     /// The fence for that write, which failed with `error` at this time.
-    Fence { write: Numbered, error: RequestError, since_ms: u64 },
-}
-
-#[derive(Debug)]
-struct Numbered {
-    lease: Lease,
-    /// Locates the session.
-    key: Bytes,
+    Fence { lease: Lease, error: RequestError, since_ms: u64 },
 }
 
 #[derive(Debug)]
@@ -37,6 +29,7 @@ pub(crate) struct KeyedJob {
     op: Op,
     slots: Vec<u16>,
     writes: bool,
+    is_batch: bool,
     /// `None` before the start and after the end.
     running: Option<(Attempt, Stage)>,
     resends: u8,
@@ -45,7 +38,13 @@ pub(crate) struct KeyedJob {
 impl KeyedJob {
     /// `slots` are those of the request's keys, and not empty.
     pub(crate) fn new(op: Op, slots: Vec<u16>, writes: bool) -> Self {
-        Self { op, slots, writes, running: None, resends: 0 }
+        Self { op, slots, writes, is_batch: false, running: None, resends: 0 }
+    }
+
+    /// Makes a batch whose replies exceed what a session keeps fail with `TooLarge`, so that its
+    /// commands are sent separately and can still be resent.
+    pub(crate) fn with_batch(self, is_batch: bool) -> Self {
+        Self { is_batch, ..self }
     }
 
     /// Sends the request. No earlier attempt has had any effect, or ever will.
@@ -57,11 +56,9 @@ impl KeyedJob {
             Resend::AfterFence(key) => entry.slice_ref(key),
             resend => return self.send_plain(resend == Resend::Freely, cluster),
         };
-        let group = cluster.table.group_of(slot_of(&key));
         let Cluster { server, shard, view, unix_ms, .. } = cluster;
-        let lease = server.lease(shard, group, view.node(), unix_ms);
-        let op = Op::Write(lease.sequence().wrap(entry));
-        self.send(op, self.slots.clone(), Stage::Numbered(Numbered { lease, key }), cluster)
+        let lease = server.lease(shard, key, view.node(), unix_ms);
+        self.send(Op::Write(lease.wrap(entry)), Stage::Numbered(lease), cluster)
     }
 
     /// Continues with the outcomes of the last round, in the order of its requests.
@@ -72,11 +69,11 @@ impl KeyedJob {
     }
 
     fn send_plain(&mut self, is_harmless: bool, cluster: Cluster<'_>) -> Next {
-        self.send(self.op.clone(), self.slots.clone(), Stage::Plain { is_harmless }, cluster)
+        self.send(self.op.clone(), Stage::Plain { is_harmless }, cluster)
     }
 
-    fn send(&mut self, op: Op, slots: Vec<u16>, stage: Stage, cluster: Cluster<'_>) -> Next {
-        let mut attempt = Attempt::new(op, slots, self.writes, false, cluster.unix_ms);
+    fn send(&mut self, op: Op, stage: Stage, cluster: Cluster<'_>) -> Next {
+        let mut attempt = Attempt::new(op, self.slots.clone(), self.writes, false, cluster.unix_ms);
         let next = attempt.start(cluster);
         self.running = Some((attempt, stage));
         self.follow(next, cluster)
@@ -90,38 +87,41 @@ impl KeyedJob {
             (Stage::Plain { is_harmless: true }, _) if is_lost => self.resend(cluster),
             (Stage::Plain { .. }, outcome) => Next::Finish(outcome),
             (Stage::Numbered(_), _) if is_lost && skips_fence() => self.resend(cluster),
-            (Stage::Numbered(write), Err(error)) if is_lost => {
-                self.fence(write, error, cluster.unix_ms, cluster)
+            (Stage::Numbered(lease), Err(error)) if is_lost => {
+                self.fence(lease, error, cluster.unix_ms, cluster);
+                self.resume(vec![Ok(Bytes::new())], cluster)
+            }
+            (Stage::Numbered(_) | Stage::Fence { .. }, Ok(reply)) if is_too_long(&reply) => {
+                match self.is_batch {
+                    true => Next::Finish(Err(RequestError::TooLarge)),
+                    false => self.send_plain(false, cluster),
+                }
             }
             // The limits of the session must not become those of the command.
             (Stage::Numbered(_), outcome) if is_refused_for_session(&outcome) => {
                 self.send_plain(false, cluster)
             }
-            (Stage::Numbered(write), outcome) => write.finish(outcome, cluster),
-            (Stage::Fence { write, error, since_ms }, outcome) => match outcome {
+            (Stage::Numbered(lease), outcome) => finish(lease, outcome),
+            (Stage::Fence { lease, error, since_ms }, outcome) => match outcome {
                 Ok(reply) if Answer::decode(&reply) == Some(Answer::Changed) => {
                     self.resend(cluster)
                 }
-                Ok(reply) if !is_session_error(&reply) => write.finish(Ok(reply), cluster),
-                _ if is_lost && cluster.unix_ms.abs_diff(since_ms) < WAIT_MS_MAX => {
-                    self.fence(write, error, since_ms, cluster)
+                Ok(reply) if !is_session_error(&reply) => finish(lease, Ok(reply)),
+                Err(_) if cluster.unix_ms.abs_diff(since_ms) < WAIT_MS_MAX => {
+                    self.fence(lease, error, since_ms, cluster);
+                    Next::Pause
                 }
                 _ => Next::Finish(Err(error)),
             },
         }
     }
 
-    fn fence(
-        &mut self,
-        write: Numbered,
-        error: RequestError,
-        since_ms: u64,
-        cluster: Cluster<'_>,
-    ) -> Next {
-        let op = Op::Write(write.lease.sequence().fence(&write.key, cluster.unix_ms));
-        let slots = vec![slot_of(&write.key)];
+    /// Makes the fence the current attempt. It is sent when the job resumes.
+    fn fence(&mut self, lease: Lease, error: RequestError, since_ms: u64, cluster: Cluster<'_>) {
+        let (slot, entry) = lease.fence(cluster.unix_ms);
+        let attempt = Attempt::new(Op::Write(entry), vec![slot], true, false, cluster.unix_ms);
         cluster.server.counters(cluster.shard).write_fences.add(1);
-        self.send(op, slots, Stage::Fence { write, error, since_ms }, cluster)
+        self.running = Some((attempt, Stage::Fence { lease, error, since_ms }));
     }
 
     fn resend(&mut self, cluster: Cluster<'_>) -> Next {
@@ -133,15 +133,9 @@ impl KeyedJob {
     }
 }
 
-impl Numbered {
-    fn finish(self, outcome: Outcome, cluster: Cluster<'_>) -> Next {
-        if let Some(sequence) = self.lease.end(outcome.as_ref().map_or(0, Bytes::len)) {
-            let group = cluster.table.group_of(slot_of(&self.key));
-            let fence = sequence.fence(&self.key, cluster.unix_ms);
-            cluster.unawaited.borrow_mut().push((group, Op::Write(fence)));
-        }
-        Next::Finish(outcome)
-    }
+fn finish(lease: Lease, outcome: Outcome) -> Next {
+    lease.end(outcome.as_ref().map_or(0, Bytes::len));
+    Next::Finish(outcome)
 }
 
 /// Whether a write had no effect, and might succeed without its session.
