@@ -263,7 +263,13 @@ impl Host<'_, '_> {
             }
         };
         let (_, only, pattern) = listing.options();
-        self.store.update_listing(&mut keys, only, pattern, next_cursor == 0);
+        self.store.update_listing(
+            &mut keys,
+            only,
+            pattern,
+            next_cursor == 0,
+            listing.cursor().is_none(),
+        );
         if listing.cursor().is_some() {
             writer.array(2);
             writer.bulk(next_cursor.to_string().as_bytes());

@@ -240,6 +240,34 @@ fn a_change_is_a_conflict_only_if_it_changes_an_answer() {
 }
 
 #[test]
+fn a_script_ends_although_its_needs_depend_on_the_time_on_chance_or_on_other_clients() {
+    let mut session = Session::new(2);
+    session.fill("SADD a", "member#", 20_000);
+    session.fill("HSET c", "field# 1", 2000);
+    session.fill("RPUSH b", "job#", 1000);
+    for (script, keys, disturbance, expected) in [
+        ("return redis.call('SADD', 'c2', unpack(redis.call('SPOP', 'a', 10)))", "a c", "PING", 10),
+        (
+            "return redis.call('HSET', 'c', redis.call('XADD', 'd', '*', 'f', 1), 1)",
+            "d c",
+            "PING",
+            1,
+        ),
+        ("return redis.call('SADD', 'a', redis.call('LINDEX', 'b', 0))", "b a", "LPOP b", 1),
+    ] {
+        session.begin(script, keys, 1);
+        // Time passes, and the other client acts, before each round of reads.
+        while matches!(session.client.requests[0].1, Op::Read(_)) {
+            session.host.unix_ms += 3;
+            session.call(disturbance);
+            (0..session.client.requests.len()).for_each(|_| session.step());
+            assert!(session.queries < 100, "{script}");
+        }
+        assert_eq!(session.finish(), format!(":{expected}"), "{script}");
+    }
+}
+
+#[test]
 fn a_script_that_only_reads_sees_all_groups_at_one_time() {
     let mut session = Session::new(2);
     session.call("MSET a 0 b 0");

@@ -20,6 +20,9 @@ use crate::slots::slot_of;
 
 /// The size of the steps in all queries of a read. Without its step, a page takes more reads.
 const STEP_BYTES_MAX: usize = 1 << 20;
+/// The limits of [`Needs::widen`].
+const WIDENINGS_MAX: u32 = 3;
+const WIDENED_BYTES_MAX: usize = 4 << 20;
 
 /// What a command needs of a key, besides its type and expiry time.
 #[derive(Debug)]
@@ -105,24 +108,45 @@ pub(crate) struct Needs {
     by_key: BTreeMap<Vec<u8>, KeyNeeds>,
     /// Leaves out what a run uses after it has missed something, when it may be on a wrong path.
     is_cautious: bool,
-    /// A value of up to this many bytes is copied whole without a need.
-    small_bytes: usize,
+    small: SmallSize,
+}
+
+/// The size up to which a value is copied whole without a need.
+#[derive(Clone, Copy, Debug, Default)]
+struct SmallSize {
+    bytes: usize,
+    /// How often it has been multiplied by 16.
+    widenings: u32,
+    /// A widened read was too large.
+    is_fixed: bool,
 }
 
 impl Needs {
     /// No needs yet. Values of up to `small_bytes` are copied whole all the same.
     pub(crate) fn new(small_bytes: usize) -> Self {
-        Self { small_bytes, ..Self::default() }
+        Self { small: SmallSize { bytes: small_bytes, ..SmallSize::default() }, ..Self::default() }
     }
 
     pub(super) fn small_bytes(&self) -> usize {
-        self.small_bytes
+        (self.small.bytes << (4 * self.small.widenings)).min(WIDENED_BYTES_MAX)
+    }
+
+    /// Copies larger values whole, for a request whose needs change with each run.
+    pub(crate) fn widen(&mut self) {
+        let SmallSize { widenings, is_fixed, .. } = &mut self.small;
+        *widenings += u32::from(!*is_fixed && *widenings < WIDENINGS_MAX);
+    }
+
+    /// Undoes [`Needs::widen`] for good. Returns `false` if there was nothing to undo.
+    pub(crate) fn narrow(&mut self) -> bool {
+        self.small.is_fixed = true;
+        std::mem::take(&mut self.small.widenings) > 0
     }
 
     /// Starts over with only certain needs, which takes more reads. Returns `false` if they were.
     pub(crate) fn become_cautious(&mut self) -> bool {
-        !std::mem::replace(self, Self { is_cautious: true, ..Self::new(self.small_bytes) })
-            .is_cautious
+        let new = Self { is_cautious: true, small: self.small, ..Self::default() };
+        !std::mem::replace(self, new).is_cautious
     }
 
     pub(super) fn query(&self, key: &[u8], claim: Claim, is_logged: bool) -> Bytes {
@@ -132,7 +156,7 @@ impl Needs {
             key,
             claim,
             *whole,
-            self.small_bytes,
+            self.small_bytes(),
             names,
             if is_logged { &[] } else { steps },
         )
@@ -163,7 +187,8 @@ pub(super) struct Parts {
 
 impl Parts {
     pub(super) fn new(asked: &Needs) -> Self {
-        let needs = Needs { is_cautious: asked.is_cautious, ..Needs::new(asked.small_bytes) };
+        let needs =
+            Needs { is_cautious: asked.is_cautious, small: asked.small, ..Needs::default() };
         Self { copied: BTreeMap::new(), needs, step_bytes: 0, is_incomplete: false }
     }
 

@@ -112,13 +112,14 @@ impl<'a> Store<'a> {
     }
 
     /// Brings a list of keys up to date with the request's writes. Only the last page of a scan
-    /// gains keys.
+    /// gains keys. `is_whole` says that there is no other page.
     pub(crate) fn update_listing(
         &self,
         keys: &mut Vec<Vec<u8>>,
         only: Only,
         pattern: &[u8],
         is_last: bool,
+        is_whole: bool,
     ) {
         keys.retain(|key| {
             !self.used.contains_key(key) || self.partition.live_record(key).is_some()
@@ -130,7 +131,9 @@ impl<'a> Store<'a> {
             self.partition.answer_now(&scan.encode(0), &mut answer);
         }
         let Some(Answer::Page { items, .. }) = Answer::decode(&answer) else { return };
-        let is_created = |key: &&[u8]| self.used.get(*key) == Some(&ABSENT);
+        // Another client may have created a key since it was listed.
+        let is_created =
+            |key: &&[u8]| self.used.get(*key).is_some_and(|v| is_whole || *v == ABSENT);
         let mut created = BTreeSet::from_iter(items.iter().flatten().filter(is_created));
         keys.iter().for_each(|key| _ = created.remove(&key[..]));
         keys.extend(created.into_iter().map(<[u8]>::to_vec));

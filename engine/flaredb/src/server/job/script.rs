@@ -44,6 +44,11 @@ const BACKOFF_TICKS_MAX: u64 = 8;
 const BURST: Duration = Duration::from_millis(20);
 /// A value of up to this many bytes is copied whole before the script has asked for it.
 const SMALL_BYTES: usize = 4 << 10;
+/// After this many incomplete runs in a row, the needs may depend on the time or on other clients.
+/// The clock then stands still, which also fixes random choices, and the request takes its turn.
+const UNSTABLE_RUNS: u64 = 2;
+/// After each further this many, larger values are copied whole.
+const WIDENING_RUNS: u64 = 6;
 
 const CONTENDED: &str = "TRYAGAIN the script's keys were contended for 20 s; nothing was changed";
 const MANY_KEYS: &str = "ERR a script across slots may use at most 2500 keys, and its writes may \
@@ -110,6 +115,10 @@ pub(crate) struct ScriptJob {
     reserved: BTreeSet<GroupId>,
     /// The last attempt has ended in a conflict.
     has_lost: bool,
+    /// The runs since the last conflict, which have all lacked something.
+    incomplete_runs: u64,
+    /// The time that the last run has seen, in Unix milliseconds.
+    clock_ms: u64,
     since_ms: u64,
 }
 
@@ -148,6 +157,8 @@ impl ScriptJob {
             conflicts: 0,
             reserved: BTreeSet::new(),
             has_lost: false,
+            incomplete_runs: 0,
+            clock_ms: unix_ms,
             since_ms: unix_ms,
         }
     }
@@ -259,13 +270,14 @@ impl ScriptJob {
         match (next, phase) {
             (Next::Finish(Ok(reply)), _) if Answer::decode(&reply) == Some(Answer::Changed) => {
                 (self.conflicts, self.has_lost) = (self.conflicts + 1, true);
+                self.incomplete_runs = 0;
                 let random = hash(self.id, &self.conflicts.to_le_bytes());
                 let ticks = random % self.conflicts.min(BACKOFF_TICKS_MAX);
                 let pauses = !self.is_eager(cluster) && !self.has_priority(cluster);
                 self.back_off(if pauses { ticks } else { 0 }, cluster)
             }
             (Next::Finish(Ok(reply)), Phase::Read(_)) if is_reserved(&reply) => {
-                (self.conflicts, self.has_lost) = (0, true);
+                (self.conflicts, self.has_lost, self.incomplete_runs) = (0, true, 0);
                 self.back_off(1, cluster)
             }
             (Next::Finish(Ok(_)), Phase::List(job)) => {
@@ -314,14 +326,17 @@ impl ScriptJob {
             self.phase = Phase::Throttled(read, reply);
             return Next::Pause;
         }
+        if self.incomplete_runs <= UNSTABLE_RUNS {
+            self.clock_ms = read.unix_ms;
+        }
         let begun = Instant::now();
         let scratch = match read.has_dumps {
             true => {
-                Scratch::load_dumps(&self.keys, &reply, read.unix_ms, |key, expiry, payload| {
+                Scratch::load_dumps(&self.keys, &reply, self.clock_ms, |key, expiry, payload| {
                     self.runner.restore(key, expiry, payload, cluster.view)
                 })
             }
-            false => Scratch::load(&self.keys, &self.needs, &reply, read.unix_ms),
+            false => Scratch::load(&self.keys, &self.needs, &reply, self.clock_ms),
         };
         let Some(evaluated) = self.evaluate(scratch, begun, cluster) else {
             return self.after_large_read(&read, cluster);
@@ -337,7 +352,7 @@ impl ScriptJob {
     fn after_large_read(&mut self, read: &Read, cluster: Cluster<'_>) -> Next {
         if read.has_dumps {
             self.abort(LARGE_VALUES, cluster)
-        } else if !self.is_batch && self.needs.become_cautious() {
+        } else if self.needs.narrow() || !self.is_batch && self.needs.become_cautious() {
             self.start(cluster)
         } else {
             self.abort(LARGE_EXCERPTS, cluster)
@@ -410,6 +425,17 @@ impl ScriptJob {
         }
     }
 
+    fn count_incomplete_run(&mut self) {
+        self.incomplete_runs += 1;
+        let Some(unstable) = self.incomplete_runs.checked_sub(UNSTABLE_RUNS + 1) else { return };
+        self.conflicts += 1;
+        // A read under locks would not help it.
+        self.has_lost = self.conflicts <= EAGER_CONFLICTS;
+        if unstable % WIDENING_RUNS == WIDENING_RUNS - 1 {
+            self.needs.widen();
+        }
+    }
+
     fn conclude(&mut self, verdict: Verdict, cluster: Cluster<'_>) -> Next {
         match verdict {
             Verdict::Done { id, answer, messages } => {
@@ -428,6 +454,7 @@ impl ScriptJob {
                 self.first_key = self.first_key.take().or_else(|| more.first().cloned());
                 self.slots.extend(more.iter().map(|key| slot_of(key)));
                 self.tries_first_slot = false;
+                self.count_incomplete_run();
                 let declared = &self.keys[..self.declared_keys];
                 self.keys = distinct(declared.iter().chain(&more).map(Vec::as_slice));
                 self.start(cluster)
