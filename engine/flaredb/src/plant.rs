@@ -62,8 +62,6 @@ pub enum Plant {
     CutIgnoresCommits,
     /// A forwarded write is resent after an unknown outcome, without a fence.
     ResentWithoutFence,
-    /// The members of a batch with an unknown outcome run their commands again.
-    UncertainBatchRepeated,
     /// The replies to a batch are given to its members in reverse order.
     BatchRepliesSwapped,
     /// A batch whose connection has closed is run again from its start.

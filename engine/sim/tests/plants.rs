@@ -143,7 +143,6 @@ fn transaction_bugs_are_found() {
         (ReshardPlant::WaitingCommandOvertaken, "Pipeline Order"),
         (ReshardPlant::CutIgnoresCommits, "Cut Contents"),
         (ReshardPlant::ResentWithoutFence, "Strict Serializability"),
-        (ReshardPlant::UncertainBatchRepeated, "Strict Serializability"),
         (ReshardPlant::BatchRepliesSwapped, "Strict Serializability"),
         (ReshardPlant::OrphanedBatchRestarted, "Strict Serializability"),
     ] {

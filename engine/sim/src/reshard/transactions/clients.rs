@@ -170,13 +170,12 @@ impl Cluster {
         self.set_lag(connection, u64::from(is_slow) * 24 * self.commit_time());
         self.send_pipeline(connection, &segments);
         // A retry then meets its first attempt in progress, or a batch loses its carrier.
-        let odds = first.once.map(|_| 3).or(self.shares_batches().then_some(10));
-        if self.has_traffic()
-            && !self.plan.faults.is_empty()
-            && odds.is_some_and(|odds| self.rng.one_in(odds))
-        {
-            let at = self.now + self.rng.below(4 * self.commit_time());
-            self.time_out_early(connection, at);
+        let commits = first.once.map(|_| 4).or(self.shares_batches().then_some(10));
+        if let Some(commits) = commits.filter(|_| self.has_traffic()) {
+            if !self.plan.faults.is_empty() && self.rng.one_in(3) {
+                let at = self.now + self.rng.below(commits * self.commit_time());
+                self.time_out_early(connection, at);
+            }
         }
     }
 
@@ -239,6 +238,7 @@ impl Cluster {
             (false, _) => self.commit_time(),
             // Their locks would make the slow reader take locks too.
             _ if state.is_token_burst(self.now) && client != TOKEN_READER => IDLE_PAUSE,
+            (true, true) if self.shares_batches() => self.commit_time(),
             (true, true) => 6 * self.commit_time(),
             (true, false) => IDLE_PAUSE,
         }

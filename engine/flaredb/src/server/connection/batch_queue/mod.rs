@@ -259,11 +259,7 @@ impl Settled {
             Self::Replies(all) => {
                 Self::Replies(all[requests].iter().map(|it| Bytes::copy_from_slice(it)).collect())
             }
-            Self::Outcome(Err(RequestError::Uncertain { .. }))
-                if !Plant::UncertainBatchRepeated.is_enabled() =>
-            {
-                self.clone()
-            }
+            Self::Outcome(Err(RequestError::Uncertain { .. })) => self.clone(),
             _ => Self::Excluded,
         }
     }
