@@ -37,7 +37,8 @@ enum Message<'a> {
 
 impl Message<'_> {
     fn encode(&self) -> Bytes {
-        postcard::to_extend(self, vec![TAG]).expect("a vector has room for any message").into()
+        // Writing to a vector cannot fail.
+        postcard::to_extend(self, vec![TAG]).unwrap_or_default().into()
     }
 }
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs client, lock, rate limiter and job queue libraries, unchanged, against three FlareDB nodes
 # and against Redis as the control: `run.sh [SCENARIO...]`, by default all but `bullmq-soak` and
-# the `*-backlog` ones. Prints a line per scenario and server: `ok`, `FAILED`, or `refused` for a
-# documented difference from Redis. The `*-cluster` scenarios use the cluster ports and a Redis
-# Cluster; all others use the standalone ports and one Redis.
+# the `*-backlog` ones. Prints a line per scenario and server: `ok` or `FAILED`. The `*-cluster`
+# scenarios use the cluster ports and a Redis Cluster; all others use the standalone ports and one
+# Redis.
 #
 # Needs python3, Node.js 20, redis-server 7 and redis-cli. go-redis also needs Go 1.25, the Java
 # libraries need JDK 17 and Maven, and Sidekiq needs `sidekiq` (Debian's ruby-sidekiq 6.4.1). The
@@ -191,7 +191,6 @@ for scenario in "${scenarios[@]}"; do
         summary=$(run_scenario "$scenario" "${ports[@]}" 2> "$log") || code=$?
         case $code in
             0) result=ok ;;
-            3) result=refused ;;
             *) result=FAILED summary="${summary:+$summary; }see $log" status=1 ;;
         esac
         printf '%-22s %-8s %-8s %s\n' "$scenario" "$server" "$result" "$summary"

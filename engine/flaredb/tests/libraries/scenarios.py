@@ -16,8 +16,6 @@ import redis
 NAME, *PORTS = sys.argv[1:]
 URLS = [f"redis://127.0.0.1:{port}/0" for port in PORTS]
 TIMEOUT = 90
-# The exit status after a documented refusal.
-REFUSED = 3
 
 
 def connect(n):
@@ -148,7 +146,7 @@ def limits():
 
 
 def limits_reset():
-    """Its script runs KEYS, which FlareDB refuses in scripts. Nothing may be deleted then."""
+    """Its script runs KEYS."""
     from limits import parse
     from limits.storage import storage_from_string
     from limits.strategies import FixedWindowRateLimiter
@@ -156,13 +154,7 @@ def limits_reset():
     storage = storage_from_string(URLS[0], key_prefix="reset")
     limiter, limit = FixedWindowRateLimiter(storage), parse("1/year")
     assert all(limiter.hit(limit, str(user)) for user in range(20))
-    try:
-        equal(storage.reset(), 20)
-    except redis.ResponseError as error:
-        assert "not allowed from script" in str(error), error
-        assert not any(limiter.test(limit, str(user)) for user in range(20))
-        print("reset() runs KEYS in a script; nothing was deleted")
-        sys.exit(REFUSED)
+    equal(storage.reset(), 20)
     assert all(limiter.hit(limit, str(user)) for user in range(20))
     return "20 limits reset"
 
