@@ -59,7 +59,7 @@ impl Session {
     fn step(&mut self) {
         let (group, mut op, ticket) = self.client.requests.pop_front().unwrap();
         if self.is_tick(group) {
-            return self.client.settle(&mut self.host, ticket, Ok(Bytes::new()));
+            return self.client.settle(&self.host, ticket, Ok(Bytes::new()));
         }
         let Host { groups, view, unix_ms, .. } = &mut self.host;
         let kv = &mut groups[group.0 as usize - 1];
@@ -78,7 +78,7 @@ impl Session {
                 self.read_bytes += outcome.as_ref().map_or(0, Bytes::len);
             }
         }
-        self.client.settle(&mut self.host, ticket, outcome);
+        self.client.settle(&self.host, ticket, outcome);
     }
 
     /// Also stops at a pause.
