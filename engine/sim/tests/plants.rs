@@ -162,6 +162,7 @@ fn script_bugs_are_found() {
         (sim::ScriptPlant::AbortKeepsWrites, "Linearizability"),
         (sim::ScriptPlant::MissingPartIgnored, "Strict Serializability"),
         (sim::ScriptPlant::AnswersNotCompared, "Strict Serializability"),
+        (sim::ScriptPlant::AlwaysInPlace, "Linearizability"),
     ] {
         let mut scenario = Scenario::default();
         scenario.script_plant = Some(plant);
