@@ -80,7 +80,7 @@ impl Server {
         }
     }
 
-    /// Asks the peers for those of these scripts that are not cached. Returns whether there are any.
+    /// Asks the peers for the scripts that are not cached. Returns whether there are any.
     pub(crate) fn fetch_scripts<'a>(&self, shas: impl Iterator<Item = &'a [u8]>) -> bool {
         let is_missing =
             |sha: &&[u8]| sha.len() == size_of::<Sha>() && self.scripts.get(sha).is_none();
