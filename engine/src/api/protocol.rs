@@ -90,8 +90,8 @@ pub trait Protocol: 'static {
     }
 
     /// Returns whether the client awaits the reply to a write that another connection of the shard
-    /// submits for it, for example in a shared batch. The engine then treats the connection as if it
-    /// had a write in flight: a half-close or a shutdown waits for the reply. The default is false.
+    /// submits for it, for example in a shared batch. The engine then treats the connection as if
+    /// it had a write in flight, so a half-close or a shutdown waits for it. The default is false.
     fn has_delegated_write(&self) -> bool {
         false
     }

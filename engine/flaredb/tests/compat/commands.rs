@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::{env, fs};
 
 use bytes::Bytes;
-use engine::{Admission, EvaluationBatch, GroupId, Op, StateMachine};
+use engine::{Admission, EvaluationBatch, GroupId, Op, RequestError, StateMachine};
 use flaredb::resp::reply::{self, put_command};
 use serde_json::{Value, json};
 
@@ -57,6 +57,20 @@ fn evaluate(host: &mut Host, group: GroupId, write: &mut Bytes) {
     }
 }
 
+/// Whether a write has the operation of `FLARE.ONCE`, perhaps inside another request.
+fn has_session(write: &[u8]) -> bool {
+    const HEADER_BYTES: usize = 10;
+    let operands = &write[HEADER_BYTES..];
+    match write[1] {
+        17 => true,
+        // A transaction across slots: a varint length and the kind of step precede the request.
+        28 => has_session(&operands[operands.iter().position(|byte| *byte < 0x80).unwrap() + 2..]),
+        // A request with scripts: an ID and a short key precede it.
+        255 => has_session(&operands[9 + usize::from(operands[8])..]),
+        _ => false,
+    }
+}
+
 /// Decodes an argument, which is hexadecimal if it starts with `0x`.
 fn decode_word(word: &str) -> Vec<u8> {
     let Some(hex) = word.strip_prefix("0x") else { return word.into() };
@@ -73,8 +87,15 @@ fn transcribe(host: &mut Host, client: &mut Client, command: &str) -> String {
     put_command(&mut bytes, &Vec::from_iter(words.iter().map(Vec::as_slice)));
     host.unix_ms += 1;
     client.feed(host, &bytes);
-    while let Some((group, op, _)) = client.requests.front_mut() {
+    while let Some((group, op, ticket)) = client.requests.front_mut() {
         match op {
+            // After this refusal the node sends the released entry, without its own session.
+            Op::Write(write) if has_session(write) && !command.starts_with("FLARE.ONCE") => {
+                let ticket = *ticket;
+                client.requests.pop_front();
+                client.settle(host, ticket, Err(RequestError::TooLarge));
+                continue;
+            }
             Op::Read(query) => writeln!(text, "  group {group} query {}", hex(query)).unwrap(),
             Op::Write(write) => evaluate(host, *group, write),
             other => panic!("{command}: unexpected request: {other:?}"),

@@ -31,8 +31,8 @@ fn shared_batch<const N: usize>(host: &mut Host, runs: [&str; N]) -> [Client; N]
 
 #[test]
 fn reads_writes_and_blocks_of_a_pipeline_share_a_transaction() {
-    const ROUND: &str = "SET foo a\r\nGET foo\r\nMULTI\r\nINCR bar\r\nECHO e\r\nINCR foo\r\nEXEC\r\n\
-                         MSET foo b x c\r\nMGET foo x\r\nGETDEL x\r\nDEL foo x\r\n";
+    const ROUND: &str = "SET foo a\r\nGET foo\r\nMULTI\r\nINCR bar\r\nECHO e\r\nINCR foo\r\n\
+                         EXEC\r\nMSET foo b x c\r\nMGET foo x\r\nGETDEL x\r\nDEL foo x\r\n";
     let expected = String::from_iter((1..=100).map(|n| {
         format!(
             "+OK $1 a +OK +QUEUED +QUEUED +QUEUED *3 :{n} $1 e -ERR value is not an integer or out \

@@ -74,8 +74,12 @@ impl Plan {
         }
         self.faults_for = STARTUP + (self.faults_for - STARTUP) * 2 / 3;
         reshard.operator_ms *= 2;
-        let kinds = [(); 3].map(|()| KINDS[rng.place(KINDS.len())]);
-        let (has_cuts, shares_batches) = (rng.one_in(2), rng.one_in(2));
+        let mut kinds = [(); 3].map(|()| KINDS[rng.place(KINDS.len())]);
+        let (has_cuts, shares_batches) = (rng.one_in(2), rng.one_in(4));
+        if shares_batches {
+            // Most writes to lists can join a batch.
+            kinds[1..].fill(Kind::Lists);
+        }
         reshard.transactions =
             Some(TransactionPlan { kinds, has_cuts, has_scripts: false, shares_batches });
     }

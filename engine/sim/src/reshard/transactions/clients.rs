@@ -18,7 +18,7 @@ use crate::reshard::connection::{Peer, Words, words};
 use crate::{NANOS_PER_MS, Nanos};
 
 pub(super) const CLIENTS: usize = 6;
-/// The clients from this one on use FLARE.ONCE.
+/// The clients from this one on use FLARE.ONCE, except in runs with shared batches.
 const FIRST_SESSION_CLIENT: usize = 4;
 const PIPELINE_MAX: usize = 6;
 /// The longest pause of a client between bursts.
@@ -86,9 +86,9 @@ impl Cluster {
             true => Form::draw(&request, is_standalone(client), &mut self.rng),
             false => Form::Commands,
         };
+        let has_session = client >= FIRST_SESSION_CLIENT && !self.shares_batches();
         let c = &mut self.reshard.transactions.clients[client];
-        let is_once =
-            client >= FIRST_SESSION_CLIENT && !request.is_read() && !request.is_watching();
+        let is_once = has_session && !request.is_read() && !request.is_watching();
         c.last_write += u64::from(is_once);
         let place = if request.watch.is_some() { 0 } else { c.backlog.len() };
         let (node, uncertain_since, known_replies) = (None, None, None);
