@@ -1,7 +1,6 @@
 //! A connection's membership in the [batch queues](super::batch_queue) of its core.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use engine::{GroupSpec, NodeView, ProtocolContext};
 
@@ -92,10 +91,10 @@ impl Connection {
             return;
         };
         let checks = self.server.supports_checked_entries(context.view());
-        let turn = lock(queues).poll(self.session.id, context.unix_ms(), checks);
+        let turn = lock(queues).poll(self.session.id, context.unix_micros(), checks);
         self.membership.is_carrier |= matches!(turn, Turn::Start(_) | Turn::Adopt(_));
         match turn {
-            Turn::Queued(id) => context.wake_after(Duration::from_millis(id.delay_ms_max())),
+            Turn::Queued(delay) => context.wake_after(delay),
             Turn::Wait => {}
             Turn::Start(run) => self.start_run(run, context),
             Turn::Adopt((job, layout)) => {
@@ -110,11 +109,11 @@ impl Connection {
     }
 
     /// Shares the result of the connection's job, if that was a batch. Returns its own part.
-    pub(super) fn finish_batch(&mut self, settled: Settled) -> Settled {
+    pub(super) fn finish_batch(&mut self, settled: Settled, unix_micros: u64) -> Settled {
         let Membership { queues: Some(queues), is_carrier: true, .. } = &self.membership else {
             return settled;
         };
-        let (own, is_shared) = lock(queues).finish(self.session.id, settled);
+        let (own, is_shared) = lock(queues).finish(self.session.id, settled, unix_micros);
         (self.membership.is_member, self.membership.is_carrier) = (false, false);
         self.server.counters(self.shard).shared_batches.add(is_shared.into());
         own

@@ -186,7 +186,7 @@ impl Connection {
             }
             (_, outcome) => Settled::Outcome(outcome),
         };
-        let settled = self.finish_batch(settled);
+        let settled = self.finish_batch(settled, context.unix_micros());
         self.settle_run(settled, context);
     }
 

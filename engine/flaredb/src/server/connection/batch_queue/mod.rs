@@ -2,9 +2,10 @@
 //!
 //! While one batch of a queue is in flight, the next one fills. So the commands on a hot key share
 //! one round of locks. A batch is run by one of its members, the *carrier*. If that connection
-//! closes, another member adopts the job. This file performs no I/O and reads no clock.
+//! closes, another member adopts the job. Times are in microseconds; this file reads no clock.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{ConnectionWaker, Op, Outcome, RequestError};
@@ -13,9 +14,12 @@ use crate::kv::batch::Shape;
 use crate::plant::Plant;
 
 /// A batch that takes longer probably waits for a lock or a leader, so the next one starts.
-const DELAY_MS_MAX: u64 = 20;
+const DELAY_MAX: u64 = 20_000;
 /// Batches of scripts that overlap make each other run again.
-const SCRIPT_DELAY_MS_MAX: u64 = 200;
+const SCRIPT_DELAY_MAX: u64 = 200_000;
+/// After a batch, its clients have a third of its duration to join the next, and at most this long.
+/// Otherwise busy clients would form two halves that take turns.
+const GATHER_MAX: u64 = 2000;
 
 /// Identifies a queue. Its members need the same nodes, so a lost quorum stops all or none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,13 +27,6 @@ pub(super) struct QueueId {
     /// A hash of the replica sets of their groups.
     pub(super) replica_sets: u64,
     pub(super) has_scripts: bool,
-}
-
-impl QueueId {
-    /// How long a member waits for the batch before it, in milliseconds.
-    pub(super) fn delay_ms_max(self) -> u64 {
-        if self.has_scripts { SCRIPT_DELAY_MS_MAX } else { DELAY_MS_MAX }
-    }
 }
 
 /// Requests in the order in which they must take effect.
@@ -57,8 +54,8 @@ pub(super) enum Settled {
 /// What a member does next.
 #[derive(Debug)]
 pub(super) enum Turn<J> {
-    /// Its run is still in this queue.
-    Queued(QueueId),
+    /// Its run is still queued, for at most this long.
+    Queued(Duration),
     /// Another connection runs its batch.
     Wait,
     /// It starts a batch, and calls [`BatchQueues::finish`] with the result.
@@ -90,6 +87,25 @@ struct Queue {
     shape: Shape,
     /// The newest batch and its start time, while it is in flight.
     newest: Option<(u64, u64)>,
+    /// After it has ended: the number of members to wait for, and until when.
+    gather: (usize, u64),
+}
+
+impl Queue {
+    /// How long the next batch waits for more members.
+    fn delay(&self, id: QueueId, now: u64) -> u64 {
+        let limit = if id.has_scripts { SCRIPT_DELAY_MAX } else { DELAY_MAX };
+        match self.newest {
+            Some((_, since)) => limit.saturating_sub(now.abs_diff(since)),
+            None if self.waiting.len() >= self.gather.0 => 0,
+            None => self.gather_time(now),
+        }
+    }
+
+    /// The time that is left to gather members. A clock that was set back ends it.
+    fn gather_time(&self, now: u64) -> u64 {
+        self.gather.1.checked_sub(now).filter(|left| *left <= GATHER_MAX).unwrap_or(0)
+    }
 }
 
 #[derive(Debug)]
@@ -119,8 +135,8 @@ impl<J> Default for BatchQueues<J> {
 }
 
 impl<J> BatchQueues<J> {
-    /// Queues a run. Call [`BatchQueues::poll`] next, after each wake-up, and while the run is
-    /// queued also after [`QueueId::delay_ms_max`].
+    /// Queues a run. Call [`BatchQueues::poll`] next, after each wake-up, and after the delay of
+    /// [`Turn::Queued`].
     pub(super) fn join(&mut self, connection: u64, waker: ConnectionWaker, id: QueueId, run: Run) {
         let queue = self.queues.entry(id).or_default();
         queue.waiting.push_back(connection);
@@ -130,15 +146,15 @@ impl<J> BatchQueues<J> {
         assert!(earlier.is_none(), "a connection has one run at a time");
     }
 
-    pub(super) fn poll(&mut self, connection: u64, now_ms: u64, checks: bool) -> Turn<J> {
+    pub(super) fn poll(&mut self, connection: u64, now: u64, checks: bool) -> Turn<J> {
         match self.members[&connection].state {
             State::Queued(id, _) => {
                 let queue = &self.queues[&id];
-                let is_recent = |(_, at): (u64, u64)| now_ms.abs_diff(at) < id.delay_ms_max();
-                if queue.newest.is_some_and(is_recent) && queue.shape.is_valid(checks) {
-                    return Turn::Queued(id);
+                let delay = queue.delay(id, now);
+                if delay > 0 && queue.shape.is_valid(checks) {
+                    return Turn::Queued(Duration::from_micros(delay));
                 }
-                Turn::Start(self.start(connection, id, now_ms, checks))
+                Turn::Start(self.start(connection, id, now, checks))
             }
             State::InBatch(batch) => {
                 let orphan = self.batches.get_mut(&batch).and_then(|batch| batch.orphan.take());
@@ -152,11 +168,11 @@ impl<J> BatchQueues<J> {
     }
 
     /// Makes a batch of the carrier's run and the oldest ones that fit.
-    fn start(&mut self, carrier: u64, id: QueueId, now_ms: u64, checks: bool) -> Run {
+    fn start(&mut self, carrier: u64, id: QueueId, now: u64, checks: bool) -> Run {
         self.last_batch += 1;
         let queue = self.queues.entry(id).or_default();
         let others = std::mem::take(&mut queue.waiting).into_iter().filter(|it| *it != carrier);
-        (queue.shape, queue.newest) = (Shape::default(), Some((self.last_batch, now_ms)));
+        (queue.shape, queue.newest) = (Shape::default(), Some((self.last_batch, now)));
         let (mut all, mut members) = (Run::default(), Vec::new());
         for connection in [carrier].into_iter().chain(others) {
             let Some(Member { state, waker }) = self.members.get_mut(&connection) else { continue };
@@ -185,11 +201,11 @@ impl<J> BatchQueues<J> {
 
     /// Ends the carrier's batch and wakes its other members. Returns the carrier's own result, and
     /// whether the batch had several members.
-    pub(super) fn finish(&mut self, carrier: u64, settled: Settled) -> (Settled, bool) {
+    pub(super) fn finish(&mut self, carrier: u64, settled: Settled, now: u64) -> (Settled, bool) {
         let Some(State::InBatch(number)) = self.members.remove(&carrier).map(|it| it.state) else {
             unreachable!("a carrier is a member of its batch");
         };
-        let mut members = self.remove_batch(number);
+        let mut members = self.remove_batch(number, Some(now));
         if members.len() == 1 {
             return (settled, false);
         } else if Plant::BatchRepliesSwapped.is_enabled() {
@@ -217,7 +233,7 @@ impl<J> BatchQueues<J> {
                 let Some(batch) = self.batches.get_mut(&number) else { return };
                 batch.open_members -= 1;
                 if batch.open_members == 0 {
-                    self.remove_batch(number);
+                    self.remove_batch(number, None);
                 } else if job.is_some() {
                     batch.orphan = job;
                     // The engine does not wake a connection that is about to close.
@@ -229,25 +245,31 @@ impl<J> BatchQueues<J> {
         }
     }
 
-    /// Returns its members.
-    fn remove_batch(&mut self, number: u64) -> Vec<(u64, usize)> {
+    /// Returns its members. They may join again if it has an end time.
+    fn remove_batch(&mut self, number: u64, ended: Option<u64>) -> Vec<(u64, usize)> {
         let Some(batch) = self.batches.remove(&number) else { unreachable!("it is in flight") };
-        if let Some(queue) = self.queues.get_mut(&batch.queue) {
-            queue.newest.take_if(|(newest, _)| *newest == number);
+        let queue = self.queues.get_mut(&batch.queue);
+        if let Some(queue) = queue.filter(|queue| queue.newest.is_some_and(|it| it.0 == number)) {
+            let times = ended.zip(queue.newest.take().map(|(_, since)| since));
+            let until =
+                times.map_or(0, |(now, since)| now + GATHER_MAX.min(now.abs_diff(since) / 3));
+            queue.gather = (queue.waiting.len() + batch.open_members, until);
         }
         self.wake_queue(batch.queue);
+        let members = &self.members;
+        self.queues.retain(|_, queue| {
+            queue.newest.is_some()
+                || queue.waiting.iter().any(|connection| members.contains_key(connection))
+                || ended.is_some_and(|now| queue.gather_time(now) > 0)
+        });
         batch.members
     }
 
-    /// Lets the oldest member start a batch if none is in flight. Removes an unused queue.
-    fn wake_queue(&mut self, id: QueueId) {
-        let Some(queue) = self.queues.get(&id).filter(|queue| queue.newest.is_none()) else {
-            return;
-        };
-        match queue.waiting.iter().find_map(|connection| self.members.get(connection)) {
-            Some(member) => member.waker.wake(),
-            None => drop(self.queues.remove(&id)),
-        }
+    /// Lets the oldest member start a batch if none is in flight.
+    fn wake_queue(&self, id: QueueId) {
+        let idle = self.queues.get(&id).filter(|queue| queue.newest.is_none());
+        let mut waiting = idle.into_iter().flat_map(|queue| &queue.waiting);
+        waiting.find_map(|it| self.members.get(it)).inspect(|member| member.waker.wake());
     }
 }
 

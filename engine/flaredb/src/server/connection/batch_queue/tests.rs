@@ -17,8 +17,8 @@ fn join(queues: &mut Queues, connection: u64, id: QueueId, keys: usize) -> Conne
 }
 
 /// The number of requests in the batch that the connection starts.
-fn start(queues: &mut Queues, connection: u64, now_ms: u64) -> Option<usize> {
-    match queues.poll(connection, now_ms, true) {
+fn start(queues: &mut Queues, connection: u64, now: u64) -> Option<usize> {
+    match queues.poll(connection, now, true) {
         Turn::Start(run) => Some(run.ops.len()),
         _ => None,
     }
@@ -42,7 +42,7 @@ fn shared_batch() -> (Queues, [ConnectionWaker; 3]) {
     assert_eq!(start(&mut queues, 1, 0), Some(1));
     let wakers = [2, 3, 4].map(|connection| join(&mut queues, connection, QUEUE, 1));
     assert_eq!(start(&mut queues, 3, 1), None);
-    assert_eq!(queues.finish(1, Settled::TooLarge), (Settled::TooLarge, false));
+    assert_eq!(queues.finish(1, Settled::TooLarge, 1), (Settled::TooLarge, false));
     assert_eq!(wakers.each_ref().map(ConnectionWaker::take_wakeup), [true, false, false]);
     assert_eq!(start(&mut queues, 2, 1), Some(3));
     (queues, wakers)
@@ -56,7 +56,7 @@ fn assert_empty(queues: &Queues) {
 fn each_member_gets_its_own_replies_although_another_has_closed() {
     let (mut queues, wakers) = shared_batch();
     queues.leave(3, None);
-    assert_eq!(queues.finish(2, replies(&["a", "b", "c"])), (replies(&["a"]), true));
+    assert_eq!(queues.finish(2, replies(&["a", "b", "c"]), 2), (replies(&["a"]), true));
     assert!(wakers[2].take_wakeup());
     assert_eq!(result(&mut queues, 4), replies(&["c"]));
     assert_empty(&queues);
@@ -70,7 +70,7 @@ fn only_an_unknown_outcome_is_shared() {
         [(lost.clone(), lost), (refused, Settled::Excluded), (Settled::TooLarge, Settled::Excluded)]
     {
         let (mut queues, _) = shared_batch();
-        assert_eq!(queues.finish(2, whole).0, each);
+        assert_eq!(queues.finish(2, whole, 2).0, each);
         assert_eq!(result(&mut queues, 3), each);
     }
 }
@@ -82,7 +82,7 @@ fn one_member_adopts_the_job_of_a_closed_carrier() {
     assert!(wakers[1].take_wakeup() && wakers[2].take_wakeup());
     assert!(matches!(queues.poll(4, 2, true), Turn::Adopt("job")));
     assert!(matches!(queues.poll(3, 2, true), Turn::Wait));
-    assert_eq!(queues.finish(4, replies(&["a", "b", "c"])).0, replies(&["c"]));
+    assert_eq!(queues.finish(4, replies(&["a", "b", "c"]), 2).0, replies(&["c"]));
     assert_eq!(result(&mut queues, 3), replies(&["b"]));
     assert_empty(&queues);
 }
@@ -106,8 +106,8 @@ fn a_batch_in_flight_delays_only_its_own_queue_and_not_for_long() {
     join(&mut queues, 5, OTHER_QUEUE, 1);
     assert_eq!(start(&mut queues, 5, 1), Some(1));
     join(&mut queues, 6, QUEUE, 1);
-    assert_eq!(start(&mut queues, 6, DELAY_MS_MAX), None);
-    assert_eq!(start(&mut queues, 6, 1 + DELAY_MS_MAX), Some(1));
+    assert_eq!(start(&mut queues, 6, DELAY_MAX), None);
+    assert_eq!(start(&mut queues, 6, 1 + DELAY_MAX), Some(1));
 }
 
 #[test]
@@ -117,4 +117,18 @@ fn a_full_batch_starts_at_once() {
     assert_eq!(start(&mut queues, 7, 1), Some(2));
     assert!(wakers[1].take_wakeup());
     assert_eq!(start(&mut queues, 6, 1), None);
+}
+
+#[test]
+fn the_next_batch_waits_briefly_for_the_members_of_the_last() {
+    for returning in [2, 3] {
+        let (mut queues, _) = shared_batch();
+        join(&mut queues, 5, QUEUE, 1);
+        queues.finish(2, replies(&["a", "b", "c"]), 3001);
+        [3, 4].into_iter().for_each(|connection| drop(result(&mut queues, connection)));
+        (2..2 + returning).for_each(|connection| drop(join(&mut queues, connection, QUEUE, 1)));
+        let started = start(&mut queues, 5, 4000);
+        assert_eq!(started, (returning == 3).then_some(4));
+        assert_eq!(started.or_else(|| start(&mut queues, 5, 4001)), Some(1 + returning as usize));
+    }
 }
