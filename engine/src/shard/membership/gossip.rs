@@ -67,10 +67,11 @@ impl<S: Storage> Shard<S> {
             // A non-voter never requests votes, so it would not otherwise learn of its removal.
             self.membership.send(leader, ControlMessage::Holds { group });
         }
+        // A voter that has yet to learn of its removal needs the hint once it is destroyed.
+        self.membership.leader_hints.insert(group.number(), LeaderHint { group, term, leader });
         if votes_here {
             return;
         }
-        self.membership.leader_hints.insert(group.number(), LeaderHint { group, term, leader });
         self.view.note_group(GroupSpec { id: group, replicas: voters });
         self.view.note_leader(group, Some(leader));
     }

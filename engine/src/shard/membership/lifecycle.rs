@@ -1,7 +1,7 @@
 //! Creates and destroys replicas at run time.
 
 use multi_raft::Tombstone;
-use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage};
+use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage, Term};
 
 use super::Ack;
 use super::catalogue::{CATALOGUE, Catalogue, Record};
@@ -106,7 +106,9 @@ impl<S: Storage> Shard<S> {
         let followed = self.replica(group).and_then(|r| r.leader).filter(|l| *l != node);
         let leader_hint = self.membership.leader_hints.get(&group.number()).copied();
         let leader_hint = leader_hint.filter(|hint| hint.group == group);
-        let leader = followed.or(leader_hint.map(|hint| hint.leader));
+        let own_term = self.raft.replica(group).map_or(Term(0), |core| core.term());
+        let newer = leader_hint.filter(|hint| hint.term > own_term || followed.is_none());
+        let leader = newer.map(|hint| hint.leader).or(followed);
         let was_here = self.replica(group).is_some();
         let tombstone = if was_here {
             self.abort_snapshot(group, io);

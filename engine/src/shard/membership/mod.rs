@@ -79,7 +79,7 @@ pub(crate) struct Membership<S> {
     pub(super) nodes: NodeTable,
     /// Whether the node table has changed since the host last checked.
     pub(super) nodes_changed: bool,
-    /// The latest announced leaders of groups in which this node does not vote, by group number.
+    /// The latest announced leader of each group number. Leaders announce only to non-voters.
     leader_hints: BTreeMap<u64, LeaderHint>,
     /// Pending membership checks, with the read that confirms leadership for each.
     asked: BTreeMap<(GroupId, NodeId), ReadId>,

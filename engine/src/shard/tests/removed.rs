@@ -116,6 +116,17 @@ fn who_may_have_been_deposed_ends_no_replica() {
     assert!(cluster.members[2].shard.replica(GROUP).is_none(), "now it is certain");
 }
 
+#[test]
+fn a_removed_replica_redirects_to_the_leader_that_was_announced_while_it_voted() {
+    let mut cluster = Cluster::led();
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    let led = ControlMessage::Led { group: GROUP, term: Term(9), voters: vec![NodeId(2)] };
+    shard.noted(NodeId(2), led, world);
+    assert_eq!(shard.view.leader(GROUP), Some(NodeId(1)));
+    shard.destroy_replica(GROUP, false, Vec::new(), world);
+    assert_eq!(shard.view.leader(GROUP), Some(NodeId(2)));
+}
+
 /// A node that comes back hears of thousands of groups at once.
 #[test]
 fn what_a_lane_cannot_take_is_told_later() {
