@@ -153,7 +153,7 @@ fn collections_survive_faults_and_handoffs_deterministically() {
 #[test]
 fn transactions_survive_faults_handoffs_and_cuts() {
     let mut counts = TransactionCounts::default();
-    for seed in [0, 1, 3] {
+    for seed in [0, 2, 5, 29] {
         let ran = Scenario::default().with_transactions(true).run(seed);
         assert_eq!(
             ran.report.failure, None,
@@ -178,8 +178,8 @@ fn transactions_are_deterministic() {
 fn scripts_survive_faults_and_handoffs_deterministically() {
     let mut scenario = Scenario::default();
     scenario.scripts = true;
-    let ran = scenario.run(1);
-    let hint = "`sim run --transactions --scripts --seed 1` shows the trace";
+    let ran = scenario.run(0);
+    let hint = "`sim run --transactions --scripts --seed 0` shows the trace";
     assert_eq!(ran.report.failure, None, "{hint}");
     let counts = ran.transactions;
     let mut wanted = counts.iter().filter(|(area, ..)| *area == "scripts");

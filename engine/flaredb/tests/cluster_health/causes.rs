@@ -50,7 +50,7 @@ fn fill_disks(name: &str, first: usize, warning: &str) {
     nodes.cluster.admin(1, "group transfer 1 1").unwrap();
     disk.fill();
     let (write, mut waiting) = (command(&["SET", "key", &"v".repeat(100_000)]), Vec::new());
-    wait_for_text(&["OVERLOADED retry_after_ms=100 reason=disk_full"], || {
+    let mut refusal = |nodes: &Monitored| {
         // A write that is in the log when the disks fill up waits for space.
         let leader = nodes.cluster.groups(1).unwrap()[&1].leader.max(1) as usize;
         let client = nodes.cluster.client(leader);
@@ -60,8 +60,13 @@ fn fill_disks(name: &str, first: usize, warning: &str) {
         let Ok(Reply::Error(text)) = reply else { return String::new() };
         assert!(!text.contains("reason=requests"), "{text}");
         text
+    };
+    wait_for_text(&["OVERLOADED retry_after_ms=100 reason=disk_full"], || refusal(&nodes));
+    wait_for_text(&[warning, "group 1 without quorum"], || {
+        // The other nodes may have spare segments left.
+        refusal(&nodes);
+        nodes.cluster.process(1).output()
     });
-    wait_for_text(&[warning, "group 1 without quorum"], || nodes.cluster.process(1).output());
     disk.empty();
     assert_eq!(nodes.write(&["SET", "key", "after"]).text(), "OK");
 }

@@ -36,19 +36,20 @@ fn a_transaction_past_a_limit_is_refused_and_changes_nothing() {
     let (many, long) = (keys("key", KEYS_MAX + 1), "v".repeat(VALUE_BYTES));
     let few = &many[..5];
     assert_eq!(client.retry(&Request::set_all("MSET", few, "old")), ok());
+    // It is in another group than the first key.
     for field in few {
-        client.retry(&Request::command(["HSET", "hash", field, &long])).integer();
+        client.retry(&Request::command(["HSET", "large", field, &long])).integer();
     }
 
     let set = |key: &String, value: &str| Request::command(["SET", key, value]);
-    let rename = Request::command(["RENAME", "hash", &few[0]]);
+    let rename = Request::command(["RENAME", "large", &few[0]]);
     let requests = [
         ("MSET of too many keys", Request::set_all("MSET", &many, "new")),
         ("DEL of too many keys", Request::on_keys("DEL", &many)),
         ("MULTI of too many keys", Request::multi(many.iter().map(|key| set(key, "new")))),
         ("MSET of too many bytes", Request::set_all("MSET", few, &long)),
         ("MULTI of too many bytes", Request::multi(few.iter().map(|key| set(key, &long)))),
-        ("COPY of too many bytes", Request::command(["COPY", "hash", &few[0], "REPLACE"])),
+        ("COPY of too many bytes", Request::command(["COPY", "large", &few[0], "REPLACE"])),
         ("RENAME of too many bytes", rename.clone()),
         ("MULTI with such a RENAME", Request::multi([set(&few[1], "new"), rename])),
     ];
@@ -59,7 +60,7 @@ fn a_transaction_past_a_limit_is_refused_and_changes_nothing() {
         client.disconnect();
         let values = client.retry(&Request::on_keys("MGET", few));
         assert!(values.list().iter().all(|value| value.text() == "old"), "{name} wrote a key");
-        assert_eq!(client.retry(&Request::command(["HLEN", "hash"])).integer(), 5, "{name}");
+        assert_eq!(client.retry(&Request::command(["HLEN", "large"])).integer(), 5, "{name}");
         assert_eq!(client.retry(&Request::command(["DBSIZE"])).integer(), 6, "{name}");
     }
 
