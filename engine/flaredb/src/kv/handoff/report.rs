@@ -46,6 +46,13 @@ pub struct Ownership {
     /// The groups that its blocked transactions wait for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocked_by: Vec<u64>,
+    /// While it is retiring: the unfinished transactions that it coordinates.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub open_transactions: u64,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// A partition that a group serves.
@@ -111,7 +118,8 @@ impl Ownership {
     /// Returns whether the group has been merged away, so that it is safe to destroy.
     #[must_use]
     pub fn is_retired(&self) -> bool {
-        self.retiring && self.partitions.is_empty() && self.is_idle()
+        // A coordinator holds no locks while it waits for the results of other groups.
+        self.retiring && self.partitions.is_empty() && self.is_idle() && self.open_transactions == 0
     }
 }
 
@@ -232,6 +240,7 @@ impl Kv {
             sweeping: handoffs.sweeping,
             mail_to: self.mailbox.destinations().map(|group| group.0).collect(),
             blocked_by: self.blockers(),
+            open_transactions: if handoffs.retiring { self.transaction_stats().open } else { 0 },
         }
     }
 

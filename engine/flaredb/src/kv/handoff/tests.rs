@@ -8,10 +8,11 @@ mod mail;
 mod model;
 
 use bytes::Bytes;
-use engine::{ApplyBatch, Entry, GroupId, LogId, Replies, StateMachine};
+use engine::{ApplyBatch, Entry, GroupId, LogId, Op, Replies, StateMachine};
 
 use super::Control;
-use crate::kv::entry::{HashSet, Life, Presence, SetAnswer, hash_set};
+use crate::kv::distributed::Plan;
+use crate::kv::entry::{HashSet, Life, Presence, SetAnswer, Step, hash_set, transaction};
 use crate::kv::{Answer, COMMAND_VERSION, Kv, Query, Write, codec, hash, routing};
 use crate::slots::{SlotMap, SlotRange, slot_of};
 
@@ -193,6 +194,28 @@ fn groups_that_merge_into_each_other_both_stay() {
     cluster.settle();
     assert_eq!(cluster.slots(), ["0-8191", "8192-16383", ""]);
     cluster.start(1, 2, SlotRange::ALL, true);
+    cluster.settle();
+    assert!(cluster.group(1).ownership().is_retired());
+}
+
+#[test]
+fn a_merged_group_is_not_retired_before_its_transactions_end() {
+    let mut cluster = Cluster::new();
+    cluster.start(1, 2, UPPER_HALF, false);
+    cluster.settle();
+    let keys = [&b"bar"[..], b"foo"];
+    let steps = keys.map(|key| Step::Write(&Write::Add { key, delta: 1 }.encode(0)).encode());
+    let block = Op::Write(transaction(1, std::iter::empty(), steps.iter().map(Vec::as_slice)));
+    let routes = [(slot_of(keys[0]), GroupId(1)), (slot_of(keys[1]), GroupId(2))];
+    cluster.apply(1, &Plan::begin(&block, &routes, 1));
+    // The request for locks, the vote and the commit. The result of group 2 is delayed.
+    for (from, to) in [(1, 2), (2, 1), (1, 2)] {
+        assert!(cluster.deliver(from, to, usize::MAX));
+    }
+    cluster.start(1, 3, SlotRange::ALL, true);
+    while cluster.deliver(1, 3, usize::MAX) | cluster.deliver(3, 1, usize::MAX) {}
+    let merged = cluster.group(1).ownership();
+    assert!(merged.partitions.is_empty() && merged.is_idle() && !merged.is_retired());
     cluster.settle();
     assert!(cluster.group(1).ownership().is_retired());
 }

@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::kv::checked::checked;
-use crate::kv::distributed::Plan;
-use crate::kv::entry::{Step, delete, transaction};
+use crate::kv::entry::delete;
 use crate::kv::session_number;
 use crate::kv::sessions::IDLE_MS;
 use crate::kv::types::Operation;
