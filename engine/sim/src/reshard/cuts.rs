@@ -2,13 +2,14 @@
 //!
 //! Commands are numbered in the order in which their first replica applies them. A valid cut is a
 //! prefix of that order, and includes all that was applied when it was requested. It may lack the
-//! commands that a leader with a full disk cannot apply, and so has not acknowledged.
+//! commands that only followers have applied, because the leader's disk is full or slow. These have
+//! not been acknowledged.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use clap::ValueEnum;
-use engine::{Cut, GroupId, Index, Op, Outcome};
+use engine::{Cut, GroupId, Index, LogId, Op, Outcome};
 
 use super::host::Caller;
 use super::{Count, Reshard, ReshardEvent};
@@ -75,12 +76,12 @@ impl CutCheck {
     }
 
     /// `requested` is the number of commands that were applied when the cut was requested. Returns
-    /// the length of the prefix. `stalled` tells whether a group's leader cannot get past an index.
+    /// the length of the prefix. `stalled` tells whether a group's leader is still at a position.
     fn check(
         &self,
         cut: &Cut,
         requested: u64,
-        stalled: impl Fn(GroupId, Index) -> bool,
+        stalled: impl Fn(GroupId, LogId) -> bool,
     ) -> Result<u64, String> {
         let (mut last_inside, mut first_outside) = (requested, (u64::MAX, GroupId(0)));
         for at in cut.groups() {
@@ -90,7 +91,7 @@ impl CutCheck {
                 return Err(format!("Cut Settled: group {} has slots in transit", at.group));
             }
             last_inside = last_inside.max(inside.last().map_or(0, |command| command.number));
-            if let Some(command) = outside.first().filter(|_| !stalled(at.group, at.last.index)) {
+            if let Some(command) = outside.first().filter(|_| !stalled(at.group, at.last)) {
                 first_outside = first_outside.min((command.number, at.group));
             }
         }
@@ -170,12 +171,10 @@ impl Cluster {
         self.schedule(at, ReshardEvent::SendCutRequest { place, process, ticket, group, request });
     }
 
-    /// Whether a group's leader has a full disk, and has applied nothing after `index`.
-    fn has_full_leader_at(&self, group: GroupId, index: Index) -> bool {
-        self.leader_of(group).is_some_and(|node| {
-            self.nodes[self.plan.place_of(node, group)].disk_full
-                && self.replica_at(node, group).is_some_and(|raft| raft.status().applied == index)
-        })
+    /// Whether the leader that has reported a position has applied nothing since.
+    fn has_stalled_leader(&self, group: GroupId, last: LogId) -> bool {
+        let leader = self.leader_of(group).and_then(|node| self.replica_at(node, group));
+        leader.is_some_and(|raft| raft.term() == last.term && raft.status().applied == last.index)
     }
 
     pub(super) fn cut_taken(
@@ -189,7 +188,7 @@ impl Cluster {
             return self.reshard.counts.add(Count::FailedCuts);
         };
         self.reshard.counts.add(Count::Cuts);
-        let stalled = |group, index| self.has_full_leader_at(group, index);
+        let stalled = |group, last| self.has_stalled_leader(group, last);
         let checked = self.reshard.ownership.borrow().cuts.check(&cut, requested, stalled);
         match checked {
             Ok(position) if self.has_transactions() => self.keep_cut(&cut, started, position),
