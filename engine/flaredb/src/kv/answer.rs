@@ -163,6 +163,11 @@ pub(super) fn error(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
+/// Whether an answer is the error with this text.
+pub(super) fn is_error(answer: &[u8], text: &str) -> bool {
+    answer.split_first() == Some((&ERROR, text.as_bytes()))
+}
+
 /// Returns an error as a whole reply.
 pub(crate) fn failure(text: &str) -> Bytes {
     [&[ERROR], text.as_bytes()].concat().into()

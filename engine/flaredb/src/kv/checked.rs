@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use engine::GroupId;
 
-use super::answer::{ArrayWriter, changed, error};
+use super::answer::{ArrayWriter, changed, error, is_error};
 use super::apply::UNKNOWN_ENTRY;
 use super::entry::{
     CHECKED_ONCE, CHECKED_TRANSACTION, FieldAnswer, ONCE, SetAnswer, Step, TRANSACTION,
@@ -111,7 +111,7 @@ pub(crate) fn may_reply_long(request: Step<'_>) -> bool {
 
 /// Whether a command was refused because its own reply would be too long.
 pub(super) fn is_too_long(answer: &[u8]) -> bool {
-    answer.strip_prefix(b"-") == Some(TOO_LONG.as_bytes())
+    is_error(answer, TOO_LONG)
 }
 
 impl Kv {

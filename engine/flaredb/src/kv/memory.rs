@@ -12,7 +12,7 @@ use std::sync::{PoisonError, RwLock};
 use bytes::Bytes;
 use engine::{GroupId, NodeId};
 
-use super::answer::error;
+use super::answer::{error, is_error};
 use super::codec::Operand::{Raw, Varint};
 use super::codec::{Reader, encode, header};
 use super::distributed::Plan;
@@ -39,7 +39,7 @@ pub(super) const UNDECIDED: &str = "UNCERTAIN the memory limit is reached, and a
 
 /// Returns whether `reply` refuses a whole request because of the memory limit.
 pub(crate) fn is_out_of_memory(reply: &[u8]) -> bool {
-    reply.strip_prefix(b"-") == Some(OUT_OF_MEMORY.as_bytes())
+    is_error(reply, OUT_OF_MEMORY)
 }
 
 /// The memory use and limit of a node, and the peers that are over theirs.

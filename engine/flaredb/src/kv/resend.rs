@@ -9,6 +9,7 @@
 
 use bytes::Bytes;
 
+use super::answer::is_error;
 use super::checked::{ReplyLimit, is_checked};
 use super::codec::header;
 use super::entry::{self, Step};
@@ -77,13 +78,12 @@ pub(super) fn aborting(key: &[u8], stamp: u64) -> Bytes {
 }
 
 /// Whether a write had no effect, because its reply would have been too long for the session.
-pub(crate) fn is_too_long(reply: &[u8]) -> bool {
-    reply.strip_prefix(b"-") == Some(ReplyLimit::SESSION.refusal.as_bytes())
+pub(crate) fn exceeds_session(reply: &[u8]) -> bool {
+    is_error(reply, ReplyLimit::SESSION.refusal)
 }
 
 /// Whether a reply is another error of the session, and not the write's own. A write that was sent
 /// only once has then had no effect.
 pub(crate) fn is_session_error(reply: &[u8]) -> bool {
-    let errors = [LOST, ACKNOWLEDGED, FULL, NOT_KEPT, UNDECIDED];
-    reply.strip_prefix(b"-").is_some_and(|text| errors.iter().any(|it| it.as_bytes() == text))
+    [LOST, ACKNOWLEDGED, FULL, NOT_KEPT, UNDECIDED].iter().any(|text| is_error(reply, text))
 }

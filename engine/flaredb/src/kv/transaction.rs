@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::answer::{Answer, ArrayWriter, changed, error, status, written};
+use super::answer::{Answer, ArrayWriter, changed, error, is_error, status, written};
 use super::apply::UNKNOWN_ENTRY;
 use super::entry::Step;
 use super::hash::hash;
@@ -49,7 +49,7 @@ impl Partition {
             } else {
                 scanned += self.fields_scanned(step).unwrap_or(0);
                 self.step(step, &mut answer);
-                too_much |= Answer::decode(&answer) == Some(Answer::Error(TOO_LONG.as_bytes()));
+                too_much |= is_error(&answer, TOO_LONG);
             }
             if answers.bytes() + answer.len() > 2 * ANSWER_BYTES_MAX {
                 answer.clear();

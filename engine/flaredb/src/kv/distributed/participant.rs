@@ -11,7 +11,7 @@ use super::fetch::Fetched;
 use super::plan::{FETCH_PRESENCE, FETCH_VALUE, ONE_PARTITION, Plan, READ_TOO_LONG};
 use super::probe::Decider;
 use super::trial::{ReplySizes, is_trial};
-use crate::kv::answer::{ArrayWriter, REROUTE, error, failure};
+use crate::kv::answer::{ArrayWriter, REROUTE, error, failure, is_error};
 use crate::kv::apply::UNKNOWN_ENTRY;
 use crate::kv::codec::{Reader, header, put_bytes, put_varint, with_stamp};
 use crate::kv::entry::Step;
@@ -21,7 +21,7 @@ use crate::kv::read::TOO_LONG;
 use crate::kv::script::is_check;
 use crate::kv::transaction::{GROWTH_MAX, TAKEN, TOO_LARGE, is_write};
 use crate::kv::types::Operation;
-use crate::kv::{ABSENT, Answer, Kv, entry};
+use crate::kv::{ABSENT, Kv, entry};
 use crate::plant::Plant;
 use crate::slots::slot_of;
 
@@ -54,7 +54,7 @@ pub(crate) fn rerouted(reply: &[u8]) -> Option<GroupId> {
 
 /// Whether a transaction had no effect, because it would have copied too much.
 pub(crate) fn has_fetched_too_much(reply: &[u8]) -> bool {
-    Answer::decode(reply) == Some(Answer::Error(FETCHED_TOO_MUCH.as_bytes()))
+    is_error(reply, FETCHED_TOO_MUCH)
 }
 
 pub(super) fn put_reroute(reply: &mut Vec<u8>, group: GroupId) {
@@ -112,7 +112,7 @@ impl Runner {
         let room = RESULT_BYTES_MAX.saturating_sub(self.read_bytes);
         pop.apply_within(partition, room, &mut self.answer);
         partition.clock.now = now;
-        if Answer::decode(&self.answer) == Some(Answer::Error(TOO_LONG.as_bytes())) {
+        if is_error(&self.answer, TOO_LONG) {
             self.answer.clear();
             error(&mut self.answer, READ_TOO_LONG);
         }

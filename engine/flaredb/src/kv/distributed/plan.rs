@@ -12,7 +12,7 @@ use bytes::Bytes;
 use engine::{GroupId, Op, Part};
 
 use super::probe::{Probed, merge_streams};
-use crate::kv::answer::{ArrayWriter, changed, error, integer, status, written};
+use crate::kv::answer::{ArrayWriter, changed, error, integer, is_error, status, written};
 use crate::kv::checked::{ReplyLimit, may_reply_long};
 use crate::kv::codec::{Reader, put_bytes, put_varint, start};
 use crate::kv::entry::{self, Life, Presence, SetAnswer, Step};
@@ -46,8 +46,7 @@ const LOST: &str = "ERR the command was executed, but its reply was too long or 
 
 /// Whether an answer was replaced by an error because of the other answers of its transaction.
 pub(crate) fn is_over_limit(answer: &[u8]) -> bool {
-    let is = |text: &str| Answer::decode(answer) == Some(Answer::Error(text.as_bytes()));
-    answer.first() == Some(&b'-') && [READ_TOO_LONG, LOST, TAKEN].into_iter().any(is)
+    [READ_TOO_LONG, LOST, TAKEN].iter().any(|text| is_error(answer, text))
 }
 
 /// A request, divided into steps.

@@ -20,8 +20,9 @@ use crate::kv::distributed::{KEYS_MAX, Plan};
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
 use crate::kv::request::Envelope;
+use crate::kv::resend::aborting;
 use crate::kv::sessions::Numbered;
-use crate::kv::{EXCERPT_VERSION, Kv, entry};
+use crate::kv::{EXCERPT_VERSION, Kv};
 use crate::plant::ScriptPlant;
 use crate::slots::slot_of;
 
@@ -108,9 +109,8 @@ impl Kv {
         let decoded = Request::decode(write);
         let first_key = decoded.map_or(&[][..], |(_, key)| key);
         let (Some((request, _)), Some(index)) = (decoded, self.owner(slot_of(first_key))) else {
-            // No version is empty, so the reply is a conflict unless the slot has moved.
-            let watched = [first_key, b""].into_iter();
-            batch.replace(entry::transaction(stamp, watched, std::iter::empty()));
+            // The reply is a conflict unless the slot has moved.
+            batch.replace(aborting(first_key, stamp));
             return None;
         };
         let partition = speculation.enter(&mut self.partitions, index, stamp);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::excerpt::ExcerptQuery;
-use crate::kv::answer::{error, status};
+use crate::kv::answer::{error, is_error, status};
 use crate::kv::codec::Operand::Fixed;
 use crate::kv::codec::{Reader, encode};
 use crate::kv::{List, hash, query};
@@ -39,7 +39,7 @@ impl Claim {
 
 /// Whether a group has refused a read because of a reservation.
 pub(crate) fn is_reserved(reply: &[u8]) -> bool {
-    reply.strip_prefix(b"-") == Some(RESERVED.as_bytes())
+    is_error(reply, RESERVED)
 }
 
 /// By the hash of each reserved key: its holder, and the time of that holder's last read.

@@ -6,7 +6,7 @@ use engine::{Op, Outcome, RequestError};
 use super::attempt::Attempt;
 use super::{Cluster, Next, WAIT_MS_MAX};
 use crate::kv::Answer;
-use crate::kv::resend::{Resend, is_session_error, is_too_long};
+use crate::kv::resend::{Resend, exceeds_session, is_session_error};
 use crate::plant::{CollectionPlant, Plant};
 use crate::state::sessions::Lease;
 
@@ -91,7 +91,7 @@ impl KeyedJob {
                 self.fence(lease, error, cluster.unix_ms, cluster);
                 self.resume(vec![Ok(Bytes::new())], cluster)
             }
-            (Stage::Numbered(_) | Stage::Fence { .. }, Ok(reply)) if is_too_long(&reply) => {
+            (Stage::Numbered(_) | Stage::Fence { .. }, Ok(reply)) if exceeds_session(&reply) => {
                 match self.is_batch {
                     true => Next::Finish(Err(RequestError::TooLarge)),
                     false => self.send_plain(false, cluster),
