@@ -57,8 +57,7 @@ impl<S: Storage> Shard<S> {
 
     fn learn_leader(&mut self, leader: NodeId, group: GroupId, term: Term, voters: Vec<NodeId>) {
         let votes_here = self.voters(group).contains(&self.node);
-        let known = self.membership.leader_hints.get(&group.number()).copied();
-        let is_old = known.is_some_and(|known| (known.group, known.term) > (group, term));
+        let is_old = self.has_newer_hint(group, term);
         if self.notify_destroyed(group, leader) || is_old || self.is_superseded(group) {
             return;
         }
@@ -76,6 +75,12 @@ impl<S: Storage> Shard<S> {
         self.view.note_leader(group, Some(leader));
     }
 
+    /// Whether a leader of a later term or generation has announced itself.
+    fn has_newer_hint(&self, group: GroupId, term: Term) -> bool {
+        let known = self.membership.leader_hints.get(&group.number());
+        known.is_some_and(|known| (known.group, known.term) > (group, term))
+    }
+
     /// Handles a message for a group without a local replica. The sender may be a leftover replica
     /// of a destroyed group.
     ///
@@ -91,7 +96,10 @@ impl<S: Storage> Shard<S> {
     ) {
         let leads = matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_));
         if !self.notify_destroyed(group, from) && leads && !self.is_superseded(group) {
-            self.publish_leader(group, from);
+            // The current leader announces itself only once, so a deposed one must not replace it.
+            if !self.has_newer_hint(group, message.term()) {
+                self.publish_leader(group, from);
+            }
             if !self.request_rebuild(group, from) && self.repairs_automatically() {
                 // An old data directory may hold an earlier generation.
                 self.query_previous_generation(group);

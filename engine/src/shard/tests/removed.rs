@@ -127,6 +127,20 @@ fn a_removed_replica_redirects_to_the_leader_that_was_announced_while_it_voted()
     assert_eq!(shard.view.leader(GROUP), Some(NodeId(2)));
 }
 
+#[test]
+fn a_deposed_leader_does_not_replace_the_announced_one() {
+    let mut cluster = Cluster::led();
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    shard.destroy_replica(GROUP, false, Vec::new(), world);
+    let led = ControlMessage::Led { group: GROUP, term: Term(9), voters: vec![NodeId(2)] };
+    shard.noted(NodeId(2), led, world);
+    for (term, leader) in [(8, 2), (10, 1)] {
+        let heartbeat = Heartbeat { term: Term(term), commit: Index(0), round: 0 };
+        shard.step(GROUP, NodeId(1), Message::Heartbeat(heartbeat));
+        assert_eq!(shard.view.leader(GROUP), Some(NodeId(leader)));
+    }
+}
+
 /// A node that comes back hears of thousands of groups at once.
 #[test]
 fn what_a_lane_cannot_take_is_told_later() {
