@@ -1,5 +1,6 @@
 //! The lock table of a group. Locks are exclusive, and granted in the order of their requests.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
@@ -49,12 +50,31 @@ impl Request {
     }
 }
 
+/// The sequence numbers of the requests for one key. Without contention it allocates nothing.
+#[derive(Debug)]
+struct Queue {
+    first: u64,
+    later: VecDeque<u64>,
+}
+
+impl Queue {
+    /// Removes a request. Returns the first of the remaining ones.
+    fn remove(&mut self, number: u64) -> Option<u64> {
+        if self.first == number {
+            self.first = self.later.pop_front()?;
+        } else if let Ok(place) = self.later.binary_search(&number) {
+            self.later.remove(place);
+        }
+        Some(self.first)
+    }
+}
+
 /// Only `requests` is stored. The other fields are its indexes.
 #[derive(Debug, Default)]
 pub(super) struct Locks {
     /// By sequence number, which is the order of arrival.
     requests: BTreeMap<u64, Request>,
-    queues: BTreeMap<Blob, VecDeque<u64>>,
+    queues: BTreeMap<Blob, Queue>,
     /// The requests that block the whole group.
     barriers: BTreeSet<u64>,
     by_transaction: BTreeMap<TransactionId, u64>,
@@ -87,7 +107,7 @@ impl Locks {
     }
 
     pub(super) fn is_held(&self, key: &[u8]) -> bool {
-        self.queues.get(key).is_some_and(|queue| self.requests[&queue[0]].granted)
+        self.queues.get(key).is_some_and(|queue| self.requests[&queue.first].granted)
     }
 
     pub(super) fn find(&self, id: TransactionId) -> Option<u64> {
@@ -102,8 +122,19 @@ impl Locks {
     pub(super) fn push(&mut self, request: Request) -> bool {
         let number = self.requests.last_key_value().map_or(0, |(last, _)| last + 1);
         debug_assert!(request.keys().is_sorted_by(|a, b| a < b), "keys are sorted and distinct");
+        let mut is_grantable = !request.granted
+            && match request.target {
+                Target::Keys(_) => self.barriers.is_empty(),
+                Target::Group { .. } => self.requests.is_empty(),
+            };
         for key in request.keys() {
-            self.queues.entry(key.clone()).or_default().push_back(number);
+            match self.queues.entry(key.clone()) {
+                Entry::Vacant(free) => _ = free.insert(Queue { first: number, later: [].into() }),
+                Entry::Occupied(mut taken) => {
+                    taken.get_mut().later.push_back(number);
+                    is_grantable = false;
+                }
+            }
         }
         if matches!(request.target, Target::Group { blocks: true }) {
             self.barriers.insert(number);
@@ -113,7 +144,7 @@ impl Locks {
             debug_assert!(earlier.is_none(), "{id:?} has one request in a group");
         }
         self.requests.insert(number, request);
-        let is_grantable = self.is_grantable(number);
+        debug_assert_eq!(is_grantable, self.is_grantable(number));
         if is_grantable {
             self.candidates.insert(number);
         }
@@ -123,13 +154,10 @@ impl Locks {
     pub(super) fn remove(&mut self, number: u64) -> Option<Request> {
         let request = self.requests.remove(&number)?;
         for key in request.keys() {
-            let Some(queue) = self.queues.get_mut(key) else { continue };
-            if let Ok(place) = queue.binary_search(&number) {
-                queue.remove(place);
-            }
-            self.candidates.extend(queue.front());
-            if queue.is_empty() {
-                self.queues.remove(key);
+            let Entry::Occupied(mut queue) = self.queues.entry(key.clone()) else { continue };
+            match queue.get_mut().remove(number) {
+                Some(first) => _ = self.candidates.insert(first),
+                None => _ = queue.remove(),
             }
         }
         if let Owner::Transaction { id, .. } = request.owner {
@@ -167,7 +195,7 @@ impl Locks {
             match &request.target {
                 Target::Keys(keys) => {
                     self.barriers.first().is_none_or(|barrier| *barrier > number)
-                        && keys.iter().all(|key| self.queues[key][0] == number)
+                        && keys.iter().all(|key| self.queues[key].first == number)
                 }
                 Target::Group { .. } => self.requests.keys().next() == Some(&number),
             }
@@ -182,7 +210,7 @@ impl Locks {
             let is_moving = match &request.target {
                 _ if request.granted => request.age.stalled == 0,
                 Target::Keys(keys) => {
-                    let heads = keys.iter().map(|key| &self.queues[key][0]);
+                    let heads = keys.iter().map(|key| &self.queues[key].first);
                     let mut ahead = heads.chain(self.barriers.first()).filter(|n| *n < number);
                     ahead.all(|other| moving.contains(other))
                 }

@@ -27,6 +27,13 @@ impl std::borrow::Borrow<[u8]> for Blob {
     }
 }
 
+/// Decodes byte strings into one allocation.
+fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Blob>, D::Error> {
+    let all = Vec::<&[u8]>::deserialize(deserializer)?;
+    let mut rest = Bytes::from(all.concat());
+    Ok(all.iter().map(|one| Blob(rest.split_to(one.len()))).collect())
+}
+
 /// A message about the transaction `id` of the coordinator.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Message {
@@ -40,34 +47,22 @@ pub(super) struct Message {
 pub(super) enum Body {
     Lock {
         attempt: u32,
+        #[serde(deserialize_with = "shared")]
         keys: Vec<Blob>,
         input: Blob,
     },
     /// Withdraws a `Lock`, whether it is granted or not.
     Release,
     /// Runs the work. The locks are then released, unless the participant is to `keep` them.
-    Commit {
-        work: Blob,
-        keep: bool,
-    },
+    Commit { work: Blob, keep: bool },
     /// The `Lock` waits for other requests. Repeated at each timer command while its queue moves.
-    Queued {
-        attempt: u32,
-    },
+    Queued { attempt: u32 },
     /// The vote is `None` if it is too large.
-    Locked {
-        attempt: u32,
-        vote: Option<Blob>,
-    },
+    Locked { attempt: u32, vote: Option<Blob> },
     /// The participant holds no locks, and the transaction ends with this reply.
-    Refused {
-        attempt: u32,
-        reply: Blob,
-    },
+    Refused { attempt: u32, reply: Blob },
     /// The result is `None` if it is too large.
-    Done {
-        result: Option<Blob>,
-    },
+    Done { result: Option<Blob> },
 }
 
 /// Appends a value in the postcard format.

@@ -215,8 +215,9 @@ impl Kv {
                     !self.is_one_partition(&keys.unwrap_or_default())
                 };
                 let operands = Plan::without_flag(operands).filter(is_apart).unwrap_or(operands);
+                let operands = Bytes::copy_from_slice(operands);
                 let Some(plan) =
-                    Plan::decode(operands).filter(|plan| plan.coordinator() == self.group)
+                    Plan::decode(&operands).filter(|plan| plan.coordinator() == self.group)
                 else {
                     error(reply, UNKNOWN_ENTRY);
                     return Some(());
@@ -229,8 +230,8 @@ impl Kv {
                 for group in plan.groups().iter().filter(|g| plan.needs_excerpts && **g != own) {
                     self.send_announcement(*group, SCRIPT_ANNOUNCEMENT);
                 }
-                let (parts, plan) = (plan.parts(), Bytes::copy_from_slice(operands));
-                self.transact(|all, data| all.begin(data, id, plan, parts));
+                let parts = plan.parts(&operands);
+                self.transact(|all, data| all.begin(data, id, operands.clone(), parts));
             }
             entry::STAMPED_MAIL | entry::CHECKED_MAIL | entry::SCRIPT_MAIL => {
                 let messages = self.mailbox.receive(operands, reply)?;

@@ -4,6 +4,8 @@
 //! date and image of each fetched key, then by the size from each trial. Work is a list of items:
 //! encoded steps, and the kinds below.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use engine::{Decision, GroupId, Mailbox, Participant, Transactions};
 
@@ -245,7 +247,7 @@ impl Data<'_> {
             let answer = match answer {
                 Some(answer) => {
                     put_bytes(out, &[&[ECHO], &answer[..]].concat());
-                    Some(answer)
+                    Some(Cow::Owned(answer))
                 }
                 None => {
                     match (step.probed, Step::decode(&step.encoded)) {
@@ -254,7 +256,7 @@ impl Data<'_> {
                         }
                         _ => put_bytes(out, &step.encoded),
                     }
-                    step.is_blind.then(|| b"+OK".to_vec())
+                    step.is_blind.then_some(Cow::Borrowed(&b"+OK"[..]))
                 }
             };
             known = known.zip(answer).map(|(mut known, answer)| {

@@ -5,6 +5,7 @@
 //! then runs all steps on those keys, and the owners store the results. `probe` spares moves, pops
 //! and XREAD that copy. A transaction whose keys share a partition runs *in place*, without copies.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::iter::once;
 
@@ -103,15 +104,17 @@ pub(super) struct KeyStep<'a> {
     pub(super) key: &'a [u8],
     /// Its keys if it has several.
     pub(super) several: Option<Keys<'a>>,
-    pub(super) encoded: Vec<u8>,
+    pub(super) encoded: Cow<'a, [u8]>,
     /// Its reply is `OK` whatever the key holds.
     pub(super) is_blind: bool,
     pub(super) probed: Option<Probed<'a>>,
+    /// The index of the group of `key`, once the plan is complete.
+    pub(super) part: usize,
 }
 
 impl<'a> KeyStep<'a> {
-    pub(super) fn new(key: &'a [u8], encoded: Vec<u8>, is_blind: bool) -> Self {
-        Self { key, several: None, encoded, is_blind, probed: None }
+    pub(super) fn new(key: &'a [u8], encoded: impl Into<Cow<'a, [u8]>>, is_blind: bool) -> Self {
+        Self { key, several: None, encoded: encoded.into(), is_blind, probed: None, part: 0 }
     }
 
     pub(super) fn keys(&self) -> Keys<'a> {
@@ -179,7 +182,10 @@ impl<'a> Plan<'a> {
             BTreeMap::from_iter(routes.iter().map(|(slot, group)| {
                 (*slot, plan.groups.partition_point(|other| other.0 < group.0))
             }));
-        let (mut unsplit, mut spans_slots, mut is_routed) = (Vec::new(), false, true);
+        for step in &mut plan.steps {
+            step.part = *plan.routes.get(&slot_of(step.key))?;
+        }
+        let (mut unsplit, mut spans_slots) = (Vec::new(), false);
         let unprobed = plan.steps.iter().filter(|step| step.probed.is_none());
         for step in unprobed.clone().filter(|step| step.several.is_some()) {
             step.keys().for_each(&mut |key| {
@@ -197,7 +203,10 @@ impl<'a> Plan<'a> {
                 }
             }
         }
-        plan.for_each_key(&mut |key| is_routed &= plan.routes.contains_key(&slot_of(key)));
+        let mut is_routed = true;
+        plan.for_each_key(&mut |key, part| {
+            is_routed &= part.is_some() || plan.routes.contains_key(&slot_of(key));
+        });
         (is_routed && plan.first_key().is_some()).then_some(plan)
     }
 
@@ -206,7 +215,9 @@ impl<'a> Plan<'a> {
         if let Some((_, steps)) = request.transaction() {
             (self.form, self.watched) = (Form::Exec, request.watched().collect());
             self.needs_excerpts = self.watched.iter().any(|(_, version)| is_check(version));
-            return steps.iter().try_for_each(|step| self.add_command(Step::decode(step)?));
+            self.steps.reserve(steps.len());
+            self.commands.reserve(steps.len());
+            return steps.iter().try_for_each(|it| self.add_command(Step::decode(it)?, Some(it)));
         }
         match Decoded::of(request.inner())? {
             Decoded::Write(Write::SetMany { pairs: all, only_if_none: true }) => {
@@ -214,12 +225,13 @@ impl<'a> Plan<'a> {
                 self.watched = all.pairs().map(|(key, _)| (key, &ABSENT[..])).collect();
                 self.add_sets(all);
             }
-            _ => self.add_command(request.inner())?,
+            _ => self.add_command(request.inner(), None)?,
         }
         Some(())
     }
 
-    fn add_command(&mut self, command: Step<'a>) -> Option<()> {
+    /// `encoded` is the command's encoding, if the request contains it.
+    fn add_command(&mut self, command: Step<'a>, encoded: Option<&'a [u8]>) -> Option<()> {
         let write = |entry: Bytes| Step::Write(&entry).encode();
         let read = |query: Bytes| Step::Read(&query).encode();
         match Decoded::of(command)? {
@@ -238,12 +250,14 @@ impl<'a> Plan<'a> {
             Decoded::Query(Query::Versions(keys)) => {
                 self.add_each(Merge::Concatenate, keys, |key| read(query::versions(0, once(key))));
             }
-            decoded => self.add_whole(command, decoded)?,
+            decoded => {
+                self.add_whole(encoded.map_or_else(|| command.encode().into(), Cow::from), decoded)?
+            }
         }
         Some(())
     }
 
-    fn add_whole(&mut self, command: Step<'a>, decoded: Decoded<'a>) -> Option<()> {
+    fn add_whole(&mut self, encoded: Cow<'a, [u8]>, decoded: Decoded<'a>) -> Option<()> {
         let is_blind = matches!(
             decoded,
             Decoded::Write(Write::Set { presence: Presence::Any, answer: SetAnswer::Status, .. })
@@ -251,7 +265,6 @@ impl<'a> Plan<'a> {
         self.needs_excerpts |= matches!(decoded, Decoded::Excerpt(_));
         let keys = decoded.keys();
         let several = Some(keys).filter(|keys| !matches!(keys, Keys::One(_)));
-        let encoded = command.encode();
         self.steps.push(KeyStep { several, ..KeyStep::new(keys.first()?, encoded, is_blind) });
         self.commands.push((Merge::First, 1));
         Some(())
@@ -315,32 +328,40 @@ impl<'a> Plan<'a> {
         self.watched.is_empty() && self.once.is_none() && self.steps.iter().all(is_simple)
     }
 
-    fn for_each_key(&self, visit: &mut dyn FnMut(&'a [u8])) {
-        self.watched.iter().for_each(|(key, _)| visit(key));
-        self.steps.iter().for_each(|step| step.keys().for_each(visit));
+    /// Visits each key, with the index of its group if its step has that.
+    fn for_each_key(&self, visit: &mut impl FnMut(&'a [u8], Option<usize>)) {
+        self.watched.iter().for_each(|(key, _)| visit(key, None));
+        for step in &self.steps {
+            match step.several {
+                Some(keys) => keys.for_each(&mut |key| visit(key, None)),
+                None => visit(step.key, Some(step.part)),
+            }
+        }
     }
 
     pub(super) fn keys_in(&self, group: GroupId) -> Vec<&'a [u8]> {
         let mut keys = Vec::new();
-        self.for_each_key(&mut |key| {
-            keys.extend((self.groups[self.part_of(key)] == group).then_some(key));
+        self.for_each_key(&mut |key, part| {
+            let part = part.unwrap_or_else(|| self.part_of(key));
+            keys.extend((self.groups[part] == group).then_some(key));
         });
         keys
     }
 
     /// What to lock in each group. The input lists its watched keys, each with its version, its
     /// probed keys, each with its probe, its fetched keys, each with what is wanted of it, and then
-    /// its trials.
-    pub(super) fn parts(&self) -> Vec<Part> {
+    /// its trials. The plan must have been decoded from `operands`, which the keys then share.
+    pub(super) fn parts(&self, operands: &Bytes) -> Vec<Part> {
         let mut parts = vec![(Vec::new(), Vec::new()); self.groups.len()];
-        let mut lock = |key: &[u8]| parts[self.part_of(key)].0.push(Bytes::copy_from_slice(key));
-        match Plant::WatchedKeyNotLocked.is_enabled() {
-            true => self.steps.iter().for_each(|step| step.keys().for_each(&mut lock)),
-            false if CollectionPlant::ProbedKeyNotLocked.is_enabled() => {
-                let unprobed = self.steps.iter().filter(|step| step.probed.is_none());
-                unprobed.for_each(|step| step.keys().for_each(&mut lock));
-            }
-            false => self.for_each_key(&mut lock),
+        let mut lock = |key: &[u8], part: Option<usize>| {
+            parts[part.unwrap_or_else(|| self.part_of(key))].0.push(operands.slice_ref(key));
+        };
+        let omits_probed = CollectionPlant::ProbedKeyNotLocked.is_enabled();
+        if omits_probed || Plant::WatchedKeyNotLocked.is_enabled() {
+            let steps = self.steps.iter().filter(|step| !omits_probed || step.probed.is_none());
+            steps.for_each(|step| step.keys().for_each(&mut |key| lock(key, None)));
+        } else {
+            self.for_each_key(&mut lock);
         }
         let fetched = self.fetched.iter().map(|(key, wanted)| (*key, *wanted));
         let probes = self.probes.iter().map(|(key, probe)| (*key, &probe[..]));
@@ -359,7 +380,7 @@ impl<'a> Plan<'a> {
 
     /// The index of the group that replies to a step.
     pub(super) fn executor(&self, step: &KeyStep<'_>) -> usize {
-        if self.fetched.contains_key(step.key) { self.own_part() } else { self.part_of(step.key) }
+        if self.fetched.contains_key(step.key) { self.own_part() } else { step.part }
     }
 
     /// Whether the request is a blocking command that goes on waiting after this reply.

@@ -156,7 +156,7 @@ impl<'a> Plan<'a> {
                 let encoded = Step::Write(&operation.with_words(0, &words)).encode();
                 (encoded, Some(Probed::Candidate { probe, is_last }))
             };
-            self.steps.push(KeyStep { key, several: None, encoded, is_blind: false, probed });
+            self.steps.push(KeyStep { probed, ..KeyStep::new(key, encoded, false) });
         }
         (if shape == Shape::Read { Merge::Streams } else { Merge::Chosen }, count)
     }

@@ -123,7 +123,7 @@ impl ReadRound {
         let mut queries = vec![Vec::new(); plan.groups().len()];
         for step in &plan.steps {
             if let Some(Step::Read(query)) = Step::decode(&step.encoded) {
-                queries[plan.part_of(step.key)].push(query);
+                queries[step.part].push(query);
             }
         }
         queries

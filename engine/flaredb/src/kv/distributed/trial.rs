@@ -48,7 +48,7 @@ impl<'a> Plan<'a> {
         let trial = |step: &KeyStep<'a>| {
             let mut kind = TRY;
             if let Some(Probed::Candidate { is_last, .. }) = step.probed {
-                match self.part_of(step.key) {
+                match step.part {
                     part if candidates.contains(&part) => kind = TRY_OTHERWISE,
                     part => candidates.push(part),
                 }
@@ -109,7 +109,7 @@ impl<'v> ReplySizes<'v> {
 
     /// Counts the next step. `answer` is set if the coordinator has it.
     pub(super) fn add(&mut self, plan: &Plan<'_>, step: &KeyStep<'_>, answer: Option<&[u8]>) {
-        let tried = plan.is_tried(step).then(|| self.votes[plan.part_of(step.key)].varint());
+        let tried = plan.is_tried(step).then(|| self.votes[step.part].varint());
         let bytes = match answer {
             Some(answer) if is_over_limit(answer) || is_too_long(answer) => RESULT_BYTES_MAX,
             Some(answer) => answer.len(),
