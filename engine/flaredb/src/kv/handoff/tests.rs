@@ -92,7 +92,9 @@ impl Cluster {
         let Some([data, ack]) = mail::packets(self.group(from), from, to, bytes) else {
             return false;
         };
-        self.apply(to, &data);
+        // The leader adds its clock to the mail of transactions.
+        let admission = self.group(to).admit(&Op::Write(data.clone()), 1);
+        self.apply(to, admission.command().unwrap_or(&data));
         self.apply(from, &ack);
         true
     }
@@ -213,9 +215,10 @@ fn a_merged_group_is_not_retired_before_its_transactions_end() {
         assert!(cluster.deliver(from, to, usize::MAX));
     }
     cluster.start(1, 3, SlotRange::ALL, true);
-    while cluster.deliver(1, 3, usize::MAX) | cluster.deliver(3, 1, usize::MAX) {}
+    let without_group_2 = [(1, 3), (3, 1), (1, 1)];
+    while without_group_2.iter().any(|(from, to)| cluster.deliver(*from, *to, usize::MAX)) {}
     let merged = cluster.group(1).ownership();
-    assert!(merged.partitions.is_empty() && merged.is_idle() && !merged.is_retired());
+    assert!(merged.partitions.is_empty() && merged.is_idle() && !merged.is_retired(), "{merged:?}");
     cluster.settle();
     assert!(cluster.group(1).ownership().is_retired());
 }
