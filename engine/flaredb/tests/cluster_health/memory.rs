@@ -88,7 +88,9 @@ fn a_node_without_replicas_cannot_exceed_the_limit_of_the_others() {
     assert_eq!(replies[3..], ["Integer(1)", "Integer(1)"]);
     assert_eq!(call(client, "EXISTS a b c {a}1 {a}2"), "Integer(0)");
     assert_eq!(call(client, "DEL k2 k3 k4 k5 k6 k7 k8 k9 k10 k11 k12 k13"), "Integer(12)");
-    wait_for_text(&["OK"], || call(client, "SET a 1"));
+    // Each leader learns separately that the replicas have room again.
+    wait_for_full_nodes(&nodes, 4, "");
+    assert!(call(client, "SET a 1").contains("OK"));
 
     // One full replica is enough, whichever node leads.
     assert_eq!(call(client, "RPUSH list 1"), "Integer(1)");
