@@ -340,6 +340,30 @@ fn no_single_read_holds_up_the_others() {
     assert!(found.starts_with(b"*1\r\n$100000\r\naaa"));
 }
 
+#[test]
+fn a_long_class_is_parsed_once_and_patterns_share_the_budget_of_their_command() {
+    let mut host = Host::new(1);
+    let mut client = host.connect();
+    let (name, class) = ("a".repeat(100_000) + "z", format!("*[{}]", "z".repeat(1_000_000)));
+    for add in ["HSET h _ v", "SADD s _", "ZADD z 1 _", "SET _ v"] {
+        let words = add.split(' ').map(|word| if word == "_" { &name } else { word }.as_bytes());
+        assert!(!client.raw(&mut host, &Vec::from_iter(words)).starts_with(b"-"), "{add}");
+    }
+    for find in ["KEYS", "HSCAN h 0 MATCH", "SSCAN s 0 MATCH", "ZSCAN z 0 MATCH"] {
+        let words = find.split(' ').chain([&class[..]]).map(str::as_bytes);
+        let found = client.raw(&mut host, &Vec::from_iter(words));
+        assert!(String::from_utf8_lossy(&found).contains(&name), "{find}");
+    }
+    let stars = "*".repeat(1_000_000) + "#";
+    for find in ["CONFIG GET _ _ _", "COMMAND LIST FILTERBY PATTERN _"] {
+        for (pattern, reply) in [(&class, "*0\r\n"), (&stars, "-ERR the pattern takes too long")] {
+            let words = find.split(' ').map(|word| if word == "_" { pattern } else { word });
+            let found = client.raw(&mut host, &Vec::from_iter(words.map(str::as_bytes)));
+            assert!(found.starts_with(reply.as_bytes()), "{find}: {}", found.escape_ascii());
+        }
+    }
+}
+
 /// Who does not ask for a second page has missed nothing of a small hash.
 #[test]
 fn a_small_hash_is_scanned_at_once() {

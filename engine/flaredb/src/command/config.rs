@@ -3,7 +3,7 @@
 
 use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::config::tuning::Tuning;
-use crate::kv::glob::matches;
+use crate::kv::glob::{Pattern, STEPS_MAX};
 use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
 pub(super) const COMMANDS: &[Spec] =
@@ -49,18 +49,24 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
 }
 
 fn get(call: &mut Call<'_>) -> CommandResult {
-    let (args, mut found) = (call.args, Vec::new());
-    for (name, value) in settings(call) {
-        let wanted = |p: &&[u8]| matches(&p.to_ascii_lowercase(), name.as_bytes());
-        if let Some(pattern) = args.from(2).find(wanted) {
-            // Who asks for one by its name is told the name as it was given.
-            let exact = pattern.eq_ignore_ascii_case(name.as_bytes());
-            found.push((if exact { pattern } else { name.as_bytes() }, value));
+    let (mut unmatched, mut found, mut steps) = (settings(call), Vec::new(), STEPS_MAX);
+    for given in call.args.from(2) {
+        let lowercase = given.to_ascii_lowercase();
+        let mut pattern = Pattern::new(&lowercase);
+        for (name, value) in std::mem::take(&mut unmatched) {
+            let is_match = pattern.matches_within(name.as_bytes(), &mut steps);
+            match is_match.ok_or(CommandError::HARD_PATTERN)? {
+                // A parameter that was requested by name keeps the client's spelling.
+                true if lowercase == name.as_bytes() => found.push((name, given, value)),
+                true => found.push((name, name.as_bytes(), value)),
+                false => unmatched.push((name, value)),
+            }
         }
     }
+    found.sort_unstable();
     let mut writer = call.writer();
     writer.map(found.len());
-    for (name, value) in found {
+    for (_, name, value) in found {
         writer.bulk(name);
         writer.bulk(value.as_bytes());
     }

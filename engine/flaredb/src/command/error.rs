@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use engine::NodeId;
 
-use crate::kv::LONG_STRING;
+use crate::kv::{LONG_STRING, glob};
 
 /// Arguments quoted in the error about an unknown command.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -49,6 +49,7 @@ impl CommandError {
             client and select the RESP protocol version at the same time";
         NO_PROTO = "NOPROTO unsupported protocol version";
         BAD_PROTO = "ERR Protocol version is not an integer or out of range";
+        HARD_PATTERN = glob::TOO_HARD;
         BAD_CURSOR = "ERR invalid cursor";
         UNKNOWN_CURSOR = "ERR invalid cursor: it has expired or is not from this node; restart the \
             scan from cursor 0";

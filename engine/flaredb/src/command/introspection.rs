@@ -2,7 +2,7 @@
 
 use super::lookup::{SPECS, find, find_sub};
 use super::{Action, Call, Category, CommandError, CommandResult, Spec, dispatch, docs, hints};
-use crate::kv::glob::matches;
+use crate::kv::glob::{Pattern, STEPS_MAX};
 use crate::resp::{Args, Writer};
 use crate::spec::{FLAG_NAMES, Keys, LOADING, Meta, STALE, tip};
 
@@ -53,9 +53,12 @@ fn list(call: &mut Call<'_>) -> CommandResult {
     if call.args.len() == 5 && call.is(2, "filterby") {
         let word = call.args.at(4).to_ascii_lowercase();
         let category = format!("@{}", String::from_utf8_lossy(&word));
+        let (mut pattern, mut steps, mut is_too_hard) = (Pattern::new(&word), STEPS_MAX, false);
         let keep = |(spec, name): &(&Spec, String)| {
             if call.is(3, "pattern") {
-                matches(&word, name.as_bytes())
+                let is_match = pattern.matches_within(name.as_bytes(), &mut steps);
+                is_too_hard |= is_match.is_none();
+                is_match == Some(true)
             } else {
                 call.is(3, "aclcat") && spec.categories().any(|name| name == category)
             }
@@ -65,6 +68,9 @@ fn list(call: &mut Call<'_>) -> CommandResult {
             return Err(CommandError::SYNTAX);
         }
         found.retain(keep);
+        if is_too_hard {
+            return Err(CommandError::HARD_PATTERN);
+        }
     } else if call.args.len() > 2 {
         return Err(CommandError::SYNTAX);
     }

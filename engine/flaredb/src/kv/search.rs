@@ -2,33 +2,30 @@
 
 use std::ops::ControlFlow;
 
-use super::glob::matches_within;
+use super::glob::{Pattern, STEPS_MAX};
 
 /// A page ends when so many steps were taken to match its pattern.
 const PAGE_STEPS: u64 = 1 << 20;
 
-/// No name may take more steps than this, about fifty milliseconds.
-const NAME_STEPS: u64 = 16 << 20;
-
 /// The search for names that match a pattern, for one page.
 pub(super) struct Search<'a> {
-    pattern: &'a [u8],
+    pattern: Pattern<'a>,
     steps: u64,
     failed: bool,
 }
 
 impl<'a> Search<'a> {
     pub(super) const fn new(pattern: &'a [u8]) -> Self {
-        Self { pattern, steps: 0, failed: false }
+        Self { pattern: Pattern::new(pattern), steps: 0, failed: false }
     }
 
     pub(super) fn finds(&mut self, name: &[u8]) -> bool {
-        if self.pattern == b"*" {
+        if self.pattern.matches_everything() {
             return true;
         }
-        let mut left = NAME_STEPS;
-        let matching = matches_within(self.pattern, name, &mut left);
-        self.steps += NAME_STEPS - left;
+        let mut left = STEPS_MAX;
+        let matching = self.pattern.matches_within(name, &mut left);
+        self.steps += STEPS_MAX - left;
         self.failed |= matching.is_none();
         matching == Some(true)
     }

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::answer::{ArrayWriter, behind, bulk, bulk_or_nil, error, integer, nil, old, status};
+use super::glob::TOO_HARD;
 use super::query::{KeyFilter, KeyKind, LifeUnit, Only, Query};
 use super::record::{Head, Record};
 use super::script::ExcerptQuery;
@@ -36,8 +37,6 @@ const SEARCHED_AT_ONCE: usize = 1000;
 pub(crate) const TOO_LONG: &str = "ERR the reply would be longer than 32 MiB; ask for less at once";
 
 const TOO_MANY: &str = "ERR no more than 100000 fields are drawn at once; ask for less";
-
-const TOO_HARD: &str = "ERR the pattern takes too long to match a name; use fewer stars";
 
 /// Why a query has no plain answer.
 enum Stop {

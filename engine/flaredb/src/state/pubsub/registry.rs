@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::inbox::{Frame, Inbox};
 use super::survey::Tally;
 use super::wire::{Kind, Message, Operation};
-use crate::kv::glob::matches_within;
+use crate::kv::glob::Pattern;
 
 /// The inboxes of a name's subscribers, by connection ID.
 type Inboxes = BTreeMap<u64, Arc<Inbox>>;
@@ -77,11 +77,19 @@ impl Registry {
         self.steps.set(self.steps.get() + steps as u64);
     }
 
-    /// Matches in time proportional to the channel name. `None` if the pattern needs more.
+    /// Matches a subscription's pattern against one channel.
     fn matches(&self, pattern: &[u8], channel: &[u8]) -> Option<bool> {
+        let mut pattern = Pattern::new(pattern);
+        let result = self.matches_parsed(&mut pattern, channel);
+        self.charge(pattern.parsed_bytes());
+        result
+    }
+
+    /// Matches in time proportional to the channel name. `None` if the pattern needs more.
+    fn matches_parsed(&self, pattern: &mut Pattern<'_>, channel: &[u8]) -> Option<bool> {
         let limit = 4096 + 16 * channel.len() as u64;
         let mut left = limit;
-        let result = matches_within(pattern, channel, &mut left);
+        let result = pattern.matches_within(channel, &mut left);
         self.charge((limit - left) as usize);
         result
     }
@@ -99,8 +107,10 @@ impl Registry {
                 tally.counts.extend(items.iter().map(count));
             }
             (Operation::List, patterns) => {
-                let is_wanted =
-                    |name: &&Vec<u8>| patterns.iter().all(|p| self.matches(p, name) == Some(true));
+                let mut patterns = Vec::from_iter(patterns.iter().copied().map(Pattern::new));
+                let is_wanted = |name: &&Vec<u8>| {
+                    patterns.iter_mut().all(|p| self.matches_parsed(p, name) == Some(true))
+                };
                 self.charge(names.len() * ITEM_STEPS);
                 tally.names.extend(names.keys().filter(is_wanted).cloned());
             }
