@@ -27,6 +27,8 @@ pub enum Plant {
     IncarnationsComparedByOrder,
     /// A rebuilt replica is not listed in the node's view.
     RebuildNotPublished,
+    /// A group waits for a busy node without limit.
+    UnboundedGrace,
 }
 
 /// Enables one bug, or none, on the calling thread.

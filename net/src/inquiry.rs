@@ -3,6 +3,9 @@
 //! An inquiry is a hello with zero shards, which no peer sends. The other node replies with its own
 //! hello and closes the connection, even if the asking node is not a member yet. Versions that
 //! predate inquiries reject such a hello.
+//!
+//! A running node sends an inquiry as a *busy notice*, to say that it is alive although one of its
+//! shards is stalled.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -18,6 +21,8 @@ use crate::session::{
 use crate::tls::Tls;
 use crate::versions::{FEATURE_VERSIONS, NodeVersions};
 
+/// The feature bit that makes an inquiry a busy notice.
+const BUSY: u32 = 1 << 12;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long [`ask_versions`] waits for the first reply, and then for the others.
 const REPLY_TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(250));
@@ -37,6 +42,19 @@ impl Hello {
             command_version: 0,
             key_groups: 0,
         }
+    }
+
+    /// Returns the busy notice of the process that sends this hello. Send it with [`inquire`].
+    #[must_use]
+    pub const fn busy_notice(&self) -> Self {
+        let inquiry = Self::inquiry(self.cluster_id, self.node);
+        Self { incarnation: self.incarnation, features: BUSY, ..inquiry }
+    }
+
+    /// Returns whether this hello is a busy notice.
+    #[must_use]
+    pub const fn is_busy_notice(&self) -> bool {
+        self.shards == 0 && self.features & BUSY != 0
     }
 
     /// Returns this node's reply if `theirs` is an inquiry from its cluster. Send it and close the

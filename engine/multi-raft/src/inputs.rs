@@ -99,6 +99,15 @@ impl<S: Storage> MultiRaft<S> {
         self.tell(group, |core| core.handle_applied(applied))
     }
 
+    /// Pauses or resumes the delivery of a group's committed entries; see
+    /// [`RaftCore::pause_apply`].
+    ///
+    /// # Errors
+    /// [`UnknownGroup`] if the group has no local replica.
+    pub fn pause_apply(&mut self, group: GroupId, is_paused: bool) -> Result<(), UnknownGroup> {
+        self.tell(group, |core| core.pause_apply(is_paused))
+    }
+
     /// Reports that the entries requested by [`raft_core::Event::Fetch`] are now readable.
     ///
     /// # Errors

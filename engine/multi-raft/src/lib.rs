@@ -63,6 +63,7 @@
 //! - Output is deterministic and never depends on hash table order.
 #![forbid(unsafe_code)]
 
+mod busy;
 mod covered;
 mod crowded;
 mod error;

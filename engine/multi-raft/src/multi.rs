@@ -7,6 +7,7 @@ use raft_core::{
     Config, GroupId, NodeId, Prefetcher, RaftCore, SharedConfs, Status, Storage, Tick,
 };
 
+use crate::busy::BusyNodes;
 use crate::covered::{Cover, Covers, before};
 use crate::crowded::PREFETCHED_SLOTS;
 use crate::error::{CreateError, UnknownGroup, Untouched};
@@ -63,6 +64,7 @@ pub struct MultiRaft<S: Storage> {
     pub(crate) timers: Timers,
     /// The heartbeats of whole nodes, if groups share any.
     pub(crate) covers: Option<Box<Covers>>,
+    pub(crate) busy: BusyNodes,
     receipts: Receipts,
     /// Elections under way.
     electing: u64,
@@ -91,6 +93,7 @@ impl<S: Storage> MultiRaft<S> {
             dirty: Vec::new(),
             timers: Timers::default(),
             covers: None,
+            busy: BusyNodes::default(),
             receipts: Receipts::default(),
             electing: 0,
             is_crowded: false,
@@ -187,6 +190,7 @@ impl<S: Storage> MultiRaft<S> {
     pub fn advance_to(&mut self, now: Tick) {
         let (ticks, touched) = (now.0.saturating_sub(self.now.0), self.touched);
         self.now = self.now.max(now);
+        self.busy.expire(self.now);
         let most = self.covers.as_ref().map_or(u64::MAX, |c| c.elections(self.electing));
         // Of groups that can elect somebody, as far as connections tell, and of the others: very
         // many that cannot keep nobody from it.
@@ -412,6 +416,7 @@ impl<S: Storage> MultiRaft<S> {
         if *cover != Cover::None {
             before(self.covers.as_deref(), core, (slot, *cover), self.now, nudge);
         }
+        self.busy.excuse(core, self.now);
         core.handle_time(self.now);
         let result = act(core);
         let is_steady = cover.fits(core)

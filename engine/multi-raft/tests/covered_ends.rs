@@ -243,3 +243,80 @@ fn the_first_beat_waits_for_the_next_tick() {
     }
     assert!(waits > 0 && nodes[0].replica(1).sleeps());
 }
+
+const GRACE: u64 = 10 * TIMEOUT;
+
+/// Returns three nodes whose group node 1 leads, quiesced or not.
+fn led(is_quiesced: bool) -> Vec<Node> {
+    let mut nodes = nodes(&config());
+    for node in nodes.iter_mut().filter(|_| !is_quiesced) {
+        let others = VOTERS.map(NodeId).into_iter().filter(|id| *id != node.id);
+        Vec::from_iter(others).into_iter().for_each(|id| node.multi.peer_up(id, false));
+    }
+    nodes[0].multi.campaign(G).unwrap();
+    pass(&mut nodes, &[0, 1, 2], 2 * TIMEOUT);
+    assert_eq!(nodes[0].replica(1).sleeps(), is_quiesced);
+    nodes
+}
+
+/// Runs only the nodes `on`, which hear on every tick that the others are busy.
+fn pass_beside_busy(nodes: &mut [Node], on: &[usize], ticks: u64) {
+    for _ in 0..ticks {
+        for (place, busy) in on.iter().flat_map(|p| (0..3).map(move |busy| (*p, busy))) {
+            let multi = &mut nodes[place].multi;
+            if !on.contains(&busy) {
+                multi.peer_busy(NodeId(busy as u64 + 1), multi.now(), GRACE);
+            }
+        }
+        pass(nodes, on, 1);
+    }
+}
+
+#[test]
+fn followers_wait_for_a_busy_leader_until_the_grace_period_ends() {
+    for is_quiesced in [true, false] {
+        let mut nodes = led(is_quiesced);
+        pass_beside_busy(&mut nodes, &[1, 2], GRACE);
+        assert!(nodes[1..].iter().all(|node| node.replica(1).follows(NodeId(1), Term(1))));
+        assert_eq!(nodes[1].replica(1).hangs(), is_quiesced);
+        pass_beside_busy(&mut nodes, &[1, 2], 4 * TIMEOUT);
+        assert!(nodes[1..].iter().any(|node| node.replica(1).role() == Role::Leader));
+    }
+}
+
+#[test]
+fn a_leader_waits_for_busy_followers_until_the_grace_period_ends() {
+    for is_quiesced in [true, false] {
+        let mut nodes = led(is_quiesced);
+        pass_beside_busy(&mut nodes, &[0], GRACE);
+        assert_eq!(nodes[0].replica(1).role(), Role::Leader);
+        assert_eq!(nodes[0].replica(1).sleeps(), is_quiesced);
+        pass_beside_busy(&mut nodes, &[0], TIMEOUT + 2);
+        assert_ne!(nodes[0].replica(1).role(), Role::Leader);
+    }
+}
+
+#[test]
+fn a_node_that_dies_while_busy_is_replaced_after_the_usual_timeout() {
+    for is_quiesced in [true, false] {
+        let mut nodes = led(is_quiesced);
+        pass_beside_busy(&mut nodes, &[1, 2], 3 * TIMEOUT);
+        pass(&mut nodes, &[1, 2], 2 * TIMEOUT);
+        assert!(nodes[1..].iter().any(|node| node.replica(1).term() > Term(1)));
+    }
+}
+
+#[test]
+fn busy_followers_do_not_extend_a_lease() {
+    let mut nodes = nodes(&Config { lease_ticks: 3, ..config() });
+    pass(&mut nodes, &[0, 1, 2], 5 * TIMEOUT);
+    let leader = (0..3).find(|place| nodes[*place].replica(1).role() == Role::Leader).unwrap();
+    let serves_alone = |node: &mut Node| {
+        node.multi.read_index(G, raft_core::ReadId(1)).unwrap();
+        node.settle();
+        node.reads.pop().is_some()
+    };
+    assert!(serves_alone(&mut nodes[leader]));
+    pass_beside_busy(&mut nodes, &[leader], 3);
+    assert!(!serves_alone(&mut nodes[leader]));
+}

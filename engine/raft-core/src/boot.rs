@@ -106,6 +106,7 @@ impl<S: Storage> RaftCore<S> {
             outbox: Outbox::default(),
             events: LazyVec::default(),
             fetching: false,
+            is_apply_paused: false,
             installing,
             stopped: false,
             polled: false,

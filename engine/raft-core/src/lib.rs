@@ -85,6 +85,7 @@ extern crate alloc;
 
 mod beat;
 mod boot;
+mod busy;
 mod conf_change;
 mod config;
 mod done;

@@ -39,7 +39,20 @@ impl<S: Storage> RaftCore<S> {
 
     #[inline]
     fn is_apply_due(&self) -> bool {
-        self.log.delivered < self.log.appliable() && !self.fetching && !self.is_installing()
+        let is_waiting = self.fetching || self.is_apply_paused;
+        self.log.delivered < self.log.appliable() && !is_waiting && !self.is_installing()
+    }
+
+    /// Pauses or resumes the delivery of committed entries. A host that applies them in steps
+    /// pauses while it has some left, which bounds its queue. Replication and reads continue.
+    pub fn pause_apply(&mut self, is_paused: bool) {
+        self.is_apply_paused = is_paused;
+    }
+
+    /// Returns the bytes of the log entries in memory. New entries stay until they are applied.
+    #[must_use]
+    pub fn cached_log_bytes(&self) -> usize {
+        self.log.held_bytes()
     }
 
     #[inline(always)]

@@ -61,6 +61,8 @@ pub struct RaftCore<S: Storage> {
     // Used in steady replication.
     /// Committed entries wait for the storage to fetch them.
     pub(crate) fetching: bool,
+    /// The host takes no committed entries for now.
+    pub(crate) is_apply_paused: bool,
     /// When the leader was heard last; meaningless without one.
     pub(crate) leader_heard: Tick,
     /// Until when a leader's lease may rest on this replica, if leases are on.

@@ -18,6 +18,7 @@ pub(crate) mod protocol;
 pub(crate) mod reply;
 pub(crate) mod report;
 pub(crate) mod request;
+pub(crate) mod slice;
 pub(crate) mod state_machine;
 pub(crate) mod transactions;
 pub(crate) mod view;

@@ -7,6 +7,7 @@ use super::error::RestoreError;
 use super::evaluation::EvaluationBatch;
 use super::mailbox::Mailbox;
 use super::request::Op;
+use super::slice::Slice;
 
 /// The size of a snapshot chunk, in bytes. Processing one takes well under a millisecond, even with
 /// page faults.
@@ -26,6 +27,9 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 pub trait StateMachine: 'static {
     /// Applies committed entries in order. Call [`ApplyBatch::next_entry`] until it returns `None`,
     /// and append one reply per entry.
+    ///
+    /// A slow entry delays the other groups of the shard, which keep their leaders for up to ten
+    /// election timeouts. They run between slow entries.
     fn apply(&mut self, batch: &mut ApplyBatch<'_>);
 
     /// Returns the command version that introduced `command`, or `u8::MAX` if the command is newer
@@ -255,6 +259,7 @@ pub struct ApplyBatch<'a> {
     entries: &'a [Entry],
     next: usize,
     replies: &'a mut Replies,
+    slice: Slice,
 }
 
 /// A batch ends once its replies exceed this many bytes. This also bounds memory on followers,
@@ -323,8 +328,18 @@ impl Replies {
 impl<'a> ApplyBatch<'a> {
     /// Creates a batch over `entries`. Clears `replies` and collects the replies in it.
     pub fn new(entries: &'a [Entry], replies: &'a mut Replies) -> Self {
+        Self::within(Slice::Unlimited, entries, replies)
+    }
+
+    /// Like [`ApplyBatch::new`], but the batch also ends when `slice` is spent.
+    pub(crate) fn within(slice: Slice, entries: &'a [Entry], replies: &'a mut Replies) -> Self {
         replies.clear();
-        Self { entries, next: 0, replies }
+        Self { entries, next: 0, replies, slice }
+    }
+
+    /// Returns what remains of the slice.
+    pub(crate) fn slice(&self) -> Slice {
+        self.slice
     }
 
     /// Returns the number of entries left.
@@ -333,7 +348,7 @@ impl<'a> ApplyBatch<'a> {
         self.entries.len() - self.next
     }
 
-    /// Returns the number of entries consumed. The size limit never blocks the first entry.
+    /// Returns the number of entries consumed. The limits never block the first entry.
     pub(crate) fn taken(&self) -> usize {
         self.next
     }
@@ -372,13 +387,14 @@ impl<'a> ApplyBatch<'a> {
     /// Returns the next entry and the buffer to append its reply to. The reply ends at the next
     /// call.
     ///
-    /// Returns `None` after the last entry, or once the replies exceed 16 MiB. Remaining entries
-    /// then arrive in another batch.
+    /// Returns `None` after the last entry, once the replies exceed 16 MiB, or after about 10 ms.
+    /// Remaining entries then arrive in another batch.
     pub fn next_entry(&mut self) -> Option<(LogId, &'a Bytes, &mut Vec<u8>)> {
         if self.next > 0 && self.replies.ends.len() < self.next {
             self.replies.ends.push(self.replies.bytes.len());
+            self.slice.charge();
         }
-        if self.replies.bytes.len() > BYTES_MAX {
+        if self.replies.bytes.len() > BYTES_MAX || self.next > 0 && self.slice.is_spent() {
             return None;
         }
         let Entry { id, data, .. } = self.entries.get(self.next)?;

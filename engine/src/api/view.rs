@@ -172,14 +172,16 @@ impl NodeView {
         write(&self.nodes).peer_addrs.insert(node, addrs);
     }
 
-    /// Returns the addresses to try for `node`, which the node table lists at `listed`. Returns
-    /// none if it is up to `node` to dial.
+    /// Like [`NodeView::addrs_of`], but returns none if it is up to `node` to dial.
     pub(crate) fn dial_addrs(&self, node: NodeId, listed: SocketAddr) -> Vec<SocketAddr> {
+        let dials = node > self.node || read(&self.nodes).peer_addrs.contains_key(&node);
+        if dials { self.addrs_of(node, listed) } else { Vec::new() }
+    }
+
+    /// Returns the addresses to try for `node`, which the node table lists at `listed`.
+    pub(crate) fn addrs_of(&self, node: NodeId, listed: SocketAddr) -> Vec<SocketAddr> {
         let nodes = read(&self.nodes);
         let all = &nodes.peer_addrs;
-        if node < self.node && !all.contains_key(&node) {
-            return Vec::new();
-        }
         let mut addrs = all.get(&node).cloned().unwrap_or_default();
         // A listed address that is now another node's would displace the connection to that node.
         let is_known = all.values().flatten().any(|addr| *addr == listed);

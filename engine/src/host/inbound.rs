@@ -86,6 +86,7 @@ impl Host {
             match self.handshakes.received(id, now, own, peers, versions, &mut self.sockets) {
                 HandshakeEvent::None => {}
                 HandshakeEvent::Refused => self.metrics.peers_refused.add(1),
+                HandshakeEvent::Busy(notice) => self.receive_busy_notice(&notice),
                 HandshakeEvent::Ours(hello) => {
                     let input = self.sockets.input(id).map(std::mem::take).unwrap_or_default();
                     self.adopt_peer(id, &hello, &input);

@@ -18,7 +18,7 @@ use std::time::Instant;
 use bytes::BytesMut;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded, unbounded};
 use net::{Hello, Secure};
-use raft_core::{GroupId, Index};
+use raft_core::{GroupId, Index, NodeId};
 use rustix::event::{EventfdFlags, eventfd};
 use wal::SegmentId;
 use wal::scrub::ScrubConfig;
@@ -54,6 +54,8 @@ pub(crate) enum ShardMessage {
     Corrupt(CorruptFile),
     /// The nodes of the cluster, from shard 0.
     Nodes(Arc<Vec<NodeSpec>>),
+    /// This peer is busy. `None` means that any peer may be.
+    PeerBusy(Option<NodeId>),
     /// A closure to run.
     Task(ShardTask),
     /// Starts the graceful shutdown.
@@ -322,6 +324,11 @@ impl Waker {
     /// drops that message.
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::Relaxed)
+    }
+
+    /// Whether the shard is running and does not wait for an event.
+    pub(crate) fn is_awake(&self) -> bool {
+        self.sleeping.load(Ordering::Relaxed) == AWAKE && !self.has_ended()
     }
 
     /// Queues the task in `slot` for a poll, and wakes the shard.

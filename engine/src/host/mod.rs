@@ -2,9 +2,12 @@
 //!
 //! One iteration, or *turn*, reaps completions, reports durable writes, receives frames, clients
 //! and mesh messages, advances time, and runs the shard. It then queues WAL writes ahead of sends
-//! and enters the kernel once. An embedder's tasks run after the input and after each delivery.
+//! and enters the kernel once. An embedder's tasks run after the input and after each delivery. The
+//! shard's backlog of slow work gets one slice after each turn.
 
 mod awaited;
+mod busy;
+mod dispatch;
 mod effects;
 pub(crate) mod handle;
 mod inbound;
@@ -42,7 +45,7 @@ use self::shutdown::{EndGuard, Shutdown};
 use self::sleep::Pacing;
 use self::yielding::YieldPolicy;
 use crate::api::reply::{Caller, ReplyTo, Request};
-use crate::api::request::{Op, Outcome, RequestError};
+use crate::api::request::{Op, Outcome};
 use crate::api::view::NodeView;
 use crate::io::catchup::{CatchUp, FetchRange};
 use crate::io::log::ShardLog;
@@ -50,7 +53,7 @@ use crate::io::ring::{Completion, Ring, TAG_NET, TAG_WAL};
 use crate::io::runtime::{EventLoop, Pause};
 use crate::io::snapshot::worker::Worker;
 use crate::io::versions::KnownVersions;
-use crate::shard::{Effects, Shard};
+use crate::shard::Shard;
 use crate::telemetry::metrics::ShardMetrics;
 use crate::telemetry::timings::Timings;
 use crate::transport::client::{ClientIo, Connections, Done};
@@ -208,6 +211,11 @@ impl Host {
                 return Ok(Pause::Stop);
             }
             self.yield_cpu(now);
+            if self.shard.has_backlog() {
+                // The output of the turn must not wait for the slice.
+                self.ring.submit();
+                self.with_shard(|shard, io| shard.run_backlog(io));
+            }
             let wait = if busy { Some(Duration::ZERO) } else { self.time_to_sleep(now) };
             if let Some(pause) = self.sleep(wait)? {
                 self.metrics.tasks().task_pauses.add(1);
@@ -240,6 +248,7 @@ impl Host {
         self.with_connections(Connections::resume);
         let mut more = false;
         for _ in 0..ROUNDS_PER_TURN {
+            let is_overdue = self.dispatch_requests();
             more = self.turn_shard();
             if self.work.outcomes.is_empty() && self.work.requests.is_empty() {
                 break;
@@ -249,6 +258,9 @@ impl Host {
             if self.run_tasks(&mut task_budget) && self.lease_ticks > 0 {
                 self.move_time(Instant::now());
                 more = true;
+            }
+            if is_overdue || self.shard.is_overdue() {
+                break;
             }
         }
         busy |= more || !self.work.outcomes.is_empty() || !self.work.requests.is_empty();
@@ -363,13 +375,6 @@ impl Host {
     }
 
     fn turn_shard(&mut self) -> bool {
-        let mut requests = std::mem::take(&mut self.work.requests);
-        self.handle.take_requests(&mut requests);
-        self.shard.prefetch_requests(requests.iter().map(|request| request.group));
-        for request in requests.drain(..) {
-            self.dispatch(request);
-        }
-        self.work.requests = requests;
         let more = self.with_shard(|shard, io| shard.turn(io));
         while let Some(packet) = self.shard.take_mail() {
             let caller = Caller::Mail { ticket: packet.ticket };
@@ -378,26 +383,6 @@ impl Host {
             self.work.requests.push(Request { group, op, reply_to, forward: true });
         }
         more
-    }
-
-    /// Routes a request to the shard that owns its group.
-    fn dispatch(&mut self, request: Request) {
-        let owner = self.view.shard_of(request.group);
-        if self.shutdown.refuses_requests() {
-            // Redirect the caller to the new leader, if there is one.
-            let leader = self
-                .view
-                .leader(request.group)
-                .filter(|leader| *leader != self.view.node() && self.view.is_connected(*leader));
-            let error =
-                leader.map_or(RequestError::Stopped, |leader| RequestError::NotLeader { leader });
-            self.with_shard(|_, io| io.reply(request.reply_to, Err(error)));
-        } else if owner == self.index {
-            self.with_shard(|shard, io| shard.request(request, io));
-        } else {
-            self.metrics.mesh_requests.add(1);
-            self.work.outgoing[owner].requests.push(request);
-        }
     }
 
     /// Delivers outcomes to this shard's callers, which may submit new requests.
@@ -457,6 +442,7 @@ impl Host {
                 ShardMessage::Scrub(config) => self.start_scrub(config),
                 ShardMessage::Corrupt(file) => self.replace_corrupt(file),
                 ShardMessage::Nodes(nodes) => self.take_nodes(&nodes),
+                ShardMessage::PeerBusy(node) => self.excuse_peers(node, self.shard.now()),
                 ShardMessage::Task(task) => {
                     self.pacing.note_closure();
                     (task.0)(&self.handle);

@@ -18,6 +18,7 @@ use super::repair::NodeRepair;
 use super::shutdown::{EndGuard, Shutdown};
 use super::sleep::Pacing;
 use super::tasks::Scheduler;
+use super::time::SLICE;
 use super::yielding::YieldPolicy;
 use super::{Host, Work};
 use crate::api::config::EngineConfig;
@@ -102,7 +103,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
     );
     let mut wal = wal;
     let catalogue = load_catalogue(index, &config, &mut wal, &recovered, &repair)?;
-    let mut shard = Shard::new(index, limits(&config), Arc::clone(&view));
+    let mut shard = Shard::new(index, limits(&config).with_slice(SLICE), Arc::clone(&view));
     shard.remember(&catalogue);
     shard.enable_repair(repair.incarnations, repair.is_automatic);
     shard.coalesce_heartbeats(&config, identity.incarnation);

@@ -7,7 +7,15 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::Host;
 use super::shutdown::Shutdown;
+use crate::api::slice::SliceLength;
 use crate::shard::{ticks_asleep, ticks_per_turn};
+
+/// The time slice for entries and reads. Its clock is read after each, so it is the coarse one.
+pub(super) const SLICE: SliceLength = SliceLength::Time(coarse_time, Duration::from_millis(10));
+
+fn coarse_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::MonotonicCoarse)).unwrap_or_default()
+}
 
 impl Host {
     /// Advances Raft time with the monotonic clock. A stall counts as one bounded step.
@@ -24,7 +32,12 @@ impl Host {
         } else {
             self.work.ticked + self.tick * u32::try_from(step).unwrap_or(u32::MAX)
         };
-        self.shard.advance_to(Tick(self.shard.now().0 + step));
+        let tick = Tick(self.shard.now().0 + step);
+        if passed > step {
+            // The peers had nothing to reply to, and their busy notices may be unread.
+            self.excuse_peers(None, tick);
+        }
+        self.shard.advance_to(tick);
         self.peers.advance_to(now, &self.view, &mut self.sockets);
         while let Some(peer) = self.peers.take_lost() {
             self.peer_disconnected(peer);

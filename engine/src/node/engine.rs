@@ -12,6 +12,7 @@ use super::client::Client;
 use super::inquiry;
 use super::listeners::Listeners;
 use super::prometheus::Metrics;
+use super::watchdog::Watchdog;
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::messenger::{MessageHandler, Messenger};
@@ -36,6 +37,7 @@ pub struct Engine {
     view: Arc<NodeView>,
     mesh: Mesh,
     threads: Vec<ShardThread>,
+    _watchdog: Option<Watchdog>,
 }
 
 /// Configures and starts a node. Created by [`Engine::builder`].
@@ -188,7 +190,7 @@ impl EngineBuilder {
         let versions = KnownVersions::open(&config.data, &own, previous, &reported, &view);
         let (mesh, receivers) =
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
-        let mut engine = Engine { view, mesh, threads: Vec::new() };
+        let mut engine = Engine { view, mesh, threads: Vec::new(), _watchdog: None };
         let stored = (identity, repair, versions);
         engine.spawn(config, stored, receivers, machines, listeners, node_messages)?;
         Ok(engine)
@@ -383,6 +385,9 @@ impl Engine {
         for _ in 0..self.threads.len() {
             reports.recv().map_err(|_| StartError::Thread("it exited early".into()))??;
         }
+        let (own, view) = (own_hello(0, &config, identity), Arc::clone(&self.view));
+        let watchdog = Watchdog::start(&config, &own, tls, view, self.mesh.clone());
+        self._watchdog = Some(watchdog.map_err(|error| StartError::Thread(error.to_string()))?);
         Ok(())
     }
 }

@@ -9,3 +9,4 @@ pub(crate) mod inquiry;
 mod listeners;
 pub(crate) mod offline;
 pub(crate) mod prometheus;
+mod watchdog;

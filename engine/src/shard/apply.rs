@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use multi_raft::MultiReady;
-use raft_core::{Applied, Entry, EntryKind, GroupId, LogId, Storage};
+use raft_core::{Applied, Entries, Entry, EntryKind, GroupId, LogId, Storage};
 
 use super::persist::{part_weight, weight};
 use super::prefetch::APPLY_BATCH;
@@ -14,6 +14,15 @@ use crate::api::state_machine::ApplyBatch;
 
 /// A commit latency sample is abandoned after this time: its write was lost.
 const TIMED_MAX: Duration = Duration::from_secs(10);
+
+/// How far a part of the committed entries was applied.
+pub(super) enum Progress {
+    Complete,
+    /// The slice is spent, and this part has entries left.
+    Interrupted(Entries),
+    /// The replica has stopped at a command that it does not support.
+    Stopped,
+}
 
 impl<S: Storage> Shard<S> {
     /// Runs [`Shard::apply`] and records its duration.
@@ -52,30 +61,66 @@ impl<S: Storage> Shard<S> {
                 self.prefetch_apply(&upcoming[..upcoming.len().min(APPLY_BATCH)]);
             }
             let Some((group, part)) = committed.next() else { break };
-            let (known, unknown) = part.split_at(self.supported_prefix(group, &part));
-            let unknown = unknown.first().map(|entry| entry.id);
-            if let Some(last) = known.last().map(|entry| entry.id) {
-                self.note_commit(group, last, io);
-                self.apply_part(group, known, io);
-                let bytes =
-                    if unknown.is_none() { part_weight(&part) } else { weight(known) } as u64;
-                // Releasing the entries lets the group's log reuse their memory.
-                drop(part);
-                self.finish_part(group, last, bytes, io);
-            }
-            if let Some(next) = unknown {
-                self.stop_outdated(group, next, io);
-                let parts = committed.as_slice().iter().take_while(|(g, _)| *g == group).count();
-                committed.by_ref().take(parts).for_each(drop);
+            match self.apply_part(group, part, 0, io) {
+                Progress::Complete => {}
+                Progress::Interrupted(part) => self.postpone_entries(group, part),
+                Progress::Stopped => {
+                    let parts = committed.as_slice().iter().take_while(|(g, _)| *g == group);
+                    let parts = parts.count();
+                    committed.by_ref().take(parts).for_each(drop);
+                }
             }
         }
     }
 
-    fn apply_part(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Effects) {
+    /// Applies the entries of `part` after the first `done`, until the slice is spent.
+    #[inline(always)]
+    pub(super) fn apply_part(
+        &mut self,
+        group: GroupId,
+        part: Entries,
+        done: usize,
+        io: &mut impl Effects,
+    ) -> Progress {
+        if self.slice.is_spent() {
+            return Progress::Interrupted(part);
+        }
+        let rest = &part[done..];
+        let (known, unknown) = rest.split_at(self.supported_prefix(group, rest));
+        let unknown = unknown.first().map(|entry| entry.id);
+        let applied = &known[..self.apply_entries(group, known, io)];
+        let last = applied.last().map(|entry| entry.id);
+        let bytes = if applied.len() == part.len() { part_weight(&part) } else { weight(applied) };
+        // Releasing the entries lets the group's log reuse their memory.
+        let left = (applied.len() < known.len()).then_some(part);
+        if let Some(last) = last {
+            self.finish_part(group, last, bytes as u64, io);
+        }
+        match (left, unknown) {
+            (Some(part), _) => Progress::Interrupted(part),
+            (None, None) => Progress::Complete,
+            (None, Some(next)) => {
+                self.stop_outdated(group, next, io);
+                Progress::Stopped
+            }
+        }
+    }
+
+    /// Returns how many entries were applied before the slice was spent.
+    fn apply_entries(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Effects) -> usize {
+        if let Some(last) = entries.last() {
+            self.note_commit(group, last.id, io);
+        }
+        let mut applied = 0;
         for run in entries.chunk_by(|a, b| a.kind == EntryKind::Normal && b.kind == a.kind) {
             let Entry { id, kind, .. } = run[0];
             match kind {
-                EntryKind::Normal => self.apply_commands(group, run, io),
+                EntryKind::Normal => {
+                    let left = self.apply_commands(group, run, io);
+                    if left > 0 {
+                        return applied + run.len() - left;
+                    }
+                }
                 // No-op entries do not reach the state machine.
                 EntryKind::NoOp => {}
                 EntryKind::ConfChange => {
@@ -85,7 +130,9 @@ impl<S: Storage> Shard<S> {
                     }
                 }
             }
+            applied += run.len();
         }
+        applied
     }
 
     /// Records that `bytes` more bytes of log, up to `last`, are applied.
@@ -117,10 +164,15 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Applies commands to one group, and serves pending reads at their positions in between.
-    fn apply_commands(&mut self, group: GroupId, mut rest: &[Entry], io: &mut impl Effects) {
-        self.metrics.entries_applied.add(rest.len() as u64);
-        while !rest.is_empty() {
-            let Some(mut replica) = self.replicas.get_mut(group) else { return };
+    /// Returns how many commands are left when the slice is spent.
+    fn apply_commands(
+        &mut self,
+        group: GroupId,
+        mut rest: &[Entry],
+        io: &mut impl Effects,
+    ) -> usize {
+        while !rest.is_empty() && !self.slice.is_spent() {
+            let Some(mut replica) = self.replicas.get_mut(group) else { return 0 };
             let mut count = rest.len();
             if self.pipelines.has_held() || !replica.reads_asked.is_empty() {
                 count = self.serve_reads_before(group, rest, io);
@@ -129,16 +181,19 @@ impl<S: Storage> Shard<S> {
                     _ => continue,
                 }
             }
-            let mut batch = ApplyBatch::new(&rest[..count], &mut self.replies);
+            let mut batch = ApplyBatch::within(self.slice, &rest[..count], &mut self.replies);
             replica.machine.apply(&mut batch);
             let applied;
             (applied, rest) = rest.split_at(batch.taken().max(1));
+            self.slice = batch.slice();
+            self.metrics.entries_applied.add(applied.len() as u64);
             if !replica.writes.is_empty() {
                 self.reply_to_applied(group, applied, io);
             } else if self.replies.has_deferrals() {
                 self.reply_to_applied(group, &[], io);
             }
         }
+        rest.len()
     }
 
     /// Serves the reads that precede `entries`. Returns how many entries precede the next read.

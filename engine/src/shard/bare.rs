@@ -5,6 +5,7 @@
 
 mod peer_shards;
 mod repair;
+mod stalls;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -325,6 +326,9 @@ impl<S: Storage> BareShard<S> {
 
     /// Runs one turn and passes its effects to `io`. Returns whether more work is ready.
     pub fn turn(&mut self, io: &mut impl ShardIo) -> bool {
+        if self.shard.has_backlog() {
+            self.shard.run_backlog(&mut Bridge(io));
+        }
         self.shard.turn(&mut Bridge(io))
     }
 

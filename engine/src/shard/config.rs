@@ -7,9 +7,12 @@ use raft_core::GroupId;
 
 use super::mail::packet_bytes_max;
 use crate::api::config::EngineConfig;
+use crate::api::slice::SliceLength;
 
 /// Maximum concurrent elections per shard.
 const ELECTIONS_MAX: u64 = 256;
+/// How much longer than usual a group waits for a busy node, in election timeouts.
+pub(crate) const BUSY_GRACE_TIMEOUTS: u32 = 10;
 
 /// The limits of a shard, with times in ticks.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +43,14 @@ pub(crate) struct ShardLimits {
     pub(super) has_log_budget: bool,
     /// The highest supported command version.
     pub(super) command_version: u8,
+    /// How long the shard applies entries and serves reads before it takes input again.
+    pub(super) slice: SliceLength,
+}
+
+impl ShardLimits {
+    pub(crate) fn with_slice(self, slice: SliceLength) -> Self {
+        Self { slice, ..self }
+    }
 }
 
 pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
@@ -56,6 +67,7 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         snapshot_log_bytes: config.snapshot_log_bytes,
         has_log_budget: config.log_space_bytes_max != u64::MAX,
         command_version: config.command_version,
+        slice: SliceLength::Unlimited,
         entry_bytes_max: core_config(config, GroupId(0)).entry_bytes_max,
         packet_bytes_max: packet_bytes_max(core_config(config, GroupId(0)).entry_bytes_max),
     }

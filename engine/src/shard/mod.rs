@@ -7,6 +7,7 @@
 //! apply, handle events and serve reads.
 
 mod apply;
+mod backlog;
 pub mod bare;
 mod config;
 mod cut;
@@ -43,8 +44,10 @@ use std::time::Duration;
 use multi_raft::{MultiRaft, MultiReady};
 use raft_core::{Config, GroupId, LogId, NodeId, Storage, Term, Tick};
 
+pub(crate) use self::config::{
+    BUSY_GRACE_TIMEOUTS, core_config, limits, ticks_asleep, ticks_per_turn,
+};
 use self::config::{ShardLimits, beat_config};
-pub(crate) use self::config::{core_config, limits, ticks_asleep, ticks_per_turn};
 use self::cut::Cuts;
 use self::deferred::Deferred;
 pub(crate) use self::effects::{Effects, Persisted};
@@ -70,6 +73,7 @@ use crate::api::error::StartError;
 use crate::api::protocol::TIMER;
 use crate::api::reply::{ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
+use crate::api::slice::Slice;
 use crate::api::state_machine::{Replies, StateMachine};
 use crate::api::view::NodeView;
 use crate::telemetry::metrics::ShardMetrics;
@@ -95,6 +99,9 @@ pub(crate) struct Shard<S: Storage> {
     answer_bytes: usize,
     /// Bytes of entries applied since the polls of the last full turn.
     short_turn_bytes: usize,
+    /// What remains of the latest slice for entries and reads.
+    slice: Slice,
+    backlog: backlog::Backlog,
     /// A reusable buffer for read replies.
     answer_scratch: Vec<u8>,
     /// Groups that received reads in this turn.
@@ -154,6 +161,8 @@ impl<S: Storage> Shard<S> {
             next_read: 0,
             answer_bytes: 0,
             short_turn_bytes: 0,
+            slice: Slice::Unlimited,
+            backlog: backlog::Backlog::default(),
             answer_scratch: Vec::new(),
             reads_open: Vec::new(),
             parked: BTreeSet::new(),

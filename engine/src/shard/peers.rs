@@ -1,9 +1,12 @@
 //! Input from peers: Raft messages, connection changes and delivery reports.
 
-use multi_raft::PeerShard;
-use raft_core::{GroupId, Message, NodeId, NodeMessage, SnapshotStatus, Storage, Term};
+use std::time::Duration;
 
-use super::{ControlMessage, Effects, Shard};
+use multi_raft::PeerShard;
+use raft_core::{GroupId, Message, NodeId, NodeMessage, SnapshotStatus, Storage, Term, Tick};
+
+use super::{BUSY_GRACE_TIMEOUTS, ControlMessage, Effects, Shard};
+use crate::plant::Plant;
 
 impl ControlMessage {
     /// Returns whether this shard of the receiving node must get the message.
@@ -29,7 +32,7 @@ impl<S: Storage> Shard<S> {
         }
         self.metrics.messages_received.add(1);
         let is_usual = match &message {
-            Message::AppendEntries(_) => !self.is_disk_behind(),
+            Message::AppendEntries(_) => !self.is_disk_behind() && self.backlog.is_empty(),
             Message::AppendEntriesReply(_) | Message::Heartbeat(_) | Message::HeartbeatReply(_) => {
                 true
             }
@@ -76,10 +79,10 @@ impl<S: Storage> Shard<S> {
             tracing::debug!(%group, %from, "rejected InstallSnapshot without snapshot data");
             return false;
         }
-        if self.is_disk_behind()
+        if (self.is_disk_behind() || self.is_apply_behind(group))
             && matches!(message, Message::AppendEntries(m) if !m.entries.is_empty())
         {
-            // The disk is behind. The leader resends the entries after this node's next reply.
+            // The leader resends the entries after this node's next reply.
             self.metrics.entries_deferred.add(1);
             return false;
         }
@@ -121,6 +124,21 @@ impl<S: Storage> Shard<S> {
         self.balance.lost(peer);
         self.raft.peer_shard_down(peer);
         self.close_forwarding(peer);
+    }
+
+    /// Reports that `node` is alive at tick `at`, although it may be silent.
+    pub(crate) fn peer_busy(&mut self, node: NodeId, at: Tick) {
+        let is_planted = Plant::UnboundedGrace.is_enabled();
+        self.raft.peer_busy(node, at, if is_planted { u64::MAX } else { self.busy_grace_ticks() });
+    }
+
+    /// Returns how much longer than usual a group waits for a busy node.
+    pub(crate) fn busy_grace(&self) -> Duration {
+        Duration::from_micros(self.busy_grace_ticks().saturating_mul(self.limits.tick_micros))
+    }
+
+    fn busy_grace_ticks(&self) -> u64 {
+        self.after_timeouts(BUSY_GRACE_TIMEOUTS.into()).0 - self.now.0
     }
 
     /// Reports that entries of `group` sent to `node` may have been lost. Generation 0 stands for

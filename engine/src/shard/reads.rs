@@ -106,16 +106,32 @@ impl<S: Storage> Shard<S> {
     pub(super) fn settle_reads(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, id, outcome) in ready.reads.drain(..) {
             self.finish_membership_check(group, id, outcome);
+            let has_backlog = self.backlog.contains(group);
             let Some(replica) = self.replica(group) else { continue };
             // A missing batch was served when a later entry committed, or rerouted when leadership
             // was lost.
             let Some(place) = replica.reads_asked.iter().position(|b| b.id == id) else { continue };
             match outcome {
+                // Earlier reads may be waiting for the group's next slice.
+                ReadOutcome::Ready { .. } if has_backlog => {
+                    replica.reads_asked[place].confirmed = true;
+                }
                 ReadOutcome::Ready { .. } => self.serve_confirmed(group, place, io),
                 ReadOutcome::Lost => {
                     let lost = replica.reads_asked.remove(place);
                     self.reroute(group, lost.into_iter().flat_map(|b| b.reads), io);
                 }
+            }
+        }
+    }
+
+    /// Continues with the confirmed reads of a group from the backlog.
+    pub(super) fn resume_reads(&mut self, group: GroupId, io: &mut impl Effects) {
+        let batches = self.replica(group).into_iter().flat_map(|r| r.reads_asked.iter());
+        for id in Vec::from_iter(batches.filter(|batch| batch.confirmed).map(|batch| batch.id)) {
+            let Some(replica) = self.replica(group) else { return };
+            if let Some(place) = replica.reads_asked.iter().position(|batch| batch.id == id) {
+                self.serve_confirmed(group, place, io);
             }
         }
     }
@@ -127,7 +143,13 @@ impl<S: Storage> Shard<S> {
         let batch = &mut replica.reads_asked[place];
         batch.confirmed = true;
         let mut reads = std::mem::take(&mut batch.reads);
-        for number in 0..reads.len() {
+        let count = reads.len();
+        for number in 0..count {
+            if self.slice.is_spent() {
+                reads.rotate_left(count - number);
+                self.backlog.enqueue(group);
+                break;
+            }
             if number % PREFETCH_READS == 0 {
                 self.prefetch(group, &reads);
             }
@@ -185,6 +207,7 @@ impl<S: Storage> Shard<S> {
             self.reply(read.reply_to, Ok(answer), io);
             None
         };
+        self.slice.charge();
         answer.clear();
         answer.shrink_to(SCRATCH_MAX);
         self.answer_scratch = answer;
@@ -217,7 +240,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         loop {
-            let Some(replica) = self.replica(group) else { return };
+            let Some(replica) = self.replicas.get_mut(group) else { return };
             let Some(batch) = replica.reads_asked.front_mut() else { return };
             let Some(read) = batch.reads.front() else {
                 replica.reads_asked.pop_front();
@@ -225,6 +248,10 @@ impl<S: Storage> Shard<S> {
             };
             let passed = next.is_some_and(|next| is_behind(read.floor, next));
             if !(batch.confirmed && read.floor.index <= applied || passed) {
+                return;
+            }
+            if self.slice.is_spent() {
+                self.backlog.enqueue(group);
                 return;
             }
             let Some(read) = batch.reads.pop_front() else { return };

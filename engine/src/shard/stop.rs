@@ -57,6 +57,7 @@ impl<S: Storage> Shard<S> {
             let id = write.id;
             self.fail_write(group, write, RequestError::Uncertain { id }, io);
         }
+        self.drop_backlog(group, io);
         self.fail_deferred(group, io);
         for reply_to in reads.chain(parked.into_iter().map(|p| p.reply_to)) {
             self.reject(group, reply_to, RequestError::Stopped, io);

@@ -7,6 +7,7 @@ use multi_raft::MultiReady;
 use raft_core::Storage;
 
 use super::{Effects, Shard};
+use crate::api::slice::Slice;
 
 /// Maximum Raft polls per turn. One poll can make more work ready: applying releases reads.
 const POLLS_PER_TURN: usize = 4;
@@ -22,6 +23,7 @@ impl<S: Storage> Shard<S> {
         }
         self.metrics.turns.add(1);
         self.answer_bytes = 0;
+        self.slice = Slice::Unlimited;
         if !self.prepare_poll(io) {
             return false;
         }
@@ -29,7 +31,7 @@ impl<S: Storage> Shard<S> {
         self.evaluate(io);
         self.request_read_indexes(io);
         let mut ready = std::mem::take(&mut self.ready);
-        let mut more = (0..POLLS_PER_TURN).all(|_| self.poll(&mut ready, io));
+        let mut more = (0..POLLS_PER_TURN).all(|_| self.is_overdue() || self.poll(&mut ready, io));
         self.ready = ready;
         self.short_turn_bytes = 0;
         // Writes that a pause has held back are proposed in the next turn.
@@ -47,14 +49,21 @@ impl<S: Storage> Shard<S> {
         self.balance_leaders();
         self.flush_control(io);
         more || !self.reads_open.is_empty()
+            || self.has_backlog()
             || self.has_evaluation_ready()
             || self.next_forwarding().is_some_and(|at| at <= self.now)
+    }
+
+    /// Whether the latest slice is spent, so that the host should send the output now.
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.slice.is_spent()
     }
 
     /// Whether short turns pay: the inputs concern different groups, whose state would leave the
     /// CPU cache before a full turn. They share the last full turn's budget for read replies.
     pub(crate) fn prefers_short_turns(&self) -> bool {
         self.raft.is_crowded()
+            && !self.is_overdue()
             && self.short_turn_bytes < SHORT_TURN_BYTES
             && self.answer_bytes <= self.limits.answer_bytes_max / 2
     }
@@ -96,6 +105,9 @@ impl<S: Storage> Shard<S> {
             self.fail(io);
             return false;
         }
+        if !ready.committed_entries.is_empty() || !ready.reads.is_empty() {
+            self.slice = self.limits.slice.start();
+        }
         self.apply_timed(ready, io);
         self.observe(ready, io);
         self.settle_reads(ready, io);
@@ -124,6 +136,7 @@ impl<S: Storage> Shard<S> {
     fn install_snapshots(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, snapshot) in ready.snapshots.drain(..) {
             self.hold_pending_reads(group);
+            self.drop_backlog(group, io);
             if self.install_snapshot(group, &snapshot, io) {
                 self.persistence.restart(group, snapshot.last);
                 continue;

@@ -27,7 +27,10 @@ impl MetricInfo {
 
 fn declared() -> impl Iterator<Item = &'static (&'static str, Kind)> {
     let kinds = [ShardMetrics::KINDS, MessagingMetrics::KINDS, TaskMetrics::KINDS];
-    kinds.into_iter().flatten().chain(PeerMetrics::KINDS).chain(ScrubMetrics::KINDS)
+    kinds
+        .into_iter()
+        .chain([StallMetrics::KINDS, PeerMetrics::KINDS, ScrubMetrics::KINDS])
+        .flatten()
 }
 
 /// The Prometheus type of a metric. The exported name of a counter ends in `_total`.
@@ -244,19 +247,43 @@ metrics! {
         /// Times the event loop paused so that the runtime could serve async tasks.
         task_pauses: Counter,
     } and {
+        stalls: StallMetrics,
+    } then stalls() -> StallMetrics
+}
+
+impl TaskMetrics {
+    fn stalls(&self) -> &StallMetrics {
+        &self.stalls
+    }
+}
+
+metrics! {
+    /// The counters of slow entries and reads.
+    pub(crate) StallMetrics {
+        /// Time slices spent on entries and reads that did not fit into an earlier one.
+        backlog_slices: Counter,
+        /// Iterations of the event loop that were seen to exceed an eighth of the election timeout.
+        shard_stalls: Counter,
+        /// Notices received that a shard of a peer is stalled.
+        busy_notices_received: Counter,
+    } and {
         scrub: ScrubMetrics,
     } then scrub() -> ScrubMetrics
 }
 
-impl TaskMetrics {
+impl StallMetrics {
     fn scrub(&self) -> &ScrubMetrics {
         &self.scrub
     }
 }
 
 impl ShardMetrics {
+    pub(crate) fn stalls(&self) -> &StallMetrics {
+        self.tasks().stalls()
+    }
+
     pub(crate) fn scrub(&self) -> &ScrubMetrics {
-        self.tasks().scrub()
+        self.stalls().scrub()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Input about peer connections. Each peer shard has its own sets, so a coalesced heartbeat counts
 //! only for the groups that its connection carries.
 
-use raft_core::{GroupId, NodeId, NodeMessage, Storage};
+use raft_core::{GroupId, NodeId, NodeMessage, Storage, Tick};
 
 use super::peer::Peer;
 use super::{Covers, PEERS_MAX};
@@ -12,6 +12,14 @@ impl Covers {
     /// The peer that carries `group` to `node`.
     pub(super) fn place(&self, node: NodeId, group: GroupId) -> Option<usize> {
         self.peers.iter().position(|p| p.id.serves(node, group))
+    }
+
+    /// Keeps the sets of a node that is busy at tick `at`, so that its groups stay quiesced.
+    pub(crate) fn excuse(&mut self, node: NodeId, at: Tick, grace_ticks: u64) {
+        for peer in self.peers.iter_mut().filter(|p| p.id.node() == node) {
+            peer.leading.excuse(at, grace_ticks);
+            peer.following.excuse(at, grace_ticks);
+        }
     }
 
     /// A shard of the node of `id` under another shard count.

@@ -27,6 +27,8 @@ pub(super) struct Following {
     /// The set is known in this epoch.
     known: bool,
     heard: Tick,
+    /// Until when the silence of the peer does not count, because it was busy.
+    excused: Tick,
     /// How many groups hang.
     pub(super) hanging: usize,
     /// Groups of the set that do not hang.
@@ -42,7 +44,12 @@ impl Following {
 
     /// When the peer counts as lost, if that matters to anybody.
     pub(super) fn deadline(&self, patience: u64) -> Option<Tick> {
-        (self.hanging > 0).then(|| Tick(self.heard.0.saturating_add(patience)))
+        (self.hanging > 0).then(|| Tick(self.heard.max(self.excused).0.saturating_add(patience)))
+    }
+
+    /// The peer is busy at tick `at`.
+    pub(super) fn excuse(&mut self, at: Tick, grace_ticks: u64) {
+        self.excused = at.min(Tick(self.heard.0.saturating_add(grace_ticks)));
     }
 
     /// Whether a beat begins another conversation: what hangs here does so on one that is over.

@@ -40,6 +40,8 @@ pub(super) struct Leading {
     sent: VecDeque<(u64, Tick)>,
     /// When anything of the peer was heard last.
     heard: Option<Tick>,
+    /// Until when the silence of the peer does not count, because it was busy.
+    excused: Tick,
     /// The run of the peer that answers in this epoch.
     run: Option<u64>,
 }
@@ -57,6 +59,7 @@ impl Leading {
             members: 0,
             sent: VecDeque::new(),
             heard: None,
+            excused: Tick(0),
             run: None,
         }
     }
@@ -82,7 +85,14 @@ impl Leading {
 
     /// Whether the peer was heard so recently.
     pub(super) fn is_alive(&self, now: Tick, patience: u64) -> bool {
-        self.heard.is_some_and(|heard| now.0 < heard.0.saturating_add(patience))
+        self.heard.is_some_and(|heard| now.0 < heard.max(self.excused).0.saturating_add(patience))
+    }
+
+    /// The peer is busy at tick `at`.
+    pub(super) fn excuse(&mut self, at: Tick, grace_ticks: u64) {
+        if let Some(heard) = self.heard {
+            self.excused = at.min(Tick(heard.0.saturating_add(grace_ticks)));
+        }
     }
 
     /// A sign of life.
@@ -98,7 +108,7 @@ impl Leading {
     /// When the peer counts as lost, if that matters to anybody.
     pub(super) fn deadline(&self, patience: u64) -> Option<Tick> {
         let heard = self.heard.filter(|_| self.is_needed())?;
-        Some(Tick(heard.0.saturating_add(patience)))
+        Some(Tick(heard.max(self.excused).0.saturating_add(patience)))
     }
 
     pub(super) fn is_overfull(&self) -> bool {

@@ -305,6 +305,7 @@ impl<S: Storage> MultiRaft<S> {
         };
         let Slot { core: Some(core), cover, .. } = &mut self.slots[slot as usize] else { return };
         if *cover == Cover::None && core.can_hang(id.node(), term) {
+            self.busy.excuse(core, self.now);
             core.handle_time(self.now);
             // Time may have ended the patience of this replica.
             if core.can_hang(id.node(), term) {

@@ -9,6 +9,7 @@ use crate::api::error::RestoreError;
 use crate::api::evaluation::EvaluationBatch;
 use crate::api::protocol::Ticket;
 use crate::api::reply::Caller;
+use crate::api::slice::SliceLength;
 use crate::api::state_machine::{Admission, ApplyBatch};
 use crate::api::view::{GroupSpec, NodeSpec};
 use crate::shard::effects::Persisted;
@@ -293,6 +294,7 @@ impl Member {
             packet_bytes_max: 1 << 10,
             snapshot_log_bytes: 1 << 20,
             command_version: 0,
+            slice: SliceLength::Unlimited,
         };
         let synced = std::time::Duration::ZERO;
         let view = NodeView::new(NodeId(id), 1, nodes.collect(), groups, 1, Some(synced));
@@ -378,6 +380,9 @@ impl Cluster {
         for place in 0..self.members.len() {
             let Member { shard, world, .. } = &mut self.members[place];
             shard.durable(world.mark);
+            if shard.has_backlog() {
+                shard.run_backlog(world);
+            }
             let more = shard.turn(world);
             let mut forwarded = Vec::new();
             shard.flush_forwarding(|to, bytes| {

@@ -1,5 +1,6 @@
 //! Three shards in one thread, with a network and logs made up: what callers are told, and when.
 
+mod backlog;
 mod cluster;
 mod evaluation;
 mod forward;

@@ -8,7 +8,7 @@ use crate::shard::snapshot::jobs::{Arrived, SnapshotEvent, SnapshotJob};
 use cluster::{Journal, MemLog};
 use raft_core::{ConfState, InstallSnapshot, Message, SnapshotMeta};
 
-fn meta(term: u64, index: u64) -> SnapshotMeta {
+pub(super) fn meta(term: u64, index: u64) -> SnapshotMeta {
     let conf = ConfState::of_voters([1, 2, 3].map(NodeId));
     SnapshotMeta { last: LogId::new(Term(term), Index(index)), conf }
 }
@@ -39,7 +39,7 @@ fn arrived(index: u64) -> Arrived {
 }
 
 /// Node 2 gets a snapshot of the leader and installs it.
-fn install(cluster: &mut Cluster, meta: &SnapshotMeta) {
+pub(super) fn install(cluster: &mut Cluster, meta: &SnapshotMeta) {
     let Member { shard, world, .. } = &mut cluster.members[1];
     let index = meta.last.index;
     let (from, term) = (NodeId(1), Term(1));

@@ -17,7 +17,7 @@ use crate::telemetry::metrics::{PeerMetrics, ShardMetrics};
 
 /// A connection is closed if a request gets no response for this long. The path is assumed broken
 /// even if TCP is still retransmitting.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(4);
+const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// Maximum queued bytes of bulk frames. Only one snapshot chunk is in flight at a time.
 pub(super) const BULK_BYTES_MAX: usize = 1 << 20;
@@ -64,6 +64,8 @@ pub(super) struct PeerConnection {
     pub(super) asking: bool,
     /// When the first request since the last received data was sent.
     pub(super) unheard_since: Option<Instant>,
+    /// Added to the timeout until data is received, because one side was busy.
+    pub(super) grace: Duration,
 }
 
 impl PeerConnection {
@@ -115,6 +117,7 @@ impl PeerConnection {
             hello: None,
             asking: false,
             unheard_since: None,
+            grace: Duration::ZERO,
         }
     }
 
@@ -171,8 +174,9 @@ impl PeerConnection {
         true
     }
 
-    pub(super) fn is_silent(&self, now: Instant) -> bool {
-        self.unheard_since.is_some_and(|since| since + SILENCE_MAX <= now)
+    /// Returns when the connection times out unless data is received.
+    pub(super) fn silence_deadline(&self) -> Option<Instant> {
+        self.unheard_since.map(|since| since + SILENCE_MAX + self.grace)
     }
 
     pub(super) fn up(&mut self, socket: SocketId, hello: &Hello) {
@@ -185,7 +189,7 @@ impl PeerConnection {
         self.bulk.clear();
         (self.beat, self.beat_reply) = (None, None);
         (self.features, self.hello) = (hello.features, Some(*hello));
-        (self.asking, self.unheard_since) = (false, None);
+        (self.asking, self.unheard_since, self.grace) = (false, None, Duration::ZERO);
     }
 
     pub(super) fn down(&mut self, own: NodeId, now: Instant) {

@@ -12,7 +12,7 @@ use net::{
 };
 use raft_core::NodeId;
 
-use super::connection::{PeerConnection, SILENCE_MAX, State};
+use super::connection::{PeerConnection, State};
 use super::{PeerConnections, PeerEvent};
 use crate::api::view::NodeView;
 use crate::telemetry::metrics::ShardMetrics;
@@ -72,7 +72,9 @@ impl PeerConnections {
                     sockets.close(*socket, false);
                     connection.down(self.own.node, now);
                 }
-                State::Up { socket } if connection.is_silent(now) => {
+                State::Up { socket }
+                    if connection.silence_deadline().is_some_and(|at| at <= now) =>
+                {
                     tracing::warn!(peer = %connection.peer.node(), "peer connection timed out");
                     sockets.close(*socket, false);
                     connection.down(self.own.node, now);
@@ -83,12 +85,19 @@ impl PeerConnections {
         }
     }
 
+    /// Lets the connections to a busy node stay silent for `grace` longer than usual.
+    pub(crate) fn extend_timeout(&mut self, node: NodeId, grace: Duration) {
+        for connection in self.connections.iter_mut().filter(|c| c.peer.node() == node) {
+            connection.grace = grace;
+        }
+    }
+
     /// Returns the next dial or timeout.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let deadlines = self.connections.iter().filter_map(|c| match &c.state {
             State::Down { again } => *again,
             State::Dialing { until, .. } | State::Handshaking { until, .. } => Some(*until),
-            State::Up { .. } => c.unheard_since.map(|since| since + SILENCE_MAX),
+            State::Up { .. } => c.silence_deadline(),
         });
         deadlines.min()
     }
@@ -170,6 +179,7 @@ impl PeerConnections {
         else {
             return Ok(PeerEvent::None);
         };
+        connection.grace = Duration::ZERO;
         if let Some(since) = connection.unheard_since.take() {
             metrics.stages.replicate.record(now.saturating_duration_since(since));
         }

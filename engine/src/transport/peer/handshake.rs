@@ -2,7 +2,7 @@
 //!
 //! Each must send one hello, and nothing else, within five seconds. It then becomes a peer
 //! connection of this shard, moves to the shard that the hello names, or is rejected. A hello
-//! with zero shards is an inquiry from a node that is about to start: it only gets a reply.
+//! with zero shards is an inquiry or a busy notice: it only gets a reply.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -35,6 +35,8 @@ pub(crate) enum HandshakeEvent {
     None,
     /// The connection was rejected and is being closed.
     Refused,
+    /// The hello is a busy notice from this cluster.
+    Busy(Hello),
     /// The connection belongs to this shard.
     Ours(Hello),
 }
@@ -111,7 +113,10 @@ impl Handshakes {
                     self.by_socket.remove(&id);
                     sockets.output(id).into_iter().for_each(|out| out.append(&mut reply));
                     sockets.close(id, true);
-                    return HandshakeEvent::None;
+                    return match hello.is_busy_notice() {
+                        true => HandshakeEvent::Busy(hello),
+                        false => HandshakeEvent::None,
+                    };
                 }
                 net::validate(&hello, own, peers).map(|()| hello).inspect_err(|refusal| {
                     // With the reply, the dialer finds and logs the same cause.

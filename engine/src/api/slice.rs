@@ -1,0 +1,52 @@
+//! Time slices for applying entries and serving reads.
+//!
+//! The shard checks its slice after each entry and each read, so a slice is overrun by at most one.
+
+use std::time::Duration;
+
+/// The length of a slice.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SliceLength {
+    Unlimited,
+    /// A duration on this clock, which must be cheap to read.
+    Time(fn() -> Duration, Duration),
+    /// A number of entries and reads, for simulations.
+    Steps(u32),
+}
+
+/// What remains of a slice.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Slice {
+    Unlimited,
+    Until(fn() -> Duration, Duration),
+    Steps(u32),
+    Spent,
+}
+
+impl SliceLength {
+    pub(crate) fn start(self) -> Slice {
+        match self {
+            Self::Unlimited => Slice::Unlimited,
+            Self::Time(clock, length) => Slice::Until(clock, clock() + length),
+            Self::Steps(steps) => Slice::Steps(steps),
+        }
+    }
+}
+
+impl Slice {
+    /// Records that an entry or a read is complete.
+    #[inline]
+    pub(crate) fn charge(&mut self) {
+        match self {
+            Self::Until(clock, end) if clock() > *end => *self = Self::Spent,
+            Self::Steps(0 | 1) => *self = Self::Spent,
+            Self::Steps(steps) => *steps -= 1,
+            Self::Until(..) | Self::Unlimited | Self::Spent => {}
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_spent(&self) -> bool {
+        matches!(self, Self::Spent)
+    }
+}

@@ -1,0 +1,59 @@
+//! Routes requests to the shards that own their groups.
+
+use std::collections::BTreeSet;
+
+use super::Host;
+use super::time::SLICE;
+use crate::api::protocol::TIMER;
+use crate::api::reply::Request;
+use crate::api::request::{Op, RequestError};
+use crate::api::slice::Slice;
+use crate::shard::Effects;
+
+impl Host {
+    /// Dispatches the queued requests. Stale reads run at once, so they share one slice: those that
+    /// do not fit stay queued, with the later requests of their groups. Returns whether any did.
+    pub(super) fn dispatch_requests(&mut self) -> bool {
+        let mut requests = std::mem::take(&mut self.work.requests);
+        self.handle.take_requests(&mut requests);
+        self.shard.prefetch_requests(requests.iter().map(|request| request.group));
+        let (mut slice, mut postponed, mut groups) = (None::<Slice>, Vec::new(), BTreeSet::new());
+        for request in requests.drain(..) {
+            let runs_at_once = matches!(request.op, Op::ReadHere(_))
+                && request.group != TIMER
+                && self.view.shard_of(request.group) == self.index;
+            let number = request.group.number();
+            if slice.is_some_and(|s| s.is_spent()) && (runs_at_once || groups.contains(&number)) {
+                groups.insert(number);
+                postponed.push(request);
+                continue;
+            }
+            let slice = runs_at_once.then(|| slice.get_or_insert_with(|| SLICE.start()));
+            self.dispatch(request);
+            slice.into_iter().for_each(Slice::charge);
+        }
+        requests.append(&mut postponed);
+        self.work.requests = requests;
+        !groups.is_empty()
+    }
+
+    /// Routes a request to the shard that owns its group.
+    fn dispatch(&mut self, request: Request) {
+        let owner = self.view.shard_of(request.group);
+        if self.shutdown.refuses_requests() {
+            // Redirect the caller to the new leader, if there is one.
+            let leader = self
+                .view
+                .leader(request.group)
+                .filter(|leader| *leader != self.view.node() && self.view.is_connected(*leader));
+            let error =
+                leader.map_or(RequestError::Stopped, |leader| RequestError::NotLeader { leader });
+            self.with_shard(|_, io| io.reply(request.reply_to, Err(error)));
+        } else if owner == self.index {
+            self.with_shard(|shard, io| shard.request(request, io));
+        } else {
+            self.metrics.mesh_requests.add(1);
+            self.work.outgoing[owner].requests.push(request);
+        }
+    }
+}
