@@ -23,6 +23,7 @@ use crate::queue::{Event, Queue};
 use crate::repair::Repair;
 use crate::reshard::Reshard;
 use crate::rng::Rng;
+use crate::stalls::Stalls;
 use crate::trace::Trace;
 use crate::turn::Effect;
 use crate::workload::Client;
@@ -69,6 +70,7 @@ pub(crate) struct Cluster {
     pub(crate) beyond: Option<Beyond>,
     pub(crate) new_disk: Option<NewDisk>,
     pub(crate) repair: Repair,
+    pub(crate) stalls: Option<Stalls>,
     /// When the faults ended.
     pub(crate) healed: Option<Nanos>,
     pub(crate) quiet: bool,
@@ -99,6 +101,7 @@ impl Cluster {
         let repair = Repair::new(scenario, &mut plan, &mut rng);
         let cores = (scenario.cores || scenario.cores_plant.is_some())
             .then(|| Cores::new(&mut plan, scenario.cores_plant, Rng::new(rng.next())));
+        let stalls = Stalls::new(scenario, &mut plan, &mut rng);
         let shards = (0..plan.nodes).map(|node| plan.shards_of(node)).collect();
         let network = Network::new(shards, Rng::new(rng.next()));
         let mut nodes: Vec<Node> =
@@ -154,6 +157,7 @@ impl Cluster {
             beyond: options.beyond.then(Beyond::default),
             new_disk: None,
             repair,
+            stalls,
             healed: None,
             quiet: false,
             served: BTreeMap::new(),
@@ -186,6 +190,7 @@ impl Cluster {
         }
         self.plan_new_disk();
         self.start_repair();
+        self.start_stalls();
         self.start_messaging();
         self.start_reshard();
         while let Some((at, event)) = self.queue.pop() {

@@ -55,6 +55,8 @@ struct Lane {
     bulk: Vec<u8>,
     asking: bool,
     unheard_since: Option<Nanos>,
+    /// Added to the timeout until data is received, because one side was busy.
+    grace: Nanos,
 }
 
 /// The lanes of one node. Times are of the node's own clock.
@@ -88,6 +90,7 @@ impl Lane {
             bulk: Vec::new(),
             asking: false,
             unheard_since: None,
+            grace: 0,
         }
     }
 
@@ -110,7 +113,7 @@ impl Lane {
         self.inbox = Inbox::new();
         self.bulk.clear();
         (self.beat, self.beat_reply) = (None, None);
-        (self.asking, self.unheard_since) = (false, None);
+        (self.asking, self.unheard_since, self.grace) = (false, None, 0);
     }
 
     fn down(&mut self, own: NodeId, now: Nanos) {
@@ -303,7 +306,9 @@ impl Lanes {
                     lane.down(own, now);
                 }
                 State::Up { conn, side }
-                    if lane.unheard_since.is_some_and(|at| at + SILENCE_MAX <= now) =>
+                    if lane
+                        .unheard_since
+                        .is_some_and(|at| at + SILENCE_MAX + lane.grace <= now) =>
                 {
                     wire.close(*conn, *side);
                     lane.down(own, now);
@@ -315,11 +320,22 @@ impl Lanes {
         down
     }
 
+    /// Lets the connections to `node`, or to all peers, stay silent for `grace` longer than usual.
+    /// Returns the peers of those that are established.
+    pub(crate) fn extend_timeouts(&mut self, node: Option<NodeId>, grace: Nanos) -> Vec<NodeId> {
+        let is_busy = |lane: &&mut Lane| lane.is_up() && node.is_none_or(|n| n == lane.peer.node());
+        let extend = |lane: &mut Lane| {
+            lane.grace = grace;
+            lane.peer.node()
+        };
+        self.lanes.iter_mut().filter(is_busy).map(extend).collect()
+    }
+
     pub(crate) fn next_deadline(&self) -> Option<Nanos> {
         let deadlines = self.lanes.iter().filter_map(|l| match &l.state {
             State::Down { again } => again.filter(|_| !self.never_again),
             State::Dialing { until, .. } | State::Greeting { until, .. } => Some(*until),
-            State::Up { .. } => l.unheard_since.map(|since| since + SILENCE_MAX),
+            State::Up { .. } => l.unheard_since.map(|since| since + SILENCE_MAX + l.grace),
         });
         deadlines.min()
     }
@@ -359,7 +375,7 @@ impl Lanes {
         }
         let own = self.own.node;
         let mut lane = self.lanes.iter_mut().find(|l| l.conn().is_some_and(|(c, _)| c == conn))?;
-        lane.unheard_since = None;
+        (lane.unheard_since, lane.grace) = (None, 0);
         let mut input = BytesMut::from(bytes);
         let mut came_up = false;
         if let State::Greeting { session, input: before, .. } = &mut lane.state {

@@ -56,6 +56,7 @@ mod reshard;
 mod rng;
 mod scenario;
 mod snapshots;
+mod stalls;
 mod trace;
 mod turn;
 mod visits;
@@ -76,6 +77,7 @@ pub use reshard::{
 };
 pub use reshard::{COLLECTION_PLANT_SEEDS, CollectionCounts};
 pub use scenario::{Scenario, ScenarioReport};
+pub use stalls::StallPlant;
 
 /// Virtual time, in nanoseconds since the start of the run.
 pub type Nanos = u64;

@@ -108,6 +108,9 @@ struct One {
     /// Run short turns between inputs, as crowded shards do; no effect with leases.
     #[arg(long)]
     short_turns: bool,
+    /// Also stall single shards, and end time slices after a few entries or reads.
+    #[arg(long)]
+    stalls: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -122,6 +125,7 @@ impl One {
         scenario.autopilot = self.autopilot;
         scenario.scripts = self.scripts;
         scenario.short_turns = self.short_turns;
+        scenario.stalls = self.stalls;
         let scenario = scenario
             .with_repair(self.repair)
             .with_messaging(messaging)
@@ -184,6 +188,9 @@ struct Many {
     /// Run short turns between inputs, as crowded shards do; no effect with leases.
     #[arg(long)]
     short_turns: bool,
+    /// Also stall single shards, and end time slices after a few entries or reads.
+    #[arg(long)]
+    stalls: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

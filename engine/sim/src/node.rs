@@ -58,6 +58,8 @@ pub(crate) enum Input {
         conn: u64,
     },
     News(SnapshotNews),
+    /// This peer is busy. `None` means that any peer may be.
+    PeerBusy(Option<NodeId>),
     Submit(Submission),
     MailOutcome {
         ticket: u64,

@@ -11,6 +11,7 @@ use crate::faults::Ending;
 use crate::network::Side;
 use crate::repair::RepairEvent;
 use crate::reshard::ReshardEvent;
+use crate::stalls::StallEvent;
 use crate::workload::Action;
 
 /// Something that happens.
@@ -72,6 +73,8 @@ pub(crate) enum Event {
     NewDisk { node: usize },
     /// An event of the repair scenario.
     Repair(RepairEvent),
+    /// An event of the stall scenario.
+    Stall(StallEvent),
     /// What went wrong ends.
     Mend(Ending),
     /// A node starts.

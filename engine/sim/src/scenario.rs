@@ -55,6 +55,10 @@ pub struct Scenario {
     /// Run short turns between messages and between durable batches, as crowded shards do. Has no
     /// effect with leases.
     pub short_turns: bool,
+    /// Also stall single shards, and end time slices after a few entries or reads.
+    pub stalls: bool,
+    /// The bug to plant in the handling of stalls, if any. Implies `stalls`.
+    pub stall_plant: Option<crate::StallPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -185,6 +189,9 @@ impl Scenario {
         flaredb::plant::set(self.reshard_plant);
         if let Some(plant) = self.repair_plant {
             engine::plant::set(plant.in_engine());
+        }
+        if self.stall_plant == Some(crate::StallPlant::UnboundedGrace) {
+            engine::plant::set(Some(engine::plant::Plant::UnboundedGrace));
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         engine::plant_switch::clear();

@@ -23,6 +23,7 @@ use crate::node::{Host, Input, TICK};
 use crate::oracle::Note;
 use crate::plant::Plant;
 use crate::queue::Event;
+use crate::stalls::StallPlant;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// How long a lease lasts, where there are any: a third of an election timeout.
@@ -46,7 +47,7 @@ impl Cluster {
         let of_log = |input: &Input| matches!(input, Input::Done { .. } | Input::Segment { .. });
         let learnt = host.inputs.iter().any(of_log);
         let poisoned = self.take_in(place, &mut host, clock, &mut effect);
-        move_time(&mut host, clock, self.nodes[place].suspended, self.lease_ticks());
+        self.move_time(&mut host, clock, self.nodes[place].suspended);
         let down = host.lanes.advance_to(clock, &mut self.wire());
         for peer in down {
             host.lane_down(peer);
@@ -129,6 +130,7 @@ impl Cluster {
                         shard.snapshot_news(news, io);
                     });
                 }
+                Input::PeerBusy(node) => host.excuse_peers(node, host.shard.now()),
                 Input::Request { ticket, group, action } => {
                     self.ask(place, host, ticket, group, &action, effect);
                 }
@@ -272,6 +274,7 @@ impl Cluster {
         group: raft_core::GroupId,
         mut message: Message,
     ) {
+        self.check_calm(from, &message);
         let others = (1..=self.plan.nodes as u64).map(NodeId);
         let other = others.clone().find(|n| *n != own && *n != from);
         let again = match (&message, self.plant) {
@@ -371,6 +374,22 @@ impl Cluster {
         began
     }
 
+    /// Raft's time follows the node's clock, but after a stall only in steps.
+    fn move_time(&self, host: &mut Host, clock: Nanos, slept: Nanos) {
+        // No lease may outlast time that is passed over, nor a sleep in which the clock stood still.
+        let woke = std::mem::replace(&mut host.slept, slept) < slept && self.plan.leases;
+        let passed = if woke { u64::MAX } else { clock.saturating_sub(host.ticked) / TICK };
+        let step = passed.min(ticks_per_turn(self.lease_ticks()));
+        let has_stalled = passed > step;
+        host.ticked = if has_stalled { clock } else { host.ticked + TICK * step };
+        let is_planted = has_stalled && self.has_stall_plant(StallPlant::StallTakesNoTime);
+        let now = Tick(host.shard.now().0 + if is_planted { 0 } else { step });
+        if has_stalled && self.stalls.is_some() {
+            host.excuse_peers(None, now);
+        }
+        host.shard.advance_to(now);
+    }
+
     fn lease_ticks(&self) -> u64 {
         if self.plan.leases { LEASE_TICKS } else { 0 }
     }
@@ -421,15 +440,4 @@ pub(crate) fn with_shard<R>(
         twice: std::collections::BTreeSet::new(),
     };
     act(&mut host.shard, &mut io)
-}
-
-/// Raft's time follows the node's clock, but after a stall only in steps.
-fn move_time(host: &mut Host, clock: Nanos, slept: Nanos, lease_ticks: u64) {
-    // No lease may outlast time that is passed over, nor a sleep in which the clock stood still.
-    let woke = std::mem::replace(&mut host.slept, slept) < slept && lease_ticks > 0;
-    let passed = if woke { u64::MAX } else { clock.saturating_sub(host.ticked) / TICK };
-    let step = passed.min(ticks_per_turn(lease_ticks));
-    host.ticked = if passed > step { clock } else { host.ticked + TICK * step };
-    let now = Tick(host.shard.now().0 + step);
-    host.shard.advance_to(now);
 }

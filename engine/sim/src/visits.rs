@@ -61,6 +61,7 @@ impl Cluster {
             Event::Lag => self.fall_behind(),
             Event::NewDisk { node } => self.replace_disk(node),
             Event::Repair(event) => self.repair_event(event),
+            Event::Stall(event) => self.stall_event(event),
             Event::Mend(ending) => self.mend(ending),
             Event::Start { node } if self.reshard.keeps_down(node) => {}
             Event::Start { node } => self.start(node),
@@ -229,6 +230,7 @@ impl Cluster {
         }
         self.hold(law);
         self.enable_repair(place);
+        self.limit_slices(place);
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use sim::{
     AutopilotPlant, CutPlant, MessagingPlant, Plant, RepairPlant, ReshardPlant, Scenario,
-    TransactionPlant,
+    StallPlant, TransactionPlant,
 };
 
 /// A value of `--plant`.
@@ -27,6 +27,7 @@ pub(crate) enum Bug {
     Transaction(TransactionPlant),
     Script(sim::ScriptPlant),
     Autopilot(AutopilotPlant),
+    Stall(StallPlant),
 }
 
 impl Bug {
@@ -37,6 +38,7 @@ impl Bug {
             Self::Collection(_) => sim::COLLECTION_PLANT_SEEDS,
             Self::Messaging(plant) => plant.seeds(),
             Self::Repair(_) => RepairPlant::SEEDS,
+            Self::Stall(_) => StallPlant::SEEDS,
             Self::Autopilot(_) => sim::AUTOPILOT_PLANT_SEEDS,
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,
@@ -54,6 +56,7 @@ impl Bug {
             | Self::Repair(_)
             | Self::Collection(_)
             | Self::Cut(_)
+            | Self::Stall(_)
             | Self::Autopilot(_) => false,
         }
     }
@@ -75,7 +78,8 @@ impl ValueEnum for Bug {
             let autopilot = AutopilotPlant::value_variants().iter().copied().map(Bug::Autopilot);
             let all = base.chain(messaging).chain(reshard).chain(cuts).chain(stamps);
             let collections = sim::CollectionPlant::value_variants().iter().copied();
-            all.chain(autopilot).chain(collections.map(Bug::Collection)).collect()
+            let stalls = StallPlant::value_variants().iter().copied().map(Bug::Stall);
+            all.chain(autopilot).chain(collections.map(Bug::Collection)).chain(stalls).collect()
         });
         &ALL
     }
@@ -88,6 +92,7 @@ impl ValueEnum for Bug {
             Self::Messaging(plant) => plant.to_possible_value(),
             Self::Repair(plant) => plant.to_possible_value(),
             Self::Autopilot(plant) => plant.to_possible_value(),
+            Self::Stall(plant) => plant.to_possible_value(),
             Self::Cut(plant) => plant.to_possible_value(),
             Self::Transaction(plant) => plant.to_possible_value(),
             Self::Script(plant) => plant.to_possible_value(),
@@ -109,6 +114,9 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         Some(Bug::Messaging(plant)) => scenario.messaging_plant = Some(plant),
         Some(Bug::Repair(plant)) => scenario.repair_plant = Some(plant),
         Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
+        Some(Bug::Stall(plant)) => {
+            (scenario.stall_plant, scenario.options.leases) = (Some(plant), true);
+        }
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
         Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),
         Some(Bug::Script(plant)) => scenario.script_plant = Some(plant),

@@ -43,7 +43,7 @@ pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
 
 /// What a seed finds with a fault planted. One that fails anyway finds nothing.
 fn finds(plant: Bug, seed: u64) -> Option<Failure> {
-    let leases = plant == Bug::Base(Plant::LeaseOutlivesStall);
+    let leases = matches!(plant, Bug::Base(Plant::LeaseOutlivesStall) | Bug::Stall(_));
     let mut sound = Scenario::from(Options { leases, ..Options::default() })
         .with_repair(matches!(plant, Bug::Repair(_)))
         .with_messaging(matches!(plant, Bug::Messaging(_)))
@@ -53,6 +53,7 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
         .with_transactions(plant.needs_transactions());
     sound.collections = matches!(plant, Bug::Collection(_));
     sound.autopilot = matches!(plant, Bug::Autopilot(_));
+    sound.stalls = matches!(plant, Bug::Stall(_));
     sound.scripts = matches!(plant, Bug::Script(_));
     if plant == Bug::Repair(RepairPlant::RebuildNotPublished) {
         // It needs a group that the configuration does not list.

@@ -46,6 +46,10 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     how += if scenario.reshard { " --reshard" } else { "" };
     how += if scenario.collections { " --collections" } else { "" };
     how += if scenario.short_turns { " --short-turns" } else { "" };
+    how += if scenario.stalls { " --stalls" } else { "" };
+    if let Some(plant) = scenario.stall_plant {
+        how += &format!(" --plant {}", name(plant));
+    }
     how += if scenario.cores { " --cores" } else { "" };
     if let Some(plant) = scenario.cores_plant {
         how += &format!(" --plant {}", name(plant));

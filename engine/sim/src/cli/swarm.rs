@@ -48,6 +48,7 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     scenario.autopilot = many.autopilot;
     scenario.scripts = many.scripts;
     scenario.short_turns = many.short_turns;
+    scenario.stalls = many.stalls;
     let scenario = if many.combined { scenario.combined() } else { scenario };
     let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();

@@ -6,7 +6,7 @@ use crate::network::Link;
 use crate::{NANOS_PER_MS, Nanos};
 
 impl Cluster {
-    pub(super) fn disturb_ways(&mut self, fault: Fault, node: usize, other: usize, lasts: Nanos) {
+    pub(crate) fn disturb_ways(&mut self, fault: Fault, node: usize, other: usize, lasts: Nanos) {
         let nodes = self.plan.nodes;
         let others = (0..nodes).filter(|n| *n != node);
         match fault {
