@@ -93,11 +93,22 @@ impl<'a> Items<'a> {
         self.len == 0
     }
 
+    /// The size of the items in RESP2, without the header of their array.
+    pub(crate) fn resp_bytes(&self) -> usize {
+        let bulk = |bytes: &[u8]| resp_header_bytes(bytes.len()) + bytes.len() + 2;
+        self.iter().map(|item| item.map_or(b"$-1\r\n".len(), bulk)).sum()
+    }
+
     /// Iterates over the items. `None` stands for nil.
     pub fn iter(&self) -> impl Iterator<Item = Option<&'a [u8]>> + use<'a> {
         let mut reader = Reader(self.bytes);
         (0..self.len).map(move |_| item(&mut reader).flatten())
     }
+}
+
+/// The size of the line that begins a RESP array or string of this length.
+pub(crate) fn resp_header_bytes(len: usize) -> usize {
+    4 + len.checked_ilog10().unwrap_or(0) as usize
 }
 
 fn item<'a>(reader: &mut Reader<'a>) -> Option<Option<&'a [u8]>> {

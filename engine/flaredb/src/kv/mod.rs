@@ -77,7 +77,7 @@ use engine::{
 };
 
 pub use answer::{Answer, Items};
-pub(crate) use answer::{changed_reply, failure, names_of};
+pub(crate) use answer::{changed_reply, failure, names_of, resp_header_bytes};
 pub(crate) use apply::LONG_STRING;
 pub use codec::List;
 pub use distributed::CutTransactions;

@@ -11,7 +11,7 @@ use engine::{LogId, Op};
 use super::answer::{COVERED, MOVED, behind, bulk_or_nil, error, integer, old, status};
 use super::apply::{LOOK_AHEAD, UNKNOWN_ENTRY};
 use super::codec::{header, put_value, start, take_value, with_stamp};
-use super::distributed::is_distributed;
+use super::distributed::{decode_read, is_distributed};
 use super::entry::{self, Step};
 use super::partition::Partition;
 use super::read::UNKNOWN_QUERY;
@@ -251,8 +251,8 @@ impl Kv {
         if is_for_partition && self.is_unchanged() {
             return self.partitions[0].answer(data, reply);
         }
-        if let Some((query::READ_KEYS, stamp, queries)) = header(data) {
-            self.read_keys(stamp, queries, reply);
+        if let Some((stamp, limit, queries)) = decode_read(data) {
+            self.read_keys(stamp, limit, queries, reply);
             return None;
         }
         if let Some((query::POLL, stamp, operands)) = header(data) {

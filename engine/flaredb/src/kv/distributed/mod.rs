@@ -13,6 +13,7 @@
 //! | logged read | A query that has to wait for locks |
 //! | timer | None |
 
+mod budget;
 mod cut;
 mod fetch;
 mod image;
@@ -28,6 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use engine::{Admission, GroupId, LogId, Op, RestoreError, Scope, TransactionStats, Transactions};
 
+pub(crate) use self::budget::{BudgetCheck, ReadBudget};
 pub use self::cut::CutTransactions;
 pub(super) use self::image::image_fields;
 use self::participant::Data;
@@ -35,7 +37,7 @@ pub(crate) use self::participant::{has_fetched_too_much, rerouted};
 pub(crate) use self::plan::{KEYS_MAX, Plan, is_over_limit};
 pub(super) use self::probe::run_by_key;
 pub(crate) use self::read::ReadRound;
-pub(super) use self::read::WriteIndex;
+pub(super) use self::read::{WriteIndex, decode_read};
 use super::answer::error;
 use super::apply::UNKNOWN_ENTRY;
 use super::checked::{ANNOUNCEMENT, SCRIPT_ANNOUNCEMENT};

@@ -41,13 +41,13 @@ const HALF: u8 = 0x82;
 const POP: u8 = 0x83;
 
 /// The size of all fetched values of a transaction.
-const FETCHED_BYTES_MAX: usize = 4 << 20;
+pub(super) const FETCHED_BYTES_MAX: usize = 4 << 20;
 /// The answers of one group. The rest of a message is for the errors that replace further ones.
 pub(super) const RESULT_BYTES_MAX: usize = 12 << 20;
 
 // Sessions cache this reply, so the text is replicated state and must not change.
-const FETCHED_TOO_MUCH: &str = "ERR the values that move between slots exceed 4 MiB; nothing was \
-                                changed. Give the keys one hash tag";
+pub(super) const FETCHED_TOO_MUCH: &str = "ERR the values that move between slots exceed 4 MiB; \
+                                           nothing was changed. Give the keys one hash tag";
 
 /// The group that did not own a key, if the reply says that the request must be routed again.
 pub(crate) fn rerouted(reply: &[u8]) -> Option<GroupId> {

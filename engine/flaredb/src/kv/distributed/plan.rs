@@ -14,7 +14,7 @@ use engine::{GroupId, Op, Part};
 
 use super::probe::{Probed, merge_streams};
 use crate::kv::answer::{ArrayWriter, changed, error, integer, is_error, status, written};
-use crate::kv::checked::{ReplyLimit, may_reply_long};
+use crate::kv::checked::{ReplyLimit, TRANSACTION_TOO_LONG, may_reply_long};
 use crate::kv::codec::{Reader, put_bytes, put_varint, start};
 use crate::kv::entry::{self, Life, Presence, SetAnswer, Step};
 use crate::kv::keys::Keys;
@@ -315,6 +315,10 @@ impl<'a> Plan<'a> {
             && !crate::plant::ScriptPlant::ConflictCached.is_enabled()
     }
 
+    pub(crate) fn has_session(&self) -> bool {
+        self.once.is_some()
+    }
+
     /// Whether the coordinator runs steps on copies of keys.
     pub(crate) fn fetches(&self) -> bool {
         !self.fetched.is_empty()
@@ -388,6 +392,11 @@ impl<'a> Plan<'a> {
         let first = self.steps.first().and_then(|step| Step::decode(&step.encoded));
         let Some(Step::Write(entry)) = first else { return false };
         Operation::of_request(entry).is_some_and(|operation| operation.blocks_on(reply))
+    }
+
+    /// The error for a read whose replies exceed the limit together.
+    pub(crate) fn too_long(&self) -> &'static str {
+        if self.form == Form::Exec { TRANSACTION_TOO_LONG } else { TOO_LONG }
     }
 
     /// The reply if a watched key has changed.

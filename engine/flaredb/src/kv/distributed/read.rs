@@ -7,14 +7,19 @@
 //!
 //! The query's operands are a list of queries. The reply is the version (8 bytes, little-endian)
 //! and the list of answers. It is `Changed` if the request must take locks instead.
+//!
+//! A second form of the query starts with a [limit](super::budget), as a varint. If the answers
+//! exceed it, the reply is their size as an integer. That leaves out locked keys, whose values may
+//! be outdated.
 
 use bytes::Bytes;
 use engine::Index;
 
+use super::budget::ReadBudget;
 use super::participant::{RESULT_BYTES_MAX, put_reroute};
 use super::plan::{Plan, READ_TOO_LONG};
-use crate::kv::answer::{ArrayWriter, VERSIONED, changed, error};
-use crate::kv::codec::{Reader, listing, with_stamp};
+use crate::kv::answer::{ArrayWriter, VERSIONED, changed, error, integer};
+use crate::kv::codec::{Operand, Reader, header, listing, with_stamp};
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::{Answer, Kv, query};
@@ -27,6 +32,39 @@ const BUCKETS: usize = 1024;
 const HEADER_BYTES: usize = 9;
 /// The index is dropped after this many entries without a read.
 const IDLE_ENTRIES: u64 = 1 << 16;
+/// The limit of the query that has none, which is the only one that older versions know.
+pub(super) const UNLIMITED: usize = usize::MAX;
+
+pub(super) fn encode_read<'q>(
+    stamp: u64,
+    limit: usize,
+    queries: impl Iterator<Item = &'q [u8]> + Clone,
+) -> Bytes {
+    match limit {
+        UNLIMITED => listing(query::READ_KEYS, stamp, &[], queries),
+        _ => listing(query::READ_KEYS_WITHIN, stamp, &[Operand::Varint(limit as u64)], queries),
+    }
+}
+
+/// Returns the timestamp, the limit and the list of queries.
+pub(in crate::kv) fn decode_read(data: &[u8]) -> Option<(u64, usize, &[u8])> {
+    let (operation, stamp, operands) = header(data)?;
+    let mut reader = Reader(operands);
+    let limit = match operation {
+        query::READ_KEYS => UNLIMITED,
+        query::READ_KEYS_WITHIN => usize::try_from(reader.varint()?).ok()?,
+        _ => return None,
+    };
+    Some((stamp, limit, reader.rest()))
+}
+
+/// Why a read has no answers.
+enum NoAnswers {
+    Moved,
+    NeedsLocks,
+    /// They have this many bytes.
+    OverLimit(usize),
+}
 
 /// When the slots of a replica were last written. Not replicated, and kept only while it is used.
 #[derive(Debug)]
@@ -58,38 +96,58 @@ impl WriteIndex {
 }
 
 impl Kv {
-    pub(in crate::kv) fn read_keys(&mut self, stamp: u64, queries: &[u8], reply: &mut Vec<u8>) {
+    pub(in crate::kv) fn read_keys(
+        &mut self,
+        stamp: u64,
+        limit: usize,
+        queries: &[u8],
+        reply: &mut Vec<u8>,
+    ) {
         if Reader(queries).list().is_some_and(|all| !self.reservations.admit(all, stamp, reply)) {
             return;
         }
         let start = reply.len();
-        if let Err(is_moved) = self.try_read_keys(stamp, queries, reply) {
-            reply.truncate(start);
-            if is_moved { put_reroute(reply, self.group) } else { changed(reply) }
+        let Err(cause) = self.try_read_keys(stamp, limit, queries, reply) else { return };
+        reply.truncate(start);
+        match cause {
+            NoAnswers::Moved => put_reroute(reply, self.group),
+            NoAnswers::NeedsLocks => changed(reply),
+            NoAnswers::OverLimit(bytes) => integer(reply, bytes as i64),
         }
     }
 
-    /// An error says whether a slot is not served here.
-    fn try_read_keys(&mut self, stamp: u64, queries: &[u8], out: &mut Vec<u8>) -> Result<(), bool> {
+    fn try_read_keys(
+        &mut self,
+        stamp: u64,
+        limit: usize,
+        queries: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), NoAnswers> {
         // A replica that was just restored does not know its log index.
-        let applied = Some(self.applied).filter(|index| index.0 > 0).ok_or(false)?;
+        let (applied, mut needs_locks) = (self.applied, self.applied.0 == 0);
         let new =
             || Box::new(WriteIndex { versions: [applied; BUCKETS], applied, last_read: applied });
-        self.write_index.get_or_insert_with(new).last_read = applied;
-        let versions = &self.write_index.as_ref().ok_or(false)?.versions;
+        if !needs_locks {
+            self.write_index.get_or_insert_with(new).last_read = applied;
+        }
         out.push(VERSIONED);
         let (head, mut version, mut answer) = (out.len(), Index(0), Vec::new());
         out.extend_from_slice(&[0; 8]);
         let mut answers = ArrayWriter::answers(out);
-        let mut read_bytes = 0;
-        for query in Reader(queries).list().ok_or(false)?.iter() {
-            let key = Keys::of_read(query).first().ok_or(false)?;
+        let (mut read_bytes, mut answer_bytes) = (0, 0);
+        for query in Reader(queries).list().ok_or(NoAnswers::NeedsLocks)?.iter() {
+            let key = Keys::of_read(query).first().ok_or(NoAnswers::NeedsLocks)?;
             let slot = slot_of(key);
-            let index = self.owner(slot).ok_or(true)?;
-            if self.is_locked(key) && !Plant::ReadIgnoresLock.is_enabled() {
-                return Err(false);
+            let index = self.owner(slot).ok_or(NoAnswers::Moved)?;
+            if needs_locks && limit == UNLIMITED {
+                break;
+            } else if self.is_locked(key) && !Plant::ReadIgnoresLock.is_enabled() {
+                needs_locks = true;
+                continue;
             }
-            version = version.max(versions[usize::from(slot) % BUCKETS]);
+            if let Some(writes) = &self.write_index {
+                version = version.max(writes.versions[usize::from(slot) % BUCKETS]);
+            }
             answer.clear();
             let mut shared = None;
             if read_bytes <= RESULT_BYTES_MAX {
@@ -104,9 +162,18 @@ impl Kv {
                 (shared, answer) = (None, Vec::new());
                 error(&mut answer, READ_TOO_LONG);
             }
+            let answer = shared.as_deref().unwrap_or(&answer);
             // The expiry of a key must be logged before it is reported.
-            let answer = Some(shared.as_deref().unwrap_or(&answer)).filter(|a| Answer::is_final(a));
-            answers.item(Some(answer.ok_or(false)?));
+            needs_locks |= !Answer::is_final(answer);
+            answer_bytes += answer.len();
+            if answer_bytes <= limit {
+                answers.item(Some(answer));
+            }
+        }
+        if answer_bytes > limit {
+            return Err(NoAnswers::OverLimit(answer_bytes));
+        } else if needs_locks {
+            return Err(NoAnswers::NeedsLocks);
         }
         out[head..head + 8].copy_from_slice(&version.0.to_le_bytes());
         Ok(())
@@ -119,17 +186,15 @@ pub(crate) struct ReadRound(Vec<Bytes>);
 
 impl ReadRound {
     /// The query for each group of a read-only plan.
-    pub(crate) fn queries(plan: &Plan<'_>, stamp: u64) -> Vec<Bytes> {
+    pub(crate) fn queries(plan: &Plan<'_>, budget: &ReadBudget, stamp: u64) -> Vec<Bytes> {
         let mut queries = vec![Vec::new(); plan.groups().len()];
         for step in &plan.steps {
             if let Some(Step::Read(query)) = Step::decode(&step.encoded) {
                 queries[step.part].push(query);
             }
         }
-        queries
-            .iter()
-            .map(|all| listing(query::READ_KEYS, stamp, &[], all.iter().copied()))
-            .collect()
+        let limited = queries.iter().zip(&budget.limits);
+        limited.map(|(all, limit)| encode_read(stamp, *limit, all.iter().copied())).collect()
     }
 
     /// Returns `None` if the request must take locks.

@@ -22,7 +22,7 @@ const TRY: u8 = 0x84;
 const TRY_OTHERWISE: u8 = 0x85;
 
 /// Added to each answer for its framing, and for numbers that gain digits before the commit.
-const STEP_BYTES: usize = 32;
+pub(super) const STEP_BYTES: usize = 32;
 
 // Sessions cache this reply, so the text is replicated state and must not change.
 const GROUP_TOO_LONG: &str = "ERR the replies from one group would exceed 12 MiB; nothing was \

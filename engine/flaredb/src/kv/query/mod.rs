@@ -45,6 +45,8 @@ pub(super) const EXCERPT: u8 = 29;
 pub(super) const POLL: u8 = 30;
 // Ends the reservations of a script. It is never logged either.
 pub(super) const RELEASE: u8 = 31;
+// `READ_KEYS` with a limit on its reply. It is never logged either.
+pub(super) const READ_KEYS_WITHIN: u8 = 32;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -94,6 +94,11 @@ impl<'a> ExcerptQuery<'a> {
         listing(EXCERPT, 0, &head, steps.iter().map(Vec::as_slice))
     }
 
+    /// Encodes the query for a whole value. It ignores reservations.
+    pub(in crate::kv) fn encode_whole(key: &[u8]) -> Bytes {
+        Self::encode(key, Claim::default(), Types::ALL, 0, &BTreeSet::new(), &[])
+    }
+
     pub(in crate::kv) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (EXCERPT, _, operands) = header(bytes)? else { return None };
         let mut reader = Reader(operands);

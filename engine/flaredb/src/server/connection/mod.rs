@@ -23,7 +23,7 @@ use budget::ReplyBudget;
 use clock::{DeferredRead, StalledRead};
 use forward::Forwarded;
 use order::Order;
-use reply_queue::{LONG_BYTES_MIN, is_behind};
+use reply_queue::{LONG_BYTES_MIN, is_behind, within_limit};
 use routing::{MovedRequest, Routing, is_probe};
 use runner::{Jobs, is_job};
 use timing::CommandTrace;
@@ -305,7 +305,8 @@ impl Connection {
             self.queue.pop_front();
             self.front += 1;
         } else {
-            self.waiting_bytes += length;
+            let outcome = if pending.writes { outcome } else { outcome.map(within_limit) };
+            self.waiting_bytes += outcome.as_ref().map_or(0, Bytes::len);
             pending.state = State::Known(outcome);
         }
         self.record_latency(&trace, context);

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use engine::{Outcome, ProtocolContext};
 
 use super::{Connection, Pending, State};
-use crate::kv::Answer;
+use crate::kv::{ANSWER_BYTES_MAX, Answer, TOO_LONG, failure, resp_header_bytes};
 use crate::resp::Writer;
 use crate::server::render;
 
@@ -27,6 +27,20 @@ fn long_value(outcome: &Outcome) -> Option<Bytes> {
     match Answer::decode(bytes)? {
         Answer::Bulk(value) => Some(bytes.slice_ref(value)),
         _ => None,
+    }
+}
+
+/// Replaces the answer to a read if it exceeds the reply limit in RESP. A group counts its own
+/// encoding, in which an empty item takes one byte instead of six.
+pub(super) fn within_limit(answer: Bytes) -> Bytes {
+    let may_exceed = answer.len() > ANSWER_BYTES_MAX / 6;
+    match Answer::decode(&answer).filter(|_| may_exceed) {
+        Some(Answer::Array(all) | Answer::Map(all) | Answer::Pairs(all))
+            if resp_header_bytes(all.len()) + all.resp_bytes() > ANSWER_BYTES_MAX =>
+        {
+            failure(TOO_LONG)
+        }
+        _ => answer,
     }
 }
 

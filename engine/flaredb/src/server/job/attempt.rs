@@ -4,10 +4,10 @@ use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
 use super::{Cluster, EAGER_MS, Next, WAIT_MS_MAX};
-use crate::kv::distributed::{Plan, ReadRound, rerouted};
+use crate::kv::distributed::{BudgetCheck, Plan, ReadBudget, ReadRound, rerouted};
 use crate::kv::handoff::Inspect;
 use crate::kv::script::is_reserved;
-use crate::kv::{Answer, EXCERPT_VERSION, Query, Write, changed_reply, routing};
+use crate::kv::{Answer, EXCERPT_VERSION, Query, Write, changed_reply, failure, routing};
 
 /// The round that is in flight.
 #[derive(Debug)]
@@ -18,6 +18,8 @@ enum Phase {
     Clock,
     /// Reads without locks, and the replies of the round before.
     Read(Option<ReadRound>),
+    /// Reads the sizes of the values that the transaction would fetch.
+    Sizes,
     Transaction,
     /// A request whose round trip paces the wait for a slot. Its reply may be a slot table.
     Probe,
@@ -35,6 +37,9 @@ pub(super) struct Attempt {
     avoids_locks: bool,
     /// A read replies after one round, which [`Attempt::confirm`] can confirm.
     is_unconfirmed: bool,
+    /// The request has a session that the node has added, so no reply is cached for it yet.
+    has_own_session: bool,
+    budget: ReadBudget,
     /// The owners of `slots` in the current attempt.
     routes: Vec<(u16, GroupId)>,
     phase: Phase,
@@ -52,9 +57,23 @@ impl Attempt {
     ) -> Self {
         // A batch of reads has the form of a write.
         let is_single = slots.len() == 1 && writes == matches!(op, Op::Write(_));
-        let (routes, phase) = (Vec::new(), Phase::Pause);
-        let (is_unconfirmed, since_ms) = (false, unix_ms);
-        Self { op, slots, is_single, writes, avoids_locks, is_unconfirmed, routes, phase, since_ms }
+        Self {
+            op,
+            slots,
+            is_single,
+            writes,
+            avoids_locks,
+            is_unconfirmed: false,
+            has_own_session: false,
+            budget: ReadBudget::default(),
+            routes: Vec::new(),
+            phase: Phase::Pause,
+            since_ms: unix_ms,
+        }
+    }
+
+    pub(super) fn with_own_session(self, has_own_session: bool) -> Self {
+        Self { has_own_session, ..self }
     }
 
     /// Makes a read without locks reply after one round, with values from different times.
@@ -67,7 +86,7 @@ impl Attempt {
     pub(super) fn confirm(&mut self, cluster: Cluster<'_>) -> Option<Next> {
         let Phase::Read(Some(_)) = self.phase else { return None };
         self.is_unconfirmed = false;
-        Some(Next::Send(queries(&self.plan(), cluster)))
+        Some(Next::Send(queries(&self.plan(), &self.budget, cluster)))
     }
 
     /// Sends the request on the current routes. No earlier round has had any effect.
@@ -100,9 +119,20 @@ impl Attempt {
         }
         let plan = self.plan();
         if plan.is_read_only() {
-            self.read(queries(&plan, cluster), None)
-        } else {
-            self.begin(plan.coordinator(), cluster)
+            let budget = ReadBudget::new(&plan);
+            let requests = queries(&plan, &budget, cluster);
+            self.budget = budget;
+            return self.read(requests, None);
+        }
+        // A client's retry must get its cached reply, whatever the keys hold now.
+        let may_refuse = self.has_own_session || !plan.has_session();
+        match may_refuse.then(|| plan.size_queries(cluster.unix_ms)).flatten() {
+            Some(queries) => {
+                let requests = to_groups(&plan, queries);
+                self.phase = Phase::Sizes;
+                Next::Send(requests)
+            }
+            None => self.begin(plan.coordinator(), cluster),
         }
     }
 
@@ -135,6 +165,10 @@ impl Attempt {
                 _ => unreachable!("only a read waits for the clock"),
             },
             Phase::Read(earlier) => self.after_read(earlier, replies, cluster),
+            Phase::Sizes => match Plan::refusal_of_sizes(&replies) {
+                Some(refusal) => Next::Finish(Ok(refusal)),
+                None => self.begin(self.plan().coordinator(), cluster),
+            },
             Phase::Transaction => Next::Finish(Ok(reply)),
             Phase::Probe => {
                 Inspect::merge_reply(&reply, cluster.table);
@@ -166,6 +200,13 @@ impl Attempt {
         {
             return Next::Finish(Ok(refusal.clone()));
         }
+        match self.budget.check(&replies) {
+            BudgetCheck::Proceed => {}
+            BudgetCheck::Repeat => {
+                return self.read(queries(&self.plan(), &self.budget, cluster), None);
+            }
+            BudgetCheck::TooLong => return Next::Finish(Ok(failure(self.plan().too_long()))),
+        }
         match (ReadRound::new(replies), earlier) {
             (Some(round), None) if !round.is_atomic() && self.is_unconfirmed => {
                 let reply = round.reply(&self.plan());
@@ -173,9 +214,10 @@ impl Attempt {
                 Next::Finish(Ok(reply))
             }
             (Some(round), None) if !round.is_atomic() => {
-                self.read(queries(&self.plan(), cluster), Some(round))
+                self.read(queries(&self.plan(), &self.budget, cluster), Some(round))
             }
             (Some(round), earlier) if earlier.as_ref().is_none_or(|e| round.confirms(e)) => {
+                drop(earlier);
                 Next::Finish(Ok(round.reply(&self.plan())))
             }
             _ if self.avoids_locks => Next::Finish(Ok(changed_reply())),
@@ -215,9 +257,12 @@ impl Attempt {
 }
 
 /// The requests of one round of reads.
-fn queries(plan: &Plan<'_>, cluster: Cluster<'_>) -> Vec<(GroupId, Op)> {
-    let queries = ReadRound::queries(plan, cluster.unix_ms).into_iter().map(Op::Read);
-    plan.groups().iter().copied().zip(queries).collect()
+fn queries(plan: &Plan<'_>, budget: &ReadBudget, cluster: Cluster<'_>) -> Vec<(GroupId, Op)> {
+    to_groups(plan, ReadRound::queries(plan, budget, cluster.unix_ms))
+}
+
+fn to_groups(plan: &Plan<'_>, queries: Vec<Bytes>) -> Vec<(GroupId, Op)> {
+    plan.groups().iter().copied().zip(queries.into_iter().map(Op::Read)).collect()
 }
 
 fn advance_clock(cluster: Cluster<'_>) -> Op {

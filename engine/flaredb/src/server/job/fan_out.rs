@@ -3,16 +3,23 @@
 //! A read covers every slot that it began with. If a leader has changed, the read is forwarded. If
 //! slots have moved to another group, the request follows them.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
 use super::{Cluster, Next, Outgoing, WAIT_MS_MAX, is_redirect, without_redirect};
 use crate::command::{KeyScan, Merge};
 use crate::kv::handoff::Inspect;
-use crate::kv::{ANSWER_BYTES_MAX, Answer, Query, TOO_LONG, Write, failure, query, routing};
+use crate::kv::{
+    ANSWER_BYTES_MAX, Answer, Query, TOO_LONG, Write, failure, query, resp_header_bytes, routing,
+};
 use crate::slots::{SlotSet, SlotTable};
 use crate::state::scans::ScanPage;
 use crate::state::topology::remote_leader;
+
+/// The pages of keys that may be in flight. Each has about 1 MiB at most.
+const PAGES_IN_FLIGHT_MAX: usize = 32;
 
 /// The latest request to one group.
 #[derive(Debug)]
@@ -99,8 +106,9 @@ pub(crate) struct FanOut {
     merge: Merge,
     /// Those for slots are disjoint, so there are at most as many as there are slots.
     requests: Vec<Request>,
-    /// The requests that have a final outcome.
-    done: usize,
+    /// The indexes of the requests that have yet to be sent.
+    unsent: VecDeque<usize>,
+    in_flight: usize,
     outcomes: Vec<(GroupId, Outcome)>,
     /// The requested page, for SCAN.
     page: Option<ScanPage>,
@@ -108,9 +116,11 @@ pub(crate) struct FanOut {
     last_slot: u16,
     /// Keys are gathered, page by page.
     key_scan: Option<KeyScan>,
-    /// Bytes and keys of these pages.
+    /// The size of these pages in RESP, and their keys.
     bytes: usize,
     keys: usize,
+    /// The reply is an error, so further pages are useless.
+    has_failed: bool,
     /// A redirect is a failure to forward, and a SCAN cursor stays valid.
     hides_redirects: bool,
     since_ms: u64,
@@ -122,12 +132,14 @@ impl FanOut {
             merge,
             outcomes: Vec::with_capacity(requests.len()),
             requests,
-            done: 0,
+            unsent: VecDeque::new(),
+            in_flight: 0,
             page: None,
             last_slot: 0,
             key_scan: None,
             bytes: 0,
             keys: 0,
+            has_failed: false,
             hides_redirects: false,
             since_ms: 0,
         }
@@ -193,17 +205,25 @@ impl FanOut {
             if self.hides_redirects { outcome.map_err(without_redirect) } else { outcome };
         let overdue = cluster.unix_ms.abs_diff(self.since_ms) > WAIT_MS_MAX;
         let next = self.add(index, outcome, cluster.table, overdue);
-        if self.done < self.requests.len() {
-            self.send(next)
-        } else {
-            Next::Finish(Ok(Bytes::new()))
-        }
+        self.in_flight -= 1;
+        self.send(next)
     }
 
-    fn send(&self, indexes: impl IntoIterator<Item = usize>) -> Next {
+    /// Queues requests, and sends as many as may be in flight.
+    fn send(&mut self, indexes: impl IntoIterator<Item = usize>) -> Next {
+        self.unsent.extend(indexes);
+        let mut count = self.unsent.len();
+        if self.key_scan.is_some() {
+            count =
+                if self.has_failed { 0 } else { count.min(PAGES_IN_FLIGHT_MAX - self.in_flight) };
+        }
+        self.in_flight += count;
+        if self.in_flight == 0 {
+            return Next::Finish(Ok(Bytes::new()));
+        }
         let outgoing =
             |index: usize| self.requests[index].outgoing(index, self.requests[index].op());
-        Next::Continue(indexes.into_iter().map(outgoing).collect())
+        Next::Continue(self.unsent.drain(..count).map(outgoing).collect())
     }
 
     /// Adds the outcome of the request at `index`. Returns the indexes of the requests to submit
@@ -235,7 +255,6 @@ impl FanOut {
             // Forwarding would count the group once per replica. Only SCAN may repeat keys.
             Err(error) if is_read && is_redirect(error) && in_election && self.page.is_none() => {
                 if matches!(error, RequestError::NotLeader { .. }) {
-                    self.done += 1;
                     return Vec::new();
                 }
                 // Without a replica here, no node is known to report these slots.
@@ -249,8 +268,8 @@ impl FanOut {
             Err(RequestError::Uncertain { .. }) if is_read => Err(RequestError::NoLeader),
             Err(error) => Err(error),
         };
+        self.has_failed |= outcome.is_err();
         self.outcomes.push((request.group, outcome));
-        self.done += 1;
         Vec::new()
     }
 
@@ -266,15 +285,13 @@ impl FanOut {
         self.last_slot = covered.range_from(0).map_or(0, |range| range.last);
         request.slots = covered;
         let mut next = Vec::new();
-        match self.next_page(&answer) {
-            Some(op) => {
-                self.requests[index].op = op;
-                next.push(index);
-            }
-            None => self.done += 1,
+        if let Some(op) = self.next_page(&answer) {
+            self.requests[index].op = op;
+            next.push(index);
         }
         self.outcomes.push((group, Ok(answer)));
-        if self.bytes > ANSWER_BYTES_MAX {
+        if resp_header_bytes(self.keys) + self.bytes > ANSWER_BYTES_MAX {
+            self.has_failed = true;
             self.outcomes = vec![(group, Ok(failure(TOO_LONG)))];
         }
         if self.page.is_none() && !rest.is_empty() {
@@ -313,10 +330,9 @@ impl FanOut {
         let Some(Answer::Page { next, items }) = Answer::decode(answer) else {
             return None;
         };
-        self.bytes += answer.len();
+        self.bytes += items.resp_bytes();
         self.keys += items.len();
-        let more = self.keys < key_scan.limit && self.bytes <= ANSWER_BYTES_MAX;
-        next.filter(|_| more).map(|from| key_scan.page(from))
+        next.filter(|_| self.keys < key_scan.limit).map(|from| key_scan.page(from))
     }
 
     /// All keys that were gathered, no more than were wanted.

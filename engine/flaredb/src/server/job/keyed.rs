@@ -73,7 +73,8 @@ impl KeyedJob {
     }
 
     fn send(&mut self, op: Op, stage: Stage, cluster: Cluster<'_>) -> Next {
-        let mut attempt = Attempt::new(op, self.slots.clone(), self.writes, false, cluster.unix_ms);
+        let mut attempt = Attempt::new(op, self.slots.clone(), self.writes, false, cluster.unix_ms)
+            .with_own_session(matches!(stage, Stage::Numbered(_)));
         let next = attempt.start(cluster);
         self.running = Some((attempt, stage));
         self.follow(next, cluster)
