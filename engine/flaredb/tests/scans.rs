@@ -10,7 +10,9 @@ use bytes::Bytes;
 use common::{Host, NODE, OTHER, settings, show};
 use engine::{GroupId, Op, RequestError, StateMachine};
 use flaredb::Server;
+use flaredb::kv::handoff::Control;
 use flaredb::resp::reply::Reply;
+use flaredb::slots::SlotRange;
 
 fn filled(groups: usize, keys: usize) -> Host {
     let mut host = Host::new(groups);
@@ -164,4 +166,69 @@ fn the_losers_of_an_election_do_not_count_its_group() {
     host.view.note_leader(GroupId(1), None);
     assert_eq!(show(&call(&mut host, "DBSIZE")), ":0");
     assert_eq!(show(&call(&mut host, "KEYS *")), "[]");
+}
+
+fn move_slots(host: &mut Host, from: u64, to: u64, first: u16, last: u16) {
+    let (to, range) = (GroupId(to), SlotRange { first, last });
+    let job = Control::Start { to, range, retire: false, batch_bytes: Control::BATCH_BYTES };
+    host.apply(GroupId(from), &job.encode()).unwrap();
+    while host.deliver_mail() {}
+}
+
+/// Counts the requests that a command makes.
+fn requests(host: &mut Host, command: &str) -> usize {
+    let mut client = host.connect();
+    client.feed(host, format!("{command}\r\n").as_bytes());
+    std::iter::from_fn(|| client.step(host).then_some(())).count()
+}
+
+/// Counts the keys, pages and requests of a scan, which must repeat no key.
+fn cost_of_scan(host: &mut Host) -> [usize; 3] {
+    let (mut seen, mut cursor, mut pages, mut sent) = (BTreeSet::new(), 0, 0, 0);
+    while pages == 0 || cursor != 0 {
+        let command = format!("SCAN {cursor} COUNT 1000");
+        (pages, sent) = (pages + 1, sent + requests(host, &command));
+        cursor = page(host, &command, &mut seen);
+    }
+    [seen.len(), pages, sent]
+}
+
+#[test]
+fn adjacent_slots_that_moved_one_by_one_add_no_pages_or_requests() {
+    let mut host = filled(2, 3500);
+    (0..300).for_each(|slot| move_slots(&mut host, 1, 2, slot, slot));
+    assert_eq!((cost_of_scan(&mut host), requests(&mut host, "KEYS *")), ([3500, 4, 6], 2));
+}
+
+#[test]
+fn scattered_slots_add_no_pages() {
+    let mut host = filled(2, 3500);
+    (1..=300).for_each(|n| move_slots(&mut host, 1, 2, n * 27, n * 27));
+    assert_eq!(cost_of_scan(&mut host)[..2], [3500, 4]);
+    // The scope now has 301 ranges.
+    host.view.note_leader(GroupId(2), Some(OTHER));
+    assert_eq!(cost_of_scan(&mut host)[1], 2);
+    host.view.note_leader(GroupId(2), Some(NODE));
+    // One partition now surrounds the others, in the same group and with the same epoch.
+    move_slots(&mut host, 1, 2, 0, 8191);
+    assert_eq!(cost_of_scan(&mut host)[..2], [3500, 4]);
+}
+
+#[test]
+fn a_scan_misses_no_key_while_slots_move_between_its_pages() {
+    let (mut host, mut seen, mut cursor) = (filled(3, 2000), BTreeSet::new(), 0);
+    for n in 0u64.. {
+        let (first, length) = ((n * 7919 % 16_000) as u16, [0, 3, 40, 380][n as usize % 4]);
+        let from = host.server.slot_table().group_of(first).0;
+        move_slots(&mut host, from, (from + n % 2) % 3 + 1, first, first + length);
+        if n >= 100 {
+            let mut keys = BTreeSet::new();
+            cursor = page(&mut host, &format!("SCAN {cursor} COUNT {}", 1 + n % 90), &mut keys);
+            seen.append(&mut keys);
+            if cursor == 0 {
+                break;
+            }
+        }
+    }
+    assert_eq!(seen.len(), 2000);
 }

@@ -86,7 +86,7 @@ pub use export::Held;
 pub(crate) use hash::hash;
 pub(crate) use hash::{PLACE_BITS, SCAN_BUCKET_BITS};
 pub use query::Query;
-pub(crate) use read::{ANSWER_BYTES_MAX, TOO_LONG};
+pub(crate) use read::{ANSWER_BYTES_MAX, PAGE_BYTES, SCAN_COUNT_MAX, TOO_LONG};
 pub use sessions::session_number;
 pub(crate) use time::later;
 pub(crate) use transaction::{ABSENT, restored};

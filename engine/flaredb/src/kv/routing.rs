@@ -66,12 +66,12 @@ pub(crate) fn overtaken() -> Bytes {
     super::failure("ERR not executed: the slot moved while the command was in flight")
 }
 
-fn put_moved(reply: &mut Vec<u8>, request: &[u8]) {
+pub(super) fn put_moved(reply: &mut Vec<u8>, request: &[u8]) {
     reply.push(MOVED);
     reply.extend_from_slice(request);
 }
 
-fn put_covered(reply: &mut Vec<u8>, slots: &SlotSet) {
+pub(super) fn put_covered(reply: &mut Vec<u8>, slots: &SlotSet) {
     reply.push(COVERED);
     put_value(reply, slots);
 }
@@ -312,15 +312,10 @@ impl Kv {
             (query::READ_SLOTS, _, operands) => {
                 let (slots, inner) = take_value::<SlotSet>(operands)?;
                 let (_, query) = Query::decode(inner)?;
-                let covered = match query {
-                    // A page comes from one partition.
-                    Query::Scan { .. } => self
-                        .owner(slots.first()?)
-                        .map(|index| self.partitions[index].descriptor.slots.intersection(&slots)),
-                    Query::Size => Some(slots.intersection(&self.slots())),
-                    _ => return None,
-                };
-                match covered.filter(|covered| !covered.is_empty()) {
+                if query != Query::Size {
+                    return self.scan_slots(&slots, query, data, stamp, reply);
+                }
+                match Some(slots.intersection(&self.slots())).filter(|it| !it.is_empty()) {
                     Some(slots) => self.answer_for_slots(Some(&slots), query, data, stamp, reply),
                     None => put_moved(reply, data),
                 }
@@ -357,12 +352,12 @@ impl Kv {
         if let Some(slots) = slots {
             put_covered(reply, slots);
         }
-        match (query, &parts[..]) {
-            (Query::Size, _) => {
+        match query {
+            Query::Size => {
                 let sizes = parts.iter().map(|(p, slots, time)| p.count_live(*time, slots));
                 integer(reply, sizes.sum::<usize>() as i64);
             }
-            (Query::Random(from), _) => {
+            Query::Random(from) => {
                 let rotated = parts.iter().cycle().skip(from as usize % parts.len().max(1));
                 let found = rotated
                     .take(parts.len())
@@ -370,7 +365,6 @@ impl Kv {
                     .find_map(|(partition, _, time)| partition.first_live_from(*time, from));
                 bulk_or_nil(reply, found.map(Record::key));
             }
-            (_, [(partition, slots, time)]) => partition.scan_slots(*time, slots, query, reply),
             _ => error(reply, UNKNOWN_QUERY),
         }
     }

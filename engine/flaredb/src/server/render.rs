@@ -208,13 +208,14 @@ fn text(fan_out: &FanOut, writer: &mut Writer<'_>, counters: &DoorCounters) {
     }
 }
 
-/// A page of one group's keys, and the cursor of the next page.
+/// A page of keys, and the cursor of the next page.
 fn page(fan_out: &FanOut, writer: &mut Writer<'_>) {
-    let Some((_, Answer::Page { next, items: keys })) = fan_out.answers().next() else {
+    if !matches!(fan_out.answers().next(), Some((_, Answer::Page { .. }))) {
         return writer.error(MALFORMED_REPLY);
-    };
+    }
+    let keys = fan_out.keys();
     writer.array(2);
-    writer.bulk(Decimal::unsigned(fan_out.next_cursor(next).unwrap_or(0)).as_bytes());
+    writer.bulk(Decimal::unsigned(fan_out.next_cursor()).as_bytes());
     writer.array(keys.len());
-    items(keys, writer);
+    keys.for_each(|key| writer.bulk(key));
 }

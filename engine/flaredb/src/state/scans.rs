@@ -39,14 +39,13 @@ fn position(cursor: u64) -> (u16, u64) {
 }
 
 /// The page that a cursor requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ScanPage {
     /// The run is a prefix of these slots.
     pub(crate) slots: SlotRange,
     /// The place in the run at which the page begins.
     pub(crate) from: u64,
-    /// The first slot of the scope after `slots`.
-    next_slot: Option<u16>,
+    scope: SlotSet,
     fingerprint: u64,
 }
 
@@ -63,10 +62,16 @@ impl ScanPage {
     pub(crate) fn next_cursor(&self, last: u16, place: Option<u64>) -> u64 {
         let next = match place {
             Some(place) => Some((self.slots.first, place)),
-            None if last < self.slots.last => Some((last + 1, 0)),
-            None => self.next_slot.map(|slot| (slot, 0)),
+            None => self.scope.range_from(last + 1).map(|slots| (slots.first, 0)),
         };
         next.map_or(0, |(slot, place)| cursor(self.fingerprint, slot, place))
+    }
+
+    /// Moves to the start of the run after slot `last`. Returns `false` if there is none.
+    pub(crate) fn advance(&mut self, last: u16) -> bool {
+        let Some(slots) = self.scope.range_from(last + 1) else { return false };
+        (self.slots, self.from) = (slots, 0);
+        true
     }
 }
 
@@ -86,8 +91,7 @@ impl Scope {
     /// Returns `None` if the slot is outside the scope.
     fn page(&self, slot: u16, from: u64) -> Option<ScanPage> {
         let slots = self.slots.range_from(slot).filter(|range| range.first == slot)?;
-        let next_slot = self.slots.range_from(slots.last + 1).map(|next| next.first);
-        Some(ScanPage { slots, from, next_slot, fingerprint: self.fingerprint })
+        Some(ScanPage { slots, from, scope: self.slots.clone(), fingerprint: self.fingerprint })
     }
 }
 

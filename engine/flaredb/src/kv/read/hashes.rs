@@ -1,6 +1,6 @@
 //! Evaluates hash queries.
 
-use super::{FIELDS_AT_ONCE, SCAN_COUNT_MAX, Stop, Times, check_length};
+use super::{FIELDS_AT_ONCE, PAGE_BYTES, SCAN_COUNT_MAX, Stop, Times, check_length};
 use crate::kv::Partition;
 use crate::kv::answer::{ArrayWriter, bulk_or_nil, integer};
 use crate::kv::fields::field;
@@ -8,9 +8,6 @@ use crate::kv::query::{Drawn, FieldAsk, HashPart, Query};
 use crate::kv::random::Sampler;
 use crate::kv::record::{Head, Record};
 use crate::kv::search::Search;
-
-/// A page of a hash ends when it has so many bytes, whatever is asked for.
-const PAGE_BYTES: usize = 1 << 20;
 
 /// What Redis adds to a field's life in milliseconds before it tells seconds.
 const FIELD_ROUNDING: u64 = 999;

@@ -1,6 +1,7 @@
 //! Evaluates queries against the state at a timestamp.
 
 mod hashes;
+mod scan;
 
 use std::ops::ControlFlow;
 
@@ -21,7 +22,10 @@ pub(super) const UNKNOWN_QUERY: &str = "ERR the query is of a kind this version 
 pub(crate) const ANSWER_BYTES_MAX: usize = 32 << 20;
 
 /// A page of a scan looks at so many keys, whatever is asked for: COUNT is a hint.
-pub(super) const SCAN_COUNT_MAX: usize = 10_000;
+pub(crate) const SCAN_COUNT_MAX: usize = 10_000;
+
+/// A page of a scan ends when it has so many bytes, whatever is asked for.
+pub(crate) const PAGE_BYTES: usize = 1 << 20;
 
 /// A hash with so few fields comes in one page, as from a Redis: there are clients that never ask
 /// for the next.
@@ -245,28 +249,6 @@ impl Partition {
             self.table.at(*place).filter(|record| record.deadline() == Some(*deadline))
         });
         self.keys_in(slots) - expired.filter(|r| slots.contains(slot_of(r.key()))).count()
-    }
-
-    /// Appends the reply to a [`Query::Scan`] of some of its slots.
-    pub(super) fn scan_slots(
-        &self,
-        clock: u64,
-        slots: &SlotSet,
-        query: Query<'_>,
-        reply: &mut Vec<u8>,
-    ) {
-        let Query::Scan { from, count, only, pattern } = query else {
-            return error(reply, UNKNOWN_QUERY);
-        };
-        let is_whole = self.unowned == 0 && *slots == self.descriptor.slots;
-        let wanted = |record: &Record| {
-            passes(record, only) && (is_whole || slots.contains(slot_of(record.key())))
-        };
-        let start = reply.len();
-        if let Err(stop) = self.scan(clock, from, count, wanted, pattern, reply) {
-            reply.truncate(start);
-            error(reply, stop.text());
-        }
     }
 
     /// The string at a key.

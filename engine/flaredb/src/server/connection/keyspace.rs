@@ -60,6 +60,9 @@ impl Connection {
             if self.refuse_if_fenced(&groups, context) {
                 return;
             }
+            if self.order.has_fences() {
+                fan_out.stay_in_group();
+            }
             if self.session.standalone {
                 fan_out.forward_all();
             }

@@ -12,7 +12,8 @@ use super::{Cluster, Next, Outgoing, WAIT_MS_MAX, is_redirect, without_redirect}
 use crate::command::{KeyScan, Merge};
 use crate::kv::handoff::Inspect;
 use crate::kv::{
-    ANSWER_BYTES_MAX, Answer, Query, TOO_LONG, Write, failure, query, resp_header_bytes, routing,
+    ANSWER_BYTES_MAX, Answer, PAGE_BYTES, Query, SCAN_COUNT_MAX, TOO_LONG, Write, failure, query,
+    resp_header_bytes, routing,
 };
 use crate::slots::{SlotSet, SlotTable};
 use crate::state::scans::ScanPage;
@@ -20,6 +21,9 @@ use crate::state::topology::remote_leader;
 
 /// The pages of keys that may be in flight. Each has about 1 MiB at most.
 const PAGES_IN_FLIGHT_MAX: usize = 32;
+
+/// How often a page of a SCAN may continue with another request. Its count is a limit too.
+const CONTINUATIONS_MAX: u64 = 1024;
 
 /// The latest request to one group.
 #[derive(Debug)]
@@ -110,10 +114,11 @@ pub(crate) struct FanOut {
     unsent: VecDeque<usize>,
     in_flight: usize,
     outcomes: Vec<(GroupId, Outcome)>,
-    /// The requested page, for SCAN.
+    /// For SCAN, the run that is being read.
     page: Option<ScanPage>,
-    /// The last slot of the page's run.
-    last_slot: u16,
+    /// The cursor after the answers so far.
+    next_cursor: u64,
+    continuations_left: u64,
     /// Keys are gathered, page by page.
     key_scan: Option<KeyScan>,
     /// The size of these pages in RESP, and their keys.
@@ -135,7 +140,8 @@ impl FanOut {
             unsent: VecDeque::new(),
             in_flight: 0,
             page: None,
-            last_slot: 0,
+            next_cursor: 0,
+            continuations_left: CONTINUATIONS_MAX,
             key_scan: None,
             bytes: 0,
             keys: 0,
@@ -163,9 +169,14 @@ impl FanOut {
         self.hides_redirects = true;
     }
 
-    /// The cursor after a page of a SCAN, given the place at which its slots continue, if they do.
-    pub(crate) fn next_cursor(&self, place: Option<u64>) -> Option<u64> {
-        Some(self.page?.next_cursor(self.last_slot, place))
+    /// Keeps a page of a SCAN from continuing in groups other than [`FanOut::groups`].
+    pub(crate) fn stay_in_group(&mut self) {
+        self.continuations_left = 0;
+    }
+
+    /// The cursor after a page of a SCAN.
+    pub(crate) fn next_cursor(&self) -> u64 {
+        self.next_cursor
     }
 
     /// Whether the connection may have no other request in flight.
@@ -282,8 +293,10 @@ impl FanOut {
             routing::covered(&reply).unwrap_or_else(|| (request.slots.clone(), reply));
         let (group, op, rest) =
             (request.group, request.op.clone(), request.slots.difference(&covered));
-        self.last_slot = covered.range_from(0).map_or(0, |range| range.last);
         request.slots = covered;
+        if self.page.is_some() {
+            return Vec::from_iter(self.add_run(answer, table).map(|()| index));
+        }
         let mut next = Vec::new();
         if let Some(op) = self.next_page(&answer) {
             self.requests[index].op = op;
@@ -294,11 +307,40 @@ impl FanOut {
             self.has_failed = true;
             self.outcomes = vec![(group, Ok(failure(TOO_LONG)))];
         }
-        if self.page.is_none() && !rest.is_empty() {
+        if !rest.is_empty() {
             // Slots that were split off keep their scan order, so they continue at the same place.
             next.extend(self.follow_slots(None, &rest, &op, table));
         }
         next
+    }
+
+    /// Adds an answer to the only request of a SCAN. Returns `Some` if that is to be sent again,
+    /// for the next run, because the page has fewer keys than its count.
+    fn add_run(&mut self, answer: Bytes, table: &SlotTable) -> Option<()> {
+        let (page, request) = (self.page.as_mut()?, &mut self.requests[0]);
+        if let [run, _, ..] = *request.slots.ranges() {
+            // The cursor cannot skip the later ranges, so their keys would be returned twice.
+            request.slots = run.into();
+            return Some(());
+        }
+        self.outcomes.push((request.group, Ok(answer.clone())));
+        let Answer::Page { next, items } = Answer::decode(&answer)? else { return None };
+        let last = request.slots.bounds()?.last;
+        self.next_cursor = page.next_cursor(last, next);
+        self.bytes += answer.len();
+        let Op::Read(query) = &request.op else { return None };
+        let (stamp, Query::Scan { count, only, pattern, .. }) = Query::decode(query)? else {
+            return None;
+        };
+        let count = count.min(SCAN_COUNT_MAX as u64).saturating_sub(items.len() as u64);
+        self.continuations_left = self.continuations_left.min(count).checked_sub(1)?;
+        if next.is_some() || self.bytes >= PAGE_BYTES || !page.advance(last) {
+            return None;
+        }
+        let op = Op::Read(Query::Scan { from: 0, count, only, pattern }.encode(stamp));
+        let run = Request::for_slots(&first_run(&page.slots.into(), table), &op, table).pop()?;
+        *request = Request { forwarded: self.hides_redirects, ..run };
+        Some(())
     }
 
     /// Creates the requests that send `op` to the current owners of `slots`. The first one replaces
@@ -310,7 +352,7 @@ impl FanOut {
         op: &Op,
         table: &SlotTable,
     ) -> Vec<usize> {
-        let run = self.page.map(|_| first_run(slots, table));
+        let run = self.page.as_ref().map(|_| first_run(slots, table));
         let requests = Request::for_slots(run.as_ref().unwrap_or(slots), op, table);
         let store = |request: Request| match free.take() {
             Some(index) => {
@@ -343,7 +385,7 @@ impl FanOut {
                 _ => None,
             }
         });
-        let limit = self.key_scan.as_ref().map_or(0, |key_scan| key_scan.limit);
+        let limit = self.key_scan.as_ref().map_or(usize::MAX, |key_scan| key_scan.limit);
         let keys: Vec<&[u8]> = pages.flat_map(|items| items.iter().flatten()).take(limit).collect();
         keys.into_iter()
     }

@@ -73,9 +73,9 @@ impl ListingJob {
         let mut listed = Listed::default();
         for (_, answer) in self.fan_out.answers() {
             match answer {
-                Answer::Page { next, items } => {
+                Answer::Page { items, .. } => {
                     listed.keys.extend(items.iter().flatten().map(<[u8]>::to_vec));
-                    listed.next_cursor = self.fan_out.next_cursor(next).unwrap_or(0);
+                    listed.next_cursor = self.fan_out.next_cursor();
                 }
                 Answer::Error(text) => {
                     return (self.listing, Err(failure(&String::from_utf8_lossy(text))));
