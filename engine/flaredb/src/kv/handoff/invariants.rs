@@ -7,12 +7,15 @@ impl Kv {
     /// Panics if the handoff state and the partitions contradict each other.
     pub(in crate::kv) fn assert_handoff_invariants(&self) {
         let Some(handoffs) = &self.handoffs else { return };
-        let mut served = SlotSet::default();
+        let sets = self.partitions.iter().map(|partition| &partition.descriptor.slots);
+        let served: SlotSet = sets.clone().flat_map(SlotSet::ranges).copied().collect();
+        assert_eq!(
+            served.len(),
+            sets.map(SlotSet::len).sum::<usize>(),
+            "one partition serves a slot"
+        );
         for descriptor in self.partitions.iter().map(|partition| &partition.descriptor) {
             let (id, slots) = (descriptor.id, &descriptor.slots);
-            assert!(served.intersection(slots).is_empty(), "one partition serves a slot");
-            served = served.union(slots);
-
             let outgoing = handoffs.outgoing.as_ref().filter(|out| out.partition == id);
             let copied = outgoing.filter(|out| !out.released).map(|out| &out.slots);
             let released = outgoing.filter(|out| out.released).map(|out| &out.slots);
