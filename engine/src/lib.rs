@@ -67,6 +67,7 @@ pub use api::nodes::NodeRecord;
 pub use api::protocol::{
     ConnectionInfo, PipelineId, Protocol, ProtocolContext, ProtocolFactory, Ticket,
 };
+pub use api::read_progress::ReadProgress;
 pub use api::report::{GroupReport, PeerReport, ShardReport};
 pub use api::request::{Op, Outcome, RequestError};
 pub use api::state_machine::{Admission, ApplyBatch, Replies, StateMachine};

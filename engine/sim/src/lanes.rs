@@ -320,12 +320,17 @@ impl Lanes {
         down
     }
 
-    /// Lets the connections to `node`, or to all peers, stay silent for `grace` longer than usual.
+    /// Restarts the timeouts of the connections to `node`, or to all peers, by at most `grace`.
     /// Returns the peers of those that are established.
-    pub(crate) fn extend_timeouts(&mut self, node: Option<NodeId>, grace: Nanos) -> Vec<NodeId> {
+    pub(crate) fn extend_timeouts(
+        &mut self,
+        node: Option<NodeId>,
+        now: Nanos,
+        grace: Nanos,
+    ) -> Vec<NodeId> {
         let is_busy = |lane: &&mut Lane| lane.is_up() && node.is_none_or(|n| n == lane.peer.node());
         let extend = |lane: &mut Lane| {
-            lane.grace = grace;
+            lane.grace = lane.unheard_since.map_or(0, |at| now.saturating_sub(at).min(grace));
             lane.peer.node()
         };
         self.lanes.iter_mut().filter(is_busy).map(extend).collect()

@@ -106,8 +106,8 @@ impl Stalls {
 
 impl Host {
     /// Counts `node`, or every peer, as busy at tick `at`. A disconnected peer is never busy.
-    pub(crate) fn excuse_peers(&mut self, node: Option<NodeId>, at: Tick) {
-        for peer in self.lanes.extend_timeouts(node, GRACE) {
+    pub(crate) fn excuse_peers(&mut self, node: Option<NodeId>, at: Tick, clock: Nanos) {
+        for peer in self.lanes.extend_timeouts(node, clock, GRACE) {
             self.shard.peer_busy(peer, at);
         }
     }
@@ -120,6 +120,7 @@ impl Cluster {
 
     pub(crate) fn start_stalls(&mut self) {
         if let Some(stalls) = &self.stalls {
+            self.reshard.expect_short_slices();
             let at = if stalls.is_calm { CALM_FROM } else { SECOND };
             self.queue.push(at, Event::Stall(StallEvent::Plan));
         }
@@ -220,7 +221,10 @@ impl Cluster {
                 self.queue.push(at, Event::Stall(StallEvent::Notice { from, node }));
             }
         }
-        if is_first && !self.has_stall_plant(StallPlant::UnreadNoticesIgnored) {
+        if is_first
+            && now >= since + 2 * CHECK
+            && !self.has_stall_plant(StallPlant::UnreadNoticesIgnored)
+        {
             self.tell_busy(own, None);
         }
         self.queue.push(now + CHECK, Event::Stall(StallEvent::Check { place, since }));

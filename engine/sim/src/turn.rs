@@ -28,6 +28,8 @@ use crate::{NANOS_PER_MS, Nanos};
 
 /// How long a lease lasts, where there are any: a third of an election timeout.
 const LEASE_TICKS: u64 = 26;
+/// After a turn this long, half an election timeout, a shard excuses its peers.
+const STALL_TICKS: u64 = 40;
 
 /// What a turn left behind.
 #[derive(Default)]
@@ -130,7 +132,7 @@ impl Cluster {
                         shard.snapshot_news(news, io);
                     });
                 }
-                Input::PeerBusy(node) => host.excuse_peers(node, host.shard.now()),
+                Input::PeerBusy(node) => host.excuse_peers(node, host.shard.now(), clock),
                 Input::Request { ticket, group, action } => {
                     self.ask(place, host, ticket, group, &action, effect);
                 }
@@ -384,8 +386,8 @@ impl Cluster {
         host.ticked = if has_stalled { clock } else { host.ticked + TICK * step };
         let is_planted = has_stalled && self.has_stall_plant(StallPlant::StallTakesNoTime);
         let now = Tick(host.shard.now().0 + if is_planted { 0 } else { step });
-        if has_stalled && self.stalls.is_some() {
-            host.excuse_peers(None, now);
+        if passed >= STALL_TICKS && self.stalls.is_some() {
+            host.excuse_peers(None, now, clock);
         }
         host.shard.advance_to(now);
     }

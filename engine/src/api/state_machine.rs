@@ -6,6 +6,7 @@ use raft_core::{Entry, GroupId, LogId, Prefetcher};
 use super::error::RestoreError;
 use super::evaluation::EvaluationBatch;
 use super::mailbox::Mailbox;
+use super::read_progress::ReadProgress;
 use super::request::Op;
 use super::slice::Slice;
 
@@ -55,6 +56,21 @@ pub trait StateMachine: 'static {
     fn read_shared(&mut self, query: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
         self.read(query, reply);
         None
+    }
+
+    /// Runs a linearizable query, or its next step; calls [`StateMachine::read_shared`] by default.
+    ///
+    /// To let the shard serve its other groups during a long query, do a few milliseconds of it and
+    /// call [`ReadProgress::suspend`]. This method is then called again with the same arguments,
+    /// before any entry is applied. The reply of such a query must be [final](Self::is_final).
+    fn read_step(
+        &mut self,
+        query: &[u8],
+        progress: &mut ReadProgress,
+        reply: &mut Vec<u8>,
+    ) -> Option<Bytes> {
+        let _ = progress;
+        self.read_shared(query, reply)
     }
 
     /// A prefetch hint: these queries are likely to run next, in this order.

@@ -1,5 +1,7 @@
 //! Tells the groups and the peer connections which nodes are busy, so that they wait for them.
 
+use std::time::Instant;
+
 use net::Hello;
 use raft_core::{NodeId, Tick};
 
@@ -23,7 +25,7 @@ impl Host {
     #[cold]
     pub(super) fn excuse_peers(&mut self, node: Option<NodeId>, at: Tick) {
         for peer in self.peers.up().into_iter().filter(|peer| node.is_none_or(|id| id == *peer)) {
-            self.peers.extend_timeout(peer, self.shard.busy_grace());
+            self.peers.extend_timeout(peer, Instant::now(), self.shard.busy_grace());
             self.shard.peer_busy(peer, at);
         }
     }

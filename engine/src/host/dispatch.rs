@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Host;
 use super::time::SLICE;
 use crate::api::protocol::TIMER;
-use crate::api::reply::Request;
+use crate::api::reply::{ReplyTo, Request};
 use crate::api::request::{Op, RequestError};
 use crate::api::slice::Slice;
 use crate::shard::Effects;
@@ -23,7 +23,10 @@ impl Host {
                 && request.group != TIMER
                 && self.view.shard_of(request.group) == self.index;
             let number = request.group.number();
-            if slice.is_some_and(|s| s.is_spent()) && (runs_at_once || groups.contains(&number)) {
+            // A `Client` sends no stale reads, and nothing would limit its requests here.
+            let follows =
+                || groups.contains(&number) && !matches!(request.reply_to, ReplyTo::Client(_));
+            if slice.is_some_and(|slice| slice.is_spent()) && (runs_at_once || follows()) {
                 groups.insert(number);
                 postponed.push(request);
                 continue;

@@ -111,7 +111,7 @@ impl Watch {
         if self.shards.iter().any(|shard| shard.is_busy()) {
             self.view.nodes().iter().for_each(|peer| self.notify(peer));
         }
-        if self.shards[0].is_busy() {
+        if self.shards[0].is_busy() && self.shards[0].stalled_checks > 1 {
             // Shard 0 receives the notices of the peers, so any of them may be busy unnoticed.
             for shard in 0..self.shards.len() {
                 // A shard with a full queue gets the next one.

@@ -207,6 +207,7 @@ impl<S: Storage> Shard<S> {
         let next = entries[0].id;
         for read in self.pipelines.take_held(group, next) {
             self.serve_read(group, read, false, io);
+            self.finish_suspended_read(group, io);
         }
         let before_held = self.pipelines.entries_before_held(group, entries);
         let before_reads = self.entries_before_reads(group, &entries[..before_held]);

@@ -1,14 +1,33 @@
 //! The committed entries and confirmed reads that did not fit into the slice of their poll.
 //!
 //! Their groups take turns, one slice at a time, between the turns of the shard. Raft delivers no
-//! more entries of a group until it has applied those that wait here. See decision 0142.
+//! more entries of a group until it has applied those that wait here, nor while one of its reads is
+//! suspended between two steps. See decision 0142.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raft_core::{Entries, GroupId, Storage};
+use bytes::Bytes;
+use raft_core::{Entries, GroupId, Storage, Tick};
 
 use super::apply::Progress;
+use super::replica::WaitingRead;
 use super::{Effects, Shard};
+use crate::api::read_progress::ReadProgress;
+use crate::api::slice::Slice;
+
+/// A read between two of its steps.
+#[derive(Debug)]
+pub(super) struct SuspendedRead {
+    read: WaitingRead,
+    progress: ReadProgress,
+    answer: Vec<u8>,
+}
+
+impl SuspendedRead {
+    pub(super) fn new(read: WaitingRead, progress: ReadProgress, answer: Vec<u8>) -> Self {
+        Self { read, progress, answer }
+    }
+}
 
 /// Empty while all work fits into its slice.
 #[derive(Debug, Default)]
@@ -17,6 +36,9 @@ pub(super) struct Backlog {
     queue: VecDeque<GroupId>,
     /// The first part may be partly applied. A group without parts has only reads to serve.
     parts: BTreeMap<GroupId, VecDeque<Entries>>,
+    /// Such a read ends before anything else of its group runs.
+    suspended: BTreeMap<GroupId, SuspendedRead>,
+    overloaded_until: Tick,
 }
 
 impl Backlog {
@@ -58,10 +80,14 @@ impl<S: Storage> Shard<S> {
         self.slice = self.limits.slice.start();
         while !self.slice.is_spent() {
             let Some((group, parts)) = self.backlog.pop() else { break };
-            // Entries come first, because reads may be waiting for them.
+            if let Some(read) = self.backlog.suspended.remove(&group) {
+                self.continue_read(group, read, io);
+            }
+            // Entries precede the other reads, which may be waiting for them.
             self.resume_entries(group, parts, io);
             self.resume_reads(group, io);
         }
+        self.note_overrun();
         self.metrics.stages.apply.record(io.clock().saturating_sub(begun));
     }
 
@@ -92,23 +118,77 @@ impl<S: Storage> Shard<S> {
                 }
             }
         }
-        let _ = self.raft.pause_apply(group, false);
+        let _ = self.raft.pause_apply(group, self.backlog.suspended.contains_key(&group));
+    }
+
+    /// Runs the steps of a read until it is complete or the slice is spent.
+    #[cold]
+    pub(super) fn continue_read(
+        &mut self,
+        group: GroupId,
+        mut suspended: SuspendedRead,
+        io: &mut impl Effects,
+    ) {
+        let SuspendedRead { read, progress, answer } = &mut suspended;
+        let Some(replica) = self.replicas.get_mut(group) else {
+            unreachable!("a replica finishes its suspended read before it stops");
+        };
+        let mut shared = None;
+        while progress.is_suspended() && !self.slice.is_spent() {
+            shared = replica.machine.read_step(&read.query, progress, answer);
+            self.slice.charge();
+        }
+        if progress.is_suspended() {
+            self.backlog.enqueue(group);
+            self.backlog.suspended.insert(group, suspended);
+            let _ = self.raft.pause_apply(group, true);
+            return;
+        }
+        self.answer_bytes += answer.len();
+        self.metrics.reads.add(1);
+        let answer = shared.unwrap_or_else(|| Bytes::from(suspended.answer));
+        self.reply(suspended.read.reply_to, Ok(answer), io);
+    }
+
+    /// Runs the remaining steps of a group's suspended read, if any, whatever time they take.
+    pub(super) fn finish_suspended_read(&mut self, group: GroupId, io: &mut impl Effects) {
+        if let Some(read) = self.backlog.suspended.remove(&group) {
+            let slice = std::mem::replace(&mut self.slice, Slice::Unlimited);
+            self.continue_read(group, read, io);
+            self.slice = slice;
+        }
     }
 
     /// Drops the backlog of a replica that stops or installs a snapshot. Raft counts these entries
-    /// as delivered, so it reports no outcome for their writes.
+    /// as delivered, so it reports no outcome for their writes. Its delivery stays paused.
     pub(super) fn drop_backlog(&mut self, group: GroupId, io: &mut impl Effects) {
-        let Some(parts) = self.backlog.parts.remove(&group) else { return };
-        for entry in parts.iter().flatten() {
+        self.finish_suspended_read(group, io);
+        let parts = self.backlog.parts.remove(&group);
+        for entry in parts.iter().flatten().flatten() {
             self.reply_uncertain(group, entry.id, io);
         }
-        let _ = self.raft.pause_apply(group, false);
+    }
+
+    /// Records that a slice is spent, so that applying may fall behind.
+    pub(super) fn note_overrun(&mut self) {
+        if self.slice.is_spent() {
+            self.backlog.overloaded_until = self.after_timeouts(1);
+        }
+    }
+
+    /// Whether a slice was spent within the last election timeout.
+    #[inline]
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.now < self.backlog.overloaded_until
     }
 
     /// Whether a follower must refuse entries, because it applies them more slowly than they arrive.
     pub(super) fn is_apply_behind(&self, group: GroupId) -> bool {
-        let bytes_max = 2 * self.limits.log_fill_bytes_max;
-        self.backlog.contains(group)
-            && self.raft.replica(group).is_some_and(|core| core.cached_log_bytes() > bytes_max)
+        let share = 2 * self.limits.log_fill_bytes_max / self.backlog.parts.len().max(1);
+        let replica = self.raft.replica(group).zip(self.replicas.get(group));
+        self.is_overloaded()
+            && replica.is_some_and(|(core, replica)| {
+                replica.applied.index < core.commit() && core.cached_log_bytes() > share
+            })
     }
 }

@@ -32,7 +32,7 @@ impl<S: Storage> Shard<S> {
         }
         self.metrics.messages_received.add(1);
         let is_usual = match &message {
-            Message::AppendEntries(_) => !self.is_disk_behind() && self.backlog.is_empty(),
+            Message::AppendEntries(_) => !self.is_disk_behind() && !self.is_overloaded(),
             Message::AppendEntriesReply(_) | Message::Heartbeat(_) | Message::HeartbeatReply(_) => {
                 true
             }
@@ -130,6 +130,11 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn peer_busy(&mut self, node: NodeId, at: Tick) {
         let is_planted = Plant::UnboundedGrace.is_enabled();
         self.raft.peer_busy(node, at, if is_planted { u64::MAX } else { self.busy_grace_ticks() });
+    }
+
+    /// Whether a turn of this many ticks is long enough to explain the silence of a peer.
+    pub(crate) fn is_stall(&self, ticks: u64) -> bool {
+        ticks >= (self.after_timeouts(1).0 - self.now.0) / 2
     }
 
     /// Returns how much longer than usual a group waits for a busy node.

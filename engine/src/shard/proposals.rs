@@ -122,7 +122,7 @@ impl<S: Storage> Shard<S> {
     fn queue_read(&mut self, group: GroupId, query: Bytes, reply_to: ReplyTo) {
         let Some(replica) = self.replica(group) else { return };
         let floor = replica.newest;
-        replica.reads_open.push_back(WaitingRead { query, reply_to, floor });
+        replica.reads_open.push_back(WaitingRead { query, reply_to, floor, awaits_floor: false });
         if replica.reads_open.len() == 1 {
             self.reads_open.push(group);
         }
@@ -269,12 +269,19 @@ impl<S: Storage> Shard<S> {
 
     fn expire_parked(&mut self, group: GroupId, io: &mut impl Effects) {
         let (now, has_replay) = (self.now, self.replays.contains(group));
-        while let Some(replica) = self.replica(group) {
+        let (has_backlog, renewed) = (self.backlog.contains(group), self.after_timeouts(1));
+        while let Some(replica) = self.replicas.get_mut(group) {
             if replica.parked.front().is_none_or(|p| p.until > now) {
                 return;
             }
-            let Some(parked) = replica.parked.pop_front() else { return };
             let replaying = replica.is_replaying() || replica.leading && has_replay;
+            if has_backlog && replica.leading && !replaying {
+                // The leader is applying the slow entries that these requests wait for.
+                replica.parked.iter_mut().for_each(|p| p.until = p.until.max(renewed));
+                self.parked.insert((renewed, group));
+                return;
+            }
+            let Some(parked) = replica.parked.pop_front() else { return };
             let error = if replaying { RequestError::Replaying } else { RequestError::NoLeader };
             self.parked_bytes -= parked.op.bytes();
             self.reject(group, parked.reply_to, error, io);

@@ -14,8 +14,10 @@ use bytes::Bytes;
 use multi_raft::MultiReady;
 use raft_core::{Entry, GroupId, Index, LogId, ReadId, ReadOutcome, Storage};
 
+use super::backlog::SuspendedRead;
 use super::replica::{Parked, ReadBatch, WaitingRead};
 use super::{Effects, Shard};
+use crate::api::read_progress::ReadProgress;
 use crate::api::reply::Source;
 use crate::api::request::{Op, RequestError};
 
@@ -67,7 +69,7 @@ impl<S: Storage> Shard<S> {
             // Parked writes arrived after the reads of their callers, so they must stay behind.
             let mut later = self.take_parked_writes(group);
             let until = later.front().map(|parked| parked.until);
-            for WaitingRead { query, reply_to, floor } in reads {
+            for WaitingRead { query, reply_to, floor, .. } in reads {
                 let own = reply_to.connection().and_then(|connection| wrote.get(&connection));
                 if own.is_some_and(|write| *write > floor) {
                     // A later write of this caller may be applied by the time there is a leader,
@@ -155,7 +157,7 @@ impl<S: Storage> Shard<S> {
             }
             let Some(read) = reads.pop_front() else { break };
             let early = read.floor.index > applied;
-            let waits = early && read.reply_to.follows_writes();
+            let waits = early && (read.awaits_floor || read.reply_to.follows_writes());
             reads.extend(if waits { Some(read) } else { self.serve_read(group, read, early, io) });
         }
         let Some(replica) = self.replica(group) else { return };
@@ -192,14 +194,19 @@ impl<S: Storage> Shard<S> {
         }
         let mut answer = std::mem::take(&mut self.answer_scratch);
         let replica = self.replica(group)?;
-        let shared = replica.machine.read_shared(&read.query, &mut answer);
+        let mut progress = ReadProgress::default();
+        let shared = replica.machine.read_step(&read.query, &mut progress, &mut answer);
+        if progress.is_suspended() {
+            self.continue_read(group, SuspendedRead::new(read, progress, answer), io);
+            return None;
+        }
         let waits = early && !replica.machine.is_final(shared.as_deref().unwrap_or(&answer));
         let read = if waits && self.persistence.is_stuck() {
             // With a full disk, the wait could last for hours.
             self.refuse_read(group, read, io);
             None
         } else if waits {
-            Some(read)
+            Some(WaitingRead { awaits_floor: true, ..read })
         } else {
             self.answer_bytes += answer.len();
             self.metrics.reads.add(1);

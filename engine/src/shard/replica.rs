@@ -26,6 +26,8 @@ pub(crate) struct WaitingRead {
     /// The leader's last entry when the read arrived. The read is served before any later entry is
     /// applied, and after this one if its caller may have written it.
     pub(super) floor: LogId,
+    /// Its reply was not final before `floor` was applied.
+    pub(super) awaits_floor: bool,
 }
 
 /// The reads that share one confirmation.

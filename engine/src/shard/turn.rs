@@ -111,6 +111,7 @@ impl<S: Storage> Shard<S> {
         self.apply_timed(ready, io);
         self.observe(ready, io);
         self.settle_reads(ready, io);
+        self.note_overrun();
         true
     }
 
@@ -137,6 +138,8 @@ impl<S: Storage> Shard<S> {
         for (group, snapshot) in ready.snapshots.drain(..) {
             self.hold_pending_reads(group);
             self.drop_backlog(group, io);
+            // Fails only for an unknown group, which is reported below.
+            let _ = self.raft.pause_apply(group, false);
             if self.install_snapshot(group, &snapshot, io) {
                 self.persistence.restart(group, snapshot.last);
                 continue;

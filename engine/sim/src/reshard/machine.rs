@@ -21,6 +21,12 @@ pub(super) struct ObservedKv {
     was_restored: bool,
 }
 
+impl super::Reshard {
+    pub(crate) fn expect_short_slices(&self) {
+        self.ownership.borrow_mut().has_short_slices = true;
+    }
+}
+
 impl ObservedKv {
     pub(super) fn new(
         group: GroupId,
@@ -113,6 +119,15 @@ impl StateMachine for ObservedKv {
 
     fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) {
         self.kv.read(query, reply);
+    }
+
+    fn read_step(
+        &mut self,
+        query: &[u8],
+        progress: &mut engine::ReadProgress,
+        reply: &mut Vec<u8>,
+    ) -> Option<Bytes> {
+        self.kv.read_step(query, progress, reply)
     }
 
     fn read_shared(&mut self, query: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {

@@ -59,6 +59,8 @@ struct Group {
 pub(super) struct OwnershipCheck {
     pub(super) cuts: CutCheck,
     pub(super) locks: LockCheck,
+    /// The engine may end a batch early, so no replica can apply ahead of it.
+    pub(super) has_short_slices: bool,
     /// The autopilot's record and its version, after each entry that is not checked yet.
     pub(super) records: Vec<(u64, String)>,
     groups: BTreeMap<GroupId, Group>,
@@ -131,7 +133,7 @@ impl OwnershipCheck {
 
     /// The IDs of up to `count` commands from `first` on that some replica has applied.
     pub(super) fn applied_from(&self, group: GroupId, first: LogId, count: usize) -> Vec<LogId> {
-        let log = self.log(group);
+        let (log, count) = (self.log(group), if self.has_short_slices { 1 } else { count });
         let start = log.partition_point(|entry| entry.id.index < first.index);
         log[start..].iter().take(count).map(|entry| entry.id).collect()
     }

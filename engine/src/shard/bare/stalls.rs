@@ -13,7 +13,8 @@ impl<S: Storage> BareShard<S> {
     }
 
     /// Reports that `node` is alive at tick `at`, although it may be silent. Call it for a busy
-    /// notice, and for each connected peer before time advances to `at` after a stall.
+    /// notice, and for each connected peer before time advances to `at` after a stall of half
+    /// an election timeout.
     pub fn peer_busy(&mut self, node: NodeId, at: Tick) {
         self.shard.peer_busy(node, at);
     }

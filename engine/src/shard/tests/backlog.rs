@@ -118,3 +118,89 @@ fn the_writes_in_the_backlog_of_a_stopped_replica_are_uncertain() {
     assert!(!shard.has_backlog());
     assert!(matches!(cluster.outcome(0, 3), Some(Err(RequestError::Uncertain { .. }))));
 }
+
+#[test]
+fn a_replica_that_has_dropped_its_backlog_applies_nothing_more() {
+    let mut cluster = sliced();
+    (1..=90).for_each(|ticket| cluster.write(0, ticket));
+    turn_until_backlog(&mut cluster, 0);
+    let (before, Member { shard, world, .. }) = (applied(&cluster, 0), &mut cluster.members[0]);
+    shard.end(world);
+    cluster.settle_stuck();
+    assert_eq!(applied(&cluster, 0), before);
+}
+
+#[test]
+fn a_request_outwaits_the_backlog_that_precedes_its_evaluation() {
+    let mut cluster = sliced();
+    (1..=50).for_each(|ticket| cluster.write(0, ticket));
+    cluster.write(0, cluster::EVALUATED.into());
+    for _ in 0..60 {
+        cluster.now += 20;
+        cluster.members.iter_mut().for_each(|m| m.shard.advance_to(Tick(cluster.now)));
+        cluster.turn_all();
+    }
+    assert_eq!(cluster.outcome(0, cluster::EVALUATED.into()), Some(&Ok(vec![51].into())));
+}
+
+/// Replies with the number of applied entries at each of three steps.
+#[derive(Default)]
+struct Stepped(u8);
+
+impl StateMachine for Stepped {
+    fn apply(&mut self, batch: &mut crate::ApplyBatch<'_>) {
+        while batch.next_entry().is_some() {
+            self.0 += 1;
+        }
+    }
+    fn read(&mut self, _: &[u8], _: &mut Vec<u8>) {
+        panic!("linearizable reads run in steps");
+    }
+    fn read_step(
+        &mut self,
+        _: &[u8],
+        progress: &mut crate::ReadProgress,
+        reply: &mut Vec<u8>,
+    ) -> Option<Bytes> {
+        let step = progress.resume::<u8>().map_or(1, |step| *step + 1);
+        reply.push(self.0);
+        if step < 3 {
+            progress.suspend(Box::new(step));
+        }
+        None
+    }
+    fn digest(&self) -> u64 {
+        self.0.into()
+    }
+}
+
+#[test]
+fn no_entry_is_applied_between_the_steps_of_a_read() {
+    let mut cluster = sliced();
+    cluster.members[0].shard.replica(GROUP).unwrap().machine = Box::<Stepped>::default();
+    for round in 0..5 {
+        cluster.ask(0, 10 + round, Op::Read(Bytes::new()));
+        cluster.read_alone(0, 20 + round);
+        cluster.write(0, round);
+        cluster.turn_all();
+    }
+    cluster.settle();
+    for round in 0..5 {
+        assert_eq!(cluster.outcome(0, 10 + round), Some(&Ok(vec![round as u8; 3].into())));
+        let Some(Ok(alone)) = cluster.outcome(0, 20 + round) else { panic!("no reply") };
+        assert_eq!(alone[..], [alone[0]; 3]);
+    }
+    assert_eq!(cluster.members[0].shard.replica(GROUP).unwrap().machine.digest(), 5);
+}
+
+#[test]
+fn a_suspended_read_is_finished_when_its_replica_stops() {
+    let mut cluster = sliced();
+    cluster.members[0].shard.replica(GROUP).unwrap().machine = Box::<Stepped>::default();
+    cluster.read_alone(0, 1);
+    turn_until_backlog(&mut cluster, 0);
+    assert_eq!(cluster.outcome(0, 1), None);
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    shard.end(world);
+    assert_eq!(cluster.outcome(0, 1), Some(&Ok(vec![0; 3].into())));
+}

@@ -85,10 +85,11 @@ impl PeerConnections {
         }
     }
 
-    /// Lets the connections to a busy node stay silent for `grace` longer than usual.
-    pub(crate) fn extend_timeout(&mut self, node: NodeId, grace: Duration) {
+    /// Restarts the timeouts of the connections to a busy node, but adds at most `grace` in all.
+    pub(crate) fn extend_timeout(&mut self, node: NodeId, now: Instant, grace: Duration) {
         for connection in self.connections.iter_mut().filter(|c| c.peer.node() == node) {
-            connection.grace = grace;
+            let silence = connection.unheard_since.map(|at| now.saturating_duration_since(at));
+            connection.grace = silence.unwrap_or_default().min(grace);
         }
     }
 
